@@ -86,6 +86,13 @@ linters:
           deny:
             - {pkg: understudy.example/pkg/protocol/monitor, desc: "the registry decides by what is in it"}
             - {pkg: understudy.example/pkg/protocol/replica, desc: "the registry decides by what is in it"}
+        # The copies of a map agree only if its state depends on the records alone.
+        store:
+          list-mode: lax
+          files: ["${base-path}/pkg/store/*.go", "!$test"]
+          allow: [understudy.example/pkg/kv, understudy.example/pkg/problem, understudy.example/pkg/protocol]
+          deny:
+            - {pkg: understudy.example, desc: "pkg/store knows the data model, and no network or disk"}
         tests-only:
           list-mode: lax
           files: ["!$test", "!${base-path}/pkg/testkit/**", "!${base-path}/deploy/**", "!**/*test/*.go"] # as in httptest

@@ -4,8 +4,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/wire"
 )
 

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
 	protocolreplica "understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/store"
 )
 
 // Options are the node's settings.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/appnode/internal/store"
+	"understudy.example/pkg/store"
 )
 
 // A node that was given an address that is none would try it for ever.

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 // chunk is a run of back-to-back encoded records with contiguous seqs.

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/store"
 )
 
 const (

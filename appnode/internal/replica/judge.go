@@ -4,9 +4,9 @@ import (
 	"fmt"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 // judged is the result of a transaction on the newest state.

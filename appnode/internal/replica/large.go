@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
+	"understudy.example/pkg/store"
 )
 
 // A transaction can delete a million keys. A standby that applied it with the core locked would answer neither its

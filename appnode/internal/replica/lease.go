@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 // moveLeases begins a confirm round that moves the clock, if there are leases.

@@ -3,9 +3,9 @@ package replica
 import (
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 const (

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
 )

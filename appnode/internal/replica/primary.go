@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/wake"
 )
 

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 // published is the state that clients read, and what they watch.

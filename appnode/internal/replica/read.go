@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
 )
 
 // staleWait is how long a stale read waits for the revision that it names, before it answers

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
 )
 
 // round is what waits for one confirm round: a confirm that every standby in the view is to

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/wake"
 )
 

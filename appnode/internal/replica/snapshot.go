@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 const (

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
 )
 
 // watcher implements [kv.Watcher] for the committed changes of this replica, whatever its

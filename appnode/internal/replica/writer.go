@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/appnode/internal/store"
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/wake"
 )
 
