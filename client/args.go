@@ -29,7 +29,8 @@ const (
 	envCAFile      = "UNDERSTUDY_CA_FILE"
 )
 
-const usage = `client sends one action to a cluster, through its monitors:
+const usage = `client sends one action to a cluster, through its monitors.
+The action needs no dash: client status is client -status.
 
 data
   -get K               print the value of a key; -revision N: as it was
@@ -201,7 +202,7 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs.StringVar((*string)(&in.can), "can", "", "`read|write|admin`")
 	fs.DurationVar(&in.timeout, "timeout", defaultTimeout, "")
 	fs.StringVar(&form, "o", "", "`json|table`")
-	if err := flags.Parse(fs, args, ""); err != nil {
+	if err := flags.Parse(fs, asFlags(fs, args), ""); err != nil {
 		return nil, err
 	}
 	if err := in.chooseAction(fs); err != nil {

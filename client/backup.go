@@ -57,6 +57,7 @@ func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (ba
 		},
 	})
 	progress.End()
+	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })
 	switch {
 	case err != nil:
 		return err

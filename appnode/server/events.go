@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/go-chi/chi/v5"
@@ -71,8 +72,9 @@ func (n api) ownEvents(w http.ResponseWriter, r *http.Request) {
 // appendPrimaries appends an event for each primary that is another than the one in sent, if the
 // user of ctx may read its map.
 func (n api) appendPrimaries(ctx context.Context, dst []byte, sent map[protocol.MapID]wire.PrimaryEvent) []byte {
-	a := n.known.Load()
-	for _, m := range a.Maps {
+	all := slices.Clone(n.known.Load().Maps)
+	protocol.SortMaps(all, func(m protocol.MapRecord) string { return m.Name })
+	for _, m := range all {
 		view, _ := n.view(m.Map)
 		e := view.Primary
 		if e == sent[m.Map] || n.users.MayRead(ctx, m.Map) != nil {

@@ -68,7 +68,9 @@ type self struct {
 }
 
 func (a *statusAPI) status(w http.ResponseWriter, r *http.Request) {
-	text, err := json.MarshalIndent(self{a.node.Status(), a.node.PrimaryAddress(), a.node.Peers()}, "", "  ")
+	hb := a.node.Status()
+	protocol.SortMaps(hb.Maps, func(m protocol.MapReport) string { return m.Name })
+	text, err := json.MarshalIndent(self{hb, a.node.PrimaryAddress(), a.node.Peers()}, "", "  ")
 	if err != nil {
 		a.Fail(w, r, err)
 		return

@@ -64,5 +64,6 @@ func (n api) ownCluster(a *wire.Assignment) wire.Cluster {
 		}
 		status.Maps = append(status.Maps, m)
 	}
+	protocol.SortMaps(status.Maps, func(m wire.MapView) string { return m.Name })
 	return status
 }

@@ -2,20 +2,11 @@
 package show
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
 	"text/tabwriter"
 )
-
-// JSON prints v indented by two spaces, with sorted keys and without escapes for HTML.
-func JSON(w io.Writer, v any) error {
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	enc.SetIndent("", "  ")
-	return enc.Encode(v)
-}
 
 // table collects rows and writes them in aligned columns.
 type table struct{ w *tabwriter.Writer }

@@ -1,7 +1,6 @@
 package show
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -13,13 +12,6 @@ import (
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/wire"
 )
-
-// Line prints v as one line of JSON.
-func Line(w io.Writer, v any) error {
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	return enc.Encode(v)
-}
 
 // HistoryLine prints one event of the history.
 func HistoryLine(w io.Writer, e registry.HistoryEvent) error {

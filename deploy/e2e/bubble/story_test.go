@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -48,6 +49,18 @@ func (s *story) count(text string) int {
 		}
 	}
 	return n
+}
+
+// matching returns the lines of the story that match.
+func (s *story) matching(pattern *regexp.Regexp) (lines []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for line := range strings.Lines(s.text.String()) {
+		if pattern.MatchString(line) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
 }
 
 func (s *story) tell(t *testing.T) {

@@ -1,8 +1,6 @@
 package coordinator
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -18,10 +16,11 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	err := c.do(func(now time.Time) {
 		c.monitor.RegistryStuck(c.stuck(leader))
 		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leads
-		for _, id := range slices.Sorted(maps.Keys(c.reg.Maps)) {
+		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.monitor.Explain(id, now)))
 		}
 	})
+	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
 }
 

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"sync/atomic"
 
@@ -20,7 +19,7 @@ type published struct{ latest atomic.Pointer[latest] }
 type latest struct {
 	cluster   string
 	history   []registry.HistoryEvent // shared with the registry
-	primaries []wire.PrimaryEvent     // of all maps, by id
+	primaries []wire.PrimaryEvent     // of all maps, the default one first
 	views     map[protocol.MapID]*view
 	nodes     []wire.NodeInfo
 	monitors  []string
@@ -85,7 +84,7 @@ func (p *published) update(reg registry.Registry, nodes []monitor.NodeState, mon
 		next.nodes = append(next.nodes, wire.NodeInfo{Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address})
 	}
 	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
-	for _, id := range slices.Sorted(maps.Keys(reg.Maps)) {
+	for id := range reg.Maps {
 		v, had := next.viewOf(reg.Maps[id], nodes), last.views[id]
 		if had != nil && !moved && v.equal(had) {
 			v = had
@@ -95,6 +94,7 @@ func (p *published) update(reg registry.Registry, nodes []monitor.NodeState, mon
 		next.views[id] = v
 		next.primaries = append(next.primaries, v.Primary)
 	}
+	protocol.SortMaps(next.primaries, func(p wire.PrimaryEvent) string { return p.MapName })
 	old := []chan struct{}{last.changed}
 	if next.cluster != last.cluster || !slices.Equal(next.primaries, last.primaries) || newestID(next.history) != newestID(last.history) {
 		next.news = make(chan struct{})

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -25,7 +24,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		}
 		out.Cluster, out.Settings, out.Level = c.reg.Cluster, c.reg.Settings, c.reg.Level
 		s := c.status(now)
-		for _, id := range slices.Sorted(maps.Keys(c.reg.Maps)) {
+		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, s.mapView(id))
 		}
 		for _, n := range s.nodes {
@@ -33,6 +32,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		}
 		out.Refused = s.refused()
 	})
+	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
 	out.Leader, out.Unknown = leader, c.opts.Membership.Waiting()
 	out.Monitors = c.opts.Membership.Views(leader)
 	return out
@@ -71,6 +71,7 @@ func witnessesOf(heard []monitor.Witness) []wire.Witness {
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
 			AgoMS: h.Ago.Milliseconds(), There: h.There, Why: h.Why, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
+		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)
 	}
 	return out
@@ -153,6 +154,7 @@ func (s status) nodeView(n monitor.NodeState) wire.NodeView {
 	for _, g := range hb.message.Maps {
 		v.Maps = append(v.Maps, s.nodeMapView(n, g))
 	}
+	protocol.SortMaps(v.Maps, func(m wire.NodeMapView) string { return m.Name })
 	return v
 }
 

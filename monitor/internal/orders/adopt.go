@@ -30,6 +30,7 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 	for _, g := range cmd.Maps {
 		out.Maps = append(out.Maps, reg.Maps[g.Map])
 	}
+	protocol.SortMaps(out.Maps, func(m protocol.MapRecord) string { return m.Name })
 	out.Serving = o.await(ctx, followTimeout, func(*monitor.Monitor, time.Time) bool {
 		for _, g := range cmd.Maps {
 			if !o.serves(g.Map, g.Epoch) {

@@ -22,7 +22,7 @@ func createMap(ctx context.Context, o *order, c wire.MapOrder) (any, error) {
 func (o *order) createMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
 	reg, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		cmd, no := m.CreateMap(name, o.by, protocol.MapID(rand.Uint64()), now)
+		cmd, no := m.CreateMap(name, o.by, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
 		if no == nil {
 			id, cmd.Restore = cmd.Map, restore
 		}

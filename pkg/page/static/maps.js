@@ -3,7 +3,7 @@ import { switchover } from "./orders.js";
 
 const few = 10; // rows before somebody asks for more
 
-// Maps is the table of the maps: those with a problem first, then the default one.
+// Maps is the table of the maps, in the order of the view. If only a few are shown, those with a problem are among them.
 export class Maps {
   #section = document.getElementById("maps");
   #table = this.#section.querySelector("table");
@@ -21,10 +21,9 @@ export class Maps {
   show(view, meter) {
     this.#last = [view, meter];
     const urgency = { failure: 0, warning: 1, well: 2 };
-    const rank = (m) => urgency[m.health] * 2 + (m.name === "default" ? 0 : 1);
-    const found = view.maps.filter((m) => m.name.includes(this.#find.value))
-      .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name, "en", { numeric: true }));
-    list(this.#table.tBodies[0], this.#all ? found : found.slice(0, few), (m) => m.name, () => this.#row(view.may_order, meter));
+    const found = view.maps.filter((m) => m.name.includes(this.#find.value));
+    const urgent = new Set([...found].sort((a, b) => urgency[a.health] - urgency[b.health]).slice(0, few));
+    list(this.#table.tBodies[0], this.#all ? found : found.filter((m) => urgent.has(m)), (m) => m.name, () => this.#row(view.may_order, meter));
     this.#section.hidden = view.maps.length === 0;
     this.#section.querySelector(".tools").hidden = view.maps.length <= few;
     this.#more.hidden = found.length <= few;

@@ -1,0 +1,44 @@
+package main
+
+import (
+	"flag"
+	"slices"
+	"strings"
+)
+
+// asFlags returns the command line as package flag needs it. The first word that is neither a flag nor
+// its value gets a dash, unless an action came before: "status" becomes "-status".
+func asFlags(fs *flag.FlagSet, args []string) []string {
+	args = slices.Clone(args)
+	acts := false
+	for i := 0; i < len(args) && args[i] != "--"; i++ {
+		name, _, valued := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		f := fs.Lookup(name)
+		if !strings.HasPrefix(args[i], "-") {
+			// An unknown word gets its dash, too: the error then names the nearest flags.
+			if acts || name == "" || f != nil && !isAction(name) {
+				break
+			}
+			args[i] = "-" + args[i]
+		}
+		acts = acts || isAction(name)
+		if f != nil && !valued && !isSwitch(f) {
+			i++
+		}
+	}
+	return args
+}
+
+func isAction(name string) bool {
+	for _, a := range actions {
+		if a.name == strings.ReplaceAll(name, "_", "-") {
+			return true
+		}
+	}
+	return false
+}
+
+func isSwitch(f *flag.Flag) bool {
+	s, ok := f.Value.(interface{ IsBoolFlag() bool })
+	return ok && s.IsBoolFlag()
+}
