@@ -350,10 +350,25 @@ func (f *fake) killed(before, after wire.MapView) {
 func TestKillPrimary(t *testing.T) {
 	f := newFake(t)
 	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+	f.on("GET /v1/history", wire.History{Events: []registry.HistoryEvent{
+		{Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
+		{Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
+		{Epoch: 4, Map: 1, TimelineMS: map[string]float64{"serving": 22}},
+		{Epoch: 4},
+	}})
 	got := f.run(t, "-kill-primary")
 	require.Equal(t, problem.ExitDone, got.code, got.errors)
-	require.Regexp(t, `^killed app1\napp2 took over in epoch 4 after \d+ ms\n$`, got.out)
+	require.Equal(t, "killed app1\napp2 took over in epoch 4 after 97 ms\n", got.out)
 	require.Empty(t, got.errors)
+}
+
+func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
+	f := newFake(t)
+	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+	f.on("GET /v1/history", wire.History{})
+	got := f.run(t, "-kill-primary", "-timeout", "1s")
+	require.Equal(t, problem.ExitDone, got.code, got.errors)
+	require.Equal(t, "killed app1\napp2 took over in epoch 4\n", got.out)
 }
 
 func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {

@@ -12,10 +12,18 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/wake"
 	"understudy.example/pkg/wire"
 )
 
-const takeoverPoll = 20 * time.Millisecond
+const (
+	takeoverPoll = 20 * time.Millisecond
+	historyPoll  = 100 * time.Millisecond
+	// recordedWithin bounds the wait for the history. The monitor writes a takeover to it after the
+	// first answer of the new primary, or after a second.
+	recordedWithin = 5 * time.Second
+)
 
 // kill kills the process of a node. It prints no JSON.
 func (a action) kill(ctx context.Context) error { return a.killNode(ctx, a.in.operand) }
@@ -49,7 +57,6 @@ func (a action) killPrimary(ctx context.Context) error {
 	if before.Primary == "" {
 		return problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, before.Failover.Reason)
 	}
-	began := time.Now()
 	if err := a.killNode(ctx, before.Primary); err != nil {
 		return err
 	}
@@ -57,8 +64,26 @@ func (a action) killPrimary(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(a.Stdout, "%s took over in epoch %d after %d ms\n", after.Primary, after.Epoch, time.Since(began).Milliseconds())
+	_, err = fmt.Fprintf(a.Stdout, "%s took over in epoch %d%s\n", after.Primary, after.Epoch, a.duration(ctx, after))
 	return err
+}
+
+// duration returns how long the takeover took according to the history, or "" if it is not there. A
+// time measured here would differ from that in the logs and on the page.
+func (a action) duration(ctx context.Context, m wire.MapView) string {
+	ctx, cancel := context.WithTimeout(ctx, min(recordedWithin, a.in.timeout))
+	defer cancel()
+	for {
+		history, _ := a.api.History(ctx) // the takeover is certain without it
+		for _, e := range slices.Backward(history.Events) {
+			if e.Map == m.Map && e.Epoch == m.Epoch && e.TimelineMS != nil {
+				return fmt.Sprintf(" after %d ms", registry.DurationMS(e.TimelineMS))
+			}
+		}
+		if wake.Sleep(ctx, historyPoll) != nil {
+			return ""
+		}
+	}
 }
 
 // awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout

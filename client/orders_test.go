@@ -34,9 +34,9 @@ func TestOrders(t *testing.T) {
 	}{
 		{[]string{"-add-monitor", "m4=127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "the monitors are m1, m4\n"},
 		{[]string{"-remove-monitor", "m2"}, `DELETE /v1/monitors/m2`, "the monitors are m1, m4\n"},
-		{[]string{"-switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover) (sealed 2 ms, serving 12 ms)\n"},
-		{[]string{"-switchover", "-to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover) (sealed 2 ms, serving 12 ms)\n"},
-		{[]string{"-switchover", "-map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover) (sealed 2 ms, serving 12 ms)\n"},
+		{[]string{"-switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
+		{[]string{"-switchover", "-to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
+		{[]string{"-switchover", "-map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
 		{
 			[]string{"-failover", "-to", "app2", "-force", "-reason", "app1 burnt", "-primary-is-stopped"},
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true}`,

@@ -84,7 +84,7 @@ func TestEvents(t *testing.T) {
 	lines, code := f.interrupted(t, 3, "-events")
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
-	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4) (suspected 30 ms, serving 180 ms)", lines[1])
+	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4) in 180 ms (suspected 30 ms, serving 180 ms)", lines[1])
 	require.Contains(t, lines[2], "there is no primary")
 
 	lines, code = f.interrupted(t, 2, "-events", "-o", "json")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -34,6 +35,7 @@ func timeline(e registry.HistoryEvent) string {
 	return text
 }
 
+// steps returns the duration of a change of the primary, and the time of each step.
 func steps(ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
@@ -42,7 +44,7 @@ func steps(ms map[string]float64) string {
 		return cmp.Or(cmp.Compare(ms[a], ms[b]), cmp.Compare(a, b))
 	})
 	for i, name := range names {
-		names[i] = fmt.Sprintf("%s %.0f ms", name, ms[name])
+		names[i] = fmt.Sprintf("%s %.0f ms", name, math.Round(ms[name]))
 	}
-	return " (" + strings.Join(names, ", ") + ")"
+	return fmt.Sprintf(" in %d ms (%s)", registry.DurationMS(ms), strings.Join(names, ", "))
 }

@@ -131,7 +131,7 @@ func TestHistory(t *testing.T) {
 	}}))
 	require.Equal(t, `TIME                      KIND      MAP     EPOCH  NODE  DETAIL
 2026-03-04 05:06:07.089Z  joined    -       -      app1  app1 joined here
-2026-03-04 05:06:07.089Z  failover  orders  2      app2  app2 took over (down 150 ms, promoted 152 ms, serving 180 ms)
+2026-03-04 05:06:07.089Z  failover  orders  2      app2  app2 took over in 180 ms (down 150 ms, promoted 152 ms, serving 180 ms)
 `, out.String())
 }
 

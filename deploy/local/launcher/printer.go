@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -135,7 +136,7 @@ func (s *printer) flush() {
 		s.events = s.events[1:]
 		text := l.text
 		if l.ms > 0 {
-			text += fmt.Sprintf(" %.0f ms", l.ms)
+			text += fmt.Sprintf(" %.0f ms", math.Round(l.ms)) // as registry.DurationMS
 		}
 		if len(l.maps) > 1 || l.maps[0] != protocol.DefaultMapName {
 			text = nameMaps(l.maps) + text

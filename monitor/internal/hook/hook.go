@@ -54,6 +54,8 @@ type Event struct {
 	Node    string         `json:"node"`
 	Detail  string         `json:"detail"`
 	At      time.Time      `json:"at"`
+	// DurationMS is how long a change of the primary took; other events have none.
+	DurationMS int64 `json:"duration_ms,omitempty"`
 }
 
 // Options are the dependencies of a [Hook].
@@ -122,7 +124,7 @@ func isReported(kind string) bool {
 
 func eventOf(cluster string, e registry.HistoryEvent) Event {
 	name := cmp.Or(e.MapName, protocol.DefaultMapName)
-	return Event{V: 1, ID: e.ID, Event: e.Kind, Cluster: cluster, Map: name, Epoch: e.Epoch, Node: e.Node, Detail: e.Detail, At: e.At}
+	return Event{V: 1, ID: e.ID, Event: e.Kind, Cluster: cluster, Map: name, Epoch: e.Epoch, Node: e.Node, Detail: e.Detail, At: e.At, DurationMS: registry.DurationMS(e.TimelineMS)}
 }
 
 // deliver sends an event to all configured hooks.

@@ -266,3 +266,8 @@ func TestAWebhookThatRefuses(t *testing.T) {
 	h.opts.URL = ":"
 	require.Error(t, h.post(t.Context(), nil))
 }
+
+func TestAnEventHasTheDurationOfTheHistory(t *testing.T) {
+	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_answer": 700}}
+	require.EqualValues(t, 97, eventOf("c", e).DurationMS)
+}

@@ -8,7 +8,7 @@ const together = 2000; // ms: a node that fails was the primary of several maps
 const steps = {
   suspected: ["until suspected", 0], declared: ["until declared down", 1],
   asked: ["until ordered", 0], sealed: ["until the old primary had handed over", 1],
-  committed: ["until decided", 2], accepted: ["until the new primary knew", 3], serving: ["until it served", 4], first_answer: ["until its first answer", 5],
+  committed: ["until decided", 2], accepted: ["until the new primary knew", 3], serving: ["until it served", 4],
 };
 
 // History shows what has happened, the newest first, and each change of a primary with its steps.
@@ -62,13 +62,14 @@ function grouped(events, kind) {
 // key tells groups apart, and a group from itself with more events.
 const key = (group) => `${group.events[0].id} ${group.events.length}`;
 
-const length = (event) => Math.max(...Object.values(event.timeline_ms));
+// length is the duration that logs and hooks name too. The first answer may come much later, if no client asks.
+const length = (event) => event.timeline_ms.serving;
 const slowest = (group) => group.events.reduce((a, b) => (length(b) > length(a) ? b : a));
 
 function change(group) {
   const event = slowest(group), { maps } = group;
   let before = 0;
-  const phases = Object.entries(event.timeline_ms).sort((a, b) => a[1] - b[1]).map(([step, at]) => {
+  const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_answer").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
     const [name, colour] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, at - before);
     before = Math.max(before, at);
     return { name, took, class: `phase${colour}` };

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -24,6 +25,10 @@ type HistoryEvent struct {
 	// Held is how many requests waited for the new primary at the leading monitor.
 	Held int `json:"held,omitempty"`
 }
+
+// DurationMS returns how long a change of the primary took, in whole milliseconds: until the new
+// primary served. Everything that names the duration uses this one. It is 0 for other events.
+func DurationMS(timeline map[string]float64) int64 { return int64(math.Round(timeline["serving"])) }
 
 // MaxHistory bounds the events that the registry keeps.
 const MaxHistory = 1000
