@@ -97,7 +97,7 @@ func (c *Client) txn(ctx context.Context, t *kv.Txn, o settings) (*kv.TxnResult,
 // Txn carries out a transaction: conditions, and operations that are done if all of them
 // hold, or others if not. A condition that fails is no error: the result tells. Map and ID
 // of t do not count. t must not be changed until Txn returns. Options that are conditions are
-// refused: they name no key.
+// refused: they name no key. [If] makes the usual transactions.
 func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...Option) (*kv.TxnResult, error) {
 	o := settingsOf(options)
 	if len(o.conditions) > 0 {

@@ -1,0 +1,59 @@
+package e2e
+
+import (
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/understudy"
+)
+
+// The request of docs/http.md moves a job, once. The conditions of the library mean what they say.
+func TestConditionsOnSeveralKeys(t *testing.T) {
+	s := tell(t)
+	doc, err := os.ReadFile(root + "/docs/http.md")
+	require.NoError(t, err)
+	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v3/kv/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
+	require.NotNil(t, request)
+	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(s.Monitor(), "http://")}, SecretFile: s.SecretFile()})
+	require.NoError(t, err)
+	defer c.Close()
+	holds := func(condition kv.Cond) bool {
+		t.Helper()
+		res, err := c.Txn(t.Context(), understudy.If(condition).Then())
+		require.NoError(t, err)
+		return res.Succeeded
+	}
+	move := func() string {
+		t.Helper()
+		status, answer := s.call(soon, http.MethodPost, s.Monitor()+request[1], request[2])
+		require.Equal(t, http.StatusOK, status, answer)
+		return answer
+	}
+
+	require.NotContains(t, move(), "succeeded", "there is no job")
+	revision, err := c.Put(t.Context(), "waiting/7", []byte("resize"))
+	require.NoError(t, err)
+	require.True(t, holds(understudy.Unchanged("waiting/7", revision)))
+	require.False(t, holds(understudy.Unchanged("waiting/7", revision-1)))
+	require.True(t, holds(understudy.Unchanged("running/7", 0)))
+	require.False(t, holds(understudy.HasValue("running/7", nil)))
+
+	require.Regexp(t, `"succeeded": ?true`, move())
+	require.True(t, holds(understudy.Absent("waiting/7")))
+	require.False(t, holds(understudy.Present("waiting/7")))
+	require.True(t, holds(understudy.HasValue("running/7", []byte("resize"))))
+	require.False(t, holds(understudy.HasValue("running/7", []byte("other"))))
+
+	res, err := c.Txn(t.Context(), understudy.If().Then(understudy.PutFor("waiting/7", []byte("resize"), time.Hour)))
+	require.NoError(t, err)
+	require.Equal(t, time.Hour, res.Op(0).Lease.TTL)
+	require.NotContains(t, move(), "succeeded", "the job runs already")
+	require.True(t, holds(understudy.Present("waiting/7")))
+}
