@@ -1,0 +1,2 @@
+// Package examples has the test of the programs in its directories. README.md describes them.
+package examples

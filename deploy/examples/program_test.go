@@ -1,0 +1,57 @@
+package examples
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// patience bounds each wait. It is long, for the machine may be busy.
+const patience = 90 * time.Second
+
+// program is an example that runs.
+type program struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	output string // a file
+}
+
+// start starts a program, which ends with the test at the latest.
+func start(t *testing.T, path string, args ...string) *program {
+	t.Helper()
+	p := &program{t, exec.CommandContext(t.Context(), path, args...), filepath.Join(t.TempDir(), "output")}
+	out, err := os.Create(p.output)
+	require.NoError(t, err)
+	defer out.Close()
+	p.cmd.Stdout, p.cmd.Stderr = out, t.Output()
+	p.cmd.WaitDelay = time.Second
+	require.NoError(t, p.cmd.Start())
+	t.Cleanup(func() { _ = p.cmd.Wait() }) // it was killed
+	return p
+}
+
+// lines returns the whole lines that the program has printed.
+func (p *program) lines() []string {
+	p.t.Helper()
+	text, err := os.ReadFile(p.output)
+	require.NoError(p.t, err)
+	lines := strings.Split(string(text), "\n")
+	return lines[:len(lines)-1]
+}
+
+func (p *program) signal(s os.Signal) {
+	p.t.Helper()
+	require.NoError(p.t, p.cmd.Process.Signal(s))
+}
+
+func await(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for end := time.Now().Add(patience); !holds(); time.Sleep(20 * time.Millisecond) {
+		require.True(t, time.Now().Before(end), "this never came to be: %s", what)
+	}
+}

@@ -1,0 +1,97 @@
+// Queue is a worker of a job queue. Start as many as you like. Each key jobs/ID is a job: a worker
+// gives its value to a command, and stores the output as done/ID. A job that fails is moved to fail/ID.
+package main
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	u "understudy.example/pkg/understudy"
+)
+
+const (
+	keepResults = 24 * time.Hour
+	maxResult   = 1 << 20 // bytes
+)
+
+func main() {
+	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
+	limit := flag.Duration("limit", 30*time.Second, "longest time of a job, in whole seconds")
+	flag.Parse()
+	c, err := u.Open(u.Options{Monitors: strings.Split(*monitors, ",")})
+	if err != nil || flag.NArg() == 0 || *limit < time.Second || *limit%time.Second != 0 {
+		fmt.Fprintln(os.Stderr, "usage: queue [-monitors HOST:PORT,...] [-limit 30s] COMMAND [ARGUMENT...]")
+		os.Exit(2)
+	}
+	if _, err := exec.LookPath(flag.Arg(0)); err != nil { // all jobs would fail
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
+	w := worker{c, *limit, flag.Args()}
+	for ; ; time.Sleep(250 * time.Millisecond) {
+		if err := w.pass(context.Background()); err != nil {
+			fmt.Fprintln(os.Stderr, err) // no job is lost: its claim ends, and it is run again
+		}
+	}
+}
+
+type worker struct {
+	store   *u.Client
+	limit   time.Duration
+	command []string
+}
+
+// pass tries each job once, in the order of the keys.
+func (w worker) pass(ctx context.Context) error {
+	for after := ""; ; {
+		jobs, next, err := w.store.List(ctx, "jobs/", after, 20)
+		for i := 0; i < len(jobs) && err == nil; i++ {
+			err = w.try(ctx, jobs[i])
+		}
+		if after = next; err != nil || next == "" {
+			return err
+		}
+	}
+}
+
+// try runs a job, unless another worker has claimed it. The job stays in the queue until its result
+// is stored. So if this worker dies, the claim ends, and another worker runs the job.
+func (w worker) try(ctx context.Context, job u.Entry) error {
+	id := strings.TrimPrefix(job.Key, "jobs/")
+	claim, waiting := "busy/"+id, u.Unchanged(job.Key, job.Revision)
+	running, cancel := context.WithTimeout(ctx, w.limit) // begins before the claim, so it ends before it
+	defer cancel()
+	claimed, err := w.store.Txn(ctx, u.If(waiting, u.Absent(claim)).Then(u.PutFor(claim, nil, w.limit)))
+	if err != nil || !claimed.Succeeded {
+		return err
+	}
+	if deadline, _ := running.Deadline(); time.Until(deadline) < w.limit*9/10 {
+		// A pause of the cluster took the job's time. It must not fail for that.
+		return w.store.Delete(ctx, claim, u.IfRevision(claimed.Revision))
+	}
+
+	cmd := exec.CommandContext(running, w.command[0], w.command[1:]...)
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(job.Value), os.Stderr, time.Second
+	output, err := cmd.Output()
+	result := "done/" + id
+	if err == nil && len(output) > maxResult {
+		err = fmt.Errorf("the output has more than %d bytes", maxResult)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, job.Key, err)
+		result, output = "fail/"+id, job.Value
+	}
+	// A worker that has lost its claim stores nothing. So each job has one result.
+	stored, err := w.store.Txn(ctx, u.If(waiting, u.Unchanged(claim, claimed.Revision)).
+		Then(u.Delete(job.Key), u.Delete(claim), u.PutFor(result, output, keepResults)))
+	if err == nil && stored.Succeeded {
+		fmt.Println(result)
+	}
+	return err
+}

@@ -1,0 +1,94 @@
+// Shop is a web server that keeps the carts of its visitors in Understudy. Start it on several
+// machines: each can answer each visitor.
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/understudy"
+)
+
+const (
+	sessionTime = 30 * time.Minute // since the last change of the cart
+	maxCart     = 4 << 10          // bytes
+)
+
+func main() {
+	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
+	listen := flag.String("listen", "127.0.0.1:8000", "address of the shop")
+	flag.Parse()
+	c, err := understudy.Open(understudy.Options{Monitors: strings.Split(*monitors, ",")})
+	if err == nil {
+		s, mux := shop{c}, http.NewServeMux()
+		mux.HandleFunc("GET /cart", s.show)
+		mux.HandleFunc("POST /cart/{item}", s.add)
+		err = (&http.Server{Addr: *listen, Handler: mux, ReadTimeout: 10 * time.Second}).ListenAndServe()
+	}
+	fmt.Fprintln(os.Stderr, err)
+	os.Exit(1)
+}
+
+type shop struct{ store *understudy.Client }
+
+// session returns the visitor's session and cart. A new session has the revision 0, and an id that
+// the visitor did not choose.
+func (s shop) session(r *http.Request) (id string, revision understudy.Revision, cart map[string]int, err error) {
+	if cookie, err := r.Cookie("session"); err == nil && len(cookie.Value) <= 64 {
+		entry, err := s.store.Get(r.Context(), "sessions/"+cookie.Value)
+		if err == nil {
+			err = json.Unmarshal(entry.Value, &cart)
+		}
+		if !errors.Is(err, understudy.ErrNotFound) {
+			return cookie.Value, entry.Revision, cart, err
+		}
+	}
+	return rand.Text(), 0, map[string]int{}, nil
+}
+
+func (s shop) show(w http.ResponseWriter, r *http.Request) {
+	_, _, cart, err := s.session(r)
+	answer(w, cart, err)
+}
+
+func (s shop) add(w http.ResponseWriter, r *http.Request) {
+	for { // ends with the request's context at the latest
+		id, revision, cart, err := s.session(r)
+		if err != nil {
+			answer(w, nil, err)
+			return
+		}
+		cart[r.PathValue("item")]++
+		value, _ := json.Marshal(cart) // a map of numbers cannot fail
+		if len(value) > maxCart {
+			http.Error(w, "the cart is full", http.StatusRequestEntityTooLarge)
+			return
+		}
+		_, err = s.store.Put(r.Context(), "sessions/"+id, value, understudy.IfRevision(revision), understudy.TTL(sessionTime))
+		if errors.Is(err, understudy.ErrPrecondition) {
+			continue // another request of this visitor came first
+		}
+		http.SetCookie(w, &http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
+		answer(w, cart, err)
+		return
+	}
+}
+
+// answer sends the cart. A failover is no error: the library waits for the next primary.
+func answer(w http.ResponseWriter, cart map[string]int, err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		http.Error(w, "look at your cart again later", http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	_ = json.NewEncoder(w).Encode(cart) // the visitor may be gone
+}
