@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/backup"
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
@@ -33,11 +32,11 @@ func (in *invocation) checkBackup() error {
 
 // withCluster runs a backup or a restore, and prints its result to w.
 func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (backup.Result, error)) error {
-	o, unread := a.in.library()
-	dial, err := a.in.dial()
-	if err = errors.Join(err, unread); err != nil {
+	login, err := a.in.login()
+	if err != nil {
 		return err
 	}
+	o := a.in.library()
 	o.Hold = a.in.timeout
 	c, err := understudy.Open(o)
 	if err != nil {
@@ -47,7 +46,7 @@ func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (ba
 	progress := show.NewProgress(a.Stderr)
 	result, err := fn(backup.Cluster{
 		Primary: c.Service, Progress: progress.Show,
-		Standby: rpc.ClientOptions{Dial: dial, Authorization: access.Authorization(o.User, o.Password)},
+		Standby: rpc.ClientOptions{Dial: login.Dial, Authorization: login.Authorization},
 		Order: func(ctx context.Context, method, path string, message, answer any) error {
 			text, err := Order[json.RawMessage](ctx, a.api, method, path, message)
 			if err != nil {

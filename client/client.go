@@ -46,7 +46,7 @@ type Client struct {
 // all its attempts. dial makes the connections. authorization logs a user in, as
 // [access.Authorization] returns it. notice is called at most once per request, with the reason of
 // the delay.
-func newClient(monitors []string, timeout time.Duration, dial secure.Dial, authorization string, notice func(string)) *Client {
+func newClient(monitors []string, timeout time.Duration, dial secure.Dial, authorization func() string, notice func(string)) *Client {
 	return &Client{monitors: monitors, timeout: timeout, notice: notice, most: maxAnswer, http: &http.Client{
 		Transport: access.UserTransport(&http.Transport{
 			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -54,7 +54,7 @@ func nobody(t *testing.T) string {
 
 func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 	t.Helper()
-	c := newClient(monitors, timeout, new(net.Dialer).DialContext, "", func(string) {})
+	c := newClient(monitors, timeout, new(net.Dialer).DialContext, nil, func(string) {})
 	t.Cleanup(c.Close)
 	return c
 }
@@ -116,7 +116,7 @@ func TestARefusalThatStaysIsReportedWithItsCode(t *testing.T) {
 func TestTheNextMonitorIsAsked(t *testing.T) {
 	var notices []string
 	live := monitor(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
-	c := newClient([]string{nobody(t), live}, ample, new(net.Dialer).DialContext, "", func(s string) { notices = append(notices, s) })
+	c := newClient([]string{nobody(t), live}, ample, new(net.Dialer).DialContext, nil, func(s string) { notices = append(notices, s) })
 	defer c.Close()
 	for _, req := range []Request{aRead, aWrite} {
 		_, err := c.Do(t.Context(), req)

@@ -6,9 +6,9 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"sync"
 
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 )
 
@@ -43,13 +43,17 @@ func (p Process) Run(ctx context.Context) int {
 	if in.local() {
 		return p.runLocal(in)
 	}
-	dial, err := in.dial()
-	password, unread := in.password()
-	if err = errors.Join(err, unread); err != nil {
+	login, err := in.login()
+	if err != nil {
 		p.complain(err)
 		return problem.ExitFailed
 	}
-	c := newClient(in.monitors, in.timeout, dial, access.Authorization(in.user, password), func(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) })
+	var following sync.WaitGroup
+	defer following.Wait()
+	files, stop := context.WithCancel(ctx)
+	defer stop()
+	following.Go(func() { login.Run(files) })
+	c := newClient(in.monitors, in.timeout, login.Dial, login.Authorization, func(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) })
 	defer c.Close()
 	err = action{Process: p, in: in, api: c}.run(ctx)
 	if err != nil {

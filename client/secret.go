@@ -9,27 +9,14 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/secure"
 )
 
-// dial returns how to connect to the monitors.
-func (in *invocation) dial() (secure.Dial, error) {
-	plain := new(net.Dialer).DialContext
-	switch {
-	case in.user != "":
-		return secure.Verified(in.caFile, plain)
-	case in.secretFile == "":
-		return plain, nil
-	}
-	keys, err := secure.Open(secure.Options{
-		SecretFile: in.secretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: plain, Log: zerolog.Nop(),
-	})
-	if err != nil {
-		return nil, err
-	}
-	return keys.Dial, nil
+// login returns how to connect to the monitors.
+func (in *invocation) login() (*secure.Login, error) {
+	return secure.NewLogin(secure.Credentials{SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile},
+		new(net.Dialer).DialContext, zerolog.Nop())
 }
 
 // local returns true for actions that need no cluster.

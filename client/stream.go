@@ -48,11 +48,7 @@ func untilInterrupted(ctx context.Context, err error) error {
 // watch prints all keys, and then every change, until it is interrupted. The timeout applies
 // only to the first answer.
 func (a action) watch(ctx context.Context) error {
-	o, err := a.in.library()
-	if err != nil {
-		return err
-	}
-	c, err := understudy.Open(o)
+	c, err := understudy.Open(a.in.library())
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"strings"
 
 	"understudy.example/client/internal/show"
@@ -26,22 +25,9 @@ func (in *invocation) checkLogin() error {
 	return nil
 }
 
-// password reads the password of the user, if there is one.
-func (in *invocation) password() (string, error) {
-	if in.user == "" {
-		return "", nil
-	}
-	text, err := os.ReadFile(in.passwordIn)
-	if err != nil {
-		return "", fmt.Errorf("read the password: %w", err)
-	}
-	return strings.TrimSpace(string(text)), nil
-}
-
 // library returns the options of the Go library for this invocation.
-func (in *invocation) library() (understudy.Options, error) {
-	password, err := in.password()
-	return understudy.Options{Monitors: in.monitors, SecretFile: in.secretFile, User: in.user, Password: password, CAFile: in.caFile}, err
+func (in *invocation) library() understudy.Options {
+	return understudy.Options{Monitors: in.monitors, SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile}
 }
 
 // changeUser changes a user. It prints a new password alone, so that it can be written to a file. The

@@ -29,6 +29,14 @@ func NewPassword(name string) (password string, hash []byte) {
 	return password, hashOf(password)
 }
 
+// IsPasswordOf reports whether text has the form that [NewPassword] returns for a user. No beginning of
+// a password has.
+func IsPasswordOf(name, text string) bool {
+	random, ok := strings.CutPrefix(text, name+".")
+	b, err := base64.RawURLEncoding.DecodeString(random)
+	return ok && err == nil && len(b) == passwordBytes
+}
+
 // keyMark tells the credentials of public keys from those of passwords. A public key is no secret, so
 // its bytes must not be good as a password.
 const keyMark = 1

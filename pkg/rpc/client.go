@@ -24,9 +24,8 @@ type ClientOptions struct {
 	Budget      *web.Budget    // bounds the memory of answers; nil: nothing does
 	DialTimeout time.Duration  // for a connection and its upgrade; 0: 1 s
 	Questions   *Questions     // of all clients of this process; nil: of this one alone
-	// Authorization logs the client in, as [access.Authorization] returns it; empty for those
-	// with the cluster's secret, and without encryption.
-	Authorization string
+	// Authorization logs each new connection in, as [access.Authorization] returns it. It may be nil.
+	Authorization func() string
 }
 
 // Client carries calls to one process on a few connections, which it makes when they are
@@ -208,7 +207,11 @@ func (c *Client) dial(s *slot) {
 func (c *Client) connect() (*clientConn, error) {
 	ctx, cancel := context.WithTimeout(c.context, c.options.DialTimeout)
 	defer cancel()
-	conn, in, err := frame.DialAs(ctx, c.options.Dial, c.options.Authorization, c.options.Address, Path, Protocol)
+	authorization := ""
+	if c.options.Authorization != nil {
+		authorization = c.options.Authorization()
+	}
+	conn, in, err := frame.DialAs(ctx, c.options.Dial, authorization, c.options.Address, Path, Protocol)
 	if err != nil {
 		if c.context.Err() != nil {
 			err = ErrClosed

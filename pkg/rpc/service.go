@@ -95,10 +95,15 @@ func (c *Client) ask(ctx context.Context, q call) (reply, error) {
 	defer c.giveBack(&res)
 	if res.text != "" && res.text[0] == answerError {
 		refused, err := readAll(c, res.text[1:], (*kv.Decoder).Error)
-		if err == nil {
-			err = refused
+		switch {
+		case err != nil:
+			return reply{}, err
+		case refused.Code == problem.Unauthenticated:
+			// The password of this connection was dropped, and the other side is about to close it. The
+			// next connection may have a newer one. Without %w: the refusal is not final.
+			return reply{}, c.notSent(errors.New(refused.Detail))
 		}
-		return reply{}, err
+		return reply{}, refused
 	}
 	return reply{}, c.garbled(errors.New("it begins with no known byte"))
 }

@@ -74,3 +74,15 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 		})
 	}
 }
+
+// A call can arrive between the drop of a password and the end of its connection.
+func TestACallWithADroppedPasswordCanBeSentAgain(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			return nil, problem.Errorf(problem.Unauthenticated, "not valid any more")
+		}
+		_, err := s.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
+		require.ErrorIs(t, err, ErrNotSent)
+		require.Empty(t, problem.CodeOf(err))
+	})
+}

@@ -16,7 +16,6 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/access"
-	"understudy.example/pkg/wake"
 	"understudy.example/pkg/wire"
 )
 
@@ -44,7 +43,7 @@ type Options struct {
 type Keys struct {
 	opts    Options
 	key     *ecdsa.PrivateKey        // of this run of the process
-	secret  source[[]*Authority]     // only Run uses it
+	secret  source[[]*Authority]     // only reread uses it
 	own     source[*tls.Certificate] // as above
 	current atomic.Pointer[configs]  // replaced when a file has changed
 	failed  failures
@@ -79,10 +78,6 @@ func Open(o Options) (*Keys, error) {
 	return k, nil
 }
 
-// readEvery is how often the files are read. It is much shorter than the time that an operator
-// takes from one machine to the next.
-const readEvery = 2 * time.Second
-
 // Run applies changes of the files until ctx ends. An unreadable file changes nothing. Run also
 // keeps the spare connections.
 func (k *Keys) Run(ctx context.Context) error {
@@ -91,23 +86,16 @@ func (k *Keys) Run(ctx context.Context) error {
 		sparing.Go(func() { k.spares.run(ctx) })
 	}
 	defer sparing.Wait()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(wake.Until(readEvery)):
-		}
-		secret, secretErr := k.secret.read()
-		own, ownErr := k.own.read()
-		for _, err := range []error{secretErr, ownErr} {
-			if err != nil {
-				k.opts.Log.Error().Err(err).Msg("a changed file cannot be used: going on with what was read before")
-			}
-		}
-		if secret || own {
-			k.use()
-			k.opts.Log.Info().Strs("secret", k.Lines()).Msg("secret or certificate read again")
-		}
+	again(ctx, k.reread)
+	return nil
+}
+
+// reread applies changes of the files. It must not be called concurrently.
+func (k *Keys) reread() {
+	secret, own := k.secret.reread(k.opts.Log), k.own.reread(k.opts.Log)
+	if secret || own {
+		k.use()
+		k.opts.Log.Info().Strs("secret", k.Lines()).Msg("secret or certificate read again")
 	}
 }
 

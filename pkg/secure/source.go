@@ -2,9 +2,16 @@ package secure
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"os"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/wake"
 )
 
 // source is a value that is read from files, and again when they change. An error changes
@@ -45,6 +52,36 @@ func (s *source[T]) read() (changed bool, err error) {
 	return true, nil
 }
 
+// reread is read for a source that has a value. It logs the error.
+func (s *source[T]) reread(log zerolog.Logger) (changed bool) {
+	for _, name := range s.files {
+		if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
+			return false // a pipe has its text once: a second read could wait for ever
+		}
+	}
+	changed, err := s.read()
+	if err != nil {
+		log.Error().Err(err).Msg("a changed file cannot be used: going on with what was read before")
+	}
+	return changed
+}
+
+// readEvery is how often the files are read. It is much shorter than the time that an operator
+// takes from one machine to the next.
+const readEvery = 2 * time.Second
+
+// again calls read whenever the files are due, until ctx ends.
+func again(ctx context.Context, read func()) {
+	for wake.Sleep(ctx, wake.Until(readEvery)) == nil {
+		read()
+	}
+}
+
+// fixed is a source without files.
+func fixed[T any](value T) source[T] {
+	return source[T]{parse: func([][]byte) (T, error) { return value, nil }}
+}
+
 func equal(a, b [][]byte) bool {
 	for i := range a {
 		if !bytes.Equal(a[i], b[i]) {
@@ -61,7 +98,7 @@ func secretFile(name string) source[[]*Authority] {
 
 // certificateFiles is the source of an operator's own certificate; nil if there is none.
 func certificateFiles(cert, key string) source[*tls.Certificate] {
-	s := source[*tls.Certificate]{parse: func([][]byte) (*tls.Certificate, error) { return nil, nil }}
+	s := fixed[*tls.Certificate](nil)
 	if cert != "" {
 		s.files = []string{cert, key}
 		s.parse = func(texts [][]byte) (*tls.Certificate, error) {

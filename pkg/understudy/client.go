@@ -40,13 +40,18 @@ type Options struct {
 	// SecretFile is the cluster's secret file, if it uses encryption. This client may then do
 	// everything.
 	SecretFile string
-	// User and Password log this client in, in place of the secret. CAFile has the certificate by
+	// User and PasswordFile log this client in, in place of the secret. CAFile has the certificate by
 	// which it verifies the servers, as client -ca prints it. Without it those count that the
 	// system trusts.
-	User, Password, CAFile string
+	//
+	// The client follows changes of all three files, so they can be replaced while it runs. While a file is
+	// missing, empty or incomplete, it goes on with what it has read before.
+	User, PasswordFile, CAFile string
+	// Password is in place of PasswordFile. Requests fail once this password is dropped.
+	Password string
 	// Dial makes the connections; nil dials TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Log gets changes of the way to the primary. The zero value is silent.
+	// Log gets changes of the way to the primary and of the files. The zero value is silent.
 	Log zerolog.Logger
 }
 
@@ -63,6 +68,7 @@ type Client struct {
 // connection is what the clients of a cluster's maps have in common.
 type connection struct {
 	options   Options
+	login     *secure.Login
 	questions rpc.Questions // of the clients of all maps
 	views     *views
 	http      *http.Client // to monitors
@@ -95,39 +101,25 @@ func Open(o Options) (*Client, error) {
 		o.Dial = web.TCPDialer().Dial
 	}
 	o.Monitors = slices.Clone(o.Monitors)
-	switch {
-	case o.User != "" && o.SecretFile != "":
-		return nil, errors.New("a client has the cluster's secret or is a user: give one of the two")
-	case o.User != "":
-		var err error
-		if o.Dial, err = secure.Verified(o.CAFile, o.Dial); err != nil {
-			return nil, err
-		}
-		return open(o, nil), nil
-	case o.SecretFile == "":
-		return open(o, nil), nil
-	}
-	keys, err := secure.Open(secure.Options{
-		SecretFile: o.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: o.Dial, Log: o.Log,
-	})
+	login, err := secure.NewLogin(secure.Credentials{
+		SecretFile: o.SecretFile, User: o.User, Password: o.Password, PasswordFile: o.PasswordFile, CAFile: o.CAFile,
+	}, o.Dial, o.Log)
 	if err != nil {
 		return nil, err
 	}
-	o.Dial = keys.Dial
-	return open(o, keys), nil
+	return open(o, login), nil
 }
 
-// open returns a client. Without encryption keys is nil.
-func open(o Options, keys *secure.Keys) *Client {
-	c := &connection{options: o, views: newViews(o.Monitors, o.Log), clients: map[protocol.MapID]*Client{}}
+func open(o Options, login *secure.Login) *Client {
+	c := &connection{options: o, login: login, views: newViews(o.Monitors, o.Log), clients: map[protocol.MapID]*Client{}}
 	c.http = &http.Client{Transport: access.UserTransport(&http.Transport{
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
-			return o.Dial(ctx, network, address)
+			return login.Dial(ctx, network, address)
 		},
 		DisableCompression: true, IdleConnTimeout: time.Minute,
-	}, o.authorization())}
+	}, login.Authorization)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	first := c.client(protocol.DefaultMap)
 	c.running.Go(func() {
@@ -135,13 +127,9 @@ func open(o Options, keys *secure.Keys) *Client {
 			return first.failover.Open() || c.views.refusal(protocol.DefaultMap) != nil // this user may not see that map
 		})
 	})
-	if keys != nil {
-		c.running.Go(func() { _ = keys.Run(c.ctx) }) // as below
-	}
+	c.running.Go(func() { login.Run(c.ctx) })
 	return first
 }
-
-func (o Options) authorization() string { return access.Authorization(o.User, o.Password) }
 
 // client returns the client of a map.
 func (c *connection) client(id protocol.MapID) *Client {
@@ -168,7 +156,7 @@ func (c *connection) reach(ctx context.Context, id protocol.MapID) *reroute.Clie
 		View: func() (reroute.View, <-chan struct{}) { return c.views.of(id) },
 		Map:  id, Hold: c.options.Hold, Stopped: ErrClosed, Log: c.options.Log,
 		Connect: func(address string, forward bool) reroute.Node {
-			return rpc.NewClient(rpc.ClientOptions{Dial: c.options.Dial, Authorization: c.options.authorization(), Address: address, Map: id, Forward: forward, Questions: &c.questions})
+			return rpc.NewClient(rpc.ClientOptions{Dial: c.login.Dial, Authorization: c.login.Authorization, Address: address, Map: id, Forward: forward, Questions: &c.questions})
 		},
 	})
 	c.running.Go(func() { _ = m.Run(ctx) }) // it ends with the context, without an error

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/access"
@@ -49,9 +50,9 @@ func (c *cluster) addUser(o wire.UserOrder) login {
 	var added wire.UserChanged
 	require.NoError(c.t, json.Unmarshal(a.body, &added))
 	require.Empty(c.t, added.Unconfirmed)
-	dial, err := secure.Verified(c.caFile(), c.net.Host(o.Name).Dial)
+	user, err := secure.NewLogin(secure.Credentials{User: o.Name, CAFile: c.caFile()}, c.net.Host(o.Name).Dial, zerolog.Nop())
 	require.NoError(c.t, err)
-	l := login{newClient(dial), o.Name, added.Password}
+	l := login{newClient(user.Dial), o.Name, added.Password}
 	c.t.Cleanup(l.close)
 	return l
 }
