@@ -28,6 +28,7 @@ var actions = []struct {
 	{"get", "KEY", action.get},
 	{"put", "KEY=VALUE", action.put},
 	{"delete", "KEY", action.delete},
+	{"list", "", action.list},
 	{"maps", "", action.maps},
 	{"create-map", "NAME", action.createMap},
 	{"drop-map", "NAME", action.dropMap},

@@ -37,8 +37,12 @@ data
   -put K=V             set one key; -ttl 30s: delete it after that time, unless it
                        is written again
   -delete K            delete one key
+  -delete -prefix P    delete all keys that begin with P; -yes P repeats the prefix
+  -list                print the keys; -prefix P: only those that begin with P;
+                       -o json: with their values; -revision N: as they were
   -update -file F      set all keys of the key=value lines in F, or none of them,
-                       and print the map (F may be -, standard input)
+                       and print the map (F may be -, standard input). F may also
+                       have JSON, as -get-state prints it
   -get-state WHO       print a replica's map: primary, standby or a node's name
   -watch               print all keys, and then every change until Ctrl-C;
                        -prefix P: only keys that begin with P
@@ -143,13 +147,14 @@ type invocation struct {
 	file     string
 	order    wire.ChangeOrder // of -switchover and -failover
 	freeze   time.Duration    // of -freeze
-	prefix   string           // of -watch
+	prefix   string           // of -watch, -list and -delete
+	byPrefix bool             // -prefix was given, maybe empty
 	mapName  string           // of data and of changes of the primary; empty: the default map
-	yes      string           // of -drop-map
+	yes      string           // of -drop-map and -delete
 	from     string           // of -restore
 	replace  bool             // of -restore
 	key      string           // of writes
-	revision uint64           // of -get; 0: the present one
+	revision uint64           // of -get and -list; 0: the present one
 	ttl      time.Duration    // of -put; 0: for ever
 	monitors []string
 	timeout  time.Duration
@@ -211,6 +216,9 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	if err := in.checkCompanions(fs); err != nil {
 		return nil, err
 	}
+	if err := in.checkPrefix(); err != nil {
+		return nil, err
+	}
 	in.order.Map = in.mapName
 	timed := false
 	fs.Visit(func(f *flag.Flag) { timed = timed || f.Name == "timeout" })
@@ -235,6 +243,7 @@ func (in *invocation) chooseAction(fs *flag.FlagSet) error {
 	var chosen []string
 	fs.Visit(func(f *flag.Flag) {
 		name := strings.ReplaceAll(f.Name, "_", "-")
+		in.byPrefix = in.byPrefix || name == "prefix"
 		for _, a := range actions {
 			if a.name == name && (a.operand != "" || f.Value.String() != "false") {
 				chosen = append(chosen, name)
@@ -295,7 +304,9 @@ func (in *invocation) checkOperand() error {
 	case "backup", "restore":
 		err = in.checkBackup()
 	case "get", "delete":
-		in.operand, err = kv.ParseKeyText(in.operand)
+		if !in.byPrefix {
+			in.operand, err = kv.ParseKeyText(in.operand)
+		}
 	case "put":
 		_, _, err = splitPair(in.operand)
 	case "maintenance":
@@ -312,18 +323,18 @@ func (in *invocation) checkOperand() error {
 // companions lists the options that need particular actions.
 var companions = map[string][]string{
 	"to":                 {"switchover", "failover"},
-	"map":                {"get", "put", "delete", "update", "get-state", "watch", "switchover", "failover", "kill-primary", "add-user", "backup", "restore"},
+	"map":                {"get", "put", "delete", "list", "update", "get-state", "watch", "switchover", "failover", "kill-primary", "add-user", "backup", "restore"},
 	"from":               {"restore"},
 	"replace":            {"restore"},
 	"can":                {"add-user"},
 	"cert":               {"add-user", "new-password"},
-	"yes":                {"drop-map"},
+	"yes":                {"drop-map", "delete"},
 	"force":              {"failover", "maintenance", "set", "adopt", "adopt-all"},
 	"reason":             {"switchover", "failover", "adopt", "adopt-all"},
 	"primary-is-stopped": {"failover", "drop-map"},
 	"for":                {"freeze"},
-	"prefix":             {"watch"},
-	"revision":           {"get"},
+	"prefix":             {"watch", "list", "delete"},
+	"revision":           {"get", "list"},
 	"ttl":                {"put"},
 	"idempotency-key":    {"update", "put", "delete"},
 }

@@ -46,20 +46,16 @@ func (a action) key() understudy.Option {
 
 // update sets the keys of a file. It reads the whole file before it sends anything.
 func (a action) update(ctx context.Context) error {
-	changes, err := readPairs(a.in.file, a.Stdin)
+	t, err := readUpdate(a.in.file, a.Stdin)
 	if err != nil {
 		return fmt.Errorf("%w (nothing was sent)", err)
 	}
 	return a.withMap(ctx, func(c *understudy.Client) error {
-		set := make(map[string]*string, len(changes))
-		for key, value := range changes {
-			set[key] = &value
-		}
-		revision, err := c.Update(ctx, set, a.key())
+		res, err := c.Txn(ctx, t, a.key())
 		if err != nil {
 			return a.withHint(err)
 		}
-		state, err := c.State(ctx, understudy.Session(revision))
+		state, err := c.State(ctx, understudy.Session(res.Revision))
 		if err != nil {
 			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
 		}
@@ -75,16 +71,11 @@ func (a action) withHint(err error) error {
 	return err
 }
 
-// readable returns the map for the JSON output. A value that is not text becomes {"base64":
-// "…"}.
+// readable returns the map for the JSON output.
 func readable(state map[string]string) map[string]any {
 	out := make(map[string]any, len(state))
 	for key, value := range state {
-		if utf8.ValidString(value) {
-			out[kv.KeyText(key)] = value
-		} else {
-			out[kv.KeyText(key)] = map[string]string{"base64": base64.StdEncoding.EncodeToString([]byte(value))}
-		}
+		out[kv.KeyText(key)] = show.Value(value)
 	}
 	return out
 }
@@ -119,6 +110,9 @@ func (a action) put(ctx context.Context) error {
 }
 
 func (a action) delete(ctx context.Context) error {
+	if a.in.byPrefix {
+		return a.deletePrefix(ctx)
+	}
 	return a.write(ctx, "deleted", kv.Op{Kind: kv.OpDelete, Key: a.in.operand})
 }
 
@@ -136,7 +130,7 @@ func (a action) write(ctx context.Context, did string, op kv.Op) error {
 				Key      string      `json:"key"`
 				Revision kv.Revision `json:"revision"`
 				Copies   int         `json:"copies"`
-			}{op.Key, res.Revision, res.Copies})
+			}{kv.KeyText(op.Key), res.Revision, res.Copies})
 		}
 		_, err = fmt.Fprintf(a.Stdout, "%s %q at revision %s, copies: %d\n", did, op.Key, res.Revision, res.Copies)
 		return err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"unicode/utf8"
 
@@ -28,37 +27,6 @@ var (
 	errPairsTooLarge = errors.New("the file is larger than 8 MiB: split it")
 	errNoPairs       = errors.New("the file has no key=value lines")
 )
-
-// readPairs reads the named file of key=value lines; "-" is stdin. One invalid line makes the whole
-// file invalid, and the error has its number. It checks the size before it reads.
-func readPairs(name string, stdin io.Reader) (map[string]string, error) {
-	if name == "-" {
-		return namedPairs("standard input", stdin)
-	}
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err // the error has the file's name
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	switch {
-	case err != nil:
-		return nil, err
-	case info.IsDir():
-		return nil, fmt.Errorf("%s is a directory: name a file of key=value lines", name)
-	case info.Size() > maxPairs:
-		return nil, fmt.Errorf("%s: %w", name, errPairsTooLarge)
-	}
-	return namedPairs(name, f)
-}
-
-func namedPairs(name string, r io.Reader) (map[string]string, error) {
-	m, err := parsePairs(r)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
-	}
-	return m, nil
-}
 
 // parsePairs reads key=value lines. Each line is split at its first "=". Blank lines and lines that
 // begin with # are ignored. Lines may end in CRLF, and the file may begin with a byte order

@@ -86,27 +86,30 @@ func TestReadFile(t *testing.T) {
 	dir := t.TempDir()
 	good := filepath.Join(dir, "good")
 	require.NoError(t, os.WriteFile(good, []byte("name=Ada\n"), 0o600))
-	m, err := readPairs(good, nil)
+	got, err := readUpdate(good, nil)
 	require.NoError(t, err)
-	require.Equal(t, map[string]string{"name": "Ada"}, m)
+	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "name", Value: "Ada"}}, got.Then)
 
-	m, err = readPairs("-", strings.NewReader("id=1"))
+	got, err = readUpdate("-", strings.NewReader("{user}.id=1"))
 	require.NoError(t, err)
-	require.Equal(t, map[string]string{"id": "1"}, m)
+	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "{user}.id", Value: "1"}}, got.Then)
 
-	_, err = readPairs("-", strings.NewReader("id"))
+	_, err = readUpdate("-", failing{})
+	require.EqualError(t, err, "standard input: broken pipe")
+
+	_, err = readUpdate("-", strings.NewReader("id"))
 	require.EqualError(t, err, `standard input: line 1: "id" has no "=": write key=value`)
-	_, err = readPairs(filepath.Join(dir, "missing"), nil)
+	_, err = readUpdate(filepath.Join(dir, "missing"), nil)
 	require.ErrorIs(t, err, os.ErrNotExist)
-	_, err = readPairs(dir, nil)
+	_, err = readUpdate(dir, nil)
 	require.ErrorContains(t, err, "is a directory: name a file of key=value lines")
 }
 
-func TestReadFileDoesNotReadALargeFile(t *testing.T) {
+func TestALargeFileIsRefused(t *testing.T) {
 	large := filepath.Join(t.TempDir(), "large")
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
 	require.NoError(t, os.Truncate(large, maxPairs+1)) // sparse
-	_, err := readPairs(large, nil)
+	_, err := readUpdate(large, nil)
 	require.ErrorIs(t, err, errPairsTooLarge)
 	require.ErrorContains(t, err, large)
 }

@@ -187,10 +187,10 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 	require.Contains(t, got.errors, "no answer within 200ms")
 
 	got = f.run(t, "-watch", "-prefix", strings.Repeat("p", 2000))
-	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "a key has at most 1024 bytes")
+	require.Equal(t, problem.ExitUsage, got.code)
+	require.Contains(t, got.errors, "a key has 1 to 1024 bytes")
 
 	got = f.run(t, "-get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "-prefix belongs to -watch, and the action is -get")
+	require.Contains(t, got.errors, "-prefix belongs to -watch and -list and -delete, and the action is -get")
 }

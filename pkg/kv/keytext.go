@@ -17,6 +17,11 @@ func KeyText(key string) string {
 	if utf8.ValidString(key) && !strings.HasPrefix(key, binaryKey) {
 		return key
 	}
+	return BinaryKeyText(key)
+}
+
+// BinaryKeyText returns the form of [KeyText] for keys that are not text. [ParseKeyText] takes it for any key.
+func BinaryKeyText(key string) string {
 	return binaryKey + base64.RawURLEncoding.EncodeToString([]byte(key))
 }
 

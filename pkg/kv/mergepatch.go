@@ -12,11 +12,12 @@ import (
 // delete. It is stricter than encoding/json, which accepts duplicate keys, invalid UTF-8 and half a
 // surrogate pair, and loses data silently. Every error is a bad_request. It names the key or the
 // byte, and says what would be correct.
-func ParsePatch(text []byte) (map[string]*string, error) {
-	if err := CheckUTF8(text); err != nil {
+func ParsePatch(text []byte) (map[string]*string, error) { return (&patchParser{text: text}).parse() }
+
+func (p *patchParser) parse() (map[string]*string, error) {
+	if err := CheckUTF8(p.text); err != nil {
 		return nil, err
 	}
-	p := patchParser{text: text}
 	p.space()
 	if !p.take('{') {
 		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.found())
@@ -31,7 +32,7 @@ func ParsePatch(text []byte) (map[string]*string, error) {
 			return nil, err
 		}
 	}
-	if p.space(); p.at < len(text) {
+	if p.space(); p.at < len(p.text) {
 		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else", p.found(), p.at)
 	}
 	return out, nil
@@ -58,8 +59,9 @@ func invalidPatch(format string, args ...any) error {
 
 // patchParser is a position in the text of an object.
 type patchParser struct {
-	text []byte
-	at   int
+	text   []byte
+	at     int
+	binary bool // a value may be {"base64": "…"}
 }
 
 // member parses a key and its value, with the white space around them.
@@ -91,6 +93,9 @@ func (p *patchParser) value(key string) (*string, error) {
 	if p.peek() == '"' {
 		s, err := p.str()
 		return &s, err
+	}
+	if p.binary && p.peek() == '{' {
+		return p.bytes(key)
 	}
 	if p.word("null") {
 		p.at += len("null")
