@@ -27,11 +27,15 @@ func main() {
 
 // launch builds the programs and executes the launcher. It returns only after an error.
 func launch() error {
-	dir, err := build.Programs(context.Background(), "./monitor", "./appnode", "./client", "./deploy/local/launcher")
+	programs := []string{"./deploy/local/launcher", "./monitor", "./appnode", "./client"}
+	if wantsMemory(os.Args[1:]) {
+		programs = []string{"./deploy/local/memory", "./client"}
+	}
+	dir, err := build.Programs(context.Background(), programs...)
 	if err != nil {
 		return err
 	}
-	launcher := filepath.Join(dir, "launcher")
+	launcher := filepath.Join(dir, filepath.Base(programs[0]))
 	if err := syscall.Exec(launcher, append([]string{launcher}, os.Args[1:]...), os.Environ()); err != nil {
 		return fmt.Errorf("start the launcher: %w", err)
 	}

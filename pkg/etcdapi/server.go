@@ -159,6 +159,16 @@ type peerInfo struct {
 	conn *connection
 }
 
+// ConnOf returns the connection of a call over gRPC, or nil.
+func ConnOf(ctx context.Context) net.Conn {
+	if p, ok := peer.FromContext(ctx); ok {
+		if info, ok := p.AuthInfo.(peerInfo); ok {
+			return info.conn.Conn
+		}
+	}
+	return nil
+}
+
 // AuthType implements [credentials.AuthInfo].
 func (peerInfo) AuthType() string { return "understudy" }
 

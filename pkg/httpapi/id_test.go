@@ -52,7 +52,7 @@ func TestAWriteIsCarriedOutOnce(t *testing.T) {
 // told.
 func TestTheKeyOfAnAnswerIsTaken(t *testing.T) {
 	s := newScene(t)
-	id := kv.ID{Session: [16]byte{1, 2}, Birth: 7, Serial: 9}
+	id := kv.ID{Session: [16]byte{1, 2}, Birth: 1, Serial: 9}
 	s.err = &problem.Error{Code: problem.OutcomeUnknown, Detail: "unknown", Key: id.AsKey()}
 	w := s.do("PUT", "/v1/kv/a", "1")
 	refused(t, w, http.StatusGatewayTimeout, problem.OutcomeUnknown, "unknown")

@@ -99,8 +99,12 @@ func (s *scene) content() map[string]string {
 	res, err := s.Service.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(s.t, err)
 	out := map[string]string{}
-	for _, e := range res.Entries {
-		out[e.Key] = e.Value
+	for more := true; more; more = !res.Last() {
+		page, err := res.Next(s.t.Context())
+		require.NoError(s.t, err)
+		for _, e := range page {
+			out[e.Key] = e.Value
+		}
 	}
 	return out
 }

@@ -12,6 +12,16 @@ import (
 // MaxLeases bounds the leases of a map.
 const MaxLeases = 200_000
 
+// Lasts returns how long a lease lasts. If a lock can hang on it, that is more than the holder was
+// told: the holder's clock may be slower, and it counts from the answer, which may have taken a second.
+// etcd's Go client looks only once a second whether the time is over.
+func Lasts(ttl time.Duration, lock bool) time.Duration {
+	if !lock {
+		return ttl
+	}
+	return ttl + ttl/100 + 2*time.Second
+}
+
 type lease struct {
 	ttl    time.Duration
 	single bool // it was granted for one key, and ends when no key has it any more

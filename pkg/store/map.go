@@ -11,11 +11,17 @@
 package store
 
 import (
+	"time"
+
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 )
+
+// KeepHistory is how long a primary lets changes be read and watched at least, unless they take too
+// much memory.
+const KeepHistory = 10 * time.Minute
 
 // degree of the B-tree. The first change after a view copies one node on each level. So
 // the nodes are smaller than would be best for lookups.

@@ -44,4 +44,8 @@
 //
 // [Client.Watch] yields the state and then every change of it, in order, each
 // once, and goes on through failovers.
+//
+// # Testing
+//
+// Package understudytest has a cluster in memory for the tests of your program.
 package understudy

@@ -9,16 +9,17 @@ import (
 	"time"
 
 	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/understudy/understudytest"
 )
 
-// Example writes and reads a key of a cluster that is played in memory. An
+// Example writes and reads a key of a cluster in memory. An
 // application's options are
 //
 //	understudy.Options{Monitors: []string{"127.0.0.1:8080"}}
 func Example() {
-	options, stop := understudy.FakeCluster()
-	defer stop()
-	c, err := understudy.Open(options)
+	cluster := understudytest.Start(nil)
+	defer cluster.Close()
+	c, err := understudy.Open(cluster.Options())
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -6,13 +6,14 @@ import (
 	"log"
 
 	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/understudy/understudytest"
 )
 
 // ExampleIf moves a job from one key to another. Two workers have read it, and only one gets it.
 func ExampleIf() {
-	options, stop := understudy.FakeCluster()
-	defer stop()
-	c, err := understudy.Open(options)
+	cluster := understudytest.Start(nil)
+	defer cluster.Close()
+	c, err := understudy.Open(cluster.Options())
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -14,11 +14,17 @@ func WithConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
+// ConnOf returns the connection of a request, or nil.
+func ConnOf(ctx context.Context) net.Conn {
+	conn, _ := ctx.Value(connKey{}).(net.Conn)
+	return conn
+}
+
 // hasEnded returns true if the sender of a request has closed its connection. net/http cancels
 // the context then too, but only after another goroutine has run. For connections other than
 // sockets the result is false.
 func hasEnded(ctx context.Context) bool {
-	conn, ok := ctx.Value(connKey{}).(syscall.Conn)
+	conn, ok := ConnOf(ctx).(syscall.Conn)
 	if !ok {
 		return false
 	}

@@ -9,9 +9,6 @@ import (
 )
 
 const (
-	// keepHistory is how long changes can be read and watched at least, unless they take too much
-	// memory.
-	keepHistory = 10 * time.Minute
 	// markEvery is how often a primary notes which revision the map has.
 	markEvery = 30 * time.Second
 	// keepStage is how long the keys of a restore stay after its last step. The restore of a cluster
@@ -77,7 +74,7 @@ func (g *ownEpoch) outdated(now time.Time) kv.Revision {
 	if n := len(g.marks); n == 0 || now.Sub(g.marks[n-1].at) >= markEvery {
 		g.marks = append(g.marks, mark{now, g.newest.Revision()})
 	}
-	for now.Sub(g.marks[0].at) > keepHistory {
+	for now.Sub(g.marks[0].at) > store.KeepHistory {
 		g.forget, g.marks = g.marks[0].revision, g.marks[1:]
 	}
 	to := g.forget

@@ -15,6 +15,7 @@ import (
 
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/store"
 )
 
 // Each of these writes fills a batch alone. What the primary writes by itself has its turn nevertheless: leases
@@ -72,13 +73,13 @@ func TestAnIdleMapForgetsItsHistory(t *testing.T) {
 	inPair(t, func(t *testing.T, r *rig, a, b *member) {
 		a.fill("k", 30<<10)
 		a.fill("k", 30<<10)
-		time.Sleep(keepHistory + 3*markEvery)
+		time.Sleep(store.KeepHistory + 3*markEvery)
 		for _, m := range []*member{a, b} {
 			_, bytes := m.state().History()
 			require.Less(t, bytes, int64(10<<10), m.name)
 		}
 		last := a.seq()
-		time.Sleep(keepHistory)
+		time.Sleep(store.KeepHistory)
 		require.Equal(t, last, a.seq())
 	})
 }

@@ -53,15 +53,7 @@ type leaseTime struct {
 	lock bool
 }
 
-// lasts returns how long a lease lasts. With a lock, that is more than the holder was told: the
-// holder's clock may be slower, and it counts from the answer, which may have taken a second. etcd's Go
-// client looks only once a second whether the time is over.
-func (t leaseTime) lasts() time.Duration {
-	if !t.lock {
-		return t.ttl
-	}
-	return t.ttl + t.ttl/100 + 2*time.Second
-}
+func (t leaseTime) lasts() time.Duration { return store.Lasts(t.ttl, t.lock) }
 
 // begin starts the full time of all leases of a map. A new primary knows neither when they were
 // renewed, nor which of them are locks.

@@ -13,6 +13,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 )
 
 // A standby that was filled by a snapshot has the changes from before it, too. What the map has
@@ -148,7 +149,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 			a.write("busy", "v")
 			time.Sleep(markEvery)
 		}
-		time.Sleep(keepHistory)
+		time.Sleep(store.KeepHistory)
 		a.write("busy", "v")
 		r.sameState(a, b)
 		from, _ := b.state().History()
@@ -182,7 +183,7 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 		time.Sleep(markEvery)
 		a.write("mark", "")
 		before := a.seq()
-		time.Sleep(2 * keepHistory)
+		time.Sleep(2 * store.KeepHistory)
 		a.write("later", "")
 		r.eventually("the history is short", func() bool {
 			from, _ := b.state().History()

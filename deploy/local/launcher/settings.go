@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -37,6 +38,10 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the others use the ports after it")
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, with a secret in the directory")
 	fs.StringVar(&s.profile, "profile", "", "`file` of the nodes' profile (default: a sample person record)")
+	// This is for the help: with the flag, deploy/local does not start this program.
+	fs.BoolFunc("memory", "in place of a cluster, run one process without a disk, for the tests of your programs; see -memory -help", func(string) error {
+		return errors.New("write go run ./deploy/local -memory")
+	})
 	if err := parse(fs, args); err != nil {
 		return s, err
 	}

@@ -1,0 +1,67 @@
+// Command memory is what go run ./deploy/local -memory runs: the cluster of package understudytest
+// on a port of this machine, for the tests of programs in any language.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/understudy/understudytest"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	code, err := run(ctx, os.Args[1:], os.Stdout)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "local -memory: "+err.Error())
+	}
+	os.Exit(code)
+}
+
+// run serves until ctx ends, and returns the exit code.
+func run(ctx context.Context, args []string, out io.Writer) (int, error) {
+	fs := flag.NewFlagSet("local -memory", flag.ContinueOnError)
+	fs.SetOutput(out)
+	memory := fs.Bool("memory", true, "one process without a disk, for the tests of your programs")
+	port := fs.Int("port", 8080, "port to listen on; 0 for any free one")
+	maps := fs.String("maps", "", "`names` of further maps to create, for example orders,users")
+	switch err := daemon.ParseFlags(fs, args); {
+	case errors.Is(err, flag.ErrHelp):
+		return problem.ExitDone, nil
+	case err != nil:
+		return problem.ExitUsage, err
+	case !*memory:
+		return problem.ExitUsage, errors.New("for a real cluster, leave out -memory")
+	case *port < 0 || *port > 65535:
+		return problem.ExitUsage, fmt.Errorf("-port %d is out of range: 0 to 65535", *port)
+	}
+	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprint("127.0.0.1:", *port))
+	if err != nil {
+		return problem.ExitFailed, fmt.Errorf("%w: choose another port with -port", err)
+	}
+	cluster := understudytest.Start(ln)
+	defer cluster.Close()
+	for name := range strings.FieldsFuncSeq(*maps, func(r rune) bool { return r == ',' }) {
+		if err := cluster.CreateMap(name); err != nil {
+			return problem.ExitUsage, fmt.Errorf("-maps: %w", err)
+		}
+	}
+	fmt.Fprintf(out, `ready at http://%[1]s
+The data is in memory only; Ctrl-C stops. Try, from another terminal:
+  curl -X PUT -d Ada http://%[1]s/v1/kv/name
+  curl -X POST http://%[1]s/v1/faults/failover   # or hang, lose-answer, hang-after-write, resume
+`, ln.Addr())
+	<-ctx.Done()
+	return problem.ExitDone, nil
+}

@@ -1,0 +1,109 @@
+package understudytest
+
+import (
+	"context"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/reroute"
+)
+
+// replica is a map behind the faults of its cluster. It never waits for the end of one: package reroute
+// holds the requests and sends them again, as in a cluster.
+type replica struct {
+	*Cluster
+	id protocol.MapID
+}
+
+func (c *Cluster) replica(id protocol.MapID) reroute.Own { return replica{c, id} }
+
+// serving returns the map if it answers now. mu is held.
+func (r replica) serving() (*namedMap, error) {
+	m, err := r.find(r.id)
+	if err != nil {
+		return nil, err
+	}
+	return m, r.faults.refusal()
+}
+
+// open is serving for callers that do not hold mu.
+func (r replica) open() (*namedMap, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.serving()
+}
+
+// Serves implements [reroute.Own].
+func (r replica) Serves(context.Context) error {
+	_, err := r.open()
+	return err
+}
+
+// Txn implements [kv.Service]. It holds mu, so that no write is applied after Hang has returned.
+func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	m, err := r.serving()
+	if err != nil {
+		return nil, err
+	}
+	res, err := m.Txn(ctx, t)
+	if err == nil && t.Writes() {
+		err = r.faults.afterWrite(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return res, nil
+}
+
+// Range implements [kv.Service].
+func (r replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
+	m, err := r.open()
+	if err != nil {
+		return nil, err
+	}
+	if view, _ := m.State(); q.Level == kv.Session && q.Least > view.Revision() {
+		return nil, problem.RetryLater(problem.Overloaded, "the map has not reached revision %s yet: it is at %s", q.Least, view.Revision())
+	}
+	return m.Range(ctx, q)
+}
+
+// Lease implements [kv.Service].
+func (r replica) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	m, err := r.open()
+	if err != nil {
+		return nil, err
+	}
+	return m.Lease(ctx, q)
+}
+
+// Watch implements [kv.Service].
+func (r replica) Watch(ctx context.Context, q *kv.WatchRequest) (kv.Watcher, error) {
+	m, err := r.open()
+	if err != nil {
+		return nil, err
+	}
+	w, err := m.Watch(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return watcher{w, r}, nil
+}
+
+// watcher reports no progress while its map has no primary.
+type watcher struct {
+	kv.Watcher
+	from replica
+}
+
+// Next implements [kv.Watcher].
+func (w watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	e, err := w.Watcher.Next(ctx, quiet)
+	if err == nil && len(e.Entries) == 0 {
+		err = w.from.Serves(ctx)
+	}
+	return e, err
+}

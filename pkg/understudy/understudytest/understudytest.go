@@ -1,0 +1,150 @@
+// Package understudytest provides a cluster in memory, for the tests of programs that use Understudy.
+//
+//	func TestShop(t *testing.T) {
+//		shop := NewShop(understudytest.New(t))
+//		…
+//	}
+//
+// The client is the real one, and so are the data model and the HTTP interface behind it: conditions,
+// transactions, watches, earlier revisions, keys that end, repeated writes, and their limits. There is
+// no replication and no disk. To cause faults, keep the [Cluster]:
+//
+//	cluster := understudytest.NewCluster(t)
+//	shop := NewShop(cluster.Client())
+//	cluster.Failover()
+//
+// Both work in a bubble of [testing/synctest] if they are called in it. Then a test does not
+// really wait for a key to end, or for a request to give up.
+package understudytest
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"understudy.example/pkg/access"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/wake"
+)
+
+// New returns a client of an empty cluster in memory. Both end with the test.
+func New(t testing.TB) *understudy.Client { return NewCluster(t).Client() }
+
+// NewCluster returns an empty cluster in memory, which ends with the test. It opens no port.
+func NewCluster(t testing.TB) *Cluster {
+	c := Start(nil)
+	t.Cleanup(c.Close)
+	return c
+}
+
+// Cluster acts as a monitor and two nodes, app1 and app2, at one address. Its methods may be called
+// concurrently.
+type Cluster struct {
+	id, address string
+	network     *memnet.Net // nil: it has a port of the machine
+	port        *endpoint.Endpoint
+	group       *daemon.Group
+	changed     wake.Signal // of the maps or their primary
+
+	mu      sync.Mutex // guards the fields below
+	maps    map[protocol.MapID]*namedMap
+	created protocol.MapID // maps so far: no id is used twice
+	epoch   protocol.Epoch // of all maps
+	faults  faults
+	clients []*understudy.Client
+}
+
+// Start starts an empty cluster, for callers without a test. It serves HTTP, the API of etcd and the Go
+// library on ln, or with nil on a network in memory. The caller must call [Cluster.Close].
+func Start(ln net.Listener) *Cluster {
+	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}}
+	c.add(protocol.DefaultMapName)
+	if ln == nil {
+		c.network = memnet.New(1)
+		ln = must(c.network.Host("memory").Listen(context.Background(), "memory:8080"))
+	}
+	c.address = ln.Addr().String()
+	o := daemon.DefaultOptions()
+	o.Name, o.Listen = "memory", c.address
+	c.port = endpoint.New(endpoint.Options{
+		Options: o, Users: new(access.Users), Metrics: prometheus.NewRegistry(),
+		Reach: c.reach, Own: c.replica, MapNamed: c.mapNamed, Size: c.size, Cluster: func() string { return c.id },
+	})
+	c.addPaths()
+	c.group = daemon.NewGroup(context.Background(), o.Log)
+	c.group.Go("clock", c.passTime)
+	c.port.Start(c.group, ln)
+	return c
+}
+
+// Options returns what [understudy.Open] needs, for a program that opens its client itself, or
+// with another Hold. Their Dial also serves for clients of HTTP and of etcd.
+func (c *Cluster) Options() understudy.Options {
+	o := understudy.Options{Monitors: []string{c.address}, Dial: new(net.Dialer).DialContext}
+	if c.network != nil {
+		o.Dial = c.network.Host("client").Dial
+	}
+	return o
+}
+
+// Client returns a new client, which is closed with the cluster.
+func (c *Cluster) Client() *understudy.Client {
+	client := must(understudy.Open(c.Options()))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.clients = append(c.clients, client)
+	return client
+}
+
+// Close ends the cluster, and the clients that [Cluster.Client] has returned. Nothing is left of them
+// when it returns.
+func (c *Cluster) Close() {
+	c.mu.Lock()
+	clients := c.clients
+	c.clients = nil
+	c.mu.Unlock()
+	for _, client := range clients {
+		client.Close()
+	}
+	c.group.Stop()
+	if c.network != nil {
+		c.network.Close() // else the port would give other clients time to leave
+	}
+	_ = c.group.Wait() // it can only say that the listener was closed
+}
+
+// passTime moves the clocks of the maps until ctx ends. As in a cluster, they stand still without a
+// primary: no holder could renew a lease then.
+func (c *Cluster) passTime(ctx context.Context) error {
+	for last := time.Now(); wake.Sleep(ctx, fakemap.MaxStep/2) == nil; {
+		c.mu.Lock()
+		now := time.Now()
+		if c.faults.refusal() == nil {
+			for _, m := range c.maps {
+				m.Pass(min(now.Sub(last), fakemap.MaxStep))
+			}
+		}
+		last = now
+		c.mu.Unlock()
+	}
+	return nil
+}
+
+// must is for calls whose arguments are this package's own.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(fmt.Sprintf("understudytest: %v", err))
+	}
+	return v
+}

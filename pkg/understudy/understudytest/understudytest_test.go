@@ -1,0 +1,218 @@
+package understudytest_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/understudy/understudytest"
+)
+
+// TestMemoryAnswersAsACluster in deploy/e2e/bubble compares the answers with those of real daemons.
+
+func TestEachClusterIsNew(t *testing.T) {
+	for range 2 {
+		revision, err := understudytest.New(t).Put(t.Context(), "name", []byte("Ada"), understudy.IfAbsent())
+		require.NoError(t, err)
+		require.EqualValues(t, 2, revision)
+	}
+}
+
+// Each write is applied once, and the watch sees each once, whatever faults come meanwhile.
+func TestNoFaultReachesTheLibrary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const writes = 200
+		cluster := understudytest.NewCluster(t)
+		c := cluster.Client()
+		var work sync.WaitGroup
+		defer work.Wait()
+		work.Go(func() {
+			for range 20 {
+				for _, fault := range []func(){cluster.Failover, cluster.LoseAnswer, cluster.HangAfterWrite, cluster.Resume, cluster.Hang, cluster.Resume} {
+					time.Sleep(70 * time.Millisecond)
+					fault()
+				}
+			}
+		})
+		work.Go(func() {
+			for i := range writes {
+				if _, err := c.Put(t.Context(), "n", []byte(strconv.Itoa(i))); err != nil {
+					t.Error(err)
+				}
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+		seen := 0
+		for event, err := range c.Watch(t.Context(), "", understudy.Since(1)) {
+			require.NoError(t, err)
+			require.Equal(t, []understudy.Change{{Key: "n", Value: []byte(strconv.Itoa(seen)), Revision: understudy.Revision(seen + 2)}}, event.Changes)
+			if seen++; seen == writes {
+				break
+			}
+		}
+	})
+}
+
+func TestAKeyNeverEndsEarly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := understudytest.New(t)
+		for range 10 {
+			time.Sleep(33 * time.Millisecond) // at other moments between two steps of the clock
+			revision, err := c.Put(t.Context(), "a", nil, understudy.TTL(time.Second))
+			require.NoError(t, err)
+			began := time.Now()
+			for event, err := range c.Watch(t.Context(), "a", understudy.Since(revision)) {
+				require.NoError(t, err)
+				require.True(t, event.Changes[0].Deleted)
+				break
+			}
+			require.WithinRange(t, time.Now(), began.Add(time.Second), began.Add(1500*time.Millisecond))
+		}
+	})
+}
+
+func TestRevisionsAndAnswersAreKeptForTenMinutes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := understudytest.New(t)
+		put := func(key string) understudy.Revision {
+			revision, err := c.Put(t.Context(), "a", nil, understudy.IdempotencyKey(key))
+			require.NoError(t, err)
+			return revision
+		}
+		first, _ := put("first"), put("second")
+		time.Sleep(10*time.Minute - time.Second)
+		_, err := c.Get(t.Context(), "a", understudy.At(first))
+		require.NoError(t, err)
+		require.Equal(t, first, put("first"))
+
+		time.Sleep(time.Minute)
+		_, err = c.Get(t.Context(), "a", understudy.At(first))
+		require.Equal(t, problem.Compacted, problem.CodeOf(err))
+		require.Greater(t, put("first"), first)
+	})
+}
+
+func TestTheLimitOfMaps(t *testing.T) {
+	cluster := understudytest.NewCluster(t)
+	for i := 1; i < protocol.MaxMaps; i++ {
+		require.NoError(t, cluster.CreateMap(fmt.Sprint("m", i)))
+	}
+	require.ErrorContains(t, cluster.CreateMap("more"), "no more are possible")
+	require.NoError(t, cluster.DropMap("m1"))
+	require.NoError(t, cluster.CreateMap("more"))
+	more, err := cluster.Client().Map(t.Context(), "more")
+	require.NoError(t, err)
+	_, err = more.Put(t.Context(), "a", nil)
+	require.NoError(t, err)
+}
+
+// A test may end at any moment. The bubble fails if a goroutine is left.
+func TestCloseWaitsForNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := understudytest.NewCluster(t)
+		own, err := understudy.Open(cluster.Options())
+		require.NoError(t, err)
+		defer own.Close()
+		_, err = own.Put(t.Context(), "a", nil)
+		require.NoError(t, err)
+		cluster.Hang()
+		ended := make(chan error)
+		go func() {
+			_, err := cluster.Client().Get(t.Context(), "a")
+			ended <- err
+		}()
+		time.Sleep(time.Second)
+		began := time.Now()
+		cluster.Close()
+		require.Less(t, time.Since(began), 100*time.Millisecond)
+		require.ErrorIs(t, <-ended, understudy.ErrClosed)
+	})
+}
+
+func TestFaultsOverHTTP(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := understudytest.NewCluster(t).Options()
+		client := http.Client{Transport: &http.Transport{DialContext: o.Dial, DisableKeepAlives: true}}
+		send := func(method, path, key string) string {
+			req, err := http.NewRequestWithContext(t.Context(), method, "http://"+o.Monitors[0]+path, strings.NewReader(""))
+			require.NoError(t, err)
+			if key != "" {
+				req.Header.Set("Idempotency-Key", key)
+			}
+			res, err := client.Do(req)
+			if err != nil {
+				return "no answer"
+			}
+			defer res.Body.Close()
+			return strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", res.Header.Get("ETag"), " ", res.Header.Get("Understudy-Node")))
+		}
+		for _, step := range []struct{ fault, key, answer string }{
+			{"resume", "a", `204 "2" app1`},
+			{"failover", "b", `204 "3" app2`},
+			{"lose-answer", "c", "no answer"},
+			{"resume", "c", `204 "4" app2`},
+			{"hang", "d", "503  memory"},
+			{"resume", "e", `204 "5" app2`},
+			{"hang-after-write", "f", "504  memory"},
+			{"resume", "g", `204 "7" app2`},
+			{"resume", "f", `204 "6" app2`},
+		} {
+			require.Equal(t, "204", send(http.MethodPost, "/v1/faults/"+step.fault, ""))
+			require.Equal(t, step.answer, send(http.MethodPut, "/v1/kv/name", step.key), step)
+		}
+		require.Equal(t, "404  memory", send(http.MethodPost, "/v1/faults/burn", ""))
+	})
+}
+
+func TestAClientOfEtcdLosesAnAnswer(t *testing.T) {
+	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	cluster := understudytest.Start(ln)
+	defer cluster.Close()
+	conn, err := grpc.NewClient(ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(t, err)
+	defer conn.Close()
+
+	cluster.LoseAnswer()
+	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("name"), Value: []byte("Ada")})
+	require.Equal(t, codes.Unavailable, status.Code(err), err)
+	entry, err := cluster.Client().Get(t.Context(), "name")
+	require.NoError(t, err)
+	require.Equal(t, understudy.Entry{Key: "name", Value: []byte("Ada"), Revision: 2}, entry)
+}
+
+// Also the first write of a client, which takes two attempts.
+func TestAWriteBeforeAHangHasAnUnknownOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := understudytest.NewCluster(t)
+		c := cluster.Client()
+		cluster.HangAfterWrite()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, unknown := c.Put(ctx, "order", nil, understudy.IfAbsent())
+		require.ErrorIs(t, unknown, understudy.ErrOutcomeUnknown)
+		_, err := c.Put(t.Context(), "other", nil)
+		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
+		cluster.Resume()
+		revision, err := c.Put(t.Context(), "order", nil, understudy.IfAbsent(), understudy.IdempotencyKey(understudy.RetryKey(unknown)))
+		require.NoError(t, err)
+		require.EqualValues(t, 2, revision)
+	})
+}
