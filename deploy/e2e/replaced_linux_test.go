@@ -11,6 +11,7 @@ import (
 	"math/big"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -32,28 +33,53 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	flags := []string{"-tls-cert", cert, "-tls-key", key}
 	s := tell(t, encrypted, with(flags, flags))
 	password := s.addUser("shop", "write")
-	old := s.countingAs(understudy.Options{User: "shop", Password: password, CAFile: ca})
+	file := s.file("password", password)
+	library := s.countingAs(understudy.Options{User: "shop", PasswordFile: file, CAFile: ca})
+	login := []string{"-user", "shop", "-password-file", file, "-ca-file", ca}
+	watch, events := s.printing(append(login, "-watch", "-prefix", "marker")), s.printing(append(login, "-events"))
 	stopOld := s.curls("shop:"+password, ca)
 
 	authority.issue(t, 2, cert, key)
 	for _, p := range s.Processes() {
 		s.await(p.Name+" shows the new certificate", func() bool { return shownBy(t, p) == 2 })
 	}
-	s.moreRequests(old, 500)
+	s.moreRequests(library, 500)
+	require.Zero(t, s.client("-put", "marker=before").code)
+	watch("before")
+	events("app1")
 
 	o := s.client("-new-password", "shop")
 	require.Zero(t, o.code, o.stderr)
 	password = strings.TrimSpace(o.stdout)
-	next := s.countingAs(understudy.Options{User: "shop", Password: password, CAFile: ca})
+	require.NoError(t, os.WriteFile(file, []byte(o.stdout), 0o600))
 	stopNext := s.curls("shop:"+password, ca)
-	s.moreRequests(next, 500)
-	old.stop()
 	stopOld()
 	o = s.client("-drop-old-password", "shop")
 	require.Zero(t, o.code, o.stderr)
-	s.moreRequests(next, 500)
-	next.stop()
+	s.moreRequests(library, 500)
+	require.Zero(t, s.client("-put", "marker=after").code)
+	watch("after")
+	require.Zero(t, s.client("-create-map", "after-the-drop").code)
+	events("after-the-drop")
+	library.stop()
 	stopNext()
+}
+
+// printing starts the client without the secret. await returns once it has printed a text.
+func (s *story) printing(args []string) (await func(text string)) {
+	out, err := os.CreateTemp(s.t.TempDir(), "printed")
+	require.NoError(s.t, err)
+	defer out.Close()
+	cmd := exec.CommandContext(s.t.Context(), binaries.Client, append(args, "-monitor", strings.TrimPrefix(s.Monitor(), "http://"))...)
+	cmd.Stdout, cmd.Stderr = out, os.Stderr
+	require.NoError(s.t, cmd.Start())
+	s.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test has killed it
+	return func(text string) {
+		s.await("the client prints "+text, func() bool {
+			printed, err := os.ReadFile(out.Name())
+			return err == nil && strings.Contains(string(printed), text)
+		})
+	}
 }
 
 // shownBy returns the serial number of the certificate that a process shows to clients.
