@@ -1,0 +1,131 @@
+package program
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The caller sends orders to the keeper through a pipe. Each is a line with a word and a number.
+const (
+	orderKillAt    = "kill-at"   // a time of [uptime]
+	orderTerminate = "terminate" // the number does not count
+	orderSignal    = "signal"    // for the first process
+	// orderTimeout bounds the sending. The pipe fills only if the keeper is stopped.
+	orderTimeout = time.Second
+)
+
+// uptime is a clock that caller and keeper share. Unlike that of package time, it goes on while the
+// machine is suspended.
+func uptime() time.Duration {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // every kernel that Go runs on has it
+	return time.Duration(now.Nano())
+}
+
+// uptimeAt reads the uptime first: a pause in between then makes the deadline earlier, not later.
+func uptimeAt(t time.Time) int64 { return int64(uptime() + time.Until(t)) }
+
+// kept is a run with a keeper.
+type kept struct {
+	orders *os.File
+	done   chan int
+}
+
+// Start is a [Start]. Without Detach the caller becomes a subreaper, and must have no other children: if
+// the keeper is killed, the caller kills all its descendants.
+func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
+	if !c.Detach {
+		if err := becomeSubreaper(); err != nil {
+			return nil, err
+		}
+	}
+	in, orders, err := os.Pipe()
+	if err != nil {
+		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
+	}
+	defer in.Close()
+	// This path is valid even after an upgrade has replaced the file.
+	keeper := exec.CommandContext(context.Background(), "/proc/self/exe")
+	keeper.Args = append([]string{keeperName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}, c.Args...)
+	keeper.Env, keeper.ExtraFiles = append(os.Environ(), env...), []*os.File{in}
+	if c.Stdin != nil {
+		keeper.Stdin = c.Stdin
+	}
+	if c.Stdout != nil {
+		keeper.Stdout = c.Stdout
+	}
+	if c.Stderr != nil {
+		keeper.Stderr = c.Stderr
+	}
+	if err := keeper.Start(); err != nil {
+		orders.Close()
+		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
+	}
+	k := &kept{orders: orders, done: make(chan int, 1)}
+	go k.wait(keeper, c) // Done waits for it
+	return k, nil
+}
+
+// wait passes signals on until the keeper has ended.
+func (k *kept) wait(keeper *exec.Cmd, c Command) {
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_ = keeper.Wait() // its state tells
+	}()
+	for {
+		select {
+		case s := <-c.Signals:
+			if number, ok := s.(syscall.Signal); ok && !fromTerminal(number) {
+				k.order(orderSignal, int64(number))
+			}
+		case <-ended:
+			k.orders.Close()
+			if !c.Detach {
+				killAll()
+			}
+			status, _ := keeper.ProcessState.Sys().(syscall.WaitStatus)
+			k.done <- exitCode(status)
+			return
+		}
+	}
+}
+
+// fromTerminal reports whether a signal probably is from a key such as Ctrl-C. The command then has it
+// already, and many programs take a second one as an order to end without cleaning up.
+func fromTerminal(s syscall.Signal) bool {
+	if s != syscall.SIGINT && s != syscall.SIGQUIT {
+		return false
+	}
+	tty, err := os.Open("/dev/tty")
+	if err != nil {
+		return false
+	}
+	defer tty.Close()
+	foreground, err := unix.IoctlGetUint32(int(tty.Fd()), unix.TIOCGPGRP)
+	return err == nil && int(foreground) == syscall.Getpgrp()
+}
+
+// order ignores errors: a keeper that gets no order keeps its deadline, or has ended.
+func (k *kept) order(word string, number int64) {
+	_ = k.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
+	_, _ = fmt.Fprintln(k.orders, word, number)
+}
+
+func (k *kept) Terminate()                { k.order(orderTerminate, 0) }
+func (k *kept) KillAt(deadline time.Time) { k.order(orderKillAt, uptimeAt(deadline)) }
+func (k *kept) Done() <-chan int          { return k.done }
+
+func exitCode(status syscall.WaitStatus) int {
+	if status.Signaled() {
+		return exitSignal + int(status.Signal())
+	}
+	return status.ExitStatus()
+}
