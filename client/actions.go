@@ -43,6 +43,8 @@ var actions = []struct {
 	{"set", "NAME=VALUE[,...]", action.set},
 	{"switchover", "", action.changePrimary},
 	{"failover", "", action.changePrimary},
+	{"on-role", "NODE", action.onRole},
+	{"lock", "NAME", action.lock},
 	{"maintenance", "NAME=on|off", action.maintenance},
 	{"moved", "NAME", action.moved},
 	{"remove", "NAME", action.remove},

@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/flags"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/role"
 	"understudy.example/pkg/wire"
 )
 
@@ -83,6 +84,16 @@ change of the primary (-map NAME: of another map than "default")
                        -to NAME -force -reason TEXT: a node that may lack some;
                        those are lost (-primary-is-stopped: you made sure)
   -pause, -resume      stop automatic failover, and start it again
+
+your programs (-map NAME: of another map than "default")
+  -on-role N -- CMD    run CMD now and at each change of the role of node N, with
+                       UNDERSTUDY_ROLE set to primary, standby or none. A run that
+                       fails or exceeds -timeout (1m) is repeated.
+                       N=host:port: ask no monitor for the node's address
+  -lock NAME -- CMD    run CMD while holding the lock NAME, and return its exit
+                       code. -no-wait: exit with 4 if the lock is taken.
+                       -hold 10m: keep it taken for at least that long.
+                       -ttl 15s: how long it outlasts a lost machine
 
 nodes and monitors
   -maintenance N=on    start maintenance of node N: its copy is not needed any
@@ -155,10 +166,14 @@ type invocation struct {
 	replace  bool             // of -restore
 	key      string           // of writes
 	revision uint64           // of -get and -list; 0: the present one
-	ttl      time.Duration    // of -put; 0: for ever
+	ttl      time.Duration    // of -put, where 0 is for ever, and of -lock
 	monitors []string
 	timeout  time.Duration
 	json     bool
+
+	command []string      // of -lock and -on-role
+	noWait  bool          // of -lock
+	hold    time.Duration // of -lock
 
 	can        protocol.Right // of -add-user
 	secretFile string         // empty: connections are not encrypted, unless there is a user
@@ -207,7 +222,10 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs.StringVar((*string)(&in.can), "can", "", "`read|write|admin`")
 	fs.DurationVar(&in.timeout, "timeout", defaultTimeout, "")
 	fs.StringVar(&form, "o", "", "`json|table`")
-	if err := flags.Parse(fs, asFlags(fs, args), ""); err != nil {
+	fs.BoolVar(&in.noWait, "no-wait", false, "")
+	fs.DurationVar(&in.hold, "hold", 0, "")
+	args, in.command = splitCommand(fs, asFlags(fs, args))
+	if err := flags.Parse(fs, args, ""); err != nil {
 		return nil, err
 	}
 	if err := in.chooseAction(fs); err != nil {
@@ -224,6 +242,9 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs.Visit(func(f *flag.Flag) { timed = timed || f.Name == "timeout" })
 	if !timed && (in.action == "backup" || in.action == "restore") {
 		in.timeout = backupTimeout
+	}
+	if !timed && in.action == "on-role" {
+		in.timeout = role.DefaultLimit
 	}
 	if err := in.chooseForm(form); err != nil {
 		return nil, err
@@ -301,6 +322,8 @@ func (in *invocation) checkOperand() error {
 		if no := protocol.CheckName("map", in.operand); no != nil {
 			err = no
 		}
+	case "lock", "on-role":
+		err = in.checkCommand()
 	case "backup", "restore":
 		err = in.checkBackup()
 	case "get", "delete":
@@ -323,7 +346,7 @@ func (in *invocation) checkOperand() error {
 // companions lists the options that need particular actions.
 var companions = map[string][]string{
 	"to":                 {"switchover", "failover"},
-	"map":                {"get", "put", "delete", "list", "update", "get-state", "watch", "switchover", "failover", "kill-primary", "add-user", "backup", "restore"},
+	"map":                {"get", "put", "delete", "list", "update", "get-state", "watch", "switchover", "failover", "kill-primary", "add-user", "backup", "restore", "lock", "on-role"},
 	"from":               {"restore"},
 	"replace":            {"restore"},
 	"can":                {"add-user"},
@@ -335,7 +358,9 @@ var companions = map[string][]string{
 	"for":                {"freeze"},
 	"prefix":             {"watch", "list", "delete"},
 	"revision":           {"get", "list"},
-	"ttl":                {"put"},
+	"ttl":                {"put", "lock"},
+	"no-wait":            {"lock"},
+	"hold":               {"lock"},
 	"idempotency-key":    {"update", "put", "delete"},
 }
 

@@ -40,6 +40,11 @@ func (c *Client) Maps(ctx context.Context) ([]wire.MapView, error) {
 	return read[[]wire.MapView](ctx, c, wire.PathMaps)
 }
 
+// Map reads the status of one map. An empty name is the default map.
+func (c *Client) Map(ctx context.Context, name string) (wire.MapView, error) {
+	return read[wire.MapView](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
+}
+
 // Settings reads the cluster's settings.
 func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
 	view, err := c.Cluster(ctx)

@@ -7,9 +7,14 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"understudy.example/pkg/program"
 )
 
 func main() {
+	if program.IsKeeper(os.Args) {
+		os.Exit(program.Keep(os.Args))
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := Process{
 		Args: os.Args[1:], Env: os.Getenv,

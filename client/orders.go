@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/wire"
 )
@@ -18,7 +19,14 @@ import (
 // changePrimary is -switchover and -failover, which have the names of their paths.
 func (a action) changePrimary(ctx context.Context) error {
 	return printed(func(c *Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		return Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.action, a.in.order)
+		changed, err := Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.action, a.in.order)
+		if to := a.in.order.To; a.in.action == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
+			// Monitors refuse a switchover to the primary. For a timer that repeats the order, it is the goal.
+			if m, unread := c.Map(ctx, a.in.mapName); unread == nil && m.Primary == to && m.Serving {
+				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
+			}
+		}
+		return changed, err
 	}, show.PrimaryChanged)(a, ctx)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/program"
 )
 
 // Process holds the arguments and streams of the client's process.
@@ -22,7 +23,7 @@ type Process struct {
 }
 
 // Run runs the action of the command line and returns the exit code: 0 done, 1 failed, 2 usage,
-// 3 unavailable, 4 refused.
+// 3 unavailable, 4 refused. -lock returns that of its command.
 func (p Process) Run(ctx context.Context) int {
 	file := p.Stdout
 	p.Stdout, p.Stderr = show.Terminal(p.Stdout), show.Terminal(p.Stderr)
@@ -56,7 +57,7 @@ func (p Process) Run(ctx context.Context) int {
 	c := newClient(in.monitors, in.timeout, login.Dial, login.Authorization, func(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) })
 	defer c.Close()
 	err = action{Process: p, in: in, api: c}.run(ctx)
-	if err != nil {
+	if err != nil && err.Error() != "" { // a command that has failed has said why
 		p.complain(err)
 	}
 	return exitCode(err)
@@ -67,6 +68,9 @@ func (p Process) complain(err error) { fmt.Fprintln(p.Stderr, "client: "+err.Err
 func exitCode(err error) int {
 	if err == nil {
 		return problem.ExitDone
+	}
+	if exit, ok := errors.AsType[*program.ExitError](err); ok {
+		return exit.Code
 	}
 	if _, ok := errors.AsType[*Unreachable](err); ok {
 		return problem.ExitUnavailable

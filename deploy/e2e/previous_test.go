@@ -74,6 +74,7 @@ type upgrade struct {
 	previous cluster.Binaries
 	upgraded []string
 	past     []*loads
+	across   func() // judges the programs that run during the whole upgrade
 }
 
 func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*story, *cluster.Options)) *upgrade {
@@ -87,6 +88,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*story, *c
 		require.Equal(t, 204, u.put(soon, u.Monitor(), "large", strings.Repeat("x", 16<<10)))
 		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
 	})
+	u.across = u.programsAcross()
 	return u
 }
 
@@ -205,6 +207,7 @@ func (u *upgrade) finish() {
 		view, err := u.View(u.t.Context())
 		return err == nil && view.Level == protocol.KnownLevel
 	})
+	u.across()
 	all := u.past[0]
 	for _, load := range u.past[1:] {
 		all.ledgers = append(all.ledgers, load.ledgers...)

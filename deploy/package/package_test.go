@@ -181,6 +181,20 @@ func (p unpacked) units(t *testing.T) {
 	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+timer))
 }
 
+// The documentation has units for the user's own programs. Each begins with its path.
+func TestTheUnitsOfTheDocumentation(t *testing.T) {
+	needs(t, "systemd-analyze", "systemd")
+	page, err := os.ReadFile("../../docs/operations.md")
+	require.NoError(t, err)
+	dir, args := t.TempDir(), []string{"verify"}
+	for _, unit := range regexp.MustCompile("# /etc/systemd/system/(\\S+)\n([^`]+)").FindAllStringSubmatch(string(page), -1) {
+		require.NoError(t, tree(dir).write(unit[1], strings.ReplaceAll(unit[2], "/usr/bin/understudy", "/bin/true"), 0o600))
+		args = append(args, "./"+unit[1])
+	}
+	require.Contains(t, args, "./mailer.service")
+	require.Empty(t, run(t, dir, "systemd-analyze", args...))
+}
+
 func TestTheDailyBackupKeepsSeven(t *testing.T) {
 	bin, dir := t.TempDir(), t.TempDir()
 	for _, day := range "123456789" {

@@ -1,0 +1,121 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"net"
+	"os"
+	"os/signal"
+	"strings"
+
+	"understudy.example/pkg/lock"
+	"understudy.example/pkg/program"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/role"
+	"understudy.example/pkg/understudy"
+)
+
+// splitCommand takes the command of -lock and -on-role from the arguments. Without "--" before it there is
+// none: its flags could be taken for those of the client.
+func splitCommand(fs *flag.FlagSet, args []string) (own, command []string) {
+	runs := false
+	for i := 0; i < len(args); i++ {
+		name, _, valued := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		switch f := fs.Lookup(name); {
+		case runs && args[i] == "--":
+			return args[:i], args[i+1:]
+		case runs && !strings.HasPrefix(args[i], "-"):
+			return args[:i], nil
+		case runsCommand(name) && i+1 < len(args) && args[i+1] == "--": // the name was left out
+		case f != nil && !valued && !isSwitch(f):
+			i++
+		}
+		runs = runs || runsCommand(name)
+	}
+	return args, nil
+}
+
+func runsCommand(action string) bool { return action == "lock" || action == "on-role" }
+
+// checkCommand checks the flags of -lock and -on-role.
+func (in *invocation) checkCommand() error {
+	if len(in.command) == 0 {
+		return errors.New("the command is missing: write it last, after --")
+	}
+	if in.action == "lock" {
+		return in.lockOptions().Validate()
+	}
+	_, _, err := in.watchedNode()
+	return err
+}
+
+func (in *invocation) lockOptions() lock.Options {
+	return lock.Options{Name: in.operand, TTL: cmp.Or(in.ttl, lock.DefaultTTL), NoWait: in.noWait, Hold: in.hold}
+}
+
+// watchedNode parses NAME or NAME=host:port.
+func (in *invocation) watchedNode() (name, address string, err error) {
+	name, address, given := strings.Cut(in.operand, "=")
+	if no := protocol.CheckName("node", name); no != nil {
+		return "", "", no
+	}
+	if host, port, bad := net.SplitHostPort(address); given && (bad != nil || host == "" || port == "" || protocol.CheckAddress(address) != nil) {
+		return "", "", fmt.Errorf("%q is not of the form NAME or NAME=host:port, for example app1=10.0.0.1:8080", in.operand)
+	}
+	return name, address, nil
+}
+
+func (a action) say(notice string) { fmt.Fprintln(a.Stderr, "client: "+notice) }
+
+func (a action) lock(ctx context.Context) error {
+	// Each of these signals ends the wait. Once the command runs, it gets them.
+	forwarded := program.Forwarded()
+	signals := make(chan os.Signal, len(forwarded))
+	signal.Notify(signals, forwarded...)
+	defer signal.Stop(signals)
+	ctx, stop := signal.NotifyContext(ctx, forwarded...)
+	defer stop()
+	cmd := program.Command{Args: a.in.command, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: signals}
+	if err := cmd.Check(); err != nil {
+		return err
+	}
+	view, err := a.api.Map(ctx, a.in.mapName)
+	if err != nil {
+		return err
+	}
+	options := a.in.library()
+	options.Hold = a.in.timeout
+	c, err := understudy.Open(options)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	service, end := c.Service(view.Map)
+	defer end()
+	host, _ := os.Hostname() // only for people
+	o := a.in.lockOptions()
+	o.Service, o.Map, o.Holder, o.Start, o.Say = service, view.Map, fmt.Sprintf("process %d on %s", os.Getpid(), host), cmd.Start, a.say
+	code, err := lock.Run(ctx, o)
+	if code != 0 {
+		return &program.ExitError{Code: code}
+	}
+	return err
+}
+
+func (a action) onRole(ctx context.Context) error {
+	cmd := program.Command{Args: a.in.command, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
+	if err := cmd.Check(); err != nil {
+		return err
+	}
+	node, address, err := a.in.watchedNode()
+	if err != nil {
+		return err
+	}
+	return role.Run(ctx, role.Options{
+		Node: node, Address: address, Map: cmp.Or(a.in.mapName, protocol.DefaultMapName), Monitors: a.in.monitors,
+		Limit: a.in.timeout, HTTP: a.api.http, Start: cmd.Start, Say: a.say,
+	})
+}

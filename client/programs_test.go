@@ -1,0 +1,92 @@
+package main
+
+import (
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/lock"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/wire"
+)
+
+func TestTheCommandIsLeftAsItIs(t *testing.T) {
+	for _, line := range []string{"-lock x", "lock x", "--lock=x -no-wait", "-map lock on-role x", "on-role x=a:1 -timeout 1m"} {
+		in, err := parsed(line + " -- status -help -- -lock")
+		require.NoError(t, err, line)
+		require.Equal(t, []string{"status", "-help", "--", "-lock"}, in.command, line)
+	}
+	in, err := parsed("on-role x -- true")
+	require.NoError(t, err)
+	require.Equal(t, time.Minute, in.timeout)
+	in, err = parsed("-get lock --")
+	require.NoError(t, err)
+	require.Equal(t, "lock", in.operand)
+}
+
+func TestTheLimitsOfLockAndOnRole(t *testing.T) {
+	name := strings.Repeat("n", lock.MaxName)
+	for line, want := range map[string]string{ // "": it is accepted
+		"lock x":                          "the command is missing",
+		"lock x --":                       "the command is missing",
+		"lock x ./backup.sh -v":           "write it last, after --",
+		"lock -- true":                    "-lock needs a value: NAME",
+		"-lock= -- true":                  "a lock's name has 1 to 1002",
+		"lock " + name + " -- true":       "",
+		"lock " + name + "n -- true":      "the name has 1003 bytes",
+		"lock x -ttl 4s -- true":          "from 5s to 1h",
+		"lock x -ttl 5s -- true":          "",
+		"lock x -ttl 5500ms -- true":      "whole seconds",
+		"lock x -ttl 1h -- true":          "",
+		"lock x -ttl 1h1s -- true":        "from 5s to 1h",
+		"lock x -hold -1s -- true":        "up to 744h",
+		"lock x -hold 1s -- true":         "",
+		"lock x -hold 744h -- true":       "",
+		"lock x -hold 744h1s -- true":     "up to 744h",
+		"on-role a/b -- true":             "a/b",
+		"on-role a=b -- true":             "NAME=host:port",
+		"on-role a -no-wait -- true":      "-no-wait belongs to -lock",
+		"on-role a -lock b -- true":       "several actions",
+		"status -- true":                  `unexpected argument "true"`,
+		"on-role a=[::1]:8080 -- true -x": "",
+	} {
+		if _, err := parsed(line); want == "" {
+			require.NoError(t, err, line)
+		} else {
+			require.ErrorContains(t, err, want, line)
+		}
+	}
+}
+
+func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("commands are run on Linux only")
+	}
+	f := newFake(t)
+	for _, action := range []string{"-lock", "-on-role"} {
+		for command, want := range map[string]result{
+			"echo hello": {code: 127, errors: "write -- sh -c 'LINE'"},
+			"./missing":  {code: 127, errors: `there is no file "./missing"`},
+			"./main.go":  {code: 126, errors: "a file that this user may execute"},
+			"/":          {code: 126, errors: "is a directory"},
+		} {
+			got := f.run(t, action, "x", "--", command)
+			require.Equal(t, want.code, got.code, got.errors)
+			require.Contains(t, got.errors, want.errors)
+		}
+	}
+	require.Empty(t, f.seen)
+}
+
+func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
+	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1", Serving: true})
+	require.Equal(t, result{problem.ExitDone, "app1 is the primary already\n", ""}, f.run(t, "-switchover", "-to", "app1"))
+	require.Equal(t, problem.ExitRefused, f.run(t, "-switchover", "-to", "app2").code)
+	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1"})
+	require.Equal(t, problem.ExitRefused, f.run(t, "-switchover", "-to", "app1").code, "it does not serve")
+}

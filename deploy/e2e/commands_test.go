@@ -1,0 +1,172 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/netns"
+)
+
+// commander is client -lock or -on-role in the background, in a process group of its own.
+type commander struct {
+	*exec.Cmd
+	s   *story
+	out string // the file with all that it and its command have printed
+}
+
+// command starts the client on a host, or with nil on this one. Its command is a line of the shell.
+func (s *story) command(host *netns.Host, line string, args ...string) *commander {
+	s.t.Helper()
+	if runtime.GOOS != "linux" {
+		s.t.Skip("the client runs commands on Linux only")
+	}
+	args = append(args, "-monitor", strings.ReplaceAll(strings.Join(s.Monitors(), ","), "http://", ""), "-timeout", soon.String(), "--", "sh", "-c", line)
+	c := &commander{exec.CommandContext(s.t.Context(), binaries.Client, args...), s, filepath.Join(s.t.TempDir(), "out")}
+	out, err := os.Create(c.out)
+	require.NoError(s.t, err)
+	defer out.Close()
+	c.Env, c.Stdout, c.Stderr = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile()), out, out
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if host == nil {
+		require.NoError(s.t, c.Start())
+	} else {
+		require.NoError(s.t, host.Start(c.Cmd))
+	}
+	s.t.Cleanup(func() { c.wait() })
+	return c
+}
+
+func (c *commander) printed() string {
+	text, err := os.ReadFile(c.out)
+	require.NoError(c.s.t, err)
+	return string(text)
+}
+
+func (c *commander) await(text string) *commander {
+	c.s.t.Helper()
+	c.s.await("the client prints "+text, func() bool { return strings.Contains(c.printed(), text) })
+	return c
+}
+
+// role returns that of the newest run of sayRole.
+func (c *commander) role() string {
+	runs := strings.Split(c.printed(), "ROLE=")
+	role, _, _ := strings.Cut(runs[len(runs)-1], "\n")
+	return role
+}
+
+func (c *commander) awaitRole(role string) {
+	c.s.t.Helper()
+	c.s.await("the command runs for the role "+role, func() bool { return c.role() == role })
+}
+
+const sayRole = "echo ROLE=$UNDERSTUDY_ROLE"
+
+func (c *commander) wait() int {
+	_ = c.Wait() // its state tells
+	return c.ProcessState.ExitCode()
+}
+
+// stubborn leaves a process in a session of its own that ignores SIGTERM. While it lives, it has a lock of
+// the kernel on a file.
+func stubborn(file string) string {
+	return `(trap '' TERM; setsid flock ` + file + ` sh -c 'echo running; sleep 100' &); sleep 100`
+}
+
+func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
+	s := tell(t, machines)
+	apart, err := s.net.Add("apart")
+	require.NoError(t, err)
+	faults := map[string]func(pid int) error{
+		"cut":    func(int) error { return apart.Up(false) },
+		"frozen": func(pid int) error { return syscall.Kill(-pid, syscall.SIGSTOP) }, // as by Ctrl-Z
+		"killed": func(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) },
+		"group":  func(pid int) error { return syscall.Kill(-pid, syscall.SIGKILL) },
+	}
+	holders, nexts := map[string]*commander{}, map[string]*commander{}
+	for name, fault := range faults {
+		file, host := s.file(name, ""), s.hosts["app1"]
+		if name == "cut" {
+			host = apart
+		}
+		holders[name] = s.command(host, stubborn(file), "lock", name, "-ttl", "8s").await("running")
+		nexts[name] = s.command(s.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
+		require.NoError(t, fault(holders[name].Process.Pid))
+	}
+	for name, next := range nexts {
+		require.Zero(t, next.wait(), "%s: %s", name, next.printed())
+	}
+	require.NoError(t, holders["frozen"].Process.Signal(syscall.SIGCONT))
+	for _, name := range []string{"cut", "frozen"} {
+		require.Equal(t, 3, holders[name].wait(), name)
+		require.Contains(t, holders[name].printed(), "was lost")
+	}
+}
+
+// A client of etcd waits in the same queue.
+func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
+	s := tell(t)
+	holder := s.command(nil, `trap 'echo hup' HUP; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
+	require.Equal(t, 4, s.command(nil, "true", "-lock", "job", "-no-wait").wait())
+	waiter := s.command(nil, "true", "-lock", "job").await("waiting")
+	require.NoError(t, waiter.Process.Signal(syscall.SIGHUP))
+	require.Equal(t, 1, waiter.wait())
+
+	require.NoError(t, holder.Process.Signal(syscall.SIGHUP))
+	holder.await("hup")
+	etcd := make(chan int, 1)
+	go func() {
+		status, _ := s.call(patience, "POST", s.Monitor()+"/v3/lock/lock", `{"name":"am9i"}`)
+		etcd <- status
+	}()
+	s.await("both are in the queue", func() bool {
+		_, keys := s.call(soon, "GET", s.Monitor()+"/v1/kv?prefix=job/", "")
+		return strings.Count(keys, `"job/`) == 2
+	})
+	require.Empty(t, etcd)
+	require.NoError(t, holder.Process.Signal(syscall.SIGTERM))
+	require.Equal(t, 9, holder.wait())
+	require.Regexp(t, `^job/[0-9a-f]+ running\nhup\n$`, holder.printed())
+	require.Equal(t, 200, <-etcd)
+	s.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
+}
+
+func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
+	s := tell(t, machines)
+	first, second := s.command(s.hosts["app1"], sayRole, "on-role", "app1"), s.command(s.hosts["app2"], sayRole, "on-role", "app2")
+	first.awaitRole("primary")
+	second.awaitRole("standby")
+	s.awaitInSync("app1", "app2")
+	for _, other := range []string{"app2", "m1"} {
+		s.net.Both("app1", other, severed)
+	}
+	first.awaitRole("none")
+	second.awaitRole("primary")
+	s.net.Heal()
+	first.awaitRole("standby")
+	s.await("the timer's order brings app1 back", func() bool { return s.client("-switchover", "-to", "app1").code == 0 })
+	first.awaitRole("primary")
+	require.Equal(t, outcome{stdout: "app1 is the primary already\n"}, s.client("-switchover", "-to", "app1"))
+	require.NoError(t, first.Process.Signal(syscall.SIGTERM))
+	require.Zero(t, first.wait())
+}
+
+// programsAcross starts a command with a lock, and one that follows a role. The result requires that both
+// have lasted through all that happened in between.
+func (s *story) programsAcross() (judge func()) {
+	holder := s.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "-lock", "across", "-ttl", "1m").await("running")
+	follower := s.command(nil, sayRole, "-on-role", "app1").await("ROLE=")
+	return func() {
+		s.t.Helper()
+		s.await("the command has the role of app1", func() bool { return follower.role() == string(s.status("app1").Role) })
+		require.NoError(s.t, holder.Process.Signal(syscall.SIGTERM))
+		require.Equal(s.t, 9, holder.wait(), holder.printed())
+	}
+}
