@@ -17,7 +17,7 @@ import (
 func TestAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
-		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/events", "/", "/page/*", "/page/view"},
+		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
 		accesstest.Readers:  {"/metrics"},
 		accesstest.Status:   {"/status", "/heartbeat"},
 		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},

@@ -71,7 +71,7 @@ func newFakeNode(t *testing.T) *fakeNode {
 // handler returns the node's paths.
 func (n *fakeNode) handler() http.Handler {
 	r := endpoint.NewRouter(n.opts, endpoint.Handlers{
-		Clients: text("clients"), Calls: text("calls"), Health: text("health"), Metrics: text("metrics"),
+		Clients: text("clients"), Calls: text("calls"), Health: text("health"), Metrics: text("metrics"), Data: text("data"),
 	})
 	addStatusPaths(r, nil, n)
 	return r

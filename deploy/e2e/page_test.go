@@ -86,10 +86,20 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	require.Empty(t, one.text("#nodes")+one.text("#history")+one.text("#numbers"))
 	require.Zero(t, buttons(one))
 
+	one.await("#data", "This map has no keys.")
+	one.drop([]byte("a=1\n"))
+	one.click("Set 1 key")
+	one.await("#data-keys", "a\n1")
+
 	reader := login(s.Monitors()[1], "eve", "read")
 	reader.await("#history", "joined at")
 	require.Contains(t, reader.text("#nodes"), "app2")
 	require.Zero(t, buttons(reader))
+	reader.openKey("name")
+	reader.await("#key-value", "Robin Sample")
+	require.Empty(t, reader.text("#data-writes")+reader.text("#key-writes"))
+	reader.drop([]byte("a=1\n"))
+	reader.await("#answer", "you may not write to this map")
 
 	admin := login(s.Node("app2"), "ann", "admin")
 	admin.click("Switch over map default")

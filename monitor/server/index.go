@@ -38,6 +38,7 @@ func entries() []entry {
 		{"GET", "/standby", "the same"},
 		{"GET", "/read-only", "the same"},
 		{"GET", page.PathView, "what the page shows that browsers get at /"},
+		{"GET", page.PathData, "the keys that it shows"},
 		{"GET", page.Files, "the scripts and styles of that page"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},

@@ -96,6 +96,11 @@ func (u *Users) MayRead(ctx context.Context, id protocol.MapID) error {
 	return u.check(ctx, need{protocol.MayRead, &id})
 }
 
+// MayWrite returns why the user of ctx may not write to a map, or nil.
+func (u *Users) MayWrite(ctx context.Context, id protocol.MapID) error {
+	return u.check(ctx, need{protocol.MayWrite, &id})
+}
+
 // MayReadAll returns why the user of ctx may not read all maps, or nil.
 func (u *Users) MayReadAll(ctx context.Context) error {
 	return u.check(ctx, need{right: protocol.MayRead})

@@ -19,6 +19,7 @@ import (
 	"understudy.example/pkg/etcdapi"
 	"understudy.example/pkg/httpapi"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/reroute"
@@ -99,6 +100,7 @@ func New(o Options) *Endpoint {
 	}, e.Memory, o.Log.With().Str("component", "rpc").Logger())
 	e.Router = NewRouter(o.Options, Handlers{
 		Clients: e.Clients, Calls: e.calls, Health: HealthOf(e.Maps.Service(), protocol.DefaultMap), Metrics: promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}),
+		Data: page.NewDataReader(e.Maps.Service(), o.MapNamed, o.Users),
 	})
 	return e
 }

@@ -27,6 +27,7 @@ type Handlers struct {
 	Calls   http.Handler // the same for other processes
 	Health  http.Handler // GET /health
 	Metrics http.Handler // GET /metrics
+	Data    http.Handler // the keys that the page shows
 }
 
 // Router has the paths of a process, and its way to answer. The process adds paths of its own.
@@ -52,6 +53,7 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	r.Check("/health", h.Health.ServeHTTP)
 	r.Method(http.MethodGet, "/metrics", h.Metrics)
 	r.Get(page.Files, page.ServeFile)
+	r.Method(http.MethodGet, page.PathData, h.Data)
 	r.Method(http.MethodGet, wire.PathClock, r.clock)
 	r.Orders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
 	return r

@@ -26,7 +26,7 @@ func named(name string) http.Handler {
 }
 
 func newRouter(o daemon.Options) *Router {
-	return NewRouter(o, Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics")})
+	return NewRouter(o, Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
 }
 
 func ask(t *testing.T, r *Router, method, target, body string) *httptest.ResponseRecorder {

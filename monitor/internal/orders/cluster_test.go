@@ -62,7 +62,7 @@ func newCluster(t *testing.T) *cluster {
 		c.settle()
 	}
 	require.Len(t, c.reg.Maps[0].InSync, 2)
-	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), Calls: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler()})
+	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), Calls: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
 	Route(c.Router, Options{Registry: c, Coordinator: c, Membership: c})
 	return c
 }

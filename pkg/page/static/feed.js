@@ -63,10 +63,10 @@ export function follow(take) {
 // here returns a URL without the name and password that the page's own URL may have: browsers refuse those.
 const here = (path) => location.origin + path;
 
-// get reads JSON. The error of a refusal has the server's sentence.
+// get reads JSON. The error of a refusal has the server's sentence and code. answered means that nothing was changed.
 export async function get(path, timeout, options) {
   const answer = await fetch(here(path), { cache: "no-store", signal: AbortSignal.timeout(timeout), ...options });
   const body = await answer.json().catch(() => ({}));
   if (answer.ok) return body;
-  throw Object.assign(new Error(body.detail ?? `the answer has status ${answer.status}`), { answered: true });
+  throw Object.assign(new Error(body.detail ?? `the answer has status ${answer.status}`), { answered: body.code !== "outcome_unknown", code: body.code });
 }

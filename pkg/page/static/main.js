@@ -1,4 +1,5 @@
 import { chart } from "./chart.js";
+import { Data } from "./data.js";
 import { attribute, el, list, text } from "./dom.js";
 import { follow } from "./feed.js";
 import { History } from "./history.js";
@@ -8,7 +9,7 @@ import { showNodes } from "./nodes.js";
 
 const byId = (id) => document.getElementById(id);
 const words = { well: "All is well", warning: "Something needs attention", failure: "Requests may fail" };
-const meter = new Meter(), maps = new Maps(), history = new History();
+const meter = new Meter(), maps = new Maps(), history = new History(), data = new Data();
 let cluster, heard, view, drawing;
 
 const again = follow({ view: show, event, lost });
@@ -35,6 +36,7 @@ function show(now) {
     chart(byId("rates"), meter.total.rates, twoMinutes, Math.max(...meter.total.rates));
   }
   maps.show(view, meter);
+  data.show(view);
   showNodes(view, meter, measured);
 }
 

@@ -16,7 +16,7 @@ go.addEventListener("click", () => {
 });
 
 // ask says what an order will do, and gives it if the user agrees.
-function ask({ title, what, button, choices = [], order }) {
+export function ask({ title, what, button, choices = [], order }) {
   text(dialog.querySelector("h2"), title);
   text(document.getElementById("order-text"), what);
   text(go, button);
@@ -37,7 +37,7 @@ function ask({ title, what, button, choices = [], order }) {
 let silence;
 
 // say shows the result of an order for a while.
-function say(sentence) {
+export function say(sentence) {
   text(document.getElementById("answer"), sentence);
   clearTimeout(silence);
   silence = setTimeout(() => text(document.getElementById("answer"), ""), 2 * patience);

@@ -1,0 +1,136 @@
+import { attribute, el, list, text } from "./dom.js";
+import { drop, edit } from "./edit.js";
+import { get } from "./feed.js";
+import { Key } from "./key.js";
+import { oneLine, preview } from "./values.js";
+
+const every = 500; // ms, between two reads
+const patience = 15_000; // ms: a read may wait for a primary
+
+const section = document.getElementById("data");
+const part = (name) => document.getElementById(`data-${name}`);
+
+// Data is the section with the keys of a map. It has one request under way at most, and no stream.
+export class Data {
+  #asked; // map, prefix and key
+  #pages = []; // the last key of each page before this one
+  #view;
+  #data;
+  #key = new Key(() => this.#read(), () => this.#ask({ key: "" }));
+  #reading;
+  #timer;
+
+  constructor() {
+    const link = new URLSearchParams(location.hash.slice(1)); // from the page of another process
+    this.#asked = Object.fromEntries(["map", "prefix", "key"].map((name) => [name, link.get(name) ?? ""]));
+    this.#asked.map ||= "default";
+    part("prefix").value = this.#asked.prefix;
+    const on = (name, event, act) => part(name).addEventListener(event, act);
+    on("map", "change", () => this.#ask({ map: part("map").value, key: "" }, []));
+    on("prefix", "input", () => this.#ask({ prefix: part("prefix").value }, []));
+    on("back", "click", () => this.#ask({}, this.#pages.slice(0, -1)));
+    on("next", "click", () => this.#ask({}, [...new Set([...this.#pages, this.#data.rows.at(-1).key])]));
+    on("new", "click", () => edit(this.#asked.map, this.#asked.prefix, undefined, (key) => this.#ask({ key })));
+    drop(section, () => this.#data?.may_write && this.#asked.map, () => this.#read());
+    document.addEventListener("visibilitychange", () => this.#read());
+  }
+
+  // show takes the view of the cluster, which has the maps that the user may read.
+  show(view) {
+    const first = section.hidden, names = view.maps.map((m) => m.name);
+    if (names.length === 0) return; // the monitors may know none for a moment
+    this.#view = view;
+    section.hidden = false;
+    list(part("map"), names, (name) => name, (name) => ({ node: el("option", {}, name) }));
+    part("map").parentNode.hidden = names.length === 1;
+    if (!names.includes(this.#asked.map)) this.#ask({ map: names.includes("default") ? "default" : names[0], key: "" }, []);
+    else if (first) this.#ask({});
+    if (first && location.hash) this.#key.reveal();
+  }
+
+  #ask(change, pages = this.#pages) {
+    if ("map" in change) { // nothing of the other map may be clicked
+      this.#data = undefined;
+      list(part("keys"), []);
+      part("writes").hidden = part("back").parentNode.hidden = true;
+    }
+    Object.assign(this.#asked, change);
+    this.#pages = pages;
+    part("map").value = this.#asked.map;
+    part("next").disabled = true; // until its keys are there
+    this.#key.open(this.#asked.map, this.#asked.key);
+    this.#read();
+  }
+
+  async #read() {
+    clearTimeout(this.#timer);
+    this.#reading?.abort();
+    if (document.hidden || !this.#view) return;
+    const reading = this.#reading = new AbortController(), began = performance.now();
+    const query = new URLSearchParams({ ...this.#asked, after: this.#pages.at(-1) ?? "", known: this.#key.revision });
+    const late = setTimeout(() => this.#trouble("No answer has come yet."), 4 * every);
+    const answer = await get(`/page/data?${query}`, patience, { signal: AbortSignal.any([reading.signal, AbortSignal.timeout(patience)]) }).catch((e) => e);
+    clearTimeout(late);
+    if (reading.signal.aborted) return;
+    // Large values take long to read, so they are read less often.
+    this.#timer = setTimeout(() => this.#read(), Math.min(Math.max(every, 5 * (performance.now() - began)), 4 * every));
+    if (!answer.rows) this.#trouble(answer.answered ? `The data cannot be read: ${answer.message}.` : `${location.host} does not answer.`);
+    else this.#draw(answer);
+  }
+
+  #trouble(sentence) {
+    section.classList.add("old");
+    text(part("source"), this.#data ? `${sentence} This is how it was at revision ${this.#data.revision}.` : sentence);
+  }
+
+  #draw(data) {
+    const before = this.#data;
+    this.#data = data;
+    section.classList.remove("old");
+    this.#drawSource(data);
+    list(part("keys"), data.rows, (row) => row.key, (row) => this.#row(row.key, before));
+    const count = data.rows.length, { prefix } = this.#asked;
+    const none = this.#pages.length ? "There are no further keys." : prefix ? "No key begins with this." : "This map has no keys.";
+    text(part("count"), count === 0 ? none : data.more ? `${data.more.toLocaleString("en")} more` : "");
+    part("back").parentNode.hidden = count > 0 && !data.more && !this.#pages.length;
+    part("back").hidden = part("next").hidden = !data.more && !this.#pages.length;
+    part("back").disabled = !this.#pages.length;
+    part("next").disabled = !data.more;
+    part("writes").hidden = !data.may_write;
+    this.#key.show(data.open, data.may_write);
+  }
+
+  // drawSource says whose copy this is, and links to the same keys on the pages of the others.
+  #drawSource({ node, revision }) {
+    const map = this.#view.maps.find((m) => m.name === this.#asked.map);
+    const role = node === map.primary ? "the primary" : map.in_sync.includes(node) ? "a standby" : "which is not in sync and may lack writes";
+    text(part("source"), `The copy of ${node}, ${role}, at revision ${revision}.`);
+    const others = this.#view.nodes.filter((n) => n.name !== node && map.in_sync.includes(n.name));
+    list(part("others"), others, (n) => n.name, (n) => {
+      const link = el("a", {}, `See ${n.name}'s copy`);
+      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/#${new URLSearchParams(this.#asked)}`) };
+    });
+  }
+
+  // row returns a line of the list. It lights up when the key is written.
+  #row(key, before) {
+    const [value, revision] = [el("span", { class: "value" }), el("span", { class: "revision" })];
+    const open = () => {
+      this.#ask({ key });
+      this.#key.reveal();
+    };
+    const button = el("button", { type: "button", click: open }, el("span", { class: "key" }, oneLine(key)), value, revision);
+    let seen = BigInt(before?.revision ?? this.#data.revision);
+    return {
+      node: el("li", {}, button),
+      update: (row) => {
+        text(value, preview(row));
+        text(revision, row.revision);
+        attribute(button, "aria-current", String(key === this.#asked.key));
+        if (BigInt(row.revision) <= seen) return;
+        seen = BigInt(row.revision);
+        button.animate({ backgroundColor: ["color-mix(in srgb, Highlight 30%, transparent)", "transparent"] }, 1500);
+      },
+    };
+  }
+}

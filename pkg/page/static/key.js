@@ -1,0 +1,72 @@
+import { el, text } from "./dom.js";
+import { edit, remove } from "./edit.js";
+import { count, duration, keyPath, oneLine, preview } from "./values.js";
+
+const panel = document.getElementById("key");
+const part = (name) => document.getElementById(`key-${name}`);
+
+// Key shows the key that is open: its value, its time and its history.
+export class Key {
+  #map;
+  #name = "";
+  #shown; // the last that it was while it existed
+  #exists = false;
+
+  constructor(changed, close) {
+    part("change").addEventListener("click", () => edit(this.#map, this.#name, this.#shown, changed));
+    part("delete").addEventListener("click", () => remove(this.#map, this.#name, this.#shown, changed));
+    part("close").addEventListener("click", close);
+  }
+
+  // revision is that of the value that is shown, so it need not be sent again.
+  get revision() { return this.#exists ? this.#shown.revision : ""; }
+
+  open(map, name) {
+    if (map === this.#map && name === this.#name) return;
+    [this.#map, this.#name, this.#shown, this.#exists] = [map, name, undefined, false];
+    panel.hidden = name === "";
+    part("body").hidden = part("writes").hidden = true;
+    text(part("name"), oneLine(name));
+    text(part("facts"), "");
+    text(part("time"), "");
+  }
+
+  reveal() { panel.scrollIntoView({ block: "nearest" }); }
+
+  show(key, mayWrite) {
+    if (!key) return;
+    this.#exists = key.revision !== "0";
+    panel.classList.toggle("gone", !this.#exists);
+    part("writes").hidden = !mayWrite || !this.#exists;
+    text(part("time"), !key.ends ? "" : key.ttl ? `${duration(key.left_ms / 1000)} left of ${duration(key.ttl)}` : "It ends. No primary has said when.");
+    if (!this.#exists) {
+      text(part("facts"), this.#shown ? `This key is gone. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
+      return;
+    }
+    if (key.same) this.#shown.ttl ||= key.ttl;
+    else this.#draw(this.#shown = key);
+    part("change").disabled = Boolean(key.ends && !this.#shown.ttl); // it would be written without its time
+  }
+
+  #draw(key) {
+    const kind = key.binary ? ", not text" : "";
+    text(part("facts"), `Revision ${key.revision} · ${count(key.size, "byte")}${kind} · ${count(key.writes, "write")}`);
+    text(part("value"), key.text + (key.cut ? "…" : ""));
+    part("whole").replaceChildren(...(key.cut ? ["This is the beginning. "] : []), ...(key.cut || key.binary ? [this.#link(key, "Download the value")] : []));
+    const earlier = key.earlier ?? [], hidden = key.writes - 1 - earlier.length;
+    part("earlier").replaceChildren(...earlier.map((value) => el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value)))));
+    text(part("older"), key.writes === 1 ? "It has had no other value since it was created."
+      : hidden ? `${count(hidden, "older value")}: ${key.forgotten ? "no longer kept" : "not shown"}.` : "");
+    part("body").hidden = false;
+  }
+
+  // link downloads a value. The present one may be older than all revisions that the map keeps.
+  #link(value, label) {
+    try {
+      const href = location.origin + keyPath(this.#map, this.#name) + (value === this.#shown ? "" : `?revision=${value.revision}`);
+      return el("a", { href, download: "value", title: `Download the value of revision ${value.revision}` }, label);
+    } catch {
+      return el("span", {}, value === this.#shown ? "" : label); // this key has no URL
+    }
+  }
+}

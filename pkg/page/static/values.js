@@ -1,0 +1,36 @@
+// How keys and values are written: for people, and in URLs.
+
+// oneLine shows the characters that are invisible, or that would turn the text around.
+export const oneLine = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu, (c) =>
+  ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+export const count = (n, thing) => `${n.toLocaleString("en")} ${thing}${n === 1 ? "" : "s"}`;
+
+// preview returns the beginning of a value as one line.
+export function preview(value) {
+  if (value.size === 0) return "(empty)";
+  return `${value.binary ? `(${count(value.size, "byte")}) ` : ""}${oneLine(value.text)}${value.cut ? "…" : ""}`;
+}
+
+// duration returns seconds in the two largest units, rounded down.
+export function duration(seconds) {
+  const parts = [[seconds / 86400, "d"], [seconds / 3600 % 24, "h"], [seconds / 60 % 60, "min"], [seconds % 60, "s"]];
+  const first = parts.findIndex(([n]) => n >= 1);
+  return first < 0 ? "0 s" : parts.slice(first, first + 2).filter(([n]) => n >= 1).map(([n, unit]) => `${Math.floor(n)} ${unit}`).join(" ");
+}
+
+export const mapPath = (map) => `/v1/maps/${encodeURIComponent(map)}`;
+
+// keyPath returns the path of a key. One that is not text is "base64:" and its bytes in base64url.
+export function keyPath(map, key) {
+  let escaped = encodeURIComponent(key.toWellFormed());
+  if (key.startsWith("base64:")) {
+    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw refusal('after "base64:" come the bytes of the key in base64url without "="');
+    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  }
+  if (/^(\.|%2e){1,2}$/.test(escaped)) throw refusal("a browser cannot name this key in a URL: use the command line");
+  return `${mapPath(map)}/kv/${escaped}`;
+}
+
+// refusal is an error after which nothing was changed.
+export const refusal = (sentence) => Object.assign(new Error(sentence), { answered: true });
