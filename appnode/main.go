@@ -22,6 +22,7 @@ func options(args []string, stderr *daemon.Output) (server.Options, error) {
 	monitors := fs.String("monitors", strings.Join(o.Monitors, ","), "`host:port,…` of one or more monitors, to begin with; the node learns of the others")
 	profile := fs.String("profile", "", "new clusters: JSON `file` with the first data and the read-only keys; the same for every node")
 	fs.IntVar(&o.Priority, "priority", o.Priority, "0 to 100: of several nodes that can take over, the one with the highest priority does; 0 for never")
+	fs.BoolVar(&o.Follower, "follower", false, "keep a copy of all maps that no write waits for, for example in another place; only client -failover -force promotes it")
 	fsync := fs.String("fsync", "always", "always: acknowledge a write after it is on the disk; none: a power failure may lose acknowledged writes")
 	fs.DurationVar(&o.HandOff, "hand-off", o.HandOff, "after SIGTERM: longest time to hand over to another node before this one stops, 0s to stop at once")
 	fs.Int64Var(&o.MaxBytes, "max-bytes", o.MaxBytes, "largest size of the map in memory, in bytes; beyond it writes are refused; 0 for no limit")

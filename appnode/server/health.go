@@ -116,7 +116,7 @@ func (a *statusAPI) readyz(w http.ResponseWriter, r *http.Request) {
 // unready returns what keeps a node from being ready, or "". Copies that no map needs do not.
 func unready(hb wire.Heartbeat) string {
 	for _, m := range hb.Maps {
-		if !isServing(m) && m.State != protocol.StateSpare {
+		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateFollower {
 			return fmt.Sprintf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)
 		}
 	}

@@ -71,6 +71,9 @@ func (n *node) sendHeartbeats(ctx context.Context) error {
 // node's state changes. The answers carry the registry's state.
 func (n *node) heartbeatLoop(ctx context.Context, monitor string) {
 	sender := &heartbeat.Sender{Dial: n.opts.Network.Dial, Monitor: monitor, Timeout: heartbeatTimeout}
+	if n.opts.Follower {
+		sender.Timeout = protocol.FollowerSilence
+	}
 	defer sender.Close()
 	timer := time.NewTimer(0)
 	defer timer.Stop()

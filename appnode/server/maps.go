@@ -194,14 +194,15 @@ func (m *heldMaps) Assign(a *wire.Assignment, decided bool) {
 
 // holds tells whether a replica must have a copy of the map.
 func holds(rec protocol.MapRecord, u protocol.UUID) bool {
-	return rec.IsMember(u) || rec.IsInSync(u) || rec.Primary.UUID == u
+	return rec.WantsCopy(u) || rec.Primary.UUID == u
 }
 
 // isSpare returns true if a record shows that other nodes hold all wanted copies of a map, and
 // that this one is not needed. The record must be the newest that this replica has: with a
-// later one it may have got in sync again.
+// later one it may have got in sync again. A follower keeps its copies: it is in no record for a moment
+// after an adoption, and may need hours to load them again.
 func (m *heldMaps) isSpare(h *heldMap, rec protocol.MapRecord, a *wire.Assignment) bool {
-	return !holds(rec, m.opts.Replica.Me.UUID) && len(rec.InSync) >= a.Settings.WantCopies && rec.Version >= h.Replica.Record().Version
+	return !m.opts.Replica.Follower && !holds(rec, m.opts.Replica.Me.UUID) && len(rec.InSync) >= a.Settings.WantCopies && rec.Version >= h.Replica.Record().Version
 }
 
 // excludes returns true if a record's in-sync set lacks this corrupt replica. No primary can

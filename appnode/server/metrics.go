@@ -42,7 +42,7 @@ var statusMetrics = []struct {
 	{"stream_connected", "At a primary: 1 while a standby is connected.", []string{"map", "standby"}},
 	{"replication_lag_records", "At a primary: records that a standby has not acknowledged.", []string{"map", "standby"}},
 	{"replication_lag_bytes", "At a primary: about how many bytes of the journal a standby has not acknowledged.", []string{"map", "standby"}},
-	{"replication_lag_seconds", "At a primary: age of the oldest record that a standby has not acknowledged.", []string{"map", "standby"}},
+	{"replication_lag_seconds", "At a primary: age of the oldest record that a standby in sync has not acknowledged. The monitors have it for all copies.", []string{"map", "standby"}},
 
 	{"watchers", "Watches of committed changes that are open at this node.", []string{"map"}},
 	{"state_keys", "Keys of the map.", []string{"map"}},
@@ -130,7 +130,9 @@ func (r reading) ofReplica(name string, role protocol.Role, m replica.Measures) 
 		r.gauge("stream_connected", flag(l.Connected), name, standby)
 		r.gauge("replication_lag_records", float64(l.Records), name, standby)
 		r.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)
-		r.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
+		if l.InView {
+			r.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
+		}
 	}
 	r.gauge("watchers", float64(m.Watchers), name)
 	r.gauge("state_keys", float64(m.Keys), name)

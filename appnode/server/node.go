@@ -222,6 +222,9 @@ func (n *node) base() wire.Heartbeat {
 			Monitors: len(n.opts.Monitors), UsersVersion: n.users.List().Version, Stamp: *n.stamp.Load(),
 		},
 	}
+	if n.opts.Follower {
+		hb.Follower, hb.Priority = true, 0 // so monitors that do not know followers never promote it
+	}
 	replicas, unsynced := n.maps.Replicas(), n.probe.Waiting()
 	n.peers.addTo(&hb, replicas)
 	for _, r := range replicas {
@@ -249,7 +252,7 @@ func (n *node) addMaps(to *protocol.NodeReport) {
 // byWeight lists the states of replicas. A node with several has the first of these.
 var byWeight = []protocol.State{
 	protocol.StateCorrupt, protocol.StateDraining, protocol.StatePrimaryAlone, protocol.StatePrimary, protocol.StateMaintenance,
-	protocol.StateStarting, protocol.StateFenced, protocol.StateCatchingUp, protocol.StateStandby, protocol.StateSpare,
+	protocol.StateStarting, protocol.StateFenced, protocol.StateCatchingUp, protocol.StateStandby, protocol.StateFollower, protocol.StateSpare,
 }
 
 func (n *node) state(of []protocol.MapReport) protocol.State {

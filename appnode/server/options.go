@@ -24,6 +24,8 @@ type Options struct {
 	// none.
 	Profile  []byte
 	Priority int // for a promotion: 0 (never) to 100
+	// Follower makes this node a copy of all maps that no write waits for. Priority does not count then.
+	Follower bool
 	// Fsync syncs every write to the disk before it counts as durable. Without it, a power
 	// failure may lose acknowledged writes.
 	Fsync         bool

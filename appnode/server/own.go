@@ -45,13 +45,41 @@ func (o own) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, er
 	if err != nil {
 		return nil, err
 	}
-	if rec, me := o.node.known.record(o.id), o.node.dir.UUID(); q.Level != kv.Linearizable && !rec.IsMember(me) && !rec.IsInSync(me) {
+	if q.Level != kv.Linearizable && !o.isValid(r) {
 		return nil, problem.Errorf(problem.NotPrimary, "%s has no valid copy of the data: it is not a member of the map", o.node.opts.Name)
 	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
 	o.node.requests.count(began, err)
 	return result, err
+}
+
+// isValid reports whether a copy may answer reads that the primary does not confirm.
+func (o own) isValid(r *replica.Replica) bool {
+	wanted := o.node.known.record(o.id).WantsCopy(o.node.dir.UUID())
+	if o.node.opts.Follower {
+		return r.HasData() && (wanted || o.node.isLoneFollower()) // its first load may take hours
+	}
+	return wanted
+}
+
+// isLoneFollower reports whether this is a follower that has reached no monitor since its start. It
+// answers stale reads from what it has: all other machines may be gone.
+func (n *node) isLoneFollower() bool {
+	refusal := n.refusal.Load()
+	return n.opts.Follower && n.known.Load() == nil && (refusal == nil || refusal.Code != problem.Forbidden)
+}
+
+// mapNamed returns the id of a map.
+func (n *node) mapNamed(name string) (protocol.MapID, error) {
+	if n.isLoneFollower() {
+		for _, h := range n.maps.All() {
+			if h.Name == name {
+				return h.ID, nil
+			}
+		}
+	}
+	return n.known.mapNamed(name)
 }
 
 // Txn implements [kv.Service].

@@ -70,7 +70,7 @@ func (n *node) open() error {
 		Profile: n.opts.Profile, Changed: n.changed, Log: n.log,
 		Replica: replica.Options{
 			Name: n.opts.Name, Cluster: n.dir.Cluster, Me: protocol.ReplicaBoot{UUID: n.dir.UUID(), Boot: n.dir.Boot()},
-			Epochs: n.dir, Config: n.opts.Protocol, MaxBytes: n.opts.MaxBytes, SnapshotBytes: n.opts.SnapshotBytes,
+			Epochs: n.dir, Config: n.opts.Protocol, MaxBytes: n.opts.MaxBytes, SnapshotBytes: n.opts.SnapshotBytes, Follower: n.opts.Follower,
 			Dial: n.opts.Network.Dial, Address: n.known.addressOf, BootAt: n.peers.bootAt, NameOf: n.known.nameOf,
 			Propose: n.proposals.add, Changed: n.changed, Siblings: n.siblings, Metrics: measures, Log: n.log.With().Str("component", "replica").Logger(),
 		},
@@ -86,7 +86,7 @@ func (n *node) open() error {
 func (n *node) serve(metrics *prometheus.Registry) {
 	n.port = endpoint.New(endpoint.Options{
 		Options: n.opts.Options, Users: n.users, Metrics: metrics,
-		Reach: n.reach, Own: func(id protocol.MapID) reroute.Own { return own{n, id} }, MapNamed: n.known.mapNamed,
+		Reach: n.reach, Own: func(id protocol.MapID) reroute.Own { return own{n, id} }, MapNamed: n.mapNamed,
 		Size: n.defaultSize, Cluster: n.dir.Cluster,
 	})
 	addStatusPaths(n.port.Router, n.users, n)
@@ -96,7 +96,7 @@ func (n *node) serve(metrics *prometheus.Registry) {
 // reach adds to the options of a map's client what depends on the map.
 func (n *node) reach(o *reroute.Options) error {
 	id := o.Map
-	if err := n.known.missing(id); err != nil {
+	if err := n.known.missing(id); err != nil && (!n.isLoneFollower() || n.maps.Get(id) == nil) {
 		return err
 	}
 	o.View = func() (reroute.View, <-chan struct{}) { return n.view(id) }

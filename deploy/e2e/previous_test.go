@@ -65,6 +65,8 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 		u.failOver()
 		u.upgrade("m1")
 		u.finish()
+		u.becomeFollower("app2")
+		u.useClients("followed", u.previous.Client, binaries.Client)
 	})
 }
 

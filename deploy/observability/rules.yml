@@ -3,7 +3,7 @@
 # failure; "ticket" is for working hours.
 groups:
   - name: understudy-leader
-    # What the leading monitor says of the cluster: a follower may be a moment behind.
+    # What the leading monitor says of the cluster: another one may be a moment behind.
     rules:
       - record: cluster:understudy_has_primary:leader
         expr: max by (cluster, map) (understudy_has_primary and on (cluster, instance) understudy_is_leader == 1)
@@ -112,12 +112,12 @@ groups:
           description: Compare its lag with the rate of writes on the dashboard. A lag that grows needs a faster disk or network; resyncs that fail again and again say why in the node's log.
           runbook: README.md#standby-out-of-sync
       - alert: UnderstudyReplicationLag
-        expr: max by (cluster, map, standby) (understudy_replication_lag_seconds and on (cluster, instance, map) understudy_is_primary == 1) > 5
+        expr: max by (cluster, map, node) (understudy_replication_lag_seconds{node!=""} and on (cluster, instance) understudy_is_leader == 1) > 5
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.standby }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind."
-          description: It is out of the in-sync set, so writes do not wait for it, and it cannot be promoted. Look at the disk and the network of that node, and whether it is connected at all.
+          summary: "{{ $labels.node }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind."
+          description: It is a follower, or out of the in-sync set. Writes do not wait for it, and a forced failover to it would lose them. Look at the disk and the network of that node, and whether it is connected at all.
           runbook: README.md#replication-lag
       - alert: UnderstudyStandbyRemovedOften
         # A node that fails is removed once from each of its maps.

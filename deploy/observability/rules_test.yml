@@ -100,8 +100,9 @@ tests:
       - {series: 'understudy_is_primary{cluster="main",instance="app1",map="default"}', values: '1x310'}
       - {series: 'understudy_is_primary{cluster="main",instance="app2",map="default"}', values: '0x310'}
       - {series: 'understudy_is_primary{cluster="main",instance="app3",map="default"}', values: '0x10 1x300'}
-      - {series: 'understudy_replication_lag_seconds{cluster="main",instance="app1",map="default",standby="app2"}', values: '0x10 20x300'}
-      - {series: 'understudy_replication_lag_seconds{cluster="main",instance="app2",map="default",standby="app1"}', values: '99x310'}
+      - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
+      - {series: 'understudy_replication_lag_seconds{cluster="main",instance="m1",map="default",node="app2"}', values: '0x10 20x300'}
+      - {series: 'understudy_replication_lag_seconds{cluster="main",instance="m2",map="default",node="app1"}', values: '99x310'}
       - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="slow"}', values: '0x10 1+1x300'}
       - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="maintenance"}', values: '0+1x310'}
       - {series: 'understudy_resyncs_total{cluster="main",instance="app2",result="failed"}', values: '0x10 1+1x300'}
@@ -126,7 +127,7 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyTwoPrimaries",alertstate="firing",cluster="main",map="default",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyReplicationLag",alertstate="firing",cluster="main",map="default",severity="ticket",standby="app2"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyReplicationLag",alertstate="firing",cluster="main",map="default",node="app2",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyStandbyRemovedOften",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyResyncFailing",alertstate="firing",cluster="main",instance="app2",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyTargetDown",alertstate="firing",cluster="main",instance="app2",job="understudy-nodes",severity="ticket"}'}

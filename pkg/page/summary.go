@@ -138,7 +138,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, wire.Paused)
 	}
 	for _, n := range c.Nodes {
-		all = append(all, nodeProblem(by, n), copyProblem(n))
+		all = append(all, nodeProblem(by, n), copyProblem(n), followerProblem(n))
 	}
 	for _, m := range c.Monitors {
 		if !m.Reachable {
@@ -223,6 +223,21 @@ func copyProblem(n wire.NodeView) string {
 		return fmt.Sprintf("%s failed to copy map %s, and tries again: %s", n.Name, with[0].Name, with[0].Trouble)
 	}
 	return fmt.Sprintf("%s failed to copy %d maps, and tries again; %s: %s", n.Name, len(with), with[0].Name, with[0].Trouble)
+}
+
+// farBehind is the lag of a follower that counts as a problem, in milliseconds.
+const farBehind = 30_000
+
+// followerProblem says why a follower does not follow, or in which map it is furthest behind.
+func followerProblem(n wire.NodeView) string {
+	if !n.Follower || n.NotFollowing != "" || len(n.Maps) == 0 {
+		return n.NotFollowing
+	}
+	worst := slices.MaxFunc(n.Maps, func(a, b wire.NodeMapView) int { return cmp.Compare(a.CopiesBehindMS, b.CopiesBehindMS) })
+	if worst.CopiesBehindMS < farBehind {
+		return ""
+	}
+	return fmt.Sprintf("the follower %s is behind in map %s: %s", n.Name, worst.Name, worst.Behind())
 }
 
 func notReached(by, name string) string {

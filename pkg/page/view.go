@@ -172,7 +172,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	switch n.State {
 	case protocol.StateUnreachable, protocol.StateCorrupt:
 		out.Health = Failure
-	case protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare:
+	case protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower:
 	case protocol.StatePrimaryAlone:
 		if c.Settings.WantCopies > 1 {
 			out.Health = Warning
@@ -183,7 +183,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	if n.Closed != "" {
 		out.Health = Failure
 	}
-	if out.Health == Well && (n.Maintenance || n.Removed || n.Disk.Full) {
+	if out.Health == Well && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {
 		out.Health = Warning
 	}
 	return out

@@ -7,8 +7,9 @@ import "understudy.example/pkg/problem"
 // level, and the cluster gets it only once all its monitors and nodes know it.
 type Level uint32
 
-// KnownLevel is the highest level of this source. Level 0 has all features of version 0.1.0.
-const KnownLevel Level = 0
+// KnownLevel is the highest level of this source. Level 0 has all features of version 0.1.0, and
+// level 1 adds followers.
+const KnownLevel Level = 1
 
 // MaxRelease bounds the version of a program, in bytes.
 const MaxRelease = 64

@@ -19,6 +19,7 @@ type NodeReport struct {
 	Priority int    `json:"priority"`
 	State    State  `json:"state"`
 	Stopping bool   `json:"stopping,omitempty"` // it hands over its roles, then exits
+	Follower bool   `json:"follower,omitempty"` // it was started as one; its priority is then 0
 	Disk     Disk   `json:"disk"`
 	// Program does not change within a boot.
 	Program Program `json:"program,omitzero"`
@@ -74,6 +75,8 @@ type MapReport struct {
 	Serving bool     `json:"serving"` // true at a primary whose epoch-start is committed
 	Keys    int      `json:"keys"`
 	Bytes   int64    `json:"bytes"` // of memory, as -max-bytes counts them
+	// Written counts the bytes of a primary's journal. Only differences within one boot have a meaning.
+	Written int64 `json:"written,omitempty"`
 	// BusyMS is how long a primary has been at work on one batch, without waits for others.
 	BusyMS int64 `json:"busy_ms,omitempty"`
 	// Upstream is the replica from which a standby gets its records: the primary, or in a chain

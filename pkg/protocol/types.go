@@ -160,6 +160,8 @@ type MapRecord struct {
 	OverrideEpoch Epoch `json:"override_epoch,omitempty"`
 	// Members are the replicas that should have a copy, in sync or not.
 	Members []UUID `json:"members"`
+	// Followers are the replicas of the followers. They have a copy, and are no members.
+	Followers []UUID `json:"followers,omitempty"`
 	// Hidden means that a restore has created the map and has not ended. Clients do not find it by its name.
 	Hidden bool `json:"hidden,omitempty"`
 	// Placed means that an operator has chosen the primary. It then stays until the next
@@ -198,6 +200,7 @@ func (r MapRecord) Clone() MapRecord {
 	r.Down = slices.Clone(r.Down)
 	r.HeldOut = slices.Clone(r.HeldOut)
 	r.Members = slices.Clone(r.Members)
+	r.Followers = slices.Clone(r.Followers)
 	return r
 }
 
@@ -215,6 +218,7 @@ const (
 	StateFenced       State = "fenced"
 	StateSpare        State = "spare"
 	StateMaintenance  State = "maintenance"
+	StateFollower     State = "follower"
 	StateCorrupt      State = "corrupt"
 	StateUnreachable  State = "unreachable"
 )
@@ -223,7 +227,7 @@ const (
 func States() []State {
 	return []State{
 		StateStarting, StateStandby, StateCatchingUp, StatePrimary, StatePrimaryAlone,
-		StateDraining, StateFenced, StateSpare, StateMaintenance, StateCorrupt, StateUnreachable,
+		StateDraining, StateFenced, StateSpare, StateMaintenance, StateFollower, StateCorrupt, StateUnreachable,
 	}
 }
 

@@ -95,7 +95,7 @@ func TestGroupRecordSets(t *testing.T) {
 
 func TestStatesAreListedOnce(t *testing.T) {
 	states := States()
-	require.Len(t, states, 11)
+	require.Len(t, states, 12)
 	slices.Sort(states)
-	require.Len(t, slices.Compact(states), 11)
+	require.Len(t, slices.Compact(states), 12)
 }

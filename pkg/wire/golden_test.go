@@ -40,7 +40,7 @@ var (
 		},
 		Leaving: []protocol.UUID{uuid3},
 		Down:    []protocol.UUID{uuid2},
-		HeldOut: []protocol.UUID{uuid4}, OverrideEpoch: 2,
+		HeldOut: []protocol.UUID{uuid4}, Followers: []protocol.UUID{uuid4}, OverrideEpoch: 2,
 		Members: []protocol.UUID{uuid1, uuid2, uuid3, uuid4}, Placed: true, Hidden: true, Relieved: sent,
 	}
 	settings = func() protocol.Settings {
@@ -54,7 +54,7 @@ var (
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",
-		Keys: 210, Bytes: 65_536, BusyMS: 7,
+		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7,
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3}},
 	}
 	witness = Witness{
@@ -78,7 +78,7 @@ func examples() map[string]any {
 			V: Format, Sent: sent, Requests: latencies, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
-				Priority: 50, State: protocol.StatePrimary, Stopping: true, Disk: disk, Maps: []protocol.MapReport{replica},
+				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
 				Program: program, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 			},
@@ -118,10 +118,10 @@ func examples() map[string]any {
 				Program:    program,
 				Encryption: encryption,
 				Name:       "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082",
-				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Closed: "app2 answers no new connections",
+				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Follower: true, NotFollowing: "app2 does not follow yet", Closed: "app2 answers no new connections",
 				Maps: []NodeMapView{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
-					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, Upstream: "app1", Trouble: "connection refused",
+					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
 				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},

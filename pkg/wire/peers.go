@@ -54,11 +54,12 @@ const viewsAgree = 2000
 // Differences returns all disagreements between the nodes and the monitor. It ignores nodes
 // that the monitor cannot reach, because their last report is old, and nodes that have just gone.
 // It also ignores views of closed nodes: neither the others nor the monitor can connect to them.
+// Followers are too far away for the nodes' questions; their lag shows whether they are reached.
 func (c Cluster) Differences() []Difference {
 	up := map[string]bool{}
 	for _, n := range c.Nodes {
 		reached := n.State != protocol.StateUnreachable
-		if n.Closed == "" && (reached || n.HeartbeatAgeMS < 0 || n.HeartbeatAgeMS >= viewsAgree) {
+		if n.Closed == "" && !n.Follower && (reached || n.HeartbeatAgeMS < 0 || n.HeartbeatAgeMS >= viewsAgree) {
 			up[n.Name] = reached
 		}
 	}
@@ -66,7 +67,7 @@ func (c Cluster) Differences() []Difference {
 	for _, n := range c.Nodes {
 		for _, of := range slices.Sorted(maps.Keys(n.Sees)) {
 			heard, known := up[of]
-			if known && n.State != protocol.StateUnreachable && heard != (n.Sees[of] == SeesUp) {
+			if known && !n.Follower && n.State != protocol.StateUnreachable && heard != (n.Sees[of] == SeesUp) {
 				out = append(out, Difference{By: n.Name, Of: of, Sees: n.Sees[of]})
 			}
 		}

@@ -31,6 +31,9 @@ func (n NodeView) Describe(state protocol.State) string {
 	if n.Maintenance && state != protocol.StateMaintenance {
 		text += " (maintenance)"
 	}
+	if n.Follower && state != protocol.StateFollower {
+		text += " (follower)"
+	}
 	if n.Removed {
 		text += " (removed)"
 	}
@@ -41,6 +44,11 @@ func (n NodeView) Describe(state protocol.State) string {
 		text += " (disk full)"
 	}
 	return text
+}
+
+// Behind says how many bytes and seconds a copy is behind.
+func (g NodeMapView) Behind() string {
+	return fmt.Sprintf("%s, %.1f s", protocol.Size(g.LagBytes), float64(g.CopiesBehindMS)/1000)
 }
 
 // Stray says which nodes list monitors that do not belong to the cluster, and what to do about it; ""

@@ -203,7 +203,9 @@ type NodeView struct {
 	State          protocol.State    `json:"state"`
 	Maintenance    bool              `json:"maintenance"`
 	Removed        bool              `json:"removed,omitempty"` // removed by an operator
-	Closed         string            `json:"closed,omitempty"`  // a sentence, if no process can connect to it
+	Follower       bool              `json:"follower,omitempty"`
+	NotFollowing   string            `json:"not_following,omitempty"` // a sentence, if a follower cannot be registered as one
+	Closed         string            `json:"closed,omitempty"`        // a sentence, if no process can connect to it
 	Maps           []NodeMapView     `json:"maps"`
 	HeartbeatAgeMS int64             `json:"heartbeat_age_ms"` // -1: none yet
 	Heartbeats     uint64            `json:"heartbeats"`       // that this monitor has received since the node's start
@@ -224,7 +226,8 @@ type NodeMapView struct {
 	State          protocol.State    `json:"state"`
 	Position       protocol.Position `json:"position"`
 	LagRecords     int64             `json:"lag_records"`
-	CopiesBehindMS int64             `json:"copies_behind_ms"`
+	CopiesBehindMS int64             `json:"copies_behind_ms"`    // age of the oldest record that it lacks
+	LagBytes       int64             `json:"lag_bytes,omitempty"` // about, of the records that it lacks
 	// Upstream is the node from which a standby gets its records.
 	Upstream string `json:"upstream,omitempty"`
 	// Trouble is why a standby has no stream of records.

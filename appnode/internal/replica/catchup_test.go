@@ -208,7 +208,7 @@ func TestSnapshotOnADeadConnection(t *testing.T) {
 		dialled := b.dialled.Load()
 		time.Sleep(silence - 100*time.Millisecond)
 		require.Equal(t, dialled, b.dialled.Load())
-		time.Sleep(200 * time.Millisecond)
+		time.Sleep(200*time.Millisecond + refillPause)
 		require.Greater(t, b.dialled.Load(), dialled)
 		r.net.HealAll()
 		r.desk.waitInSync("a", "b")
@@ -223,7 +223,7 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 		here, there := net.Pipe()
 		defer here.Close()
 		defer there.Close()
-		conn := &impatient{Conn: here}
+		conn := &impatient{Conn: here, silence: silence}
 		go func() {
 			time.Sleep(snapshotPatience - time.Second)
 			_, _ = there.Write([]byte("begun"))

@@ -206,7 +206,7 @@ func (f *standby) sendRecords(conn net.Conn, gone <-chan struct{}, s *incoming, 
 			}
 			continue
 		}
-		n, err := f.opts.Siblings.write(inParts{conn}, recordsFrame(s.epoch, chunks))
+		n, err := f.opts.Siblings.write(inParts{conn, sendTimeout}, recordsFrame(s.epoch, chunks))
 		f.opts.Metrics.relayed.Add(float64(n))
 		if err != nil {
 			return err
@@ -222,7 +222,7 @@ func (f *standby) dial(ctx context.Context, to protocol.UUID, query url.Values) 
 		return nil, nil, fmt.Errorf("the address of %s is not known yet", f.opts.NameOf(to))
 	}
 	query.Set("map", strconv.FormatUint(uint64(f.opts.Map), 10))
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, f.atLeast(dialTimeout))
 	defer cancel()
 	return frame.Dial(ctx, f.opts.Dial, address, wire.PathStream+"?"+query.Encode(), StreamProtocol)
 }

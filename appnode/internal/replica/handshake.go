@@ -26,7 +26,7 @@ func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replica.ConnID, we
 	if err != nil {
 		return 0, w, err
 	}
-	_ = conn.SetDeadline(time.Now().Add(silence)) // a dead connection shows at the write
+	_ = conn.SetDeadline(time.Now().Add(f.atLeast(silence))) // a dead connection shows at the write
 	if _, err := conn.Write(encodeJSON(frameHello, accepted, helloMessage{
 		V: wire.Format, Cluster: f.opts.Cluster(), Map: f.opts.Map, UUID: hello.UUID, Boot: hello.Boot,
 		Name: f.opts.Name, Last: hello.Last, Boundaries: hello.Boundaries, Record: &rec,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 )
 
@@ -87,6 +88,12 @@ func TestTheJournalIsKeptForWhoCatchesUp(t *testing.T) {
 	})
 }
 
+// holdJournal begins a transfer to a standby that cannot resume it.
+func holdJournal(m *member, seq protocol.Seq) (sent func()) {
+	h := m.replica.streams.beginTransfer(seq, "", nil)
+	return func() { m.replica.streams.sent(h) }
+}
+
 func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
 	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
 		a := r.member("a")
@@ -94,7 +101,7 @@ func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
 		r.desk.waitInSync("a")
 		a.fill("fill-0", 2*testSnapshot)
 		last := a.journal.Last().Seq
-		sent := a.replica.streams.holdJournal(5)
+		sent := holdJournal(a, 5)
 		require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
 		require.EqualValues(t, 3, a.replica.snapshots.keepFrom(3), "a hold lets nothing go")
 		a.replica.room.full.Store(true)
@@ -106,7 +113,7 @@ func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
 		time.Sleep(holdFor)
 		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "the standby has not come")
 
-		defer a.replica.streams.holdJournal(5)()
+		defer holdJournal(a, 5)()
 		for a.journal.BytesAfter(5) <= holdTimes*a.replica.snapshots.every() {
 			require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
 			time.Sleep(2 * snapshotCheck) // it is kept while snapshots are written
@@ -143,10 +150,11 @@ func TestWhoDoesNotComeIsForgottenWhereNothingIsWritten(t *testing.T) {
 	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
 		a := r.member("a")
 		for range 5 {
-			a.replica.streams.holdJournal(5)()
-			time.Sleep(holdFor)
+			holdJournal(a, 5)()
+			require.Equal(t, 1, holdsOf(a))
+			time.Sleep(holdFor + 2*snapshotCheck)
 		}
-		require.Equal(t, 1, holdsOf(a))
+		require.Zero(t, holdsOf(a))
 	})
 }
 
@@ -163,7 +171,7 @@ func TestASnapshotToAFrozenStandbyIsGivenUp(t *testing.T) {
 		b.start()
 		r.eventually("the snapshot is on its way", func() bool { return holdsOf(a) == 1 })
 		r.net.Freeze(b.name)
-		time.Sleep(2*snapshotPatience + holdFor)
+		time.Sleep(2*snapshotPatience + resumeFor)
 		require.Empty(t, a.replica.streams.needed(time.Now()))
 		r.net.Unfreeze(b.name)
 		r.net.HealAll()

@@ -117,7 +117,7 @@ func (s *incoming) leave(rec protocol.MapRecord) {
 func (f *standby) read(s *incoming, in *bufio.Reader) error {
 	var small [16]byte
 	for {
-		if err := s.conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
+		if err := s.conn.SetReadDeadline(time.Now().Add(f.atLeast(silence))); err != nil {
 			return err
 		}
 		h, payload, err := frame.ReadInParts(in, small[:0], func() error { return f.goesOn(s) })
@@ -145,7 +145,7 @@ func (f *standby) read(s *incoming, in *bufio.Reader) error {
 // goesOn gives both sides of a stream more time: a slow link takes long for the largest records, and until then this
 // standby can answer no confirm. What it has acknowledged already says that it is there.
 func (f *standby) goesOn(s *incoming) error {
-	if err := s.conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
+	if err := s.conn.SetReadDeadline(time.Now().Add(f.atLeast(silence))); err != nil {
 		return err
 	}
 	core := f.core.lock()

@@ -24,9 +24,10 @@ type Measures struct {
 type Lag struct {
 	UUID      protocol.UUID
 	Connected bool
+	InView    bool
 	Records   uint64
 	Bytes     int64         // about, of the journal
-	Age       time.Duration // of the oldest record that it has not acknowledged
+	Age       time.Duration // of the oldest record that it has not acknowledged; known only in the view
 }
 
 // Measures measures the replica. It never waits for a disk.
@@ -49,7 +50,7 @@ func (r *Replica) Measures() Measures {
 	core.unlock()
 	for _, p := range peers {
 		m.Lags = append(m.Lags, Lag{
-			UUID: p.UUID, Connected: p.Connected, Records: uint64(last - min(p.Durable, last)),
+			UUID: p.UUID, Connected: p.Connected, InView: p.InView, Records: uint64(last - min(p.Durable, last)),
 			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Behind,
 		})
 	}

@@ -62,6 +62,8 @@ type Options struct {
 	Commit  protocol.Seq
 	Config  replica.Config
 	Profile []byte // JSON, for the birth of the map; nil for none
+	// Follower means that the node is a follower. Its link to the primary may be slow.
+	Follower bool
 	// MaxBytes bounds the map, 0: no bound.
 	MaxBytes int64
 	// SnapshotBytes is how much the journal grows between two snapshots; it is as much as the
@@ -225,5 +227,5 @@ func (r *Replica) ServeSnapshot(w http.ResponseWriter, req *http.Request) {
 		web.WriteError(w, err)
 		return
 	}
-	r.snapshots.send(w)
+	r.snapshots.send(w, req)
 }

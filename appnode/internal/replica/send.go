@@ -81,7 +81,7 @@ func (s *streams) gather(c *peerConn) outgoing {
 		case chunks == nil:
 			out.from = c.next
 		default:
-			out.records = upToBytes(chunks, sendBytes)
+			out.records = upToBytes(chunks, c.pace.frameBytes)
 			for _, ch := range out.records {
 				c.count(core, ch.last, len(ch.data))
 			}
@@ -132,7 +132,7 @@ func (c *peerConn) count(_ *locked, last protocol.Seq, bytes int) {
 
 // readBack reads records for a standby that memory does not reach back to.
 func (s *streams) readBack(c *peerConn, from protocol.Seq, buf []byte) ([]byte, error) {
-	buf, last, err := s.opts.Journal.Read(from, buf[:0], sendBytes)
+	buf, last, err := s.opts.Journal.Read(from, buf[:0], c.pace.frameBytes)
 	if err != nil {
 		if !errors.Is(err, journal.ErrTrimmed) {
 			core := s.core.lock()
@@ -147,12 +147,15 @@ func (s *streams) readBack(c *peerConn, from protocol.Seq, buf []byte) ([]byte, 
 	return buf, nil
 }
 
-// inParts writes to a connection in parts. Each has sendTimeout: a slow link takes longer for the largest records.
-type inParts struct{ net.Conn }
+// inParts writes to a connection in parts. Each has its own time: a slow link takes longer for the largest records.
+type inParts struct {
+	net.Conn
+	each time.Duration
+}
 
 func (c inParts) Write(b []byte) (n int, err error) {
 	for len(b) > 0 && err == nil {
-		if err = c.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
+		if err = c.SetWriteDeadline(time.Now().Add(c.each)); err != nil {
 			break
 		}
 		var part int
@@ -164,5 +167,5 @@ func (c inParts) Write(b []byte) (n int, err error) {
 
 // write sends everything.
 func (s *streams) write(c *peerConn, out outgoing) (int64, error) {
-	return s.opts.Siblings.write(inParts{c.conn}, append(recordsFrame(c.epoch, out.records), out.numbers))
+	return s.opts.Siblings.write(inParts{c.conn, c.pace.send}, append(recordsFrame(c.epoch, out.records), out.numbers))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/http"
 	"time"
 
 	"understudy.example/appnode/internal/journal"
@@ -20,7 +19,7 @@ const (
 	holdTimes = 4
 )
 
-// snapshots writes snapshots to this disk and sends them to standbys, and trims the journal.
+// snapshots writes snapshots to this disk, sends them to standbys (transfer.go), and trims the journal.
 type snapshots struct {
 	opts      *Options
 	room      *room
@@ -49,6 +48,7 @@ func (s *snapshots) run(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
+		s.streams.forgetHolds(time.Now())
 		if s.room.full.Load() {
 			s.check(s.trim(), "journal not trimmed on a full disk")
 		}
@@ -158,33 +158,4 @@ func (s *snapshots) meta(view *store.View) journal.Meta {
 	return journal.Meta{
 		Cluster: s.opts.Cluster(), Map: s.opts.Map, Position: view.Position(), MapTime: view.MapTime(),
 	}
-}
-
-// send sends the published state to a standby.
-func (s *snapshots) send(w http.ResponseWriter) {
-	view := s.published.view.Load()
-	defer s.streams.holdJournal(view.Position().Seq)()
-	w.Header().Set("Content-Type", "application/octet-stream")
-	w.Header().Set("Connection", "close") // its deadlines stay with it
-	done := s.opts.Metrics.send()
-	err := s.opts.Journal.StreamSnapshot(countedWriter{patient{w}, s.opts.Metrics.sentBytes}, s.meta(view), view.EncodeTo)
-	done(err)
-	if err != nil {
-		// The standby sees a snapshot without its end and asks again.
-		s.opts.Log.Warn().Err(err).Msg("snapshot not sent whole")
-	}
-}
-
-// snapshotPatience is how long a standby may take no byte of a snapshot: its disk may stall
-// meanwhile. A frozen standby would keep the state and the journal here for ever.
-const snapshotPatience = 30 * time.Second
-
-// patient is an answer that is given up when its reader takes nothing of it.
-type patient struct{ http.ResponseWriter }
-
-// Write implements [io.Writer].
-func (p patient) Write(b []byte) (int, error) {
-	// An answer without deadlines has no connection, and does not wait.
-	_ = http.NewResponseController(p.ResponseWriter).SetWriteDeadline(time.Now().Add(snapshotPatience))
-	return p.ResponseWriter.Write(b)
 }

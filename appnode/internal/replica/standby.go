@@ -63,6 +63,14 @@ func redialPause(failed int) time.Duration {
 	return redialPauses[min(failed, len(redialPauses)-1)] * redialUnit
 }
 
+// atLeast returns the bound of a wait for the primary. A follower waits longer.
+func (f *standby) atLeast(d time.Duration) time.Duration {
+	if f.opts.Follower {
+		return max(d, protocol.FollowerSilence)
+	}
+	return d
+}
+
 // begin begins to follow a primary. It returns the work of the goroutine that does it.
 func (f *standby) begin(primary protocol.UUID) (work func(context.Context)) {
 	core := f.core.lock()

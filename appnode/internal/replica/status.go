@@ -22,13 +22,14 @@ func (r *Replica) Status() protocol.MapReport {
 		Position: core.Last(), Durable: core.Durable(), Commit: core.Committed(), Serving: core.Serving() && !core.closed,
 	}
 	if s.Serving {
+		s.Written = r.records.written.Load()
 		s.BusyMS = max(r.primary.began.age(), r.control.began.age()).Milliseconds()
 	}
 	view := r.published.view.Load()
 	s.Keys, s.Bytes = view.Len(), view.Bytes()
 	if r.standby.stream != nil {
 		s.Upstream = r.standby.stream.upstream()
-	} else if why := r.standby.trouble.Load(); why != nil && s.State == protocol.StateCatchingUp {
+	} else if why := r.standby.trouble.Load(); why != nil && (s.State == protocol.StateCatchingUp || s.State == protocol.StateFollower) {
 		s.Trouble = problem.Head((*why).Error(), protocol.MaxTrouble)
 	}
 	for _, p := range core.Primary().Peers(now) {
@@ -61,6 +62,9 @@ func (r *Replica) Serves(context.Context) error {
 	defer core.unlock()
 	return core.notServing()
 }
+
+// HasData tells whether any record has been applied.
+func (r *Replica) HasData() bool { return r.published.view.Load().Position().Seq > 0 }
 
 // Full tells whether the disk had no room for the last batch.
 func (r *Replica) Full() bool { return r.room.full.Load() }

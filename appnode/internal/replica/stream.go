@@ -27,6 +27,21 @@ const (
 	sendTimeout = 2 * time.Second
 )
 
+// pace is how fast a standby must be to keep its stream.
+type pace struct {
+	silence, send time.Duration // the longest read, and the longest write
+	frameBytes    int           // bounds the records of one frame, except for the first
+}
+
+// paceOf returns the pace of a standby. A follower keeps only whole frames, so on a slow link it
+// advances further with small ones.
+func paceOf(rec protocol.MapRecord, u protocol.UUID) pace {
+	if rec.IsFollower(u) {
+		return pace{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
+	}
+	return pace{silence, sendTimeout, sendBytes}
+}
+
 // peerConn is the primary's end of one standby's stream.
 type peerConn struct {
 	id    replica.ConnID
@@ -36,6 +51,7 @@ type peerConn struct {
 	wake  wake.Bell     // there is something to send
 	done  chan struct{} // closed with the connection
 	once  sync.Once
+	pace  pace
 
 	// The lock of the core guards the fields below.
 	next      protocol.Seq // the next record to send
@@ -114,7 +130,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 func (s *streams) receive(c *peerConn, in *bufio.Reader) error {
 	buf := make([]byte, 0, 4096)
 	for {
-		if err := c.conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
+		if err := c.conn.SetReadDeadline(time.Now().Add(c.pace.silence)); err != nil {
 			return err
 		}
 		h, payload, err := frame.Read(in, buf)

@@ -40,6 +40,9 @@ func (s *streams) end(core *locked, rec protocol.MapRecord) {
 	for _, c := range s.conns {
 		c.deposed(core, rec)
 	}
+	for _, h := range s.holds {
+		s.endTransfers(core, h.standby)
+	}
 }
 
 // close closes all connections.
@@ -132,11 +135,12 @@ func (s *streams) welcome(conn net.Conn, id replica.ConnID, h replica.Hello, m h
 		}), answer.Ask
 	}
 	c = &peerConn{
-		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn,
+		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, pace: paceOf(rec, m.UUID),
 		wake: wake.NewBell(), done: make(chan struct{}), next: answer.Part + 1, acked: answer.Part,
 	}
 	c.snapshot = s.needsSnapshot(core, answer.Part)
 	s.conns[id] = c
+	s.endTransfers(core, m.UUID)
 	c.wake.Ring() // the commit seq, and the confirm in flight
 	s.core.wake.Ring()
 	return c, encodeJSON(frameWelcome, answer.Epoch, welcomeMessage{V: wire.Format, Part: answer.Part, Snapshot: c.snapshot}), ""

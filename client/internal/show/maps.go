@@ -25,17 +25,7 @@ func Maps(w io.Writer, before, now []wire.MapView, since time.Duration) error {
 		if g.Hidden {
 			g.Name += " (restore not finished)"
 		}
-		t.row(g.Name, orNone(g.Primary), strings.Join(g.InSync, ", "), fmt.Sprint(g.Size.Keys), size(g.Size.Bytes), fmt.Sprintf("%.0f", rate))
+		t.row(g.Name, orNone(g.Primary), strings.Join(g.InSync, ", "), fmt.Sprint(g.Size.Keys), protocol.Size(g.Size.Bytes), fmt.Sprintf("%.0f", rate))
 	}
 	return t.end()
-}
-
-func size(bytes int64) string {
-	switch {
-	case bytes >= 1<<30:
-		return fmt.Sprintf("%.1f GiB", float64(bytes)/(1<<30))
-	case bytes >= 1<<20:
-		return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20))
-	}
-	return fmt.Sprintf("%.1f KiB", float64(bytes)/(1<<10))
 }

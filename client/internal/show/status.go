@@ -132,7 +132,10 @@ func lag(g wire.NodeMapView) string {
 	if g.LagRecords == 0 && g.CopiesBehindMS == 0 {
 		return "0"
 	}
-	return fmt.Sprintf("%d records, %d ms", g.LagRecords, g.CopiesBehindMS)
+	if g.CopiesBehindMS < 1000 && g.LagBytes == 0 {
+		return fmt.Sprintf("%d records, %d ms", g.LagRecords, g.CopiesBehindMS)
+	}
+	return fmt.Sprintf("%d records, %s", g.LagRecords, g.Behind())
 }
 
 func heartbeatAge(ms int64) string {

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// maxQueued is the buffer of a link with a rate.
+const maxQueued = 100 * time.Millisecond
+
 // forward passes a packet on as its link will have it. The packet is the
 // caller's again afterwards.
 func (n *Network) forward(from *Host, data []byte) {
@@ -12,7 +15,7 @@ func (n *Network) forward(from *Host, data []byte) {
 	if !ok {
 		return // no IPv4: what systems say on every network
 	}
-	to, times, delay := n.judge(from, p)
+	to, times, delay := n.judge(from, p, len(data))
 	if to == nil {
 		return
 	}
@@ -34,7 +37,7 @@ func (h *Host) receive(data []byte) { _, _ = h.cable.Write(data) }
 
 // judge decides who gets a packet, how often, and how much later. A nil host
 // gets nothing.
-func (n *Network) judge(from *Host, p packet) (to *Host, times int, delay time.Duration) {
+func (n *Network) judge(from *Host, p packet, size int) (to *Host, times int, delay time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	to = n.hosts[p.to]
@@ -42,11 +45,16 @@ func (n *Network) judge(from *Host, p packet) (to *Host, times int, delay time.D
 		return nil, 0, 0
 	}
 	s := n.way(from.name, to.name)
-	if s.link.Cut || s.forgotten(p) || n.chance() < s.link.Loss {
+	queued := max(0, time.Until(s.busy))
+	if s.link.Cut || queued >= maxQueued || s.forgotten(p) || n.chance() < s.link.Loss {
 		s.traffic.Dropped++
 		return nil, 0, 0
 	}
 	times, delay = 1, s.link.Delay
+	if s.link.Rate > 0 {
+		queued += time.Duration(size) * time.Second / time.Duration(s.link.Rate)
+		s.busy, delay = time.Now().Add(queued), delay+queued
+	}
 	if n.chance() < s.link.Duplicate {
 		times = 2
 	}

@@ -32,6 +32,8 @@ type Link struct {
 	// Reorder is the part that overtakes what is delayed.
 	Reorder float64
 	Delay   time.Duration
+	// Rate is in bytes a second; 0: no limit. Packets that would wait for maxQueued are dropped.
+	Rate int
 }
 
 // Traffic counts the packets of one direction between two hosts.
@@ -59,6 +61,7 @@ type way struct{ from, to string }
 
 // state is what is known of one direction.
 type state struct {
+	busy    time.Time // until when a link with a rate sends
 	link    Link
 	traffic Traffic
 	// young are the connections begun since the others were abandoned; nil: none

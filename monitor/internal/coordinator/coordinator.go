@@ -28,8 +28,7 @@ import (
 
 // Bounds of the shell's waits.
 const (
-	probeDeadline = monitor.ProbeDeadline
-	pushDeadline  = 500 * time.Millisecond
+	pushDeadline = 500 * time.Millisecond
 	// pushing bounds the connections to a node. After a failover of many maps, their primaries may
 	// be sealed at the same time.
 	pushing       = 8

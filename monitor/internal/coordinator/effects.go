@@ -53,7 +53,7 @@ func (c *Coordinator) carryOut(ctx context.Context) {
 // so that the node learns this monitor's address. A brief probe does not: the state has many maps,
 // and is being pushed already.
 func (c *Coordinator) probe(ctx context.Context, e monitor.Effect, brief bool) {
-	ctx, cancel := context.WithTimeout(ctx, probeDeadline)
+	ctx, cancel := context.WithTimeout(ctx, e.Within)
 	defer cancel()
 	var hb *wire.Heartbeat
 	var err error

@@ -97,6 +97,8 @@ var statusMetrics = []struct {
 	{"heartbeat_age_seconds", "Time since the node's last heartbeat.", []string{"node"}},
 	{"clock_skew_seconds", "The node's wall clock minus this monitor's. No guarantee depends on it.", []string{"node"}},
 	{"replication_lag_records", "Records of the primary that the node does not hold.", []string{"map", "node"}},
+	{"replication_lag_bytes", "About how many bytes these records have; 0 for a copy in sync.", []string{"map", "node"}},
+	{"replication_lag_seconds", "Age of the oldest of these records.", []string{"map", "node"}},
 }
 
 // NewCollector returns the metrics of the cluster's state.
@@ -167,6 +169,8 @@ func (r reading) ofNode(n wire.NodeView) {
 	}
 	for _, g := range n.Maps {
 		r.gauge("replication_lag_records", float64(g.LagRecords), g.Name, n.Name)
+		r.gauge("replication_lag_bytes", float64(g.LagBytes), g.Name, n.Name)
+		r.gauge("replication_lag_seconds", float64(g.CopiesBehindMS)/1000, g.Name, n.Name)
 	}
 }
 

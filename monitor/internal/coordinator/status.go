@@ -136,6 +136,11 @@ func (s status) nodeView(n monitor.NodeState) wire.NodeView {
 		Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address, Program: n.Entry.Program, State: n.Report.State,
 		Maintenance: n.Entry.Maintenance, Removed: n.Entry.Removed, Closed: n.Closed, HeartbeatAgeMS: -1, Maps: []wire.NodeMapView{}, Sees: map[string]string{},
 	}
+	if v.Follower = n.Entry.Follower || n.Report.Follower; v.Follower && !n.Entry.Follower {
+		if no := s.reg.MayFollow(n.Entry.Name); no != nil {
+			v.NotFollowing = no.Detail
+		}
+	}
 	if n.Down || n.Heard.IsZero() {
 		v.State = protocol.StateUnreachable
 	}
@@ -167,6 +172,11 @@ func (s status) nodeMapView(n monitor.NodeState, g protocol.MapReport) wire.Node
 		v.Upstream = s.reg.NameOf(g.Upstream)
 	}
 	rec := s.reg.Maps[g.Map]
+	if rec.WantsCopy(n.Entry.UUID) && !rec.IsInSync(n.Entry.UUID) {
+		lag := s.monitor.Lag(g.Map, n.Entry.Name, s.now)
+		v.LagRecords, v.LagBytes, v.CopiesBehindMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
+		return v
+	}
 	primary := s.heartbeats[s.reg.NameOf(rec.Primary.UUID)]
 	if primary == nil || n.Entry.UUID == rec.Primary.UUID {
 		return v

@@ -31,7 +31,7 @@ func configure(ctx context.Context, o *order) (any, error) {
 	}
 	reg, err := o.apply(ctx, registry.Command{SetConfig: &registry.SetConfig{Settings: next, Over: &old, Force: o.flag("force")}})
 	out := wire.Configured{Settings: next}
-	if want, have := next.WantCopies, len(reg.Nodes); want > have {
+	if want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers); want > have {
 		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
 	}
 	return out, err

@@ -211,7 +211,7 @@ func (w Witness) better(v Witness, id protocol.MapID, name string) bool {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(rank(w), rank(v)), w.Map(id).Position.Compare(v.Map(id).Position), strings.Compare(v.Name, w.Name)) > 0
+	return cmp.Or(cmp.Compare(rank(w), rank(v)), w.Map(id).Position.Compare(v.Map(id).Position), count(v.Follower)-count(w.Follower), strings.Compare(v.Name, w.Name)) > 0
 }
 
 // isChosen reports whether a data directory is the next primary of any map.
@@ -462,7 +462,7 @@ func (a *adoption) mapOf(id protocol.MapID) registry.AdoptMap {
 		out.Epoch = max(out.Epoch, g.Epoch, g.Position.Epoch)
 		out.Version = max(out.Version, g.Version)
 		old := reg.Nodes[w.Name]
-		kept := old.UUID == w.UUID && old.Maintenance
+		kept := old.UUID == w.UUID && old.Maintenance || w.Follower
 		if w.There && w.UUID != next.UUID && !kept && len(out.Members) < reg.Settings.WantCopies {
 			out.Members = append(out.Members, w.UUID)
 		}

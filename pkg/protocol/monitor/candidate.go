@@ -100,7 +100,8 @@ func (s *facts) whyNotUsable(u protocol.UUID, w *watchedNode) string {
 	if w == nil {
 		return s.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back"
 	}
-	if why := w.whyUnhealthy(s.id, s.now); why != "" || w.entry.Priority != 0 {
+	// A follower is in sync only until a member takes over from it. Until then it may have the only copy.
+	if why := w.whyUnhealthy(s.id, s.now); why != "" || w.entry.Priority != 0 || w.entry.Follower {
 		return why
 	}
 	return w.name + " has priority 0, so it is never promoted"

@@ -52,18 +52,23 @@ func (w *watchedNode) checkClaim(now time.Time) *problem.Error {
 	case c.oldGone || w.down && c.report.UUID != w.entry.UUID:
 		// The old process has another directory. So the new one cannot pass for a
 		// replica in sync, and it is enough that the old one is down.
-		if c.probe == 0 || now.Sub(c.sentAt) >= claimTimeout {
+		if w.mayProbeClaim(now) {
 			c.probe, c.sentAt, c.probedNew = w.probe(c.report.Address), now, true
 		}
 	case !c.oldAliveAt.IsZero() && now.Sub(c.oldAliveAt) < claimTimeout:
 		return problem.Errorf(problem.DuplicateNode, "another process named %s is running at %s: stop it, or give this one another name", w.name, w.entry.Address)
-	case c.probe == 0 || now.Sub(c.sentAt) >= claimTimeout:
+	case w.mayProbeClaim(now):
 		c.probe, c.sentAt, c.probedNew = w.probe(w.entry.Address), now, false
 	}
 	if c.oldSilent {
 		return problem.Errorf(problem.DuplicateNode, "%s is registered at %s, where connections are neither accepted nor refused, so that its old process may be alive: start this one at that address; or, if its data directory was moved and no other machine has it any more, confirm that with client -moved %s", w.name, w.entry.Address, w.name)
 	}
 	return nil
+}
+
+// mayProbeClaim reports whether no answer to the claim's last probe is to be expected any more.
+func (w *watchedNode) mayProbeClaim(now time.Time) bool {
+	return w.claim.probe == 0 || now.Sub(w.claim.sentAt) >= max(claimTimeout, w.probeDeadline()+ProbeDeadline)
 }
 
 func (w *watchedNode) claimAnswered(outcome ProbeOutcome, answered protocol.NodeReport, now time.Time) {
@@ -107,8 +112,10 @@ func (w *watchedNode) register(n protocol.NodeReport, now time.Time) {
 }
 
 func (w *watchedNode) registration(n protocol.NodeReport) *registry.Register {
+	entry := entryOf(n)
+	entry.Follower = w.follows(n)
 	return &registry.Register{
-		Node:  entryOf(n),
+		Node:  entry,
 		Epoch: n.Epoch(), Empty: n.IsEmpty(), Over: new(w.boot()),
 		Cluster: n.Cluster, Journal: n.JournalEpoch(), Committed: w.m.upkeep.committed(),
 	}

@@ -67,11 +67,11 @@ func (c *cluster) Nodes() []NodeState {
 }
 
 // heardNodes returns, by name, the registered nodes that have been heard and are not
-// down, stopping, in maintenance or removed.
+// down, stopping, in maintenance, removed or followers.
 func (c *cluster) heardNodes() []*watchedNode {
 	var out []*watchedNode
 	for _, w := range c.registered {
-		if !w.heard.IsZero() && !w.down && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping {
+		if !w.heard.IsZero() && !w.down && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isFollower() {
 			out = append(out, w)
 		}
 	}
@@ -86,14 +86,16 @@ func (c *cluster) byLoad(a, b *watchedNode) int {
 // totalSilence returns for how long no node at all has been heard, if that is at least an expiry,
 // and else 0. Then the fault is probably this monitor's network. When nodes are heard again,
 // the monitor must wait for all of them. Otherwise the first one could be promoted although
-// the primary is up.
+// the primary is up. Followers do not count: they are on another network.
 func (c *cluster) totalSilence(now time.Time) time.Duration {
-	last := c.began
+	last, nodes := c.began, 0
 	for _, w := range c.registered {
-		last = later(last, w.heard)
+		if !w.isFollower() {
+			last, nodes = later(last, w.heard), nodes+1
+		}
 	}
 	silence := now.Sub(last)
-	if len(c.registered) < 2 || c.Learning(now) || silence < time.Duration(c.reg.Settings.HeartbeatExpiry) {
+	if nodes < 2 || c.Learning(now) || silence < time.Duration(c.reg.Settings.HeartbeatExpiry) {
 		return 0
 	}
 	return silence

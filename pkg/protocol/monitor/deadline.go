@@ -38,7 +38,7 @@ func (m *Monitor) NextTick() time.Time {
 
 // addTo adds the times at which a decision about the node may change.
 func (w *watchedNode) addTo(d *deadline) {
-	expiry := time.Duration(w.m.reg.Settings.HeartbeatExpiry)
+	expiry := w.expiry()
 	heard := later(w.heard, w.m.learningSince)
 	d.from(w.heard, expiry+1) // the expiry must be exceeded
 	d.from(heard, expiry+1)

@@ -1,6 +1,8 @@
 package monitor
 
 import (
+	"time"
+
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
@@ -41,7 +43,8 @@ type Effect struct {
 	Kind    EffectKind
 	Node    string
 	Address string
-	Probe   uint64 // the number for ProbeDone
+	Probe   uint64        // the number for ProbeDone
+	Within  time.Duration // how long to wait for the answer to a probe
 	Command registry.Command
 	Level   LogLevel
 	Map     protocol.MapID

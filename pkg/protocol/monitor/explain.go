@@ -111,6 +111,8 @@ func (s *facts) nodeProspect(w *watchedNode) NodeProspect {
 	switch {
 	case w == s.primary && s.cause == "":
 		p.Why = cmp.Or(w.whyClosed(), "it is the primary")
+	case w.isFollower() && !p.InSync:
+		p.Why = n.Name + " is a follower: it may lack acknowledged writes, so only client -failover -to " + n.Name + " -force promotes it"
 	case n.Maintenance && !p.InSync:
 		p.Why = n.Name + " is in maintenance: end that with client -maintenance " + n.Name + "=off"
 	case !p.InSync && !s.rec.IsMember(n.UUID):

@@ -76,7 +76,7 @@ func (w *watchedNode) isOutdated(n protocol.NodeReport, question uint64) bool {
 }
 
 func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
-	if silence := w.m.totalSilence(now); silence > 0 {
+	if silence := w.m.totalSilence(now); silence > 0 && !n.Follower {
 		w.m.log(LogWarn, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
 		w.m.learn("heard no node for a while", silence, now)
 		w.m.tickDue = true
@@ -99,7 +99,7 @@ func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
 		w.ailedAt = now
 	}
 	w.fullSince = sinceWhen(n.Disk.Full, w.fullSince, now)
-	w.m.upkeep.hear(n)
+	w.m.upkeep.hear(n, now)
 	if w.claim != nil {
 		w.claim.confirmed = false // the registered process is still running, or was a moment ago
 	}
@@ -108,12 +108,22 @@ func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
 			g.failover = nil // it was declared down, but no replica was promoted
 		}
 	}
-	if n.Address != w.entry.Address || n.Priority != w.entry.Priority {
+	if w.differs(n) {
 		w.register(n, now)
 	}
 	if news {
 		w.m.judge(now)
 	}
+}
+
+// differs reports whether the entry of the registered boot must change.
+func (w *watchedNode) differs(n protocol.NodeReport) bool {
+	return n.Address != w.entry.Address || n.Priority != w.entry.Priority || w.follows(n) != w.entry.Follower
+}
+
+// follows reports whether a report is to be registered as that of a follower.
+func (w *watchedNode) follows(n protocol.NodeReport) bool {
+	return n.Follower && (w.entry.Follower && !w.entry.Removed || w.m.reg.MayFollow(w.name) == nil)
 }
 
 // saysNew reports whether a report may change a decision or the displayed state.
@@ -123,8 +133,7 @@ func (w *watchedNode) saysNew(n protocol.NodeReport) bool {
 	o := w.report
 	stalls := func(r protocol.NodeReport) bool { return r.LongestBusy() >= w.m.cfg.DiskStall }
 	return w.heard.IsZero() || w.suspicion != nil || w.down || w.spareRequested ||
-		n.Address != w.entry.Address || n.Priority != w.entry.Priority ||
-		n.State != o.State || n.Stopping != o.Stopping || n.Disk.Full != o.Disk.Full ||
+		w.differs(n) || n.State != o.State || n.Stopping != o.Stopping || n.Disk.Full != o.Disk.Full ||
 		stalls(n) || stalls(o) || !slices.Equal(n.Closed, o.Closed) ||
 		w.m.reg.Stamps.Knows(n.Stamp) != w.m.reg.Stamps.Knows(o.Stamp) ||
 		!slices.EqualFunc(n.Maps, o.Maps, func(a, b protocol.MapReport) bool {

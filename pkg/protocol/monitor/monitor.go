@@ -45,6 +45,7 @@ type watchedMap struct {
 	since      since // as of the last judgement
 	// committed is the highest position that any node has reported as committed.
 	committed protocol.Position
+	trail     trail
 }
 
 // New returns a monitor that has just started.

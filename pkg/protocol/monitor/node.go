@@ -131,7 +131,7 @@ func (w *watchedNode) whyUnhealthyOrFull(id protocol.MapID, now time.Time) strin
 // whyUnhealthy returns why a node cannot take part, and what to do about it; "" if it
 // can. A full disk does not count: the node can still answer reads.
 func (w *watchedNode) whyUnhealthy(id protocol.MapID, now time.Time) string {
-	expiry := time.Duration(w.m.reg.Settings.HeartbeatExpiry)
+	expiry := w.expiry()
 	switch {
 	case w.isOldAddressSilent() && w.claim.why != "" && now.Sub(w.claim.heard) <= expiry:
 		return w.claim.why // it is set at the claim's next report

@@ -229,7 +229,11 @@ func (s *orderCheck) lossTo(to *watchedNode) string {
 	if len(unknown) > 0 {
 		text += "; nothing is known of " + strings.Join(unknown, ", ")
 	}
-	return text + fmt.Sprintf(": at least %d records are lost, and whatever was acknowledged later", most)
+	text += fmt.Sprintf(": at least %d records are lost", most)
+	if lag := s.g.trail.lag(have.Seq, s.now); lag.Bytes > 0 {
+		text += fmt.Sprintf(" (about %s, written since %s)", protocol.Size(lag.Bytes), s.now.Add(-lag.Age).UTC().Format(time.RFC3339))
+	}
+	return text + ", and whatever was acknowledged later"
 }
 
 // Moved checks an operator's statement that the data directory of a replica in sync was

@@ -63,6 +63,9 @@ func (w *watchedNode) closedTo() []string {
 	if w.reach.unanswered < protocol.ClosedAfter {
 		return nil
 	}
+	if w.isFollower() {
+		return nil // its answers may take longer than these questions wait
+	}
 	// What a node reported before this monitor's questions may be about an earlier fault.
 	return w.unansweredBy(w.reach.since)
 }

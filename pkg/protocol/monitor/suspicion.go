@@ -48,7 +48,7 @@ func (w *watchedNode) tick(now time.Time) {
 	}
 	s := w.m.reg.Settings
 	if w.suspicion == nil {
-		if w.down || now.Sub(later(w.heard, w.m.learningSince)) <= time.Duration(s.HeartbeatExpiry) {
+		if w.down || now.Sub(later(w.heard, w.m.learningSince)) <= w.expiry() {
 			w.ask(now)
 			return
 		}
@@ -139,7 +139,7 @@ func (m *Monitor) Ask() uint64 {
 
 func (w *watchedNode) probe(address string) uint64 {
 	number := w.m.Ask()
-	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number})
+	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Within: w.probeDeadline()})
 	return number
 }
 
@@ -221,7 +221,7 @@ func (w *watchedNode) askNext() time.Time {
 	if w.down {
 		return later(w.probedAt, w.downAt).Add(askAbsent)
 	}
-	expired := later(w.lastHeartbeat, w.m.learningSince).Add(time.Duration(w.m.reg.Settings.HeartbeatExpiry) + 1)
+	expired := later(w.lastHeartbeat, w.m.learningSince).Add(w.expiry() + 1)
 	return later(expired, later(w.probedAt, w.heard).Add(time.Duration(w.m.reg.Settings.HeartbeatInterval)))
 }
 

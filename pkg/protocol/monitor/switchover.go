@@ -18,6 +18,8 @@ func (s *facts) neededSwitchover() (p plan, to *watchedNode, waits string) {
 		p.cause, p.reason = causeStopping, w.name+" is stopping"
 	case w.entry.Maintenance:
 		p.cause, p.reason = causeMaintenance, w.name+" is in maintenance"
+	case !s.rec.IsMember(w.entry.UUID) && w.entry.Follower:
+		p.cause, p.reason = causeLeaving, w.name+" is a follower"
 	case !s.rec.IsMember(w.entry.UUID):
 		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
 	default:

@@ -35,13 +35,18 @@ func (u *upkeep) run(now time.Time) {
 	u.storeCommitted(now)
 }
 
-// hear notes the committed positions that a node reports.
-func (u *upkeep) hear(n protocol.NodeReport) {
+// hear notes the committed positions that a node reports, and how the journals of its primaries grow.
+func (u *upkeep) hear(n protocol.NodeReport, now time.Time) {
+	boot := protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}
 	for _, r := range n.Maps {
-		if _, ok := u.reg.Maps[r.Map]; !ok {
+		rec, ok := u.reg.Maps[r.Map]
+		if !ok {
 			continue // it was dropped
 		}
 		g := u.watchedMap(r.Map)
+		if rec.Primary == boot && r.Serving && r.Epoch == rec.Epoch {
+			g.trail.note(boot, r, now)
+		}
 		if r.Commit.Compare(g.committed) > 0 {
 			g.committed = r.Commit
 		}

@@ -35,7 +35,7 @@ func (c Adopt) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 		if c.Loss != "" {
 			r.OverrideEpoch = r.Epoch
 		}
-		allMaps[a.Map] = g.withHeldOut(r)
+		allMaps[a.Map] = g.withHeldOut(withFollowers(r, g.followers()))
 		g.Adopted = max(g.Adopted, a.Epoch)
 	}
 	g.Maps, g.Held = allMaps, nil

@@ -66,7 +66,7 @@ func (c CreateMap) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	}
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(b protocol.ReplicaBoot) bool {
 		n, ok := g.NodeOf(b.UUID)
-		return !ok || n.Boot != b.Boot || n.Maintenance || n.Removed
+		return !ok || n.Boot != b.Boot || n.Maintenance || n.Removed || n.Follower
 	})
 	if len(nodes) == 0 {
 		return g, problem.Errorf(problem.TooFewCopies, "no node can hold map %s now: start one, and try again", c.Name)

@@ -25,6 +25,8 @@ type NodeEntry struct {
 	Address     string        `json:"address"`
 	Priority    int           `json:"priority"`
 	Maintenance bool          `json:"maintenance,omitempty"`
+	// Follower means that the node copies all maps, and is a member of none.
+	Follower bool `json:"follower,omitempty"`
 	// Program is what the registered boot runs.
 	Program protocol.Program `json:"program,omitzero"`
 	// Removed means that an operator has removed the node from the cluster.
@@ -182,15 +184,22 @@ func (c Register) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 		g.Nodes = map[string]NodeEntry{}
 	}
 	g.Nodes[n.Name] = n
+	if newUUID {
+		g = g.replaceMember(old.UUID, n.UUID)
+	}
+	if n.Follower || old.Follower {
+		g = g.followersChanged()
+	}
 	switch {
 	case newUUID:
-		g = g.replaceMember(old.UUID, n.UUID)
 		return g.note(HistoryEvent{Kind: "replaced", Node: n.Name, Detail: fmt.Sprintf("%s came with a new data directory %s in place of %s", n.Name, n.UUID, old.UUID)}, at), nil
 	case newBoot:
 		g = g.endLeaving(n.UUID)
 		return g.note(HistoryEvent{Kind: "restarted", Node: n.Name, Detail: fmt.Sprintf("%s started again (boot %s)", n.Name, n.Boot)}, at), nil
 	case !known:
 		return g.note(HistoryEvent{Kind: "joined", Node: n.Name, Detail: fmt.Sprintf("%s joined at %s", n.Name, n.Address)}, at), nil
+	case n.Follower && !old.Follower:
+		return g.note(HistoryEvent{Kind: "follower", Node: n.Name, Detail: n.Name + " is a follower: it copies all maps, and no write waits for it"}, at), nil
 	}
 	return g, nil
 }
@@ -202,6 +211,11 @@ func (c Register) check(g Registry, old NodeEntry, known bool) *problem.Error {
 	}
 	if no := n.Program.CheckLevel(n.Name, g.Level); no != nil {
 		return no
+	}
+	if n.Follower {
+		if no := g.MayFollow(n.Name); no != nil {
+			return no
+		}
 	}
 	if !known && len(g.Nodes) >= MaxNodes {
 		return problem.Errorf(problem.Forbidden, "there are %d nodes, and no more are possible: remove one first, with client -remove", len(g.Nodes))
@@ -275,7 +289,7 @@ func (g Registry) replaceMember(old, now protocol.UUID) Registry {
 }
 
 // withMap stores r as the next version. Replicas of nodes in maintenance are held out
-// of the in-sync set, and marked as leaving if they are in it.
+// of the in-sync set, and marked as leaving if they are in it. Followers are no members.
 func (g Registry) withMap(id protocol.MapID, r protocol.MapRecord) Registry {
 	g.Maps = maps.Clone(g.Maps)
 	if g.Maps == nil {
@@ -283,7 +297,7 @@ func (g Registry) withMap(id protocol.MapID, r protocol.MapRecord) Registry {
 	}
 	r.Map = id
 	r.Version = g.Maps[id].Version + 1
-	g.Maps[id] = g.withHeldOut(r)
+	g.Maps[id] = g.withHeldOut(withFollowers(r, g.followers()))
 	return g
 }
 

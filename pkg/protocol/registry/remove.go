@@ -38,6 +38,7 @@ func (c Remove) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	n.Removed = true
 	g.Nodes = maps.Clone(g.Nodes)
 	g.Nodes[c.Node] = n
+	g = g.followersChanged()
 	detail := c.Node + " is removed from the cluster"
 	if c.By != "" {
 		detail += ", by " + c.By

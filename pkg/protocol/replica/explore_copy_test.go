@@ -50,8 +50,8 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{rounds{}, 2},
 		{appendTimes{}, 1},
 		{slowness{}, 5},
-		{protocol.MapRecord{}, 15}, // replicas do not read Hidden
-		{registry.NodeEntry{}, 10}, // Program stays empty here
+		{protocol.MapRecord{}, 16}, // replicas do not read Hidden; Followers stays empty here
+		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
 		{registry.Registry{}, 16},  // those from Adopted on stay empty here
 	} {
 		require.Equal(t, c.fields, reflect.TypeOf(c.of).NumField(), "%T has other fields than the exploration knows", c.of)

@@ -207,7 +207,7 @@ func (g *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
 		return HelloAnswer{Refused: problem.StaleVersion}
 	case h.UUID == g.me.UUID:
 		return HelloAnswer{Refused: problem.DuplicateNode}
-	case !g.record.IsMember(h.UUID) && !g.record.IsInSync(h.UUID):
+	case !g.record.WantsCopy(h.UUID):
 		return HelloAnswer{Refused: problem.NotPrimary}
 	}
 	address, no := g.locate(h)
@@ -312,7 +312,7 @@ func (g *Primary) Peers(now time.Time) []PeerView {
 	out := make([]PeerView, 0, len(g.peers))
 	for _, u := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[u]
-		if !g.record.IsMember(u) && !g.InView(u) {
+		if !g.record.WantsCopy(u) && !g.InView(u) {
 			continue
 		}
 		v := PeerView{UUID: u, Connected: p.conn != 0, InView: g.InView(u), Durable: p.durable}

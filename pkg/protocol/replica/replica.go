@@ -238,6 +238,8 @@ func (r *Replica) State() protocol.State {
 		return protocol.StateFenced
 	case r.record.Version == 0 || r.record.Primary.UUID == r.me.UUID:
 		return protocol.StateStarting
+	case r.record.IsFollower(r.me.UUID) && !r.record.IsInSync(r.me.UUID):
+		return protocol.StateFollower
 	case r.record.IsHeldOut(r.me.UUID):
 		return protocol.StateMaintenance
 	case r.record.IsInSync(r.me.UUID):
@@ -270,9 +272,7 @@ func (r *Replica) Record(rec protocol.MapRecord, now time.Time) (taken bool) {
 }
 
 // belongs reports whether the configuration wants this replica to have a copy.
-func (r *Replica) belongs() bool {
-	return r.record.IsMember(r.me.UUID) || r.record.IsInSync(r.me.UUID)
-}
+func (r *Replica) belongs() bool { return r.record.WantsCopy(r.me.UUID) }
 
 // beginChange leaves the present role. Until Settled, all events of connections are
 // refused, so that nothing of the old role has an effect on the new one.

@@ -72,6 +72,11 @@ func Registry(t testing.TB) registry.Registry {
 	}
 	c.fillMap()
 	c.apply(registry.Command{RaiseLevel: program().Level})
+	for i := range protocol.MaxFollowers {
+		follower := c.reg.Nodes[Name(copies+i)]
+		follower.Follower = true
+		c.apply(registry.Command{Register: &registry.Register{Empty: true, Node: follower}})
+	}
 	full, committed := c.reg.Maps[id(0)], map[protocol.MapID]protocol.Position{}
 	for i := range protocol.MaxMaps {
 		if i > 0 { // a command for each would take long
@@ -123,7 +128,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	hb := &wire.Heartbeat{
 		V: wire.Format, Sees: map[string]string{},
 		NodeReport: protocol.NodeReport{
-			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0), State: protocol.StatePrimaryAlone, Program: program(),
+			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0), State: protocol.StatePrimaryAlone, Follower: true, Program: program(),
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64, Stamp: protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
 		},
@@ -135,13 +140,13 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		}
 	}
 	var peers []protocol.PeerReport
-	for i := range copies {
+	for i := range copies + protocol.MaxFollowers {
 		peers = append(peers, protocol.PeerReport{UUID: Replica(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64})
 	}
 	for id, g := range reg.Maps {
 		hb.Maps = append(hb.Maps, protocol.MapReport{
 			Map: id, Name: g.Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone, Epoch: math.MaxUint64, Version: math.MaxUint64,
-			Position: at, Durable: math.MaxUint64, Commit: at, Keys: math.MaxInt64, Bytes: math.MaxInt64, BusyMS: math.MaxInt64, Upstream: r.UUID, Trouble: strings.Repeat("\x01", protocol.MaxTrouble), Peers: peers,
+			Position: at, Durable: math.MaxUint64, Commit: at, Keys: math.MaxInt64, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64, Upstream: r.UUID, Trouble: strings.Repeat("\x01", protocol.MaxTrouble), Peers: peers,
 		})
 	}
 	return hb
