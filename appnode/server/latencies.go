@@ -10,10 +10,13 @@ import (
 // latencies counts requests for the status. It is safe for concurrent use.
 type latencies [len(wire.Latencies{})]atomic.Uint64
 
-// count counts a request that ends now, unless it failed.
-func (l *latencies) count(began time.Time, err error) {
+// count counts a request that a replica answers now. After an error it may be sent again, so its
+// sender counts it if it fails.
+func (n *node) count(began time.Time, err error) {
 	if err == nil {
-		l[wire.LatencyOf(time.Since(began))].Add(1)
+		took := time.Since(began)
+		n.requests[wire.LatencyOf(took)].Add(1)
+		n.waits.Add(0, took)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -50,6 +51,7 @@ type node struct {
 	siblings  *replica.Siblings
 	news      wake.Signal // there may be a newer [node.view] of a map
 	requests  latencies   // that the replicas here have answered
+	waits     *tally.Counter
 	port      *endpoint.Endpoint
 
 	peers     *peers
@@ -59,7 +61,7 @@ type node struct {
 
 func newNode(o Options, dir *datadir.Dir) *node {
 	n := &node{
-		opts: o, dir: dir, started: time.Now(), users: new(access.Users),
+		opts: o, dir: dir, started: time.Now(), waits: tally.NewCounter(), users: new(access.Users),
 		log: o.Log,
 		client: &http.Client{Transport: access.Transport(&http.Transport{
 			DialContext: o.Network.Dial, DisableCompression: true, MaxIdleConnsPerHost: proposing, IdleConnTimeout: time.Minute,
@@ -215,7 +217,7 @@ func (n *node) Status() wire.Heartbeat {
 // base returns the heartbeat without the maps.
 func (n *node) base() wire.Heartbeat {
 	hb := wire.Heartbeat{
-		V: wire.Format, Sent: time.Now(), Requests: n.requests.read(), AllowKill: n.opts.AllowKill, Encryption: n.opts.EncryptionStatus(),
+		V: wire.Format, Sent: time.Now(), Requests: n.requests.read(), Waits: n.waits.Read(), AllowKill: n.opts.AllowKill, Encryption: n.opts.EncryptionStatus(),
 		NodeReport: protocol.NodeReport{
 			Cluster: n.dir.Cluster(), Name: n.opts.Name, UUID: n.dir.UUID(), Boot: n.dir.Boot(),
 			Address: n.opts.Address(), Priority: n.opts.Priority, Stopping: n.stopping.Load(), Program: n.opts.Program,

@@ -50,7 +50,7 @@ func (o own) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, er
 	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
-	o.node.requests.count(began, err)
+	o.node.count(began, err)
 	return result, err
 }
 
@@ -90,7 +90,7 @@ func (o own) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	began := time.Now()
 	result, err := r.Txn(ctx, t)
-	o.node.requests.count(began, err)
+	o.node.count(began, err)
 	return result, err
 }
 
@@ -100,7 +100,10 @@ func (o own) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, er
 	if err != nil {
 		return nil, err
 	}
-	return own.Lease(ctx, r)
+	began := time.Now()
+	result, err := own.Lease(ctx, r)
+	o.node.count(began, err)
+	return result, err
 }
 
 // Watch implements [kv.Service].

@@ -85,7 +85,7 @@ func (n *node) open() error {
 // serve creates the port. Its client API is the same at every process and in every role.
 func (n *node) serve(metrics *prometheus.Registry) {
 	n.port = endpoint.New(endpoint.Options{
-		Options: n.opts.Options, Users: n.users, Metrics: metrics,
+		Options: n.opts.Options, Users: n.users, Metrics: metrics, Waits: n.waits,
 		Reach: n.reach, Own: func(id protocol.MapID) reroute.Own { return own{n, id} }, MapNamed: n.mapNamed,
 		Size: n.defaultSize, Cluster: n.dir.Cluster,
 	})

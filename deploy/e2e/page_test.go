@@ -18,6 +18,7 @@ const primaryOnPage = "#maps tbody td:nth-child(2)"
 func TestAKillByThePage(t *testing.T) {
 	s := tellAlone(t)
 	b := openTab(t, s.Monitor())
+	require.Zero(t, s.client("-put", "a=1").code)
 	quickest := time.Hour
 	for range 3 {
 		b.await("#health", "All is well")
@@ -34,6 +35,8 @@ func TestAKillByThePage(t *testing.T) {
 		quickest = min(quickest, time.Since(began))
 		b.await("#summary", next+" serves map default, but no failover is possible for it now.")
 		b.await("#changes", "until declared down")
+		b.await("#recent", "Failover: "+next+" took over map default in")
+		b.await("#line", " 0 failed, longest ")
 		b.await("#answer", "killed "+before)
 		s.start(before)
 		if quickest < time.Second {
@@ -43,6 +46,9 @@ func TestAKillByThePage(t *testing.T) {
 	t.Logf("the page showed the next primary after %s", quickest)
 	require.Less(t, quickest, time.Second)
 	b.await("#health", "All is well")
+	// A minute later by the monitor's clock, the failover is no longer on top.
+	run[bool](b, `import("/page/history.js").then(({History: {prototype: p}}) => { const show = p.showRecent; p.showRecent = function (now) { show.call(this, now + 60000); }; }), true`)
+	b.await("body:has(#recent[hidden]) #changes", "until declared down")
 	require.Empty(t, b.reported())
 	s.settled()
 }

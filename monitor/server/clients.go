@@ -31,7 +31,7 @@ func (m *monitor) reach(o *reroute.Options) error {
 func (m *monitor) serve(o Options, metrics *prometheus.Registry) {
 	m.measures = newClientMetrics(metrics, m.coordinator.Nodes)
 	m.port = endpoint.New(endpoint.Options{
-		Options: o.Options, Users: m.users, Metrics: metrics,
+		Options: o.Options, Users: m.users, Metrics: metrics, Waits: m.requests.own,
 		Reach: m.reach, MapNamed: m.coordinator.MapNamed, Observe: m.measures.observe,
 		Cluster: func() string { return m.registry.State().Cluster }, Size: func() int64 {
 			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // without a map, its size is 0

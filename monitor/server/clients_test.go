@@ -34,7 +34,7 @@ func (m maps) Term() uint64                           { return 1 }
 func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
 	known := maps{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
 	c := coordinator.New(coordinator.Options{Name: "m1", Registry: known, Log: zerolog.Nop()})
-	m := &monitor{coordinator: c}
+	m := &monitor{coordinator: c, requests: newRequests(nil)}
 	m.serve(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() {

@@ -40,6 +40,7 @@ func entries() []entry {
 		{"GET", page.PathView, "what the page shows that browsers get at /"},
 		{"GET", page.PathData, "the keys that it shows"},
 		{"GET", page.Files, "the scripts and styles of that page"},
+		{"POST", wire.PathWaited, "for the Go library: its failed and slow requests, which the page counts"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},

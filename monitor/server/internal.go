@@ -73,7 +73,9 @@ func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err := read(w, r, &who, &who.V); err != nil {
 		return nil, err
 	}
-	return a.membership.Meet(who), nil
+	self := a.membership.Meet(who)
+	self.Waits = a.requests.own.Read()
+	return self, nil
 }
 
 // join admits a monitor that asks for it.

@@ -58,7 +58,8 @@ type apiOptions struct {
 	Membership  apiMembership
 	Raft        http.Handler  // accepts the registry's connections
 	Users       *access.Users // tells which maps a user may see; nil: all
-	Orders      string        // lines of the index about operators' orders
+	Requests    *requests
+	Orders      string // lines of the index about operators' orders
 }
 
 // api has the handlers.
@@ -67,12 +68,13 @@ type api struct {
 	users       *access.Users
 	coordinator apiCoordinator
 	membership  apiMembership
+	requests    *requests
 	beats       heartbeat.Receiver
 }
 
 // addPaths adds the paths to r.
 func addPaths(r *endpoint.Router, o apiOptions) {
-	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users}
+	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	r.Hint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
 	r.Get("/v1/cluster", show(a, a.coordinator.Cluster))
@@ -81,6 +83,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Get(wire.PathMaps+"/{name}", a.reply(a.oneMap))
 	r.Get(wire.PathUsers, show(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
+	r.Post(wire.PathWaited, a.reply(a.waited))
 	r.Post(wire.PathMeet, a.reply(a.meet))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
 	r.Group(func(r chi.Router) {

@@ -71,6 +71,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("coordinator", m.coordinator.Run)
 	m.port.Start(g, ln)
 	g.Go("membership", m.membership.Run)
+	g.Go("requests", m.requests.run)
 	g.Go("names", func(ctx context.Context) error { return m.learnNames(ctx, o.Network.Learn) })
 	g.Go("hook", m.newHook(o, outside, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
@@ -136,6 +137,7 @@ type monitor struct {
 	port     *endpoint.Endpoint
 	users    *access.Users
 	measures *clientMetrics
+	requests *requests
 }
 
 func open(ctx context.Context, o Options) (*monitor, error) {
@@ -169,6 +171,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		return nil, err
 	}
 	m.membership = agreement.NewMembership(m.registry)
+	m.requests = newRequests(m.membership.Waits)
 	var compared sync.Once
 	o.Protocol.Stamp = rand.Text()
 	m.coordinator = coordinator.New(coordinator.Options{
@@ -178,11 +181,11 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 			m.users.Set(r.Users)
 			m.set(r.Settings)
 		},
-		Disk: m.disk.Err, Metrics: measures, Log: log.With().Str("component", "coordinator").Logger(),
+		Heard: m.requests.heard, Disk: m.disk.Err, Metrics: measures, Log: log.With().Str("component", "coordinator").Logger(),
 	})
 	m.serve(o, metrics)
 	addPaths(m.port.Router, apiOptions{
-		Coordinator: m.coordinator, Membership: m.membership, Raft: m.registry.Link(), Users: m.users, Orders: orders.Index(),
+		Coordinator: m.coordinator, Membership: m.membership, Raft: m.registry.Link(), Users: m.users, Requests: m.requests, Orders: orders.Index(),
 	})
 	orders.Route(m.port.Router, orders.Options{Registry: m.registry, Coordinator: m.coordinator, Membership: m.membership})
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {

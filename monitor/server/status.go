@@ -63,5 +63,10 @@ func (a *api) view(w http.ResponseWriter, r *http.Request) {
 		a.membership.AtLeader(http.HandlerFunc(a.view)).ServeHTTP(w, r)
 		return
 	}
-	a.Answer(w, r, http.StatusOK, page.NewView(a.Process.Name, status, page.RightsOf(r.Context(), a.users)))
+	may := page.RightsOf(r.Context(), a.users)
+	v := page.NewView(a.Process.Name, status, may)
+	if may.All { // the requests are those to all maps
+		v.Hour = a.requests.summary()
+	}
+	a.Answer(w, r, http.StatusOK, v)
 }

@@ -24,6 +24,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/reroute"
 	"understudy.example/pkg/rpc"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/web"
 )
 
@@ -35,6 +36,7 @@ type Options struct {
 	daemon.Options
 	Users   *access.Users
 	Metrics *prometheus.Registry // for GET /metrics
+	Waits   *tally.Counter       // gets the failures and waits of the clients of this process; may be nil
 
 	// Reach adds to the options of a map's client what this process knows of the map, or returns an
 	// error if there is no such map.
@@ -87,12 +89,16 @@ func New(o Options) *Endpoint {
 		}
 		return reroute.New(reach), nil
 	})
+	if o.Waits == nil {
+		o.Waits = tally.NewCounter()
+	}
+	counted := tally.Observed(e.Maps.Service(), o.Waits.Add)
 	e.Clients = httpapi.New(httpapi.Options{
-		Service: e.Maps.Service(), Replicas: e.Maps, Maps: o.MapNamed, Users: o.Users, Name: o.Name, Budget: e.Memory,
-		Closed: e.Maps.Closed, Observe: o.Observe, Log: o.Log,
+		Service: counted, Replicas: e.Maps, Maps: o.MapNamed, Users: o.Users, Name: o.Name, Budget: e.Memory,
+		Closed: e.Maps.Closed, Observe: o.Observe, Overloaded: func() { o.Waits.Add(1, 0) }, Log: o.Log,
 	})
 	e.etcd = etcdapi.New(etcdapi.Options{
-		Service: e.Maps.Service(), View: func() *reroute.View { return e.Maps.View(protocol.DefaultMap) }, Users: o.Users, Name: o.Name, Address: o.Address(),
+		Service: counted, View: func() *reroute.View { return e.Maps.View(protocol.DefaultMap) }, Users: o.Users, Name: o.Name, Address: o.Address(),
 		Budget: e.Memory, Cluster: o.Cluster, Size: o.Size,
 	})
 	e.calls = rpc.NewServer(rpc.Services{

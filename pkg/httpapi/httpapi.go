@@ -52,7 +52,9 @@ type Options struct {
 	Closed func(protocol.MapID) bool
 	// Observe is told of each request that was answered. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
-	Log     zerolog.Logger
+	// Overloaded is told of each request that is refused because too many are under way. It may be nil.
+	Overloaded func()
+	Log        zerolog.Logger
 }
 
 // API is an [http.Handler] for the paths of the API.
@@ -209,6 +211,9 @@ func (x *exchange) admit() error {
 	}
 	leave, err := x.clients.enter(x.r, x.id, x.Closed(x.id))
 	if err != nil {
+		if x.Overloaded != nil {
+			x.Overloaded()
+		}
 		return err
 	}
 	defer leave() // also where an answer has to break off

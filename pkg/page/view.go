@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wire"
 )
 
@@ -38,6 +39,8 @@ type View struct {
 	Nodes      []Node    `json:"nodes"`
 	Monitors   []Monitor `json:"monitors"`
 	MayOrder   bool      `json:"may_order"` // the user may give orders
+	// Hour has the requests to all maps. It is nil if by is a node, or the user may not read all maps.
+	Hour *tally.Summary `json:"hour,omitempty"`
 }
 
 // Map is a row of the page.

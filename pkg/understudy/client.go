@@ -20,6 +20,7 @@ import (
 	"understudy.example/pkg/reroute"
 	"understudy.example/pkg/rpc"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -63,6 +64,7 @@ type Client struct {
 	*connection
 	id       protocol.MapID
 	failover *reroute.Client
+	requests kv.Service // failover, with its failures and waits counted
 }
 
 // connection is what the clients of a cluster's maps have in common.
@@ -71,6 +73,7 @@ type connection struct {
 	login     *secure.Login
 	questions rpc.Questions // of the clients of all maps
 	views     *views
+	waited    waited
 	http      *http.Client // to monitors
 
 	ctx     context.Context // ends with Close
@@ -111,7 +114,7 @@ func Open(o Options) (*Client, error) {
 }
 
 func open(o Options, login *secure.Login) *Client {
-	c := &connection{options: o, login: login, views: newViews(o.Monitors, o.Log), clients: map[protocol.MapID]*Client{}}
+	c := &connection{options: o, login: login, views: newViews(o.Monitors, o.Log), waited: waited{news: wake.NewBell()}, clients: map[protocol.MapID]*Client{}}
 	c.http = &http.Client{Transport: access.UserTransport(&http.Transport{
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -127,6 +130,7 @@ func open(o Options, login *secure.Login) *Client {
 			return first.failover.Open() || c.views.refusal(protocol.DefaultMap) != nil // this user may not see that map
 		})
 	})
+	c.running.Go(func() { c.report(c.ctx) })
 	c.running.Go(func() { login.Run(c.ctx) })
 	return first
 }
@@ -139,6 +143,7 @@ func (c *connection) client(id protocol.MapID) *Client {
 		return m
 	}
 	m := &Client{connection: c, id: id, failover: c.reach(c.ctx, id)}
+	m.requests = tally.Observed(m.failover, c.waited.add)
 	c.clients[id] = m
 	return m
 }

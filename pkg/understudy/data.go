@@ -36,7 +36,7 @@ func (c *Client) Get(ctx context.Context, key string, options ...Option) (Entry,
 func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []Option) (*kv.RangeResult, error) {
 	o := settingsOf(options)
 	r.Map, r.Level, r.Least, r.At = c.id, o.level, o.least, o.at
-	res, err := c.failover.Range(ctx, r)
+	res, err := c.requests.Range(ctx, r)
 	if err != nil {
 		return nil, c.because(ctx, err)
 	}
@@ -87,7 +87,7 @@ func (c *Client) txn(ctx context.Context, t *kv.Txn, o settings) (*kv.TxnResult,
 		}
 		t.ID = id
 	}
-	res, err := c.failover.Txn(ctx, t)
+	res, err := c.requests.Txn(ctx, t)
 	if err != nil {
 		return nil, c.because(ctx, err)
 	}

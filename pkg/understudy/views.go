@@ -28,6 +28,7 @@ type views struct {
 	mu      sync.Mutex // guards the fields below
 	cluster string     // "" until a monitor has named a primary
 	known   map[protocol.MapID]wire.PrimaryEvent
+	source  string                  // the monitor whose events arrive; "": none
 	missing error                   // the last monitor asked, and why it does not answer; nil: one does
 	shown   map[protocol.MapID]bool // maps that any monitor has named: a user may not see all
 }
@@ -74,6 +75,13 @@ func (v *views) trouble() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.missing
+}
+
+// followed returns the monitor whose events arrive, or "".
+func (v *views) followed() string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.source
 }
 
 // adrift is how long the primary may not be found with what one monitor says until another one is asked.
@@ -131,7 +139,7 @@ func (v *views) hear(monitor string, data []byte) error {
 func (v *views) take(monitor string, e wire.PrimaryEvent) (news bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.shown[e.Map] = true
+	v.shown[e.Map], v.source = true, monitor
 	if e.Cluster == "" || e.Name == "" && e.Epoch == 0 && !e.Dropped {
 		v.note(nil) // a registry that is empty says nothing of the cluster
 		return false, nil
@@ -153,6 +161,7 @@ func (v *views) take(monitor string, e wire.PrimaryEvent) (news bool, err error)
 func (v *views) lost(why error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	v.source = ""
 	v.note(why)
 }
 

@@ -49,6 +49,7 @@ var (
 		return s
 	}()
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}}
+	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
 	disk       = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true}
 	replica    = protocol.MapReport{
@@ -75,7 +76,7 @@ func examples() map[string]any {
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},
 		"heartbeat": Heartbeat{
-			V: Format, Sent: sent, Requests: latencies, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
+			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
@@ -152,6 +153,7 @@ func examples() map[string]any {
 		"map_order":   MapOrder{Name: "orders"},
 		"map_changed": MapChanged{Name: "orders", Map: 1, Primary: "app1", Members: []string{"app1", "app2"}, Serving: true, Unconfirmed: "app3"},
 		"maintenance": Maintenance{Node: "app2", On: true, Needed: "app2 holds the only copy"},
+		"waited":      Waited{Failed: 2, LongestUS: 74000},
 		"moved":       Moved{Node: "app2", From: "10.0.0.2:8081", Address: "10.0.0.7:8081"},
 		"removed":     Removed{Node: "app2", Why: "it is forgotten when it is stopped"},
 		"peer": Peer{
@@ -162,7 +164,7 @@ func examples() map[string]any {
 		"monitor_self": MonitorSelf{
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
-			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Hears: map[string]int64{"app1": 41},
+			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
 			Program: program, Held: Held{Term: 4, Entry: 210}, Known: map[string]Held{"m1-00ff": {Term: 4, Entry: 211}},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},

@@ -9,6 +9,14 @@ import (
 // further one those under twice the time of the one before. The last one has all others too.
 type Latencies [16]uint64
 
+// Sum returns the number of requests.
+func (l Latencies) Sum() (all uint64) {
+	for _, n := range l {
+		all += n
+	}
+	return all
+}
+
 // LatencyOf returns the element of [Latencies] that counts a request.
 func LatencyOf(took time.Duration) int {
 	const shortest = 64 * time.Microsecond

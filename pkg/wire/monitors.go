@@ -40,6 +40,7 @@ type MonitorSelf struct {
 	Known map[string]Held `json:"known,omitempty"`
 	// Hears is the age of each node's last heartbeat, in milliseconds.
 	Hears      map[string]int64 `json:"hears,omitempty"`
+	Waits      Waits            `json:"waits,omitzero"`
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
 }

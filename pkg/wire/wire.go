@@ -69,8 +69,9 @@ type Heartbeat struct {
 
 	// The rest is only for the status.
 
-	Sent     time.Time         `json:"sent"`           // the node's wall clock
-	Requests Latencies         `json:"requests"`       // that copies here have answered since the start
+	Sent     time.Time         `json:"sent"`     // the node's wall clock
+	Requests Latencies         `json:"requests"` // that copies here have answered since the start
+	Waits    Waits             `json:"waits,omitzero"`
 	Sees     map[string]string `json:"sees,omitempty"` // by node name: up or down
 	// AllowKill is true if operators may kill or freeze the process.
 	AllowKill bool `json:"allow_kill,omitempty"`

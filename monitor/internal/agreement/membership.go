@@ -131,6 +131,17 @@ func (p *Membership) Addresses() []string {
 	return out
 }
 
+// Waits returns what the other monitors have counted, by name.
+func (p *Membership) Waits() map[string]wire.Waits {
+	out := map[string]wire.Waits{}
+	for name, a := range p.answers() {
+		if a.err == nil && a.self.Name == name {
+			out[name] = a.self.Waits
+		}
+	}
+	return out
+}
+
 // Views describes all monitors for the status.
 func (p *Membership) Views(leader string) []wire.MonitorView {
 	out := []wire.MonitorView{{Name: p.Name, Address: p.Address, Leader: leader == p.Name, Reachable: true, Program: p.Program, Encryption: p.Encryption()}}

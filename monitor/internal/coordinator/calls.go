@@ -49,6 +49,9 @@ func (c *Coordinator) keep(hb *wire.Heartbeat) {
 			now.count += last.count
 		}
 		c.heartbeats[hb.Name] = now
+		if c.opts.Heard != nil {
+			c.opts.Heard(hb)
+		}
 	}
 }
 

@@ -78,6 +78,8 @@ type Options struct {
 	// Applied is called with the registry after each change, once it has a cluster. It must not
 	// block.
 	Applied func(registry.Registry)
+	// Heard is called with each heartbeat of a registered node. It must not block. It may be nil.
+	Heard func(*wire.Heartbeat)
 	// Disk returns why the registry's disk cannot be written, or nil.
 	Disk    func() error
 	Metrics *Metrics

@@ -2,6 +2,7 @@ import { el, list, text } from "./dom.js";
 
 const most = 200; // events that are kept
 const few = 10;
+const onTop = 60_000; // ms for which the newest change of a primary is at the top of the page
 const together = 2000; // ms: a node that fails was the primary of several maps
 
 // Steps of a change of the primary, by their names in the history, with their colours.
@@ -28,8 +29,18 @@ export class History {
 
   clear() { this.#events = []; }
 
+  #changes() { return grouped(this.#events.filter((e) => e.timeline_ms), (e) => e.kind); }
+
+  // showRecent shows the newest change of a primary, if it is recent. now is the time of the monitor,
+  // whose clock may differ from the browser's.
+  showRecent(now) {
+    const recent = this.#changes().slice(0, 1).filter((c) => now - c.at < onTop);
+    document.getElementById("recent").hidden = recent.length === 0;
+    list(document.querySelector("#recent ol"), recent, key, (c) => ({ node: headline(c) }));
+  }
+
   show() {
-    const changes = grouped(this.#events.filter((e) => e.timeline_ms), (e) => e.kind).slice(0, few);
+    const changes = this.#changes().slice(0, few);
     const longest = Math.max(...changes.map((c) => length(slowest(c))));
     document.getElementById("changes").hidden = changes.length === 0;
     list(document.querySelector("#changes ol"), changes, key, (c) => ({ node: change(c) }));
@@ -66,12 +77,31 @@ const key = (group) => `${group.events[0].id} ${group.events.length}`;
 const length = (event) => event.timeline_ms.serving;
 const slowest = (group) => group.events.reduce((a, b) => (length(b) > length(a) ? b : a));
 
+function headline(group) {
+  const event = slowest(group), { maps } = group;
+  const kind = event.kind[0].toUpperCase() + event.kind.slice(1);
+  const what = maps.length > 1 ? `${maps.length} maps had a new primary within` : `${event.node} took over map ${maps[0]} in`;
+  const start = event.kind === "switchover" ? "the order" : "the last heartbeat";
+  return el("li", {},
+    el("p", {}, el("strong", {}, `${kind}: ${what} ${ms(length(event))}`), el("span", {}, `at ${clock(event)}, counted from ${start}`)),
+    ...timeline(event));
+}
+
 function change(group) {
   const event = slowest(group), { maps } = group;
+  return el("li", {},
+    time(event), el("span", { class: "took" }, `${ms(length(event))} `),
+    maps.length > 1 ? `${maps.length} maps, the slowest: ${event.detail}` : `map ${maps[0]}: ${event.detail}`,
+    event.held ? `; ${event.held} requests waited` : "",
+    ...timeline(event));
+}
+
+// timeline returns the bar of a change, and its legend. The rounded phases add up to the duration.
+function timeline(event) {
   let before = 0;
   const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_answer").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
-    const [name, colour] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, at - before);
-    before = Math.max(before, at);
+    const [name, colour] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, Math.round(at) - before);
+    before += took;
     return { name, took, class: `phase${colour}` };
   }).filter((p) => p.took > 0);
   const bar = el("div", { class: "bar", "aria-hidden": "true" }, ...phases.map((p) => {
@@ -79,22 +109,19 @@ function change(group) {
     part.style.flexGrow = p.took;
     return part;
   }));
-  return el("li", {},
-    time(event), el("span", { class: "took" }, `${ms(length(event))} `),
-    maps.length > 1 ? `${maps.length} maps, the slowest: ${event.detail}` : `map ${maps[0]}: ${event.detail}`,
-    event.held ? `; ${event.held} requests waited` : "",
-    bar, el("div", { class: "phases" }, ...phases.map((p) => el("span", { class: p.class }, `${ms(p.took)} ${p.name}`))));
+  return [bar, el("div", { class: "phases" }, ...phases.map((p) => el("span", { class: p.class }, `${ms(p.took)} ${p.name}`)))];
 }
 
-const ms = (n) => (n < 1 ? "under 1 ms" : `${Math.round(n).toLocaleString("en")} ms`);
+const ms = (n) => `${Math.round(n).toLocaleString("en")}\u00a0ms`;
 
 function line({ events: [e], maps }) {
   const where = maps.length > 1 ? `${maps.length} maps: ` : e.map_name ? `map ${e.map_name}: ` : "";
   return el("li", {}, time(e), where + (e.detail || e.kind));
 }
 
+const clock = (e) => new Date(e.at).toLocaleTimeString("en-GB");
+
 function time(e) {
   const at = new Date(e.at), today = at.toDateString() === new Date().toDateString();
-  const clock = at.toLocaleTimeString("en-GB");
-  return el("time", { datetime: e.at }, today ? clock : `${at.toISOString().slice(0, 10)} ${clock}`);
+  return el("time", { datetime: e.at }, today ? clock(e) : `${at.toISOString().slice(0, 10)} ${clock(e)}`);
 }

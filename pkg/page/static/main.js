@@ -1,11 +1,11 @@
-import { chart } from "./chart.js";
 import { Data } from "./data.js";
 import { attribute, el, list, text } from "./dom.js";
 import { follow } from "./feed.js";
 import { History } from "./history.js";
 import { Maps } from "./maps.js";
-import { Meter, rate, twoMinutes, within } from "./meter.js";
+import { Meter } from "./meter.js";
 import { showNodes } from "./nodes.js";
+import { showRequests } from "./requests.js";
 
 const byId = (id) => document.getElementById(id);
 const words = { well: "All is well", warning: "Something needs attention", failure: "Requests may fail" };
@@ -29,12 +29,8 @@ function show(now) {
   document.title = `${view.health === "well" ? "" : "(!) "}Understudy`;
   text(byId("source"), `as ${view.by} has heard it, shown by ${location.host}`);
 
-  byId("numbers").hidden = view.nodes.length === 0;
-  if (measured) {
-    text(byId("rate"), rate(meter.total));
-    text(byId("latency"), within(meter.total));
-    chart(byId("rates"), meter.total.rates, twoMinutes, Math.max(...meter.total.rates));
-  }
+  history.showRecent(view.hour ? Date.parse(view.hour.now) : Date.now());
+  showRequests(view.hour, meter.total);
   maps.show(view, meter);
   data.show(view);
   showNodes(view, meter, measured);

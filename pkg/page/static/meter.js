@@ -3,7 +3,7 @@
 const sample = 950; // ms: views that follow an event come earlier, and are not measured
 const over = 5; // samples for latencies and for writes, which nodes report once a second
 
-export const minute = 60, twoMinutes = 120; // samples
+export const minute = 60; // samples
 
 const sum = (values) => values.reduce((a, b) => a + b, 0);
 const keep = (values, value, limit) => {
@@ -17,7 +17,7 @@ export class Meter {
   #taken = 0;
   #nodes = new Map();
   #maps = new Map();
-  total = { rate: 0, rates: [], latencies: [] };
+  total = {}; // has a rate from the second view on
 
   // take measures a view that arrived now, and returns whether there are new numbers.
   take(view, now) {
@@ -26,7 +26,6 @@ export class Meter {
     this.#taken = now;
     const expected = length / view.interval_ms;
     let all = 0;
-    const latencies = new Array(16).fill(0);
     for (const n of view.nodes) {
       const node = this.node(n.name), before = node.before, at = now - n.age_ms;
       node.before = { at, heartbeats: n.heartbeats, requests: n.requests };
@@ -34,16 +33,13 @@ export class Meter {
       if (n.heartbeats) keep(node.heartbeats, Math.min(1, since(before.heartbeats, n.heartbeats) / expected), minute);
       const restarted = sum(n.requests) < sum(before.requests);
       const answered = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
-      answered.forEach((count, i) => { latencies[i] += count; });
       // The counters are those of the last heartbeat. A node that is gone has sent none for a while.
       const heard = at - before.at, regular = Math.abs(heard - length) < length / 5;
       node.rate = (sum(answered) * 1000) / (regular ? heard : length);
       keep(node.latencies, answered, over);
       all += node.rate;
     }
-    this.total.rate = all;
-    if (!first) keep(this.total.rates, all, twoMinutes);
-    keep(this.total.latencies, latencies, over);
+    if (!first) this.total.rate = all;
     for (const m of view.maps) {
       const readings = this.#maps.get(m.name) ?? [];
       keep(readings, { at: now, writes: m.size.writes }, over + 1);

@@ -18,7 +18,7 @@ export function showNodes(view, meter, measured) {
 }
 
 function newRow(mayOrder, meter) {
-  const [name, state, primaries, copies, heard, lag, requests, latency] = Array.from({ length: 8 }, () => el("span"));
+  const [name, state, primaries, copies, heard, lag, late, requests, latency] = Array.from({ length: 9 }, () => el("span"));
   const canvas = el("canvas", { "aria-hidden": "true" });
   state.className = "sign";
   let node;
@@ -27,7 +27,7 @@ function newRow(mayOrder, meter) {
     freeze: el("button", { type: "button", click: () => freeze(node) }, "Freeze"),
     kill: el("button", { type: "button", click: () => kill(node) }, "Kill"),
   };
-  const tr = row(table, name, state, el("div", {}, canvas, el("small", {}, heard)), primaries, copies, lag, requests, latency, mayOrder ? el("span", {}, ...Object.values(orders)) : "");
+  const tr = row(table, name, state, el("div", {}, canvas, el("small", {}, heard)), primaries, copies, el("div", { class: "lag" }, lag, el("small", {}, late)), requests, latency, mayOrder ? el("span", {}, ...Object.values(orders)) : "");
   return {
     node: tr,
     update: (n) => {
@@ -39,7 +39,8 @@ function newRow(mayOrder, meter) {
       text(primaries, String(n.primaries));
       text(copies, String(n.copies));
       text(heard, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "heard within a second" : `last heard ${duration(n.age_ms)} ago`);
-      text(lag, n.lag_records || n.lag_ms ? `${n.lag_records.toLocaleString("en")} records, ${n.lag_ms} ms` : "0");
+      text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "record" : "records"}`);
+      text(late, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       text(requests, rate(meter.node(n.name)));
       text(latency, within(meter.node(n.name)));
       text(orders.care, n.maintenance ? "End maintenance" : "Maintenance");

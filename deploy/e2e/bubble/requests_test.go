@@ -1,0 +1,98 @@
+package bubble
+
+import (
+	"context"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/tally"
+)
+
+// counted returns the requests on the page of a process, once all reports have arrived.
+func (c *cluster) counted(at string) tally.Count {
+	c.t.Helper()
+	time.Sleep(4 * time.Second)
+	v, ok := c.http.page(at)
+	require.True(c.t, ok)
+	require.NotNil(c.t, v.Hour)
+	return v.Hour.Count
+}
+
+// The page has the figures that a client has measured, whichever way it took. They outlast the primary.
+func TestThePageCountsWhatAClientSees(t *testing.T) {
+	for _, way := range []string{"library", "leader", "follower", "standby"} {
+		t.Run(way, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				primary, standby := c.roles()
+				lib := c.library()
+				defer lib.Close()
+				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[way]
+				seen := c.counted(address(standby))
+				put := func() {
+					began := time.Now()
+					var err error
+					if way == "library" {
+						_, err = lib.Put(context.Background(), "k", []byte("v"))
+					} else if a := c.http.put(at, "k", "v"); a.code() != "" {
+						err = a.failure()
+					}
+					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(began)))
+					if err != nil {
+						seen.Failed++
+					}
+				}
+				same := func(failed int) {
+					t.Helper()
+					shown := c.counted(monitorAddress)
+					require.EqualValues(t, failed, seen.Failed)
+					require.Equal(t, [2]uint64{seen.Requests, seen.Failed}, [2]uint64{shown.Requests, shown.Failed})
+					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "but for the way to the process")
+				}
+				for range 20 {
+					put()
+				}
+				same(0)
+
+				c.powerOff(primary)
+				put()
+				require.Greater(t, seen.LongestUS, uint32(200e3))
+				same(0)
+
+				c.start(primary)
+				c.waitInSync(c.names()...)
+				c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+				c.crash(primary)
+				time.Sleep(time.Second)
+				put()
+				same(1)
+
+				if way != "library" { // which knows only one monitor
+					c.crashMonitorOf(c.leader())
+					require.Equal(t, seen.Requests, c.counted(address(standby)).Requests, "the next leader has counted too")
+				}
+			})
+		})
+	}
+}
+
+// The library keeps its figures while no monitor answers.
+func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		_, err := lib.Put(context.Background(), "k", nil)
+		require.NoError(t, err)
+		primary, _ := c.roles()
+		c.crashMonitor()
+		c.crash(primary)
+		_, err = lib.Put(context.Background(), "k", nil)
+		require.Error(t, err)
+		c.startMonitor()
+		c.start(primary)
+		c.waitInSync(c.names()...)
+		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.counted(monitorAddress).Text())
+	})
+}

@@ -1,0 +1,71 @@
+package understudy
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/tally"
+	"understudy.example/pkg/wake"
+	"understudy.example/pkg/web"
+	"understudy.example/pkg/wire"
+)
+
+const (
+	// slow is the least time of a request that is reported. For shorter ones, the time that the replica
+	// has measured is close enough.
+	slow = 10 * time.Millisecond
+	// reportAfter lets the other requests end that have waited for the same primary.
+	reportAfter = 100 * time.Millisecond
+	reportPause = time.Second
+)
+
+// waited has the failed and slow requests that no monitor knows of yet. Without it, the cluster's page
+// would show no failure and no wait while no primary answers this client.
+type waited struct {
+	news wake.Bell
+
+	mu   sync.Mutex // guards seen
+	seen wire.Waited
+}
+
+// add counts a request.
+func (w *waited) add(failed uint64, took time.Duration) {
+	if failed == 0 && took < slow {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.seen = wire.Waited{Failed: min(w.seen.Failed+failed, wire.MaxFailed), LongestUS: max(w.seen.LongestUS, tally.Microseconds(took))}
+	w.news.Ring()
+}
+
+func (w *waited) take() wire.Waited {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	seen := w.seen
+	w.seen = wire.Waited{}
+	return seen
+}
+
+// report tells the monitor that this client follows, until ctx ends. While there is none, the counts
+// are kept. A report is not repeated: it could count twice, and version 0.1.0 refuses it.
+func (c *connection) report(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.waited.news:
+		}
+		_ = wake.Sleep(ctx, reportAfter)
+		if monitor := c.views.followed(); monitor == "" {
+			c.waited.news.Ring()
+		} else if seen := c.waited.take(); seen != (wire.Waited{}) {
+			quick, cancel := context.WithTimeout(ctx, answerTimeout)
+			_ = web.Call(quick, c.http, http.MethodPost, monitor, wire.PathWaited, seen, new(wire.Waited))
+			cancel()
+		}
+		_ = wake.Sleep(ctx, reportPause)
+	}
+}
