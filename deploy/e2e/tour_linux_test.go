@@ -113,8 +113,9 @@ func entries(t *testing.T) (names []string) {
 	return names
 }
 
-// varying finds what need not be as README.md has it. What is in quotes is as it says.
-var varying = regexp.MustCompile(`"[^"]*"|…|\b\d[\d.:]*|  +`)
+// varying finds what need not be as README.md has it. What is in quotes is as it says, and so is that
+// no request failed.
+var varying = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
 
 // printed returns a pattern for lines of README.md. A number may be another one, a gap
 // between columns may be wider, and "…" stands for anything.
@@ -130,14 +131,14 @@ func printed(lines string) string {
 			pattern.WriteString(regexp.QuoteMeta(line[end:at[0]]))
 			end = at[1]
 			switch found := line[at[0]:end]; found[0] {
-			case '"':
+			case '"', ',':
 				pattern.WriteString(regexp.QuoteMeta(found))
 			case ' ':
 				pattern.WriteString(`  +`)
 			case "…"[0]:
 				pattern.WriteString(`.*`)
 			default:
-				pattern.WriteString(`\d[\d.:]*`)
+				pattern.WriteString(`\d[\d.:]*(?:,\d{3})*`)
 			}
 		}
 		pattern.WriteString(regexp.QuoteMeta(line[end:]))

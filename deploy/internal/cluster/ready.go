@@ -11,7 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/page"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
 )
@@ -78,6 +80,17 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 		err = nil
 	}
 	return view, err
+}
+
+// Hour returns the requests that the page shows; nil if no monitor answers.
+func (c *Cluster) Hour(ctx context.Context) *tally.Summary {
+	for _, monitor := range c.Monitors() {
+		var view page.View
+		if c.get(ctx, monitor+page.PathView, nil, &view) == nil {
+			return view.Hour
+		}
+	}
+	return nil
 }
 
 // missing says what a cluster lacks to be ready, or "".

@@ -24,7 +24,7 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 	if err != nil {
 		return err
 	}
-	return keep(ctx, s.maps, cluster.Options{
+	return keep(ctx, s, cluster.Options{
 		Binaries: binaries,
 		Nodes:    s.nodes, Monitors: s.monitors, WantCopies: s.copies,
 		MonitorFlags: []string{"-topology", s.topology, "-reads", s.reads},
@@ -33,7 +33,7 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 }
 
 // keep runs the cluster until ctx ends.
-func keep(ctx context.Context, maps []string, opts cluster.Options, stdout io.Writer) error {
+func keep(ctx context.Context, s settings, opts cluster.Options, stdout io.Writer) error {
 	began := time.Now()
 	out := &printer{w: stdout}
 	log, err := daemon.NewLogger(out, "json", "info")
@@ -50,12 +50,17 @@ func keep(ctx context.Context, maps []string, opts cluster.Options, stdout io.Wr
 	defer cancel()
 	err = c.WaitReady(waiting)
 	if err == nil {
-		err = createMaps(ctx, c, maps)
+		err = createMaps(ctx, c, s.maps)
+	}
+	stopClients := func() {}
+	if err == nil && !s.quiet {
+		stopClients, err = startClients(ctx, c, log)
 	}
 	switch {
 	case err == nil:
 		out.begin(c, time.Since(began))
 		out.follow(ctx, c)
+		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user
 		return err // the logs are kept
 	}

@@ -81,7 +81,7 @@ func TestAClusterIsShownAndStopped(t *testing.T) {
 	opts := options(t)
 	opts.Dir = ""
 	t.Setenv("TMPDIR", t.TempDir())
-	go func() { ended <- keep(ctx, nil, opts, &out) }()
+	go func() { ended <- keep(ctx, settings{quiet: true}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " -status ") }, 10*time.Second, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
@@ -98,7 +98,7 @@ func TestAClusterIsShownAndStopped(t *testing.T) {
 func TestAClusterThatDoesNotStart(t *testing.T) {
 	opts := options(t)
 	opts.NodeFlags = []string{"-die", "the disk is full"}
-	require.ErrorContains(t, keep(t.Context(), nil, opts, io.Discard), "has ended (exit status 7: the disk is full)")
+	require.ErrorContains(t, keep(t.Context(), settings{quiet: true}, opts, io.Discard), "has ended (exit status 7: the disk is full)")
 	require.FileExists(t, filepath.Join(opts.Dir, "app1.log"))
 }
 
@@ -108,7 +108,7 @@ func TestAnInterruptionDuringTheStartIsNoError(t *testing.T) {
 	opts.NodeFlags = []string{"-die", "x"}
 	opts.Respawn = time.Hour // so that the wait goes on
 	time.AfterFunc(50*time.Millisecond, cancel)
-	require.NoError(t, keep(ctx, nil, opts, io.Discard))
+	require.NoError(t, keep(ctx, settings{quiet: true}, opts, io.Discard))
 }
 
 type buffer struct {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -21,7 +22,11 @@ func main() {
 	self, err := os.Executable()
 	if err == nil {
 		out := daemon.NewOutput(os.Stdout) // the cluster goes on while the terminal is stopped
-		err = run(ctx, cluster.BinariesIn(filepath.Dir(self)), os.Args[1:], out)
+		var w io.Writer = out
+		if isTerminal(os.Stdout) {
+			w = &footer{w: out}
+		}
+		err = run(ctx, cluster.BinariesIn(filepath.Dir(self)), os.Args[1:], w)
 		out.Close()
 	}
 	stop()

@@ -23,8 +23,6 @@ const (
 	// lookEvery is how often the cluster's state is read. A new state is printed after it was
 	// read twice.
 	lookEvery = 300 * time.Millisecond
-	// inSight is the number of lines after which the suggested commands are printed again.
-	inSight = 8
 	// together is how long a line waits for the same event of other maps.
 	together = 100 * time.Millisecond
 	clock    = "15:04:05.000"
@@ -35,10 +33,11 @@ const (
 type printer struct {
 	mu     sync.Mutex // guards the fields below
 	w      io.Writer
-	try    string // the suggested commands
+	try    string // the suggested commands, until they are printed
 	leader string // the leading monitor, according to its log
-	lines  int    // printed since the suggested commands
 	events []*line
+	due    time.Time // when to print the requests; zero: not before the next change
+	failed uint64    // requests, at the last look
 }
 
 // line is an event that waits to be printed, of one or several maps.
@@ -155,7 +154,6 @@ func nameMaps(names []string) string {
 
 // print writes a line. s.mu is held.
 func (s *printer) print(at time.Time, text string) {
-	s.lines++
 	fmt.Fprintf(s.w, "%s  %s\n", at.UTC().Format(clock), text)
 }
 
@@ -180,7 +178,7 @@ func (s *printer) begin(c *cluster.Cluster, took time.Duration) {
 	_ = t.Flush() // errors are ignored: the cluster runs on without a terminal
 	fmt.Fprintf(s.w, "\nready after %.1f s; Ctrl-C stops everything\n\n", took.Seconds())
 	client := "go run ./client"
-	if monitors := strings.ReplaceAll(strings.Join(c.Monitors(), ","), "http://", ""); monitors != "127.0.0.1:8080" {
+	if monitors := strings.Join(monitorAddresses(c), ","); monitors != "127.0.0.1:8080" {
 		client += " -monitor " + monitors
 	}
 	s.try = fmt.Sprintf(`  try, from another terminal:
@@ -195,13 +193,13 @@ func (s *printer) begin(c *cluster.Cluster, took time.Duration) {
     curl --cacert %[3]s %[4]s/readyz
 `, client, c.SecretFile(), c.CAFile(), strings.Replace(c.Monitor(), "http://", "https://", 1))
 	}
-	s.lines = inSight
 }
 
 // follow prints each new state of the cluster until ctx ends.
 func (s *printer) follow(ctx context.Context, c *cluster.Cluster) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
+	defer s.requests(nil)
 	told, seen := "", ""
 	for {
 		view, err := c.View(ctx)
@@ -214,6 +212,7 @@ func (s *printer) follow(ctx context.Context, c *cluster.Cluster) {
 			told = now
 		}
 		seen = now
+		s.requests(c.Hour(ctx))
 		select {
 		case <-ctx.Done():
 			return
@@ -222,17 +221,15 @@ func (s *printer) follow(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// state prints a state, and the suggested commands if they have scrolled away.
+// state prints a state, and after the first one the suggested commands.
 func (s *printer) state(text string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for line := range strings.SplitSeq(text, "\n") {
 		s.print(time.Now(), line)
 	}
-	if s.lines > inSight {
-		fmt.Fprint(s.w, s.try)
-		s.lines = 0
-	}
+	fmt.Fprint(s.w, s.try)
+	s.try, s.due = "", time.Now().Add(settle)
 }
 
 // state describes the primary, and whether another node could take over. If there are several

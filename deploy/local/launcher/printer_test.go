@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wire"
 )
 
@@ -30,7 +31,7 @@ func TestTheStoryOfAFailover(t *testing.T) {
 			ended := make(chan error, 1)
 			opts := options(t)
 			opts.Binaries, opts.Monitors, opts.Respawn = binaries, monitors, 500*time.Millisecond
-			go func() { ended <- keep(ctx, nil, opts, &out) }()
+			go func() { ended <- keep(ctx, settings{}, opts, &out) }()
 			await := func(pattern string) {
 				t.Helper()
 				require.Eventually(t, func() bool { return regexp.MustCompile(pattern).MatchString(out.String()) }, 20*time.Second, 20*time.Millisecond,
@@ -45,6 +46,11 @@ func TestTheStoryOfAFailover(t *testing.T) {
 			lost := was + ": heartbeat connection lost, retrying "
 			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + was + ` in \d+ ms\n` +
 				`.* ` + was + `: process started again\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
+			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
+			took := regexp.MustCompile(` after (\d+ ms)\n`).FindSubmatch(said)
+			require.NotNil(t, took, "%s", said)
+			require.Contains(t, out.String(), " took over from "+was+" in "+string(took[1]), "the client and the log name one duration")
+			require.NotContains(t, out.String(), "request failed")
 			require.Equal(t, 1, strings.Count(out.String(), "failover complete"), "%s", &out)
 			require.Equal(t, 1, strings.Count(out.String(), lost+"3/3"), "%s", &out)
 			cancel()
@@ -76,7 +82,7 @@ func requireAction(t *testing.T, opts cluster.Options, action []string) {
 	defer cancel()
 	var out buffer
 	ended := make(chan error, 1)
-	go func() { ended <- keep(ctx, nil, opts, &out) }()
+	go func() { ended <- keep(ctx, settings{}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") }, 20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
 	said, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
@@ -147,13 +153,50 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-func TestTheCommandsStayInSight(t *testing.T) {
+func TestTheCommandsArePrintedOnce(t *testing.T) {
 	var out buffer
-	s := &printer{w: &out, try: "try\n", lines: inSight}
-	for i := range 2*inSight + 3 {
+	s := &printer{w: &out, try: "try\n"}
+	for i := range 30 {
 		s.state(fmt.Sprint(i))
 	}
-	require.Equal(t, 3, strings.Count(out.String(), "try\n"))
+	require.Equal(t, 1, strings.Count(out.String(), "try\n"))
+}
+
+func TestTheRequestsFollowAStateOrAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out buffer
+		s := &printer{w: &out}
+		looks := func(c tally.Count) {
+			for range 3 * settle / lookEvery {
+				s.requests(&tally.Summary{Count: c, Line: c.Text()})
+				time.Sleep(lookEvery)
+			}
+		}
+		s.state("first")
+		looks(tally.Count{})
+		s.requests(nil)
+		looks(tally.Count{Requests: 5})
+		looks(tally.Count{Requests: 6})
+		looks(tally.Count{Requests: 7, Failed: 1})
+		looks(tally.Count{Requests: 8, Failed: 1})
+		s.state("second")
+		looks(tally.Count{Requests: 9, Failed: 1})
+		require.Regexp(t, `^.* first\n.* 5 requests, 0 failed.*\n.* 7 requests, 1 failed.*\n.* second\n.* 9 requests.*\n$`, out.String())
+	})
+}
+
+func TestATerminalHasTheRequestsInItsLastLine(t *testing.T) {
+	var out buffer
+	terminal := &footer{w: &out}
+	s := &printer{w: terminal}
+	fmt.Fprintln(terminal, "before")
+	for _, line := range []string{"one", "one", "two"} {
+		s.requests(&tally.Summary{Count: tally.Count{Requests: 1}, Line: line})
+	}
+	fmt.Fprintln(terminal, "event")
+	s.requests(nil)
+	fmt.Fprintln(terminal, "after")
+	require.Equal(t, "before\n"+erase+"one"+erase+"two"+erase+"event\ntwo"+erase+"after\n", out.String())
 }
 
 func TestStates(t *testing.T) {

@@ -1,0 +1,28 @@
+package main
+
+import (
+	"bytes"
+	"image"
+	"image/color"
+	"image/png"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestShrinkKeepsFrequentColoursExactly(t *testing.T) {
+	ground := color.RGBA{20, 23, 28, 255}
+	from := image.NewRGBA(image.Rect(0, 0, 256, 2))
+	for x := range 256 {
+		from.Set(x, 0, ground)
+		from.Set(x, 1, color.Gray{uint8(x)})
+	}
+	var file bytes.Buffer
+	require.NoError(t, png.Encode(&file, from))
+	small, err := shrink(file.Bytes())
+	require.NoError(t, err)
+	to, err := png.Decode(bytes.NewReader(small))
+	require.NoError(t, err)
+	require.Len(t, to.ColorModel(), colours)
+	require.Equal(t, ground, color.RGBAModel.Convert(to.At(7, 0)))
+}
