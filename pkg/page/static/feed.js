@@ -66,7 +66,10 @@ const here = (path) => location.origin + path;
 // get reads JSON. The error of a refusal has the server's sentence and code. answered means that nothing was changed.
 export async function get(path, timeout, options) {
   const answer = await fetch(here(path), { cache: "no-store", signal: AbortSignal.timeout(timeout), ...options });
-  const body = await answer.json().catch(() => ({}));
+  const body = await answer.json().catch((e) => {
+    if (answer.ok && e.name !== "SyntaxError") throw e; // the body broke off: it was not empty
+    return {};
+  });
   if (answer.ok) return body;
   throw Object.assign(new Error(body.detail ?? `the answer has status ${answer.status}`), { answered: body.code !== "outcome_unknown", code: body.code });
 }
