@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The tests do not run in parallel: the end of a run kills all descendants of this process.
+// The tests do not run in parallel: after a keeper was killed, all descendants of this process are.
 func TestMain(m *testing.M) {
 	if IsKeeper(os.Args) {
 		os.Exit(Keep(os.Args))
@@ -96,6 +96,13 @@ func TestWhatADetachedCommandLeavesGoesOn(t *testing.T) {
 	pid := s.pid()
 	require.Zero(t, <-s.Done())
 	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
+}
+
+func TestOtherChildrenOfTheCallerGoOn(t *testing.T) {
+	other := start(t, false, "read x; exit 3")
+	require.Zero(t, <-start(t, false, "true").Done())
+	other.in.Close()
+	require.Equal(t, 3, <-other.Done())
 }
 
 func TestProcessesThatForkAllTheTimeAreKilled(t *testing.T) {

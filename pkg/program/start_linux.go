@@ -38,8 +38,8 @@ type kept struct {
 	done   chan int
 }
 
-// Start is a [Start]. Without Detach the caller becomes a subreaper, and must have no other children: if
-// the keeper is killed, the caller kills all its descendants.
+// Start is a [Start]. Without Detach the caller becomes a subreaper: if the keeper is killed, the caller
+// kills all its own descendants.
 func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if !c.Detach {
 		if err := becomeSubreaper(); err != nil {
@@ -88,10 +88,11 @@ func (k *kept) wait(keeper *exec.Cmd, c Command) {
 			}
 		case <-ended:
 			k.orders.Close()
-			if !c.Detach {
+			status, _ := keeper.ProcessState.Sys().(syscall.WaitStatus)
+			// Not after each run: a shell may have left the caller children, such as the reader of its output.
+			if status.Signaled() && !c.Detach {
 				killAll()
 			}
-			status, _ := keeper.ProcessState.Sys().(syscall.WaitStatus)
 			k.done <- exitCode(status)
 			return
 		}
