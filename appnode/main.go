@@ -25,6 +25,7 @@ func options(args []string, stderr *daemon.Output) (server.Options, error) {
 	fs.BoolVar(&o.Follower, "follower", false, "keep a copy of all maps that no write waits for, for example in another place; only client -failover -force promotes it")
 	fsync := fs.String("fsync", "always", "always: acknowledge a write after it is on the disk; none: a power failure may lose acknowledged writes")
 	fs.DurationVar(&o.HandOff, "hand-off", o.HandOff, "after SIGTERM: longest time to hand over to another node before this one stops, 0s to stop at once")
+	fs.StringVar(&o.VirtualAddress, "virtual-address", "", "`IP[@interface]` that the primary of the map default has, at the port of -listen; the same for every node. It needs CAP_NET_ADMIN and CAP_NET_RAW")
 	fs.Int64Var(&o.MaxBytes, "max-bytes", o.MaxBytes, "largest size of the map in memory, in bytes; beyond it writes are refused; 0 for no limit")
 	fs.Int64Var(&o.HistoryBytes, "history-bytes", o.HistoryBytes, "memory for earlier states of all maps, in bytes; they can be read and watched for ten minutes, or until this is full")
 	fs.Int64Var(&o.SnapshotBytes, "snapshot-bytes", o.SnapshotBytes, "bytes of journal between two snapshots; more if the map is larger")

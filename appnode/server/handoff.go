@@ -19,6 +19,7 @@ func (n *node) handOver(ctx context.Context, g *daemon.Group) func(context.Conte
 		case <-ending.Done():
 		case <-ctx.Done():
 			n.leave(ending)
+			n.virtual.Leave() // its open requests need the rest of the node
 			g.Stop()
 		}
 		return nil

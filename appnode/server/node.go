@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/replica"
+	"understudy.example/appnode/internal/virtual"
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/endpoint"
@@ -57,6 +58,9 @@ type node struct {
 	peers     *peers
 	proposals proposals
 	serving   wake.Bell // this node may have become a serving primary
+
+	virtual   *virtual.Holder                    // nil without a virtual address
+	promotion atomic.Pointer[protocol.MapRecord] // see notePromotion
 }
 
 func newNode(o Options, dir *datadir.Dir) *node {
@@ -140,6 +144,7 @@ func (n *node) learn(a *wire.Assignment) bool {
 		return false
 	}
 	n.known.Store(a)
+	n.notePromotion()
 	defer n.news.Send()
 	n.monitors.list(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
@@ -218,6 +223,7 @@ func (n *node) Status() wire.Heartbeat {
 func (n *node) base() wire.Heartbeat {
 	hb := wire.Heartbeat{
 		V: wire.Format, Sent: time.Now(), Requests: n.requests.read(), Waits: n.waits.Read(), AllowKill: n.opts.AllowKill, Encryption: n.opts.EncryptionStatus(),
+		VirtualAddress: n.virtual.Status(),
 		NodeReport: protocol.NodeReport{
 			Cluster: n.dir.Cluster(), Name: n.opts.Name, UUID: n.dir.UUID(), Boot: n.dir.Boot(),
 			Address: n.opts.Address(), Priority: n.opts.Priority, Stopping: n.stopping.Load(), Program: n.opts.Program,

@@ -35,11 +35,14 @@ type Options struct {
 	SegmentBytes  int64 // of a file of a journal; 0: 16 MiB
 	// HandOff bounds how long a stopping node hands over its role; 0: it stops at once.
 	HandOff time.Duration
+	// VirtualAddress is "IP" or "IP@INTERFACE": the primary of the default map has it. Empty: none.
+	VirtualAddress string
 
 	// Tests replace these.
 	Files    Files
 	Protocol protocolreplica.Config
-	Kill     func() // ends the process at once, as a crash would
+	Kill     func()  // ends the process at once, as a crash would
+	Machine  Machine // nil: this one
 }
 
 // Files is the file system of the data directory.
@@ -91,5 +94,8 @@ func (o Options) Validate() error {
 			return err
 		}
 	}
-	return o.Options.Validate("node")
+	if err := o.Options.Validate("node"); err != nil {
+		return err
+	}
+	return o.checkVirtual()
 }

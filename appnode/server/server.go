@@ -28,10 +28,15 @@ func Run(ctx context.Context, o Options) (err error) {
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
 	o.Log = o.Log.With().Str("node", o.Name).Logger()
+	address, err := o.openVirtual()
+	if err != nil {
+		return err
+	}
 	if err := o.Secure(access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Boot: dir.Boot()}); err != nil {
 		return err
 	}
 	n := newNode(o, dir)
+	n.virtual = address
 	log := n.log
 	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Boot()).Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
 
@@ -52,6 +57,9 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("peers", n.peers.Run)
 	g.Go("members", n.informMembers)
 	g.Go("disk probe", n.probeDisk)
+	if address != nil {
+		g.Go("virtual address", func(ctx context.Context) error { return address.Run(ctx, holding{n}) })
+	}
 	err = g.Wait()
 	n.client.CloseIdleConnections()
 	log.Info().Err(err).Msg("node stopped")

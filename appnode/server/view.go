@@ -47,6 +47,7 @@ func (n api) ownCluster(a *wire.Assignment) wire.Cluster {
 		v := wire.NodeView{Name: info.Name, Address: info.Address, State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
 		if hb, heard := said[info.UUID]; heard {
 			v.State, v.HeartbeatAgeMS, v.Disk, v.Requests = hb.State, ages[info.UUID].Milliseconds(), hb.Disk, hb.Requests
+			v.VirtualAddress = hb.VirtualAddress
 		}
 		status.Nodes = append(status.Nodes, v)
 	}

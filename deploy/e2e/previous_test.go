@@ -36,8 +36,10 @@ func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
 // network for modules, and the compiler would slow down running clusters.
 func preparePrevious() {
 	selected, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	if needed, _ := regexp.MatchString(selected, "TestUpgradeFromThePreviousRelease"); needed {
-		_, _ = buildPrevious(context.Background()) // the test reports an error
+	for _, test := range []string{"TestUpgradeFromThePreviousRelease", "TestVirtualAddressBesideThePreviousRelease"} {
+		if needed, _ := regexp.MatchString(selected, test); needed {
+			_, _ = buildPrevious(context.Background()) // the test reports an error
+		}
 	}
 }
 

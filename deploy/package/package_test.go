@@ -176,6 +176,10 @@ func (p unpacked) units(t *testing.T) {
 		require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+name))
 		run(t, dir, "systemd-analyze", "security", "--offline=true", "--threshold=25", "./"+name) // 2.5 of 10
 	}
+	dropIns := filepath.Join(dir, "understudy-node.service.d")
+	require.NoError(t, os.Mkdir(dropIns, 0o700))
+	require.NoError(t, os.Symlink(filepath.Join(p.dir, "usr/share/understudy/virtual-address.conf"), filepath.Join(dropIns, "virtual-address.conf")))
+	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./understudy-node.service"))
 	const timer = "understudy-backup.timer"
 	require.NoError(t, os.WriteFile(filepath.Join(dir, timer), []byte(p.read(t, "usr/lib/systemd/system/"+timer)), 0o600))
 	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+timer))

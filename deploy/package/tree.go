@@ -14,7 +14,7 @@ import (
 	"understudy.example/deploy/internal/build"
 )
 
-//go:embed debian.yaml daemon.service hardening.conf backup.service backup.timer backup.sh completion.bash scripts
+//go:embed debian.yaml daemon.service hardening.conf virtual-address.conf backup.service backup.timer backup.sh completion.bash scripts
 var sources embed.FS
 
 // source returns an embedded file.
@@ -82,6 +82,7 @@ func (o options) fill(ctx context.Context, t tree, arch string) error {
 	return errors.Join(
 		t.write("usr/lib/systemd/system/understudy-backup.service", unit("backup.service"), 0o644),
 		t.write("usr/lib/systemd/system/understudy-backup.timer", source("backup.timer"), 0o644),
+		t.write("usr/share/understudy/virtual-address.conf", source("virtual-address.conf"), 0o644),
 		t.write("usr/libexec/understudy/backup", source("backup.sh"), 0o755),
 	)
 }

@@ -48,6 +48,11 @@ var endless = []permission{
 // because their sender may have given up. Without that, endless requests would stay for ever.
 func EndsWithClient(r *http.Request) bool {
 	row := permissionOf(r.Method, r.URL.Path)
-	return row == nil || row.users == admins || strings.HasPrefix(row.path, internal) ||
-		slices.ContainsFunc(endless, func(p permission) bool { return p.covers(r.URL.Path) })
+	return row == nil || row.users == admins || strings.HasPrefix(row.path, internal) || IsEndless(r)
+}
+
+// IsEndless returns true for requests that last until their client leaves. Their clients come again
+// if they are ended.
+func IsEndless(r *http.Request) bool {
+	return r.URL.Path == requests || slices.ContainsFunc(endless, func(p permission) bool { return p.covers(r.URL.Path) })
 }

@@ -64,7 +64,7 @@ func newConnections(ln net.Listener, most int, log zerolog.Logger) *connections 
 // server returns an HTTP server that passes requests within the limits to h.
 func (l *connections) server(h http.Handler) *http.Server {
 	return &http.Server{
-		Handler:           l.limited(lasting(h)),
+		Handler:           l.limited(lasting(draining(h))),
 		ConnState:         track,
 		ConnContext:       withConnection,
 		ReadHeaderTimeout: readHeaderTimeout,
@@ -259,7 +259,7 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := conn.(*connection)
 	ctx = access.WithAddress(access.WithPeer(ctx, secure.PeerOf(c.Conn)), conn.RemoteAddr().String())
 	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // the socket itself, for its state
-	c.open, c.end = context.WithCancel(context.WithValue(ctx, connectionKey{}, c))
+	c.open, c.end = context.WithCancel(context.WithValue(withVirtual(ctx, c), connectionKey{}, c))
 	return c.open
 }
 

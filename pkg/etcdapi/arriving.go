@@ -36,7 +36,7 @@ type connection struct {
 
 func (a *API) newConnection(ctx context.Context, conn net.Conn, used func()) *connection {
 	c := &connection{Conn: conn, memory: a.opts.Budget.Memory()}
-	c.info, c.frames.fits = peerInfo{access.PeerOf(ctx), used, c}, c.fits
+	c.info, c.frames.fits = peerInfo{access.PeerOf(ctx), used, c, web.Leaving(ctx)}, c.fits
 	ctx = access.WithAddress(access.WithPeer(context.Background(), c.info.Peer), conn.RemoteAddr().String())
 	c.ctx, c.end = context.WithCancel(ctx)
 	return c

@@ -147,7 +147,7 @@ func (a queueService) Observe(r *electionpb.LeaderRequest, out grpc.ServerStream
 		switch {
 		case problem.CodeOf(err) == problem.Compacted:
 			at = 0
-		case a.ending.Err() != nil:
+		case a.endingOf(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case err != nil:
 			return errorOf(err)

@@ -53,7 +53,7 @@ type API struct {
 	strangers strangers
 	calls     atomic.Int64
 	watches   atomic.Int64    // and calls that wait for a lock or an election
-	sockets   sync.RWMutex    // each WebSocket has it for reading, and the end of all for writing
+	sockets   sync.RWMutex    // each WebSocket and serveApart has it for reading, and the end of all for writing
 	ending    context.Context // ends every watch
 	end       context.CancelFunc
 
@@ -111,8 +111,16 @@ func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, fu
 		return ctx, nil, tooMany(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.ending, cancel)
+	stop := context.AfterFunc(a.endingOf(ctx), cancel)
 	return ctx, func() { stop(); cancel(); a.watchShares.Leave(client); a.watches.Add(-1); leave() }, nil
+}
+
+// endingOf returns the context that ends a call if it waits for long.
+func (a *API) endingOf(ctx context.Context) context.Context {
+	if leaving := web.Leaving(ctx); leaving != nil {
+		return leaving
+	}
+	return a.ending
 }
 
 // header returns the header of an answer. etcd's term is the epoch here.

@@ -68,11 +68,11 @@ func (a leaseService) lease(ctx context.Context, id int64, r kv.LeaseRequest) (*
 // LeaseKeepAlive implements [pb.LeaseServer]. A lease that has ended has the TTL 0.
 func (a leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
 	ctx := stream.Context()
-	defer context.AfterFunc(a.ending, func() { abort(ctx) })()
+	defer context.AfterFunc(a.endingOf(ctx), func() { abort(ctx) })()
 	for {
 		r, err := stream.Recv()
 		switch {
-		case a.ending.Err() != nil:
+		case a.endingOf(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case errors.Is(err, io.EOF):
 			return nil

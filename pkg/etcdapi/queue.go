@@ -58,7 +58,7 @@ func (a queueService) acquire(ctx context.Context, name []byte, lease int64, val
 		// asked again, even elsewhere. If this fails, the key ends with its lease.
 		_, _ = a.opts.Service.Txn(late, &kv.Txn{If: []kv.Cond{unchanged(c.key, c.written)}, Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}}})
 	}
-	if a.ending.Err() != nil {
+	if a.endingOf(ctx).Err() != nil {
 		err = rpctypes.ErrGRPCStopped
 	}
 	return nil, nil, errorOf(err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -83,9 +84,32 @@ func (a *API) Run(context.Context) error {
 }
 
 // ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of
-// the peer, and need not last. used is called for each call of a user.
+// the peer, and need not last. used is called for each call of a user. For a connection to a
+// virtual address, it returns when that has ended.
 func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
-	a.conns.add(a.newConnection(ctx, conn, used))
+	c := a.newConnection(ctx, conn, used)
+	if c.info.leaving != nil && a.sockets.TryRLock() {
+		defer a.sockets.RUnlock()
+		a.serveApart(c)
+		return
+	}
+	a.conns.add(c)
+}
+
+// serveApart serves a connection to a virtual address until it ends. Before the address moves, the
+// client is told to make its next calls on a new connection. Package grpc does that only for a whole
+// server, so the connection has its own.
+func (a *API) serveApart(c *connection) {
+	server, one := a.newServer(), newConns()
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(one) }) // it ends with the stop below
+	one.add(c)
+	select {
+	case <-c.ctx.Done():
+	case <-c.info.leaving.Done():
+	}
+	server.GracefulStop()
+	serving.Wait()
 }
 
 // Shutdown ends all calls that wait for something, and waits for the others until ctx ends.
@@ -157,6 +181,8 @@ type peerInfo struct {
 	access.Peer
 	used func()
 	conn *connection
+	// leaving is that of [web.Leaving].
+	leaving context.Context
 }
 
 // ConnOf returns the connection of a call over gRPC, or nil.
@@ -196,7 +222,7 @@ func (accepted) OverrideServerName(string) error { return nil }
 func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	info, _ := p.AuthInfo.(peerInfo)
-	ctx = access.WithAddress(access.WithPeer(ctx, info.Peer), p.Addr.String())
+	ctx = access.WithAddress(access.WithPeer(web.WithLeaving(ctx, info.leaving), info.Peer), p.Addr.String())
 	switch {
 	case !access.IsStranger(ctx):
 		info.used()

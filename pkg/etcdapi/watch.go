@@ -60,7 +60,7 @@ func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	}
 	defer leave()
 	ctx, cancel := context.WithCancel(ctx)
-	defer context.AfterFunc(a.ending, cancel)()
+	defer context.AfterFunc(a.endingOf(ctx), cancel)()
 	s := &watches{api: a.API, ctx: ctx, out: stream.Send, failed: make(chan error, 1), byID: map[int64]*watch{}, wantsLeader: wantsLeader(ctx)}
 	defer s.running.Wait()
 	defer cancel()
@@ -91,7 +91,7 @@ func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 		case err := <-s.failed:
 			return err
 		case <-ctx.Done():
-			if a.ending.Err() != nil {
+			if a.endingOf(ctx).Err() != nil {
 				return rpctypes.ErrGRPCStopped
 			}
 			return rpctypes.ErrGRPCWatchCanceled

@@ -151,6 +151,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	for _, n := range c.Refused {
 		all = append(all, n.Why)
 	}
+	all = append(all, c.AddressProblems()...)
 	all = append(all, c.Stray(), c.FeaturesOff(), togetherProblem(c))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }

@@ -183,6 +183,9 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	case protocol.StateStarting, protocol.StateCatchingUp, protocol.StateDraining, protocol.StateFenced, protocol.StateMaintenance:
 		out.Health = Warning
 	}
+	if address := n.HeldAddress(); address != "" {
+		out.State += ", has " + address
+	}
 	if n.Closed != "" {
 		out.Health = Failure
 	}

@@ -77,6 +77,7 @@ func examples() map[string]any {
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
+			VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"},
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
@@ -124,7 +125,7 @@ func examples() map[string]any {
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"}, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Refused:  []Witness{witness},
 			Settings: settings,

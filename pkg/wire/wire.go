@@ -77,6 +77,8 @@ type Heartbeat struct {
 	AllowKill bool `json:"allow_kill,omitempty"`
 	// Encryption is nil without a secret, as everywhere.
 	Encryption *Encryption `json:"encryption,omitempty"`
+	// VirtualAddress is also read by the other nodes, before they take it.
+	VirtualAddress VirtualAddress `json:"virtual_address,omitzero"`
 }
 
 // Encryption is how a process with a secret is reached.
@@ -217,6 +219,7 @@ type NodeView struct {
 	Sees           map[string]string `json:"sees"`
 	Monitors       int               `json:"monitors"` // in its flag -monitors
 	Encryption     *Encryption       `json:"encryption,omitempty"`
+	VirtualAddress VirtualAddress    `json:"virtual_address,omitzero"`
 }
 
 // NodeMapView is one replica as the monitor sees it.

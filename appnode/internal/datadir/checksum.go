@@ -70,7 +70,7 @@ func checksum(b []byte) string {
 // checkFormats refuses a directory with a small file of a newer format, before anything is written.
 // Other errors are left to the reader of each file.
 func (d *Dir) checkFormats() error {
-	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName} {
+	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, virtualName} {
 		err := d.readIfAny(name, new(seal))
 		if errors.As(err, new(formatError)) {
 			return err

@@ -217,11 +217,14 @@ func (c *control) startRole(ctx context.Context, work func(context.Context)) {
 func (c *control) endRole() {
 	c.core.serving.Store(false)
 	core := c.core.lock()
-	rec := core.MapRecord()
+	rec, wasPrimary := core.MapRecord(), c.primary.current != nil
 	c.primary.end(core)
 	c.streams.end(core, rec)
 	upstream := c.standby.stream
 	core.unlock()
+	if wasPrimary {
+		c.opts.Changed() // the node may reach no monitor, and must release its virtual address
+	}
 	if upstream != nil {
 		upstream.leave(rec)
 	}

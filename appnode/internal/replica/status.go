@@ -66,6 +66,23 @@ func (r *Replica) Serves(context.Context) error {
 // HasData tells whether any record has been applied.
 func (r *Replica) HasData() bool { return r.published.view.Load().Position().Seq > 0 }
 
+// OwnEpoch returns the epoch of which this replica is the primary, or 0.
+func (r *Replica) OwnEpoch() protocol.Epoch {
+	core := r.core.lock()
+	defer core.unlock()
+	if core.Role() != protocol.RolePrimary {
+		return 0
+	}
+	return core.Accepted()
+}
+
+// Confirm returns nil if this replica is a primary that could answer a read now. It waits for a
+// confirm round, at most for the hold.
+func (r *Replica) Confirm(ctx context.Context) error {
+	_, err := r.primary.read(ctx)
+	return err
+}
+
 // Full tells whether the disk had no room for the last batch.
 func (r *Replica) Full() bool { return r.room.full.Load() }
 

@@ -18,7 +18,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 	if _, err := fmt.Fprintf(w, "cluster %s, led by %s (term %d)\n", orNone(c.Cluster), orNone(c.Leader), c.Term); err != nil {
 		return err
 	}
-	for _, part := range []func(io.Writer, wire.Cluster) error{summary, allMaps, reads, nodes, refused, monitors, versions, encryption} {
+	for _, part := range []func(io.Writer, wire.Cluster) error{summary, allMaps, virtualAddress, reads, nodes, refused, monitors, versions, encryption} {
 		if err := part(w, c); err != nil {
 			return err
 		}
@@ -46,6 +46,15 @@ func allMaps(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	_, err := fmt.Fprintln(w)
+	return err
+}
+
+// virtualAddress prints a line if the nodes have a virtual address.
+func virtualAddress(w io.Writer, c wire.Cluster) error {
+	if c.AddressHolders() == "" {
+		return nil
+	}
+	_, err := fmt.Fprint(w, c.AddressHolders()+"\n\n")
 	return err
 }
 

@@ -153,6 +153,9 @@ func (s status) nodeView(n monitor.NodeState) wire.NodeView {
 	}
 	v.Disk, v.ClockSkewMS, v.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
 	v.Encryption, v.Heartbeats, v.Requests, v.AllowKill = hb.message.Encryption, hb.count, hb.message.Requests, hb.message.AllowKill
+	if v.VirtualAddress = hb.message.VirtualAddress; v.State == protocol.StateUnreachable {
+		v.VirtualAddress.State = wire.AddressAbsent // its last report is old
+	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees
 	}

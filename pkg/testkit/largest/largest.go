@@ -127,7 +127,8 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	r, at := Replica(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	hb := &wire.Heartbeat{
 		V: wire.Format, Sees: map[string]string{},
-		Waits: wire.Waits{Run: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64, LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6))},
+		Waits:          wire.Waits{Run: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64, LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6))},
+		VirtualAddress: wire.VirtualAddress{Address: strings.Repeat("ffff:", 7) + "ffff", State: wire.AddressReleasing, Trouble: strings.Repeat("<", protocol.MaxTrouble)},
 		NodeReport: protocol.NodeReport{
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0), State: protocol.StatePrimaryAlone, Follower: true, Program: program(),
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64, Stamp: protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},

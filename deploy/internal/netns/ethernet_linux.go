@@ -1,0 +1,140 @@
+package netns
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"strconv"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Ethernet is a network with hardware addresses, ARP and neighbor discovery, which a [Network] lacks.
+// Its switch is a bridge of the kernel, so it can only cut hosts off. This process is a host of it, and
+// must be isolated (package isolate).
+type Ethernet struct {
+	bridge netlink.Link
+	six    bool
+	hosts  map[string]*Host
+	ports  map[string]netlink.Link // of the bridge
+}
+
+// NewEthernet makes a network of IPv4 or, with six, of IPv6.
+func NewEthernet(six bool) (*Ethernet, error) {
+	e := &Ethernet{six: six, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
+	for number := 0; e.bridge == nil; number++ {
+		// Without a hardware address of its own, a bridge would change it with its ports.
+		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "switch" + strconv.Itoa(number), HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1}}}
+		if err := netlink.LinkAdd(bridge); err == nil {
+			e.bridge = bridge
+		} else if !errors.Is(err, unix.EEXIST) {
+			return nil, fmt.Errorf("make a bridge: %w", err)
+		}
+	}
+	return e, configure(e.bridge, e.Address(1))
+}
+
+// Address returns the nth address of the network. This process has the first, and hosts the next ones.
+func (e *Ethernet) Address(n byte) netip.Addr {
+	high, low := byte(e.bridge.Attrs().Index>>8), byte(e.bridge.Attrs().Index) // no other network has them
+	if e.six {
+		return netip.AddrFrom16([16]byte{0: 0xfd, 6: high, 7: low, 15: n})
+	}
+	return netip.AddrFrom4([4]byte{10, 128 + high, low, n})
+}
+
+// configure gives a device an address, and brings it up.
+func configure(device netlink.Link, address netip.Addr) error {
+	a := &netlink.Addr{IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen()-8, address.BitLen())}, Flags: unix.IFA_F_NODAD}
+	return errors.Join(netlink.LinkSetUp(device), netlink.AddrAdd(device, a))
+}
+
+// Add adds a host in a network namespace of its own, with the device eth0. Of its methods, Address and
+// Start may be used.
+func (e *Ethernet) Add(name string) (*Host, error) {
+	h := &Host{name: name, address: e.Address(byte(len(e.hosts) + 2)), machine: new(machine)}
+	port := fmt.Sprintf("%s-%d", e.bridge.Attrs().Name, len(e.hosts))
+	e.hosts[name] = h
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never undone: the thread ends with the goroutine
+		result <- h.buildEthernet(port)
+	}()
+	err := <-result
+	if err == nil {
+		e.ports[name], err = netlink.LinkByName(port)
+	}
+	if err == nil {
+		err = errors.Join(e.Plug(name, true), netlink.LinkSetUp(e.ports[name]))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("make host %s: %w", name, err)
+	}
+	return h, nil
+}
+
+// buildEthernet moves the calling thread to a new namespace, with a cable whose other end stays behind.
+func (h *Host) buildEthernet(port string) error {
+	home, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
+		return err
+	}
+	defer home.Close()
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	if h.machine.place, err = os.Open("/proc/thread-self/ns/net"); err != nil {
+		return err
+	}
+	card := netlink.NewVeth(netlink.NewLinkAttrs())
+	card.Name, card.PeerName, card.PeerNamespace = "eth0", port, netlink.NsFd(home.Fd())
+	if err := netlink.LinkAdd(card); err != nil {
+		return err
+	}
+	return errors.Join(configure(card, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+}
+
+// Plug connects a host to the switch, or cuts it off. The host does not notice that.
+func (e *Ethernet) Plug(name string, in bool) error {
+	if in {
+		return netlink.LinkSetMaster(e.ports[name], e.bridge)
+	}
+	return netlink.LinkSetNoMaster(e.ports[name])
+}
+
+// Has returns true if a host has an address.
+func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // never undone, as above
+		if err = unix.Setns(int(e.hosts[name].machine.place.Fd()), unix.CLONE_NEWNET); err != nil {
+			return
+		}
+		var all []netlink.Addr
+		for err = netlink.ErrDumpInterrupted; errors.Is(err, netlink.ErrDumpInterrupted); { // an address has changed meanwhile
+			all, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
+		}
+		for _, a := range all {
+			has = has || a.IP.Equal(address.AsSlice())
+		}
+	}()
+	<-done
+	return has, err
+}
+
+// Close removes the network. The processes on the hosts must have ended.
+func (e *Ethernet) Close() error {
+	err := netlink.LinkDel(e.bridge)
+	for _, port := range e.ports {
+		err = errors.Join(err, netlink.LinkDel(port)) // at once: the next network may use its name
+	}
+	for _, h := range e.hosts {
+		err = errors.Join(err, h.machine.close())
+	}
+	return err
+}
