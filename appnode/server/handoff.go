@@ -12,6 +12,9 @@ import (
 // handOffCheck is how often a stopping node checks whether it may exit.
 const handOffCheck = 2 * time.Millisecond
 
+// announceWithin bounds the wait until the monitors have heard that this node stops.
+const announceWithin = 100 * time.Millisecond
+
 // handOver hands over this node's role when ctx ends, and then stops the other goroutines.
 func (n *node) handOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
 	return func(ending context.Context) error {
@@ -31,18 +34,29 @@ func (n *node) handOver(ctx context.Context, g *daemon.Group) func(context.Conte
 // failover. The wait is bounded, and skipped if no monitor answers.
 func (n *node) leave(ctx context.Context) {
 	began := time.Now()
-	if n.opts.HandOff == 0 || n.mayExit(began) {
+	if n.opts.HandOff == 0 {
 		return
 	}
+	needed := !n.mayExit(began)
 	n.stopping.Store(true)
 	n.heartbeatNow()
+	// A monitor that does not know of the stop warns of a crash.
+	for n.informed.Load() < n.answering.Load() && time.Since(began) < announceWithin && ctx.Err() == nil {
+		time.Sleep(handOffCheck)
+	}
+	if !needed && n.mayExit(began) {
+		return
+	}
 	n.log.Info().Msg("stopping: handing over first")
 	ticker := time.NewTicker(handOffCheck)
 	defer ticker.Stop()
 	for !n.mayExit(began) {
 		switch waited := time.Since(began); {
 		case n.answering.Load() == 0:
-			n.log.Warn().Msg("stopping without a hand-over: no monitor answers")
+			n.log.Info().Msg("stopping without a hand-over: no monitor answers")
+			return
+		case waited >= n.opts.HandOff && !n.shares():
+			n.log.Info().Dur("waited_ms", waited).Msg("stopping without a hand-over: no other node is in sync")
 			return
 		case waited >= n.opts.HandOff:
 			n.log.Warn().Dur("waited_ms", waited).Msg("stopping without a hand-over: it took too long")
@@ -55,6 +69,15 @@ func (n *node) leave(ctx context.Context) {
 		}
 	}
 	n.log.Info().Dur("took_ms", time.Since(began)).Msg("handed over")
+}
+
+// shares returns true if a map has this node and another one in sync. The last node of a cluster that
+// is stopped has none.
+func (n *node) shares() bool {
+	return slices.ContainsFunc(n.maps.Replicas(), func(r *replica.Replica) bool {
+		inSync := r.Record().InSync
+		return len(inSync) > 1 && slices.Contains(inSync, n.dir.UUID())
+	})
 }
 
 // mayExit returns true if clients will not miss this node, which began to stop at a certain time. It

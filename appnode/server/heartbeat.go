@@ -13,6 +13,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/heartbeat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -79,15 +80,20 @@ func (n *node) heartbeatLoop(ctx context.Context, monitor string) {
 	defer timer.Stop()
 	bell := n.monitors.begin(monitor)
 	defer n.monitors.forget(monitor)
-	last := answerState{logged: errNoHeartbeat.Error()}
+	var last answerState
 	defer last.set(&n.answering, false)
 	for {
 		if n.monitors.used(monitor) {
+			stopping := n.stopping.Load()
 			err := n.sendHeartbeat(ctx, sender)
 			if ctx.Err() != nil {
 				return
 			}
 			last.set(&n.answering, err == nil)
+			if stopping && err == nil && !last.informed {
+				last.informed = true
+				n.informed.Add(1)
+			}
 			last.log(n.log, monitor, err)
 			next := n.untilNextHeartbeat()
 			timer.Reset(next)
@@ -108,13 +114,12 @@ func (n *node) heartbeatLoop(ctx context.Context, monitor string) {
 	}
 }
 
-// errNoHeartbeat stands for the time before the first heartbeat, so that its result is logged.
-var errNoHeartbeat = errors.New("no heartbeat was sent yet")
-
 // answerState is how a monitor answered the last heartbeat.
 type answerState struct {
-	answers bool
-	logged  string // the last logged error; empty after an answer
+	answers  bool
+	answered bool // ever
+	informed bool // that this node stops
+	silence  daemon.Lasting
 }
 
 // set updates the number of monitors that answer.
@@ -130,18 +135,12 @@ func (s *answerState) set(answering *atomic.Int32, answers bool) {
 
 // log logs the result of a heartbeat if it differs from the last.
 func (s *answerState) log(log zerolog.Logger, monitor string, err error) {
-	text := ""
 	if err != nil {
-		text = err.Error()
-	}
-	switch {
-	case text == s.logged:
-	case err == nil:
+		s.silence.Event(&log, err.Error()).Str("monitor", monitor).Err(err).Msg("heartbeat not answered")
+	} else if s.silence.End() || !s.answered {
+		s.answered = true
 		log.Info().Str("monitor", monitor).Msg("monitor answers")
-	default:
-		log.Warn().Str("monitor", monitor).Err(err).Msg("heartbeat not answered")
 	}
-	s.logged = text
 }
 
 // firstInterval is the heartbeat interval until the node knows the cluster's settings.

@@ -43,6 +43,7 @@ type node struct {
 	gone atomic.Bool
 	// answering is the number of monitors that answered the last heartbeat.
 	answering atomic.Int32
+	informed  atomic.Int32                  // monitors that have heard that this node stops
 	refusal   atomic.Pointer[problem.Error] // the monitors' last refusal; nil: the leader has accepted this node since
 	monitors  *monitors
 	users     *access.Users

@@ -73,6 +73,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("membership", m.membership.Run)
 	g.Go("requests", m.requests.run)
 	g.Go("names", func(ctx context.Context) error { return m.learnNames(ctx, o.Network.Learn) })
+	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
 	g.Go("hook", m.newHook(o, outside, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
 		return m.disk.Run(ctx, log, func() { m.handOver(ctx, log) })

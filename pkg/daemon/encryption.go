@@ -68,7 +68,7 @@ func (e Encryption) Open(n Network, self access.Peer, hosts []string, log zerolo
 	if err != nil {
 		return n, nil, err
 	}
-	log.Info().Strs("secret", keys.Lines()).Msg("connections are encrypted")
+	log.Info().Int("lines", len(keys.Lines())).Msg("connections are encrypted")
 	if e.Insecure {
 		log.Warn().Msg("connections without encryption are accepted too, and may do everything: restart without -insecure when client -status shows none")
 	}

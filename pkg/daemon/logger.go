@@ -3,6 +3,7 @@ package daemon
 import (
 	"fmt"
 	"io"
+	"regexp"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -28,13 +29,25 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	default:
 		return zerolog.Nop(), fmt.Errorf("log format %q is not known: console or json", format)
 	}
-	log := zerolog.New(w).Level(lvl).Hook(zerolog.HookFunc(stamp))
+	log := zerolog.New(shortIDs{w}).Level(lvl).Hook(zerolog.HookFunc(stamp))
 	if out != nil {
 		out.onDropped(func(lines int) {
 			log.Warn().Int("lines", lines).Msg("lines of the log are missing, because it was not read")
 		})
 	}
 	return log, nil
+}
+
+// longID matches the id of a cluster, a data directory or a monitor, unless it is part of a path.
+var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
+
+// shortIDs cuts ids to eight digits. In full they look like keys, and people and scanners take the log
+// for a leak. They are cut here, because most are in the texts of errors, also in those of Raft.
+type shortIDs struct{ w io.Writer }
+
+func (s shortIDs) Write(line []byte) (int, error) {
+	_, err := s.w.Write(longID.ReplaceAll(line, []byte("$1")))
+	return len(line), err
 }
 
 // stamp adds the time. zerolog's own timestamp would take its format from a global variable.
@@ -45,15 +58,10 @@ func stamp(e *zerolog.Event, _ zerolog.Level, _ string) {
 // Console returns a writer that converts JSON log lines, one per call, to the console format.
 func Console(w io.Writer) io.Writer {
 	return zerolog.ConsoleWriter{
-		Out:     w,
-		NoColor: true,
-		FormatTimestamp: func(v any) string {
-			s, ok := v.(string)
-			if !ok || len(s) != len(logTime) {
-				return fmt.Sprint(v)
-			}
-			return s[len("2006-01-02T") : len(s)-1]
-		},
+		Out:             w,
+		NoColor:         true,
+		FormatTimestamp: func(v any) string { return fmt.Sprint(v) },
+		FieldsOrder:     []string{"summary", zerolog.ErrorFieldName, "detail"}, // what people read comes first
 	}
 }
 

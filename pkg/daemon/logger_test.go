@@ -31,7 +31,19 @@ func TestLoggerConsole(t *testing.T) {
 	log, err := NewLogger(&out, "console", "debug")
 	require.NoError(t, err)
 	log.Debug().Int("epoch", 3).Msg("failover complete")
-	require.Regexp(t, `^\d\d:\d\d:\d\d\.\d{3} DBG failover complete epoch=3\n$`, out.String())
+	require.Regexp(t, `^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z DBG failover complete epoch=3\n$`, out.String())
+}
+
+func TestLoggerCutsIDs(t *testing.T) {
+	const id = "0123456789abcdef0123456789abcdef"
+	for _, format := range []string{"console", "json"} {
+		var out bytes.Buffer
+		log, err := NewLogger(&out, format, "info")
+		require.NoError(t, err)
+		log.Info().Str("data", "/srv/"+id).Msg("m1-" + id + "@host is not of cluster " + id + ", " + id + "0")
+		require.Contains(t, out.String(), "m1-01234567@host is not of cluster 01234567, "+id+"0")
+		require.Contains(t, out.String(), "/srv/"+id)
+	}
 }
 
 func TestLoggerRefusesUnknownSettings(t *testing.T) {

@@ -2,8 +2,10 @@ package secure
 
 import (
 	"errors"
+	"io"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -80,7 +82,11 @@ func (f *failures) note(kind Failure, from net.Addr, why error) {
 	if !c.last.IsZero() && time.Since(c.last) < logEvery {
 		return
 	}
-	f.log.Warn().Stringer("from", from).Err(why).Uint64("times", c.all-c.logged).Msg("connection refused before its encryption was set up")
+	level := zerolog.WarnLevel
+	if errors.Is(why, io.EOF) || errors.Is(why, syscall.ECONNRESET) || errors.Is(why, syscall.EPIPE) {
+		level = zerolog.InfoLevel // as when another process stops during a handshake
+	}
+	f.log.WithLevel(level).Stringer("from", from).Err(why).Uint64("times", c.all-c.logged).Msg("connection refused before its encryption was set up")
 	c.logged, c.last = c.all, time.Now()
 }
 

@@ -95,7 +95,7 @@ func (k *Keys) reread() {
 	secret, own := k.secret.reread(k.opts.Log), k.own.reread(k.opts.Log)
 	if secret || own {
 		k.use()
-		k.opts.Log.Info().Strs("secret", k.Lines()).Msg("secret or certificate read again")
+		k.opts.Log.Info().Int("lines", len(k.Lines())).Msg("secret or certificate read again")
 	}
 }
 

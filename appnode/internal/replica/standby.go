@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replica"
@@ -85,7 +86,8 @@ func (f *standby) begin(primary protocol.UUID) (work func(context.Context)) {
 func (f *standby) follow(ctx context.Context, primary protocol.UUID) {
 	defer f.room.stuck.Store(false)
 	defer f.trouble.Store(nil)
-	said, refill := "", refillPause
+	var broken daemon.Lasting
+	refill := refillPause
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		lasted, err := f.followOnce(ctx, primary)
 		if errors.Is(err, replica.ErrHistoryLost) {
@@ -93,12 +95,12 @@ func (f *standby) follow(ctx context.Context, primary protocol.UUID) {
 			return
 		}
 		if lasted >= steadyAfter {
-			attempt, said, refill = 0, "", refillPause
+			attempt, refill = 0, refillPause
+			broken.End()
 			f.opts.Changed() // the monitors learn at once that this standby is up
 		}
-		if text := fmt.Sprint(err); ctx.Err() == nil && text != said {
-			said = text // the same trouble is logged once, not twenty times a second
-			f.opts.Log.Warn().Err(err).Str("primary", f.opts.NameOf(primary)).Msg("stream from the primary ended")
+		if ctx.Err() == nil {
+			broken.Event(&f.opts.Log, fmt.Sprint(err)).Err(err).Str("primary", f.opts.NameOf(primary)).Msg("stream from the primary ended")
 		}
 		switch {
 		case errors.Is(err, errFilled):

@@ -67,7 +67,7 @@ func (c *Coordinator) ConnClosed(conn any) {
 	c.notify(func(now time.Time) {
 		b, ok := c.conns[conn]
 		delete(c.conns, conn)
-		if ok && c.current[b.name] == conn {
+		if ok && c.current[b.name] == conn && c.ctx.Err() == nil { // a monitor that stops closes them itself
 			delete(c.current, b.name)
 			c.monitor.ConnClosed(b.name, b.boot, now)
 		}

@@ -44,7 +44,7 @@ func logFailover(log zerolog.Logger, mapName string, f monitor.Failover) {
 			line = line.Float64(step+"_ms", ms)
 		}
 	}
-	line.Msg(f.Kind + " complete")
+	line.Int64("duration_ms", registry.DurationMS(timeline)).Str("summary", f.Summary()).Msg(f.Kind + " complete")
 }
 
 func logFirstAnswer(log zerolog.Logger, mapName string, f monitor.Failover) {

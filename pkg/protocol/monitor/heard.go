@@ -77,7 +77,7 @@ func (w *watchedNode) isOutdated(n protocol.NodeReport, question uint64) bool {
 
 func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
 	if silence := w.m.totalSilence(now); silence > 0 && !n.Follower {
-		w.m.log(LogWarn, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
+		w.m.log(LogInfo, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
 		w.m.learn("heard no node for a while", silence, now)
 		w.m.tickDue = true
 	}

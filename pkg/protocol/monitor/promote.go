@@ -13,8 +13,12 @@ func (s *decision) failOver() {
 	f := s.g.failover
 	f.Sight = s.candidateSaw()
 	f.Kind, f.Epoch, f.To, f.Cause = registry.KindFailover, s.rec.Epoch+1, s.candidate.name, s.cause
+	level := s.primary.alarm(LogWarn)
+	if f.Cause == causeRestarted {
+		level = LogInfo // as at each start of a cluster. A crash before it was a warning
+	}
 	s.m.emit(Effect{
-		Kind: EffectLog, Level: LogWarn, Map: s.id, Node: f.From, Text: "primary down, failing over",
+		Kind: EffectLog, Level: level, Map: s.id, Node: f.From, Text: "primary down, failing over",
 		Detail: fmt.Sprintf("%s; %s takes over in epoch %d", f.Cause, f.To, f.Epoch),
 	})
 	s.g.refusal = ""

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -109,6 +110,31 @@ func (f Failover) Timeline() map[string]float64 {
 	}
 	return out
 }
+
+// Summary tells a complete change from its beginning to its end, in one line.
+func (f Failover) Summary() string {
+	timeline := f.Timeline()
+	did, began := f.To+" took over from "+f.From, f.LastHeard
+	if f.To == f.From {
+		did = f.To + " is the primary again"
+	}
+	if f.Kind == registry.KindSwitchover {
+		began = f.Asked
+	}
+	text := fmt.Sprintf("%s in %d ms (%s): began at %s", did, registry.DurationMS(timeline), f.why(), began.UTC().Format(clock))
+	for _, step := range [][2]string{
+		{"suspected", "suspected"}, {"declared", "declared failed"}, {"sealed", "all writes at " + f.To},
+		{"committed", f.To + " promoted"}, {"serving", "serving"},
+	} {
+		if ms, ok := timeline[step[0]]; ok {
+			text += fmt.Sprintf(", %s after %.0f ms", step[1], math.Round(ms))
+		}
+	}
+	return text
+}
+
+// clock is the form of a time in a line of the log, which has the date.
+const clock = "15:04:05.000Z"
 
 // why returns the cause, the reason and the operator, for texts.
 func (f Failover) why() string {

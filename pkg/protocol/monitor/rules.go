@@ -136,7 +136,7 @@ func Rules() []Rule {
 		failoverRule(causeFull, "the primary's disk is full, and a standby has room", "promote the standby, at most once in ten minutes"),
 		{
 			"failover-refused", "the primary cannot serve, and no replica in sync can be promoted", "wait for one of them, and log which",
-			func(s *facts) bool { return s.cause != "" }, func(s *decision) { s.refuse(LogError, s.whyNone) },
+			func(s *facts) bool { return s.cause != "" }, func(s *decision) { s.refuse(s.primary.alarm(LogError), s.whyNone) },
 		},
 		{
 			"standby-stopping", "a standby that is in sync is stopping", "mark it as leaving, so that the primary removes it from the set",
@@ -156,7 +156,7 @@ func Rules() []Rule {
 			"switchover-wanted", "the primary must be replaced, and no standby can take over", "log what the switchover waits for",
 			func(s *facts) bool { return s.whySwitchoverWaits() != "" },
 			func(s *decision) {
-				s.logWait(LogWarn, s.whySwitchoverWaits(), "switchover waits", s.whySwitchoverWaits())
+				s.logWait(s.primary.alarm(LogWarn), s.whySwitchoverWaits(), "switchover waits", s.whySwitchoverWaits())
 			},
 		},
 		{

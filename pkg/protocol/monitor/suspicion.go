@@ -73,7 +73,7 @@ func (w *watchedNode) retry(now time.Time) {
 	suspicion.sent++
 	suspicion.next = now.Add(suspicion.interval)
 	w.m.emit(Effect{
-		Kind: EffectLog, Level: LogWarn, Node: w.name, Text: text,
+		Kind: EffectLog, Level: w.alarm(LogWarn), Node: w.name, Text: text,
 		Detail: w.silence(now), Retry: suspicion.sent, Retries: w.m.reg.Settings.Retries,
 	})
 	suspicion.probes = append(suspicion.probes, w.probe(w.entry.Address))
@@ -82,6 +82,15 @@ func (w *watchedNode) retry(now time.Time) {
 		w.heardByPeer = peerSight{}
 	}
 	w.askPeers()
+}
+
+// alarm returns the level for a line about the absence of the node. That is normal while a cluster starts,
+// and after the node has announced its stop.
+func (w *watchedNode) alarm(level LogLevel) LogLevel {
+	if w == nil || !w.heard.IsZero() && !w.report.Stopping {
+		return level
+	}
+	return LogInfo
 }
 
 func (w *watchedNode) silence(now time.Time) string {
@@ -127,7 +136,7 @@ func (w *watchedNode) noteDown(s *suspicion, now time.Time) {
 		}
 	}
 	if !primary {
-		w.m.log(LogWarn, w.name, "node down", w.silence(now))
+		w.m.log(w.alarm(LogWarn), w.name, "node down", w.silence(now))
 	}
 }
 

@@ -1,0 +1,124 @@
+package bubble
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/protocol/registry"
+)
+
+var (
+	warning = regexp.MustCompile(`Z (WRN|ERR) `)
+	// likeASecret matches long ids and fingerprints, and a field that is called so.
+	likeASecret = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
+	dated       = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
+)
+
+// withLogs runs a scenario on a cluster that is not started yet. Its processes log to logs as real ones do.
+func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *story)) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		logs := &story{}
+		log, err := daemon.NewLogger(logs, "console", "info")
+		require.NoError(t, err)
+		o.monitor = func(o *monitor.Options) { o.Log = log }
+		o.node = func(_ string, o *appnode.Options) { o.Log = log }
+		t.Cleanup(func() { logs.tell(t) })
+		scenario(newCluster(t, dir, o), logs)
+		require.Empty(t, logs.matching(likeASecret))
+		require.Len(t, logs.matching(dated), logs.count(""))
+	})
+}
+
+// inTurn starts or stops processes, one each second.
+func (c *cluster) inTurn(names []string, ofMonitor, ofNode func(name string)) {
+	for _, name := range names {
+		if c.nodes[name] != nil {
+			ofNode(name)
+		} else {
+			ofMonitor(name)
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+func (c *cluster) startAll() {
+	c.inTurn(append(c.monitorNames(), c.names()...), c.startMonitorOf, c.start)
+	c.waitCopies()
+}
+
+func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
+	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, copies: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
+		for _, first := range []string{"monitors", "nodes"} {
+			t.Run(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
+				withLogs(t, o, func(c *cluster, logs *story) {
+					order := append(c.monitorNames(), c.names()...)
+					if first == "nodes" {
+						slices.Reverse(order)
+					}
+					for _, runs := range []time.Duration{2 * daemon.Patience, time.Second} { // with empty disks, and with data
+						c.inTurn(order, c.startMonitorOf, c.start)
+						c.waitCopies()
+						time.Sleep(runs)
+						c.inTurn(order, c.stopMonitorOf, c.stopNode)
+					}
+					require.Empty(c.t, logs.matching(warning))
+				})
+			})
+		}
+	}
+}
+
+func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
+	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *story) {
+		c.startAll()
+		gone := c.followers()[0]
+		primary, _ := c.roles()
+		c.stopNode(primary)
+		c.stopMonitorOf(gone)
+		time.Sleep(daemon.Patience - time.Second)
+		require.Empty(c.t, logs.matching(warning))
+		time.Sleep(3 * daemon.Patience)
+		warnings := strings.Join(logs.matching(warning), "")
+		require.Regexp(c.t, `WRN the cluster is not well summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
+		require.Regexp(c.t, `WRN heartbeat not answered .*monitor=`+gone, warnings)
+		require.Len(c.t, logs.matching(warning), 2, "each once")
+
+		well := logs.count("the cluster is well")
+		c.inTurn([]string{primary, gone}, c.startMonitorOf, c.start)
+		c.eventually("the log has the end", func() bool { return logs.count("the cluster is well") > well })
+	})
+}
+
+func TestOneLineTellsAFailover(t *testing.T) {
+	withLogs(t, two(), func(c *cluster, logs *story) {
+		c.startAll()
+		primary, standby := c.roles()
+		c.powerOff(primary)
+		var took int64
+		c.eventually("the history has the failover", func() bool {
+			for _, e := range c.past() {
+				took = max(took, registry.DurationMS(e.TimelineMS))
+			}
+			return took > 0
+		})
+		lines := logs.matching(regexp.MustCompile("failover complete"))
+		require.Len(c.t, lines, 1)
+		require.Regexp(c.t, fmt.Sprintf(`INF failover complete summary="%[2]s took over from %[1]s in %[3]d ms \(primary-down.*\): began at [\d:.]+Z, `+
+			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary, standby, took), lines[0])
+		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
+
+		c.crash(standby)
+		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover refused") == 1 })
+	})
+}
