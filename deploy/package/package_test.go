@@ -125,7 +125,14 @@ func (p unpacked) completion(t *testing.T) {
 			require.NotContains(t, string(text), "unknown flag "+f+":")
 		}
 		if name == "understudy" {
-			require.Subset(t, offered, []string{"-status", "-get", "-put", "-map", "-secret-file", "-pause", "-resume", "-o"})
+			require.Subset(t, offered, []string{"-status", "-get", "-put", "-map", "-secret-file", "-pause", "-resume", "-o", "-list", "-prefix", "-yes"})
+			script = `. "$1" && COMP_CWORD=1 _understudy "$2" "" && printf '%s\n' "${COMPREPLY[@]}"`
+			words := strings.Fields(run(t, "", "bash", "-c", script, "bash", filepath.Join(p.dir, "usr/share/bash-completion/completions", name), file))
+			require.Subset(t, words, []string{"status", "list", "resume"})
+			for _, w := range words {
+				text, _ := exec.CommandContext(t.Context(), file, w, "-o", "none").CombinedOutput()
+				require.NotContains(t, string(text), `unexpected argument "`+w+`"`)
+			}
 			continue
 		}
 		var there []string
