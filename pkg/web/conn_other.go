@@ -2,5 +2,6 @@
 
 package web
 
-// isEnded always returns false: servers do not run on such systems.
+// isEnded always returns false. On such systems only net/http notices that the sender of an order is
+// gone, a moment later.
 func isEnded(uintptr) bool { return false }
