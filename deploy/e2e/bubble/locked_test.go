@@ -58,14 +58,6 @@ func (c *cluster) waitRuns(p *programs, n int) []runRecord {
 	return p.records()
 }
 
-func (c *cluster) cutOff(host string) {
-	for _, other := range c.hosts() {
-		if other != host {
-			c.net.CutBoth(host, other)
-		}
-	}
-}
-
 // The users have a right for one map only. A failover disturbs neither the holder nor the queue.
 func TestProgramsGetALockInOrder(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
