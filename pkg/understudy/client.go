@@ -152,7 +152,7 @@ func (c *connection) client(id protocol.MapID) *Client {
 // Each request must name that map. The service has connections of its own, until end is called.
 func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	ctx, end := context.WithCancel(c.ctx)
-	return c.reach(ctx, id), end
+	return tally.Observed(c.reach(ctx, id), c.waited.add), end
 }
 
 // reach follows the primary of a map until ctx ends.
