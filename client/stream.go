@@ -8,6 +8,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -48,7 +50,12 @@ func untilInterrupted(ctx context.Context, err error) error {
 // watch prints all keys, and then every change, until it is interrupted. The timeout applies
 // only to the first answer.
 func (a action) watch(ctx context.Context) error {
-	c, err := understudy.Open(a.in.library())
+	o := a.in.library()
+	o.Log = zerolog.New(zerolog.ConsoleWriter{ // without it, an outage would look like a map without changes
+		Out: a.Stderr, NoColor: true, PartsOrder: []string{zerolog.MessageFieldName},
+		FormatMessage: func(text any) string { return fmt.Sprint("client: ", text) },
+	}).Level(zerolog.WarnLevel)
+	c, err := understudy.Open(o)
 	if err != nil {
 		return err
 	}

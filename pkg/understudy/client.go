@@ -52,7 +52,7 @@ type Options struct {
 	Password string
 	// Dial makes the connections; nil dials TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Log gets changes of the way to the primary and of the files. The zero value is silent.
+	// Log gets changes of the way to the primary and of the files, and the waits of watches. The zero value is silent.
 	Log zerolog.Logger
 }
 

@@ -43,7 +43,7 @@
 // # Following changes
 //
 // [Client.Watch] yields the state and then every change of it, in order, each
-// once, and goes on through failovers.
+// once, and goes on through failovers and longer outages.
 //
 // # Testing
 //

@@ -40,6 +40,12 @@ func (s *story) Write(b []byte) (int, error) {
 	return s.text.Write(b)
 }
 
+func (s *story) String() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.text.String()
+}
+
 // play runs fn with the nodes a and b and the monitors given, which know a as the primary.
 func play(t *testing.T, monitors []string, fn func(t *testing.T, s *scene)) {
 	t.Helper()
@@ -78,7 +84,7 @@ func (s *scene) end() {
 	s.serving.Wait()
 	synctest.Wait()
 	if s.t.Failed() {
-		s.t.Log(s.log.text.String())
+		s.t.Log(s.log.String())
 	} else {
 		require.Zero(s.t, s.net.Open(), "connections are left")
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/wake"
 )
 
@@ -44,10 +45,13 @@ const since kv.Level = 0xff
 const quiet = time.Minute
 
 // Watch yields the keys that begin with the prefix as they are, and then every change of them
-// that is committed, in order, each once. It goes on through failovers. Only ctx, Close, and a
-// refusal end it, with an error that is yielded last. The refusal has the code compacted if
-// the changes behind the revision are no longer kept: with [Since], or where the caller was
-// too slow for too long.
+// that is committed, in order, each once.
+//
+// Its beginning fails like any request if no primary answers within the hold. After that it goes on
+// through failovers and outages of any length, and logs a warning for each hold that passes without a
+// primary. Only ctx, Close, and a refusal end it, with an error that is yielded last. The refusal has
+// the code compacted if the changes behind the revision are no longer kept: with [Since], or where
+// the caller was too slow or cut off for too long.
 func (c *Client) Watch(ctx context.Context, prefix string, options ...Option) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
@@ -62,7 +66,8 @@ var errEnough = errors.New("the reader has left")
 
 func (c *Client) watch(ctx context.Context, prefix string, options []Option, yield func(Event) bool) error {
 	w := &kv.WatchRequest{Map: c.id, Key: prefix, End: kv.PrefixEnd(prefix)}
-	if o := settingsOf(options); o.level == since {
+	o := settingsOf(options)
+	if o.level == since {
 		w.After = o.least
 	} else {
 		at, err := c.snapshot(ctx, w, options, yield)
@@ -72,6 +77,9 @@ func (c *Client) watch(ctx context.Context, prefix string, options []Option, yie
 		w.After = at
 	}
 	events, err := c.failover.Watch(ctx, w)
+	for err != nil && o.level != since && c.outlasts(ctx, c.because(ctx, err)) { // it began with the snapshot
+		events, err = c.failover.Watch(ctx, w)
+	}
 	if err != nil {
 		return c.because(ctx, err)
 	}
@@ -80,7 +88,10 @@ func (c *Client) watch(ctx context.Context, prefix string, options []Option, yie
 	for {
 		e, err := events.Next(ctx, quiet)
 		if err != nil {
-			return c.because(ctx, err)
+			if err = c.because(ctx, err); c.outlasts(ctx, err) {
+				continue
+			}
+			return err
 		}
 		for _, entry := range e.Entries {
 			next.Changes = append(next.Changes, changeOf(entry))
@@ -95,6 +106,19 @@ func (c *Client) watch(ctx context.Context, prefix string, options []Option, yie
 	}
 }
 
+// outlasts returns true, after a moment, if a watch that has begun goes on after an error. A caller could do
+// no better than to begin it again.
+func (c *Client) outlasts(ctx context.Context, err error) bool {
+	code := problem.CodeOf(err)
+	view, _ := c.views.of(c.id) // the code is no_primary for a dropped map too
+	if code != problem.NoPrimary && code != problem.Overloaded || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
+		return false
+	}
+	c.options.Log.Warn().Err(err).Msg("the watch is interrupted, and goes on when a primary answers")
+	_ = wake.Sleep(ctx, anew) // the next attempt reports the end of ctx
+	return true
+}
+
 func changeOf(e *kv.Entry) Change {
 	c := Change{Key: e.Key, Revision: e.Mod, Deleted: e.Deleted()}
 	if !c.Deleted {
@@ -105,9 +129,12 @@ func changeOf(e *kv.Entry) Change {
 
 // snapshot yields the present state, and returns its revision. One that is cut begins anew.
 func (c *Client) snapshot(ctx context.Context, w *kv.WatchRequest, options []Option, yield func(Event) bool) (Revision, error) {
-	for {
+	for begun := false; ; begun = true {
 		res, err := c.read(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, options)
 		if err != nil {
+			if begun && c.outlasts(ctx, err) {
+				continue
+			}
 			return 0, err
 		}
 		err = pages(ctx, res, yield)

@@ -211,3 +211,85 @@ func TestASlowReaderLosesNothing(t *testing.T) {
 		require.Equal(t, []string{"a", "b"}, got)
 	})
 }
+
+// The outage begins while the reader has an event: within the snapshot, at its end, or behind it.
+func TestAWatchOutlastsAnOutage(t *testing.T) {
+	for name, begins := range map[string]func(Event) bool{
+		"within the snapshot": func(e Event) bool { return e.Reset && !e.Complete },
+		"after the snapshot":  func(e Event) bool { return e.Complete },
+		"after a change":      func(e Event) bool { return !e.Snapshot },
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, one(), func(t *testing.T, s *scene) {
+				for i := range 4 {
+					_, err := s.Put(t.Context(), fmt.Sprint(i), make([]byte, kv.MaxValue))
+					require.NoError(t, err)
+				}
+				ctx, cancel := context.WithCancel(t.Context())
+				var watching sync.WaitGroup
+				defer watching.Wait()
+				defer cancel()
+				r, reached, down := &replica{}, make(chan struct{}), make(chan struct{})
+				pause := sync.OnceFunc(func() { close(reached); <-down })
+				watching.Go(func() {
+					for e, err := range s.Watch(ctx, "") {
+						if r.take(e, err); err == nil && begins(e) {
+							pause()
+						}
+					}
+				})
+				time.Sleep(time.Second)
+				s.put("before")
+				<-reached
+				s.crash("a")
+				close(down)
+				time.Sleep(time.Minute)
+				s.failover("b")
+				s.put("after")
+				time.Sleep(time.Second)
+				cancel()
+				watching.Wait()
+				require.ErrorIs(t, r.err, context.Canceled)
+				require.Len(t, r.state, 6)
+				require.Contains(t, s.log.String(), "the watch is interrupted")
+			})
+		})
+	}
+}
+
+func TestWhatEndsAWatchInAnOutage(t *testing.T) {
+	for says, end := range map[string]func(*scene, context.CancelFunc){
+		"the request was cancelled":  func(_ *scene, cancel context.CancelFunc) { cancel() },
+		"the client is closed":       func(s *scene, _ context.CancelFunc) { s.Close() },
+		"the map orders was dropped": func(s *scene, _ context.CancelFunc) { s.monitors["m1"].drops() },
+	} {
+		play(t, one(), func(t *testing.T, s *scene) {
+			s.monitors["m1"].creates(7, "orders")
+			orders, err := s.Map(t.Context(), "orders")
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			time.AfterFunc(25*time.Second, func() { end(s, cancel) })
+			began := time.Now()
+			for _, err = range orders.Watch(ctx, "") {
+				if err == nil {
+					s.crash("a")
+				}
+			}
+			require.ErrorContains(t, err, says)
+			require.Equal(t, 25*time.Second, time.Since(began).Round(time.Second))
+		})
+	}
+}
+
+// Otherwise a wrong address would never show.
+func TestAWatchDoesNotBeginInAnOutage(t *testing.T) {
+	play(t, one(), func(t *testing.T, s *scene) {
+		s.crash("a")
+		for _, option := range []Option{{}, Since(1)} {
+			r := &replica{}
+			s.follow(t.Context(), r, option)
+			require.Equal(t, problem.NoPrimary, problem.CodeOf(r.err))
+		}
+	})
+}

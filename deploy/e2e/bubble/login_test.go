@@ -1,15 +1,18 @@
 package bubble
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/secure"
 	"understudy.example/pkg/understudy"
@@ -70,6 +73,46 @@ func TestLibraryFollowsItsFiles(t *testing.T) {
 		}
 		for _, k := range counting {
 			k.stop()
+		}
+	})
+}
+
+// A watch outlasts outages, so it must not take the loss of its right for one.
+func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.createMap("orders")
+		c.createMap("other")
+		for user, loss := range map[string]struct {
+			cause func(path string)
+			code  problem.Code
+		}{
+			"removed": {func(path string) { c.order(http.MethodDelete, path, "") }, problem.Unauthenticated},
+			"old": {func(path string) {
+				c.order(http.MethodPost, path+wire.PathPassword, "")
+				c.order(http.MethodDelete, path+wire.PathPassword, "")
+			}, problem.Unauthenticated},
+			"moved": {func(string) { c.addUser(wire.UserOrder{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, problem.Forbidden},
+		} {
+			password := c.addUser(wire.UserOrder{Name: user, Can: protocol.MayRead, Map: "orders"}).password
+			lib, err := understudy.Open(understudy.Options{
+				Monitors: []string{monitorAddress}, Dial: c.net.Host(user).Dial, User: user, Password: password, CAFile: c.caFile(),
+			})
+			require.NoError(t, err)
+			defer lib.Close()
+			ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+			defer cancel()
+			orders, err := lib.Map(ctx, "orders")
+			require.NoError(t, err)
+			var causing sync.WaitGroup
+			for _, err = range orders.Watch(ctx, "") {
+				if err == nil {
+					causing.Go(func() { time.Sleep(time.Second); loss.cause(wire.PathUsers + "/" + user) })
+				}
+			}
+			causing.Wait()
+			require.NoError(t, ctx.Err(), "%s: %v", user, err)
+			require.Equal(t, loss.code, problem.CodeOf(err), "%s: %v", user, err)
 		}
 	})
 }

@@ -35,8 +35,8 @@ func (c *Cluster) Failover() {
 }
 
 // Hang leaves the cluster without a primary until [Cluster.Resume]. Nothing is applied, and no key ends.
-// Requests and watches wait. After the client's Hold, or when their context ends, they fail with the code
-// no_primary.
+// Requests wait. After the client's Hold, or when their context ends, they fail with the code no_primary.
+// Watches that have begun go on afterwards.
 func (c *Cluster) Hang() { c.order(func(f *faults) { f.hangs = true }) }
 
 // LoseAnswer has the next write applied, and then closes its connection without an answer. The Go library
