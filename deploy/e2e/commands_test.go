@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,7 +15,7 @@ import (
 	"understudy.example/deploy/internal/netns"
 )
 
-// commander is client -lock or -on-role in the background, in a process group of its own.
+// commander is a client in the background, in a process group of its own.
 type commander struct {
 	*exec.Cmd
 	s   *story
@@ -27,12 +28,21 @@ func (s *story) command(host *netns.Host, line string, args ...string) *commande
 	if runtime.GOOS != "linux" {
 		s.t.Skip("the client runs commands on Linux only")
 	}
-	args = append(args, "-monitor", strings.ReplaceAll(strings.Join(s.Monitors(), ","), "http://", ""), "-timeout", soon.String(), "--", "sh", "-c", line)
+	return s.background(host, append(args, "--", "sh", "-c", line)...)
+}
+
+// background starts the client on a host, or with nil on this one. It has the secret, unless it is a user.
+func (s *story) background(host *netns.Host, args ...string) *commander {
+	s.t.Helper()
+	args = append([]string{"-monitor", strings.ReplaceAll(strings.Join(s.Monitors(), ","), "http://", ""), "-timeout", soon.String()}, args...)
 	c := &commander{exec.CommandContext(s.t.Context(), binaries.Client, args...), s, filepath.Join(s.t.TempDir(), "out")}
 	out, err := os.Create(c.out)
 	require.NoError(s.t, err)
 	defer out.Close()
-	c.Env, c.Stdout, c.Stderr = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile()), out, out
+	c.Stdout, c.Stderr = out, out
+	if !slices.Contains(args, "-user") {
+		c.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile())
+	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if host == nil {
 		require.NoError(s.t, c.Start())

@@ -11,7 +11,6 @@ import (
 	"math/big"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -36,7 +35,7 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	file := s.file("password", password)
 	library := s.countingAs(understudy.Options{User: "shop", PasswordFile: file, CAFile: ca})
 	login := []string{"-user", "shop", "-password-file", file, "-ca-file", ca}
-	watch, events := s.printing(append(login, "-watch", "-prefix", "marker")), s.printing(append(login, "-events"))
+	watch, events := s.background(nil, append(login, "-watch", "-prefix", "marker")...), s.background(nil, append(login, "-events")...)
 	stopOld := s.curls("shop:"+password, ca)
 
 	authority.issue(t, 2, cert, key)
@@ -45,8 +44,8 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	}
 	s.moreRequests(library, 500)
 	require.Zero(t, s.client("-put", "marker=before").code)
-	watch("before")
-	events("app1")
+	watch.await("before")
+	events.await("app1")
 
 	o := s.client("-new-password", "shop")
 	require.Zero(t, o.code, o.stderr)
@@ -58,28 +57,11 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	require.Zero(t, o.code, o.stderr)
 	s.moreRequests(library, 500)
 	require.Zero(t, s.client("-put", "marker=after").code)
-	watch("after")
+	watch.await("after")
 	require.Zero(t, s.client("-create-map", "after-the-drop").code)
-	events("after-the-drop")
+	events.await("after-the-drop")
 	library.stop()
 	stopNext()
-}
-
-// printing starts the client without the secret. await returns once it has printed a text.
-func (s *story) printing(args []string) (await func(text string)) {
-	out, err := os.CreateTemp(s.t.TempDir(), "printed")
-	require.NoError(s.t, err)
-	defer out.Close()
-	cmd := exec.CommandContext(s.t.Context(), binaries.Client, append(args, "-monitor", strings.TrimPrefix(s.Monitor(), "http://"))...)
-	cmd.Stdout, cmd.Stderr = out, os.Stderr
-	require.NoError(s.t, cmd.Start())
-	s.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test has killed it
-	return func(text string) {
-		s.await("the client prints "+text, func() bool {
-			printed, err := os.ReadFile(out.Name())
-			return err == nil && strings.Contains(string(printed), text)
-		})
-	}
 }
 
 // shownBy returns the serial number of the certificate that a process shows to clients.

@@ -87,6 +87,10 @@ func TestTheSecretIsReplacedUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	next := secure.NewLine() + "\n"
 	library := s.counting(s.SecretFile())
+	watch, events := s.background(nil, "-watch", "-prefix", "marker"), s.background(nil, "-events").await("app1")
+	require.Zero(t, s.client("-put", "marker=before").code)
+	watch.await("before")
+	programs := s.programsAcross()
 	for _, text := range []string{string(old) + next, next} {
 		require.NoError(t, os.WriteFile(s.SecretFile(), []byte(text), 0o600))
 		s.awaitLines(strings.Count(text, "\n"))
@@ -96,6 +100,11 @@ func TestTheSecretIsReplacedUnderLoad(t *testing.T) {
 	s.moreAcknowledged(500)
 	library.stop()
 	s.noneFailed()
+	programs()
+	require.Zero(t, s.client("-put", "marker=after").code)
+	watch.await("after")
+	require.Zero(t, s.client("-create-map", "with-the-new-line").code)
+	events.await("with-the-new-line")
 }
 
 // awaitLines waits until every process has so many lines of the secret.
