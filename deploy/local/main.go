@@ -29,7 +29,7 @@ func main() {
 func launch() error {
 	programs := []string{"./deploy/local/launcher", "./monitor", "./appnode", "./client"}
 	if wantsMemory(os.Args[1:]) {
-		programs = []string{"./deploy/local/memory", "./client"}
+		programs = []string{"./deploy/local/memory"}
 	}
 	dir, err := build.Programs(context.Background(), programs...)
 	if err != nil {
