@@ -19,6 +19,8 @@ type View struct {
 	// share them.
 	Nodes    []wire.NodeInfo
 	Monitors []string
+	// Followers are the nodes that are far away.
+	Followers []protocol.UUID
 	// Refused is why this process will have no primary, for example because the monitors refuse it; empty: it
 	// may have one. While it is set, no request waits for a primary.
 	Refused string
@@ -35,7 +37,7 @@ type Target struct {
 func ViewOf(cluster string, rec protocol.MapRecord, nodes []wire.NodeInfo, monitors []string) View {
 	v := View{
 		Primary: wire.PrimaryEvent{Cluster: cluster, Map: rec.Map, MapName: rec.Name, Epoch: rec.Epoch, Version: rec.Version},
-		Nodes:   nodes, Monitors: monitors,
+		Nodes:   nodes, Monitors: monitors, Followers: rec.Followers,
 	}
 	if i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == rec.Primary.UUID }); i >= 0 {
 		v.Primary.Name, v.Primary.Address = nodes[i].Name, nodes[i].Address
@@ -58,11 +60,13 @@ func (v *View) Address(node string) (address string, ok bool) {
 }
 
 // Processes returns the addresses of all processes: each passes requests on to the primary. The monitors
-// come first.
+// come first. A follower is left out unless it is the primary: requests would cross its link twice.
 func (v *View) Processes() []string {
 	all := slices.Clone(v.Monitors)
 	for _, n := range v.Nodes {
-		all = append(all, n.Address)
+		if n.Name == v.Primary.Name || !slices.Contains(v.Followers, n.UUID) {
+			all = append(all, n.Address)
+		}
 	}
 	return all
 }
