@@ -22,7 +22,7 @@ type ClientOptions struct {
 	Forward     bool           // the other side may pass calls on to the primary
 	Conns       int            // at most; 0: 2
 	Budget      *web.Budget    // bounds the memory of answers; nil: nothing does
-	DialTimeout time.Duration  // for a connection and its upgrade; 0: 1 s
+	DialTimeout time.Duration  // for a connection and its upgrade; 0: 2 s
 	Questions   *Questions     // of all clients of this process; nil: of this one alone
 	// Authorization logs each new connection in, as [access.Authorization] returns it. It may be nil.
 	Authorization func() string

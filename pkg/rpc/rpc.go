@@ -51,10 +51,10 @@ const (
 	silentTicks = 6  // the same: the peer is gone, 3 s
 	stuckTicks  = 10 // in which the peer takes nothing that is sent: 5 s
 
-	farewellWait = time.Second // for the reason of a cut to leave
-	readerWait   = time.Minute // for a long answer to be fetched
-	defaultDial  = time.Second // for a connection and its upgrade
-	redialAfter  = time.Second // before an additional connection is tried again
+	farewellWait = time.Second     // for the reason of a cut to leave
+	readerWait   = time.Minute     // for a long answer to be fetched
+	defaultDial  = 2 * time.Second // for a connection and its upgrade: four round trips, maybe to a follower
+	redialAfter  = time.Second     // before an additional connection is tried again
 	// moreAfter is the age of the first connection at which more are made. After a failover many
 	// maps connect at once, and one each is enough then.
 	moreAfter    = time.Second

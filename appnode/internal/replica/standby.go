@@ -30,6 +30,8 @@ type standby struct {
 	heard    *moment   // when the last frame of the primary came, of the one followed now
 	// connected mirrors stream for readers that take no lock.
 	connected atomic.Bool
+	// far is true if this replica or its primary is a follower's.
+	far atomic.Bool
 	// trouble is why the last try to follow the primary failed. It is nil once the primary has welcomed this
 	// replica, unless a snapshot could not be loaded.
 	trouble atomic.Pointer[error]
@@ -64,9 +66,9 @@ func redialPause(failed int) time.Duration {
 	return redialPauses[min(failed, len(redialPauses)-1)] * redialUnit
 }
 
-// atLeast returns the bound of a wait for the primary. A follower waits longer.
+// atLeast returns the bound of a wait for the primary. It is longer if that is far away.
 func (f *standby) atLeast(d time.Duration) time.Duration {
-	if f.opts.Follower {
+	if f.far.Load() {
 		return max(d, protocol.FollowerSilence)
 	}
 	return d
@@ -135,6 +137,9 @@ func (f *standby) awaitRoom(ctx context.Context, err error) {
 // followOnce dials, shakes hands and takes records until the connection ends. It tells how
 // long the stream lasted.
 func (f *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted time.Duration, err error) {
+	core := f.core.lock()
+	f.far.Store(f.opts.Follower || core.MapRecord().IsFollower(primary))
+	core.unlock()
 	conn, in, err := f.dial(ctx, primary, url.Values{})
 	if err != nil {
 		return 0, err

@@ -123,6 +123,10 @@ func (p *peer) mayEnter(g *Primary, now time.Time) bool {
 	return true
 }
 
+// isFar reports whether this primary is a follower. All its standbys are far away then. It bears
+// their slow answers, because it can hand over only to one that is in sync.
+func (g *Primary) isFar() bool { return g.record.IsFollower(g.me.UUID) }
+
 // isReadyToAdd reports whether the addition of an entering standby can be requested: it
 // has every committed record and the epoch-start of this epoch. If that takes too long,
 // the standby leaves the view again, so that the commit seq can rise.
@@ -130,7 +134,11 @@ func (p *peer) isReadyToAdd(g *Primary, now time.Time) bool {
 	if p.durable >= g.commit && p.durable >= g.start && p.isRegistered(g) {
 		return true
 	}
-	if now.Sub(p.enteredAt) >= g.cfg.EnterWithin {
+	within := g.cfg.EnterWithin
+	if g.isFar() {
+		within = g.cfg.AckTimeout
+	}
+	if now.Sub(p.enteredAt) >= within {
 		p.entering = false
 		p.backOff(g, now)
 		g.advance(now)

@@ -58,7 +58,7 @@ func (p *peer) backOff(g *Primary, now time.Time) {
 // the process may have been suspended does not count.
 func (p *peer) countSlow(g *Primary, now time.Time) {
 	s := &p.slow
-	if awaited := p.awaited(g, now); awaited > g.cfg.SlowAfter && g.InView(p.uuid) && now.Sub(g.lastTick) <= g.cfg.SleptAfter {
+	if awaited := p.awaited(g, now); awaited > g.cfg.SlowAfter && g.InView(p.uuid) && !g.isFar() && now.Sub(g.lastTick) <= g.cfg.SleptAfter {
 		if since := later(s.counted, now.Add(g.cfg.SlowAfter-awaited)); now.After(since) {
 			s.add(now, now.Sub(since), g.cfg.SlowWindow)
 		}

@@ -1,0 +1,59 @@
+package bubble
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// forceFailover makes a node the primary of the default map. The old one is off.
+func (c *cluster) forceFailover(to string) {
+	c.t.Helper()
+	time.Sleep(2 * time.Second)
+	c.mustOrder(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
+}
+
+// An encrypted connection takes more than a second here, and an acknowledgement 300 ms.
+func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
+		c.waitFollowing(far)
+		require.Empty(t, c.put(address(far), "passed-on", "v"))
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.forceFailover(far)
+		c.mustPut("through-the-monitor", "v")
+		c.via, c.pace = address(far), 20*time.Millisecond
+		load := c.startLoad("load", 2)
+		c.start("app1")
+		c.start("app2")
+		c.waitInSync("app1", "app2")
+		load.stop()
+		c.finish()
+	})
+}
+
+func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		primary, standby := c.roles()
+		c.crash(standby)
+		c.waitInSync(primary)
+		c.timedPut("/v1/kv/lost", "1")
+		c.waitFollowing(far)
+		c.powerOff(primary)
+		c.start(standby)
+		c.forceFailover(standby)
+		c.timedPut("/v1/kv/after", "1")
+		c.waitFollowing(far)
+		s, err := c.http.replica(far)
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{"after": "1"}, s.values)
+	})
+}
