@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/testkit/memnet"
 )
 
@@ -35,6 +36,22 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 		c.start("app2")
 		c.waitInSync("app1", "app2")
 		load.stop()
+		c.finish()
+	})
+}
+
+func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
+	follower := ""
+	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		time.Sleep(levelTime)
+		c.mustPut("k", "1")
+		primary, spare := c.roles()
+		follower = primary
+		c.crash(follower)
+		c.start(follower)
+		c.waitInSync(spare)
+		c.waitFollowing(follower)
 		c.finish()
 	})
 }

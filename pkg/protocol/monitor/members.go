@@ -47,10 +47,10 @@ func (s *facts) members() *members {
 	return x
 }
 
-// hasAbsentMember reports whether any member is missing or removed.
+// hasAbsentMember reports whether any member is missing, removed or a follower.
 func (s *facts) hasAbsentMember() bool {
 	return slices.ContainsFunc(s.registered, func(w *watchedNode) bool {
-		return (w.entry.Removed || w.isMissing(s.now)) && s.rec.IsMember(w.entry.UUID)
+		return (w.entry.Removed || w.entry.Follower || w.isMissing(s.now)) && s.rec.IsMember(w.entry.UUID)
 	})
 }
 
@@ -99,8 +99,8 @@ func (s *decision) changeMembers() {
 }
 
 // next returns the member that leaves next, and why; nil if none does. Reasons are, in
-// this order: its node was removed, it is missing, or there are more members than wanted
-// copies. If wait is set, its copy is still needed: it stays until the spare is in sync.
+// this order: its node was removed or is a follower, it is missing, or there are more members
+// than wanted copies. If wait is set, its copy is still needed: it stays until the spare is in sync.
 func (x *members) next() (w *watchedNode, why string, wait bool) {
 	for _, reason := range []func(*watchedNode) (string, bool){x.whyRemoved, x.whyMissing, x.whySurplus} {
 		for _, w := range x.list {
@@ -126,12 +126,14 @@ func (x *members) hasSurplus() bool { return len(x.rec.Members) > x.want }
 func (x *members) whyRemoved(w *watchedNode) (why string, wait bool) {
 	wait = x.isNeeded(w) && (x.spare() != nil || x.hasSurplus())
 	switch {
-	case !w.entry.Removed:
+	case !w.entry.Removed && !w.entry.Follower:
 		return "", false
 	case len(x.rec.Members) == 1 && x.spare() == nil:
 		return "", false // a map needs at least one member
 	case wait && x.spare() == nil && slices.ContainsFunc(x.list, x.isMissingOutOfSync):
 		return "", false // that member leaves first, which makes room for a spare
+	case !w.entry.Removed:
+		return w.name + " is a follower", wait
 	}
 	return w.name + " is removed from the cluster", wait
 }
