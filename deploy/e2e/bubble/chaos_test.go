@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/protocol"
@@ -30,10 +33,18 @@ const (
 // TestChaos does all kinds of harm at random moments, under load, and judges
 // what is left when it is over: nothing that was acknowledged is lost, nothing
 // that was refused is there, and the cluster is whole again. Now and then the harm
-// is undone, and then nothing may be slow any more, whatever came before.
+// is undone, and then nothing may be slow any more, whatever came before. Every third
+// run has a follower, which is harmed like any node.
 func TestChaos(t *testing.T) {
 	forSeeds(t, 4, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, o, func(t *testing.T, c *cluster) { newChaos(c, seed).run() })
+		inBubble(t, o, func(t *testing.T, c *cluster) {
+			x := newChaos(c, seed)
+			if seed%3 == 2 {
+				x.addFollower(far, farLink)
+				x.waitFollowing(far)
+			}
+			x.run()
+		})
 	})
 }
 
@@ -110,7 +121,9 @@ func newChaos(c *cluster, seed uint64) *chaos {
 	x := &chaos{cluster: c, rng: rand.New(rand.NewPCG(seed, 1)), priorities: map[string]int{}}
 	x.victim, x.monitorsLeave = x.anyNode(), x.rng.IntN(2) == 0
 	x.topology = x.http.cluster().Settings.Topology
-	x.opts.node = func(name string, o *appnode.Options) { o.Priority = cmp.Or(x.priorities[name], o.Priority) }
+	x.opts.node = func(name string, o *appnode.Options) {
+		o.Priority, o.Follower = cmp.Or(x.priorities[name], o.Priority), name == far
+	}
 	return x
 }
 
@@ -153,6 +166,21 @@ func (x *chaos) run() {
 	x.judgeViews()
 	x.judgeHistory()
 	x.finish()
+	if x.nodes[far] != nil {
+		x.judgeFollower()
+	}
+}
+
+// judgeFollower requires that the follower gets all that the primary has, and was never in sync.
+func (x *chaos) judgeFollower() {
+	x.eventually("the follower's copy is the primary's", func() bool {
+		want, err := x.http.replica(x.mapView().Primary)
+		have, errFar := x.http.replica(far)
+		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
+	})
+	for _, e := range x.past() {
+		require.NotContains(x.t, e.Detail, "added "+far)
+	}
 }
 
 func (x *chaos) anyNode() string { return x.names()[x.rng.IntN(len(x.names()))] }

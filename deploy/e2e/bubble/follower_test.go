@@ -32,6 +32,7 @@ func withFollowers(secret bool) clusterOptions {
 
 // addFollower starts a follower behind a link.
 func (c *cluster) addFollower(name string, l memnet.Link) {
+	c.opts.copies = c.copies() // it is none of them
 	for _, host := range append(c.names(), c.monitorNames()...) {
 		c.link(name, host, l)
 	}

@@ -29,9 +29,14 @@ func (c *cluster) links(l memnet.Link) {
 	}
 }
 
-// plainLinks makes the network as quick as a local one.
+// plainLinks makes the network as quick as a local one, except for a follower.
 func (c *cluster) plainLinks() {
 	c.links(memnet.Link{Delay: 150 * time.Microsecond, Jitter: 100 * time.Microsecond})
+	if c.nodes[far] != nil {
+		for _, host := range c.hosts() {
+			c.link(c.http.host(far), host, farLink)
+		}
+	}
 }
 
 // revive makes sure that a node runs and is on the network.

@@ -26,16 +26,20 @@ func Ailment(view wire.Cluster, copies int) string {
 			return m.Name + " is not reached"
 		}
 	}
+	nodes := 0 // without followers
 	for _, n := range view.Nodes {
 		if ill := nodeAilment(n, copies); ill != "" {
 			return ill
+		}
+		if !n.Follower {
+			nodes++
 		}
 	}
 	if d := view.Differences(); len(d) > 0 {
 		return fmt.Sprintf("%s sees %s %s, and the monitor sees it otherwise", d[0].By, d[0].Of, d[0].Sees)
 	}
 	for _, g := range view.Maps {
-		if ill := mapAilment(g, len(view.Nodes), copies); ill != "" {
+		if ill := mapAilment(g, nodes, copies); ill != "" {
 			return ill
 		}
 	}
@@ -57,7 +61,7 @@ func mapAilment(g wire.MapView, nodes, copies int) string {
 }
 
 func nodeAilment(n wire.NodeView, copies int) string {
-	well := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare}
+	well := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower}
 	if copies == 1 {
 		well = append(well, protocol.StatePrimaryAlone)
 	}
@@ -65,6 +69,8 @@ func nodeAilment(n wire.NodeView, copies int) string {
 	switch {
 	case !slices.Contains(well, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
+	case n.NotFollowing != "":
+		return n.NotFollowing
 	case n.Maintenance || n.Removed:
 		return n.Name + " is kept out by an operator"
 	case age < 0 || age > freshHeartbeat:

@@ -39,7 +39,9 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 	if g.rng.IntN(10) == 0 {
 		v += protocol.Version(g.rng.IntN(3)) - 1
 	}
-	switch g.rng.IntN(20) {
+	switch g.rng.IntN(21) {
+	case 20:
+		return registry.Command{RaiseLevel: protocol.FollowerLevel}
 	case 17, 18:
 		return registry.Command{Remove: &registry.Remove{Node: g.name(), By: "somebody"}}
 	case 19:
@@ -95,6 +97,7 @@ func (g *generator) register(reg registry.Registry) registry.Command {
 	}
 	c := registrytest.RegisterAs(name, u, b.Count)
 	c.Register.Empty = g.rng.IntN(3) > 0
+	c.Register.Node.Program.Level, c.Register.Node.Follower = protocol.FollowerLevel, g.rng.IntN(4) == 0
 	return c
 }
 
@@ -241,6 +244,17 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	for _, u := range slices.Concat(b.Members, b.InSync) {
 		n, ok := now.NodeOf(u)
 		require.Equal(t, ok && n.Maintenance, b.IsHeldOut(u), "exactly the nodes in maintenance are held out")
+	}
+	for _, n := range now.Nodes {
+		require.Equal(t, n.Follower && !n.Removed, b.IsFollower(n.UUID))
+	}
+	for _, u := range b.Followers {
+		require.False(t, kind == "change" && b.IsInSync(u) && !a.IsInSync(u), "a follower was added to the in-sync set")
+		if b.IsMember(u) {
+			require.Subset(t, b.Followers, b.Members, "a follower is a member only if there is no other")
+		} else {
+			require.Equal(t, b.IsInSync(u), b.IsLeaving(u), "a follower leaves the set")
+		}
 	}
 	for name, n := range old.Nodes {
 		m := now.Nodes[name]
