@@ -28,7 +28,7 @@ func TestList(t *testing.T) {
 	require.Equal(t, "base64:__8\n", f.run(t, "-list", "-prefix", "base64:_w").out)
 	require.Equal(t, "jobs/1\n", f.run(t, "-list", "-revision", "2").out)
 	require.Empty(t, f.run(t, "-list", "-map", "orders").out)
-	require.Equal(t, "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n", f.run(t, "-list", "-prefix", "jobs/", "-o", "json").out)
+	require.Equal(t, result{out: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "-list", "-prefix", "jobs/", "-o", "json"))
 }
 
 func TestDeleteByPrefix(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strings"
@@ -24,6 +25,7 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
+	sum := func(text string) uint32 { return crc32.ChecksumIEEE([]byte(text)) } // a failure would print megabytes
 	file := func(text string) string {
 		name := filepath.Join(t.TempDir(), "state.json")
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
@@ -45,8 +47,8 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	state, before := ok("get-state", "primary"), ok("get", "session", "-o", "json")
 
 	ok("create-map", "copy")
-	require.True(t, state == ok("update", "-map", "copy", "-file", file(state)), "an empty map gets the same keys and values")
-	require.True(t, state == ok("update", "-file", file(ok("list", "-o", "json"))), "nothing changes")
+	require.Equal(t, sum(state), sum(ok("update", "-map", "copy", "-file", file(state))), "an empty map gets the same keys and values")
+	require.Equal(t, sum(state), sum(ok("update", "-file", file(ok("list", "-o", "json")))), "nothing changes")
 	require.Equal(t, before, ok("get", "session", "-o", "json"), "an unchanged key is not written")
 
 	changed := strings.Replace(state, "Robin Sample", "Ada", 1)
@@ -57,7 +59,7 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
 	require.Equal(t, "gender\nguid\n", ok("list", "-prefix", "g"))
 	for range 2 {
-		require.True(t, changed == ok("update", "-file", file(changed), "-idempotency-key", "once"), "one key changes")
+		require.Equal(t, sum(changed), sum(ok("update", "-file", file(changed), "-idempotency-key", "once")), "one key changes")
 	}
 
 	require.Equal(t, 3000, strings.Count(ok("list", "-prefix", "jobs/"), "\n"))

@@ -3,6 +3,7 @@ package monitor
 import (
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -121,16 +122,20 @@ func (f Failover) Summary() string {
 	if f.Kind == registry.KindSwitchover {
 		began = f.Asked
 	}
-	text := fmt.Sprintf("%s in %d ms (%s): began at %s", did, registry.DurationMS(timeline), f.why(), began.UTC().Format(clock))
+	var text strings.Builder
+	fmt.Fprintf(&text, "%s in %d ms (%s): began at %s", did, registry.DurationMS(timeline), f.why(), began.UTC().Format(clock))
 	for _, step := range [][2]string{
-		{"suspected", "suspected"}, {"declared", "declared failed"}, {"sealed", "all writes at " + f.To},
-		{"committed", f.To + " promoted"}, {"serving", "serving"},
+		{"suspected", "suspected"},
+		{"declared", "declared failed"},
+		{"sealed", "all writes at " + f.To},
+		{"committed", f.To + " promoted"},
+		{"serving", "serving"},
 	} {
 		if ms, ok := timeline[step[0]]; ok {
-			text += fmt.Sprintf(", %s after %.0f ms", step[1], math.Round(ms))
+			fmt.Fprintf(&text, ", %s after %.0f ms", step[1], math.Round(ms))
 		}
 	}
-	return text
+	return text.String()
 }
 
 // clock is the form of a time in a line of the log, which has the date.
