@@ -160,6 +160,7 @@ func (x *chaos) run() {
 		l.stop()
 	}
 	x.askers.stop()
+	x.background.Wait() // reads at a follower take long
 	x.waitWell()
 	x.judgePages()
 	x.judgeWitnesses()

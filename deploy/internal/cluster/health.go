@@ -71,6 +71,8 @@ func nodeAilment(n wire.NodeView, copies int) string {
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
 	case n.NotFollowing != "":
 		return n.NotFollowing
+	case n.Follower && slices.ContainsFunc(n.Maps, func(g wire.NodeMapView) bool { return g.Trouble != "" }):
+		return n.Name + " fails to copy a map"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is kept out by an operator"
 	case age < 0 || age > freshHeartbeat:
