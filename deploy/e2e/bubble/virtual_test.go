@@ -15,11 +15,19 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/page"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
 )
 
@@ -75,15 +83,19 @@ func (v virtual) keeps(name string, d time.Duration) {
 
 // client returns a client of the virtual address. at is that of [lan.dial].
 func (v virtual) client(at string) *client {
+	c := newClient(v.dial(at))
+	v.t.Cleanup(c.close)
+	return c
+}
+
+func (v virtual) dial(at string) secure.Dial {
 	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, at) })
 	if file := v.encryption(clientHost).SecretFile; file != "" {
 		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.story.logger())
 		require.NoError(v.t, err)
 		dial = n.DialNew
 	}
-	c := newClient(dial)
-	v.t.Cleanup(c.close)
-	return c
+	return dial
 }
 
 // repeat runs fn over and over, until the returned function is called.
@@ -197,6 +209,49 @@ func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
 			slow.Wait()
 		}
 		v.lan.with(func() { require.Zero(t, v.lan.together, "two machines had the address") })
+	})
+}
+
+// Streams do not keep the address from moving.
+func TestLibrariesFollowTheAddress(t *testing.T) {
+	withAddress(t, two(), func(t *testing.T, v virtual) {
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: []string{virtualAt}, SecretFile: v.encryption(libraryHost).SecretFile,
+			Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+				if address == virtualAt {
+					return v.lan.dial(ctx, "")
+				}
+				return v.net.Host(libraryHost).Dial(ctx, network, address)
+			},
+		})
+		require.NoError(t, err)
+		defer lib.Close()
+		defer v.count(lib, 1).stop()
+
+		dial := v.dial("")
+		etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{virtualAt}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
+			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }),
+		}})
+		require.NoError(t, err)
+		defer etcd.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		lease, err := etcd.Grant(ctx, 3)
+		require.NoError(t, err)
+		_, err = etcd.KeepAlive(ctx, lease.ID)
+		require.NoError(t, err)
+		for range 3 {
+			// The client's own watches wait on a global channel, which stops the bubble's clock.
+			watch, err := pb.NewWatchClient(etcd.ActiveConnection()).Watch(ctx)
+			require.NoError(t, err)
+			require.Less(t, v.moves(), 700*time.Millisecond)
+			_, err = watch.Recv()
+			require.Equal(t, codes.Unavailable, status.Code(err), "clients then watch again")
+			time.Sleep(2 * time.Second)
+		}
+		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
+		require.NoError(t, err)
+		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+page.PathView, "").body), "primary, has "+virtualIP)
 	})
 }
 
