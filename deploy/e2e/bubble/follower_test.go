@@ -221,7 +221,7 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 		}
 		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
 		c.eventually("it loads", func() bool { return c.story.count("fetching a snapshot") > 0 })
-		require.Equal(t, 512<<10, len(c.staleAt(far, "/v1/kv/k0").body), "an empty copy answers nothing")
+		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
 		for breaks := 0; c.story.count("snapshot installed") == 0; breaks++ {
 			require.Less(t, breaks, 20)
 			c.cutOff(far)
