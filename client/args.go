@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/pkg/flags"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/lock"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/role"
 	"understudy.example/pkg/wire"
@@ -228,6 +229,11 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	if err := flags.Parse(fs, args, ""); err != nil {
 		return nil, err
 	}
+	given := map[string]bool{}
+	fs.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	if given["lock"] && !given["ttl"] {
+		in.ttl = lock.DefaultTTL
+	}
 	if err := in.chooseAction(fs); err != nil {
 		return nil, err
 	}
@@ -238,12 +244,10 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 		return nil, err
 	}
 	in.order.Map = in.mapName
-	timed := false
-	fs.Visit(func(f *flag.Flag) { timed = timed || f.Name == "timeout" })
-	if !timed && (in.action == "backup" || in.action == "restore") {
+	if !given["timeout"] && (in.action == "backup" || in.action == "restore") {
 		in.timeout = backupTimeout
 	}
-	if !timed && in.action == "on-role" {
+	if !given["timeout"] && in.action == "on-role" {
 		in.timeout = role.DefaultLimit
 	}
 	if err := in.chooseForm(form); err != nil {

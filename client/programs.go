@@ -53,7 +53,7 @@ func (in *invocation) checkCommand() error {
 }
 
 func (in *invocation) lockOptions() lock.Options {
-	return lock.Options{Name: in.operand, TTL: cmp.Or(in.ttl, lock.DefaultTTL), NoWait: in.noWait, Hold: in.hold}
+	return lock.Options{Name: in.operand, TTL: in.ttl, NoWait: in.noWait, Hold: in.hold}
 }
 
 // watchedNode parses NAME or NAME=host:port.

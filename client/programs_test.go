@@ -37,6 +37,7 @@ func TestTheLimitsOfLockAndOnRole(t *testing.T) {
 		"-lock= -- true":                  "a lock's name has 1 to 1002",
 		"lock " + name + " -- true":       "",
 		"lock " + name + "n -- true":      "the name has 1003 bytes",
+		"lock x -ttl 0 -- true":           "from 5s to 1h",
 		"lock x -ttl 4s -- true":          "from 5s to 1h",
 		"lock x -ttl 5s -- true":          "",
 		"lock x -ttl 5500ms -- true":      "whole seconds",

@@ -3,6 +3,7 @@ package program
 import (
 	"bufio"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -128,6 +129,12 @@ func TestSignalsGoToTheFirstProcessAlone(t *testing.T) {
 	s.line()
 	s.signals <- syscall.SIGUSR1
 	require.Equal(t, 5, <-s.Done())
+}
+
+func TestTheLatestDeadlineHasNotPassed(t *testing.T) {
+	run, err := Command{Args: []string{"true"}}.Start(time.Now().Add(math.MaxInt64))
+	require.NoError(t, err)
+	require.Zero(t, <-run.Done())
 }
 
 func TestWhatCannotBeStarted(t *testing.T) {

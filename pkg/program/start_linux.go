@@ -3,6 +3,7 @@ package program
 import (
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"strconv"
@@ -30,7 +31,7 @@ func uptime() time.Duration {
 }
 
 // uptimeAt reads the uptime first: a pause in between then makes the deadline earlier, not later.
-func uptimeAt(t time.Time) int64 { return int64(uptime() + time.Until(t)) }
+func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
 // kept is a run with a keeper.
 type kept struct {
