@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -17,7 +18,7 @@ import (
 // lookAgain bounds each wait of the keeper: timers stand still while the machine is suspended.
 const lookAgain = 100 * time.Millisecond
 
-// ordersFile is the descriptor of the pipe from the caller.
+// ordersFile is the descriptor of the socket to the caller.
 const ordersFile = 3
 
 type order struct {
@@ -37,6 +38,13 @@ type keeper struct {
 
 // Keep is the main function of a keeper. It returns the exit code of the command.
 func Keep(args []string) int {
+	caller := os.NewFile(ordersFile, "orders")
+	code := keep(args, caller)
+	_, _ = caller.Write([]byte{0}) // not deferred: a panic must not send it. The caller may have been killed
+	return code
+}
+
+func keep(args []string, caller io.Reader) int {
 	runtime.LockOSThread() // Pdeathsig is sent when the thread ends that started the command
 	ended := make(chan os.Signal, 1)
 	signal.Notify(ended, syscall.SIGCHLD)
@@ -47,7 +55,7 @@ func Keep(args []string) int {
 		return ExitCannotRun
 	}
 	orders := make(chan order)
-	go readOrders(orders) // it ends with the process
+	go readOrders(caller, orders) // it ends with the process
 	for k.reap() {
 		wait := min(k.deadline-uptime(), lookAgain)
 		if wait <= 0 {
@@ -99,9 +107,9 @@ func begin(args []string) (*keeper, error) {
 	return &keeper{first: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
 }
 
-func readOrders(orders chan<- order) {
+func readOrders(caller io.Reader, orders chan<- order) {
 	defer close(orders)
-	for in := bufio.NewReader(os.NewFile(ordersFile, "orders")); ; {
+	for in := bufio.NewReader(caller); ; {
 		var o order
 		if _, err := fmt.Fscanln(in, &o.word, &o.number); err != nil {
 			return

@@ -116,12 +116,16 @@ func TestProcessesThatForkAllTheTimeAreKilled(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "no process has the pipe any more")
 }
 
-func TestTheCallerTakesOverFromAKilledKeeper(t *testing.T) {
-	s := start(t, false, "echo $PPID; "+stubborn+"read x")
-	keeper, pid := s.pid(), s.pid()
-	require.NoError(t, syscall.Kill(keeper, syscall.SIGKILL))
-	require.Equal(t, 128+9, <-s.Done())
-	requireGone(t, pid)
+// At SIGABRT the runtime exits with a code, as it does if it gets no memory or no thread.
+func TestTheCallerTakesOverFromAKeeperThatFails(t *testing.T) {
+	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGABRT} {
+		s := start(t, false, "echo $PPID; "+stubborn+"read x")
+		keeper, pid := s.pid(), s.pid()
+		require.NoError(t, syscall.Kill(keeper, signal))
+		code := <-s.Done()
+		requireGone(t, pid)
+		require.Equal(t, 128+9, code)
+	}
 }
 
 func TestSignalsGoToTheFirstProcessAlone(t *testing.T) {

@@ -13,12 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The caller sends orders to the keeper through a pipe. Each is a line with a word and a number.
+// The caller sends orders to the keeper through a socket. Each is a line with a word and a number. The keeper
+// sends one byte when its work is done. Its exit code cannot tell that: the runtime exits with 2 at a fatal error.
 const (
 	orderKillAt    = "kill-at"   // a time of [uptime]
 	orderTerminate = "terminate" // the number does not count
 	orderSignal    = "signal"    // for the first process
-	// orderTimeout bounds the sending. The pipe fills only if the keeper is stopped.
+	// orderTimeout bounds the sending. The socket fills only if the keeper is stopped.
 	orderTimeout = time.Second
 )
 
@@ -39,7 +40,7 @@ type kept struct {
 	done   chan int
 }
 
-// Start is a [Start]. Without Detach the caller becomes a subreaper: if the keeper is killed, the caller
+// Start is a [Start]. Without Detach the caller becomes a subreaper: if the keeper fails, the caller
 // kills all its own descendants.
 func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if !c.Detach {
@@ -47,10 +48,11 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 			return nil, err
 		}
 	}
-	in, orders, err := os.Pipe()
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
+	in, orders := os.NewFile(uintptr(ends[0]), "orders"), os.NewFile(uintptr(ends[1]), "orders")
 	defer in.Close()
 	// This path is valid even after an upgrade has replaced the file.
 	keeper := exec.CommandContext(context.Background(), "/proc/self/exe")
@@ -88,13 +90,16 @@ func (k *kept) wait(keeper *exec.Cmd, c Command) {
 				k.order(orderSignal, int64(number))
 			}
 		case <-ended:
-			k.orders.Close()
-			status, _ := keeper.ProcessState.Sys().(syscall.WaitStatus)
-			// Not after each run: a shell may have left the caller children, such as the reader of its output.
-			if status.Signaled() && !c.Detach {
-				killAll()
+			code := keeper.ProcessState.ExitCode()
+			if n, _ := k.orders.Read(make([]byte, 1)); n == 0 || code < 0 { // the other end is closed, so this does not wait
+				code = exitSignal + int(syscall.SIGKILL)
+				// Not after each run: a shell may have left the caller children, such as the reader of its output.
+				if !c.Detach {
+					killAll()
+				}
 			}
-			k.done <- exitCode(status)
+			k.orders.Close()
+			k.done <- code
 			return
 		}
 	}
