@@ -31,7 +31,7 @@ const (
 )
 
 const (
-	// renewals is how often the lease is renewed within its time.
+	// renewals is how often the lease is renewed within its time, at least.
 	renewals = 10
 	// killMargin is how long before the end of the lease the program gets SIGKILL.
 	killMargin = 2 * time.Second
@@ -90,6 +90,10 @@ func Run(ctx context.Context, o Options) (code int, err error) {
 	return c.guard(context.WithoutCancel(ctx), run)
 }
 
+// interval is the time between two renewals. It does not grow with a long lease: a holder notices only
+// at a renewal that its key was deleted, and the next holder runs by then.
+func (c *claim) interval() time.Duration { return min(c.TTL, DefaultTTL) / renewals }
+
 func (c *claim) terminateAt() time.Time { return c.renewed.Add(c.TTL / 2) }
 func (c *claim) killAt() time.Time      { return c.renewed.Add(c.TTL - killMargin) }
 
@@ -135,7 +139,7 @@ func (c *claim) guard(ctx context.Context, run program.Run) (int, error) {
 
 // keepRenewing has its own goroutine, so that a request that hangs does not delay SIGTERM.
 func (c *claim) keepRenewing(ctx context.Context, sent time.Time, outcomes chan<- renewal) {
-	for wake.Sleep(ctx, time.Until(sent.Add(c.TTL/renewals))) == nil {
+	for wake.Sleep(ctx, time.Until(sent.Add(c.interval()))) == nil {
 		sent = time.Now()
 		r := renewal{sent, c.renew(ctx)}
 		select {

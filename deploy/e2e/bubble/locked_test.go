@@ -127,7 +127,7 @@ func TestALockThatIsTakenAway(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		lib, p := c.library(), taking(time.Hour, 0)
 		defer lib.Close()
-		holder := c.locker("a", p, lockrun.Options{})
+		holder := c.locker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
 		key := c.waitRuns(p, 1)[0].env["LOCK_KEY"]
 		waiter := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		<-waiter.said
