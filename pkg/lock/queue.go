@@ -71,18 +71,22 @@ func (c *claim) join(ctx context.Context) error {
 	return nil
 }
 
-// await waits for the claim's turn. It gives up if the lease could not be renewed for its whole time.
+// await waits for the claim's turn. It gives up after errors for the whole time of the lease, even if
+// that is renewed: a claim that cannot start must not stay ahead of the others.
 func (c *claim) await(ctx context.Context) error {
-	for said := false; ; {
-		next := time.Now().Add(c.TTL / renewals)
+	for said, well := false, c.renewed; ; {
+		next := time.Now().Add(c.interval())
 		ahead, at, err := c.look(ctx)
 		if err == nil && ahead == nil && time.Since(c.renewed) > c.TTL/4 { // SIGTERM could come before the next renewal
 			err = errors.New("the answers take too long for this -ttl")
 		}
+		if err == nil {
+			well = c.renewed
+		}
 		switch {
 		case err == nil && ahead == nil:
 			return nil
-		case errors.Is(err, errGone), err != nil && time.Since(c.renewed) >= c.TTL:
+		case errors.Is(err, errGone), err != nil && time.Since(well) >= c.TTL:
 			return c.notStarted(err)
 		case err != nil:
 		case c.NoWait:

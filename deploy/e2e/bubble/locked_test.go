@@ -145,6 +145,27 @@ func TestALockThatIsTakenAway(t *testing.T) {
 	})
 }
 
+// Its renewals succeed, so its lease would keep it at the head of the queue for ever.
+func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		p := taking(2*time.Second, 0)
+		c.locker("a", p, lockrun.Options{})
+		c.waitRuns(p, 1)
+		slow := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		defer slow.cancel()
+		<-slow.said
+		for _, host := range c.hosts() {
+			c.link("b", host, memnet.Link{Delay: 350 * time.Millisecond})
+		}
+		next := c.locker("c", p, lockrun.Options{})
+		defer next.cancel()
+		time.Sleep(12 * time.Second)
+		require.Len(t, p.records(), 2)
+		require.ErrorContains(t, slow.wait(), "the answers take too long for this -ttl")
+		require.NoError(t, next.wait())
+	})
+}
+
 // Two machines start the same job, the second one later.
 func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
