@@ -22,8 +22,8 @@ import (
 const (
 	askEvery   = 200 * time.Millisecond
 	askTimeout = time.Second // of each request
-	// roleLasts is how long a role counts without being confirmed. Neither a failover nor the loss of a
-	// standby takes so long, so they cause no run for the role none.
+	// roleLasts is how long a role counts without being confirmed. The loss of a standby does not take so
+	// long, nor does a failover at default settings. So they cause no run for the role none.
 	roleLasts = 2 * time.Second
 	// findEvery is how often a monitor is asked for the address of a node that does not answer.
 	findEvery = 2 * time.Second
