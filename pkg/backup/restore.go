@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 
 	"understudy.example/pkg/kv"
@@ -146,10 +147,11 @@ func (r *restore) checkTarget(ctx context.Context) error {
 			others++
 		}
 	}
+	nodes := slices.DeleteFunc(status.Nodes, func(n wire.NodeView) bool { return n.Follower })
 	switch least := r.saved.Settings.MinCopies; {
 	case others > 0 || len(users.Users) > 0:
 		return problem.Errorf(problem.StaleVersion, "the cluster is not empty (maps: %d, users: %d): restore into a new cluster, or single maps with -map NAME", len(r.there), len(users.Users))
-	case len(status.Nodes) < least:
+	case len(nodes) < least:
 		return problem.Errorf(problem.TooFewCopies, "the backup has min-copies %d, so all writes would be refused: start that many nodes first", least)
 	}
 	return nil

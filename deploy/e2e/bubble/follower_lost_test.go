@@ -67,6 +67,7 @@ func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
 		c.powerOff(primary)
 		c.start(standby)
 		c.forceFailover(standby)
+		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
 		c.timedPut("/v1/kv/after", "1")
 		c.waitFollowing(far)
 		s, err := c.http.replica(far)

@@ -225,6 +225,11 @@ func (s *orderCheck) lossTo(to *watchedNode) string {
 			most = max(most, at.Seq-have.Seq)
 		}
 	}
+	for _, u := range s.rec.Followers {
+		if w := s.byUUID(u); w != nil && !s.rec.IsInSync(u) && w.report.Map(s.id).Position.Compare(have) > 0 {
+			positions = append(positions, fmt.Sprintf("the follower %s has more, up to %s, and will give it up", w.name, w.report.Map(s.id).Position))
+		}
+	}
 	text := strings.Join(positions, ", ")
 	if len(unknown) > 0 {
 		text += "; nothing is known of " + strings.Join(unknown, ", ")
