@@ -37,15 +37,15 @@ func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult
 // freshen renews the leases that a transaction has granted, if the answer is old, or a kept one: they
 // may nearly have ended. The transaction was applied, also where there is an error.
 func (x *request) freshen(ctx context.Context) error {
-	ids := granted(nil, &x.done.Outcome)
-	if len(ids) == 0 || !x.done.Repeated && time.Since(x.began) <= maxLeaseAge {
+	grants := granted(nil, x.txn, &x.done.Outcome)
+	if len(grants) == 0 || !x.done.Repeated && time.Since(x.began) <= maxLeaseAge {
 		return nil
 	}
 	ctx, cancel := context.WithDeadline(ctx, x.began.Add(x.Hold()+maxLeaseAge))
 	defer cancel()
 	for {
 		began := time.Now()
-		if err := x.renew(ctx, ids); err != nil {
+		if err := x.renew(ctx, grants); err != nil {
 			return err
 		}
 		if time.Since(began) <= maxLeaseAge {
@@ -58,17 +58,13 @@ func (x *request) freshen(ctx context.Context) error {
 // thousands of them would take longer than maxLeaseAge.
 const renewals = 64
 
-func (x *request) renew(ctx context.Context, ids []kv.LeaseID) error {
+func (x *request) renew(ctx context.Context, grants []grant) error {
 	var all sync.WaitGroup
 	failed := make(chan error, renewals)
-	for first := range min(renewals, len(ids)) {
+	for first := range min(renewals, len(grants)) {
 		all.Go(func() {
-			for i := first; i < len(ids); i += renewals {
-				_, err := x.Lease(ctx, &kv.LeaseRequest{Map: x.txn.Map, ID: ids[i], Renew: true})
-				if err == nil {
-					continue
-				}
-				if err = x.notRenewed(err); err != nil {
+			for i := first; i < len(grants); i += renewals {
+				if err := x.renewOne(ctx, grants[i]); err != nil {
 					failed <- err
 					return
 				}
@@ -80,29 +76,66 @@ func (x *request) renew(ctx context.Context, ids []kv.LeaseID) error {
 	return <-failed
 }
 
-// granted adds to ids the leases that a transaction has granted.
-func granted(ids []kv.LeaseID, o *kv.Outcome) []kv.LeaseID {
-	for i := range o.Ops {
-		if o.Ops[i].Lease.ID != 0 {
-			ids = append(ids, o.Ops[i].Lease.ID)
-		}
-		if o.Ops[i].Txn != nil {
-			ids = granted(ids, o.Ops[i].Txn)
-		}
-	}
-	return ids
+// grant is a lease that a transaction has granted.
+type grant struct {
+	id  kv.LeaseID
+	ttl time.Duration
+	key string // that was put with it; empty: the lease itself was asked for
 }
 
-// notRenewed returns what the caller is told of a transaction that was applied, and whose lease was not
-// renewed because of err.
-func (x *request) notRenewed(err error) error {
-	if problem.CodeOf(err) != problem.LeaseNotFound {
-		e := problem.Errorf(problem.OutcomeUnknown, "the write was applied, but its time may be over: %v; ask again with the same request and the idempotency key %s", err, x.key())
-		e.Key = x.key()
-		return e
+// granted adds to grants the leases that t has granted.
+func granted(grants []grant, t *kv.Txn, o *kv.Outcome) []grant {
+	ops := t.Else
+	if o.Succeeded {
+		ops = t.Then
 	}
-	if x.txn.Conditional() || x.txn.Then[0].Kind == kv.OpGrant {
-		return problem.Errorf(problem.LeaseNotFound, "the write was applied at revision %s, but its time is over, or the key was written again", x.done.Revision)
+	for i := range ops {
+		if done := o.Op(i); done.Lease.ID != 0 {
+			grants = append(grants, grant{done.Lease.ID, ops[i].TTL, ops[i].Key})
+		} else if done.Txn != nil && ops[i].Txn != nil {
+			grants = granted(grants, ops[i].Txn, done.Txn)
+		}
 	}
-	return nil // no lock can hang on it: the write has succeeded, whatever came after it
+	return grants
+}
+
+// renewOne returns nil if the answer that has granted g may be passed on.
+func (x *request) renewOne(ctx context.Context, g grant) error {
+	_, err := x.Lease(ctx, &kv.LeaseRequest{Map: x.txn.Map, ID: g.id, Renew: true})
+	if problem.CodeOf(err) == problem.LeaseNotFound {
+		var harmless bool
+		if harmless, err = x.endIsHarmless(ctx, g); err == nil && !harmless {
+			return problem.Errorf(problem.LeaseNotFound, "the write was applied at revision %s, but its time may be over: do not count on it as a lock", x.done.Revision)
+		}
+	}
+	if err == nil {
+		return nil
+	}
+	e := problem.Errorf(problem.OutcomeUnknown, "the write was applied, but its time may be over: %v; ask again with the same request and the idempotency key %s", err, x.key())
+	e.Key = x.key()
+	return e
+}
+
+// endIsHarmless reports whether a write has succeeded although g cannot be renewed. The lease of a key also
+// ends when a later write replaces or deletes the key. That can happen before any answer arrives, so it is
+// no error. Only a lock that ran out must not be passed on: another client may have taken it.
+func (x *request) endIsHarmless(ctx context.Context, g grant) (bool, error) {
+	if g.key == "" {
+		return false, nil
+	}
+	if !x.txn.Conditional() {
+		return true, nil // no lock can hang on it
+	}
+	// Under an id of the caller, an earlier request may have been applied long ago.
+	appliedSinceBegan := x.ticket != nil || !x.done.Repeated
+	if appliedSinceBegan && time.Since(x.began) <= g.ttl+maxLeaseAge {
+		return true, nil // too early to have run out
+	}
+	// A lease that runs out deletes its key.
+	res, err := x.Range(ctx, &kv.RangeRequest{Map: x.txn.Map, Key: g.key})
+	if err != nil {
+		return false, err
+	}
+	defer res.Close()
+	return len(res.Entries) == 1 && res.Entries[0].Create <= x.done.Revision && res.Entries[0].Lease != g.id, nil
 }

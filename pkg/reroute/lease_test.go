@@ -58,7 +58,7 @@ func TestALeaseThatEndedBeforeItsAnswer(t *testing.T) {
 		code problem.Code
 	}{
 		"a key":   {forAMinute("v"), ""},
-		"a lock":  {forAMinute("v", kv.Absent("k")), problem.LeaseNotFound},
+		"a lock":  {forAMinute("v", kv.Absent("k")), ""}, // another write has ended it, for its minute is not over
 		"a lease": {&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Value: "v", TTL: time.Minute}}}, problem.LeaseNotFound},
 	} {
 		play(t, nil, func(t *testing.T, s *scene) {
@@ -119,5 +119,9 @@ func TestNoOldAnswerAboutLeases(t *testing.T) {
 func TestGrantedLeasesAreFound(t *testing.T) {
 	lease := func(id kv.LeaseID) kv.OpResult { return kv.OpResult{Lease: kv.Lease{ID: id}} }
 	inner := &kv.Outcome{Ops: []kv.OpResult{{}, lease(3)}}
-	require.Equal(t, []kv.LeaseID{1, 3, 2}, granted(nil, &kv.Outcome{Ops: []kv.OpResult{lease(1), {Txn: inner}, lease(2)}}))
+	put := func(key string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, TTL: time.Minute} }
+	nested := &kv.Txn{Then: []kv.Op{put("not taken")}, Else: []kv.Op{{Kind: kv.OpDelete}, put("c")}}
+	txn := &kv.Txn{Then: []kv.Op{put("a"), {Kind: kv.OpTxn, Txn: nested}, put("b")}}
+	require.Equal(t, []grant{{1, time.Minute, "a"}, {3, time.Minute, "c"}, {2, time.Minute, "b"}},
+		granted(nil, txn, &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{lease(1), {Txn: inner}, lease(2)}}))
 }

@@ -76,6 +76,6 @@ func At(revision Revision) Option { return Option{func(s *settings) { s.at = rev
 // A client that writes a key with [IfAbsent] is the only one that holds it until its time is over. Count
 // the time from before the call of Put, not from its return: the caller may be stopped in between.
 //
-// If the answer to a Put with a condition is delayed, as by a failover, the key may have ended or been
-// written again meanwhile. Then the error has the code lease_not_found: the write was applied.
+// If the time of a Put with a condition may be over before its answer can be given, the error has the code
+// lease_not_found. The write was applied.
 func TTL(d time.Duration) Option { return Option{func(s *settings) { s.ttl = d }} }

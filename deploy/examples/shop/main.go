@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
 )
 
@@ -75,9 +74,6 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 		_, err = s.store.Put(r.Context(), "sessions/"+id, value, understudy.IfRevision(revision), understudy.TTL(sessionTime))
 		if errors.Is(err, understudy.ErrPrecondition) {
 			continue // another request of this visitor came first
-		}
-		if problem.CodeOf(err) == problem.LeaseNotFound {
-			err = nil // it was written, and another request wrote it again while the answer was delayed
 		}
 		http.SetCookie(w, &http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
 		answer(w, cart, err)

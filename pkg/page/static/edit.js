@@ -52,7 +52,7 @@ export function edit(map, name, shown, done) {
     })().catch((e) => e);
     const now = failure?.code === "precondition_failed" && await get(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, patience).then((d) => d.open, () => false);
     const waiting = save === own && dialog.open; // the user may have left meanwhile
-    if (!failure || failure.code === "lease_not_found") { // written, but ended or written again before the answer
+    if (!failure) {
       if (waiting) dialog.close();
       say(`set "${oneLine(key)}"`);
       done(key);
