@@ -2,6 +2,7 @@ package reroute
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -37,6 +38,9 @@ func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult
 // freshen renews the leases that a transaction has granted, if the answer is old, or a kept one: they
 // may nearly have ended. The transaction was applied, also where there is an error.
 func (x *request) freshen(ctx context.Context) error {
+	if x.done.Cut && x.done.Ops == nil && x.txn.Conditional() && x.mayHaveRunOut(branch(x.txn, &x.done.Outcome)) {
+		return x.timeIsOver() // the answer was kept without its leases, so they cannot be renewed
+	}
 	grants := granted(nil, x.txn, &x.done.Outcome)
 	if len(grants) == 0 || !x.done.Repeated && time.Since(x.began) <= maxLeaseAge {
 		return nil
@@ -83,12 +87,17 @@ type grant struct {
 	key string // that was put with it; empty: the lease itself was asked for
 }
 
+// branch returns the operations that were executed.
+func branch(t *kv.Txn, o *kv.Outcome) []kv.Op {
+	if o.Succeeded {
+		return t.Then
+	}
+	return t.Else
+}
+
 // granted adds to grants the leases that t has granted.
 func granted(grants []grant, t *kv.Txn, o *kv.Outcome) []grant {
-	ops := t.Else
-	if o.Succeeded {
-		ops = t.Then
-	}
+	ops := branch(t, o)
 	for i := range ops {
 		if done := o.Op(i); done.Lease.ID != 0 {
 			grants = append(grants, grant{done.Lease.ID, ops[i].TTL, ops[i].Key})
@@ -105,7 +114,7 @@ func (x *request) renewOne(ctx context.Context, g grant) error {
 	if problem.CodeOf(err) == problem.LeaseNotFound {
 		var harmless bool
 		if harmless, err = x.endIsHarmless(ctx, g); err == nil && !harmless {
-			return problem.Errorf(problem.LeaseNotFound, "the write was applied at revision %s, but its time may be over: do not count on it as a lock", x.done.Revision)
+			return x.timeIsOver()
 		}
 	}
 	if err == nil {
@@ -126,10 +135,8 @@ func (x *request) endIsHarmless(ctx context.Context, g grant) (bool, error) {
 	if !x.txn.Conditional() {
 		return true, nil // no lock can hang on it
 	}
-	// Under an id of the caller, an earlier request may have been applied long ago.
-	appliedSinceBegan := x.ticket != nil || !x.done.Repeated
-	if appliedSinceBegan && time.Since(x.began) <= g.ttl+maxLeaseAge {
-		return true, nil // too early to have run out
+	if x.youngerThan(g.ttl) {
+		return true, nil
 	}
 	// A lease that runs out deletes its key.
 	res, err := x.Range(ctx, &kv.RangeRequest{Map: x.txn.Map, Key: g.key})
@@ -138,4 +145,21 @@ func (x *request) endIsHarmless(ctx context.Context, g grant) (bool, error) {
 	}
 	defer res.Close()
 	return len(res.Entries) == 1 && res.Entries[0].Create <= x.done.Revision && res.Entries[0].Lease != g.id, nil
+}
+
+// youngerThan reports whether it is too early for a lock of this write to have run out. Under an id of the
+// caller, an earlier request may have been applied long ago.
+func (x *request) youngerThan(ttl time.Duration) bool {
+	return (x.ticket != nil || !x.done.Repeated) && time.Since(x.began) <= ttl+maxLeaseAge
+}
+
+// mayHaveRunOut reports whether the time of any of the operations may be over.
+func (x *request) mayHaveRunOut(ops []kv.Op) bool {
+	return slices.ContainsFunc(ops, func(op kv.Op) bool {
+		return op.TTL != 0 && !x.youngerThan(op.TTL) || op.Kind == kv.OpTxn && (x.mayHaveRunOut(op.Txn.Then) || x.mayHaveRunOut(op.Txn.Else))
+	})
+}
+
+func (x *request) timeIsOver() error {
+	return problem.Errorf(problem.LeaseNotFound, "the write was applied at revision %s, but its time may be over: do not count on it as a lock", x.done.Revision)
 }

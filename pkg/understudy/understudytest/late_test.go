@@ -3,6 +3,7 @@ package understudytest_test
 import (
 	"context"
 	"net"
+	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/understudy/understudytest"
@@ -91,4 +93,26 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 			})
 		}
 	}
+}
+
+// An answer that is too large is kept without its leases. Its repetition must not make a second holder.
+func TestARepeatedAnswerWithoutItsLeases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := understudytest.NewCluster(t)
+		c, changes := cluster.Client(), []kv.Op{understudy.PutFor("lock", nil, time.Second)}
+		for i := range 30_000 {
+			changes = append(changes, understudy.Delete(strconv.Itoa(i)))
+		}
+		take := understudy.If(understudy.Absent("lock")).Then(changes...)
+		_, err := c.Txn(t.Context(), take, understudy.IdempotencyKey("first"))
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+
+		cluster.LoseAnswer()
+		second, err := c.Txn(t.Context(), take)
+		require.NoError(t, err, "it is too young to have run out")
+		require.True(t, second.Succeeded && second.Cut)
+		_, err = c.Txn(t.Context(), take, understudy.IdempotencyKey("first"))
+		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(err))
+	})
 }
