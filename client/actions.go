@@ -8,13 +8,15 @@ import (
 	"net/url"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/secure"
 )
 
 // action is an invocation with its dependencies.
 type action struct {
 	Process
-	in  *invocation
-	api *Client
+	in    *invocation
+	login *secure.Login
+	api   *Client
 }
 
 // actions lists all actions, by their flags. An operand is the value of the flag. Those without a

@@ -32,11 +32,7 @@ func (in *invocation) checkBackup() error {
 
 // withCluster runs a backup or a restore, and prints its result to w.
 func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (backup.Result, error)) error {
-	login, err := a.in.login()
-	if err != nil {
-		return err
-	}
-	o := a.in.library()
+	o := a.library()
 	o.Hold = a.in.timeout
 	c, err := understudy.Open(o)
 	if err != nil {
@@ -46,7 +42,7 @@ func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (ba
 	progress := show.NewProgress(a.Stderr)
 	result, err := fn(backup.Cluster{
 		Primary: c.Service, Progress: progress.Show,
-		Standby: rpc.ClientOptions{Dial: login.Dial, Authorization: login.Authorization},
+		Standby: rpc.ClientOptions{Dial: a.login.Dial, Authorization: a.login.Authorization},
 		Order: func(ctx context.Context, method, path string, message, answer any) error {
 			text, err := Order[json.RawMessage](ctx, a.api, method, path, message)
 			if err != nil {

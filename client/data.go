@@ -17,7 +17,7 @@ import (
 // withMap calls fn with a client of the map. Its requests wait for a primary for the timeout at
 // most.
 func (a action) withMap(ctx context.Context, fn func(*understudy.Client) error) error {
-	o := a.in.library()
+	o := a.library()
 	o.Hold = a.in.timeout
 	c, err := understudy.Open(o)
 	if err != nil {

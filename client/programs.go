@@ -86,7 +86,7 @@ func (a action) lock(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	options := a.in.library()
+	options := a.library()
 	options.Hold = a.in.timeout
 	c, err := understudy.Open(options)
 	if err != nil {

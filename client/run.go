@@ -8,6 +8,8 @@ import (
 	"io"
 	"sync"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/program"
@@ -44,7 +46,7 @@ func (p Process) Run(ctx context.Context) int {
 	if in.local() {
 		return p.runLocal(in)
 	}
-	login, err := in.login()
+	login, err := in.login(p.warnings())
 	if err != nil {
 		p.complain(err)
 		return problem.ExitFailed
@@ -56,7 +58,7 @@ func (p Process) Run(ctx context.Context) int {
 	following.Go(func() { login.Run(files) })
 	c := newClient(in.monitors, in.timeout, login.Dial, login.Authorization, func(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) })
 	defer c.Close()
-	err = action{Process: p, in: in, api: c}.run(ctx)
+	err = action{Process: p, in: in, login: login, api: c}.run(ctx)
 	if err != nil && err.Error() != "" { // a command that has failed has said why
 		p.complain(err)
 	}
@@ -64,6 +66,14 @@ func (p Process) Run(ctx context.Context) int {
 }
 
 func (p Process) complain(err error) { fmt.Fprintln(p.Stderr, "client: "+err.Error()) }
+
+// warnings returns a log that prints only warnings and errors, in the form of the client's messages.
+func (p Process) warnings() zerolog.Logger {
+	return zerolog.New(zerolog.ConsoleWriter{
+		Out: p.Stderr, NoColor: true, PartsOrder: []string{zerolog.MessageFieldName},
+		FormatMessage: func(text any) string { return fmt.Sprint("client: ", text) },
+	}).Level(zerolog.WarnLevel)
+}
 
 func exitCode(err error) int {
 	if err == nil {

@@ -4,19 +4,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/web"
 )
 
-// login returns how to connect to the monitors.
-func (in *invocation) login() (*secure.Login, error) {
+// login returns how to connect to the cluster. Call it only once: its files may be pipes.
+func (in *invocation) login(log zerolog.Logger) (*secure.Login, error) {
 	return secure.NewLogin(secure.Credentials{SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile},
-		new(net.Dialer).DialContext, zerolog.Nop())
+		web.TCPDialer().Dial, log)
 }
 
 // local returns true for actions that need no cluster.

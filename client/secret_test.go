@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -41,6 +43,17 @@ func TestNewSecretAndItsCertificate(t *testing.T) {
 	}
 }
 
+// pipeWith returns the name of a file that can be read once, as <(…) does in a shell.
+func pipeWith(t *testing.T, text []byte) string {
+	t.Helper()
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, r.Close()) })
+	_, err = w.Write(text)
+	require.NoError(t, errors.Join(err, w.Close()))
+	return fmt.Sprint("/dev/fd/", r.Fd())
+}
+
 // Some actions go to the monitors, and others use the library.
 func TestActionsWithASecret(t *testing.T) {
 	dir := t.TempDir()
@@ -63,6 +76,10 @@ func TestActionsWithASecret(t *testing.T) {
 	require.Contains(t, f.run(t, "-status", "-secret-file", file).out, "cluster c1")
 	require.Zero(t, f.run(t, "-put", "name=Ada", "-secret-file", file).code)
 	require.Equal(t, "Ada\n", f.run(t, "-get", "name", "-secret-file", file).out)
+
+	secret, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Equal(t, result{out: "Ada\n"}, f.run(t, "-get", "name", "-secret-file", pipeWith(t, secret)))
 
 	got := f.run(t, "-status", "-secret-file", other, "-timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)

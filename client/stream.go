@@ -8,8 +8,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/rs/zerolog"
-
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -50,11 +48,8 @@ func untilInterrupted(ctx context.Context, err error) error {
 // watch prints all keys, and then every change, until it is interrupted. The timeout applies
 // only to the first answer.
 func (a action) watch(ctx context.Context) error {
-	o := a.in.library()
-	o.Log = zerolog.New(zerolog.ConsoleWriter{ // without it, an outage would look like a map without changes
-		Out: a.Stderr, NoColor: true, PartsOrder: []string{zerolog.MessageFieldName},
-		FormatMessage: func(text any) string { return fmt.Sprint("client: ", text) },
-	}).Level(zerolog.WarnLevel)
+	o := a.library()
+	o.Log = a.warnings() // without it, an outage would look like a map without changes
 	c, err := understudy.Open(o)
 	if err != nil {
 		return err

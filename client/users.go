@@ -26,8 +26,8 @@ func (in *invocation) checkLogin() error {
 }
 
 // library returns the options of the Go library for this invocation.
-func (in *invocation) library() understudy.Options {
-	return understudy.Options{Monitors: in.monitors, SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile}
+func (a action) library() understudy.Options {
+	return understudy.Options{Monitors: a.in.monitors, Login: a.login}
 }
 
 // changeUser changes a user. It prints a new password alone, so that it can be written to a file. The

@@ -50,6 +50,9 @@ type Options struct {
 	User, PasswordFile, CAFile string
 	// Password is in place of PasswordFile. Requests fail once this password is dropped.
 	Password string
+	// Login is in place of all of the above that log in, and of Dial. It is for tools that also make
+	// connections of their own: a file that is a pipe can be read only once.
+	Login *secure.Login
 	// Dial makes the connections; nil dials TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Log gets changes of the way to the primary and of the files, and the waits of watches. The zero value is silent.
@@ -100,10 +103,13 @@ func Open(o Options) (*Client, error) {
 	if o.Hold < 0 {
 		return nil, fmt.Errorf("a hold of %s leaves no time to ask: give a duration such as 10s", o.Hold)
 	}
+	o.Monitors = slices.Clone(o.Monitors)
+	if o.Login != nil {
+		return open(o, o.Login), nil
+	}
 	if o.Dial == nil {
 		o.Dial = web.TCPDialer().Dial
 	}
-	o.Monitors = slices.Clone(o.Monitors)
 	login, err := secure.NewLogin(secure.Credentials{
 		SecretFile: o.SecretFile, User: o.User, Password: o.Password, PasswordFile: o.PasswordFile, CAFile: o.CAFile,
 	}, o.Dial, o.Log)
