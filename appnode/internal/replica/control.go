@@ -127,7 +127,11 @@ func (c *control) decide() []replica.Effect {
 	c.primary.checkRound(core)
 	core.unlock()
 	if taken {
-		c.opts.Metrics.removed(c.asked, before, rec)
+		for _, u := range c.opts.Metrics.removed(c.asked, before, rec) {
+			if replica.IsFault(c.asked.Reason) { // it may be back before any other line becomes a warning
+				c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.asked.Reason).Msg("standby removed from the in-sync set")
+			}
+		}
 		c.standby.rerouted.Ring()
 		c.opts.Log.Info().Uint64("version", uint64(rec.Version)).Uint64("epoch", uint64(rec.Epoch)).
 			Str("primary", c.opts.NameOf(rec.Primary.UUID)).Int("in_sync", len(rec.InSync)).Msg("map record taken")

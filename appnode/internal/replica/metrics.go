@@ -167,15 +167,17 @@ func (c countedWriter) Write(b []byte) (int, error) {
 const troubleLabel = "trouble"
 
 // removed counts the standbys that a record removes from the set of the one
-// before because this primary has asked for it.
-func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapRecord) {
+// before because this primary has asked for it, and returns them.
+func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapRecord) (standbys []protocol.UUID) {
 	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
-		return
+		return nil
 	}
 	reason := cmp.Or(replica.RemovalLabels[asked.Reason], troubleLabel)
 	for _, u := range before.InSync {
 		if !rec.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()
+			standbys = append(standbys, u)
 		}
 	}
+	return standbys
 }

@@ -122,3 +122,16 @@ func TestOneLineTellsAFailover(t *testing.T) {
 		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover refused") == 1 })
 	})
 }
+
+// The monitor hears both nodes, and the cluster is well again before 10 s are over.
+func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
+	withLogs(t, two(), func(c *cluster, logs *story) {
+		c.startAll()
+		primary, standby := c.roles()
+		c.net.CutBoth(primary, standby)
+		c.timedPut("/v1/kv/k", "v")
+		c.net.HealBoth(primary, standby)
+		c.waitCopies()
+		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its answer is overdue" standby=`+standby, logs.matching(warning))
+	})
+}

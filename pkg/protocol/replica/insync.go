@@ -76,6 +76,12 @@ var RemovalLabels = map[string]string{
 	whyTooSlow:       "slow",
 }
 
+// IsFault reports whether the reason of a removal is a fault that the primary has found, and not a
+// decision of the monitor.
+func IsFault(reason string) bool {
+	return reason != whyNotMember && reason != whyMaintenance && reason != whyLeaving && reason != whyDeclaredDown
+}
+
 // whyRemove returns why a standby must leave the in-sync set, or "".
 func (p *peer) whyRemove(g *Primary, now time.Time) string {
 	switch {
