@@ -31,8 +31,12 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 		switch v := page.NewView(name, m.coordinator.Cluster(), page.Everything()); {
 		case ctx.Err() != nil:
 		case v.Health != page.Well:
+			level := zerolog.WarnLevel
+			if v.Health == page.Failure {
+				level = zerolog.ErrorLevel // "failover refused" is an info if the primary has stopped, or was never heard
+			}
 			// The texts of problems have times in them, so only their number makes a new line.
-			unwell.Event(&log, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
+			unwell.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
 				Strs("problems", v.Problems[:min(len(v.Problems), loggedProblems)]).Msg("the cluster is not well")
 		case unwell.End():
 			log.Info().Str("summary", v.Summary).Msg("the cluster is well")

@@ -20,6 +20,11 @@ type Lasting struct {
 // Event notes that the fault is there, and returns the line to write: an info at first, a warning
 // after [Patience]. It is nil, which writes nothing, if the same reason was logged at that level.
 func (l *Lasting) Event(log *zerolog.Logger, reason string) *zerolog.Event {
+	return l.EventAt(log, zerolog.WarnLevel, reason)
+}
+
+// EventAt is [Lasting.Event] with another level in place of the warning.
+func (l *Lasting) EventAt(log *zerolog.Logger, level zerolog.Level, reason string) *zerolog.Event {
 	if l.since.IsZero() {
 		l.since = time.Now()
 	}
@@ -28,7 +33,7 @@ func (l *Lasting) Event(log *zerolog.Logger, reason string) *zerolog.Event {
 		return nil
 	}
 	if l.logged, l.warned = reason, warn; warn {
-		return log.Warn().Time("since", l.since.UTC())
+		return log.WithLevel(level).Time("since", l.since.UTC())
 	}
 	return log.Info()
 }

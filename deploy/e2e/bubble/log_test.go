@@ -135,3 +135,16 @@ func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
 		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its answer is overdue" standby=`+standby, logs.matching(warning))
 	})
 }
+
+// A monitor that has never heard the primary takes its absence for a part of the cluster's start.
+func TestAnOutageThatLastsIsAnError(t *testing.T) {
+	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *story) {
+		c.startAll()
+		primary := c.names()[0]
+		c.crashMonitor()
+		c.crash(primary)
+		c.startMonitor()
+		time.Sleep(2 * daemon.Patience)
+		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it again`, logs.matching(warning))
+	})
+}
