@@ -94,6 +94,10 @@ func TestReadFile(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "{user}.id", Value: "1"}}, got.Then)
 
+	got, err = readUpdate("-", strings.NewReader("#\n"+`{"a"}=1`))
+	require.NoError(t, err)
+	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: `{"a"}`, Value: "1"}}, got.Then)
+
 	_, err = readUpdate("-", failing{})
 	require.EqualError(t, err, "standard input: broken pipe")
 
