@@ -12,8 +12,12 @@ import (
 // handOffCheck is how often a stopping node checks whether it may exit.
 const handOffCheck = 2 * time.Millisecond
 
-// announceWithin bounds the wait until the monitors have heard that this node stops.
-const announceWithin = 100 * time.Millisecond
+// These bound the wait until the monitors have heard that this node stops. That can take two round
+// trips, because a heartbeat may be under way, and a follower is far away.
+const (
+	announceWithin         = 100 * time.Millisecond
+	followerAnnounceWithin = time.Second
+)
 
 // handOver hands over this node's role when ctx ends, and then stops the other goroutines.
 func (n *node) handOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
@@ -40,8 +44,12 @@ func (n *node) leave(ctx context.Context) {
 	needed := !n.mayExit(began)
 	n.stopping.Store(true)
 	n.heartbeatNow()
+	within := announceWithin
+	if n.opts.Follower {
+		within = followerAnnounceWithin
+	}
 	// A monitor that does not know of the stop warns of a crash.
-	for n.informed.Load() < n.answering.Load() && time.Since(began) < announceWithin && ctx.Err() == nil {
+	for n.informed.Load() < n.answering.Load() && time.Since(began) < within && ctx.Err() == nil {
 		time.Sleep(handOffCheck)
 	}
 	if !needed && n.mayExit(began) {

@@ -15,6 +15,7 @@ import (
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/memnet"
 )
 
 var (
@@ -32,7 +33,7 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *st
 		log, err := daemon.NewLogger(logs, "console", "info")
 		require.NoError(t, err)
 		o.monitor = func(o *monitor.Options) { o.Log = log }
-		o.node = func(_ string, o *appnode.Options) { o.Log = log }
+		o.node = func(name string, o *appnode.Options) { o.Log, o.Follower = log, name == far }
 		t.Cleanup(func() { logs.tell(t) })
 		scenario(newCluster(t, dir, o), logs)
 		require.Empty(t, logs.matching(likeASecret))
@@ -77,6 +78,17 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
+	withLogs(t, two(), func(c *cluster, logs *story) {
+		c.startAll()
+		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond})
+		c.waitFollowing(far)
+		c.stopNode(far)
+		time.Sleep(time.Second)
+		require.Empty(c.t, logs.matching(warning))
+	})
 }
 
 func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
