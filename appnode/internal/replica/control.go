@@ -32,6 +32,9 @@ type control struct {
 	role   sync.WaitGroup        // these goroutines
 	asked  protocol.ChangeInSync // the newest proposal for the in-sync set
 	ticked time.Time             // when the last tick was
+	// removal is the proposal with the smallest set on the version of asked. The registry may accept it
+	// although a newer one has given it up.
+	removal protocol.ChangeInSync
 }
 
 // run works until ctx ends or the replica cannot go on, which is an error.
@@ -127,9 +130,9 @@ func (c *control) decide() []replica.Effect {
 	c.primary.checkRound(core)
 	core.unlock()
 	if taken {
-		for _, u := range c.opts.Metrics.removed(c.asked, before, rec) {
-			if replica.IsFault(c.asked.Reason) { // it may be back before any other line becomes a warning
-				c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.asked.Reason).Msg("standby removed from the in-sync set")
+		for _, u := range c.opts.Metrics.removed(c.removal, before, rec) {
+			if replica.IsFault(c.removal.Reason) { // it may be back before any other line becomes a warning
+				c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.removal.Reason).Msg("standby removed from the in-sync set")
 			}
 		}
 		c.standby.rerouted.Ring()
@@ -184,6 +187,9 @@ func (c *control) propose(change protocol.ChangeInSync) {
 	if change.Version != c.asked.Version || !slices.Equal(change.InSync, c.asked.InSync) { // else it asks again
 		c.opts.Log.Info().Uint64("version", uint64(change.Version)).Int("in_sync", len(change.InSync)).
 			Str("reason", change.Reason).Msg("asking for another in-sync set")
+	}
+	if change.Version != c.removal.Version || len(change.InSync) < len(c.removal.InSync) {
+		c.removal = change
 	}
 	c.asked = change
 	c.opts.Propose(change)

@@ -91,3 +91,14 @@ func TestRemovalsAreCountedByReason(t *testing.T) {
 		})
 	}
 }
+
+func TestARemovalThatWasGivenUpKeepsItsReason(t *testing.T) {
+	c := control{opts: &Options{Propose: func(protocol.ChangeInSync) {}}}
+	for _, version := range []protocol.Version{7, 9} {
+		removal := protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a"}, Reason: "the monitor has declared it down"}
+		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b", "c"}, Reason: "it has caught up"})
+		c.propose(removal)
+		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Reason: "an earlier request is given up"})
+		require.Equal(t, removal, c.removal)
+	}
+}
