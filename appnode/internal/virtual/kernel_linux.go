@@ -65,12 +65,8 @@ func (k *kernel) findLink() error {
 	for i, l := range links {
 		cards[i] = card{name: l.Attrs().Name, ethernet: l.Attrs().EncapType == "ether" && l.Attrs().RawFlags&unix.IFF_NOARP == 0}
 		for _, a := range addresses {
-			ip, _ := netip.AddrFromSlice(a.IP)
-			bits, _ := a.Mask.Size()
-			prefix := netip.PrefixFrom(ip.Unmap(), bits)
-			ours := prefix.Addr() == k.IP && prefix.IsSingleIP() && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
-			if a.LinkIndex == l.Attrs().Index && !ours {
-				cards[i].addresses = append(cards[i].addresses, prefix)
+			if a.LinkIndex == l.Attrs().Index && !k.isOurs(a) {
+				cards[i].addresses = append(cards[i].addresses, prefixOf(a))
 			}
 		}
 	}
@@ -81,6 +77,24 @@ func (k *kernel) findLink() error {
 	return err
 }
 
+func prefixOf(a netlink.Addr) netip.Prefix {
+	ip, _ := netip.AddrFromSlice(a.IP)
+	bits, _ := a.Mask.Size()
+	return netip.PrefixFrom(ip.Unmap(), bits)
+}
+
+// isOurs returns true for the virtual address as a node sets it.
+func (k *kernel) isOurs(a netlink.Addr) bool {
+	return prefixOf(a) == netip.PrefixFrom(k.IP, k.IP.BitLen()) && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
+}
+
+// isForeign returns true if something else has set the address on the interface. A change would
+// shorten its lifetime or remove it.
+func (k *kernel) isForeign() bool {
+	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL) // a list that was interrupted must not stop a renewal
+	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return prefixOf(a).Addr() == k.IP && !k.isOurs(a) })
+}
+
 // entry returns the address without a network, so that it changes no route.
 func (k *kernel) entry() *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: k.IP.AsSlice(), Mask: net.CIDRMask(k.IP.BitLen(), k.IP.BitLen())}}
@@ -88,8 +102,8 @@ func (k *kernel) entry() *netlink.Addr {
 
 // Set implements [Machine].
 func (k *kernel) Set(lifetime time.Duration) error {
-	if k.link == nil {
-		if err := k.findLink(); err != nil {
+	if k.link == nil || k.isForeign() {
+		if err := k.findLink(); err != nil { // it also refuses a foreign address
 			return err
 		}
 	}
@@ -111,8 +125,8 @@ func (k *kernel) Set(lifetime time.Duration) error {
 
 // Remove implements [Machine].
 func (k *kernel) Remove() error {
-	if k.link == nil {
-		return nil // it expires, if it is there
+	if k.link == nil || k.isForeign() {
+		return nil // the node's own expires, if it is there
 	}
 	err := netlink.AddrDel(k.link, k.entry())
 	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
