@@ -39,7 +39,8 @@ func openTab(t *testing.T, url string) *tab {
 	}
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.IgnoreCertErrors,
-		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
+		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("force-prefers-reduced-motion", true)) // without a GPU, animations take much processor time
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
 	}
@@ -101,13 +102,21 @@ func (b *tab) await(selector, text string) {
 	}
 }
 
-// click clicks a button. Its label is what a screen reader says, or else its text.
+// click clicks a button, once it is enabled and nothing covers it. Its label is what a screen reader says, or
+// else its text. A script does that in one call: the browser's own search and mouse take much longer.
 func (b *tab) click(label string) {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, soon)
-	defer cancel()
-	button := fmt.Sprintf("//button[not(@hidden) and (@aria-label=%[1]q or not(@aria-label) and normalize-space()=%[1]q)]", label)
-	require.NoError(b.t, chromedp.Do(ctx, chromedp.Click(chromedp.Search(button))), label)
+	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled")].some(e => {
+		if ((e.ariaLabel ?? e.textContent.trim()) !== %q || !e.checkVisibility()) return false;
+		e.scrollIntoView({ block: "nearest", inline: "nearest" });
+		const { x, y, width, height } = e.getBoundingClientRect();
+		return e.contains(document.elementFromPoint(x + width / 2, y + height / 2)) && !e.click();
+	})`, label)
+	for end := time.Now().Add(soon); !run[bool](b, script); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			require.FailNow(b.t, "the page has no button "+label, "the page:\n%s", b.text("body"))
+		}
+	}
 }
 
 // reported returns the errors of the browser, such as breaches of the page's own policy.

@@ -31,7 +31,9 @@ func (b *tab) openKey(key string) {
 func (b *tab) drop(file []byte) {
 	b.t.Helper()
 	run[bool](b, fmt.Sprintf(`(dataTransfer => {
-		dataTransfer.items.add(new File([Uint8Array.from(atob(%q), c => c.charCodeAt(0))], "f.txt"));
+		const text = atob(%q), bytes = new Uint8Array(text.length);
+		for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i);
+		dataTransfer.items.add(new File([bytes], "f.txt"));
 		document.querySelector("#answer").textContent = "";
 		return document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true, cancelable: true }));
 	})(new DataTransfer())`, base64.StdEncoding.EncodeToString(file)))
@@ -111,8 +113,8 @@ func (p dataPage) changesAreNotOverwrittenUnseen() {
 
 func (p dataPage) oddKeysAreHarmless() {
 	const html = "<img src=x onerror=alert(1)>/../?#%"
-	p.fill("#data-prefix", "<")
 	p.set(html, "", html)
+	p.fill("#data-prefix", "<")
 	p.openKey(html)
 	require.Equal(p.t, html, p.text("#key-value"))
 	require.Zero(p.t, run[int](p.tab, "document.querySelectorAll('#data img').length"))
@@ -122,8 +124,8 @@ func (p dataPage) oddKeysAreHarmless() {
 	p.await("#key-earlier", html)
 	require.Equal(p.t, "é\n", p.stored(html))
 
-	p.fill("#data-prefix", "base64:_w")
 	p.set("\xff\x00/", "", "\x00\xfe")
+	p.fill("#data-prefix", "base64:_w")
 	p.openKey("base64:_wAv")
 	require.Equal(p.t, "00 fe", p.text("#key-value"))
 	p.click("Change")
@@ -136,17 +138,20 @@ func (p dataPage) oddKeysAreHarmless() {
 }
 
 func (p dataPage) listsHavePages() {
-	for i := range 4 {
-		p.set(fmt.Sprint("large/", i), "", strings.Repeat("x", kv.MaxValue))
+	keys := `{"long/z": "` + strings.Repeat("x", 64<<10+1) + `"`
+	for i := range 20 {
+		keys += fmt.Sprintf(`, "long/%d": ""`, i)
 	}
-	p.fill("#data-prefix", "large/")
+	status, answer := p.s.call(soon, http.MethodPatch, p.s.Monitor()+"/v1/state", keys+"}")
+	require.Equal(p.t, http.StatusOK, status, answer)
+	p.fill("#data-prefix", "long/")
 	p.await("#data-count", "1 more")
 	p.click("Next keys")
-	p.openKey("large/3")
-	p.await("#key-facts", "1,572,864 bytes")
+	p.openKey("long/z")
+	p.await("#key-facts", "65,537 bytes")
 	p.await("#key-whole", "This is the beginning")
 	p.click("Previous keys")
-	p.await("#data-keys", "large/0")
+	p.await("#data-keys", "long/0")
 	p.click("Close")
 }
 

@@ -76,43 +76,41 @@ func TestThePageOfALostMonitor(t *testing.T) {
 func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	s := tellAlone(t, encrypted, func(_ *story, o *cluster.Options) { o.Monitors = 3 })
 	require.NoError(t, s.CreateMap(t.Context(), "orders"))
-	login := func(at, user string, right ...string) *tab {
+	b := openTab(t, "about:blank") // one for all users: each logs in at another process
+	login := func(at, user string, right ...string) {
 		t.Helper()
 		o := s.client(append([]string{"-add-user", user, "-can"}, right...)...)
 		require.Zero(t, o.code, o.stderr)
-		b := openTab(t, strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
+		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
 		b.await("#summary", "no acknowledged write would be lost")
-		return b
 	}
-	buttons := func(b *tab) int { return run[int](b, "document.querySelectorAll('td button').length") }
+	buttons := func() int { return run[int](b, "document.querySelectorAll('td button').length") }
 
-	one := login(s.Node("app1"), "dan", "write", "-map", "orders")
-	require.Equal(t, 1, run[int](one, "document.querySelectorAll('#maps tbody tr').length"))
-	require.Contains(t, one.text("#maps"), "orders")
-	require.Empty(t, one.text("#nodes")+one.text("#history")+one.text("#numbers"))
-	require.Zero(t, buttons(one))
+	login(s.Node("app1"), "dan", "write", "-map", "orders")
+	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
+	require.Contains(t, b.text("#maps"), "orders")
+	require.Empty(t, b.text("#nodes")+b.text("#history")+b.text("#numbers"))
+	require.Zero(t, buttons())
 
-	one.await("#data", "This map has no keys.")
-	one.drop([]byte("a=1\n"))
-	one.click("Set 1 key")
-	one.await("#data-keys", "a\n1")
+	b.await("#data", "This map has no keys.")
+	b.drop([]byte("a=1\n"))
+	b.click("Set 1 key")
+	b.await("#data-keys", "a\n1")
 
-	reader := login(s.Monitors()[1], "eve", "read")
-	reader.await("#history", "joined at")
-	require.Contains(t, reader.text("#nodes"), "app2")
-	require.Zero(t, buttons(reader))
-	reader.openKey("name")
-	reader.await("#key-value", "Robin Sample")
-	require.Empty(t, reader.text("#data-writes")+reader.text("#key-writes"))
-	reader.drop([]byte("a=1\n"))
-	reader.await("#answer", "you may not write to this map")
+	login(s.Monitors()[1], "eve", "read")
+	b.await("#history", "joined at")
+	require.Contains(t, b.text("#nodes"), "app2")
+	require.Zero(t, buttons())
+	b.openKey("name")
+	b.await("#key-value", "Robin Sample")
+	require.Empty(t, b.text("#data-writes")+b.text("#key-writes"))
+	b.drop([]byte("a=1\n"))
+	b.await("#answer", "you may not write to this map")
 
-	admin := login(s.Node("app2"), "ann", "admin")
-	admin.click("Switch over map default")
-	admin.click("Change the primary")
-	admin.await("#answer", "app2 took over map default from app1 in epoch 2")
-	admin.await("#changes", "switchover from app1 to app2 complete (operator, by ann)")
-	for _, b := range []*tab{one, reader, admin} {
-		require.Empty(t, b.reported())
-	}
+	login(s.Node("app2"), "ann", "admin")
+	b.click("Switch over map default")
+	b.click("Change the primary")
+	b.await("#answer", "app2 took over map default from app1 in epoch 2")
+	b.await("#changes", "switchover from app1 to app2 complete (operator, by ann)")
+	require.Empty(t, b.reported())
 }

@@ -70,6 +70,16 @@ func TestTheListHasPages(t *testing.T) {
 	}
 }
 
+func TestAListOfLargeValuesEndsEarly(t *testing.T) {
+	m := fakemap.New("app2")
+	for i := range 4 {
+		do(t, m, put(fmt.Sprint(i), strings.Repeat("x", kv.MaxValue)))
+	}
+	d := dataOf(t, m, "prefix=")
+	require.Len(t, d.Rows, 3)
+	require.Equal(t, 1, d.More)
+}
+
 func TestValuesAreCut(t *testing.T) {
 	for _, c := range []struct {
 		value, text string

@@ -6,6 +6,7 @@ import { oneLine, preview } from "./values.js";
 
 const every = 500; // ms, between two reads
 const patience = 15_000; // ms: a read may wait for a primary
+const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
@@ -127,7 +128,7 @@ export class Data {
         text(value, preview(row));
         text(revision, row.revision);
         attribute(button, "aria-current", String(key === this.#asked.key));
-        if (BigInt(row.revision) <= seen) return;
+        if (BigInt(row.revision) <= seen || calm.matches) return;
         seen = BigInt(row.revision);
         button.animate({ backgroundColor: ["color-mix(in srgb, Highlight 30%, transparent)", "transparent"] }, 1500);
       },
