@@ -9,6 +9,7 @@ import http.client
 import itertools
 import json
 import os
+import pathlib
 import sys
 import time
 import urllib.error
@@ -30,16 +31,20 @@ def events(stream):
         fields = {}
 
 
-def follow(servers, prefix):
+def follow(servers, prefix, password_file=None):
     """Yields all settings, at first and after each write. It never yields half of a write.
 
     The stream goes on through a failover. If its server fails, the next one continues after the last id.
+    With a password it uses TLS. Then the variable SSL_CERT_FILE names the cluster's certificate.
     """
     settings, since = {}, None
     for server in itertools.cycle(servers):
         query = urllib.parse.urlencode({"prefix": prefix, **({"since": since} if since else {})})
         try:
-            with urllib.request.urlopen(f"http://{server}/v1/watch?{query}", timeout=SILENCE) as stream:
+            request = urllib.request.Request(f"{'https' if password_file else 'http'}://{server}/v1/watch?{query}")
+            if password_file:  # read each time: it may have been replaced
+                request.add_header("Authorization", "Bearer " + password_file.read_text().strip())
+            with urllib.request.urlopen(request, timeout=SILENCE) as stream:
                 for revision, name, data in events(stream):
                     if name == b"error":
                         raise ConnectionError(data["detail"])  # the next request tells what to do
@@ -67,9 +72,10 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--servers", default="127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", help="monitors or nodes")
     parser.add_argument("--prefix", default="config/")
+    parser.add_argument("--password-file", type=pathlib.Path, help="of a user, for a cluster with encryption")
     parser.add_argument("file")
     args = parser.parse_args()
-    for settings in follow(args.servers.split(","), args.prefix):
+    for settings in follow(args.servers.split(","), args.prefix, args.password_file):
         text = json.dumps(settings, sort_keys=True)
         with open(args.file + ".new", "w", encoding="utf-8") as new:
             print(text, file=new, flush=True)
