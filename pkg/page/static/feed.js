@@ -71,5 +71,5 @@ export async function get(path, timeout, options) {
     return {};
   });
   if (answer.ok) return body;
-  throw Object.assign(new Error(body.detail ?? `the answer has status ${answer.status}`), { answered: body.code !== "outcome_unknown", code: body.code });
+  throw Object.assign(new Error(body.detail ?? `the answer has status ${answer.status}`), { answered: !["outcome_unknown", "lease_not_found"].includes(body.code), code: body.code });
 }
