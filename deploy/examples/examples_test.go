@@ -178,9 +178,10 @@ func queue(t *testing.T, s *scene) func(*testing.T) {
 	require.ErrorContains(t, dying.cmd.Wait(), "killed")
 	var workers [2]*program
 	for i := range workers {
-		workers[i] = s.start(t, "queue", "sh", "-c", `read -r job; [ "$job" != bad ] && printf %s "$job!"`)
+		workers[i] = s.start(t, "queue", "sh", "-c", `read -r job; [ "$job" = endless ] && exec yes; [ "$job" != bad ] && printf %s "$job!"`)
 	}
 	require.NoError(t, add(t.Context(), "bad", "bad"))
+	require.NoError(t, add(t.Context(), "endless", "endless"))
 	end := repeat(t, func(ctx context.Context, i int) error { return add(ctx, strconv.Itoa(i), strconv.Itoa(i)) })
 	await(t, "a job is done", func() bool { return len(s.list(t, "done/")) > 0 })
 	return func(t *testing.T) {
@@ -189,9 +190,9 @@ func queue(t *testing.T, s *scene) func(*testing.T) {
 			done[fmt.Sprint("done/", i+1)] = fmt.Sprint(i+1, "!")
 		}
 		results := func() int { return len(workers[0].lines()) + len(workers[1].lines()) }
-		await(t, "all jobs have a result", func() bool { return len(s.list(t, "jobs/")) == 0 && results() > len(done) })
-		require.Equal(t, len(done)+1, results())
-		require.Equal(t, map[string]string{"fail/bad": "bad"}, s.list(t, "fail/"))
+		await(t, "all jobs have a result", func() bool { return len(s.list(t, "jobs/")) == 0 && results() > len(done)+1 })
+		require.Equal(t, len(done)+2, results())
+		require.Equal(t, map[string]string{"fail/bad": "bad", "fail/endless": "endless"}, s.list(t, "fail/"))
 		state, err := s.store.State(t.Context())
 		require.NoError(t, err)
 		require.Subset(t, state, done)

@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -15,10 +16,16 @@ import (
 	u "understudy.example/pkg/understudy"
 )
 
-const (
-	keepResults = 24 * time.Hour
-	maxResult   = 1 << 20 // bytes
-)
+const keepResults = 24 * time.Hour
+
+type bounded []byte // the output of a job
+
+func (b *bounded) Write(p []byte) (int, error) {
+	if *b = append(*b, p...); len(*b) > 1<<20 {
+		return 0, errors.New("the output has more than 1 MiB")
+	}
+	return len(p), nil
+}
 
 func main() {
 	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
@@ -33,8 +40,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(2)
 	}
-	w := worker{c, *limit, flag.Args()}
-	for ; ; time.Sleep(250 * time.Millisecond) {
+	for w := (worker{c, *limit, flag.Args()}); ; time.Sleep(250 * time.Millisecond) {
 		if err := w.pass(context.Background()); err != nil {
 			fmt.Fprintln(os.Stderr, err) // no job is lost: its claim ends, and it is run again
 		}
@@ -75,15 +81,10 @@ func (w worker) try(ctx context.Context, job u.Entry) error {
 		// A pause of the cluster took the job's time. It must not fail for that.
 		return w.store.Delete(ctx, claim, u.IfRevision(claimed.Revision))
 	}
-
 	cmd := exec.CommandContext(running, w.command[0], w.command[1:]...)
-	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(job.Value), os.Stderr, time.Second
-	output, err := cmd.Output()
-	result := "done/" + id
-	if err == nil && len(output) > maxResult {
-		err = fmt.Errorf("the output has more than %d bytes", maxResult)
-	}
-	if err != nil {
+	result, output := "done/"+id, bounded{}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(job.Value), &output, os.Stderr, time.Second
+	if err := cmd.Run(); err != nil {
 		fmt.Fprintln(os.Stderr, job.Key, err)
 		result, output = "fail/"+id, job.Value
 	}
