@@ -47,10 +47,16 @@ func (o observed) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 
 func (o observed) ended(ctx context.Context, began time.Time, err error) {
 	took, failed := time.Since(began), uint64(0)
-	if err != nil && unavailable(err) && (took >= patience || !errors.Is(ctx.Err(), context.Canceled)) {
+	if err != nil && unavailable(err) && !withdrawn(ctx, began, took) {
 		failed = 1
 	}
 	o.add(failed, took)
+}
+
+// withdrawn returns true if the client gave the cluster no time to answer.
+func withdrawn(ctx context.Context, began time.Time, took time.Duration) bool {
+	deadline, has := ctx.Deadline()
+	return has && !deadline.After(began) || took < patience && errors.Is(ctx.Err(), context.Canceled)
 }
 
 // unavailable tells an error of the cluster from the refusal of a request that is wrong.

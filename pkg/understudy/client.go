@@ -20,7 +20,6 @@ import (
 	"understudy.example/pkg/reroute"
 	"understudy.example/pkg/rpc"
 	"understudy.example/pkg/secure"
-	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -149,7 +148,7 @@ func (c *connection) client(id protocol.MapID) *Client {
 		return m
 	}
 	m := &Client{connection: c, id: id, failover: c.reach(c.ctx, id)}
-	m.requests = tally.Observed(m.failover, c.waited.add)
+	m.requests = c.observed(id, m.failover)
 	c.clients[id] = m
 	return m
 }
@@ -158,7 +157,7 @@ func (c *connection) client(id protocol.MapID) *Client {
 // Each request must name that map. The service has connections of its own, until end is called.
 func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	ctx, end := context.WithCancel(c.ctx)
-	return tally.Observed(c.reach(ctx, id), c.waited.add), end
+	return c.observed(id, c.reach(ctx, id)), end
 }
 
 // reach follows the primary of a map until ctx ends.

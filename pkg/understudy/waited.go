@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
@@ -28,6 +30,19 @@ type waited struct {
 
 	mu   sync.Mutex // guards seen
 	seen wire.Waited
+}
+
+// observed counts the requests to a map. A wrong password, a missing right and a dropped map are no
+// failures of the cluster, although their requests find no primary.
+func (c *connection) observed(id protocol.MapID, s kv.Service) kv.Service {
+	return tally.Observed(s, func(failed uint64, took time.Duration) {
+		if failed > 0 {
+			if view, _ := c.views.of(id); view.Refused != "" {
+				return
+			}
+		}
+		c.waited.add(failed, took)
+	})
 }
 
 // add counts a request.

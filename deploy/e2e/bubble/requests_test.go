@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/tally"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/wire"
 )
 
 // counted returns the requests on the page of a process, once all reports have arrived.
@@ -94,5 +96,38 @@ func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
 		c.start(primary)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.counted(monitorAddress).Text())
+	})
+}
+
+// A request that could not succeed in any cluster says nothing of this one.
+func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
+	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+		ctx := t.Context()
+		c.createMap("orders")
+		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: c.monitorAddresses(), Dial: c.net.Host("shop").Dial, User: "ann", Password: ann.password, CAFile: c.caFile(),
+		})
+		require.NoError(t, err)
+		defer lib.Close()
+		orders, err := lib.Map(ctx, "orders")
+		require.NoError(t, err)
+		refused := func(what string, err error) {
+			t.Helper()
+			require.Error(t, err, what)
+			require.Zero(t, c.counted(monitorAddress).Failed, what)
+		}
+		_, err = lib.Get(ctx, "k")
+		refused("no right for the map", err)
+		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
+		refused("a condition", err)
+		over, cancel := context.WithTimeout(ctx, -time.Second)
+		defer cancel()
+		_, err = orders.Put(over, "k", nil)
+		refused("a deadline in the past", err)
+		c.dropMap("orders")
+		time.Sleep(time.Second)
+		_, err = orders.Get(ctx, "k")
+		refused("a dropped map", err)
 	})
 }
