@@ -214,10 +214,15 @@ func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.M
 
 // Close ends this client, and those of all other maps. A request in flight returns with [ErrClosed], and a write that may
 // have been applied with [ErrOutcomeUnknown]. Nothing is left of the client when Close
-// returns.
+// returns. If a request has just failed, Close takes up to 250 ms to report that to a monitor.
 func (c *Client) Close() {
+	seen, monitor := c.waited.take(), c.views.followed() // first: the requests that Close ends have not failed
+	open := c.ctx.Err() == nil
 	c.cancel()
 	c.running.Wait()
+	if open && seen.Failed > 0 && monitor != "" {
+		c.post(context.Background(), lastReport, monitor, seen)
+	}
 	c.http.CloseIdleConnections()
 }
 

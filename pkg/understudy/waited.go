@@ -21,6 +21,8 @@ const (
 	// reportAfter lets the other requests end that have waited for the same primary.
 	reportAfter = 100 * time.Millisecond
 	reportPause = time.Second
+	// lastReport bounds the report of [Client.Close].
+	lastReport = 250 * time.Millisecond
 )
 
 // waited has the failed and slow requests that no monitor knows of yet. Without it, the cluster's page
@@ -65,7 +67,7 @@ func (w *waited) take() wire.Waited {
 }
 
 // report tells the monitor that this client follows, until ctx ends. While there is none, the counts
-// are kept. A report is not repeated: it could count twice, and version 0.1.0 refuses it.
+// are kept.
 func (c *connection) report(ctx context.Context) {
 	for {
 		select {
@@ -77,10 +79,15 @@ func (c *connection) report(ctx context.Context) {
 		if monitor := c.views.followed(); monitor == "" {
 			c.waited.news.Ring()
 		} else if seen := c.waited.take(); seen != (wire.Waited{}) {
-			quick, cancel := context.WithTimeout(ctx, answerTimeout)
-			_ = web.Call(quick, c.http, http.MethodPost, monitor, wire.PathWaited, seen, new(wire.Waited))
-			cancel()
+			c.post(ctx, answerTimeout, monitor, seen)
 		}
 		_ = wake.Sleep(ctx, reportPause)
 	}
+}
+
+// post sends a report. It is not repeated: it could count twice, and version 0.1.0 refuses it.
+func (c *connection) post(ctx context.Context, within time.Duration, monitor string, seen wire.Waited) {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathWaited, seen, new(wire.Waited))
 }

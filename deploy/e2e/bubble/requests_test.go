@@ -131,3 +131,19 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 		refused("a dropped map", err)
 	})
 }
+
+// A program often ends because its request has failed. So does the command-line client.
+func TestTheFailureOfAProgramThatEndsCounts(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+		_, standby := c.roles()
+		c.crash(standby)
+		time.Sleep(time.Second)
+		lib := c.library()
+		_, err := lib.Put(t.Context(), "k", nil)
+		lib.Close()
+		require.Error(t, err)
+		require.EqualValues(t, 1, c.counted(monitorAddress).Failed)
+		c.start(standby)
+	})
+}
