@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -13,14 +14,24 @@ import (
 // primaryOnPage is where the page names the primary of the first map.
 const primaryOnPage = "#maps tbody td:nth-child(2)"
 
+// stopwatch measures in the page, from the click that confirms an order until an element has a text. The
+// time that the test takes to find the button and to read the page is not the page's.
+const stopwatch = `document.getElementById("order-go").addEventListener("click", (click) => {
+	new MutationObserver((_, observer) => {
+		if (!document.querySelector(%q).textContent.includes(%q)) return;
+		window.took = performance.now() - click.timeStamp;
+		observer.disconnect();
+	}).observe(document.body, {subtree: true, childList: true, characterData: true});
+}, {once: true}), window.took = "not measured", true`
+
 // The primary is killed by the page, which shows the next one within a second. On a busy machine that
-// may need another try.
+// may need more tries.
 func TestAKillByThePage(t *testing.T) {
 	s := tellAlone(t)
 	b := openTab(t, s.Monitor())
 	require.Zero(t, s.client("-put", "a=1").code)
 	quickest := time.Hour
-	for range 3 {
+	for range 6 {
 		b.await("#health", "All is well")
 		before, next := s.mapView().Primary, "app1"
 		if before == next {
@@ -29,10 +40,10 @@ func TestAKillByThePage(t *testing.T) {
 		b.await(primaryOnPage, before)
 		b.click("Kill: " + before)
 		b.await("#order-text", next+" would take over map default, and no acknowledged write would be lost.")
-		began := time.Now()
+		run[bool](b, fmt.Sprintf(stopwatch, primaryOnPage, next))
 		b.click("Kill " + before)
 		b.await(primaryOnPage, next)
-		quickest = min(quickest, time.Since(began))
+		quickest = min(quickest, time.Duration(run[float64](b, "window.took")*float64(time.Millisecond)))
 		b.await("#summary", next+" serves map default, but no failover is possible for it now.")
 		b.await("#changes", "until declared down")
 		b.await("#recent", "Failover: "+next+" took over map default in")
