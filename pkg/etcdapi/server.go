@@ -97,7 +97,7 @@ func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
 }
 
 // serveApart serves a connection to a virtual address until it ends. Before the address moves, the
-// client is told to make its next calls on a new connection. Package grpc does that only for a whole
+// client then makes its next calls on a new connection. Package grpc does that only for a whole
 // server, so the connection has its own.
 func (a *API) serveApart(c *connection) {
 	server, one := a.newServer(), newConns()

@@ -52,7 +52,7 @@ type Options struct {
 	Closed func(protocol.MapID) bool
 	// Observe is told of each request that was answered. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
-	// Overloaded is told of each request that is refused because too many are under way. It may be nil.
+	// Overloaded is called for each request that is refused because too many are under way. It may be nil.
 	Overloaded func()
 	Log        zerolog.Logger
 }

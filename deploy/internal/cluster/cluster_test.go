@@ -290,7 +290,7 @@ func TestLinesOfJSONAreKeptForPeople(t *testing.T) {
 	_, err := l.Write([]byte(line + "\npanic: no JSON\n"))
 	require.NoError(t, err)
 	require.Equal(t, []string{"m1 " + line, "m1 panic: no JSON"}, told)
-	require.Equal(t, "03:04:05.678 INF node is back subject=app1\npanic: no JSON\n", file.String())
+	require.Equal(t, "2026-01-02T03:04:05.678Z INF node is back subject=app1\npanic: no JSON\n", file.String())
 }
 
 type safeBuffer struct {
