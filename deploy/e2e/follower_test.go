@@ -62,6 +62,7 @@ func TestAFollowerFarAway(t *testing.T) {
 	for _, other := range append(g.Members, "m1") {
 		s.net.Both(far, other, farLink)
 	}
+	require.NoError(t, s.Flags(far, "-fsync", "none")) // here it shares the disk with the others
 	s.becomeFollower(far)
 	require.Less(t, percentile(s.writeTimes(50), 10), 2*farLink.Delay, "writes do not cross the link")
 
