@@ -67,8 +67,8 @@ func TestOneClientTakesHalfOfTheBudget(t *testing.T) {
 					got <- err.Error()
 					return
 				}
-				got <- client
 				m.GiveBack()
+				got <- client
 			}()
 			synctest.Wait()
 		}
