@@ -33,10 +33,10 @@ type pace struct {
 	frameBytes    int           // bounds the records of one frame, except for the first
 }
 
-// paceOf returns the pace of a standby. A follower keeps only whole frames, so on a slow link it
-// advances further with small ones.
+// paceOf returns the pace of a standby. The link may be slow if a follower is at either end. A standby
+// keeps only whole frames, so it advances further there with small ones.
 func paceOf(rec protocol.MapRecord, u protocol.UUID) pace {
-	if rec.IsFollower(u) {
+	if rec.IsFollower(u) || rec.IsFollower(rec.Primary.UUID) {
 		return pace{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
 	}
 	return pace{silence, sendTimeout, sendBytes}

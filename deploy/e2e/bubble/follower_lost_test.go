@@ -3,6 +3,7 @@ package bubble
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -37,6 +38,22 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 		c.waitInSync("app1", "app2")
 		load.stop()
 		c.finish()
+	})
+}
+
+// The link is the slowest that docs/operations.md allows.
+func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		large := strings.Repeat("x", 600_000) // more than a connection holds
+		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.forceFailover(far)
+		require.Equal(t, http.StatusNoContent, c.http.put(address(far), "back", large).status)
+		c.start("app1")
+		c.waitInSync("app1")
+		require.Len(t, c.staleAt("app1", "/v1/kv/back").body, len(large))
 	})
 }
 
