@@ -129,6 +129,23 @@ func TestAWatchAtTheOwnReplica(t *testing.T) {
 	})
 }
 
+// A follower may be hours behind. It would use up the hold, and leave no time to ask the primary.
+func TestAWatchThatTheOwnReplicaHasNotReached(t *testing.T) {
+	play(t, atNode("a"), func(t *testing.T, s *scene) {
+		s.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
+			<-ctx.Done()
+			return nil, problem.RetryLater(problem.Overloaded, "it is behind")
+		}
+		s.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return &feed{}, nil }
+		s.names("b")
+		began := time.Now()
+		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		require.NoError(t, err)
+		w.Close()
+		require.Equal(t, nearWait, time.Since(began))
+	})
+}
+
 // The own replica may drop changes that a slow watch has not read yet. The primary may still
 // have them.
 func TestAWatchThatIsTooSlowForTheOwnReplica(t *testing.T) {

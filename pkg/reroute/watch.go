@@ -43,7 +43,9 @@ func (w *watch) connect(ctx context.Context) (err error) {
 	defer cancel()
 	if own := w.client.options.Own; own != nil && w.vain == 0 {
 		w.own = true
-		if w.source, err = own.Watch(held, &w.request); err == nil || w.final(err) {
+		near, cancel := context.WithTimeout(held, nearWait) // it may be far behind
+		defer cancel()
+		if w.source, err = own.Watch(near, &w.request); err == nil || w.final(err) {
 			return err
 		}
 	}
