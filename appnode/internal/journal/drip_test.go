@@ -78,7 +78,7 @@ func TestLittleOfASnapshotWaitsForTheDiskOrIsInMemory(t *testing.T) {
 	p := j.Last()
 	install := func() error {
 		in, out := io.Pipe()
-		go func() { out.CloseWithError(j.StreamSnapshot(out, meta(p), pour(someMiB))) }()
+		go func() { out.CloseWithError(j.StreamSnapshot(out, 0, meta(p), pour(someMiB))) }()
 		_, err := j.InstallSnapshot(in, accept)
 		return err
 	}

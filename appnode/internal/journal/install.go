@@ -65,12 +65,12 @@ func (o *Options) copySnapshot(temp string, generation uint64, r io.Reader, read
 // skipper drops the first bytes that are written to it, and passes on the rest.
 type skipper struct {
 	w    io.Writer
-	skip int
+	skip uint64
 }
 
 func (s *skipper) Write(p []byte) (int, error) {
-	drop := min(s.skip, len(p))
-	s.skip -= drop
+	drop := int(min(s.skip, uint64(len(p))))
+	s.skip -= uint64(drop)
 	if drop == len(p) {
 		return len(p), nil
 	}

@@ -98,11 +98,11 @@ func (j *Journal) complete(m Meta) (Meta, error) {
 // StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads,
 // without creating a file. write writes the map's state at m.Position, which must be a
 // record of this journal or the position of its snapshot. The journal sets
-// m.Boundaries.
-func (j *Journal) StreamSnapshot(w io.Writer, m Meta, write func(io.Writer) error) error {
+// m.Boundaries. The first skip bytes are left out: the reader has them already.
+func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
 	m, err := j.complete(m)
 	if err == nil {
-		err = encodeSnapshot(w, 0, m, write)
+		err = encodeSnapshot(&skipper{w: w, skip: skip}, 0, m, write)
 	}
 	if err != nil {
 		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)

@@ -27,7 +27,7 @@ func streamed(t testing.TB) []byte {
 	write(t, j, 1, 5)
 	write(t, j, 2, 2)
 	var b bytes.Buffer
-	require.NoError(t, j.StreamSnapshot(&b, meta(j.Last()), writeState(j.Last())))
+	require.NoError(t, j.StreamSnapshot(&b, 0, meta(j.Last()), writeState(j.Last())))
 	return b.Bytes()
 }
 
@@ -66,8 +66,8 @@ func TestSnapshotsThatDoNotFitTheJournalAreRefused(t *testing.T) {
 	m := meta(j.Last())
 	m.Map = 1
 	require.ErrorContains(t, j.WriteSnapshot(m, writeState(p)), "of map 1")
-	require.ErrorContains(t, j.StreamSnapshot(io.Discard, m, writeState(p)), "of map 1")
-	require.Error(t, j.StreamSnapshot(io.Discard, meta(protocol.Position{}), writeState(p)))
+	require.ErrorContains(t, j.StreamSnapshot(io.Discard, 0, m, writeState(p)), "of map 1")
+	require.Error(t, j.StreamSnapshot(io.Discard, 0, meta(protocol.Position{}), writeState(p)))
 	require.Equal(t, p, snapshotOf(t, j))
 }
 

@@ -126,7 +126,7 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 						return err
 					}
 				}
-				require.NoError(t, a.journal.StreamSnapshot(&snapshot, meta, encode))
+				require.NoError(t, a.journal.StreamSnapshot(&snapshot, 0, meta, encode))
 				require.ErrorContains(t, apart(func() error { return b.replica.records.install(&snapshot) }), name)
 				r.sameState(a, b)
 				require.Equal(t, "new", b.has("k"))

@@ -34,8 +34,8 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	w.Header().Set("Connection", "close") // its deadlines stay with it
 	w.Header().Set(headerTransfer, h.id)
 	done := s.opts.Metrics.send()
-	rest := &skipping{w: countedWriter{patient{w}, s.opts.Metrics.sentBytes}, skip: offset}
-	err = s.opts.Journal.StreamSnapshot(until{req.Context(), rest}, s.meta(state), state.EncodeTo)
+	encode := func(w io.Writer) error { return state.EncodeTo(until{req.Context(), w}) }
+	err = s.opts.Journal.StreamSnapshot(countedWriter{patient{w}, s.opts.Metrics.sentBytes}, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
 		// The standby sees a snapshot without its end and asks again.
@@ -57,22 +57,6 @@ func (s *snapshots) transferOf(req *http.Request) (h *hold, state *store.View, o
 		return nil, nil, 0, problem.Errorf(problem.NotFound, "%s does not keep that snapshot any more", s.opts.Name)
 	}
 	return h, state, offset, nil
-}
-
-// skipping drops the first bytes that are written to it.
-type skipping struct {
-	w    io.Writer
-	skip uint64
-}
-
-// Write implements [io.Writer].
-func (s *skipping) Write(p []byte) (int, error) {
-	drop := int(min(s.skip, uint64(len(p))))
-	if s.skip -= uint64(drop); drop == len(p) {
-		return drop, nil
-	}
-	n, err := s.w.Write(p[drop:])
-	return drop + n, err
 }
 
 // snapshotPatience is how long a standby may take no byte of a snapshot: its disk may stall
