@@ -86,6 +86,9 @@ type history struct {
 	log   []change    // all of them
 	lost  kv.Revision // where a fork or a restore has ended all watches
 	asked kv.Revision // the last compaction of a client
+
+	kept     *View // as for the transfer of a snapshot, which encodes it again after a break
+	keptText []byte
 }
 
 type moment struct {
@@ -346,7 +349,10 @@ func (h *history) remember() {
 
 // replicate compares the replicas, and puts one from a snapshot in the place of the second.
 func (h *history) replicate() {
-	text := encode(h, h.m.View())
+	require.True(h, h.kept == nil || bytes.Equal(h.keptText, encode(h, h.kept)), "an earlier state has other bytes now")
+	h.kept = h.m.View()
+	text := encode(h, h.kept)
+	h.keptText = text
 	require.True(h, bytes.Equal(text, encode(h, h.other.View())), "the other replica differs")
 	third, err := DecodeMap(bytes.NewReader(text))
 	require.NoError(h, err)
