@@ -13,12 +13,10 @@ func levelMutants() []mutant.Mutant {
 		mutant.One("all nodes know the level", "registry/level.go", "known = min(known, n.Program.Level)", "_ = n"),
 		mutant.One("the level never falls", "registry/level.go", "max(g.Level, known)", "known"),
 		mutant.One("an older program is refused", "level.go", "p.Level >= cluster", "true"),
-		mutant.One("followers need their level", "registry/follower.go", "g.Level < protocol.FollowerLevel", "false"),
-		mutant.One("followers are no members", "registry/follower.go", "r.Members = members", "_ = members"),
 	}
 }
 
 // TestLevelMutants requires that the tests of feature levels find every mutant.
 func TestLevelMutants(t *testing.T) {
-	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level|Follower"}, nil)
+	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
 }

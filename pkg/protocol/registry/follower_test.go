@@ -43,6 +43,13 @@ func TestAFollowerNeverGetsInSync(t *testing.T) {
 	require.Equal(t, r.Version, c.Version(), "its restart ends no request")
 }
 
+func TestNoMapIsBornAtAFollower(t *testing.T) {
+	c := readyForFollowers(t)
+	c.Does(asFollower("F", 1))
+	f := protocol.ReplicaBoot{UUID: "F", Boot: c.Reg.Nodes["F"].Boot}
+	c.Refuses(problem.TooFewCopies, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaBoot{f}}})
+}
+
 func TestAMemberThatBecomesAFollowerLeaves(t *testing.T) {
 	c := readyForFollowers(t)
 	c.Does(registrytest.Members(c.Version(), "A", "B"))

@@ -1,0 +1,34 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// followerMutants lists the rules for followers.
+func followerMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("followers need their level", "registry/follower.go", "g.Level < protocol.FollowerLevel", "false"),
+		mutant.One("followers are limited", "registry/follower.go", "len(others) >= protocol.MaxFollowers", "len(others) > protocol.MaxFollowers"),
+		mutant.One("a removed node does not follow", "registry/follower.go", "n.Follower && !n.Removed", "n.Follower"),
+		mutant.One("followers are no members", "registry/follower.go", "r.Members = members", "_ = members"),
+		mutant.One("a map keeps its last member", "registry/follower.go", "len(members) == 0", "false"),
+		mutant.One("a follower in sync is leaving", "registry/follower.go", "r.IsInSync(u) && !r.IsLeaving(u)", "false"),
+		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Follower", ""),
+		mutant.One("no write waits for a follower", "types.go", "return r.IsMember(u) && !r.IsLeaving(u)", "return r.WantsCopy(u) && !r.IsLeaving(u)"),
+		mutant.One("a follower is no spare", "monitor/cluster.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
+		mutant.One("a follower does not show that the monitor hears nodes", "monitor/cluster.go", "if !w.isFollower() {", "if true {"),
+		mutant.One("nor does it make the monitor wait for them", "monitor/heard.go", "silence > 0 && !n.Follower", "silence > 0"),
+		mutant.One("a follower with the only copy is promoted again", "monitor/candidate.go", " || w.entry.Follower {", " {"),
+		mutant.One("a follower that is the last member is replaced", "monitor/members.go", "w.entry.Removed || w.entry.Follower || ", "w.entry.Removed || "),
+		mutant.One("an adoption prefers other nodes", "monitor/adopt.go", "count(v.Follower)-count(w.Follower), ", ""),
+		mutant.One("an adoption makes no follower a member", "monitor/adopt.go", "old.Maintenance || w.Follower", "old.Maintenance"),
+	}
+}
+
+// TestFollowerMutants requires that the tests of followers find every mutant.
+func TestFollowerMutants(t *testing.T) {
+	mutanttest.Run(t, followerMutants(), mutant.Trial{Package: "./...", Tests: "Follower"}, nil)
+}
