@@ -50,7 +50,7 @@ func mutants() []mutant.Mutant {
 		mutant.One("an older record is not taken", "replica/replica.go", "rec.Version <= r.record.Version || rec.Epoch < r.accepted", "rec.Version == r.record.Version"),
 		mutant.One("an epoch belongs to one boot", "replica/replica.go",
 			"case r.record.Primary == r.me && r.last.Epoch < r.record.Epoch:", "case r.record.Primary.UUID == r.me.UUID:"),
-		mutant.One("a replica is a data directory, not a name", "registry/registry.go",
+		mutant.One("a replica is a data directory, not a name", "registry/node.go",
 			"\t\t\tr.Members[i] = now\n\t\t}\n", "\t\t\tr.Members[i] = now\n\t\t}\n\t\tif j := slices.Index(r.InSync, old); i >= 0 && j >= 0 {\n\t\t\tr.InSync[j] = now\n\t\t}\n"),
 		mutant.One("the answer to a handshake belongs to its connection", "replica/standby.go",
 			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, part protocol.Seq) error {\n\tif err := r.current(conn, epoch); err != nil {",

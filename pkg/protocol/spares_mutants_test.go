@@ -36,7 +36,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("only entries of removed nodes are deleted", "registry/remove.go", "case !n.Removed:", "case false:"),
 		mutant.One("the entry of a running node is kept", "monitor/upkeep.go", "!w.entry.Removed || !w.down ||", "!w.entry.Removed ||"),
 		mutant.One("a removed directory does not come back", "registry/remove.go", "if !slices.Contains(g.Removed, u) {", "if len(g.Removed) < MaxRemoved {"),
-		mutant.One("a removed node can return with a new directory", "registry/registry.go", "!old.Removed || old.UUID == n.UUID", "true"),
+		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
 		mutant.One("without the removed node, another replica in sync must be heard", "monitor/remove.go", "return u != n.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != n.UUID && w != nil"),
 		mutant.One("a spare that was a primary does not show as fenced", "replica/replica.go", "case r.deposed && r.belongs():", "case r.deposed:"),
 	}
