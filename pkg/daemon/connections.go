@@ -200,7 +200,7 @@ func (l *connections) warn() {
 func (c *connection) Close() error {
 	c.turn(stateClosed)
 	if c.end != nil {
-		c.end()
+		defer c.end() // after the close: a request that ends with it must not be answered
 	}
 	c.all.mu.Lock()
 	delete(c.all.open, c)
@@ -301,7 +301,8 @@ func (l *connections) limited(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(connectionKey{}).(*connection)
 		if c.state.Load() == stateClosed {
-			return // closed for a new connection when the request arrived: do not carry it out
+			// It was idle, and is being closed. The request is not carried out, and a return would answer 200.
+			panic(http.ErrAbortHandler)
 		}
 		most := l.max
 		switch access.CallerOf(r) {
