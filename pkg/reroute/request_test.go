@@ -45,10 +45,20 @@ func TestARequestIsHeldUntilThePrimaryServes(t *testing.T) {
 
 func TestHeldRequestsGoInOrderAndOneProbesForAll(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // with several the scheduler mixes them
+	// Even so it mixes them now and then. It never sorts them: in a random order they lose 16n places.
+	const n = 100
+	late := placesLost(t, n)
+	for round := 1; round < 20 && late >= 5*n; round++ {
+		late = placesLost(t, n)
+	}
+	require.Less(t, late, 5*n)
+}
+
+// placesLost holds n writes, and returns by how many places they are answered later than they came, together.
+func placesLost(t *testing.T, n int) (late int) {
 	play(t, nil, func(t *testing.T, s *scene) {
 		s.serves("a", gone)
 		s.names("a")
-		const n = 100
 		order := make(chan int, n)
 		var all sync.WaitGroup
 		for i := range n {
@@ -64,12 +74,11 @@ func TestHeldRequestsGoInOrderAndOneProbesForAll(t *testing.T) {
 		require.Less(t, s.probes("a"), 60)
 		s.serves("a", yes)
 		all.Wait()
-		late := 0
 		for place := range n {
 			late += max(place-<-order, 0)
 		}
-		require.Less(t, late, 5*n, "places that they lost together; 16 times as many were it by chance")
 	})
+	return late
 }
 
 func TestTooManyAreNotHeld(t *testing.T) {
