@@ -97,7 +97,8 @@ func (a action) lock(ctx context.Context) error {
 	defer end()
 	host, _ := os.Hostname() // only for people
 	o := a.in.lockOptions()
-	o.Service, o.Map, o.Holder, o.Start, o.Say = service, view.Map, fmt.Sprintf("process %d on %s", os.Getpid(), host), cmd.Start, a.say
+	o.Service, o.Map, o.Dropped = service, view.Map, c.Dropped
+	o.Holder, o.Start, o.Say = fmt.Sprintf("process %d on %s", os.Getpid(), host), cmd.Start, a.say
 	code, err := lock.Run(ctx, o)
 	if code != 0 {
 		return &program.ExitError{Code: code}

@@ -49,7 +49,8 @@ type Options struct {
 
 	Service kv.Service // it must wait for a primary, as the library's does
 	Map     protocol.MapID
-	Holder  string // the value of the key: it tells people where the program runs
+	Dropped func(protocol.MapID) bool // asked after an error of the service
+	Holder  string                    // the value of the key: it tells people where the program runs
 	Start   program.Start
 	Say     func(notice string)
 }

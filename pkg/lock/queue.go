@@ -19,7 +19,7 @@ import (
 // lock stays taken even if this machine is lost, and no process has to wait for the end.
 const holdSuffix = "-hold"
 
-var errGone = errors.New("its key was deleted, or its lease has ended")
+var errGone = errors.New("its key was deleted, its lease has ended, or its map was dropped")
 
 // claim is a place in the queue.
 type claim struct {
@@ -173,10 +173,16 @@ func (c *claim) deleted(ctx context.Context, key string, after kv.Revision, unti
 // renew returns errGone if the claim does not count any more.
 func (c *claim) renew(ctx context.Context) error {
 	res, err := c.Service.Lease(ctx, &kv.LeaseRequest{Map: c.Map, ID: c.lease, Renew: true, Keys: true})
-	if problem.CodeOf(err) == problem.LeaseNotFound || err == nil && (len(res.Leases) == 0 || !slices.Contains(res.Leases[0].Keys, c.key)) {
+	if c.isGone(err) || err == nil && (len(res.Leases) == 0 || !slices.Contains(res.Leases[0].Keys, c.key)) {
 		return errGone
 	}
 	return err
+}
+
+// isGone returns true if a request has failed because the lease or its whole map is not there any more.
+func (c *claim) isGone(err error) bool {
+	code := problem.CodeOf(err)
+	return code == problem.LeaseNotFound || code == problem.NotFound || err != nil && c.Dropped(c.Map)
 }
 
 // leave ends the lease, and with it the claim.
@@ -187,7 +193,7 @@ func (c *claim) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
 	_, err := c.Service.Txn(ctx, &kv.Txn{Map: c.Map, Then: []kv.Op{{Kind: kv.OpRevoke, Lease: c.lease}}})
-	if err != nil && problem.CodeOf(err) != problem.LeaseNotFound {
+	if err != nil && !c.isGone(err) {
 		c.Say(fmt.Sprintf("the release of the lock %s was not confirmed: it ends with its lease of %s", kv.Quote(c.Name), c.TTL))
 	}
 }

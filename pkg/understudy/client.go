@@ -160,6 +160,13 @@ func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	return c.observed(id, c.reach(ctx, id)), end
 }
 
+// Dropped returns true if a monitor has reported that the map was dropped. The errors of a
+// [Client.Service] do not tell that from a map without a primary.
+func (c *Client) Dropped(id protocol.MapID) bool {
+	view, _ := c.views.of(id)
+	return view.Primary.Dropped
+}
+
 // reach follows the primary of a map until ctx ends.
 func (c *connection) reach(ctx context.Context, id protocol.MapID) *reroute.Client {
 	m := reroute.New(reroute.Options{

@@ -35,7 +35,7 @@ func (c *cluster) lockerAs(as understudy.Options, host string, p *programs, o lo
 	lib, err := understudy.Open(as)
 	require.NoError(c.t, err)
 	l := &locker{said: make(chan string, 2)}
-	o.Name, o.Holder, o.Start, o.Say = "job", host, p.start, func(notice string) { l.said <- notice }
+	o.Name, o.Holder, o.Dropped, o.Start, o.Say = "job", host, lib.Dropped, p.start, func(notice string) { l.said <- notice }
 	if o.TTL == 0 {
 		o.TTL = lockrun.DefaultTTL
 	}
@@ -142,6 +142,30 @@ func TestALockThatIsTakenAway(t *testing.T) {
 		require.NoError(t, err)
 		require.ErrorContains(t, c.locker("c", p, lockrun.Options{NoWait: true}).wait(), `the key "job/data" has no lease`)
 		require.Len(t, p.records(), 1)
+	})
+}
+
+// A new map of that name has new locks at once.
+func TestALockEndsWithItsMap(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
+			c.createMap("jobs")
+			o, p := lockrun.Options{Map: c.allMaps()["jobs"].Map}, taking(time.Hour, 0)
+			holder := c.locker("a", p, o)
+			c.waitRuns(p, 1)
+			waiter := c.locker("b", p, o)
+			<-waiter.said
+			if !informed {
+				c.net.CutBoth("a", monitorName)
+			}
+			c.dropMap("jobs")
+			dropped := time.Now()
+			for _, l := range []*locker{holder, waiter} {
+				require.ErrorContains(t, l.wait(), "dropped")
+				require.Less(t, time.Since(dropped), 1600*time.Millisecond)
+				require.Empty(t, l.said)
+			}
+		}
 	})
 }
 
