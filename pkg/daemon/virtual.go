@@ -22,6 +22,9 @@ const (
 	drainIdle = 400 * time.Millisecond
 	// drainNew is how long after its start a connection has for its first request.
 	drainNew = time.Second
+	// drainPause is the time between two steps of a drain from which the process counts as paused.
+	// Requests may be unread then, so drainIdle begins anew.
+	drainPause = 100 * time.Millisecond
 )
 
 // VirtualConns are the connections of a server to an address that moves between machines. Those that
@@ -34,7 +37,8 @@ type VirtualConns struct {
 	open    map[*virtualConn]struct{}
 	leaving context.Context // of new connections
 	leave   context.CancelFunc
-	left    time.Time // when leaving ended
+	since   time.Time // of the drain, or of the end of its last pause
+	stepped time.Time // its last step
 }
 
 // NewVirtualConns returns the connections to an address, of which there are none yet.
@@ -67,7 +71,8 @@ func (v *VirtualConns) Resume() {
 }
 
 // Drain ends endless requests, such as watches, and makes each connection end with its next answer.
-// It closes idle connections, and returns true if none is left. It does not wait: call it until then.
+// It closes idle connections, and returns true if none is left. It does not wait: call it until then,
+// many times a second.
 func (v *VirtualConns) Drain() bool {
 	open, since := v.begin()
 	for _, c := range open {
@@ -84,15 +89,17 @@ func (v *VirtualConns) Close() {
 	}
 }
 
-// begin begins a drain if there is none. It returns the connections, and when the drain began.
+// begin begins a drain if there is none. It returns the connections, and since when the drain has run.
 func (v *VirtualConns) begin() ([]*virtualConn, time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.leaving.Err() == nil {
+	now := time.Now()
+	if v.leaving.Err() == nil || now.Sub(v.stepped) >= drainPause {
 		v.leave()
-		v.left = time.Now()
+		v.since = now
 	}
-	return slices.Collect(maps.Keys(v.open)), v.left
+	v.stepped = now
+	return slices.Collect(maps.Keys(v.open)), v.since
 }
 
 // virtualConn is one of [VirtualConns].

@@ -1,0 +1,43 @@
+package daemon
+
+import (
+	"net"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// drainedConn is a connection to an address, of which only the close counts.
+type drainedConn struct {
+	net.Conn
+	at     netip.Addr
+	closed bool
+}
+
+func (c *drainedConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: c.at.AsSlice(), Port: 80} }
+func (c *drainedConn) Close() error        { c.closed = true; return nil }
+
+// A request that arrives while the process does not run is unread, so its connection looks idle.
+func TestADrainDoesNotTakeItsOwnPauseForIdleClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn := &drainedConn{at: netip.MustParseAddr("10.0.0.100")}
+		v := NewVirtualConns(conn.at)
+		served := &connection{Conn: v.Track(conn)}
+		served.used.Store(true)
+		served.state.Store(time.Now().UnixNano())
+		withVirtual(t.Context(), served)
+
+		require.False(t, v.Drain())
+		time.Sleep(drainIdle)
+		woke := time.Now()
+		for v.Drain(); !conn.closed; v.Drain() {
+			require.Less(t, time.Since(woke), drainIdle)
+			time.Sleep(10 * time.Millisecond)
+		}
+		require.Equal(t, drainIdle, time.Since(woke))
+		require.True(t, v.Drain())
+	})
+}
