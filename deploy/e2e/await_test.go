@@ -61,6 +61,29 @@ func (s *story) awaitInSync(names ...string) {
 	s.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(s.mapView().InSync, names) })
 }
 
+// replacePrimary does harm to the primary of two nodes, and returns it and its successor. On a busy
+// machine the standby may have left the in-sync set just before. Then it undoes the harm, and begins again.
+func (s *story) replacePrimary(harm, undo func(name string)) (old, next string) {
+	s.t.Helper()
+	s.await("the primary is replaced", func() bool {
+		s.awaitQuiet()
+		if old = s.mapView().Primary; old == "" {
+			return false
+		}
+		harm(old)
+		s.await("a failover, or none is possible", func() bool {
+			g := s.mapView()
+			next = g.Primary
+			return next != "" && next != old || slices.Equal(g.InSync, []string{old})
+		})
+		if next == old {
+			undo(old)
+		}
+		return next != old
+	})
+	return old, next
+}
+
 // awaitRefused waits until the monitor says why nobody is promoted, and checks
 // that it names who is awaited.
 func (s *story) awaitRefused(awaited string) {

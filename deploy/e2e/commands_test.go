@@ -120,17 +120,17 @@ func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
 	}
 }
 
-// A client of etcd waits in the same queue.
+// A client of etcd waits in the same queue. SIGHUP would not do here: under nohup, all processes ignore it.
 func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
-	s := tell(t)
-	holder := s.command(nil, `trap 'echo hup' HUP; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
+	s := tell(t, with(nil, []string{"-fsync", "none"})) // a release waits only 2 s
+	holder := s.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
 	require.Equal(t, 4, s.command(nil, "true", "-lock", "job", "-no-wait").wait())
 	waiter := s.command(nil, "true", "-lock", "job").await("waiting")
-	require.NoError(t, waiter.Process.Signal(syscall.SIGHUP))
+	require.NoError(t, waiter.Process.Signal(syscall.SIGUSR1))
 	require.Equal(t, 1, waiter.wait())
 
-	require.NoError(t, holder.Process.Signal(syscall.SIGHUP))
-	holder.await("hup")
+	require.NoError(t, holder.Process.Signal(syscall.SIGUSR1))
+	holder.await("usr1")
 	etcd := make(chan int, 1)
 	go func() {
 		status, _ := s.call(patience, "POST", s.Monitor()+"/v3/lock/lock", `{"name":"am9i"}`)
@@ -143,29 +143,44 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	require.Empty(t, etcd)
 	require.NoError(t, holder.Process.Signal(syscall.SIGTERM))
 	require.Equal(t, 9, holder.wait())
-	require.Regexp(t, `^job/[0-9a-f]+ running\nhup\n$`, holder.printed())
+	require.Regexp(t, `^job/[0-9a-f]+ running\nusr1\n$`, holder.printed())
 	require.Equal(t, 200, <-etcd)
 	s.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
 }
 
 func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 	s := tell(t, machines)
-	first, second := s.command(s.hosts["app1"], sayRole, "on-role", "app1"), s.command(s.hosts["app2"], sayRole, "on-role", "app2")
-	first.awaitRole("primary")
-	second.awaitRole("standby")
-	s.awaitInSync("app1", "app2")
-	for _, other := range []string{"app2", "m1"} {
-		s.net.Both("app1", other, severed)
+	beside := map[string]*commander{}
+	for _, name := range s.Nodes() {
+		beside[name] = s.command(s.hosts[name], sayRole, "on-role", name)
 	}
-	first.awaitRole("none")
-	second.awaitRole("primary")
+	awaitRoles := func() { // a busy machine may cause further failovers
+		s.await("the commands have run for the primary and for the standby", func() bool {
+			roles := []string{beside["app1"].role(), beside["app2"].role()}
+			if s.mapView().Primary == "app2" {
+				slices.Reverse(roles)
+			}
+			return slices.Equal(roles, []string{"primary", "standby"})
+		})
+	}
+	awaitRoles()
+	old, next := s.replacePrimary(func(name string) {
+		for _, other := range []string{"m1", "app1", "app2"} {
+			if other != name {
+				s.net.Both(name, other, severed)
+			}
+		}
+	}, func(string) { s.net.Heal() })
+	beside[old].awaitRole("none")
+	beside[next].awaitRole("primary")
 	s.net.Heal()
-	first.awaitRole("standby")
-	s.await("the timer's order brings app1 back", func() bool { return s.client("-switchover", "-to", "app1").code == 0 })
-	first.awaitRole("primary")
-	require.Equal(t, outcome{stdout: "app1 is the primary already\n"}, s.client("-switchover", "-to", "app1"))
-	require.NoError(t, first.Process.Signal(syscall.SIGTERM))
-	require.Zero(t, first.wait())
+	awaitRoles()
+	s.await("the timer's order brings "+old+" back, and then does nothing", func() bool {
+		return s.client("-switchover", "-to", old) == outcome{stdout: old + " is the primary already\n"}
+	})
+	awaitRoles()
+	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
+	require.Zero(t, beside[old].wait())
 }
 
 // programsAcross starts a command with a lock, and one that follows a role. The result requires that both

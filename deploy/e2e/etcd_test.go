@@ -28,7 +28,7 @@ func (s *story) etcdClient(url string) *clientv3.Client {
 	require.Zero(s.t, o.code, o.stderr)
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{strings.Replace(url, "http://", "https://", 1)}, TLS: &tls.Config{RootCAs: roots},
-		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: 5 * time.Second, Logger: zap.NewNop(),
+		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: soon, Logger: zap.NewNop(),
 	})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -92,25 +93,28 @@ func (l *lan) has(name string) bool {
 	return has
 }
 
-// holder waits until the primary alone has the address, and returns it and the other node.
-func (l *lan) holder() (primary, other string) {
+// holder waits until the primary alone has the address, and returns it.
+func (l *lan) holder() (primary string) {
 	l.t.Helper()
 	l.await("the primary alone has the address", func() bool {
-		if primary, other = l.mapView().Primary, "app1"; primary == other {
-			other = "app2"
-		}
-		return primary != "" && l.has(primary) && !l.has(other)
+		primary = l.mapView().Primary
+		return slices.Equal(l.holders(), []string{primary})
 	})
-	return primary, other
+	return primary
+}
+
+func (l *lan) holders() []string {
+	return slices.DeleteFunc(slices.Clone(l.Nodes()), func(name string) bool { return !l.has(name) })
 }
 
 func (l *lan) awaitStatus(text string) {
 	l.t.Helper()
-	l.await("the status says: "+text, func() bool {
-		view, _ := l.View(l.t.Context())
-		return strings.Contains(view.AddressHolders()+strings.Join(view.AddressProblems(), "\n"), text)
-	})
-	require.Contains(l.t, l.client("-status").stdout, text)
+	l.await("the status says: "+text, func() bool { return l.statusSays(text) })
+}
+
+func (l *lan) statusSays(text string) bool {
+	view, _ := l.View(l.t.Context()) // first, because it costs less than a process
+	return strings.Contains(view.AddressHolders()+strings.Join(view.AddressProblems(), "\n"), text) && strings.Contains(l.client("-status").stdout, text)
 }
 
 // write writes at the virtual address, and never repeats that.
@@ -135,13 +139,42 @@ func (l *lan) write(ctx context.Context, via *http.Transport) error {
 	return nil
 }
 
-// withoutFailure runs each of the requests over and over, before, during and after the moves.
+// withoutFailure runs each of the requests over and over, before, during and after the moves. A move is
+// promised to fail none only while all processes run. So one with a failure and a stall is made again.
 func (l *lan) withoutFailure(requests []func() error, moves ...func(primary string)) {
 	l.t.Helper()
 	for _, via := range []*http.Transport{{TLSClientConfig: l.tls}, {TLSClientConfig: l.tls, DisableKeepAlives: true}} {
 		defer via.CloseIdleConnections()
 		requests = append(requests, func() error { return l.write(context.Background(), via) })
 	}
+	for _, move := range moves {
+		stalled, err := l.underLoad(requests, move)
+		for try := 1; err != nil && stalled && try < 5; try++ {
+			l.t.Logf("a move is made again, because a process has stalled: %v", err)
+			stalled, err = l.underLoad(requests, move)
+		}
+		require.NoError(l.t, err)
+	}
+}
+
+// stall is less than the 0.4 s after which a move closes an idle connection, and than a failover takes.
+const stall = 300 * time.Millisecond
+
+// underLoad makes one move, and returns the failures of the requests. stalled is true if reads at the
+// nodes' own addresses have paused meanwhile.
+func (l *lan) underLoad(requests []func() error, move func(primary string)) (stalled bool, err error) {
+	l.t.Helper()
+	last := time.Now()
+	requests = append(slices.Clip(requests), func() error {
+		for _, name := range l.Nodes() {
+			req, _ := http.NewRequestWithContext(l.t.Context(), http.MethodHead, l.Node(name)+"/v1/kv/k", nil) // the URL is valid
+			if res, err := l.http.Do(req); err == nil {
+				res.Body.Close()
+			}
+		}
+		stalled, last = stalled || time.Since(last) >= stall, time.Now()
+		return nil
+	})
 	var load sync.WaitGroup
 	var stop atomic.Bool
 	counts, failures := make([]atomic.Int64, len(requests)), make([]error, len(requests))
@@ -153,20 +186,19 @@ func (l *lan) withoutFailure(requests []func() error, moves ...func(primary stri
 			}
 		})
 	}
-	defer func() {
-		stop.Store(true)
-		load.Wait()
-		require.NoError(l.t, errors.Join(failures...))
-	}()
-	for _, move := range append(moves, func(string) {}) {
+	end := func() { stop.Store(true); load.Wait() }
+	defer end() // if the test fails
+	for _, step := range []func(string){move, func(string) {}} {
 		l.awaitQuiet()
-		primary, _ := l.holder()
+		primary := l.holder()
 		for i := range counts {
 			goal := counts[i].Load() + 3
 			l.await("more answers", func() bool { return counts[i].Load() >= goal })
 		}
-		move(primary)
+		step(primary)
 	}
+	end()
+	return stalled, errors.Join(failures...)
 }
 
 // plannedMoves are a switchover and a restart.
@@ -182,22 +214,23 @@ func (l *lan) plannedMoves() []func(string) {
 // survives does harm to the primary. The address must go there without anybody's help, and answer again.
 func (l *lan) survives(what string, harm, undo func(name string)) {
 	l.t.Helper()
-	l.awaitQuiet()
-	primary, _ := l.holder()
 	via := &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}
-	require.NoError(l.t, l.write(l.t.Context(), via)) // this machine now knows the primary's hardware address
-	harm(primary)
-	began := time.Now()
-	l.await("an answer at the address", func() bool {
+	answers := func() bool {
 		ctx, cancel := context.WithTimeout(l.t.Context(), 1500*time.Millisecond)
 		defer cancel()
-		// On a busy machine the standby may have left the in-sync set just before.
-		return l.write(ctx, via) == nil || !l.mapView().Failover.Possible && l.mapView().Primary == primary && time.Since(began) > soon
-	})
+		return l.write(ctx, via) == nil
+	}
+	var began time.Time
+	old, _ := l.replacePrimary(func(name string) {
+		l.await("this machine knows the holder's hardware address", answers)
+		harm(name)
+		began = time.Now()
+	}, undo)
+	l.await("an answer at the address", answers)
 	answered := time.Since(began)
-	l.await("the address expires", func() bool { return !l.has(primary) || len(l.mapView().InSync) == 1 && l.mapView().Primary == primary })
-	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, answered, primary, time.Since(began))
-	undo(primary)
+	l.await("the address expires", func() bool { return !l.has(old) })
+	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, answered, old, time.Since(began))
+	undo(old)
 }
 
 func (l *lan) plug(in bool) func(string) {
@@ -212,8 +245,9 @@ func TestVirtualAddress(t *testing.T) {
 			l.restart("app2", "-virtual-address", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
 			l.awaitStatus("app1 would not take the virtual address")
 			l.restart("app1", "-virtual-address", l.address.String())
-			primary, _ := l.holder()
-			l.awaitStatus(primary + " has the virtual address " + l.address.String())
+			l.await("the status names the holder", func() bool {
+				return l.statusSays(l.holder() + " has the virtual address " + l.address.String())
+			})
 			if six {
 				l.withoutFailure(nil, l.plannedMoves()...)
 				l.survives("frozen", l.freeze, l.thaw)
@@ -230,26 +264,34 @@ func TestVirtualAddress(t *testing.T) {
 // movesClientsOfEtcd requires that no call over gRPC fails in planned moves, and that a watch misses nothing.
 func (l *lan) movesClientsOfEtcd() {
 	l.t.Helper()
-	c, written := l.etcdClient(l.url), 0
-	_, err := c.Put(l.t.Context(), "n", "0")
-	require.NoError(l.t, err)
+	c := l.etcdClient(l.url)
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*patience)
 	defer cancel()
 	events := c.Watch(ctx, "n", clientv3.WithCreatedNotify())
 	require.True(l.t, (<-events).Created)
+	var acknowledged, failed, seen []string
 	l.withoutFailure([]func() error{func() error {
-		written++
-		_, err := c.Put(ctx, "n", strconv.Itoa(written))
+		ctx, cancel := context.WithTimeout(ctx, soon)
+		defer cancel()
+		value := strconv.Itoa(len(acknowledged) + len(failed))
+		_, err := c.Put(ctx, "n", value)
+		if err == nil {
+			acknowledged = append(acknowledged, value)
+		} else {
+			failed = append(failed, value) // in a move that is made again
+		}
 		return err
 	}}, l.plannedMoves()...)
-	for seen := 0; seen < written; {
+	for len(seen) < len(acknowledged) {
 		next, open := <-events
 		require.True(l.t, open)
 		for _, e := range next.Events {
-			seen++
-			require.Equal(l.t, strconv.Itoa(seen), string(e.Kv.Value))
+			if value := string(e.Kv.Value); !slices.Contains(failed, value) {
+				seen = append(seen, value)
+			}
 		}
 	}
+	require.Equal(l.t, acknowledged, seen)
 }
 
 func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
@@ -289,16 +331,21 @@ func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
 	}
 	require.NoError(t, err)
 	l := onEthernet(t, false, func(_ *story, o *cluster.Options) { o.Binaries = previous })
-	lead := func(name string) {
-		l.await(name+" is the primary", func() bool { return l.mapView().Primary == name || l.client("-switchover", "-to", name).code == 0 })
+	// A busy machine may cause a failover at any time, so the order is repeated.
+	lead := func(name string, holders ...string) {
+		l.await(fmt.Sprintf("%s is the primary, and %v have the address", name, holders), func() bool {
+			if l.mapView().Primary != name {
+				l.client("-switchover", "-to", name)
+				return false
+			}
+			return slices.Equal(l.holders(), holders)
+		})
 	}
 	for _, name := range []string{"app1", "app2"} {
 		lead(name)
-		l.await("no node has the address", func() bool { return !l.has("app1") && !l.has("app2") })
 		require.NoError(t, l.Install(name, binaries))
 		l.restart(name, "-virtual-address", l.address.String())
-		lead(name)
-		l.holder()
+		lead(name, name)
 	}
 	l.withoutFailure(nil, l.plannedMoves()[0])
 }
