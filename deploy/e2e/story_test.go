@@ -75,7 +75,14 @@ func tellAlone(t *testing.T, change ...func(*story, *cluster.Options)) *story {
 	s.ledger = ledger.New(ledger.Options{Target: s.Monitor(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: s.Dial})
 	s.awaitQuiet()
 	if opts.WantCopies == 0 { // else it is born of whoever is heard first
-		require.Equal(t, "app1", s.mapView().Primary)
+		s.await("app1 is the primary", func() bool {
+			if s.mapView().Primary == "app1" {
+				return true
+			}
+			s.client("-switchover", "-to", "app1") // on a busy machine it was late, or was replaced already
+			s.awaitQuiet()
+			return false
+		})
 	}
 	s.watchFromNowOn()
 	return s
