@@ -61,7 +61,7 @@ func (k *Keys) configure(authorities []*Authority, own *tls.Certificate) *config
 			}
 			return nil, nil // a stranger
 		}
-		for _, a := range authorities {
+		for _, a := range slices.Backward(authorities) { // the last line is the one that will stay
 			if protocol := protocolPrefix + a.ID; slices.Contains(h.SupportedProtos, protocol) {
 				return members[protocol], nil
 			}

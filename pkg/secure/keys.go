@@ -86,7 +86,12 @@ func (k *Keys) Run(ctx context.Context) error {
 		sparing.Go(func() { k.spares.run(ctx) })
 	}
 	defer sparing.Wait()
-	again(ctx, k.reread)
+	again(ctx, func() {
+		k.reread()
+		if lines := k.Lines(); len(lines) > 1 {
+			k.spares.moveTo(lines[len(lines)-1])
+		}
+	})
 	return nil
 }
 

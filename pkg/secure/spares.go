@@ -81,6 +81,23 @@ func (s *spares) take(address string) *Conn {
 	return all[0]
 }
 
+// moveTo replaces the connections that rest on another line of the secret, if the other side has this one.
+// All connections of a deleted line end together. If the spare ones were among them, probes and standbys
+// would need a handshake, and could be too late: a healthy primary would be replaced.
+func (s *spares) moveTo(line string) {
+	var old []string
+	s.mu.Lock()
+	for address, all := range s.conns {
+		if all[0].line != line {
+			old = append(old, address)
+		}
+	}
+	s.mu.Unlock()
+	for _, address := range old {
+		s.refill(address)
+	}
+}
+
 // refill makes the missing connections to an address, a little later.
 func (s *spares) refill(address string) {
 	s.mu.Lock()
@@ -100,16 +117,20 @@ func (s *spares) refill(address string) {
 	})
 }
 
-// add makes a connection. It returns false if no more are to be made.
+// add makes a connection, in place of the oldest if there are enough. It returns false if no more are to be made.
 func (s *spares) add(ctx context.Context, address string) bool {
 	c, err := s.connect(ctx, "tcp", address)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil {
-		s.conns[address] = append(s.conns[address], c)
-	}
-	if err == nil && len(s.conns[address]) < sparesEach {
-		return true
+		all := append(s.conns[address], c)
+		if len(all) > sparesEach {
+			_ = all[0].Close()
+			all = all[1:]
+		}
+		if s.conns[address] = all; len(all) < sparesEach || all[0].line != c.line {
+			return true
+		}
 	}
 	delete(s.making, address)
 	return false

@@ -91,6 +91,32 @@ func TestSpareConnectionsMayBeDead(t *testing.T) {
 	})
 }
 
+// Connections are ready when those of the old line end, whichever side has deleted it.
+func TestSpareConnectionsMoveToTheNewLine(t *testing.T) {
+	for _, first := range []string{"a", "b"} {
+		play(t, func(s *scene) {
+			old, next := NewLine(), NewLine()
+			a, b := s.process("a", []string{old}, withSpares), s.process("b", []string{old})
+			b.serves("b")
+			_, err := a.reaches("b")
+			require.NoError(s, err)
+			a.writes(old, next)
+			s.wait(5 * readEvery)
+			b.mu.Lock()
+			open := len(b.conns)
+			b.mu.Unlock()
+			require.Equal(s, 1+sparesEach, open, "no more, while only one side has the line")
+			b.writes(old, next)
+			s.wait(readEvery)
+			map[string]*process{"a": a, "b": b}[first].writes(next)
+			s.wait(readEvery + lastRequests)
+			for range sparesEach {
+				require.NotNil(s, a.spares.use(s.Context(), "b:80"))
+			}
+		})
+	}
+}
+
 // Nothing is left of the connections when the process ends, or its line of the secret is
 // deleted.
 func TestSpareConnectionsEnd(t *testing.T) {
@@ -103,7 +129,7 @@ func TestSpareConnectionsEnd(t *testing.T) {
 		require.NoError(s, err)
 		s.wait(2 * refillAfter)
 		require.Len(s, b.conns, 1+sparesEach)
-		a.writes(next)
+		a.writes(old)
 		s.wait(readEvery + lastRequests)
 		require.Empty(s, b.conns)
 		require.Error(s, talk(conn))

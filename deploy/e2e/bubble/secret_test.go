@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/testkit/memnet"
 )
 
 // secretVariable, set to anything, has every test of this package use encryption.
@@ -67,6 +68,28 @@ func TestTheSecretIsReplaced(t *testing.T) {
 				}
 			}
 		}, 50*time.Millisecond)
+	})
+}
+
+// All connections end at once with the old line. Where a handshake takes longer than a probe may, that
+// must not look like the failure of a node.
+func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.link("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})
+		for _, name := range c.names() {
+			c.link(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
+		}
+		time.Sleep(3 * time.Second)
+		before, next := c.mapView(), secure.NewLine()
+		for _, lines := range [][]string{{c.secret, next}, {next}} {
+			for _, name := range c.hosts() {
+				c.setSecret(name, lines...)
+			}
+			time.Sleep(4 * time.Second)
+		}
+		time.Sleep(time.Second)
+		require.Equal(t, before.Epoch, c.mapView().Epoch)
+		require.Equal(t, before.Version, c.mapView().Version, "the standby was always in sync")
 	})
 }
 
