@@ -50,7 +50,9 @@ func (o own) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, er
 	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
-	o.node.count(began, err)
+	if q.Node == "" { // else it is a further page, or [kv.Uncounted]
+		o.node.count(began, err)
+	}
 	return result, err
 }
 
@@ -90,7 +92,9 @@ func (o own) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	began := time.Now()
 	result, err := r.Txn(ctx, t)
-	o.node.count(began, err)
+	if len(t.If)+len(t.Then)+len(t.Else) > 0 { // an empty one is a standby's question, whose read counts there
+		o.node.count(began, err)
+	}
 	return result, err
 }
 

@@ -42,7 +42,7 @@ func newHealth(read func(ctx context.Context) error) *Health { return &Health{re
 // HealthOf returns a check that reads a map.
 func HealthOf(s kv.Service, id protocol.MapID) *Health {
 	return newHealth(func(ctx context.Context) error {
-		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00"}) // any key will do
+		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Node: kv.Uncounted}) // any key will do
 		if err == nil {
 			res.Close()
 		}

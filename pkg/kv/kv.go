@@ -109,8 +109,13 @@ type RangeRequest struct {
 	At Revision
 	// Node answered the page before this one of a long answer; empty: this is the first. That replica
 	// keeps the state for some time, so it needs no history for it. Any other one can answer, too.
+	// Only first pages count as requests of clients: see [Uncounted].
 	Node string
 }
+
+// Uncounted as [RangeRequest.Node] marks a read that a process makes for itself. No node has this name,
+// so any replica answers. A field of its own would be a new format for version 0.1.0.
+const Uncounted = "*"
 
 // NoEnd as the end of a range means that the range has no end.
 const NoEnd = "\x00"

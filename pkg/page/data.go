@@ -129,7 +129,7 @@ type copyOf struct {
 }
 
 func (m copyOf) list(ctx context.Context, prefix, after string) (*Data, error) {
-	r := &kv.RangeRequest{Map: m.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows, Level: kv.Stale}
+	r := &kv.RangeRequest{Map: m.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows, Level: kv.Stale, Node: kv.Uncounted}
 	if after != "" {
 		if r.Key = max(prefix, kv.After(after)); r.End != kv.NoEnd {
 			r.Key = min(r.Key, r.End)

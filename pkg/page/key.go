@@ -82,7 +82,7 @@ func (m copyOf) open(ctx context.Context, key, known string) (*Key, error) {
 
 // entry returns a key as it is, or was at a revision; nil: there is none.
 func (m copyOf) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
-	res, err := m.Range(ctx, &kv.RangeRequest{Map: m.id, Key: key, At: at, Level: kv.Stale})
+	res, err := m.Range(ctx, &kv.RangeRequest{Map: m.id, Key: key, At: at, Level: kv.Stale, Node: kv.Uncounted})
 	if err != nil {
 		return nil, err
 	}

@@ -65,7 +65,7 @@ func (s *spread) follow(targets []Target) {
 func (s *spread) choose(r *kv.RangeRequest) *standby {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r.Node != "" { // a further page: that replica has the state
+	if r.Node != "" && r.Node != kv.Uncounted { // a further page: that replica has the state
 		if i := slices.IndexFunc(s.standbys, func(b *standby) bool { return b.Name == r.Node }); i >= 0 {
 			return s.standbys[i]
 		}

@@ -3,11 +3,13 @@ package bubble
 import (
 	"context"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/page"
 	"understudy.example/pkg/tally"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
@@ -78,6 +80,25 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A cluster that is only watched has no requests. A long list is one, also at a standby, which asks the primary.
+func TestOnlyRequestsOfClientsCount(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		for _, key := range []string{"a", "a", "b", "c"} {
+			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
+		}
+		before := c.counted(monitorAddress).Requests
+		for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
+			for _, path := range []string{"/health", page.PathData + "?map=default&key=a"} {
+				require.Empty(t, c.http.send(http.MethodGet, at+path, "").code(), path)
+			}
+		}
+		require.Equal(t, before, c.counted(monitorAddress).Requests)
+		_, standby := c.roles()
+		require.Empty(t, c.http.send(http.MethodGet, address(standby)+"/v1/state", "").code())
+		require.Equal(t, before+1, c.counted(monitorAddress).Requests)
+	})
 }
 
 // The library keeps its figures while no monitor answers.
