@@ -90,13 +90,15 @@ func TestReadFile(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "name", Value: "Ada"}}, got.Then)
 
-	got, err = readUpdate("-", strings.NewReader("{user}.id=1"))
-	require.NoError(t, err)
-	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "{user}.id", Value: "1"}}, got.Then)
-
-	got, err = readUpdate("-", strings.NewReader("#\n"+`{"a"}=1`))
-	require.NoError(t, err)
-	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: `{"a"}`, Value: "1"}}, got.Then)
+	for _, key := range []string{"{user}.id", `{"a"}`, `{"id": 1, "of": {"a": "}\""}}.name`, "#\n" + `{"a`} {
+		got, err = readUpdate("-", strings.NewReader(key+"=1"))
+		require.NoError(t, err)
+		require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: strings.TrimPrefix(key, "#\n"), Value: "1"}}, got.Then)
+	}
+	for _, broken := range []string{`{"a": "b=c`, `{"a": "}=`, `{"a": "\"}=`, `{"a"="b"}`, `{"a": "b"}` + "\nc=d"} {
+		_, err = readUpdate("-", strings.NewReader(broken))
+		require.ErrorContains(t, err, "the JSON is not valid", broken)
+	}
 
 	_, err = readUpdate("-", failing{})
 	require.EqualError(t, err, "standard input: broken pipe")

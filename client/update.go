@@ -19,8 +19,13 @@ import (
 // although JSON takes up to six bytes for one.
 const maxState = 32 << 20
 
-// beginsAsJSON tells JSON from key=value lines, whose first key may begin with a brace, too.
-var beginsAsJSON = regexp.MustCompile(`^\x{feff}?\s*\{\s*("|\}\s*$|$)`)
+// These tell JSON from key=value lines, whose first key may begin with a brace too, or be an object as in
+// {"id":1}=a. No JSON has its first "=" outside of a string. Broken JSON must not be taken for lines:
+// its text would become keys.
+var (
+	beginsAsJSON = regexp.MustCompile(`^\x{feff}?\s*\{\s*("|\}\s*$|$)`)
+	objectAsKey  = regexp.MustCompile(`^\x{feff}?\s*\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
+)
 
 var errStateTooLarge = errors.New(`-update takes JSON with up to 4 MiB of keys and values, each key counting 80 bytes more: ` +
 	`take parts with -list -prefix P -o json, or copy a whole map with -backup and -restore`)
@@ -43,7 +48,7 @@ func readUpdate(name string, from io.Reader) (t kv.Txn, err error) {
 	}
 	r, parse := bufio.NewReader(from), pairsTxn
 	first, err := r.Peek(r.Size())
-	if beginsAsJSON.Match(first) {
+	if beginsAsJSON.Match(first) && !objectAsKey.Match(first) {
 		parse = stateTxn
 	}
 	if err == nil || errors.Is(err, io.EOF) {

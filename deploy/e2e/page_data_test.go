@@ -158,7 +158,7 @@ func (p dataPage) listsHavePages() {
 func (p dataPage) filesAreReadAsByTheClient() {
 	p.fill("#data-prefix", "f")
 	for _, file := range []string{
-		"", "# f=1\n \n", "f=1\nno pair\n", "=1", "f=1\n\nf=2", " f=1", "f\u0085=1", "f=\xff",
+		"", "# f=1\n \n", "f=1\nno pair\n", "=1", "f=1\n\nf=2", " f=1", "f\u0085=1", "f=\xff", `{"f":1}=1` + "\nno pair",
 		strings.Repeat("f", kv.MaxKey+1) + "=1", "f=" + strings.Repeat("v", kv.MaxValue+1),
 	} {
 		o := p.s.client("-update", "-file", p.s.file("f.txt", file))
