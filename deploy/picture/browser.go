@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -23,7 +24,11 @@ const (
 // recovered is true once the page shows the failover, and the killed node is in sync again.
 const recovered = `!document.getElementById("recent").hidden && document.getElementById("state").dataset.health === "well"`
 
-// photograph opens the page, calls fail, and writes the pictures when the cluster has recovered.
+// asDescribed is true if the page shows what README.md says of the picture.
+const asDescribed = recovered + ` && document.getElementById("line").textContent.includes(" 0 failed")`
+
+// photograph opens the page, calls fail, and writes the pictures when the cluster has recovered. It
+// writes none before it has both.
 func photograph(ctx context.Context, chromium, url, dir string, fail func() error) error {
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(chromium), chromedp.DisableGPU, chromedp.Flag("disable-component-update", true))
@@ -49,12 +54,15 @@ func photograph(ctx context.Context, chromium, url, dir string, fail func() erro
 	}); err != nil {
 		return err
 	}
-	for _, scheme := range []string{"light", "dark"} {
-		if err := save(ctx, scheme, filepath.Join(dir, "page-"+scheme+".png")); err != nil {
-			return fmt.Errorf("the %s picture: %w", scheme, err)
-		}
+	light, err := take(ctx, "light")
+	if err != nil {
+		return fmt.Errorf("the light picture: %w", err)
 	}
-	return nil
+	dark, err := take(ctx, "dark")
+	if err != nil {
+		return fmt.Errorf("the dark picture: %w", err)
+	}
+	return errors.Join(os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644), os.WriteFile(filepath.Join(dir, "page-dark.png"), dark, 0o644))
 }
 
 func until(ctx context.Context, what string, there func() bool) error {
@@ -69,29 +77,32 @@ func until(ctx context.Context, what string, there func() bool) error {
 // redraw is how long the page takes at most to draw its charts again, in the colours of a new scheme.
 const redraw = 2200 * time.Millisecond
 
-// save writes a picture of the page down to the requests. More would push the commands of
+// take returns a picture of the page down to the requests. More would push the commands of
 // README.md off the first screen.
-func save(ctx context.Context, scheme, file string) error {
+func take(ctx context.Context, scheme string) ([]byte, error) {
 	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
 	if _, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media); err != nil {
-		return err
+		return nil, err
 	}
 	if err := wake.Sleep(ctx, redraw); err != nil {
-		return err
+		return nil, err
 	}
 	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](`Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom) + 16`))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, bottom, chromedp.EmulateScale(2))); err != nil {
-		return err
+		return nil, err
 	}
 	picture, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
-	if err == nil {
-		picture, err = shrink(picture)
-	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return os.WriteFile(file, picture, 0o644)
+	switch same, err := chromedp.Run(ctx, chromedp.Evaluate[bool](asDescribed)); {
+	case err != nil:
+		return nil, err
+	case !same:
+		return nil, errors.New("a request has failed, or the cluster is not well: try again on an idle machine")
+	}
+	return shrink(picture)
 }

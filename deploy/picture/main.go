@@ -40,6 +40,9 @@ func main() {
 }
 
 func run(ctx context.Context, dir, port string) error {
+	if _, err := os.ReadDir(dir); err != nil {
+		return fmt.Errorf("run this in the root of the repository, or name a directory with -to: %w", err)
+	}
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
 		return fmt.Errorf("install chromium: %w", err)
