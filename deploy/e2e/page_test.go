@@ -1,10 +1,8 @@
 package e2e
 
 import (
-	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,48 +12,43 @@ import (
 // primaryOnPage is where the page names the primary of the first map.
 const primaryOnPage = "#maps tbody td:nth-child(2)"
 
-// stopwatch measures in the page, from the click that confirms an order until an element has a text. The
-// time that the test takes to find the button and to read the page is not the page's.
-const stopwatch = `document.getElementById("order-go").addEventListener("click", (click) => {
-	new MutationObserver((_, observer) => {
-		if (!document.querySelector(%q).textContent.includes(%q)) return;
-		window.took = performance.now() - click.timeStamp;
-		observer.disconnect();
-	}).observe(document.body, {subtree: true, childList: true, characterData: true});
-}, {once: true}), window.took = "not measured", true`
+// noExpiry keeps a busy machine from causing a failover. A kill is noticed as fast as ever.
+func noExpiry(s *story, o *cluster.Options) {
+	with([]string{"-heartbeat-expiry", "5s"}, nil)(s, o)
+}
 
-// The primary is killed by the page, which shows the next one within a second. On a busy machine that
-// may need more tries.
+// stopPolling drops the page's timers for its next view if they are longer than 250 ms. Once it has
+// dropped one, only an event can change the page. goOn undoes that.
+const (
+	stopPolling = `(start => {
+		window.setTimeout = (run, ms) => (run.name === "read" && ms > 250 ? void (document.body.dataset.still = "") : start(run, ms));
+		window.goOn = () => { window.setTimeout = start; return document.dispatchEvent(new Event("visibilitychange")); };
+	})(setTimeout.bind(window)), true`
+	goOn = "window.goOn()"
+)
+
+// The primary is killed by the page, which shows the next one within a second. The clock of a busy
+// machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
+// In package bubble, the event and the view are there 300 ms after a crash.
 func TestAKillByThePage(t *testing.T) {
-	s := tellAlone(t)
+	s := tellAlone(t, noExpiry)
 	b := openTab(t, s.Monitor())
 	require.Zero(t, s.client("-put", "a=1").code)
-	quickest := time.Hour
-	for range 6 {
-		b.await("#health", "All is well")
-		before, next := s.mapView().Primary, "app1"
-		if before == next {
-			next = "app2"
-		}
-		b.await(primaryOnPage, before)
-		b.click("Kill: " + before)
-		b.await("#order-text", next+" would take over map default, and no acknowledged write would be lost.")
-		run[bool](b, fmt.Sprintf(stopwatch, primaryOnPage, next))
-		b.click("Kill " + before)
-		b.await(primaryOnPage, next)
-		quickest = min(quickest, time.Duration(run[float64](b, "window.took")*float64(time.Millisecond)))
-		b.await("#summary", next+" serves map default, but no failover is possible for it now.")
-		b.await("#changes", "until declared down")
-		b.await("#recent", "Failover: "+next+" took over map default in")
-		b.await("#line", " 0 failed, longest ")
-		b.await("#answer", "killed "+before)
-		s.start(before)
-		if quickest < time.Second {
-			break
-		}
-	}
-	t.Logf("the page showed the next primary after %s", quickest)
-	require.Less(t, quickest, time.Second)
+	b.await("#health", "All is well")
+	b.await(primaryOnPage, "app1")
+	b.click("Kill: app1")
+	b.await("#order-text", "app2 would take over map default, and no acknowledged write would be lost.")
+	run[bool](b, stopPolling)
+	b.await("body[data-still] "+primaryOnPage, "app1")
+	b.click("Kill app1")
+	b.await(primaryOnPage, "app2")
+	run[bool](b, goOn)
+	b.await("#answer", "killed app1")
+	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
+	b.await("#changes", "until declared down")
+	b.await("#recent", "Failover: app2 took over map default in")
+	b.await("#line", " 0 failed, longest ")
+	s.start("app1")
 	b.await("#health", "All is well")
 	// A minute later by the monitor's clock, the failover is no longer on top.
 	run[bool](b, `import("/page/history.js").then(({History: {prototype: p}}) => { const show = p.showRecent; p.showRecent = function (now) { show.call(this, now + 60000); }; }), true`)
@@ -84,8 +77,9 @@ func TestThePageOfALostMonitor(t *testing.T) {
 }
 
 // With encryption people log in. They see what they may see, and get the orders that they may give.
+// Several monitors are tested in package bubble: beside a browser, a busy machine makes them lose their leader.
 func TestThePageShowsWhatAUserMaySee(t *testing.T) {
-	s := tellAlone(t, encrypted, func(_ *story, o *cluster.Options) { o.Monitors = 3 })
+	s := tellAlone(t, encrypted, noExpiry)
 	require.NoError(t, s.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // one for all users: each logs in at another process
 	login := func(at, user string, right ...string) {
@@ -108,7 +102,7 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.click("Set 1 key")
 	b.await("#data-keys", "a\n1")
 
-	login(s.Monitors()[1], "eve", "read")
+	login(s.Monitor(), "eve", "read")
 	b.await("#history", "joined at")
 	require.Contains(t, b.text("#nodes"), "app2")
 	require.Zero(t, buttons())

@@ -34,15 +34,15 @@ func requireExact(t *testing.T, what string, text []byte) {
 	}
 }
 
-// stream returns what a path sends within a second.
-func (c *cluster) stream(url string) []byte {
+// stream returns what a path sends within some time.
+func (c *cluster) stream(url string, within time.Duration) []byte {
 	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+url, http.NoBody)
 	require.NoError(c.t, err)
 	res, err := c.http.http.Do(req)
 	require.NoError(c.t, err)
 	defer res.Body.Close()
 	require.Equal(c.t, http.StatusOK, res.StatusCode, url)
-	defer time.AfterFunc(time.Second, func() { res.Body.Close() }).Stop()
+	defer time.AfterFunc(within, func() { res.Body.Close() }).Stop()
 	text, _ := io.ReadAll(res.Body) // a stream ends with an error
 	return text
 }
@@ -75,10 +75,10 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathAdopt, wire.PathBackup, wire.PathClock,
 			wire.PathEvents + "?since=1", page.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
 		} {
-			requireExact(t, path, c.stream(monitorAddress+path))
+			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
 		}
 		for _, path := range []string{"/status", wire.PathProbe, wire.PathMaps + "/orders"} {
-			requireExact(t, path, c.stream(address("app1")+path))
+			requireExact(t, path, c.stream(address("app1")+path, time.Second))
 		}
 		file, _ := a.save("")
 		requireExact(t, "a backup", file)
@@ -103,7 +103,7 @@ func TestMapsAreListedInOneOrder(t *testing.T) {
 		}
 		events := func(at string) {
 			var names []string
-			for line := range strings.Lines(string(c.stream(at + wire.PathEvents))) {
+			for line := range strings.Lines(string(c.stream(at+wire.PathEvents, time.Second))) {
 				var e wire.PrimaryEvent
 				if json.Unmarshal([]byte(strings.TrimPrefix(line, "data:")), &e) == nil && e.Address != "" {
 					names = append(names, e.MapName)
@@ -116,7 +116,7 @@ func TestMapsAreListedInOneOrder(t *testing.T) {
 				listing
 				Nodes, Heard []listing
 			}
-			require.NoError(t, json.Unmarshal(c.stream(url), &got))
+			require.NoError(t, json.Unmarshal(c.stream(url, time.Second), &got))
 			if strings.HasSuffix(url, "/cluster") {
 				inOrder("a node of "+url, got.Nodes[0])
 			}

@@ -7,7 +7,10 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	health "understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/page"
@@ -19,6 +22,39 @@ import (
 func (c *client) page(at string) (v page.View, ok bool) {
 	a := c.sendWithin(time.Second, http.MethodGet, at+page.PathView, "")
 	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
+}
+
+// This is the cluster's part of the second in which the page shows the next primary.
+func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		began := time.Now()
+		c.crash(primary)
+		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
+		v, ok := c.http.page(monitorAddress)
+		require.True(t, ok)
+		require.Equal(t, standby, v.Maps[0].Primary)
+		require.Less(t, time.Since(began), 300*time.Millisecond)
+	})
+}
+
+// A monitor that does not lead asks the leader in the name of the user.
+func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		shown := func(o wire.UserOrder) []any {
+			user := c.addUser(o)
+			time.Sleep(soon)
+			var v page.View
+			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+page.PathView, "").body, &v))
+			require.Equal(t, c.leader(), v.By)
+			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.MayOrder}
+		}
+		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserOrder{Name: "dan", Can: "write", Map: "orders"}))
+		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserOrder{Name: "eve", Can: "read"}))
+		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserOrder{Name: "ann", Can: "admin"}))
+	})
 }
 
 // judgePage compares what the page of a leading monitor says with its status, whatever has happened. A
