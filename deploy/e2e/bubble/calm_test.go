@@ -51,14 +51,15 @@ func (x *chaos) startAskers() *askers {
 		repeat(func() { x.http.get(address(name), sharedPrefix+"0") })
 		repeat(func() { x.noteServing(name) })
 	}
-	for _, name := range x.monitorNames() {
+	monitors, copies := x.monitorNames(), x.copies() // the askers must not read what the faults change
+	for _, name := range monitors {
 		repeat(func() { x.http.get(monitorAt(name), sharedPrefix+"0") })
-		repeat(func() { x.judgePage(name) })
+		repeat(func() { x.judgePage(name, copies) })
 	}
 	bulk, n := strings.Repeat("x", segmentBytes/8), 0
 	repeat(func() { // journals are trimmed and disks fill up
 		n++
-		x.put(monitorAt(x.monitorNames()[n%len(x.monitors)]), fmt.Sprint("bulk-", n), bulk)
+		x.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
 	})
 	x.t.Cleanup(a.stop)
 	return a

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -59,7 +61,7 @@ func whole(g wire.MapView) bool { return g.Serving && len(g.InSync) == 2 && len(
 type writer struct {
 	name    string
 	acked   int
-	longest time.Duration // that one write took
+	longest atomic.Int64 // that one write took, in nanoseconds
 	failed  []string
 }
 
@@ -79,7 +81,7 @@ func (c *cluster) writers(names ...string) (all map[string]*writer, stop func())
 				}
 				began := time.Now()
 				a := c.http.send(http.MethodPut, c.via+wire.PathMaps+"/"+name+"/kv/n", fmt.Sprint(w.acked+1))
-				w.longest = max(w.longest, time.Since(began))
+				w.longest.Store(max(w.longest.Load(), int64(time.Since(began))))
 				if a.code() != "" {
 					w.failed = append(w.failed, fmt.Sprintf("%s: %s", time.Now().Format("05.000"), a.body))
 					continue
@@ -131,10 +133,11 @@ func TestMapsAreSpreadOverTheNodes(t *testing.T) {
 			}
 		}
 		require.NotEmpty(t, apart, "one map has no copy on the dead node")
-		all[apart].longest = 0
+		synctest.Wait() // no writer is between its Load and its Store
+		all[apart].longest.Store(0)
 		c.crash(dead)
 		time.Sleep(2 * time.Second)
-		require.Less(t, all[apart].longest, 20*time.Millisecond)
+		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
 		c.waitMaps("all serve", func(g wire.MapView) bool { return g.Serving && g.Primary != dead })
 		c.start(dead)
 		c.waitMaps("all copies", whole)
@@ -199,7 +202,7 @@ func TestARollingRestartFollowsReadiness(t *testing.T) {
 		stop()
 		c.judgeWriters(all)
 		for name, w := range all {
-			require.Less(t, w.longest, 100*time.Millisecond, name)
+			require.Less(t, time.Duration(w.longest.Load()), 100*time.Millisecond, name)
 		}
 	})
 }

@@ -59,7 +59,7 @@ func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
 
 // judgePage compares what the page of a leading monitor says with its status, whatever has happened. A
 // status may change and change back while the page is asked, so an error must last.
-func (x *chaos) judgePage(name string) {
+func (x *chaos) judgePage(name string, copies int) {
 	for tries := 1; ; tries++ {
 		before := x.http.clusterAt(monitorAt(name))
 		view, ok := x.http.page(monitorAt(name))
@@ -67,7 +67,7 @@ func (x *chaos) judgePage(name string) {
 		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(lasting(before), lasting(after)) {
 			return
 		}
-		untrue := contradiction(view, before, x.copies())
+		untrue := contradiction(view, before, copies)
 		switch {
 		case untrue == "":
 			return

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -82,9 +83,9 @@ func TestAnswersThatAreNoSuccess(t *testing.T) {
 }
 
 func TestABrokenConnectionIsMadeAnew(t *testing.T) {
-	requests := 0
+	var requests atomic.Int64
 	c := serve(t, func(_ http.ResponseWriter, _ *http.Request) {
-		if requests++; requests == 1 {
+		if requests.Add(1) == 1 {
 			panic(http.ErrAbortHandler)
 		}
 	})
