@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -107,15 +108,19 @@ func (x *exchange) watch() error {
 	if ctx.Err() == nil && !errors.Is(err, errReaderGone) {
 		s.sendError(err)
 	}
+	if s.within && s.err == nil {
+		panic(http.ErrAbortHandler) // only a broken connection tells that the event is not whole
+	}
 	return nil // the stream has ended: without a reason, the client connects again
 }
 
 // eventStream sends events to one client. What it has not sent yet stays at the source.
 type eventStream struct {
 	*stream
-	to   *http.ResponseController
-	told kv.Revision // the newest id that was sent
-	sent time.Time   // when anything was sent last
+	to     *http.ResponseController
+	told   kv.Revision // the newest id that was sent
+	sent   time.Time   // when anything was sent last
+	within bool        // what was sent ends within an event
 }
 
 // beginEvents sends the head of the answer.
@@ -147,7 +152,7 @@ func (s *eventStream) send(b []byte, limit time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errReaderGone, err)
 	}
-	s.sent = time.Now()
+	s.sent, s.within = time.Now(), !bytes.HasSuffix(b, []byte("\n\n"))
 	return nil
 }
 
@@ -207,7 +212,7 @@ func (s *eventStream) follow(ctx context.Context, events kv.Watcher) error {
 		e, err := events.Next(ctx, wait)
 		switch {
 		case err != nil && partial:
-			return errReaderGone // only a broken connection tells that the event is not whole
+			return errReaderGone // no reason may stand within an event
 		case err != nil:
 			return err
 		case len(e.Entries) > 0:

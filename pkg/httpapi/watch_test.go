@@ -151,3 +151,20 @@ func TestWatchesEndWithTheProcess(t *testing.T) {
 		require.Equal(t, io.EOF, err, "without a reason, so that the reader goes on elsewhere")
 	})
 }
+
+// A clean end would let a client take the part for an event.
+func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
+	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", piece+piece/2), Mod: 2, Version: 1}}
+	for name, last := range map[string]step{"the source fails": {err: errLost}, "the process stops": {after: time.Hour}} {
+		t.Run(name, func(t *testing.T) {
+			inWatch(t, nil, func(t *testing.T, s *watchScene) {
+				s.api.Service = &script{Service: s.service, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
+				r := s.open("?since=1")
+				defer r.close()
+				defer time.AfterFunc(time.Second, s.api.Drain).Stop()
+				_, err := io.ReadAll(r.answer.Body)
+				require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+			})
+		})
+	}
+}
