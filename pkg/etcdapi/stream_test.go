@@ -7,12 +7,16 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"understudy.example/pkg/kv"
 )
 
 // padded returns a message of so many bytes that renews lease 7.
@@ -117,6 +121,33 @@ func TestAWatchEndsWithItsConnection(t *testing.T) {
 		require.NoError(t, conn.Close())
 		require.Eventually(t, func() bool { return s.api.watches.Load() == 0 }, 10*time.Second, time.Millisecond, c.head)
 	}
+}
+
+// silent is a map without a primary.
+type silent struct{ kv.Service }
+
+// Range implements [kv.Service].
+func (silent) Range(ctx context.Context, _ *kv.RangeRequest) (*kv.RangeResult, error) {
+	<-ctx.Done()
+	time.Sleep(time.Millisecond) // the reader of the body sees the end first
+	return nil, ctx.Err()
+}
+
+// A drain ends the request while its body is still open.
+func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t)
+		s.api.opts.Service = silent{}
+		for range 20 { // a select decides
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			rest, in := io.Pipe()
+			context.AfterFunc(ctx, func() { _ = in.Close() })
+			w, body := httptest.NewRecorder(), io.MultiReader(strings.NewReader(`{"create_request": {"key": "YQ=="}}`), rest)
+			s.api.Handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v3/watch", body))
+			cancel()
+			require.NotEqual(t, http.StatusOK, w.Code, "%q", w.Body)
+		}
+	})
 }
 
 func TestAWaitingCallKeepsLittleMemory(t *testing.T) {

@@ -72,7 +72,7 @@ func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 				return // the client has sent all its requests: as in etcd, the watches go on
 			}
 			if err != nil {
-				s.fail(nil) // the client is gone
+				cancel() // the client is gone, or the request was ended
 				return
 			}
 			select {
