@@ -85,14 +85,15 @@ func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
 		c.createMap("other")
 		for user, loss := range map[string]struct {
 			cause func(path string)
-			code  problem.Code
+			codes []problem.Code
 		}{
-			"removed": {func(path string) { c.order(http.MethodDelete, path, "") }, problem.Unauthenticated},
+			// A request that has logged in just before the removal is forbidden.
+			"removed": {func(path string) { c.order(http.MethodDelete, path, "") }, []problem.Code{problem.Unauthenticated, problem.Forbidden}},
 			"old": {func(path string) {
 				c.order(http.MethodPost, path+wire.PathPassword, "")
 				c.order(http.MethodDelete, path+wire.PathPassword, "")
-			}, problem.Unauthenticated},
-			"moved": {func(string) { c.addUser(wire.UserOrder{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, problem.Forbidden},
+			}, []problem.Code{problem.Unauthenticated}},
+			"moved": {func(string) { c.addUser(wire.UserOrder{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
 		} {
 			password := c.addUser(wire.UserOrder{Name: user, Can: protocol.MayRead, Map: "orders"}).password
 			lib, err := understudy.Open(understudy.Options{
@@ -112,7 +113,7 @@ func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
 			}
 			causing.Wait()
 			require.NoError(t, ctx.Err(), "%s: %v", user, err)
-			require.Equal(t, loss.code, problem.CodeOf(err), "%s: %v", user, err)
+			require.Contains(t, loss.codes, problem.CodeOf(err), "%s: %v", user, err)
 		}
 	})
 }

@@ -37,12 +37,17 @@ type virtual struct {
 	lan *lan
 }
 
-// withAddress runs a scenario once the primary has the address.
+// firstCheck bounds a node's search for a stranger. If it finds the holder before it has heard of that
+// node's address, it probes once more a second later.
+const firstCheck = 2500 * time.Millisecond
+
+// withAddress runs a scenario once the primary has the address, and all nodes could take it.
 func withAddress(t *testing.T, o clusterOptions, scenario func(t *testing.T, v virtual)) {
 	t.Helper()
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		v := addAddress(c, new(lan))
 		v.holder()
+		time.Sleep(firstCheck)
 		scenario(t, v)
 		v.lan.with(func() { require.Empty(t, v.lan.wrong) })
 	})
