@@ -92,6 +92,7 @@ func TestMapsAreListedInOneOrder(t *testing.T) {
 			c.createMap(name)
 		}
 		c.waitMaps("all copies", whole)
+		time.Sleep(time.Second) // until the heartbeats of all nodes have the last map
 		want := []string{"default", "a", "carts", "mail", "orders", "users"}
 		type listing struct{ Maps []struct{ Name string } }
 		inOrder := func(what string, l listing) {
