@@ -3,6 +3,7 @@ package daemon
 import (
 	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"testing"
 	"time"
 
@@ -25,9 +26,9 @@ func TestThePaceFollowsTheHeap(t *testing.T) {
 	stop := paceHeap()
 	pace := func() int {
 		runtime.GC()
-		p := debug.SetGCPercent(100)
-		debug.SetGCPercent(p)
-		return p
+		s := []metrics.Sample{{Name: "/gc/gogc:percent"}} // setting it back would undo what the pacer sets meanwhile
+		metrics.Read(s)
+		return int(s[0].Value.Uint64())
 	}
 	small := heapPercent(liveHeap())
 	require.Greater(t, small, 100, "the test itself holds %d bytes", liveHeap())

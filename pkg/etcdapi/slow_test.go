@@ -135,7 +135,7 @@ func TestAWebSocketOfAClientThatIsGone(t *testing.T) {
 		say(t, conn, "{}")
 		say(t, conn, "{}") // the call never reads it
 		say(t, conn, "{}")
-		ctx, leave := context.WithTimeout(t.Context(), time.Hour)
+		ctx, leave := context.WithTimeout(t.Context(), time.Hour+pingEvery/2) // not at the moment of a ping
 		defer leave()
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)

@@ -181,6 +181,11 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 					}
 				}
 			}, func(t *testing.T, s *scene) {
+				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
+					all := s.own.Memory()
+					all.Add(t.Context(), sceneBudget)
+					time.AfterFunc(time.Millisecond, all.GiveBack)
+				}
 				_, err := s.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, err, ErrLost)
 				require.ErrorContains(t, err, tc.why)

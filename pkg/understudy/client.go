@@ -86,7 +86,8 @@ type connection struct {
 	clients map[protocol.MapID]*Client
 }
 
-// Open returns a client. It connects to nothing: the first request does.
+// Open returns a client at once. It connects in the background: a cluster that cannot be reached is an
+// error of requests, not of Open.
 func Open(o Options) (*Client, error) {
 	if len(o.Monitors) == 0 {
 		return nil, errors.New("a client needs the address of a monitor, for example 127.0.0.1:8080")

@@ -47,6 +47,7 @@ func (s *story) String() string {
 }
 
 // play runs fn with the nodes a and b and the monitors given, which know a as the primary.
+// The client has found it.
 func play(t *testing.T, monitors []string, fn func(t *testing.T, s *scene)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -66,6 +67,7 @@ func play(t *testing.T, monitors []string, fn func(t *testing.T, s *scene)) {
 		s.Client, err = Open(Options{Monitors: addresses, Dial: s.net.Host("client").Dial, Log: zerolog.New(&s.log)})
 		require.NoError(t, err)
 		defer s.end()
+		synctest.Wait() // the client connects by itself
 		fn(t, s)
 	})
 }

@@ -122,7 +122,7 @@ func TestThroughAMonitor(t *testing.T) {
 		passed := func() int32 { return s.monitors["m1"].passed.Load() + s.monitors["m2"].passed.Load() }
 		began := time.Now()
 		s.put("first")
-		require.Less(t, time.Since(began), 3*time.Second)
+		require.Less(t, time.Since(began), 4*time.Second, "most of it is the silence of the open connection")
 		r := &replica{}
 		s.following(r, nil, func() {
 			time.Sleep(time.Second)
@@ -142,5 +142,19 @@ func TestThroughAMonitor(t *testing.T) {
 		})
 		applied, _ := s.data.counts()
 		require.Equal(t, 3, applied)
+	})
+}
+
+// A client that never had a connection to the primary has no silence to wait for.
+func TestThroughAMonitorFromTheStart(t *testing.T) {
+	play(t, []string{"m1", "m2"}, func(t *testing.T, s *scene) {
+		s.net.CutBoth("new", "a")
+		c, err := Open(Options{Monitors: []string{"m1:8080", "m2:8080"}, Dial: s.net.Host("new").Dial})
+		require.NoError(t, err)
+		defer c.Close()
+		began := time.Now()
+		_, err = c.Put(t.Context(), "k", []byte("v"))
+		require.NoError(t, err)
+		require.Less(t, time.Since(began), time.Second)
 	})
 }

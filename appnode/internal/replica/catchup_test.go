@@ -114,8 +114,8 @@ func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
 		b.start()
 		time.Sleep(5 * time.Second)
 		require.NotEmpty(t, b.replica.Status().Trouble)
-		r.net.HealAll()
 		r.net.SetLink("a", "b", memnet.Link{Rate: 100 << 10})
+		r.net.HealBoth("a", "b")
 		loaded := func() bool { return b.journal.First() > 1 }
 		for b.replica.Status().Trouble != "" {
 			require.False(t, loaded())

@@ -74,6 +74,7 @@ func TestRolesChangeAroundLargeTransactions(t *testing.T) {
 
 // A replica that takes over can have large transactions to apply. The monitors get answers meanwhile.
 func TestTakeoverWithALargeTransaction(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the test looks while the replica applies
 	inPair(t, func(t *testing.T, r *rig, a, b *member) {
 		for i := range 20 {
 			fill := fillAll("v")
