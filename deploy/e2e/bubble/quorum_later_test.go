@@ -3,12 +3,14 @@ package bubble
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/wire"
 )
 
@@ -19,6 +21,10 @@ func TestMonitorLosesItsDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
+				others := slices.DeleteFunc(c.monitorNames(), func(m string) bool { return m == name })
+				slow := memnet.Link{Delay: 25 * time.Millisecond} // so that each step of taking it in lasts
+				c.net.SetLink(others[0], others[1], slow)
+				c.net.SetLink(others[1], others[0], slow)
 				c.crashMonitorOf(name)
 				c.wipeMonitor(name)
 				c.startMonitorOf(name)
@@ -27,20 +33,14 @@ func TestMonitorLosesItsDisk(t *testing.T) {
 				after := c.http.clusterAt(monitorAt(name))
 				require.Equal(t, before.Cluster, after.Cluster)
 				require.Len(t, after.Monitors, 3)
-				// It counts: the registry goes on with it and without another.
-				for _, other := range c.monitorNames() {
-					if other != name {
-						c.crashMonitorOf(other)
-						break
-					}
-				}
+				// Once it is ready, it counts: the registry goes on with it and without another.
+				c.crashMonitorOf(others[0])
 				c.eventually("a leader of the two", func() bool { return c.leader() != "" })
-				primary, standby := c.roles()
+				primary, _ := c.roles()
 				c.crash(primary)
 				c.via = monitorAt(name)
 				c.mustPut("after", "v")
 				c.start(primary)
-				_ = standby
 				c.finish()
 			})
 		})

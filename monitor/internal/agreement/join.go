@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/wire"
 )
 
-// member returns true if this monitor is a voter at its current address, as far as it knows.
-func (p *Membership) member() bool {
+// Voter returns true if this monitor is a voter at its current address, as far as it knows.
+func (p *Membership) Voter() bool {
 	id := p.Registry.id()
 	return slices.ContainsFunc(p.Registry.members(), func(m Member) bool {
 		return m.ID == id && m.Voter && m.Address == p.Options.Address

@@ -62,6 +62,8 @@ type Membership interface {
 	AskHears(ctx context.Context, tell func(peer string, ago map[string]time.Duration))
 	// Waiting returns why this monitor is in no registry yet; "" if it is in one.
 	Waiting() string
+	// Voter returns true if this monitor counts for the majority, as far as it knows.
+	Voter() bool
 }
 
 // Options are the dependencies of a coordinator.

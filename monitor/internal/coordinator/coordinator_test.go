@@ -73,6 +73,7 @@ func (alone) Views(leader string) []wire.MonitorView {
 	return []wire.MonitorView{{Name: "m1", Leader: leader == "m1", Reachable: true}}
 }
 func (alone) Addresses() []string                                              { return nil }
+func (alone) Voter() bool                                                      { return true }
 func (alone) Waiting() string                                                  { return "" }
 func (alone) AskHears(context.Context, func(string, map[string]time.Duration)) {}
 
