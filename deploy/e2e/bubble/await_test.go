@@ -32,7 +32,8 @@ func (c *cluster) eventually(what string, ok func() bool) {
 // mapView returns the default map as the monitor sees it.
 func (c *cluster) mapView() wire.MapView {
 	g := c.allMaps()[protocol.DefaultMapName]
-	g.Size = wire.MapSize{} // it changes with every write
+	// These change with every write, and with the heartbeats that tell of it.
+	g.Size, g.Failover.Candidate, g.Failover.Loss = wire.MapSize{}, "", ""
 	return g
 }
 

@@ -57,11 +57,13 @@ func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 			require.ErrorContains(t, a.failure(), "without "+name+" all writes to map default would be refused")
 		}
 		c.mustPut("before", "1")
-		_, standby := c.roles()
+		primary, standby := c.roles()
 		c.mustOrder(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
+		c.waitInSync(primary)
 		require.Equal(t, problem.TooFewCopies, c.http.put(monitorAddress, "meanwhile", "1").code())
 		c.maintain(standby, false)
 		c.waitCopies()
+		time.Sleep(time.Millisecond) // the monitor knows it before the primary
 		c.mustPut("after", "1")
 	})
 }

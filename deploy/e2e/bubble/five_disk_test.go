@@ -33,7 +33,7 @@ func TestFiveFullDisks(t *testing.T) {
 			s.inSync(2)
 			g := s.mapView()
 			require.NotContains(s.t, g.InSync, s.standbys[0], "it is not promotable")
-			require.Equal(s.t, s.standbys[1], g.Failover.Candidate)
+			require.Equal(s.t, s.standbys[1], s.allMaps()[g.Name].Failover.Candidate)
 			require.Empty(s.t, s.writeBig("more-"), "writes go on")
 		},
 	}, tale{

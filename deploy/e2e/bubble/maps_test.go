@@ -17,6 +17,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/wire"
 )
 
@@ -235,6 +236,7 @@ func TestANewlyStartedNodeDeniesNoMap(t *testing.T) {
 		c.crash("app2")
 		c.net.CutBoth("app2", monitorName)
 		time.Sleep(time.Second)
+		c.net.SetLink("app1", "app2", memnet.Link{Delay: 5 * time.Millisecond}) // the first request comes earlier
 		c.start("app2")
 		said := map[problem.Code]bool{}
 		c.eventually("it knows the map", func() bool {

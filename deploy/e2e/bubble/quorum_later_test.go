@@ -288,9 +288,10 @@ func TestTwoOperatorsAtTwoMonitors(t *testing.T) {
 		for _, name := range c.names() {
 			if name != primary {
 				others = append(others, name)
+				c.net.SetLink(primary, name, memnet.Link{Delay: 5 * time.Millisecond})
 			}
 		}
-		answers := make(chan answer, 2)
+		answers := make(chan answer, 2) // with these links, no switchover is over before the other order arrives
 		for i, via := range c.followers() {
 			go func() {
 				answers <- c.http.send(http.MethodPost, monitorAt(via)+"/v1/switchover", fmt.Sprintf(`{"to":%q}`, others[i]))
