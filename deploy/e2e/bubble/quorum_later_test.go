@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/wire"
@@ -45,6 +46,23 @@ func TestMonitorLosesItsDisk(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A monitor has a vote at the address that the others have for it, even if they refuse its own.
+func TestAVoterUnderAnotherAddressIsReady(t *testing.T) {
+	o := threeMonitors()
+	o.monitor = func(o *monitor.Options) {
+		if o.Name == "m3" {
+			o.Peers[2].Address = "inside:8080"
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.waitReady("m3")
+		c.crashMonitorOf("m2")
+		primary, _ := c.roles()
+		c.crash(primary)
+		c.mustPut("after", "v")
+	})
 }
 
 // While others keep a registry, a lowest name with an empty disk that reaches only

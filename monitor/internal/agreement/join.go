@@ -14,8 +14,15 @@ import (
 	"understudy.example/pkg/wire"
 )
 
-// Voter returns true if this monitor is a voter at its current address, as far as it knows.
+// Voter returns true if this monitor has a vote, as far as it knows. The address does not matter:
+// the others may reach it at one that is not its own.
 func (p *Membership) Voter() bool {
+	id := p.Registry.id()
+	return slices.ContainsFunc(p.Registry.members(), func(m Member) bool { return m.ID == id && m.Voter })
+}
+
+// member returns true if this monitor is a voter at its current address, as far as it knows.
+func (p *Membership) member() bool {
 	id := p.Registry.id()
 	return slices.ContainsFunc(p.Registry.members(), func(m Member) bool {
 		return m.ID == id && m.Voter && m.Address == p.Options.Address

@@ -69,7 +69,7 @@ func (p *Membership) Run(ctx context.Context) error {
 		p.raiseLevel(ctx)
 		switch {
 		case !p.Registry.born() && p.begin():
-		case p.Voter() || time.Since(joined) < joinEvery:
+		case p.member() || time.Since(joined) < joinEvery:
 		default:
 			p.join(ctx)
 			joined = time.Now()
@@ -83,7 +83,7 @@ func (p *Membership) Run(ctx context.Context) error {
 			if lost := p.lost(); lost != "" {
 				p.logOnce(p.Log.Error(), lost, "no leader can be elected")
 			}
-		case !p.Voter():
+		case !p.member():
 			wait = joinEvery
 		}
 		select {
