@@ -29,6 +29,12 @@ type answer struct {
 	err     error
 }
 
+// from returns true if the monitor with this id has answered; "" stands for any. Another one at its
+// address, such as itself with a new disk, does not have its vote.
+func (a answer) from(id string) bool {
+	return a.err == nil && a.self.ID != "" && (id == "" || a.self.ID == id)
+}
+
 // others returns all other known monitors, by name.
 func (p *Membership) others() []other {
 	var out []other

@@ -47,7 +47,7 @@ func (p *Membership) mayRemove(ctx context.Context, name string) error {
 	p.round(ctx)
 	heard, there := p.answers(), 0
 	for _, m := range rest {
-		if a, asked := heard[m.Name]; m.Name == p.Name || asked && a.err == nil {
+		if m.Name == p.Name || heard[m.Name].from(m.ID) {
 			there++
 		}
 	}

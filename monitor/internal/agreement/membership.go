@@ -147,8 +147,11 @@ func (p *Membership) Views(leader string) []wire.MonitorView {
 	out := []wire.MonitorView{{Name: p.Name, Address: p.Address, Leader: leader == p.Name, Reachable: true, Program: p.Program, Encryption: p.Encryption()}}
 	heard := p.answers()
 	for _, o := range p.others() {
-		a, asked := heard[o.name]
-		out = append(out, wire.MonitorView{Name: o.name, Address: p.addressOf(o), Leader: leader == o.name, Reachable: asked && a.err == nil, Program: a.self.Program.Bounded(), Encryption: a.self.Encryption})
+		v := wire.MonitorView{Name: o.name, Address: p.addressOf(o), Leader: leader == o.name}
+		if a := heard[o.name]; a.from(o.id) {
+			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
+		}
+		out = append(out, v)
 	}
 	slices.SortFunc(out, func(a, b wire.MonitorView) int { return cmp.Compare(a.Name, b.Name) })
 	return out

@@ -195,6 +195,26 @@ func TestANewcomerIsNoPartOfTheMajority(t *testing.T) {
 	})
 }
 
+// A monitor that lost its disk and is started without -peers begins a cluster of its own. It answers
+// under the old name and address, and has no vote.
+func TestAnotherMonitorAtTheAddressDoesNotCount(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		s.end("m3")
+		s.wipe("m3")
+		s.start("m3")
+		time.Sleep(2 * roundEvery)
+		require.Equal(t, wire.MonitorView{Name: "m3", Address: "m3:80"}, m1.Views("m1")[2])
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(m1.Remove(t.Context(), "m2")))
+
+		s.end("m3")
+		s.wipe("m3")
+		s.start("m3", "m1", "m2", "m3")
+		time.Sleep(2 * roundEvery)
+		require.True(t, m1.Views("m1")[2].Reachable)
+	})
+}
+
 // The leader that is to go hands over, and has its successor remove it.
 func TestALeaderHasItsSuccessorRemoveIt(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
