@@ -188,7 +188,8 @@ func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
 	res, err := watch.Recv()
 	require.NoError(t, err)
 	require.Len(t, res.Events, 1)
-	require.Zero(t, s.api.opts.Budget.Used())
+	// An answer arrives before its memory is given back.
+	require.Eventually(t, func() bool { return s.api.opts.Budget.Used() == 0 }, 10*time.Second, time.Millisecond)
 }
 
 // A message must come in time, as the body of a request over HTTP. Its call ends otherwise.

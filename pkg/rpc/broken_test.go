@@ -26,9 +26,9 @@ func TestServerThatCannotBeReached(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, defaultDial, time.Since(start))
 		require.ErrorIs(t, s.Serves(limited(t, time.Millisecond)), ErrNotSent)
-		s.net.Heal("a", "b")
 
-		s.net.Crash("b")
+		s.net.Crash("b") // first: the last dial is still under way
+		s.net.Heal("a", "b")
 		err = s.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
