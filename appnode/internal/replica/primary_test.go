@@ -197,7 +197,7 @@ func TestPrimaryLearnsItsFateFromItsStandby(t *testing.T) {
 		r.desk.mute("a", true)
 		r.desk.promote("b", "a")
 		r.eventually("the old primary follows the new one", func() bool {
-			return a.replica.Status().Role == protocol.RoleStandby
+			return a.replica.Status().Role == protocol.RoleStandby && b.replica.Status().Serving
 		})
 		b.write("new", "v")
 		r.eventually("and has what it writes", func() bool { return a.has("new") == "v" })

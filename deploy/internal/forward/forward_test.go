@@ -182,10 +182,7 @@ func TestTheEndOfOneSideIsPassedOn(t *testing.T) {
 }
 
 func TestATargetThatIsGone(t *testing.T) {
-	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
-	k := dial(t, listen(t, ln.Addr().String()))
+	k := dial(t, listen(t, "127.0.0.1:1")) // the port of a closed listener may be given to another
 	k.say("peer 1")
 	k.ended()
 }
