@@ -228,3 +228,31 @@ func TestSilentVoterIsGivenUp(t *testing.T) {
 		require.LessOrEqual(t, time.Since(began), rpcTimeout)
 	})
 }
+
+// Raft may write to its log for a heartbeat, and the log is closed after the transport.
+func TestCloseWaitsForAHeartbeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		begun, handled := make(chan struct{}), make(chan struct{})
+		b.transport.SetHeartbeatHandler(func(raft.RPC) {
+			close(begun)
+			time.Sleep(time.Second)
+			close(handled)
+		})
+		go func() {
+			beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 1}
+			_ = a.transport.AppendEntries("m2-b", b.transport.LocalAddr(), beat, new(raft.AppendEntriesResponse))
+		}()
+		<-begun
+		b.close()
+		select {
+		case <-handled:
+		default:
+			<-handled
+			require.Fail(t, "the transport is closed, and a heartbeat is being handled")
+		}
+	})
+}

@@ -2,6 +2,7 @@ package agreement
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -26,6 +27,37 @@ const maxBatch = 256 << 10
 type paced struct {
 	*raft.NetworkTransport
 	ctx context.Context // ends with the link
+
+	mu       sync.Mutex // guards closed
+	closed   bool
+	handling sync.WaitGroup // heartbeats that have arrived
+}
+
+// SetHeartbeatHandler implements [raft.Transport]. Heartbeats are handled in the goroutines of their
+// connections, for which Raft's shutdown does not wait.
+func (p *paced) SetHeartbeatHandler(handle func(raft.RPC)) {
+	p.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
+		p.mu.Lock()
+		if p.closed {
+			p.mu.Unlock()
+			return
+		}
+		p.handling.Add(1)
+		p.mu.Unlock()
+		defer p.handling.Done()
+		handle(rpc)
+	})
+}
+
+// Close implements [raft.WithClose]. It returns when no heartbeat is handled any more: one of a new term
+// is written to the log, and Raft panics if that is closed.
+func (p *paced) Close() error {
+	err := p.NetworkTransport.Close()
+	p.mu.Lock()
+	p.closed = true
+	p.mu.Unlock()
+	p.handling.Wait()
+	return err
 }
 
 // AppendEntries implements [raft.Transport]. It leaves out entries above maxBatch: Raft continues
