@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -29,6 +30,14 @@ func (c *cluster) eventually(what string, ok func() bool) {
 	}
 }
 
+// settled waits for a condition of the monitor's view. The monitor knows of a change before the nodes,
+// so it then lets happen all that takes no time.
+func (c *cluster) settled(what string, ok func() bool) {
+	c.t.Helper()
+	c.eventually(what, ok)
+	synctest.Wait()
+}
+
 // mapView returns the default map as the monitor sees it.
 func (c *cluster) mapView() wire.MapView {
 	g := c.allMaps()[protocol.DefaultMapName]
@@ -42,7 +51,7 @@ func (c *cluster) waitInSync(names ...string) wire.MapView {
 	c.t.Helper()
 	slices.Sort(names)
 	var g wire.MapView
-	c.eventually("in sync and served: "+strings.Join(names, ", "), func() bool {
+	c.settled("in sync and served: "+strings.Join(names, ", "), func() bool {
 		g = c.mapView()
 		return g.Serving && slices.Equal(g.InSync, names)
 	})
@@ -66,7 +75,7 @@ func (c *cluster) waitCopies() wire.MapView {
 	c.t.Helper()
 	var g wire.MapView
 	n := c.copies()
-	c.eventually(fmt.Sprintf("%d copies", n), func() bool {
+	c.settled(fmt.Sprintf("%d copies", n), func() bool {
 		g = c.mapView()
 		return g.Serving && len(g.InSync) == n && len(g.Members) == n
 	})

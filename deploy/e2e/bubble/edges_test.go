@@ -63,7 +63,6 @@ func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 		require.Equal(t, problem.TooFewCopies, c.http.put(monitorAddress, "meanwhile", "1").code())
 		c.maintain(standby, false)
 		c.waitCopies()
-		time.Sleep(time.Millisecond) // the monitor knows it before the primary
 		c.mustPut("after", "1")
 	})
 }

@@ -68,7 +68,9 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 		a := c.archivist()
 		a.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
-		requireExact(t, "a switchover", c.order(http.MethodPost, "/v1/switchover", `{"map":"orders"}`).body)
+		switched := c.order(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
+		require.Empty(t, switched.code(), "%s", switched.body)
+		requireExact(t, "a switchover", switched.body)
 		requireExact(t, "a hook's event", <-hooked)
 
 		for _, path := range []string{
@@ -82,7 +84,7 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 		}
 		file, _ := a.save("")
 		requireExact(t, "a backup", file)
-		require.Empty(t, c.story.matching(regexp.MustCompile(`=\d{16,}`)), "the logs")
+		require.Empty(t, c.story.matching(regexp.MustCompile(`=\d{16,}\b`)), "the logs")
 	})
 }
 

@@ -144,7 +144,9 @@ func TestNoWriteIsAcknowledgedAfterADrop(t *testing.T) {
 		c.dropMap("orders")
 		for _, name := range c.names() {
 			a := c.http.send(http.MethodPut, address(name)+"/v1/maps/orders/kv/k", "v")
-			require.Equal(t, http.StatusNotFound, a.status, "%s", a.body)
+			if a.status != http.StatusNotFound { // the node has heard of the drop while it held the request
+				require.Contains(t, string(a.body), "nothing was applied: the map was dropped")
+			}
 		}
 	})
 }

@@ -44,7 +44,7 @@ func (c *cluster) allMaps() map[string]wire.MapView {
 
 func (c *cluster) waitMaps(what string, ok func(wire.MapView) bool) {
 	c.t.Helper()
-	c.eventually(what, func() bool {
+	c.settled(what, func() bool {
 		all := c.allMaps()
 		for _, g := range all {
 			if !ok(g) {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -95,6 +96,7 @@ func (c *cluster) waitWell() {
 	ailment := ""
 	for began := time.Now(); ; time.Sleep(poll) {
 		if ailment = health.Ailment(c.http.cluster(), c.copies()); ailment == "" {
+			synctest.Wait() // as in settled
 			return
 		}
 		require.Less(c.t, time.Since(began), patience, ailment)
