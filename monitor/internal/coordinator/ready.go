@@ -21,7 +21,7 @@ func (c *Coordinator) Ready() error {
 		return errors.New(why)
 	case !c.opts.Registry.Leader() && !c.opts.Registry.Informed():
 		return errors.New("this monitor has not caught up with the leader yet")
-	case !c.opts.Membership.Voter(): // whoever stops the next monitor now would stop the registry
+	case !c.opts.Membership.Voter(): // a rolling restart must wait: this monitor does not count for the majority
 		return errors.New("this monitor has no vote yet: the leader is taking it in")
 	}
 	return nil
