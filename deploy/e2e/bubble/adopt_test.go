@@ -59,6 +59,7 @@ func (c *cluster) refusesAdoption(node string, code problem.Code, why string) {
 // a way out, applications that reach them go on, and all that was acknowledged is there
 // when the registry is rebuilt.
 func TestALostRegistryIsAdopted(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		lib := c.library()
@@ -107,6 +108,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 // A node that lags is all that is left of the cluster. It is adopted by force, and
 // what it lacks is lost as it was said, also for whoever brings it back.
 func TestALostRegistryIsAdoptedByForce(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name  string
 		there bool // the one that is ahead is heard, too
@@ -169,6 +171,7 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 // The primary is alone, alive and cut off from the new monitor: nothing is guessed.
 // Overruled, it learns of it as soon as it is reached, though it knew a higher version.
 func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		first, second := c.roles()
@@ -192,6 +195,7 @@ func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
 
 // The monitor comes back with an old copy of its disk.
 func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
+	t.Parallel()
 	inBubble(t, three(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.stopMonitorOf(monitorName)
@@ -231,6 +235,7 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 // The only monitor comes back with a copy of its disk that is over a minute old. Since
 // then, the standby was lost, and the primary went on alone. Only the standby returns.
 func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.waitInSync(c.names()...)
@@ -265,6 +270,7 @@ func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
 
 // All of several monitors lose their disks. The order is given to one that follows.
 func TestAllMonitorsAreLostAndTheRegistryAdopted(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		l := c.startLoad("load", 2)
@@ -289,6 +295,7 @@ func TestAllMonitorsAreLostAndTheRegistryAdopted(t *testing.T) {
 // A node came with an empty disk when the registry was lost: no empty map is born
 // beside the old one. It is of the new cluster by then, and comes along.
 func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
+	t.Parallel()
 	inBubble(t, three(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.mustPut("kept", "1")
@@ -318,6 +325,7 @@ func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
 
 // A node that was away while the registry was rebuilt finds its way back by itself.
 func TestWhoWasAwayDuringAnAdoptionFollows(t *testing.T) {
+	t.Parallel()
 	inBubble(t, three(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, _ := c.roles()

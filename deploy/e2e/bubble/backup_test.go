@@ -20,6 +20,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/rpc"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -120,6 +121,8 @@ func (a *archivist) refuses(file []byte, to backup.Target, why string) {
 var replaceDefault = backup.Target{Map: "default", Replace: true}
 
 func TestOnlyTheBackupIsLeft(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	var file []byte
 	var saved backup.Result
 	var ann login
@@ -194,6 +197,7 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 }
 
 func TestABackupHasOneRevision(t *testing.T) {
+	t.Parallel()
 	compact := func(a *archivist) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
 	for name, trouble := range map[string]func(a *archivist, primary, standby string){
 		"compaction":    func(a *archivist, _, _ string) { compact(a) },
@@ -227,6 +231,7 @@ func TestABackupHasOneRevision(t *testing.T) {
 
 // No request fails, and each acknowledged write is in the former keys or in the restored map.
 func TestARestoreReplacesAMapInUse(t *testing.T) {
+	t.Parallel()
 	for name, trouble := range map[string]func(c *cluster, primary, standby string){
 		"calm":         func(*cluster, string, string) {},
 		"primary dies": func(c *cluster, primary, _ string) { c.powerOff(primary) },
@@ -287,6 +292,7 @@ func TestARestoreReplacesAMapInUse(t *testing.T) {
 }
 
 func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		primary, standby := c.roles()
@@ -308,6 +314,7 @@ func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
 }
 
 func TestAFailedRestoreChangesNothing(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		a.fill("default", "a")
@@ -338,6 +345,7 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 }
 
 func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(_ *testing.T, c *cluster) {
 		a := c.archivist()
 		want := a.fill("default", "a")
@@ -388,6 +396,7 @@ func (a *archivist) killedAfter(left int) backup.Cluster {
 }
 
 func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})

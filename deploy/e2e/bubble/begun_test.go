@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -22,6 +23,8 @@ const (
 // Who reads the state slowly gets it to its end, as it was when it was asked for,
 // although the node that sends it is not the primary any more, or not in sync.
 func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	for name, test := range map[string]struct {
 		options clusterOptions
 		hit     func(c *cluster, primary, standby string)

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // chained has the standbys take their streams from one another.
@@ -41,6 +42,8 @@ func (c *cluster) waitChained() {
 // TestChaosInAChain does the harm of TestChaos to a chain, whose links are cut,
 // frozen and killed as well.
 func TestChaosInAChain(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		inBubble(t, chained(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
 			c.waitChained()

@@ -13,12 +13,15 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // TestChaosWhileAllRun causes faults with which every process goes on running, one after the other,
 // under load. The primary may change only if it could not serve its clients and another node
 // could, and then only once.
 func TestChaosWhileAllRun(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		x := &impaired{rng: rand.New(rand.NewPCG(seed, 2)), syncs: map[string]*atomic.Int64{"app1": {}, "app2": {}, "app3": {}}}
 		o := []clusterOptions{two(), three(), {nodes: 2, monitors: 3}}[seed%3]

@@ -18,13 +18,12 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const (
-	// ordinaryRuns is how many seeds each random test tries in an ordinary run.
-	ordinaryRuns = 2
-	// runsVariable, set to a number, has each of them try so many. Then tales are told in
-	// every topology, too.
+	// runsVariable is the number of seeds that each random test tries; the default is two at the full
+	// size. It selects the full size, and runs each tale in every topology.
 	runsVariable = "UNDERSTUDY_CHAOS_RUNS"
 	// fromVariable, set to a number, is the first of them.
 	fromVariable = "UNDERSTUDY_CHAOS_FROM"
@@ -36,6 +35,7 @@ const (
 // is undone, and then nothing may be slow any more, whatever came before. Every third
 // run has a follower, which is harmed like any node.
 func TestChaos(t *testing.T) {
+	t.Parallel()
 	forSeeds(t, 4, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
 			x := newChaos(c, seed)
@@ -63,11 +63,11 @@ func shapes() []clusterOptions {
 	}
 }
 
-// forSeeds tries seeds beside each other. An ordinary run begins with the seed first, so
+// forSeeds tries seeds beside each other. By default it begins with the seed first, so
 // that the tests take different shapes.
 func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clusterOptions)) {
 	all := shapes()
-	from, runs := first, ordinaryRuns
+	from, runs := first, testsize.Choose(1, 2)
 	if n, err := strconv.Atoi(os.Getenv(runsVariable)); err == nil {
 		from, runs = 0, n
 	}

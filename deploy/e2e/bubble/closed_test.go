@@ -49,6 +49,7 @@ func gated() (clusterOptions, map[string]*atomic.Bool) {
 // A primary that keeps its connections and takes no new ones sends heartbeats, but clients
 // cannot reach it.
 func TestClosedPrimaryIsReplaced(t *testing.T) {
+	t.Parallel()
 	o, closed := gated()
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -71,6 +72,7 @@ func TestClosedPrimaryIsReplaced(t *testing.T) {
 
 // An address that no process reaches is named, and the nodes do not take turns.
 func TestClosedNodesDoNotTakeTurns(t *testing.T) {
+	t.Parallel()
 	o, closed := gated()
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		for _, node := range closed {
@@ -113,6 +115,7 @@ func (f lateFile) Datasync(op string) error {
 
 // With all disks slow, a change of the primary would only add a pause.
 func TestSlowDisksDoNotTakeTurns(t *testing.T) {
+	t.Parallel()
 	wait, o := new(atomic.Int64), two()
 	o.node = func(_ string, o *appnode.Options) { o.Files = lateFS{o.Files, wait} }
 	inBubble(t, o, func(t *testing.T, c *cluster) {

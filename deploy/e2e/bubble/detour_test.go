@@ -10,6 +10,7 @@ import (
 // A monitor that does not reach the nodes answers its clients through another process, and
 // directly again once it can.
 func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		cut := c.followers()[0]
@@ -35,6 +36,7 @@ func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
 
 // A standby that reaches the monitor and not the primary answers its clients through the monitor.
 func TestStandbyCutFromThePrimaryAnswers(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()

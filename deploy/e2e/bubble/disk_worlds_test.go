@@ -11,6 +11,8 @@ import (
 // All disks are full. Then the primary is killed, or all nodes are started again: reads
 // go on, and with room writes do.
 func TestFullDisksEverywhere(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for name, hit := range map[string]func(c *cluster){
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
@@ -50,8 +52,8 @@ func TestFullDisksEverywhere(t *testing.T) {
 			c.finish()
 			c.mustPut("after", "v")
 		}
-		t.Run(name, func(t *testing.T) { inBubble(t, two(), scenario) })
-		t.Run(name+", and disks copy on write", func(t *testing.T) {
+		try(name, func(t *testing.T) { inBubble(t, two(), scenario) })
+		try(name+", and disks copy on write", func(t *testing.T) {
 			inBubble(t, clusterOptions{nodes: 2, copying: true}, scenario)
 		})
 	}

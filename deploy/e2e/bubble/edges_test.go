@@ -16,6 +16,7 @@ import (
 
 // A spare has no copy, and the copy of a removed node is old. Neither answers from it.
 func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		shows := func(name, key string) {
 			t.Helper()
@@ -47,6 +48,7 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 // Without the node fewer copies than min_copies would be in sync, and every write would be
 // refused.
 func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
+	t.Parallel()
 	o := two()
 	o.settings = func(s *protocol.Settings) { s.MinCopies = 2 }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -69,6 +71,7 @@ func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 
 // Every monitor gives the explanation of the leader.
 func TestAFollowerExplains(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		for _, name := range c.monitorNames() {
 			a := c.http.send(http.MethodGet, monitorAt(name)+"/v1/explain", "")
@@ -83,6 +86,7 @@ func TestAFollowerExplains(t *testing.T) {
 
 // A node that the monitors refuse is not ready, and says why.
 func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		spare := c.mapView().Spares[0]
 		ready := func() answer { return c.http.send(http.MethodGet, address(spare)+"/readyz", "") }
@@ -100,6 +104,7 @@ func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
 
 // More copies are wanted than there are nodes: that is possible, and said.
 func TestWantedCopiesWithoutNodes(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		warning := func(patch string) string {
 			a := c.order(http.MethodPatch, "/v1/config", patch)

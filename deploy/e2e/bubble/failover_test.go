@@ -10,6 +10,7 @@ import (
 )
 
 func TestClusterStartsFailsOverAndEnds(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		require.Equal(t, "app1", primary, "the lowest name is the first primary")
@@ -32,6 +33,7 @@ func TestClusterStartsFailsOverAndEnds(t *testing.T) {
 // A primary that is frozen past its leadership wakes up among clients that are still
 // connected to it: it acknowledges nothing itself, and answers nothing that is old.
 func TestFrozenPrimaryWakes(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{2, 3} {
 		inBubble(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
 			c.plainLinks()
@@ -55,6 +57,7 @@ func TestFrozenPrimaryWakes(t *testing.T) {
 
 // The promises about time, at default settings, on a network of 0.2 ms.
 func TestPausesArePromised(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name    string
 		hit     func(c *cluster, primary, standby string)

@@ -25,6 +25,7 @@ func (s *scene) writeBig(prefix string) (code problem.Code) {
 
 // Disks are full, one after the other (case 21).
 func TestFiveFullDisks(t *testing.T) {
+	t.Parallel()
 	tell(t, five(), tale{
 		name: "standby", pause: crashedStandby, epoch: 1,
 		hit: func(s *scene) {
@@ -64,6 +65,7 @@ func TestFiveFullDisks(t *testing.T) {
 
 // Disks do not answer (case 23).
 func TestFiveStalledDisks(t *testing.T) {
+	t.Parallel()
 	stall := func(names func(*scene) []string, then func(*scene)) func(*scene) {
 		return func(s *scene) {
 			var releases []func()

@@ -11,10 +11,13 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Nodes are in maintenance, or are removed, while the primary dies (case 33).
 func TestFiveMaintenanceAndRemoval(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	tell(t, five(), tale{
 		name: "a standby in maintenance", pause: crashedPrimary, epoch: 2,
 		hit: func(s *scene) {
@@ -83,6 +86,7 @@ func (s *scene) removeAfterDeath(leaver string, after time.Duration) {
 
 // Standbys are slow, starved, or come and go (case 34).
 func TestFiveSlowStandbys(t *testing.T) {
+	t.Parallel()
 	tell(t, five(), tale{
 		name: "one is slow", pause: silentStandby, epoch: 1,
 		hit: func(s *scene) {

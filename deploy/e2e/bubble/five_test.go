@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -71,6 +72,8 @@ func (s *scene) watched(d time.Duration) {
 
 // The primary dies while spares are filled (case 11).
 func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	tell(t, five(), tale{
 		name: "a standby is left", pause: crashedPrimary, epoch: 2,
 		hit: func(s *scene) {
@@ -108,6 +111,8 @@ func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
 // Standbys cannot be heard by the monitor, and follow the primary all the same
 // (case 16).
 func TestFiveStandbysUnheard(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	tell(t, five(), tale{
 		name: "one, then both", pause: 50 * time.Millisecond, epoch: 1,
 		hit: func(s *scene) {
@@ -132,6 +137,8 @@ func TestFiveStandbysUnheard(t *testing.T) {
 // Every direction between two kinds of nodes is cut alone, or a node's links are
 // bad (case 18).
 func TestFiveBadLinks(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	var tales []tale
 	for _, pair := range [][2]string{
 		{"primary", "standby"},
@@ -186,6 +193,8 @@ func (s *scene) who(role string) string {
 // A machine goes without a word and for good: its connections stay open at the
 // others, and are noticed by deadlines (case 20).
 func TestFiveHalfOpenConnections(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	var tales []tale
 	for _, dead := range []string{"primary", "standby", "spare"} {
 		promise := map[string]time.Duration{"primary": silentPrimary, "standby": silentStandby, "spare": 50 * time.Millisecond}[dead]

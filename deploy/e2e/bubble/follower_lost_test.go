@@ -11,6 +11,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // forceFailover makes a node the primary of the default map. The old one is off.
@@ -22,6 +23,8 @@ func (c *cluster) forceFailover(to string) {
 
 // An encrypted connection takes more than a second here, and an acknowledgement 300 ms.
 func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
 		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
 		c.waitFollowing(far)
@@ -43,6 +46,7 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 
 // The link is the slowest that docs/operations.md allows.
 func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		large := strings.Repeat("x", 600_000) // more than a connection holds
 		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
@@ -58,6 +62,7 @@ func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
 }
 
 func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
+	t.Parallel()
 	follower := ""
 	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -74,6 +79,7 @@ func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
 }
 
 func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		c.addFollower(far, farLink)
 		primary, standby := c.roles()

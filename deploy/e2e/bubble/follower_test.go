@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -88,6 +89,8 @@ func (c *cluster) problems() []string {
 }
 
 func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
 		c.createMap("before")
 		c.addFollower(far, farLink)
@@ -129,6 +132,7 @@ func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 }
 
 func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		c.addFollower(far, farLink)
 		c.waitFollowing(far)
@@ -155,6 +159,7 @@ func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
 }
 
 func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
 		c.addFollower(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
@@ -190,6 +195,7 @@ func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
 }
 
 func TestAFollowerIsAllThatIsLeft(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		c.addFollower(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
@@ -214,6 +220,8 @@ func TestAFollowerIsAllThatIsLeft(t *testing.T) {
 }
 
 func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		for i := range 24 { // the journal is trimmed
 			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
@@ -236,6 +244,7 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 }
 
 func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
+	t.Parallel()
 	follower := ""
 	o := clusterOptions{nodes: 3, copies: 2, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -258,6 +267,7 @@ func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
 }
 
 func TestFollowersAreLimited(t *testing.T) {
+	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
 		for i := range protocol.MaxFollowers {
 			c.addFollower(fmt.Sprint(far, i), memnet.Link{})
@@ -278,6 +288,7 @@ func TestFollowersAreLimited(t *testing.T) {
 }
 
 func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
+	t.Parallel()
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
 	o := l.options()
 	o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Follower = l.program(name), name == far }

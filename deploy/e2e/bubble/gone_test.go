@@ -29,6 +29,7 @@ func (c *cluster) awaitEnd(name string) {
 
 // A node whose directory is gone hands over, and its next start copies everything. No request fails.
 func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
+	t.Parallel()
 	for name, choose := range map[string]func(primary, standby string) string{
 		"primary": func(primary, _ string) string { return primary },
 		"standby": func(_, standby string) string { return standby },
@@ -50,6 +51,7 @@ func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
 // All directories are gone. One node ends, and may have handed over before. What the other one has in
 // memory can still be read, and copied by the first one once that is started again.
 func TestAllDirectoriesOfRunningNodesAreRenamed(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		first, last := c.roles()

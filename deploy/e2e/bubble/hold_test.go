@@ -13,6 +13,7 @@ import (
 // The registry's settings hold, whatever the command line said at birth, also for
 // a monitor that starts again.
 func TestTheHoldThatWasSetHolds(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.mustOrder(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
 		c.stopMonitorOf(monitorName)

@@ -48,6 +48,7 @@ func (c *cluster) stream(url string, within time.Duration) []byte {
 }
 
 func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
+	t.Parallel()
 	o := two()
 	o.monitor = func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -89,6 +90,7 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 }
 
 func TestMapsAreListedInOneOrder(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		for _, name := range []string{"users", "carts", "orders", "a", "mail"} {
 			c.createMap(name)

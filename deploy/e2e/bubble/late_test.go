@@ -11,6 +11,7 @@ import (
 // A monitor hangs when it gets orders. Their senders give up, and it wakes: none of the
 // orders is carried out.
 func TestOrdersToAMonitorThatHangs(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		_, standby := c.roles()

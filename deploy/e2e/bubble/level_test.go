@@ -51,8 +51,10 @@ func (c *cluster) stopProcess(name string) {
 }
 
 func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, last := range []string{"m1", "m3", "app2"} {
-		t.Run(last, func(t *testing.T) {
+		try(last, func(t *testing.T) {
 			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
 			l[last] = 0
 			inBubble(t, l.options(), func(t *testing.T, c *cluster) {
@@ -76,6 +78,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 }
 
 func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
+	t.Parallel()
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 1}
 	inBubble(t, l.options(), func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)

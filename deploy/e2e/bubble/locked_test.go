@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
 )
@@ -60,6 +61,7 @@ func (c *cluster) waitRuns(p *programs, n int) []runRecord {
 
 // The users have a right for one map only. A failover disturbs neither the holder nor the queue.
 func TestProgramsGetALockInOrder(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("jobs")
 		jobs := c.allMaps()["jobs"]
@@ -95,6 +97,7 @@ func TestProgramsGetALockInOrder(t *testing.T) {
 }
 
 func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]func(*cluster){
 		"cut": func(c *cluster) { c.cutOff("a") },
 		// Renewals arrive and are answered, but so late that counting from the answers would keep the program.
@@ -124,6 +127,7 @@ func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
 }
 
 func TestALockThatIsTakenAway(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		lib, p := c.library(), taking(time.Hour, 0)
 		defer lib.Close()
@@ -147,6 +151,7 @@ func TestALockThatIsTakenAway(t *testing.T) {
 
 // A new map of that name has new locks at once.
 func TestALockEndsWithItsMap(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
 			c.createMap("jobs")
@@ -171,6 +176,7 @@ func TestALockEndsWithItsMap(t *testing.T) {
 
 // Its renewals succeed, so its lease would keep it at the head of the queue for ever.
 func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		p := taking(2*time.Second, 0)
 		c.locker("a", p, lockrun.Options{})
@@ -192,6 +198,7 @@ func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
 
 // Two machines start the same job, the second one later.
 func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}
 		for _, lost := range []bool{false, true} {
@@ -214,6 +221,8 @@ func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
 
 // Contenders come and go while nodes fail, and while they are cut off themselves.
 func TestLockedProgramsNeverOverlap(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
 			rng, times := rand.New(rand.NewPCG(seed, 6)), rand.New(rand.NewPCG(seed, 7))

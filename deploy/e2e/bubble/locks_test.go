@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 )
 
@@ -98,6 +99,8 @@ func (l *lock) want(ctx context.Context, client int, rng *rand.Rand) {
 // Several clients take a lock in turn, while nodes fail. It never has two holders, and it does not
 // stay with one that has gone.
 func TestALockHasOneHolder(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
 			rng := rand.New(rand.NewPCG(seed, 5))

@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
 )
@@ -22,6 +23,8 @@ import (
 // A user's program counts and watches while its password and the cluster's secret are replaced. So does a
 // program with the secret. The failover at the end makes both connect anew, without their files.
 func TestLibraryFollowsItsFiles(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
@@ -79,6 +82,7 @@ func TestLibraryFollowsItsFiles(t *testing.T) {
 
 // A watch outlasts outages, so it must not take the loss of its right for one.
 func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.createMap("orders")

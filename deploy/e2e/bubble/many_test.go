@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -24,6 +25,7 @@ import (
 // took in all processes together. That time decides how long the takeover of 1,000 maps takes in fact,
 // because computing takes no time in a bubble.
 func TestManyMapsAreTakenOver(t *testing.T) {
+	t.Parallel()
 	count, err := strconv.Atoi(os.Getenv("UNDERSTUDY_MAPS"))
 	if err != nil {
 		count = 40
@@ -55,6 +57,8 @@ func cpuTime() time.Duration {
 
 // The standbys of many maps do not each dial a dead primary twenty times a second.
 func TestManyStandbysDialADeadPrimaryLessOften(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	const count = 100
 	var dials atomic.Int64
 	o := two()

@@ -28,6 +28,7 @@ func (c *cluster) damage(name string, id protocol.MapID) {
 // Both machines restart, and each has a damaged journal of another map. Each map goes on from
 // its healthy copy.
 func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
@@ -48,6 +49,7 @@ func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
 
 // Copies that others have taken over are deleted.
 func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
+	t.Parallel()
 	o := twoCopiesOnThree()
 	o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -85,6 +87,7 @@ func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
 // The monitor's disk is restored from before a map was dropped. It is dropped again, and what
 // was created since is missing until an adoption.
 func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
@@ -114,6 +117,7 @@ func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
 // A map's primary is alone in sync and cut off. Dropping the map waits until it is stopped, as
 // it would go on acknowledging writes.
 func TestAMapIsNotDroppedBehindItsPrimary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
@@ -137,6 +141,7 @@ func TestAMapIsNotDroppedBehindItsPrimary(t *testing.T) {
 
 // Once a drop is confirmed, no write is acknowledged any more.
 func TestNoWriteIsAcknowledgedAfterADrop(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)

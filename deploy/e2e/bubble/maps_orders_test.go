@@ -14,6 +14,7 @@ import (
 )
 
 func TestBadOrdersForMapsChangeNothing(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
@@ -56,6 +57,7 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 
 // The limit is for each map. A full one refuses writes, and the others do not notice.
 func TestAFullMapDoesNotHarmTheOthers(t *testing.T) {
+	t.Parallel()
 	o := two()
 	o.node = func(_ string, n *server.Options) { n.MaxBytes = 100_000 }
 	inBubble(t, o, func(t *testing.T, c *cluster) {

@@ -22,6 +22,7 @@ import (
 
 // TestMemoryAnswersAsACluster runs one script against whole daemons and against package understudytest.
 func TestMemoryAnswersAsACluster(t *testing.T) {
+	t.Parallel()
 	var daemons, memory []string
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()

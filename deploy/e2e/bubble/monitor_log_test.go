@@ -54,12 +54,14 @@ func (c *cluster) goAlone() (primary, standby string) {
 // A monitor that lost a part of its disk does not vote for one that never knew what they
 // had decided: a standby that lacks a write is not promoted.
 func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for name, lost := range map[string][]string{
 		"the log":         {"registry.db"},
 		"everything else": {"identity.json", "snapshots"},
 		"everything":      {"."},
 	} {
-		t.Run(name, func(t *testing.T) {
+		try(name, func(t *testing.T) {
 			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.goAlone()
 				c.lose("m2", lost...)
@@ -86,11 +88,13 @@ func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
 // A monitor gets an older copy of its disk. As soon as it meets one that has known it to
 // hold more, whichever of the two starts first, it becomes a new monitor.
 func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for name, order := range map[string][]string{
 		"it starts last":  {"m1", "m3", "m2"},
 		"it starts first": {"m2", "m1", "m3"},
 	} {
-		t.Run(name, func(t *testing.T) {
+		try(name, func(t *testing.T) {
 			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.copyMonitor("m2")
 				time.Sleep(2 * time.Second)
@@ -116,6 +120,7 @@ func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
 
 // A monitor that was removed and returns with an empty disk stays out until it is added.
 func TestARemovedMonitorStaysOut(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		removed := c.followers()[0]
 		a := c.order(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
@@ -135,6 +140,7 @@ func TestARemovedMonitorStaysOut(t *testing.T) {
 
 // All monitors lose their logs, or all but one: the registry is rebuilt from the nodes.
 func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		c.mustPut("key", "kept")

@@ -15,9 +15,11 @@ import (
 // The monitor dies at every moment of a failover, and another starts on its
 // data: it finishes what was begun, and there is one primary.
 func TestMonitorDiesInFailover(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, after := range []time.Duration{0, 40, 50, 60, 61, 80} {
 		after *= time.Millisecond
-		t.Run(after.String(), func(t *testing.T) {
+		try(after.String(), func(t *testing.T) {
 			inBubble(t, two(), func(t *testing.T, c *cluster) {
 				c.plainLinks()
 				primary, standby := c.roles()
@@ -41,9 +43,11 @@ func TestMonitorDiesInFailover(t *testing.T) {
 // The steps of a failover follow each other within a millisecond on a quick
 // network. On a slow one the monitor dies between any two of them.
 func TestMonitorDiesBetweenSteps(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, after := range []time.Duration{70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
-		t.Run(after.String(), func(t *testing.T) {
+		try(after.String(), func(t *testing.T) {
 			inBubble(t, three(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
@@ -65,6 +69,7 @@ func TestMonitorDiesBetweenSteps(t *testing.T) {
 
 // A monitor that starts has heard nobody, which is not a reason to judge.
 func TestMonitorStartsOnARunningCluster(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		before := c.mapView()
 		for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
@@ -82,6 +87,7 @@ func TestMonitorStartsOnARunningCluster(t *testing.T) {
 
 // A monitor whose sockets stood still hears everybody at once when it goes on.
 func TestMonitorFreezes(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		before := c.mapView()
 		for _, frozen := range []time.Duration{200 * time.Millisecond, 700 * time.Millisecond, 5 * time.Second} {
@@ -99,6 +105,7 @@ func TestMonitorFreezes(t *testing.T) {
 // A standby is lost while there is no monitor: reads and writes wait, and go on
 // when either returns.
 func TestStandbyLostWithoutMonitor(t *testing.T) {
+	t.Parallel()
 	for _, back := range []string{"standby", "monitor"} {
 		t.Run(back+" returns", func(t *testing.T) {
 			inBubble(t, two(), func(t *testing.T, c *cluster) {
@@ -129,6 +136,7 @@ func TestStandbyLostWithoutMonitor(t *testing.T) {
 // The clocks of the nodes are shown and trusted in nothing: one that is an hour
 // off changes nothing.
 func TestWallClockAnHourOff(t *testing.T) {
+	t.Parallel()
 	if os.Getenv(secretVariable) != "" {
 		t.Skip("it changes what is sent")
 	}
@@ -161,6 +169,7 @@ func TestWallClockAnHourOff(t *testing.T) {
 // A node with an empty disk returns while the monitor is starting, and is told
 // the records before it can be registered.
 func TestEmptyNodeMeetsAStartingMonitor(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)

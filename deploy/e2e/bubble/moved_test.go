@@ -34,6 +34,7 @@ func (c *cluster) requireFailover() {
 // All machines get new addresses at once, and the processes on them the new lists. The
 // monitors find each other, and fail over as before. What was m1's address is m3's now.
 func TestAllMonitorsMove(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		cluster := c.http.cluster().Cluster
@@ -73,6 +74,7 @@ func TestAllMonitorsMove(t *testing.T) {
 // The only monitor moves while the nodes run. They were told of the old address alone, and
 // one of them is down meanwhile.
 func TestTheOnlyMonitorMoves(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()
@@ -92,6 +94,7 @@ func TestTheOnlyMonitorMoves(t *testing.T) {
 // The nodes are told of one monitor of three. They learn of the others from it, and know
 // them after a restart without it.
 func TestNodesLearnOfAllMonitors(t *testing.T) {
+	t.Parallel()
 	told := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
@@ -114,6 +117,7 @@ func TestNodesLearnOfAllMonitors(t *testing.T) {
 // The nodes cannot connect to the leading monitor any more, which reaches them: another one
 // leads.
 func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
+	t.Parallel()
 	var unreachable atomic.Value
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, network: func(name string, n daemon.Network) daemon.Network {
 		dial := n.Dial
@@ -141,6 +145,7 @@ func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
 
 // One of three monitors moves while all others run. Then it leads, and the primary dies.
 func TestOneMonitorMoves(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		moved := c.followers()[0]

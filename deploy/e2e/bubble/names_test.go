@@ -12,8 +12,10 @@ import (
 // Names stop resolving, and then the primary dies: the takeover is as fast as ever, and
 // the old primary comes back.
 func TestATakeoverNeedsNoResolver(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for name, resolver := range map[string]memnet.Resolver{"it fails": memnet.ResolverFails, "it is silent": memnet.ResolverSilent} {
-		t.Run(name, func(t *testing.T) {
+		try(name, func(t *testing.T) {
 			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.plainLinks()
 				primary, standby := c.roles()

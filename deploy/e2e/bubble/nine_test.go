@@ -4,11 +4,15 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Nine copies, all in sync: one standby stands still and another has no room. Writes
 // go on within the promise, and so they do when a third dies.
 func TestNineNodesWithTwoIllStandbys(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	ill := func(s *scene) {
 		s.freeze(s.standbys[0])
 		s.full(s.standbys[1])

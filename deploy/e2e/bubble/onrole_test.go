@@ -47,6 +47,7 @@ func (p *programs) roles() string {
 }
 
 func TestCommandsFollowTheRoles(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		first, second := c.roles()
@@ -107,6 +108,7 @@ func TestCommandsFollowTheRoles(t *testing.T) {
 }
 
 func TestTheRoleInAnotherMapForUsers(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all are whole", whole)
@@ -137,6 +139,7 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 }
 
 func TestACommandThatFailsOrHangs(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		c.stopMonitorOf(monitorName) // time passes faster
@@ -160,6 +163,7 @@ func TestACommandThatFailsOrHangs(t *testing.T) {
 }
 
 func TestTheNewestRoleWins(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		slow, failing := taking(3*time.Second, 0), taking(0, 1)

@@ -14,6 +14,7 @@ import (
 // Who alone holds what was acknowledged is lost for good, and an operator decides
 // to go on without: what that means is said, kept, and true of whoever returns.
 func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		first, second := c.roles()
 		put := func(key, value string) string {

@@ -26,6 +26,7 @@ func (c *client) page(at string) (v page.View, ok bool) {
 
 // This is the cluster's part of the second in which the page shows the next primary.
 func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()
@@ -41,6 +42,7 @@ func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
 
 // A monitor that does not lead asks the leader in the name of the user.
 func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		shown := func(o wire.UserOrder) []any {

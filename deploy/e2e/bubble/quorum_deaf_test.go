@@ -13,6 +13,7 @@ import (
 // The leader alone cannot hear the primary: another monitor leads instead, and
 // nothing fails over.
 func TestDeafLeader(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, _ := c.roles()
@@ -34,6 +35,7 @@ func TestDeafLeader(t *testing.T) {
 
 // A primary that no monitor hears is failed over, however the others are asked.
 func TestPrimaryThatNobodyHears(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, _ := c.roles()

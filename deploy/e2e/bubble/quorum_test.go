@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func threeMonitors() clusterOptions { return clusterOptions{nodes: 3, monitors: 3} }
@@ -13,7 +15,8 @@ func threeMonitors() clusterOptions { return clusterOptions{nodes: 3, monitors: 
 // Three equal monitors that start at the same moment have a leader within a second,
 // whatever the elections' dice say.
 func TestMonitorsBeginTogether(t *testing.T) {
-	for range 10 {
+	t.Parallel()
+	for range testsize.Choose(1, 10) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, dir, threeMonitors())
@@ -29,6 +32,7 @@ func TestMonitorsBeginTogether(t *testing.T) {
 
 // The leader dies under load through another monitor: nobody notices.
 func TestLeaderDies(t *testing.T) {
+	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		leader := c.leader()
@@ -51,7 +55,8 @@ func TestLeaderDies(t *testing.T) {
 // The leader and the primary die at the same instant: another monitor takes over
 // and fails over.
 func TestLeaderAndPrimaryDie(t *testing.T) {
-	for range 10 {
+	t.Parallel()
+	for range testsize.Choose(1, 10) {
 		inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 			c.plainLinks()
 			leader := c.leader()

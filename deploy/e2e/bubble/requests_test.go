@@ -27,8 +27,10 @@ func (c *cluster) counted(at string) tally.Count {
 
 // The page has the figures that a client has measured, whichever way it took. They outlast the primary.
 func TestThePageCountsWhatAClientSees(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, way := range []string{"library", "leader", "follower", "standby"} {
-		t.Run(way, func(t *testing.T) {
+		try(way, func(t *testing.T) {
 			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				lib := c.library()
@@ -84,6 +86,7 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 
 // A cluster that is only watched has no requests. A long list is one, also at a standby, which asks the primary.
 func TestOnlyRequestsOfClientsCount(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		for _, key := range []string{"a", "a", "b", "c"} {
 			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
@@ -103,6 +106,7 @@ func TestOnlyRequestsOfClientsCount(t *testing.T) {
 
 // The library keeps its figures while no monitor answers.
 func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
@@ -122,6 +126,7 @@ func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
 
 // A request that could not succeed in any cluster says nothing of this one.
 func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		ctx := t.Context()
 		c.createMap("orders")
@@ -155,6 +160,7 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 
 // A program often ends because its request has failed. So does the command-line client.
 func TestTheFailureOfAProgramThatEndsCounts(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
 		_, standby := c.roles()

@@ -16,6 +16,7 @@ import (
 )
 
 func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a, all := c.archivist(), backup.Target{Replace: true}
 		c.createMap("orders")
@@ -53,6 +54,7 @@ func (i interrupted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) 
 
 // A second restore runs between any two steps of the first one.
 func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		set := func(value string) []byte {
@@ -98,6 +100,7 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 
 // The watched key is in neither state, so only the swap can end the watch. The lease would end during the test.
 func TestARestoreEndsTheWatchesAndLeasesOfTheLibrary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})

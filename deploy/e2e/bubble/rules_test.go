@@ -15,6 +15,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // observability is the directory of the rules, their unit tests, the runbook, the
@@ -24,6 +26,8 @@ const observability = "../../observability"
 // TestObservability checks the metrics of a running cluster, and the rules and the
 // dashboard against them.
 func TestObservability(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	p := recordCluster(t)
 	t.Run("metrics are named and explained", func(t *testing.T) { lint(t, p.texts) })
 	t.Run("metrics move", func(t *testing.T) { moves(t, p.series) })
@@ -37,6 +41,7 @@ func TestObservability(t *testing.T) {
 // TestRules runs the unit tests of the rules, and checks that each alert has one, and a
 // chapter in the runbook.
 func TestRules(t *testing.T) {
+	t.Parallel()
 	rules, tests, runbook := read(t, "rules.yml"), read(t, "rules_test.yml"), read(t, "README.md")
 	_, runbook, _ = strings.Cut(runbook, "\n# Runbook\n")
 	chapters := map[string]bool{} // whether an alert links to it

@@ -9,6 +9,7 @@ import (
 )
 
 func TestAScanShowsOneRevisionThroughAFailover(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		want, got := a.fill("default", "a"), map[string]string{}

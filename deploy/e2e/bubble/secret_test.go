@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/secure"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // secretVariable, set to anything, has every test of this package use encryption.
@@ -58,6 +59,8 @@ func (c *cluster) clientDial(host string) secure.Dial {
 
 // A secret is replaced one process at a time, while all are used.
 func TestTheSecretIsReplaced(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
 		c.noneFails(func(c *cluster, _, _ string) {
 			next := secure.NewLine()
@@ -74,6 +77,7 @@ func TestTheSecretIsReplaced(t *testing.T) {
 // All connections end at once with the old line. Where a handshake takes longer than a probe may, that
 // must not look like the failure of a node.
 func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.link("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})
 		for _, name := range c.names() {
@@ -95,6 +99,8 @@ func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
 
 // TestChaosWithASecret is a little of TestChaos with encryption.
 func TestChaosWithASecret(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	for seed, o := range []clusterOptions{{nodes: 3}, {nodes: 3, copies: 2, monitors: 3}} {
 		o.secret = true
 		inBubble(t, o, func(_ *testing.T, c *cluster) { newChaos(c, uint64(seed)).run() })
@@ -102,6 +108,8 @@ func TestChaosWithASecret(t *testing.T) {
 }
 
 func TestFailoverWithASecret(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		l := c.startLoad("load", 4)

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -67,6 +68,8 @@ func (c *cluster) standbys() []string {
 // Every standby but one dies, one after the other, and there are two spares: nobody
 // has to do anything.
 func TestSparesStepIn(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
 		stop := c.trickle()
 		for range 2 {
@@ -111,6 +114,7 @@ func (c *cluster) events(kind string) int {
 
 // The primary dies for good: a standby takes over, and a spare makes up for it.
 func TestSpareStepsInForTheOldPrimary(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
 		stop := c.trickle()
 		old := c.mapView().Primary
@@ -128,6 +132,7 @@ func TestSpareStepsInForTheOldPrimary(t *testing.T) {
 // The monitor does not hear a standby that the primary has in sync: the spare is in
 // sync before that one leaves, and no write waits.
 func TestSpareStepsInBesideOneThatIsNotHeard(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		standby := c.standbys()[0]
 		c.net.CutBoth(standby, monitorName)
@@ -154,6 +159,7 @@ func (c *cluster) remove(name string) answer {
 }
 
 func TestNodeIsRemoved(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		primary, leaver := c.mapView().Primary, c.standbys()[0]
 		require.Equal(t, problem.StaleVersion, c.remove(primary).code())
@@ -184,6 +190,7 @@ func TestNodeIsRemoved(t *testing.T) {
 // The only other copy cannot be removed while the primary is dead, and a removal in
 // the middle of a failover ends in no state without an exit.
 func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "1")
 		old, standby := c.mapView().Primary, c.standbys()[0]
@@ -200,6 +207,7 @@ func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
 
 // Each node sees every other one, and tells it; where views differ, it shows.
 func TestNodesSeeEachOther(t *testing.T) {
+	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
 		c.eventually("all see all", func() bool {
 			for _, n := range c.http.cluster().Nodes {

@@ -18,6 +18,7 @@ import (
 // A standby that takes 100 ms for each answer slows writes down for a while,
 // and is then moved out.
 func TestSlowStandbyIsMovedOut(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.SetLink(standby, primary, memnet.Link{Delay: 100 * time.Millisecond})
@@ -35,6 +36,7 @@ func TestSlowStandbyIsMovedOut(t *testing.T) {
 
 // A standby on a link of 1 KiB/s is moved out as well.
 func TestStarvedStandbyIsMovedOut(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.SetLink(primary, standby, memnet.Link{Rate: 1 << 10})
@@ -47,6 +49,7 @@ func TestStarvedStandbyIsMovedOut(t *testing.T) {
 
 // A standby that comes and goes is kept out for longer each time.
 func TestFlappingStandbyIsKeptOut(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		var outs []time.Duration
@@ -72,6 +75,7 @@ func big() string { return strings.Repeat("x", segmentBytes/2) }
 
 // A standby without room says so and is removed at once; writes go on.
 func TestFullDiskAtStandby(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.nodes[standby].disk.FailAlways("journal prepare", syscall.ENOSPC)
@@ -88,6 +92,7 @@ func TestFullDiskAtStandby(t *testing.T) {
 
 // A primary without room refuses writes and serves reads, until a standby with room takes over.
 func TestFullDiskAtPrimary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
@@ -109,6 +114,7 @@ func TestFullDiskAtPrimary(t *testing.T) {
 
 // A replica with a full disk takes over where there is no other: reads go on.
 func TestAFullDiskTakesOverWhereThereIsNoOther(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		full, other := c.roles()
 		c.mustPut("before", "v")
@@ -132,6 +138,7 @@ func TestAFullDiskTakesOverWhereThereIsNoOther(t *testing.T) {
 // A failed sync ends the primary: it acknowledges nothing more, and its journal
 // counts for nothing until it has been copied anew.
 func TestFailedSyncAtPrimary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()
@@ -150,6 +157,7 @@ func TestFailedSyncAtPrimary(t *testing.T) {
 }
 
 func TestFailedSyncAtStandby(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()
@@ -167,6 +175,7 @@ func TestFailedSyncAtStandby(t *testing.T) {
 
 // A disk that does not answer for 2 s is as good as dead, if there is another.
 func TestStalledDiskAtPrimary(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		release := c.nodes[primary].disk.Stall("journal sync")
@@ -184,6 +193,7 @@ func TestStalledDiskAtPrimary(t *testing.T) {
 }
 
 func TestStalledDiskAtStandby(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		release := c.nodes[standby].disk.Stall("journal sync")
@@ -200,13 +210,15 @@ func TestStalledDiskAtStandby(t *testing.T) {
 // A restart that is quicker than the expiry: the new boot does not go on in the
 // old epoch.
 func TestQuickRestarts(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, wiped := range []bool{false, true} {
 		for _, who := range []string{"primary", "standby"} {
 			name := who + " with its data"
 			if wiped {
 				name = who + " with an empty disk"
 			}
-			t.Run(name, func(t *testing.T) {
+			try(name, func(t *testing.T) {
 				inBubble(t, two(), func(t *testing.T, c *cluster) {
 					c.plainLinks()
 					primary, standby := c.roles()
@@ -234,6 +246,7 @@ func TestQuickRestarts(t *testing.T) {
 
 // Both are lost and return in either order, with or without the monitor.
 func TestBothDie(t *testing.T) {
+	t.Parallel()
 	for _, first := range []int{0, 1} {
 		for _, monitor := range []bool{false, true} {
 			inBubble(t, two(), func(t *testing.T, c *cluster) {
@@ -260,6 +273,7 @@ func TestBothDie(t *testing.T) {
 
 // The last one in sync is lost: its standby returns first, and is refused.
 func TestStaleStandbyIsRefused(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(standby)
@@ -281,6 +295,7 @@ func TestStaleStandbyIsRefused(t *testing.T) {
 // The standby takes over, serves alone and dies; the old primary returns alone,
 // and is refused.
 func TestOldPrimaryIsRefused(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)
@@ -299,6 +314,7 @@ func TestOldPrimaryIsRefused(t *testing.T) {
 
 // A tail that the standby never had is set aside when the old primary returns.
 func TestTailIsSetAside(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("both", "v")

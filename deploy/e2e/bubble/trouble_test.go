@@ -4,12 +4,16 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // TestTroubleWithoutAFailure does harm at random moments under load, one after the
 // other, with a whole cluster before each: nobody who asks the monitor notices
 // more than a pause.
 func TestTroubleWithoutAFailure(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
 			c.troubles(rand.New(rand.NewPCG(seed, 2)))

@@ -30,6 +30,8 @@ func (c *cluster) asks(key, value, id string, wait time.Duration, condition ...s
 // A caller that does not wait for the answer asks again through a failover, and is
 // told the answer of the one time that the write was applied.
 func TestWriteIsRetriedThroughAFailover(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, test := range []struct {
 		name string
 		hit  func(c *cluster, primary string)
@@ -39,7 +41,7 @@ func TestWriteIsRetriedThroughAFailover(t *testing.T) {
 		{"freeze", func(c *cluster, p string) { c.freeze(p) }},
 		{"switchover", func(c *cluster, _ string) { c.switchover() }},
 	} {
-		t.Run(test.name, func(t *testing.T) {
+		try(test.name, func(t *testing.T) {
 			inBubble(t, two(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
@@ -69,6 +71,7 @@ func TestWriteIsRetriedThroughAFailover(t *testing.T) {
 // what was not sent was not applied, and of what was sent the caller gets a key
 // that tells later.
 func TestTheHoldIsHonest(t *testing.T) {
+	t.Parallel()
 	o := two()
 	o.settings = func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second) }
 	inBubble(t, o, func(t *testing.T, c *cluster) {

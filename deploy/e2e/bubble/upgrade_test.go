@@ -11,6 +11,7 @@ import (
 // Both machines are upgraded at the same moment. One node stays until the other is back in sync, so
 // no write waits for longer than at a switchover.
 func TestBothNodesAreRestartedAtOnce(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		time.Sleep(time.Minute)
 		pause := c.pause("p", func() {
@@ -32,6 +33,7 @@ func TestBothNodesAreRestartedAtOnce(t *testing.T) {
 
 // Nothing waits for a node that has been gone for longer, nor for one that does not return.
 func TestTheLastNodeStops(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		time.Sleep(time.Second)

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
 )
@@ -64,6 +65,8 @@ const soon = time.Second
 // nothing else, and nothing any more soon after it was removed. Neither does a new registry that is
 // rebuilt from the nodes bring it back.
 func TestAUserOfOneMap(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.createMap("orders")

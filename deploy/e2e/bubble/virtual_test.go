@@ -27,6 +27,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/page"
 	"understudy.example/pkg/secure"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wire"
 )
@@ -122,6 +123,8 @@ func (v virtual) note(format string, args ...any) {
 }
 
 func TestPlannedMovesOfTheAddressFailNoRequest(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	for name, o := range map[string]clusterOptions{"two nodes": two(), "three nodes with a secret": {nodes: 3, secret: true}} {
 		t.Run(name, func(t *testing.T) { withAddress(t, o, plannedMoves) })
 	}
@@ -181,6 +184,7 @@ func (v virtual) moves() time.Duration {
 }
 
 func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
+	t.Parallel()
 	withAddress(t, two(), func(t *testing.T, v virtual) {
 		const late = 250 * time.Millisecond // the status follows the heartbeats
 		require.Less(t, v.moves(), late, "no connection")
@@ -219,6 +223,7 @@ func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
 
 // Streams do not keep the address from moving.
 func TestLibrariesFollowTheAddress(t *testing.T) {
+	t.Parallel()
 	withAddress(t, two(), func(t *testing.T, v virtual) {
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: []string{virtualAt}, SecretFile: v.encryption(libraryHost).SecretFile,
@@ -261,6 +266,7 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 }
 
 func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
+	t.Parallel()
 	withAddress(t, two(), func(t *testing.T, v virtual) {
 		for _, fail := range []func(string){v.crash, v.powerOff, v.freeze, v.aside} {
 			old := v.holder()
@@ -286,6 +292,7 @@ func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
 }
 
 func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
+	t.Parallel()
 	withAddress(t, two(), func(t *testing.T, v virtual) {
 		primary, standby := v.roles()
 		v.keeps(primary, 7*time.Second) // it is idle
@@ -309,6 +316,7 @@ func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
 }
 
 func TestAStrangerHasTheAddress(t *testing.T) {
+	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		v := addAddress(c, &lan{stranger: true})
 		c.eventually("both nodes say so", func() bool { return len(c.http.cluster().AddressProblems()) == 2 })
@@ -324,6 +332,8 @@ func TestAStrangerHasTheAddress(t *testing.T) {
 // Some clients always reach an old holder, as if they had missed all announcements. It may only finish
 // what it has accepted when it learns of its successor: just after the takeover, or when a cut ends.
 func TestTwoHoldersNeverAnswer(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
 	for seed, o := range []clusterOptions{two(), three()} {
 		withAddress(t, o, func(t *testing.T, v virtual) {
 			v.mustPut("k", "v")

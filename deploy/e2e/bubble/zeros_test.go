@@ -10,6 +10,8 @@ import (
 // Whatever befalls one node or one link, no request through the monitor fails:
 // some take as long as the promise says.
 func TestNoRequestFails(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
 	for _, test := range []struct {
 		name    string
 		nodes   int
@@ -54,7 +56,7 @@ func TestNoRequestFails(t *testing.T) {
 		}, 3200 * time.Millisecond},
 		{"an operator's failover", 2, func(c *cluster, _, _ string) { c.mustOrder("POST", "/v1/failover", "") }, 250 * time.Millisecond},
 	} {
-		t.Run(test.name, func(t *testing.T) {
+		try(test.name, func(t *testing.T) {
 			t.Parallel()
 			inBubble(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.noneFails(test.hit, test.promise) })
 		})
