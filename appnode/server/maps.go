@@ -49,20 +49,23 @@ type heldMap struct {
 	ended   chan struct{} // closed when the replica has ended
 	seen    atomic.Uint64 // a corrupt one: the highest version of the map's record that came
 	empty   atomic.Bool   // a corrupt one: no configuration counts it as in sync any more
+
+	confirmed  atomic.Pointer[protocolreplica.Confirmation] // of the other copies; release takes it
+	keptLogged bool                                         // only confirmSpares uses it
 }
 
 // heldMaps runs one replica for each map that this node holds. It opens a replica when the registry
-// makes the node a member of a map. It deletes the data of dropped maps, and of maps that other nodes
-// hold now. Its methods may be called concurrently.
+// makes the node a member of a map. It deletes the data of dropped maps, and of maps whose primary
+// has confirmed that other nodes hold them (release.go). Its methods may be called concurrently.
 type heldMaps struct {
-	opts  mapsOptions
-	all   atomic.Pointer[map[protocol.MapID]*heldMap] // replaced, never changed
-	wake  wake.Bell                                   // there are replicas to begin or end
-	fatal chan error                                  // capacity 1: why this node cannot go on
+	opts   mapsOptions
+	all    atomic.Pointer[map[protocol.MapID]*heldMap] // replaced, never changed
+	wake   wake.Bell                                   // there are replicas to begin or end
+	fatal  chan error                                  // capacity 1: why this node cannot go on
+	spares wake.Bell                                   // there are copies that the registry does not need; newest is set
 
-	mu      sync.Mutex       // guards the fields below
-	newest  *wire.Assignment // the registry's newest state
-	decided bool             // see Assign
+	mu     sync.Mutex       // guards newest
+	newest *wire.Assignment // the registry's newest state
 }
 
 // opening bounds the journals that are opened at the same time.
@@ -71,7 +74,7 @@ const opening = 16
 // openMaps reads the journals of all maps that were created in the data directory. [heldMaps.Run]
 // starts their replicas.
 func openMaps(o mapsOptions) (*heldMaps, error) {
-	m := &heldMaps{opts: o, wake: wake.NewBell(), fatal: make(chan error, 1)}
+	m := &heldMaps{opts: o, wake: wake.NewBell(), spares: wake.NewBell(), fatal: make(chan error, 1)}
 	m.all.Store(&map[protocol.MapID]*heldMap{})
 	ids := slices.Sorted(maps.Keys(o.Dir.Maps()))
 	opened, err := openEach(ids, func(id protocol.MapID) (*heldMap, error) { return m.open(id, o.Dir.Maps()[id], true) })
@@ -164,7 +167,7 @@ func (m *heldMaps) remove(id protocol.MapID) {
 // boot as the registered one.
 func (m *heldMaps) Assign(a *wire.Assignment, decided bool) {
 	me, all := m.opts.Replica.Me.UUID, *m.all.Load()
-	missing := false
+	missing, spare := false, false
 	for _, rec := range a.Maps {
 		h := all[rec.Map]
 		switch {
@@ -172,7 +175,7 @@ func (m *heldMaps) Assign(a *wire.Assignment, decided bool) {
 			missing = missing || holds(rec, me)
 		case h.Replica != nil:
 			h.Replica.Assign(rec)
-			missing = missing || decided && m.isSpare(h, rec, a)
+			spare = spare || m.isSpare(rec, a)
 		case decided && m.excludes(h, rec):
 			h.empty.Store(true)
 			missing = true
@@ -180,29 +183,28 @@ func (m *heldMaps) Assign(a *wire.Assignment, decided bool) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch old := m.newest; {
-	case old != nil && old.Event > a.Event:
+	if m.newest != nil && m.newest.Event > a.Event {
 		return
-	case old != nil && old.Event == a.Event:
-		decided = decided || m.decided
 	}
 	if missing || m.newest == nil || !slices.Equal(a.Dropped, m.newest.Dropped) {
 		m.wake.Ring()
 	}
-	m.newest, m.decided = a, decided
+	if spare && decided {
+		m.spares.Ring()
+	}
+	m.newest = a
+}
+
+// assignment returns the registry's newest state, nil if none has arrived.
+func (m *heldMaps) assignment() *wire.Assignment {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.newest
 }
 
 // holds tells whether a replica must have a copy of the map.
 func holds(rec protocol.MapRecord, u protocol.UUID) bool {
 	return rec.WantsCopy(u) || rec.Primary.UUID == u
-}
-
-// isSpare returns true if a record shows that other nodes hold all wanted copies of a map, and
-// that this one is not needed. The record must be the newest that this replica has: with a
-// later one it may have got in sync again. A follower keeps its copies: it is in no record for a moment
-// after an adoption, and may need hours to load them again.
-func (m *heldMaps) isSpare(h *heldMap, rec protocol.MapRecord, a *wire.Assignment) bool {
-	return !m.opts.Replica.Follower && !holds(rec, m.opts.Replica.Me.UUID) && len(rec.InSync) >= a.Settings.WantCopies && rec.Version >= h.Replica.Record().Version
 }
 
 // excludes returns true if a record's in-sync set lacks this corrupt replica. No primary can
@@ -274,9 +276,7 @@ func (m *heldMaps) start(ctx context.Context, h *heldMap) {
 
 // follow opens, empties and deletes maps as the registry's newest state says.
 func (m *heldMaps) follow(ctx context.Context) error {
-	m.mu.Lock()
-	a, decided := m.newest, m.decided
-	m.mu.Unlock()
+	a := m.assignment()
 	if a == nil {
 		return nil
 	}
@@ -288,10 +288,8 @@ func (m *heldMaps) follow(ctx context.Context) error {
 		if h := m.Get(rec.Map); h != nil && h.Replica != nil {
 			informReplica(h.Replica, a)
 			h.Replica.Assign(rec)
-			if decided && m.isSpare(h, rec, a) {
-				if err := m.release(h, rec); err != nil {
-					return err
-				}
+			if err := m.release(h); err != nil {
+				return err
 			}
 		}
 	}
@@ -308,7 +306,10 @@ func (m *heldMaps) follow(ctx context.Context) error {
 		if err := m.check(ctx, rec); err != nil {
 			return err
 		}
-		if m.Get(rec.Map) == nil && holds(rec, m.opts.Replica.Me.UUID) && !slices.Contains(m.opts.Dir.Dropped(), rec.Map) {
+		// A copy that release has closed and kept is opened too, or no status would show it.
+		_, kept := m.opts.Dir.Maps()[rec.Map]
+		wanted := kept || holds(rec, m.opts.Replica.Me.UUID)
+		if m.Get(rec.Map) == nil && wanted && !slices.Contains(m.opts.Dir.Dropped(), rec.Map) {
 			begin = append(begin, rec)
 		}
 	}
@@ -333,22 +334,6 @@ func (m *heldMaps) follow(ctx context.Context) error {
 		m.wake.Ring()
 	}
 	return err
-}
-
-// release deletes this node's copy of a map that other nodes hold. After an override it may
-// have acknowledged writes that they lack: then it is set aside for the operator.
-func (m *heldMaps) release(h *heldMap, rec protocol.MapRecord) error {
-	if err := m.end(h); err != nil {
-		return err
-	}
-	if h.Replica.Record().Version > rec.Version {
-		return nil // it may be needed again: then it is opened again
-	}
-	m.opts.Log.Info().Str("map", h.Name).Msg("other nodes hold all copies of the map, deleting this one")
-	if rec.OverrideEpoch > h.Replica.Status().Position.Epoch {
-		return m.opts.Dir.SetAside(h.ID, "the map went on without this copy, after an override", rec.Epoch)
-	}
-	return m.opts.Dir.Release(h.ID, rec.Epoch)
 }
 
 // check empties a corrupt replica that no configuration counts as in sync any more.

@@ -52,6 +52,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("end", n.handOver(ctx, g))
 	n.port.Start(g, ln)
 	g.Go("replicas", n.maps.Run)
+	g.Go("spares", n.confirmSpares)
 	g.Go("heartbeats", n.sendHeartbeats)
 	g.Go("proposer", func(ctx context.Context) error { return n.proposals.run(ctx, n.propose) })
 	g.Go("peers", n.peers.Run)

@@ -120,16 +120,20 @@ func mapProblems(maps []Map) (all []string) {
 		with[m.problem] = append(with[m.problem], m.Name)
 	}
 	for _, problem := range order {
-		names := with[problem]
-		text := "map " + names[0]
-		if more := len(names) - named; more > 0 {
-			text = fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:named], ", "), more)
-		} else if len(names) > 1 {
-			text = "maps " + strings.Join(names, ", ")
-		}
-		all = append(all, text+": "+problem)
+		all = append(all, mapNames(with[problem])+": "+problem)
 	}
 	return all
+}
+
+// mapNames names one map or several.
+func mapNames(names []string) string {
+	switch more := len(names) - named; {
+	case more > 0:
+		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:named], ", "), more)
+	case len(names) > 1:
+		return "maps " + strings.Join(names, ", ")
+	}
+	return "map " + names[0]
 }
 
 // clusterProblems lists what is wrong beside the maps, as client -status and -explain do.
@@ -138,7 +142,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, wire.Paused)
 	}
 	for _, n := range c.Nodes {
-		all = append(all, nodeProblem(by, n), copyProblem(n), followerProblem(n))
+		all = append(all, nodeProblem(by, n), copyProblem(n), keptProblem(n, c.Settings), followerProblem(n))
 	}
 	for _, m := range c.Monitors {
 		if !m.Reachable {
@@ -224,6 +228,22 @@ func copyProblem(n wire.NodeView) string {
 		return fmt.Sprintf("%s failed to copy map %s, and tries again: %s", n.Name, with[0].Name, with[0].Trouble)
 	}
 	return fmt.Sprintf("%s failed to copy %d maps, and tries again; %s: %s", n.Name, len(with), with[0].Name, with[0].Trouble)
+}
+
+// keptProblem names the copies that a node keeps although it is a spare of their maps. One of them may be
+// the last copy. A follower keeps all copies anyway.
+func keptProblem(n wire.NodeView, s protocol.Settings) string {
+	var names []string
+	for _, m := range n.Maps {
+		if m.State == protocol.StateSpare {
+			names = append(names, m.Name)
+		}
+	}
+	if len(names) == 0 || n.Follower {
+		return ""
+	}
+	return fmt.Sprintf("%s is a spare, but keeps its copy of %s until the primary confirms %s in sync",
+		n.Name, mapNames(names), count(s.WantCopies, "other copy", "other copies"))
 }
 
 // farBehind is the lag of a follower that counts as a problem, in milliseconds.

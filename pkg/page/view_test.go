@@ -184,6 +184,14 @@ func TestSummary(t *testing.T) {
 			summary:  "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 			problems: []string{"app1 failed to copy 2 maps, and tries again; map1: one reason", "app2 failed to copy map map1, and tries again: the disk is full"},
 		},
+		"a spare that keeps a copy": {
+			maps: 3, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
+			},
+			summary:  "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+			problems: []string{"app1 is a spare, but keeps its copy of map map1 until the primary confirms 2 other copies in sync"},
+		},
 		"what an operator should know": {
 			maps: 1, health: Warning,
 			change: func(c *wire.Cluster) {

@@ -39,6 +39,18 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
 		mutant.One("without the removed node, another replica in sync must be heard", "monitor/remove.go", "return u != n.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != n.UUID && w != nil"),
 		mutant.One("a spare that was a primary does not show as fenced", "replica/replica.go", "case r.deposed && r.belongs():", "case r.deposed:"),
+		mutant.One("a member keeps its copy", "replica/release.go", "case s.Config.WantsCopy(s.UUID):", "case false:"),
+		mutant.One("a copy with another configuration is kept", "replica/release.go", "case s.Own.Version != version:", "case false:"),
+		mutant.One("the read begins after the node became a spare", "replica/release.go", "case c.Asked != version:", "case false:"),
+		mutant.One("only the primary's boot confirms copies", "replica/release.go", "c.By != s.Config.Primary || ", ""),
+		mutant.One("only a serving primary confirms copies", "replica/release.go", " || !c.Report.Serving", ""),
+		mutant.One("the primary has the same in-sync set", "replica/release.go", "case c.Report.Version != version:", "case false:"),
+		mutant.One("the wanted copies are confirmed", "replica/release.go", "case s.confirmed(c) < s.WantCopies:", "case false:"),
+		mutant.One("a primary without its directory is no copy", "replica/release.go", "if !c.Disk.Gone {", "if true {"),
+		mutant.One("a confirmed copy is in the view", "replica/release.go", "p.InView && ", ""),
+		mutant.One("a confirmed copy is in sync", "replica/release.go", " && s.Config.IsInSync(p.UUID)", ""),
+		mutant.One("a copy from before an override is set aside", "replica/release.go", "s.Config.OverrideEpoch > s.Own.Position.Epoch", "false"),
+		mutant.One("a copy with more than the primary is set aside", "replica/release.go", "s.Own.Commit.Seq > c.Report.Commit.Seq", "false"),
 	}
 }
 

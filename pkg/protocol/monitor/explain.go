@@ -115,6 +115,9 @@ func (s *facts) nodeProspect(w *watchedNode) NodeProspect {
 		p.Why = n.Name + " is a follower: it may lack acknowledged writes, so only client -failover -to " + n.Name + " -force promotes it"
 	case n.Maintenance && !p.InSync:
 		p.Why = n.Name + " is in maintenance: end that with client -maintenance " + n.Name + "=off"
+	case !p.InSync && !s.rec.IsMember(n.UUID) && w.report.Map(s.id).Position.Seq > 0:
+		p.Why = n.Name + " is a spare that keeps an earlier copy: it may lack acknowledged writes, " +
+			"so only client -failover -to " + n.Name + " -force promotes it"
 	case !p.InSync && !s.rec.IsMember(n.UUID):
 		p.Why = n.Name + " is a spare: it holds no copy"
 	case !p.InSync:

@@ -1,0 +1,94 @@
+package server
+
+import (
+	"context"
+	"crypto/rand"
+	"net"
+	"testing"
+	"testing/synctest"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/appnode/internal/datadir"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/wire"
+)
+
+// The configuration changes after the primary has answered, and before the copy is deleted.
+func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		member []bool // in each of the later configurations
+		kept   bool
+	}{
+		"nothing changes":            {},
+		"a member again":             {member: []bool{true}, kept: true},
+		"a member, and then a spare": {member: []bool{true, false}, kept: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m := newTestMaps(t)
+			var a *wire.Assignment
+			assign := func(member bool) {
+				a = nextAssignment(a, member, m.opts.Dir.UUID())
+				m.Assign(a, true)
+				synctest.Wait()
+			}
+			assign(true)
+			require.NoError(t, m.follow(t.Context()))
+			assign(false)
+			h := m.Get(protocol.DefaultMap)
+			require.NoError(t, m.follow(t.Context()))
+			require.Same(t, h, m.Get(h.ID), "the registry alone deletes nothing")
+
+			primary := &wire.Heartbeat{NodeReport: protocol.NodeReport{
+				UUID: "A", Maps: []protocol.MapReport{{Serving: true, Version: a.Maps[0].Version}},
+			}}
+			require.NoError(t, m.confirm(h, a, primary))
+			for _, member := range c.member {
+				assign(member)
+			}
+			require.NoError(t, m.follow(t.Context()))
+			require.Equal(t, c.kept, m.Get(h.ID) == h, name)
+			require.Equal(t, c.kept, len(m.opts.Dir.Maps()) == 1, name)
+		})
+	}
+}
+
+// nextAssignment returns the state after a, with one wanted copy at the primary A.
+func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Assignment {
+	next := &wire.Assignment{Event: 1, Settings: protocol.DefaultSettings()}
+	if a != nil {
+		next.Event += a.Event
+	}
+	next.Settings.WantCopies = 1
+	rec := protocol.MapRecord{
+		Name: protocol.DefaultMapName, Version: protocol.Version(next.Event), Epoch: 1,
+		Primary: protocol.ReplicaBoot{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
+	}
+	if member {
+		rec.Members = append(rec.Members, me)
+	}
+	next.Maps = []protocol.MapRecord{rec}
+	return next
+}
+
+// newTestMaps returns the maps of a node that reaches no other process. The test calls follow in place of Run.
+func newTestMaps(t *testing.T) *heldMaps {
+	t.Helper()
+	o := DefaultOptions()
+	o.Name, o.Listen, o.Data, o.Files, o.Log = "app1", "app1:8081", "/node", memdisk.New(), zerolog.Nop()
+	o.SegmentBytes = 256 << 10
+	o.Network.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
+	dir, err := datadir.Open(o.Files, o.Data, rand.Reader)
+	require.NoError(t, err)
+	n := newNode(o, dir)
+	require.NoError(t, n.open())
+	t.Cleanup(func() {
+		for _, h := range n.maps.All() {
+			require.NoError(t, n.maps.end(h))
+		}
+	})
+	return n.maps
+}
