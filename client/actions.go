@@ -91,14 +91,6 @@ func printed[T any](read func(*Client, context.Context) (T, error), text func(io
 	}
 }
 
-func (a action) getState(ctx context.Context) error {
-	state, err := a.api.State(ctx, a.in.mapName, a.in.operand)
-	if err != nil {
-		return err
-	}
-	return show.JSON(a.Stdout, state)
-}
-
 // path returns the path of what the command names, below another one.
 func (a action) path(root string) string { return root + "/" + url.PathEscape(a.in.operand) }
 

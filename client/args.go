@@ -45,7 +45,9 @@ data
   -update -file F      set all keys of the key=value lines in F, or none of them,
                        and print the map (F may be -, standard input). F may also
                        have JSON, as -get-state prints it
-  -get-state WHO       print a replica's map: primary, standby or a node's name
+  -get-state WHO       print a replica's map. primary, standby: with every
+                       acknowledged write; it waits for such a replica. A node's
+                       name: that copy as it is, with a warning if it is behind
   -watch               print all keys, and then every change until Ctrl-C;
                        -prefix P: only keys that begin with P
 

@@ -13,10 +13,7 @@ import (
 	"understudy.example/pkg/wire"
 )
 
-const (
-	pathState   = "/v1/state"
-	pathCluster = "/v1/cluster"
-)
+const pathCluster = "/v1/cluster"
 
 // Cluster reads the cluster's status. A monitor without a leader may have an old one, because
 // it is isolated or was removed. Then the answer of a monitor with a leader is preferred.
@@ -70,16 +67,6 @@ func (c *Client) History(ctx context.Context) (wire.History, error) {
 // Explain reads which nodes could take over, and why others could not.
 func (c *Client) Explain(ctx context.Context) (wire.Explain, error) {
 	return read[wire.Explain](ctx, c, "/v1/explain")
-}
-
-// State reads a replica's copy of a map: of the primary, a standby, or a node by its name. An
-// empty name is the default map.
-func (c *Client) State(ctx context.Context, name, from string) (map[string]any, error) {
-	path := pathState
-	if name != "" {
-		path = wire.PathMaps + "/" + url.PathEscape(name) + "/state"
-	}
-	return read[map[string]any](ctx, c, path+"?"+url.Values{"from": {from}}.Encode())
 }
 
 // Witnesses reads the nodes' last reports to the leading monitor.

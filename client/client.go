@@ -69,13 +69,16 @@ type Request struct {
 	Path   string
 	Header map[string]string
 	Body   []byte
+	// Awaits is what a monitor waits for while it holds the request, such as "primary". It is empty if
+	// the monitor answers at once.
+	Awaits string
 }
 
 // changes returns true if the request must not be sent twice.
 func (r Request) changes() bool { return r.Method != http.MethodGet }
 
-// held returns true if a monitor holds the request while there is no primary.
-func (r Request) held() bool { return strings.HasPrefix(r.Path, pathState) }
+// held returns true if a monitor may hold the request, so that silence is no fault of the monitor.
+func (r Request) held() bool { return r.Awaits != "" }
 
 // Answer is a successful answer.
 type Answer struct {
@@ -104,7 +107,7 @@ func (u *Unreachable) Unwrap() error { return u.Cause }
 // Do sends the request until it gets a final answer or the timeout ends. It repeats a request
 // after a refused connection, and after an error that asks for it. It repeats reads also after
 // a broken connection. An order that may have arrived is never repeated: its error has the code
-// outcome_unknown.
+// outcome_unknown. A deadline of parent counts as the timeout, so that several requests can share one.
 func (c *Client) Do(parent context.Context, req Request) (*Answer, error) {
 	ctx, cancel := context.WithTimeoutCause(parent, c.timeout, errNoAnswer)
 	defer cancel()
@@ -119,13 +122,13 @@ func (c *Client) Do(parent context.Context, req Request) (*Answer, error) {
 		if again == nil || ctx.Err() == nil {
 			again = why
 		}
-		if spent := time.Since(began); !noticed && spent >= noticeAfter && spent < c.timeout {
+		if spent := time.Since(began); !noticed && spent >= noticeAfter && spent < c.timeout && parent.Err() == nil {
 			noticed = true
 			c.notice(fmt.Sprintf("%v; retrying for up to %s", again.error, c.timeout))
 		}
 		select {
 		case <-ctx.Done():
-			if parent.Err() != nil {
+			if errors.Is(parent.Err(), context.Canceled) {
 				return nil, fmt.Errorf("interrupted: %w", parent.Err())
 			}
 			return nil, c.givenUp(again, req)
@@ -148,7 +151,8 @@ func (c *Client) givenUp(last *tryAgain, req Request) error {
 		return problem.Errorf(refusal.Code, "%s (tried for %s)", refusal.Detail, c.timeout)
 	}
 	if last.arrived && req.held() {
-		return problem.Errorf(problem.NoPrimary, "no answer within %s: there is probably no primary; see client -status", c.timeout)
+		return problem.Errorf(problem.NoPrimary, "no answer within %s: there is probably no %s; see client -status",
+			c.timeout, req.Awaits)
 	}
 	return &Unreachable{Monitors: c.monitors, Cause: last.error}
 }

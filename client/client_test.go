@@ -60,7 +60,7 @@ func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 }
 
 var (
-	aRead  = Request{Method: http.MethodGet, Path: "/v1/state"}
+	aRead  = Request{Method: http.MethodGet, Path: "/v1/state", Awaits: "primary"}
 	aWrite = Request{Method: http.MethodPut, Path: "/v1/kv/a", Body: []byte("1")}
 )
 
@@ -240,7 +240,7 @@ func TestARequestThatIsHeld(t *testing.T) {
 			<-r.Context().Done()
 		}))
 		c.notice = func(s string) { notices = append(notices, s) }
-		_, err := c.State(t.Context(), "", "primary")
+		_, err := c.Do(t.Context(), aRead)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "no answer within 10s: there is probably no primary")
 		_, err = c.Cluster(t.Context())

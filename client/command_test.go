@@ -270,16 +270,6 @@ func TestAnUnreachableMonitor(t *testing.T) {
 	require.Equal(t, "client: no monitor answered at "+ln.Addr().String()+": connect: connection refused: is one running? start one with go run ./deploy/local, or name another with -monitor\n", got.errors)
 }
 
-func TestGetState(t *testing.T) {
-	for _, flag := range []string{"-get-state", "-get_state", "--get-state"} {
-		f := newFake(t)
-		f.on("GET /v1/state", map[string]any{"b": "2", "a": map[string]string{"base64": "/w=="}})
-		got := f.run(t, flag, "standby")
-		require.Equal(t, result{problem.ExitDone, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
-		require.Equal(t, []string{"GET /v1/state?from=standby"}, f.requests())
-	}
-}
-
 func TestOneKey(t *testing.T) {
 	f := newFake(t)
 	missing := result{problem.ExitFailed, "", "client: there is no key \"other\"\n"}

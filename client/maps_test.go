@@ -46,7 +46,7 @@ func TestDataOfAnotherMap(t *testing.T) {
 	require.Equal(t, "of orders\n", f.run(t, "-map", "orders", "-get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "-map", "default", "-get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "-get", "k").out)
-	f.on("GET /v1/maps/orders/state", map[string]string{"k": "of orders"})
+	f.copyAt("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
 	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "-map", "orders", "-get-state", "app2").out)
 	lines, code := f.interrupted(t, 1, "-map", "orders", "-watch")
 	require.Equal(t, problem.ExitDone, code)

@@ -162,6 +162,10 @@ func (r *Replicas) standby(ctx context.Context, q *kv.RangeRequest) (*kv.RangeRe
 				return res, err
 			}
 			why = err
+			if q.Level == kv.Session && ctx.Err() != nil { // a standby holds the read until it has the revision
+				why = problem.RetryLater(problem.NoPrimary, "the standby %s has not reached revision %s, or does not answer",
+					best.Name, q.Least)
+			}
 		}
 		if wake.Sleep(ctx, standbyPause) != nil {
 			return nil, why

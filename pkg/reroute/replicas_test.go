@@ -103,6 +103,18 @@ func TestASessionReadOfANamedReplica(t *testing.T) {
 	})
 }
 
+func TestASessionReadSaysWhichRevisionTheStandbyLacks(t *testing.T) {
+	play(t, nil, func(t *testing.T, s *scene) {
+		s.names("a")
+		s.mayRead("b")
+		_, err := s.put("v")
+		require.NoError(t, err)
+		s.does("b", hangs)
+		_, err = s.asks("standby", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+		requireProblem(t, err, problem.NoPrimary, "the standby b has not reached revision 2")
+	})
+}
+
 // A reader of a standby waits through a failover, and not for a standby to be started.
 func TestTheStandbyMayBeAnotherOne(t *testing.T) {
 	play(t, nil, func(t *testing.T, s *scene) {

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/web"
+	"understudy.example/pkg/wire"
+)
+
+// replicas is a monitor of one map with a primary and one other copy.
+type replicas struct {
+	primary kv.Revision        // 0: there is none
+	copy    func() kv.Revision // 0: it cannot be reached
+	state   string             // of the copy; "": its revision
+}
+
+func (r replicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	at := r.primary
+	if from := req.URL.Query().Get("from"); from != "" && from != "primary" {
+		at = r.copy()
+	} else if at == 0 {
+		<-req.Context().Done()
+		return
+	}
+	least, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
+	switch {
+	case at == 0:
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby can be reached now"))
+	case at < least && req.Header.Get(wire.HeaderConsistency) == wire.Session:
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", least))
+	case r.state != "":
+		w.Header().Set(wire.HeaderRevision, at.String())
+		_, _ = io.WriteString(w, r.state)
+	default:
+		w.Header().Set(wire.HeaderRevision, at.String())
+		_, _ = io.WriteString(w, `{"at":"`+at.String()+`"}`)
+	}
+}
+
+func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
+
+// copyAt gives the map below a path a primary and another copy, at these revisions.
+func (f *fake) copyAt(path string, primary, other kv.Revision, state string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	monitor := replicas{primary, fixed(other), state}
+	f.answers["GET "+path+"/kv"], f.answers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
+}
+
+func TestGetState(t *testing.T) {
+	for _, flag := range []string{"-get-state", "-get_state", "--get-state"} {
+		f := newFake(t)
+		f.copyAt("/v1", 7, 7, `{"b":"2","a":{"base64":"/w=="}}`)
+		got := f.run(t, flag, "standby")
+		require.Equal(t, result{problem.ExitDone, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
+		require.Equal(t, []string{"GET /v1/kv?limit=1", "GET /v1/state?from=standby"}, f.requests())
+	}
+}
+
+func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
+	const timeout, never = 5 * time.Second, time.Hour
+	for name, c := range map[string]struct {
+		from          string
+		primary, copy kv.Revision
+		catchesUp     time.Duration
+		shows, says   string // shows is "" if the command fails
+	}{
+		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
+		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby can be reached now; retrying"},
+		"a standby is ahead":    {"standby", 7, 8, never, "8", ""},
+		"a standby stays old":   {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
+		"no standby":            {"standby", 7, 0, never, "", "every acknowledged write: no standby can be reached"},
+		"a standby, no primary": {"standby", 0, 6, never, "", "only the primary knows"},
+		"the primary":           {"primary", 7, 6, never, "7", ""},
+		"no primary":            {"primary", 0, 6, never, "", "there is probably no primary"},
+		"a node in sync":        {"app1", 7, 7, never, "7", ""},
+		"a node behind":         {"app1", 7, 6, never, "6", "app1 is behind: it is at revision 6, and the primary at 7"},
+		"a node, no primary":    {"app1", 0, 6, never, "6", "app1 may be behind"},
+	} {
+		for _, mapName := range []string{"", "orders"} {
+			t.Run(name+"/"+mapName, func(t *testing.T) {
+				inBubble(t, func(t *testing.T, b *bubble) {
+					began := time.Now()
+					monitor := replicas{primary: c.primary, copy: func() kv.Revision {
+						if time.Since(began) >= c.catchesUp {
+							return c.primary
+						}
+						return c.copy
+					}}
+					var stdout, stderr strings.Builder
+					a := action{
+						Process: Process{Stdout: &stdout, Stderr: &stderr},
+						in:      &invocation{operand: c.from, mapName: mapName, timeout: timeout},
+						api:     b.client(timeout, b.monitor("m1", monitor.ServeHTTP)),
+					}
+					a.api.notice = func(text string) { stderr.WriteString(text) }
+					err := a.getState(t.Context())
+					require.LessOrEqual(t, time.Since(began), timeout)
+					if c.shows == "" {
+						require.ErrorContains(t, err, c.says)
+						require.Equal(t, problem.ExitUnavailable, exitCode(err))
+						require.Empty(t, stdout.String())
+						return
+					}
+					require.NoError(t, err)
+					require.JSONEq(t, `{"at":"`+c.shows+`"}`, stdout.String())
+					require.Contains(t, stderr.String(), c.says)
+					require.Equal(t, c.says == "", stderr.Len() == 0, stderr.String())
+					require.NotContains(t, stderr.String(), "deadline")
+				})
+			})
+		}
+	}
+}
