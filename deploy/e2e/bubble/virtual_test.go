@@ -152,15 +152,6 @@ func plannedMoves(t *testing.T, v virtual) {
 			v.eventually("another primary", func() bool { return v.mapView().Primary != primary })
 			v.maintain(primary, false)
 		},
-		func(primary string) { // the balance moves default away from the maps that an operator has placed
-			for _, name := range []string{"orders", "users"} {
-				if v.allMaps()[name].Primary == primary {
-					v.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name))
-				}
-				v.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q,"to":%q}`, name, primary))
-			}
-			v.eventually("the balance", func() bool { time.Sleep(time.Second); return v.mapView().Primary != primary })
-		},
 	} {
 		move(v.holder())
 		v.waitMaps("all copies", func(m wire.MapView) bool { return m.Serving && len(m.InSync) == len(m.Members) })

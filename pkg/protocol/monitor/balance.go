@@ -3,6 +3,7 @@ package monitor
 import (
 	"fmt"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -18,7 +19,13 @@ func (s *facts) isQuiet() bool {
 // lighterPrimary returns the standby that is to become the primary for the balance, or
 // nil. A primary that an operator has placed stays, and one that has just relieved another. A node
 // with a slow disk gets no primaries for a while: it would lose them at its next slow write.
+//
+// The primary of the default map stays, too. The virtual address and services follow it, so its move costs
+// more than that of another map. A node with two primaries too many always has another map.
 func (s *facts) lighterPrimary() *watchedNode {
+	if s.id == protocol.DefaultMap {
+		return nil
+	}
 	if s.rec.Placed || s.wasRelieved() || !s.isQuiet() || s.isPausing(causeBalance) {
 		return nil
 	}

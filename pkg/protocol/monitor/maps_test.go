@@ -312,6 +312,17 @@ func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
 	require.Nil(t, no)
 }
 
+func TestTheBalanceNeverMovesThePrimaryOfTheDefaultMap(t *testing.T) {
+	d := mapsOf(t, 1, "a", "b")
+	d.crashes("a")
+	d.live(time.Second)
+	before := d.reg.Maps[protocol.DefaultMap]
+	d.returns("a", of("ua", 2))
+	d.live(time.Minute)
+	require.Equal(t, before.Epoch, d.reg.Maps[protocol.DefaultMap].Epoch)
+	require.Equal(t, 1, d.spread()["a"].Primaries, "the other map has moved")
+}
+
 func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
 	d := mapsOf(t, 3, "a", "b")
 	d.crashes("a")
