@@ -11,6 +11,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/wake"
@@ -23,6 +24,8 @@ const (
 	pace = 15 * time.Millisecond
 	// afterError is the pause after an error, which the terminal shows.
 	afterError = 5 * time.Second
+	// leaseTTL ends the leases that errors and earlier runs leave behind.
+	leaseTTL = time.Minute
 )
 
 // startClients has some clients write and read until stop is called. They use the Go library as any
@@ -35,32 +38,47 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	for i := range clients {
-		running.Go(func() { work(ctx, db, "load/"+strconv.Itoa(i+1), log) })
+		running.Go(func() { work(ctx, db, "client "+strconv.Itoa(i+1), log) })
 	}
 	return func() { cancel(); running.Wait(); db.Close() }, nil
 }
 
-// work counts in a key, and reads it, until ctx ends.
-func work(ctx context.Context, db *understudy.Client, key string, log zerolog.Logger) {
-	writes := true
-	for n := 1; wake.Sleep(ctx, pace) == nil; n++ {
+// work writes and reads in the default map until ctx ends.
+//
+// It writes leases, and no keys. A lease goes to all disks like any other write, but the sample record
+// stays as the user left it. Keys in a map of their own would not do: that map has its own primary, which
+// client -kill-primary and -switchover could miss.
+func work(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
+	var held kv.LeaseID
+	for wake.Sleep(ctx, pace) == nil {
 		var err error
-		if writes {
-			_, err = db.Put(ctx, key, []byte(strconv.Itoa(n)))
-		}
+		held, err = toggleLease(ctx, db, held)
 		if err == nil {
-			_, err = db.Get(ctx, key)
+			_, err = db.Get(ctx, "name")
 		}
 		switch {
-		case err == nil || ctx.Err() != nil || errors.Is(err, understudy.ErrNotFound): // the user may delete the key
-		case problem.CodeOf(err) == problem.NotUpdatable:
-			writes = false
-			log.Warn().Str("subject", "client of "+key).Msg("only reads, because the profile refuses its key")
+		case err == nil || ctx.Err() != nil:
+		case errors.Is(err, understudy.ErrNotFound): // the user may delete the key
+		case problem.CodeOf(err) == problem.LeaseNotFound: // a restore ends all leases
 		default:
-			log.Error().Str("subject", "client of "+key).Str("detail", err.Error()).Msg("request failed")
+			log.Error().Str("subject", name).Str("detail", err.Error()).Msg("request failed")
 			_ = wake.Sleep(ctx, afterError)
 		}
 	}
+}
+
+// toggleLease makes one write: it ends the lease that is held, or takes one if held is 0. It returns the
+// lease that is held afterwards, or 0 after an error.
+func toggleLease(ctx context.Context, db *understudy.Client, held kv.LeaseID) (kv.LeaseID, error) {
+	if held != 0 {
+		_, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: held}}})
+		return 0, err
+	}
+	res, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: leaseTTL}}})
+	if err != nil {
+		return 0, err
+	}
+	return res.Op(0).Lease.ID, nil
 }
 
 // monitorAddresses returns the host:port of each monitor.

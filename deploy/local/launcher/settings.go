@@ -37,7 +37,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.DurationVar(&s.respawn, "respawn", 3*time.Second, "time until a stopped node starts again, and a monitor if there are several; 0 for never")
 	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the others use the ports after it")
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, with a secret in the directory")
-	fs.BoolVar(&s.quiet, "quiet", false, "run no clients; otherwise three write and read the keys load/1 to load/3 all the time")
+	fs.BoolVar(&s.quiet, "quiet", false, "run no clients; otherwise three write leases and read a key all the time")
 	fs.StringVar(&s.profile, "profile", "", "`file` of the nodes' profile (default: a sample person record)")
 	// This is for the help: with the flag, deploy/local does not start this program.
 	fs.BoolFunc("memory", "in place of a cluster, run one process without a disk, for the tests of your programs; see -memory -help", func(string) error {
