@@ -15,6 +15,7 @@ import (
 	"understudy.example/deploy/bench/internal/call"
 	"understudy.example/deploy/bench/internal/failover"
 	"understudy.example/deploy/bench/internal/load"
+	"understudy.example/deploy/internal/build"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/wire"
 )
@@ -237,6 +238,7 @@ func TestLinksAreCutBothWays(t *testing.T) {
 }
 
 func TestOneTrialOfARealCluster(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	args := []string{
 		"failover", "-kinds", "switchover", "-ways", "library", "-trials", "1", "-writers", "4", "-readers", "2",

@@ -8,10 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/bench/internal/failover"
+	"understudy.example/deploy/internal/build"
 )
 
 // An encrypted cluster goes the whole way once, on every way of a client.
 func TestFailoverOfAnEncryptedCluster(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	var out, progress strings.Builder
 	err := run(t.Context(), []string{

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/bench/internal/resync"
+	"understudy.example/deploy/internal/build"
 )
 
 func TestResyncUsageErrors(t *testing.T) {
@@ -42,6 +43,7 @@ func TestSizes(t *testing.T) {
 // A small map goes the whole way: filled, joined under load, compared, restarted.
 // A bound that nobody keeps is told with the results.
 func TestResyncOfARealCluster(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	var out, progress strings.Builder
 	err := run(t.Context(), []string{

@@ -7,10 +7,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/build"
 	"understudy.example/pkg/understudy"
 )
 
 func TestContainers(t *testing.T) {
+	build.DependOnSources(t)
 	if os.Getenv("UNDERSTUDY_CONTAINERS") == "" {
 		t.Skip("set UNDERSTUDY_CONTAINERS=1: it needs root and Podman, and takes minutes")
 	}

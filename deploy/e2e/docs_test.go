@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/build"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/web"
 )
@@ -29,6 +30,7 @@ var (
 
 // TestLinks follows every link from a page of the repository to another one.
 func TestLinks(t *testing.T) {
+	build.DependOnSources(t)
 	anchors := map[string]map[string]bool{} // by page
 	texts := map[string]string{}
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -67,6 +69,7 @@ func TestLinks(t *testing.T) {
 
 // TestSettingsAreDocumented compares docs/settings.md with what the programs say.
 func TestSettingsAreDocumented(t *testing.T) {
+	build.DependOnSources(t)
 	page, err := os.ReadFile(filepath.Join(root, "docs", "settings.md"))
 	require.NoError(t, err)
 	chapters := map[string]string{}
@@ -93,6 +96,7 @@ func TestSettingsAreDocumented(t *testing.T) {
 
 // TestErrorCodesAreDocumented compares docs/http.md with the list of codes.
 func TestErrorCodesAreDocumented(t *testing.T) {
+	build.DependOnSources(t)
 	page, err := os.ReadFile(filepath.Join(root, "docs", "http.md"))
 	require.NoError(t, err)
 	rows := errorRow.FindAllStringSubmatch(string(page), -1)

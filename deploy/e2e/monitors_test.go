@@ -11,6 +11,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/internal/ledger"
 	"understudy.example/pkg/wire"
@@ -130,6 +131,7 @@ func TestTheLeaderAndThePrimaryDie(t *testing.T) {
 // Three monitors that start at once soon have a leader. How soon is measured by
 // soak -starts; here the machine is busy.
 func TestThreeMonitorsStartAtOnce(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	for range 3 {
 		began := time.Now()

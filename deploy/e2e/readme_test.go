@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
 )
 
 const faultCases = 45
@@ -24,6 +26,7 @@ var (
 // Every case has a row, every row names tests, and every test is where the table
 // says.
 func TestTheTableOfFaults(t *testing.T) {
+	build.DependOnSources(t)
 	text, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	declared := declaredTests(t, filepath.Join("..", ".."))

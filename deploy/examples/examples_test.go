@@ -47,6 +47,7 @@ type example func(*testing.T, *scene) (after func(*testing.T))
 
 // All examples are at work when the primary is killed.
 func TestThroughAFailover(t *testing.T) {
+	build.DependOnSources(t)
 	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./deploy/examples/shop", "./deploy/examples/queue", "./deploy/examples/leader")
 	require.NoError(t, err)
 	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: cluster.BinariesIn(bin), Nodes: 2, Monitors: 1, Dir: t.TempDir()})

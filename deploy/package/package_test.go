@@ -12,10 +12,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
 )
 
 // The packages are for Linux, and so are their tests.
 func TestPackages(t *testing.T) {
+	build.DependOnSources(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("the programs in the packages run on Linux")
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/internal/cluster/clustertest"
 	"understudy.example/pkg/testkit/mutant"
@@ -84,6 +85,7 @@ func fakes(t *testing.T) *cluster.Cluster {
 }
 
 func TestAShortSimulation(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	var out, errs strings.Builder
 	require.NoError(t, run(t.Context(), []string{"-simulate", "300ms", "-seed", "7"}, &out, &errs), errs.String())
@@ -93,6 +95,7 @@ func TestAShortSimulation(t *testing.T) {
 }
 
 func TestASimulationThatFindsSomething(t *testing.T) {
+	build.DependOnSources(t)
 	m := mutant.One("every change of a record raises its version", "../../pkg/protocol/registry/registry.go",
 		"r.Version = g.Maps[id].Version + 1", "r.Version = max(1, g.Maps[id].Version)")
 	overlay, err := m.Overlay(t.TempDir())
@@ -106,6 +109,7 @@ func TestASimulationThatFindsSomething(t *testing.T) {
 }
 
 func TestAShortSoak(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	var out strings.Builder
 	err := run(t.Context(), []string{"-kills", "3", "-seed", "7", "-dir", t.TempDir()}, &out, io.Discard)
@@ -116,6 +120,7 @@ func TestAShortSoak(t *testing.T) {
 }
 
 func TestAShortSoakWithASpare(t *testing.T) {
+	build.DependOnSources(t)
 	t.Parallel()
 	var out strings.Builder
 	err := run(t.Context(), []string{"-kills", "3", "-nodes", "3", "-want-copies", "2", "-seed", "7", "-dir", t.TempDir()}, &out, io.Discard)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/tally"
 	"understudy.example/pkg/wire"
@@ -21,6 +22,7 @@ import (
 // TestTheStoryOfAFailover kills the primary of real processes. With several monitors
 // the story is told once.
 func TestTheStoryOfAFailover(t *testing.T) {
+	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
 	for _, monitors := range []int{1, 3} {
@@ -61,6 +63,7 @@ func TestTheStoryOfAFailover(t *testing.T) {
 
 // TestAKeptDirectoryOnOtherPorts starts a cluster twice. Each start has other ports.
 func TestAKeptDirectoryOnOtherPorts(t *testing.T) {
+	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
 	for _, monitors := range []int{1, 3} {
