@@ -9,6 +9,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// This is the failover that the short size tests on every machine.
+func TestAKillOfThePrimaryLosesNothing(t *testing.T) {
+	s := tellAtBothSizes(t, noExpiry)
+	s.write()
+	judge := s.ticking()
+	old := s.mapView().Primary
+	s.kill(old)
+	s.await("the standby has taken over, or was not in sync", func() bool {
+		m := s.mapView()
+		return (m.Serving && m.Primary != old) || slices.Equal(m.InSync, []string{old})
+	})
+	s.start(old)
+	s.moreAcknowledged(200)
+	s.awaitInSync("app1", "app2")
+	judge()
+	s.noneFailed()
+}
+
 func TestAKilledPrimaryIsReplaced(t *testing.T) {
 	s := tell(t)
 	s.write()

@@ -60,9 +60,13 @@ func (s *story) ticking() (judge func()) {
 	s.t.Cleanup(stop)
 	return func() {
 		s.t.Helper()
+		s.await("the clock was read", func() bool {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.answers > 10
+		})
 		stop()
 		require.Empty(s.t, c.stale)
-		require.Greater(s.t, c.answers, 10)
 	}
 }
 

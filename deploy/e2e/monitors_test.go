@@ -14,6 +14,7 @@ import (
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/internal/ledger"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -131,6 +132,7 @@ func TestTheLeaderAndThePrimaryDie(t *testing.T) {
 // Three monitors that start at once soon have a leader. How soon is measured by
 // soak -starts; here the machine is busy.
 func TestThreeMonitorsStartAtOnce(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	for range 3 {

@@ -19,6 +19,7 @@ import (
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // previousCommit is the hash of the newest release.
@@ -35,6 +36,9 @@ func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
 // preparePrevious compiles before the tests begin, if their selection needs it. Later there is no
 // network for modules, and the compiler would slow down running clusters.
 func preparePrevious() {
+	if !testsize.Full() {
+		return
+	}
 	selected, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
 	for _, test := range []string{"TestUpgradeFromThePreviousRelease", "TestVirtualAddressBesideThePreviousRelease"} {
 		if needed, _ := regexp.MatchString(selected, test); needed {
@@ -44,6 +48,7 @@ func preparePrevious() {
 }
 
 func TestUpgradeFromThePreviousRelease(t *testing.T) {
+	testsize.FullOnly(t)
 	previous, err := buildPrevious(t.Context())
 	if errors.Is(err, build.ErrNoHistory) {
 		t.Skipf("the previous release cannot be built: %v", err)

@@ -19,14 +19,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/testsize"
 )
 
-// program skips a test of a program that is not installed. In CI it must be there.
+// program skips a test of a program that is not installed. In CI, the full size requires it.
 func program(t *testing.T, name string) {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil {
 		missing := name + " is not installed (Debian: package " + name + ")"
-		if os.Getenv("CI") != "" {
+		if os.Getenv("CI") != "" && testsize.Full() {
 			require.Fail(t, missing)
 		}
 		t.Skip(missing)
@@ -43,6 +44,7 @@ func freeAddress(t *testing.T) string {
 
 // TestHAProxy runs HAProxy as docs/http.md says. While nodes die, no request fails.
 func TestHAProxy(t *testing.T) {
+	testsize.FullOnly(t)
 	program(t, "haproxy")
 	s := tell(t, encrypted)
 	doc, err := os.ReadFile(root + "/docs/http.md")
@@ -106,6 +108,7 @@ func TestHAProxy(t *testing.T) {
 // TestPrometheus runs Prometheus with the example of a configuration, and follows the comments in
 // it. All processes are scraped, and all rules can be evaluated.
 func TestPrometheus(t *testing.T) {
+	testsize.FullOnly(t)
 	program(t, "prometheus")
 	s := tell(t, encrypted)
 	dir, address := t.TempDir(), freeAddress(t)

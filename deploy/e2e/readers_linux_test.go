@@ -26,6 +26,7 @@ type reader struct {
 // TestTheReadersMachines runs the commands of the chapter. Only the addresses are others.
 func TestTheReadersMachines(t *testing.T) {
 	t.Parallel()
+	program(t, "curl")
 	r := newReader(t, "10.0.0.1", "10.0.0.2", "10.0.0.3")
 	_, chapter, found := strings.Cut(readme(t), "\n## Running it for real\n")
 	require.True(t, found)

@@ -26,6 +26,7 @@ import (
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/internal/netns"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // lan is a cluster on an Ethernet, with a virtual address.
@@ -238,6 +239,7 @@ func (l *lan) plug(in bool) func(string) {
 }
 
 func TestVirtualAddress(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for name, six := range map[string]bool{"IPv4 with a secret": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
@@ -295,6 +297,7 @@ func (l *lan) movesClientsOfEtcd() {
 }
 
 func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for name, six := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
@@ -325,6 +328,7 @@ func (l *lan) withoutRights() string {
 
 // The monitor and one node are of the previous release, which knows no virtual address.
 func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
+	testsize.FullOnly(t)
 	previous, err := buildPrevious(t.Context())
 	if errors.Is(err, build.ErrNoHistory) {
 		t.Skipf("the previous release cannot be built: %v", err)

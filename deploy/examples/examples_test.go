@@ -24,6 +24,7 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 )
 
@@ -47,6 +48,7 @@ type example func(*testing.T, *scene) (after func(*testing.T))
 
 // All examples are at work when the primary is killed.
 func TestThroughAFailover(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./deploy/examples/shop", "./deploy/examples/queue", "./deploy/examples/leader")
 	require.NoError(t, err)
