@@ -17,6 +17,7 @@ import (
 	"understudy.example/deploy/bench/internal/load"
 	"understudy.example/deploy/internal/build"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
@@ -87,6 +88,7 @@ func running(t *testing.T) string {
 }
 
 func TestLoadOfARunningCluster(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	args := []string{"load", "-monitor", running(t), "-clients", "1,2", "-for", "500ms", "-warm-up", "1ms", "-keys", "5", "-through", "direct,monitor"}
 	var out, progress strings.Builder
@@ -238,6 +240,7 @@ func TestLinksAreCutBothWays(t *testing.T) {
 }
 
 func TestOneTrialOfARealCluster(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	args := []string{

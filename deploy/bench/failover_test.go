@@ -9,10 +9,12 @@ import (
 
 	"understudy.example/deploy/bench/internal/failover"
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // An encrypted cluster goes the whole way once, on every way of a client.
 func TestFailoverOfAnEncryptedCluster(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	var out, progress strings.Builder

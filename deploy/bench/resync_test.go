@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/deploy/bench/internal/resync"
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestResyncUsageErrors(t *testing.T) {
@@ -43,6 +44,7 @@ func TestSizes(t *testing.T) {
 // A small map goes the whole way: filled, joined under load, compared, restarted.
 // A bound that nobody keeps is told with the results.
 func TestResyncOfARealCluster(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	var out, progress strings.Builder

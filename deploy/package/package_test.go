@@ -14,10 +14,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // The packages are for Linux, and so are their tests.
 func TestPackages(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("the programs in the packages run on Linux")

@@ -15,6 +15,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/internal/cluster/clustertest"
 	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestMain(m *testing.M) { os.Exit(clustertest.Main(m)) }
@@ -85,6 +86,7 @@ func fakes(t *testing.T) *cluster.Cluster {
 }
 
 func TestAShortSimulation(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	var out, errs strings.Builder
@@ -95,6 +97,7 @@ func TestAShortSimulation(t *testing.T) {
 }
 
 func TestASimulationThatFindsSomething(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	m := mutant.One("every change of a record raises its version", "../../pkg/protocol/registry/registry.go",
 		"r.Version = g.Maps[id].Version + 1", "r.Version = max(1, g.Maps[id].Version)")
@@ -109,6 +112,7 @@ func TestASimulationThatFindsSomething(t *testing.T) {
 }
 
 func TestAShortSoak(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	var out strings.Builder
@@ -120,6 +124,7 @@ func TestAShortSoak(t *testing.T) {
 }
 
 func TestAShortSoakWithASpare(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
 	var out strings.Builder

@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/history"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const (
@@ -99,6 +100,7 @@ func (w *world) judge() {
 
 // The histories of clients alone must show a stale read and a lost write.
 func TestHistoriesTell(t *testing.T) {
+	testsize.FullOnly(t)
 	for name, breakRule := range map[string]func(*world){
 		"reads without a confirm":          func(w *world) { w.hasty = true },
 		"acknowledged by the primary only": func(w *world) { w.forgetful = true },

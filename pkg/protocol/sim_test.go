@@ -11,18 +11,19 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // The duration of the simulation, and the environment variables that make it longer or
 // repeat one seed.
 const (
-	simSeeds   = 24               // the same ones in every run
-	simFresh   = 20               // others, in an ordinary run
+	simSeeds   = 44               // at the full size; they are the same in every run
+	simShort   = 12               // how many of them the short size takes
 	simJudged  = 600              // in fewer clusters, rare events may be missing by chance
 	simTrouble = 12 * time.Second // with faults, in virtual time
 	simHealing = 40 * time.Second // until everything must work again
 
-	envSeeds = "UNDERSTUDY_SIM_SEEDS" // how many fresh seeds to run
+	envSeeds = "UNDERSTUDY_SIM_SEEDS" // how many more seeds to take from the clock
 	envSeed  = "UNDERSTUDY_SIM_SEED"  // the one seed to run
 	envSkip  = "UNDERSTUDY_SIM_SKIP"  // numbers of faults to leave out of it
 )
@@ -31,14 +32,14 @@ const (
 // of DESIGN.md after every step. For a violation it prints the seed and the last steps.
 func TestSimulation(t *testing.T) {
 	seeds := make([]uint64, 0, simSeeds+1)
-	fresh := simFresh
+	fresh := 0
 	if n, err := strconv.Atoi(os.Getenv(envSeeds)); err == nil {
 		fresh = n
 	}
 	if one, err := strconv.ParseUint(os.Getenv(envSeed), 10, 64); err == nil {
 		seeds, fresh = append(seeds, one), 0
 	} else {
-		for s := range uint64(simSeeds) {
+		for s := range testsize.Choose[uint64](simShort, simSeeds) {
 			seeds = append(seeds, s)
 		}
 	}
@@ -47,7 +48,9 @@ func TestSimulation(t *testing.T) {
 	for i := range uint64(fresh) {
 		seeds = append(seeds, base+i)
 	}
-	t.Logf("fresh seeds from %d", base)
+	if fresh > 0 {
+		t.Logf("fresh seeds from %d", base)
+	}
 	var total checker
 	steps := 0
 	for i, seed := range seeds {

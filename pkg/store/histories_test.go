@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // TestReplicasAgreeOnRandomHistories carries out random requests of the whole language of package kv. After each one, a second
@@ -24,7 +25,7 @@ import (
 // Reads of earlier revisions, in pages, and watches are compared with a naive copy of everything that was.
 // UNDERSTUDY_HISTORIES sets the number of seeds.
 func TestReplicasAgreeOnRandomHistories(t *testing.T) {
-	seeds, err := strconv.ParseUint(cmp.Or(os.Getenv("UNDERSTUDY_HISTORIES"), "16"), 10, 64)
+	seeds, err := strconv.ParseUint(cmp.Or(os.Getenv("UNDERSTUDY_HISTORIES"), testsize.Choose("8", "16")), 10, 64)
 	require.NoError(t, err)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // putFor returns a put of a key that ends after a minute.
@@ -16,6 +17,7 @@ func putFor(key string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, TTL: time
 
 // A map takes MaxLeases leases. At the limit, a key that ends can still be written again.
 func TestLimitOfLeases(t *testing.T) {
+	testsize.FullOnly(t)
 	m := NewMap()
 	grant := kv.Op{Kind: kv.OpGrant, TTL: time.Minute}
 	many := make([]kv.Op, 0, MaxLeases+1)
@@ -45,6 +47,7 @@ func TestLimitOfLeases(t *testing.T) {
 
 // A lease for one key that another key takes in the same transaction does not end, so it counts.
 func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
+	testsize.FullOnly(t)
 	m := NewMap()
 	many := make([]kv.Op, 0, MaxLeases/2)
 	for part := range 2 {

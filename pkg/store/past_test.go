@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestRevisionsThatCannotBeRead(t *testing.T) {
@@ -178,6 +179,7 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 
 // After a node was started again, thousands of watches go on from before the history. None searches all of it.
 func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
+	testsize.FullOnly(t)
 	m := NewMap()
 	m.KeepDeletions(MaxDeletions)
 	ops := make([]kv.Op, 2000)

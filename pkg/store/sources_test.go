@@ -12,6 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // rewrite replaces all values of a map of about 20 MiB, and returns the new state.
@@ -135,6 +136,7 @@ func TestPagesOfAnEarlierRevision(t *testing.T) {
 
 // The changes that a reader of an earlier revision undoes take memory, too.
 func TestManyReadersOfAnEarlierRevision(t *testing.T) {
+	testsize.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
 		ops := make([]kv.Op, 10_000)

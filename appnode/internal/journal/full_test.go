@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // onDisks runs a test on a disk that overwrites in place, and on a copy-on-write disk.
@@ -213,6 +214,7 @@ func TestABatchThatIsNotTakenIsDropped(t *testing.T) {
 // and change nothing. The journal can be opened, and an epoch can begin. When there is
 // room again, everything continues.
 func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
+	testsize.FullOnly(t)
 	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		steps, refused := scenario(), 0
 		for n := 1; n < 300; n++ { // the scenario has fewer operations

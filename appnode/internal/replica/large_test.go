@@ -12,6 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const manyKeys = 10_000
@@ -74,6 +75,7 @@ func TestRolesChangeAroundLargeTransactions(t *testing.T) {
 
 // A replica that takes over can have large transactions to apply. The monitors get answers meanwhile.
 func TestTakeoverWithALargeTransaction(t *testing.T) {
+	testsize.FullOnly(t)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the test looks while the replica applies
 	inPair(t, func(t *testing.T, r *rig, a, b *member) {
 		for i := range 20 {
@@ -104,6 +106,7 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 
 // A standby that applies large transactions more slowly than its primary must not keep all later records in memory.
 func TestRecordsBehindALargeTransactionTakeBoundedMemory(t *testing.T) {
+	testsize.FullOnly(t)
 	inPair(t, func(t *testing.T, r *rig, a, b *member) {
 		r.grow = 12
 		records := b.replica.records

@@ -13,6 +13,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A deposed primary says of what it appended that the outcome is unknown, and of
@@ -237,6 +238,7 @@ func TestBirthWithAProfile(t *testing.T) {
 // The largest profile and the largest transaction there are reach every replica, and are
 // read back.
 func TestTheLargestProfileAndTransactionAreKept(t *testing.T) {
+	testsize.FullOnly(t)
 	inRig(t, nil, func(t *testing.T, r *rig) {
 		text := `{"initial": {"name": "x"}}`
 		r.profile = []byte(text + strings.Repeat(" ", store.MaxProfile-len(text)))

@@ -10,6 +10,7 @@ import (
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // chunkOf makes a chunk of records from..last of epoch 1.
@@ -44,6 +45,7 @@ func TestPendingRecordsAreCut(t *testing.T) {
 
 // Requests that keep large values make large records. What is sent at once stays within what a standby accepts.
 func TestManyLargeRecordsOfSmallRequests(t *testing.T) {
+	testsize.FullOnly(t)
 	inPair(t, func(t *testing.T, r *rig, a, b *member) {
 		var all []<-chan outcome
 		for i := range 30 {

@@ -9,10 +9,12 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A link may need several seconds for the largest record. The standby gets it nevertheless.
 func TestTheLargestRecordOnASlowLink(t *testing.T) {
+	testsize.FullOnly(t)
 	for _, rate := range []int{20 << 20, 2 << 20, 512 << 10} {
 		t.Run(fmt.Sprint(rate), func(t *testing.T) {
 			inRig(t, nil, func(t *testing.T, r *rig) {

@@ -16,12 +16,14 @@ import (
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/tally"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/wire"
 )
 
 // TestTheStoryOfAFailover kills the primary of real processes. With several monitors
 // the story is told once.
 func TestTheStoryOfAFailover(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
@@ -63,6 +65,7 @@ func TestTheStoryOfAFailover(t *testing.T) {
 
 // TestAKeptDirectoryOnOtherPorts starts a cluster twice. Each start has other ports.
 func TestAKeptDirectoryOnOtherPorts(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)

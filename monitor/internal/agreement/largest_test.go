@@ -11,10 +11,12 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/largest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // What a monitor cannot read again ends it at each start.
 func TestTheLargestRegistryIsReadAgain(t *testing.T) {
+	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	adopt := &registry.Adopt{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
 	for _, n := range reg.Nodes {

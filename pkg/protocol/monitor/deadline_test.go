@@ -13,6 +13,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // pair is one cluster with two monitors. One ticks each millisecond, the other only at
@@ -284,6 +285,7 @@ func (p *pair) mishap() {
 }
 
 func TestTickingAtTheDeadlinesDecidesTheSame(t *testing.T) {
+	testsize.FullOnly(t)
 	ticks, effects, promoted := 0, 0, 0
 	const worlds, each = 24, 10 * time.Second
 	for seed := range uint64(worlds) {

@@ -14,11 +14,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const (
-	// exploreStates is the maximum number of states of each exploration in an ordinary
-	// test run.
+	// exploreStates is the maximum number of states of each exploration at the full size.
 	exploreStates = 10_000
 	envExplore    = "UNDERSTUDY_EXPLORE" // another maximum
 )
@@ -164,7 +164,7 @@ func TestExploration(t *testing.T) {
 func (c scope) explore(t *testing.T) {
 	for _, root := range c.roots {
 		t.Run(root.name, func(t *testing.T) {
-			limit := exploreStates
+			limit := testsize.Choose(exploreStates/4, exploreStates)
 			if n, err := strconv.Atoi(os.Getenv(envExplore)); err == nil {
 				limit = n
 			}

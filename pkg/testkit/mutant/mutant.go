@@ -17,6 +17,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Env is the environment variable that enables the runs against mutants. They take too
@@ -93,7 +95,7 @@ var (
 )
 
 // Try builds the mutant in dir, a directory for temporary files, and runs the tests
-// against it.
+// against it, at the full size.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	overlay, err := m.Overlay(dir)
 	if err != nil {
@@ -109,7 +111,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	}
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
-	cmd.Env = append(os.Environ(), append(slices.Clone(t.Env), Env+"=")...)
+	cmd.Env = append(os.Environ(), append(slices.Clone(t.Env), Env+"=", testsize.Variable+"=1")...)
 	out, err := cmd.CombinedOutput()
 	r := Result{Output: string(out), Took: time.Since(began)}
 	if err == nil {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const subject = "testdata/subject/subject.go"
@@ -18,6 +20,7 @@ func try(t *testing.T, m Mutant, trial Trial) (Result, error) {
 }
 
 func TestAMutantIsCaughtAndTheSourceStays(t *testing.T) {
+	testsize.FullOnly(t)
 	before, err := os.ReadFile(subject)
 	require.NoError(t, err)
 	t.Setenv(Env, "1") // must not be passed on, or the subject's tests would run their own mutants
@@ -31,6 +34,7 @@ func TestAMutantIsCaughtAndTheSourceStays(t *testing.T) {
 }
 
 func TestAMutantSurvives(t *testing.T) {
+	testsize.FullOnly(t)
 	same := One("no rule", subject, "a > b", "a >= b")
 	r, err := try(t, same, Trial{})
 	require.NoError(t, err)
@@ -44,6 +48,7 @@ func TestAMutantSurvives(t *testing.T) {
 }
 
 func TestEditsAddUp(t *testing.T) {
+	testsize.FullOnly(t)
 	m := Mutant{"both", []Edit{{subject, "a > b", "a < b"}, {subject, "a < b", "b < a"}}}
 	require.NoError(t, m.Check())
 	r, err := try(t, m, Trial{})
@@ -52,6 +57,7 @@ func TestEditsAddUp(t *testing.T) {
 }
 
 func TestTrialsThatShowNothing(t *testing.T) {
+	testsize.FullOnly(t)
 	for name, test := range map[string]struct {
 		edit  Edit
 		trial Trial
@@ -71,6 +77,7 @@ func TestTrialsThatShowNothing(t *testing.T) {
 }
 
 func TestAPanicCounts(t *testing.T) {
+	testsize.FullOnly(t)
 	r, err := try(t, One("no exit", subject, "if a > b {", "go func() { panic(\"on its own\") }()\n\tfor {\n\t}\n\tif a > b {"), Trial{})
 	require.NoError(t, err)
 	require.Equal(t, []string{"panic: on its own"}, r.Caught)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // TestSubject runs these cases in a separate process, because most of them must fail.
@@ -38,6 +39,7 @@ func TestSubject(t *testing.T) {
 }
 
 func TestRun(t *testing.T) {
+	testsize.FullOnly(t)
 	for _, test := range []struct {
 		subject, env string
 		fails        bool
