@@ -40,17 +40,19 @@ func (o own) Serves(ctx context.Context) error {
 
 // Range implements [kv.Service]. A spare has no copy, and that of a removed node is old, so the
 // reroute client asks the primary then. Linearizable reads are confirmed by the primary anyway.
+// A read that names this node gets any copy: a spare may keep the last one.
 func (o own) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	r, err := o.replica()
 	if err != nil {
 		return nil, err
 	}
-	if q.Level != kv.Linearizable && !o.isValid(r) {
+	named := q.Node == o.node.opts.Name && r.HasData()
+	if q.Level != kv.Linearizable && !named && !o.isValid(r) {
 		return nil, problem.Errorf(problem.NotPrimary, "%s has no valid copy of the data: it is not a member of the map", o.node.opts.Name)
 	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
-	if q.Node == "" { // else it is a further page, or [kv.Uncounted]
+	if q.Node == "" || (named && q.At == 0) { // else it is a further page, or [kv.Uncounted]
 		o.node.count(began, err)
 	}
 	return result, err

@@ -110,6 +110,9 @@ type RangeRequest struct {
 	// Node answered the page before this one of a long answer; empty: this is the first. That replica
 	// keeps the state for some time, so it needs no history for it. Any other one can answer, too.
 	// Only first pages count as requests of clients: see [Uncounted].
+	//
+	// A stale read without At is a first page in any case. If it has a Node, it asks for that node's copy
+	// as it is, also if the node is a spare.
 	Node string
 }
 

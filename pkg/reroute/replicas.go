@@ -109,6 +109,9 @@ func (r *Replicas) read(ctx context.Context, from string, q *kv.RangeRequest) (*
 		slices.Sort(names)
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q; the nodes are: %s", from, strings.Join(names, ", "))
 	}
+	if own.Level == kv.Stale && own.At == 0 {
+		own.Node = cmp.Or(own.Node, from) // so a spare answers from the copy that it keeps
+	}
 	return r.ask(ctx, from, address, &own)
 }
 

@@ -1,9 +1,11 @@
 package bubble
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,6 +59,31 @@ func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
 			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))
 		require.Equal(t, "paid", c.read("orders", "order"))
 		c.eventually("only the other copy is named", func() bool { return slices.Contains(c.problems(), keeps("map default")) })
+	})
+}
+
+// An operator looks at a kept copy before forcing a failover to it. Other reads never get so old data.
+func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		page := strings.Repeat("v", 64<<10)
+		c.mustPut("first", page)
+		c.mustPut("second", page)
+		c.mustPut("third", "its record says that the one before is committed")
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.restartAsSpare()
+
+		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+far, "")
+		require.Equal(t, http.StatusOK, a.status, "%s", a.body)
+		var state map[string]string
+		require.NoError(t, json.Unmarshal(a.body, &state))
+		require.Len(t, state["second"], len(page))
+
+		_, err := c.http.replica(far)
+		require.Error(t, err, "a stale read that names no node")
 	})
 }
 
