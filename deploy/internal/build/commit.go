@@ -60,8 +60,8 @@ func findCommit(ctx context.Context, root, hash string) error {
 	return fmt.Errorf("commit %s was not found in this repository: fetch it, or name another one: %w", hash, err)
 }
 
-// compileCommit builds as deploy/package does: without cgo, and without the paths of the source. So both
-// share the build cache, for all packages that have not changed since the commit.
+// compileCommit builds with the compiler flags of [Programs], so the build cache has most dependencies
+// already. With -trimpath or without cgo they would all be compiled again, which takes minutes.
 func compileCommit(ctx context.Context, root, hash, to string, packages []string) error {
 	source, err := os.MkdirTemp("", "understudy-commit-")
 	if err != nil {
@@ -72,7 +72,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 		{"git", "-C", root, "archive", "-o", filepath.Join(source, "source.tar"), hash},
 		{"tar", "xf", "source.tar"},
 		append([]string{
-			"env", "CGO_ENABLED=0", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-trimpath", "-buildvcs=false",
+			"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
 			"-ldflags", "-s -w -X understudy.example/pkg/version.release=" + hash, "-o", to + string(filepath.Separator),
 		}, packages...),
 	} {
