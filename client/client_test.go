@@ -221,7 +221,9 @@ func TestNobodyAnswers(t *testing.T) {
 		var notices []string
 		c := b.client(noticeAfter+100*time.Millisecond, "m1:8080")
 		c.notice = func(s string) { notices = append(notices, s) }
+		began := time.Now()
 		_, err := c.Do(t.Context(), aWrite)
+		require.LessOrEqual(t, time.Since(began), noticeAfter+100*time.Millisecond)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 		require.ErrorContains(t, err, "no monitor answered at m1:8080: ")
 		require.ErrorContains(t, err, "is one running? start one with go run ./deploy/local, or name another with -monitor")
