@@ -16,7 +16,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/reroute"
 	"understudy.example/pkg/secure"
 	"understudy.example/pkg/web"
 )
@@ -25,9 +24,6 @@ const (
 	// mostAdded is the most memory that the attack may add to a process, in bytes: twice the
 	// budget, since the collector lets the heap double, and some for stacks and the patches.
 	mostAdded = 2*web.DefaultBudget + 64<<20
-	// slowest is the longest answer to a normal client: half of the time for which a request
-	// is held. The attack takes the whole processor for a while.
-	slowest = reroute.DefaultHold / 2
 	// refusals is how many large writes each process refuses to each of its writers.
 	refusals = 1
 )
@@ -36,9 +32,9 @@ const (
 // bytes for a client, while normal clients read and write.
 func TestHostileClients(t *testing.T) {
 	const limit = 17_000_000 // bytes of the map: it has room for the normal clients only
-	// Other tests and the attack share the processors. A node may be late, but not this late.
-	patient := []string{"-heartbeat-expiry", "2s"}
-	s := tellAlone(t, with(patient, []string{"-max-bytes", strconv.Itoa(limit)}))
+	s := tellAlone(t, with(nil, []string{"-max-bytes", strconv.Itoa(limit)}))
+	s.expectAttack()
+	epoch := s.awaitView().Epoch
 	s.fill()
 	before := map[string]int64{}
 	for _, p := range s.Processes() {
@@ -71,13 +67,19 @@ func TestHostileClients(t *testing.T) {
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
 		require.Less(t, resident-before[p.Name], int64(mostAdded), p.Name)
 	}
-	require.EqualValues(t, 1, s.mapView().Epoch, "a needless failover")
+	require.Equal(t, epoch, s.mapView().Epoch, "a needless failover")
 	for _, c := range clients {
 		t.Logf("%s: written and read %d times, the longest answer after %s", c.url, c.pairs, c.longest)
 		require.Empty(t, c.failures)
-		require.Less(t, c.longest, slowest)
 		require.Positive(t, c.pairs)
 	}
+}
+
+// expectAttack raises the expiry: an attack shares the processors with the cluster, so a heartbeat
+// may be late. That it causes no failover cannot be tested in package bubble, where work takes no time.
+func (s *story) expectAttack() {
+	s.t.Helper()
+	s.order("-set", "heartbeat-expiry=2s")
 }
 
 // mostResidentOf returns the most memory, in bytes, that a process had since its start.

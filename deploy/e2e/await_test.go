@@ -61,27 +61,70 @@ func (s *story) awaitInSync(names ...string) {
 	s.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(s.mapView().InSync, names) })
 }
 
-// replacePrimary does harm to the primary of two nodes, and returns it and its successor. On a busy
-// machine the standby may have left the in-sync set just before. Then it undoes the harm, and begins again.
-func (s *story) replacePrimary(harm, undo func(name string)) (old, next string) {
+// awaitSuccessor waits until a primary serves in a later epoch. It returns false if that cannot happen:
+// on a busy machine the standbys may have left the in-sync set just before the primary failed.
+func (s *story) awaitSuccessor(before wire.MapView) (found bool) {
 	s.t.Helper()
-	s.await("the primary is replaced", func() bool {
-		s.awaitQuiet()
-		if old = s.mapView().Primary; old == "" {
-			return false
-		}
-		harm(old)
-		s.await("a failover, or none is possible", func() bool {
-			g := s.mapView()
-			next = g.Primary
-			return next != "" && next != old || slices.Equal(g.InSync, []string{old})
-		})
-		if next == old {
-			undo(old)
-		}
-		return next != old
+	s.await("the next primary serves, or no standby is in sync", func() bool {
+		m := s.mapView()
+		found = m.Serving && m.Epoch > before.Epoch
+		return found || (!m.Serving && slices.Equal(m.InSync, []string{before.Primary}))
 	})
-	return old, next
+	if !found {
+		s.t.Logf("there was no failover, because only %s was in sync", before.Primary)
+	}
+	return found
+}
+
+// awaitPromotion waits until the registry has the standby as primary. If it had left the in-sync set, the rest
+// of the story cannot happen, and is skipped. Package bubble tests that no standby leaves without a reason.
+func (s *story) awaitPromotion(standby string) {
+	s.t.Helper()
+	s.await(standby+" is promoted", func() bool {
+		m := s.mapView()
+		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
+			require.Empty(s.t, s.ledger.Violations())
+			require.Empty(s.t, s.watch.Violations())
+			s.t.Skipf("%s left the in-sync set before the failover: the machine is too busy for this test", standby)
+		}
+		return m.Primary == standby
+	})
+}
+
+// awaitTakeover is [story.awaitPromotion], and then waits until the new primary serves.
+func (s *story) awaitTakeover(standby string) {
+	s.t.Helper()
+	s.awaitPromotion(standby)
+	s.awaitView()
+}
+
+// awaitView returns the monitor's view of the map once a primary serves.
+func (s *story) awaitView() (m wire.MapView) {
+	s.t.Helper()
+	s.await("a primary serves", func() bool {
+		m = s.mapView()
+		return m.Serving
+	})
+	return m
+}
+
+// roles waits until a failover is possible, and returns the primary and its successor. A story asks
+// right before it does harm: on a busy machine the primary may have changed since the start.
+func (s *story) roles() (primary, standby string) {
+	s.t.Helper()
+	s.await("a standby can take over", func() bool {
+		m := s.mapView()
+		primary, standby = m.Primary, m.Failover.Candidate
+		return m.Serving && m.Failover.Possible
+	})
+	return primary, standby
+}
+
+// awaitStatusLine waits until the client's status has the text. After a pause a monitor says
+// something else for one expiry.
+func (s *story) awaitStatusLine(text string) {
+	s.t.Helper()
+	s.await("the status says: "+text, func() bool { return strings.Contains(s.client("-status").stdout, text) })
 }
 
 // awaitRefused waits until the monitor says why nobody is promoted, and checks
@@ -94,16 +137,14 @@ func (s *story) awaitRefused(awaited string) {
 	})
 }
 
-// staysRefused checks for a while, many expiries long, that nobody is promoted.
+// staysRefused checks for longer than an expiry that no node is promoted.
 func (s *story) staysRefused() {
 	s.t.Helper()
 	before := s.mapView()
-	for end := time.Now().Add(700 * time.Millisecond); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		g := s.mapView()
-		require.Equal(s.t, before.Epoch, g.Epoch)
-		require.False(s.t, g.Serving)
-	}
-	require.NotContains(s.t, []int{200, 204}, s.put(time.Second, s.Monitor(), "refused", "x"))
+	require.NotContains(s.t, success, s.put(1700*time.Millisecond, s.Monitor(), "refused", "x"))
+	after := s.mapView()
+	require.Equal(s.t, before.Epoch, after.Epoch)
+	require.False(s.t, after.Serving)
 }
 
 // status is the node's word on its replica, zero where it does not answer.

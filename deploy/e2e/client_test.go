@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"slices"
 
 	"github.com/stretchr/testify/require"
 )
@@ -16,9 +17,12 @@ type outcome struct {
 	stdout, stderr string
 }
 
-// client runs the client as its user would.
+// client runs the client as its user would, but with a timeout that suits a busy machine.
 func (s *story) client(args ...string) outcome {
 	s.t.Helper()
+	if !slices.Contains(args, "-timeout") {
+		args = append([]string{"-timeout", soon.String()}, args...)
+	}
 	return s.run(binaries.Client, append([]string{"-monitor", s.Monitor()[len("http://"):]}, args...)...)
 }
 

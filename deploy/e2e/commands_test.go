@@ -149,7 +149,7 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 }
 
 func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
-	s := tell(t, machines)
+	s := tell(t, quickExpiry, machines)
 	beside := map[string]*commander{}
 	for _, name := range s.Nodes() {
 		beside[name] = s.command(s.hosts[name], sayRole, "on-role", name)
@@ -164,20 +164,17 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 		})
 	}
 	awaitRoles()
-	old, next := s.replacePrimary(func(name string) {
-		for _, other := range []string{"m1", "app1", "app2"} {
-			if other != name {
-				s.net.Both(name, other, severed)
-			}
-		}
-	}, func(string) { s.net.Heal() })
+	old, next := s.roles()
+	s.net.Both(old, "m1", severed)
+	s.net.Both(old, next, severed)
+	s.awaitTakeover(next)
 	beside[old].awaitRole("none")
 	beside[next].awaitRole("primary")
 	s.net.Heal()
 	awaitRoles()
-	s.await("the timer's order brings "+old+" back, and then does nothing", func() bool {
-		return s.client("-switchover", "-to", old) == outcome{stdout: old + " is the primary already\n"}
-	})
+	s.roles()
+	s.order("-switchover", "-to", old)
+	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, s.client("-switchover", "-to", old))
 	awaitRoles()
 	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, beside[old].wait())

@@ -16,7 +16,7 @@ import (
 
 // The request of docs/http.md moves a job, once. The conditions of the library mean what they say.
 func TestConditionsOnSeveralKeys(t *testing.T) {
-	s := tellAtBothSizes(t, noExpiry)
+	s := tellAtBothSizes(t)
 	doc, err := os.ReadFile(root + "/docs/http.md")
 	require.NoError(t, err)
 	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v3/kv/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -45,7 +44,7 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "kube.crt"), filepath.Join(dir, "kube.key"))
 		require.NoError(t, err)
 		c, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{strings.Replace(s.Node("app1"), "http://", "https://", 1)}, DialTimeout: 5 * time.Second, Logger: zap.NewNop(),
+			Endpoints: []string{strings.Replace(s.Node("app1"), "http://", "https://", 1)}, DialTimeout: soon, Logger: zap.NewNop(),
 			TLS: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}},
 		})
 		require.NoError(t, err)
@@ -101,6 +100,7 @@ func TestClientsOfEtcdOutliveAPrimary(t *testing.T) {
 	}()
 
 	const writes = 900
+	var primary, standby string
 	events := c.Watch(t.Context(), "n/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	require.True(t, (<-events).Created)
 	ended := make(chan error, 1)
@@ -123,12 +123,13 @@ func TestClientsOfEtcdOutliveAPrimary(t *testing.T) {
 			for _, e := range r.Events {
 				require.Equal(t, fmt.Sprint(next), string(e.Kv.Value))
 				if next++; next == writes/3 {
-					s.kill("app1")
+					primary, standby = s.roles()
+					s.kill(primary)
 				}
 			}
 		}
 	}
-	s.awaitPrimary("app2")
+	s.awaitTakeover(standby)
 	select {
 	case <-session.Done():
 		t.Fatal("the lock's lease has ended")

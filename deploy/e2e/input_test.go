@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -94,9 +93,7 @@ func (s *story) wrongCommandLines(t *testing.T) {
 	refused(t, s.client("-get", "nothing"), exitFailed, `there is no key "nothing"`)
 	refused(t, s.client("-delete", "gender"), exitRefused, `key "gender" cannot be updated`)
 	refused(t, s.client("-kill", "app9"), exitFailed, `no node is named "app9"`)
-	began := time.Now()
 	refused(t, s.run(binaries.Client, "-monitor", "127.0.0.1:1", "-timeout", "300ms", "-put", "name=Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
-	require.Less(t, time.Since(began), 2*time.Second)
 	refused(t, s.run(binaries.Client, "-monitor", "nowhere", "-status"), exitUsage, `"nowhere" is not of the form host:port`)
 	refused(t, s.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag -retrys: did you mean -retries?")
 	refused(t, s.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: -name app1")
@@ -129,14 +126,14 @@ func (s *story) wrongRequests(t *testing.T, name string) {
 		"a write to a replica": {"PATCH", state + "?from=standby", `{"name": "Eve"}`, 400, "bad_request", "from"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			status, body := s.call(5*time.Second, c.method, s.Monitor()+c.path, c.body)
+			status, body := s.call(soon, c.method, s.Monitor()+c.path, c.body)
 			require.Equal(t, c.status, status, body)
 			require.Contains(t, body, `"code":"`+c.code+`"`)
 			require.Contains(t, body, c.says)
 			require.Less(t, len(body), 1000)
 		})
 	}
-	status, body := s.call(5*time.Second, http.MethodPut, s.Node("app2")+key+"name", name)
+	status, body := s.call(soon, http.MethodPut, s.Node("app2")+key+"name", name)
 	require.Equal(t, http.StatusNoContent, status, "a standby passes writes on: %s", body)
 }
 

@@ -5,17 +5,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/deploy/internal/cluster"
 )
 
 // primaryOnPage is where the page names the primary of the first map.
 const primaryOnPage = "#maps tbody td:nth-child(2)"
-
-// noExpiry keeps a busy machine from causing a failover. A kill is noticed as fast as ever.
-func noExpiry(s *story, o *cluster.Options) {
-	with([]string{"-heartbeat-expiry", "5s"}, nil)(s, o)
-}
 
 // stopPolling drops the page's timers for its next view if they are longer than 250 ms. Once it has
 // dropped one, only an event can change the page. goOn undoes that.
@@ -31,7 +24,7 @@ const (
 // machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
 // In package bubble, the event and the view are there 300 ms after a crash.
 func TestAKillByThePage(t *testing.T) {
-	s := tellAlone(t, noExpiry)
+	s := tellAlone(t)
 	b := openTab(t, s.Monitor())
 	require.Zero(t, s.client("-put", "a=1").code)
 	b.await("#health", "All is well")
@@ -79,7 +72,7 @@ func TestThePageOfALostMonitor(t *testing.T) {
 // With encryption people log in. They see what they may see, and get the orders that they may give.
 // Several monitors are tested in package bubble: beside a browser, a busy machine makes them lose their leader.
 func TestThePageShowsWhatAUserMaySee(t *testing.T) {
-	s := tellAlone(t, encrypted, noExpiry)
+	s := tellAlone(t, encrypted)
 	require.NoError(t, s.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // one for all users: each logs in at another process
 	login := func(at, user string, right ...string) {

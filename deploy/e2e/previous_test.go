@@ -159,24 +159,13 @@ func (u *upgrade) install(name string, b cluster.Binaries) {
 	u.underLoad(name, func() { require.NoError(u.t, u.Terminate(name)) })
 }
 
-// failOver kills the primary until the standby has taken over. On a busy machine the standby may have
-// left the in-sync set just before, and then only the primary can continue.
+// failOver kills the primary, and starts it again when the standby has taken over.
 func (u *upgrade) failOver() {
 	u.t.Helper()
-	u.await("a failover", func() (replaced bool) {
-		old := u.mapView().Primary
-		if old == "" {
-			return false
-		}
-		u.underLoad(old, func() {
-			u.kill(old)
-			u.await(old+" is replaced, or is the only copy", func() bool {
-				g := u.mapView()
-				replaced = g.Serving && g.Primary != old
-				return replaced || slices.Equal(g.InSync, []string{old})
-			})
-		})
-		return replaced
+	before := u.awaitView()
+	u.underLoad(before.Primary, func() {
+		u.kill(before.Primary)
+		u.awaitSuccessor(before)
 	})
 }
 

@@ -82,7 +82,7 @@ func TestHAProxy(t *testing.T) {
 	}
 	way := &http.Client{Transport: all[0].way}
 	for range 2 {
-		s.replaced(func(p string) { s.kill(p) }, func(p string) { s.start(p) })
+		s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) })
 		s.awaitInSync("app1", "app2")
 		s.await("HAProxy uses both nodes again", func() bool {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address+"/haproxy;csv", nil)

@@ -40,7 +40,7 @@ func (s *story) send(method, url, body string, header http.Header) (status int, 
 	return res.StatusCode, string(text)
 }
 
-// Requests that no replica would take are refused at the door, at once, while others go on.
+// Requests that no replica would take are refused at the door, while others go on.
 func TestRequestsThatCannotBe(t *testing.T) {
 	s := tell(t)
 	s.write()
@@ -61,11 +61,9 @@ func TestRequestsThatCannotBe(t *testing.T) {
 			"a write under many":       {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
 			"a watch of what may come": {"GET", "/v1/watch?since=1000000", nil, 400, "is still to come"},
 		} {
-			began := time.Now()
 			status, answer := s.send(c.method, door+c.path, "", c.header)
 			require.Equal(t, c.status, status, "%s: %s", name, answer)
 			require.Contains(t, answer, c.says, name)
-			require.Less(t, time.Since(began), 5*time.Second, name)
 		}
 	}
 	s.rest()

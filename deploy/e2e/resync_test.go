@@ -18,9 +18,9 @@ var small = with(nil, []string{"-snapshot-bytes", "65536", "-log-level", "debug"
 // to where app2 ends. Then app2 is started, and its snapshot stops on the way.
 func (s *story) fallBehind() {
 	s.t.Helper()
-	require.Equal(s.t, 204, s.put(5*time.Second, s.Monitor(), "before", "old"))
+	require.Equal(s.t, 204, s.put(soon, s.Monitor(), "before", "old"))
 	// That a record is committed is on the disk with the next one.
-	require.Equal(s.t, 204, s.put(5*time.Second, s.Monitor(), "after", "old"))
+	require.Equal(s.t, 204, s.put(soon, s.Monitor(), "after", "old"))
 	s.awaitQuiet()
 	s.kill("app2")
 	s.awaitInSync("app1")
@@ -29,7 +29,7 @@ func (s *story) fallBehind() {
 	value, n := strings.Repeat("x", 1<<20), 0
 	trimmed := func() bool { return len(s.said("app1", 0, "journal trimmed")) > 1 }
 	s.await("app1 trims its journal", func() bool {
-		require.Equal(s.t, 204, s.put(5*time.Second, s.Monitor(), fmt.Sprintf("big-%d", n%3), value))
+		require.Equal(s.t, 204, s.put(soon, s.Monitor(), fmt.Sprintf("big-%d", n%3), value))
 		if n++; n > 20 {
 			time.Sleep(50 * time.Millisecond) // the snapshots come once a second
 		}

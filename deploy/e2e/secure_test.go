@@ -40,7 +40,7 @@ func TestAKillWithEncryptionFailsNoRequest(t *testing.T) {
 	s.many()
 	s.write()
 	for range 3 {
-		s.replaced(func(p string) { s.kill(p) }, func(p string) { s.start(p) })
+		s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) })
 		s.awaitInSync("app1", "app2")
 	}
 	s.noneFailed()
@@ -182,6 +182,7 @@ func (s *story) countingAs(o understudy.Options) *counters {
 	for _, m := range s.Monitors() {
 		o.Monitors = append(o.Monitors, strings.TrimPrefix(m, "http://"))
 	}
+	o.Hold = patience // package bubble tests how long a request takes
 	lib, err := understudy.Open(o)
 	require.NoError(s.t, err)
 	ctx, cancel := context.WithCancel(s.t.Context())

@@ -24,14 +24,14 @@ func spreading(_ *story, o *cluster.Options) {
 // reads go to all of them: writes and reads through the monitor are answered, no
 // read is stale, and each node answers its share once all is well.
 func TestSpreadReads(t *testing.T) {
-	s := tell(t, spreading)
+	s := tell(t, quickExpiry, spreading)
 	s.put(soon, s.Monitor(), "read", "v")
 	readers := s.readAlways(4)
 	s.noneFails([]happening{
 		{"freeze of a standby", func(s *story) { s.without(s.freeze, s.thaw) }},
-		{"switchover", func(s *story) { s.replaced(func(string) { s.operator("-switchover") }, func(string) {}) }},
+		{"switchover", func(s *story) { s.replace(s.switchOver, func(string) {}) }},
 		{"stop of a standby", func(s *story) { s.without(s.terminate, func(n string) { s.start(n) }) }},
-		{"kill of the primary", func(s *story) { s.replaced(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
+		{"kill of the primary", func(s *story) { s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
 		{"kill of a standby", func(s *story) { s.without(func(n string) { s.kill(n) }, func(n string) { s.start(n) }) }},
 	})
 	require.Empty(t, readers(), "reads that were not answered")

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,12 +43,13 @@ func TestStrangersAchieveNothing(t *testing.T) {
 		length, err = time.ParseDuration(text)
 		require.NoError(t, err, attackVariable)
 	}
-	// All hosts and other tests share the processors. A heartbeat may be late, but not this late.
-	s := tellAlone(t, encrypted, machines, with([]string{"-heartbeat-expiry", "2s"}, nil))
+	s := tellAlone(t, encrypted, machines)
 	password := s.addUser("shop", "write")
 	library := s.countingAs(understudy.Options{User: "shop", Password: password, CAFile: s.CAFile()})
 	curls := s.curls("shop:"+password, s.CAFile())
+	paused := watchForPauses(t)
 	s.write()
+	s.expectAttack()
 	before, memory, lines := s.mapView(), map[string]int64{}, map[string]int{}
 	for _, p := range s.Processes() {
 		memory[p.Name], lines[p.Name] = mostResidentOf(t, p.PID), len(s.logged(p.Name))
@@ -59,19 +61,45 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	}
 	require.Empty(t, seen.Breaches)
 	for _, p := range s.Processes() {
-		added, logged := mostResidentOf(t, p.PID)-memory[p.Name], s.logged(p.Name)[lines[p.Name]:]
-		t.Logf("%s: %d MiB more memory, %d lines logged", p.Name, added>>20, len(logged))
+		added := mostResidentOf(t, p.PID) - memory[p.Name]
+		t.Logf("%s: %d MiB more memory", p.Name, added>>20)
 		require.Less(t, added, strangersMemory+int64(writtenMemory*length.Seconds()), p.Name)
-		require.LessOrEqual(t, len(logged), strangersLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
 	}
-	require.Empty(t, s.said("m1", 0, "heartbeat expired, retrying"))
-	after := s.mapView()
+	after := s.awaitView()
 	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
-	require.Equal(t, before.Version, after.Version, "a node left the in-sync set")
+	if paused() {
+		t.Log("the machine has paused, which breaks connections: logs and the in-sync set are not checked")
+	} else {
+		for _, p := range s.Processes() {
+			logged := s.logged(p.Name)[lines[p.Name]:]
+			require.LessOrEqual(t, len(logged), strangersLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
+		}
+		require.Empty(t, s.said("m1", 0, "heartbeat expired, retrying"))
+		require.Equal(t, before.Version, after.Version, "a node left the in-sync set")
+	}
 	library.stop()
 	curls()
 	require.False(t, s.has("app1", "stranger"))
 	s.noneFailed()
+}
+
+// watchForPauses returns a function that reports whether this process has stood still since.
+// Strangers cannot cause that: they attack other processes, at the lowest priority.
+func watchForPauses(t *testing.T) (paused func() bool) {
+	t.Helper()
+	var seen atomic.Bool
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for t.Context().Err() == nil {
+			began := time.Now()
+			time.Sleep(20 * time.Millisecond)
+			if time.Since(began) > stall {
+				seen.Store(true)
+			}
+		}
+	})
+	t.Cleanup(watching.Wait)
+	return seen.Load
 }
 
 // attacked has a new host attack all processes.

@@ -1,14 +1,12 @@
 package e2e
 
 import (
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/ledger"
-	"understudy.example/pkg/problem"
 )
 
 // many gives the load sixteen writers, which read as well.
@@ -28,26 +26,26 @@ type happening struct {
 func TestNoRequestFails(t *testing.T) {
 	t.Parallel()
 	t.Run("processes", func(t *testing.T) {
-		tell(t).noneFails([]happening{
+		tell(t, quickExpiry).noneFails([]happening{
 			{"death of the standby", func(s *story) { s.leftOut(func(n string) { s.kill(n) }, func(n string) { s.start(n) }) }},
-			{"kill", func(s *story) { s.replaced(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
-			{"freeze", func(s *story) { s.replaced(s.freeze, s.thaw) }},
+			{"kill", func(s *story) { s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
+			{"freeze", func(s *story) { s.replace(s.freeze, s.thaw) }},
 			{"freeze by an operator", func(s *story) {
-				s.replaced(func(p string) { s.operator("-freeze", p, "-for", "1s") }, func(string) {})
+				s.replace(func(p string) { s.order("-freeze", p, "-for", "10s") }, s.thaw)
 			}},
-			{"terminate", func(s *story) { s.replaced(s.terminate, func(p string) { s.start(p) }) }},
-			{"switchover", func(s *story) { s.replaced(func(string) { s.operator("-switchover") }, func(string) {}) }},
+			{"terminate", func(s *story) { s.replace(s.terminate, func(p string) { s.start(p) }) }},
+			{"switchover", func(s *story) { s.replace(s.switchOver, func(string) {}) }},
 			{"stop of the standby", func(s *story) { s.leftOut(s.terminate, func(n string) { s.start(n) }) }},
 			{"maintenance", func(s *story) {
-				s.replaced(func(p string) { s.operator("-maintenance", p+"=on") }, func(p string) { s.operator("-maintenance", p+"=off") })
+				s.replace(func(p string) { s.order("-maintenance", p+"=on") }, func(p string) { s.order("-maintenance", p+"=off") })
 			}},
 		})
 	})
 	// A node learns the monitor's address, and passes a forwarder by. So there are machines.
 	t.Run("cuts", func(t *testing.T) {
-		tell(t, machines).noneFails([]happening{
+		tell(t, quickExpiry, machines).noneFails([]happening{
 			{"cut between primary and standby", func(s *story) { s.leftOut(func(string) { s.cutPeers() }, func(string) { s.healPeers() }) }},
-			{"cut between primary and monitor", func(s *story) { s.replaced(s.cutMonitor, s.healMonitor) }},
+			{"cut between primary and monitor", func(s *story) { s.replace(s.cutMonitor, s.healMonitor) }},
 			{"cut between standby and monitor", func(s *story) {
 				s.cutMonitor(s.standby())
 				s.moreAcknowledged(200)
@@ -78,29 +76,21 @@ func (s *story) noneFails(all []happening) {
 	s.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
 }
 
-// replaced has the primary be replaced, and undoes what did it. On a busy machine the other
-// nodes may have left the in-sync set just before. Then it begins again.
-func (s *story) replaced(do, undo func(primary string)) {
+// replace does what makes the primary change, waits for the next one, and undoes it.
+func (s *story) replace(do, undo func(primary string)) {
 	s.t.Helper()
-	before := s.mapView()
+	before := s.awaitView()
 	do(before.Primary)
-	s.await("the next primary serves", func() bool {
-		g := s.mapView()
-		if !g.Serving && slices.Equal(g.InSync, []string{before.Primary}) {
-			undo(before.Primary)
-			s.awaitInSync(s.Nodes()...)
-			do(before.Primary)
-		}
-		return g.Epoch > before.Epoch && g.Serving // a primary that still runs may be back already
-	})
-	s.moreAcknowledged(20)
+	if s.awaitSuccessor(before) {
+		s.moreAcknowledged(20)
+	}
 	undo(before.Primary)
 }
 
 // leftOut has the standby be left out, and undoes what did it.
 func (s *story) leftOut(do, undo func(standby string)) {
 	s.t.Helper()
-	primary, standby := s.mapView().Primary, s.standby()
+	primary, standby := s.roles()
 	do(standby)
 	s.awaitInSync(primary)
 	s.moreAcknowledged(20)
@@ -121,14 +111,15 @@ func (s *story) terminate(name string) {
 	require.NoError(s.t, s.Terminate(name))
 }
 
-// operator has the client carry out an order. On a machine that stands still for a
-// moment an order may be refused, which changes nothing: a person repeats it.
-func (s *story) operator(args ...string) {
+// order has the client carry out an order.
+func (s *story) order(args ...string) {
 	s.t.Helper()
 	o := s.client(args...)
-	for i := 0; i < 3 && o.code == problem.ExitRefused; i++ {
-		s.awaitQuiet()
-		o = s.client(args...)
-	}
 	require.Zero(s.t, o.code, o.stderr)
+}
+
+func (s *story) switchOver(string) {
+	s.t.Helper()
+	s.roles() // the order is refused while no standby can take over
+	s.order("-switchover")
 }

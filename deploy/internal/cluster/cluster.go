@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,6 +23,9 @@ const (
 	maxMonitors = 5
 	// patience is how long a process may take to end by itself.
 	patience = 5 * time.Second
+	// answerWithin bounds a question to a process. It outlasts a pause of the whole machine, and is short
+	// because a frozen process takes all of it.
+	answerWithin = 5 * time.Second
 )
 
 // Options says what cluster to run. Dir and Binaries are required.
@@ -44,6 +48,8 @@ type Options struct {
 	// there are several; 0 for never.
 	Respawn time.Duration
 	Profile string // file of the nodes' profile; "" for a sample
+	// Later names processes that do not start with the others, but by [Cluster.Start].
+	Later []string
 	// Secure encrypts all connections, with a secret in Dir.
 	Secure bool
 	// MonitorFlags and NodeFlags are added to the command lines.
@@ -129,9 +135,12 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 		closing:   make(chan struct{}),
 	}
 	c.UseSecret(opts.secretFile())
-	c.http = &http.Client{Timeout: time.Second, Transport: &http.Transport{DialContext: c.Dial}}
+	c.http = &http.Client{Timeout: answerWithin, Transport: &http.Transport{DialContext: c.Dial}}
 	c.closed = sync.OnceFunc(c.close)
 	for _, p := range c.processes {
+		if slices.Contains(opts.Later, p.name) {
+			continue
+		}
 		if err := c.start(p); err != nil {
 			c.Close()
 			if temporary {

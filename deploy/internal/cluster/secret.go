@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/rs/zerolog"
 
@@ -77,7 +76,7 @@ func (c *Cluster) DialAs(self access.Peer) secure.Dial {
 }
 
 func (c *Cluster) dial(ctx context.Context, self access.Peer, network, address string) (net.Conn, error) {
-	dial := (&net.Dialer{Timeout: time.Second}).DialContext
+	dial := (&net.Dialer{Timeout: answerWithin}).DialContext
 	if c.SecretFile() == "" {
 		return dial(ctx, network, address)
 	}
