@@ -46,7 +46,13 @@ func TestTheReadersMachines(t *testing.T) {
 	require.NotNil(t, status)
 	commands := strings.Split(strings.TrimSpace(r.here.Replace(blocks[1][2])), "\n")
 	user.run(t, commands[0])
-	require.Eventually(t, func() bool { return strings.Contains(user.run(t, status[1]), "possible, to app") }, soon, 50*time.Millisecond)
+	for end := time.Now().Add(patience); ; time.Sleep(50 * time.Millisecond) {
+		text := user.run(t, status[1])
+		if strings.Contains(text, "possible, to app") {
+			break
+		}
+		require.True(t, time.Now().Before(end), "no failover becomes possible: %s", text)
+	}
 	for _, c := range commands[1:] {
 		require.Equal(t, "0", strings.TrimSpace(user.run(t, c+" 2>error; echo $?")), "%s: %s", c, user.run(t, "cat error"))
 	}

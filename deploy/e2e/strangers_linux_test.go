@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -47,7 +46,6 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	password := s.addUser("shop", "write")
 	library := s.countingAs(understudy.Options{User: "shop", Password: password, CAFile: s.CAFile()})
 	curls := s.curls("shop:"+password, s.CAFile())
-	paused := watchForPauses(t)
 	s.write()
 	s.expectAttack()
 	before, memory, lines := s.mapView(), map[string]int64{}, map[string]int{}
@@ -67,7 +65,7 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	}
 	after := s.awaitView()
 	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
-	if paused() {
+	if s.paused() {
 		t.Log("the machine has paused, which breaks connections: logs and the in-sync set are not checked")
 	} else {
 		for _, p := range s.Processes() {
@@ -81,25 +79,6 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	curls()
 	require.False(t, s.has("app1", "stranger"))
 	s.noneFailed()
-}
-
-// watchForPauses returns a function that reports whether this process has stood still since.
-// Strangers cannot cause that: they attack other processes, at the lowest priority.
-func watchForPauses(t *testing.T) (paused func() bool) {
-	t.Helper()
-	var seen atomic.Bool
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		for t.Context().Err() == nil {
-			began := time.Now()
-			time.Sleep(20 * time.Millisecond)
-			if time.Since(began) > stall {
-				seen.Store(true)
-			}
-		}
-	})
-	t.Cleanup(watching.Wait)
-	return seen.Load
 }
 
 // attacked has a new host attack all processes.

@@ -158,9 +158,6 @@ func (l *lan) withoutFailure(requests []func() error, moves ...func(primary stri
 	}
 }
 
-// stall is less than the 0.4 s after which a move closes an idle connection, and than a failover takes.
-const stall = 300 * time.Millisecond
-
 // underLoad makes one move, and returns the failures of the requests. stalled is true if reads at the
 // nodes' own addresses have paused meanwhile.
 func (l *lan) underLoad(requests []func() error, move func(primary string)) (stalled bool, err error) {

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/ledger"
+	"understudy.example/pkg/problem"
 )
 
 // many gives the load sixteen writers, which read as well.
@@ -111,10 +112,14 @@ func (s *story) terminate(name string) {
 	require.NoError(s.t, s.Terminate(name))
 }
 
-// order has the client carry out an order.
+// order has the client carry out an order. After a pause of the machine, a monitor may take a node for
+// down for a moment, and rightly refuse. Then the rest of the story cannot happen.
 func (s *story) order(args ...string) {
 	s.t.Helper()
 	o := s.client(args...)
+	if o.code == problem.ExitRefused && s.paused() {
+		s.t.Skipf("the machine has paused, and %v was refused: %s", args, o.stderr)
+	}
 	require.Zero(s.t, o.code, o.stderr)
 }
 

@@ -17,6 +17,10 @@ import (
 
 // get reads JSON. Header is for the request.
 func (c *Cluster) get(ctx context.Context, address string, header map[string]string, into any) error {
+	return getWith(ctx, c.http, address, header, into)
+}
+
+func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
@@ -24,7 +28,7 @@ func (c *Cluster) get(ctx context.Context, address string, header map[string]str
 	for k, v := range header {
 		req.Header.Set(k, v)
 	}
-	res, err := c.http.Do(req)
+	res, err := client.Do(req)
 	if err != nil {
 		return err
 	}
@@ -46,10 +50,12 @@ func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat
 
 // Items reads all keys of the named node's own copy, as it is.
 func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err error) {
+	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page may have many megabytes
+	stale := map[string]string{wire.HeaderConsistency: wire.Stale}
 	for after := ""; ; {
 		var page wire.Page
 		query := url.Values{"limit": {"1000"}, "after": {after}}
-		if err := c.get(ctx, c.Node(name)+"/v1/kv?"+query.Encode(), map[string]string{wire.HeaderConsistency: wire.Stale}, &page); err != nil {
+		if err := getWith(ctx, client, c.Node(name)+"/v1/kv?"+query.Encode(), stale, &page); err != nil {
 			return nil, err
 		}
 		all = append(all, page.Items...)
