@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -22,10 +24,13 @@ const loadTimeout = holdTimeout
 type loadSettings struct {
 	common
 	load.Options
-	monitor string
-	reads   string
-	ways    []string
-	rates   []load.Rate // in place of the closed loop; empty: that
+	monitor  string
+	programs string   // their directory; "": build them
+	against  []string // names of other stores, and directories of other builds
+	plot     string   // file; "" for none
+	reads    string
+	ways     []string
+	rates    []load.Rate // in place of the closed loop; empty: that
 }
 
 func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
@@ -36,6 +41,11 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
 	through := fs.String("through", "direct,monitor,library", "where requests go: `direct,monitor,library`")
 	ops := fs.String("ops", "read,write", "what they do: `read,stale-read,write,key-write`; a stale-read waits for no confirm, a key-write has a key of the client's")
+	against := fs.String("against", "", "what to measure in turn with the cluster: `redis,etcd,./dir`; "+
+		"a directory has monitor and appnode of another build")
+	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
+	fs.StringVar(&s.plot, "plot", "", "draw the rates into this SVG `file`")
+	fs.IntVar(&s.Rounds, "rounds", 1, "`number` of times that all is measured; the results are medians")
 	fs.DurationVar(&s.WarmUp, "warm-up", 200*time.Millisecond, "load before each measurement")
 	fs.DurationVar(&s.For, "for", 3*time.Second, "duration of each measurement")
 	fs.IntVar(&s.Value, "value", 100, "size of a value in `bytes`")
@@ -73,10 +83,21 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.Clients, err = numbers("clients", *clients, maxClients); err != nil {
 		return s, err
 	}
-	if s.For <= 0 || s.WarmUp < 0 || s.Value < 0 || s.Value > 1<<20 || s.Keys < 1 {
-		err = fmt.Errorf("%w: -for must be positive, -value 0 to 1048576 and -keys at least 1", errUsage)
+	if s.For <= 0 || s.WarmUp < 0 || s.Value < 0 || s.Value > 1<<20 || s.Keys < 1 || s.Rounds < 1 {
+		return s, fmt.Errorf("%w: -for must be positive, -value 0 to 1048576, and -keys and -rounds at least 1", errUsage)
 	}
-	return s, err
+	if s.monitor != "" && s.programs != "" {
+		return s, fmt.Errorf("%w: -programs is for a cluster that bench starts", errUsage)
+	}
+	if s.programs != "" {
+		if err := checkBuild(s.programs); err != nil {
+			return s, err
+		}
+	}
+	if *against != "" {
+		s.against = strings.Split(*against, ",")
+	}
+	return s, s.checkAgainst()
 }
 
 func runLoad(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -98,7 +119,15 @@ func runLoad(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if len(s.rates) > 0 {
 		return measureRates(ctx, s, r.view, stdout)
 	}
-	return measureLoad(ctx, s.Options, s.form, stdout, stderr)
+	for _, name := range s.against {
+		more, end, err := s.startRival(ctx, name, stderr)
+		if err != nil {
+			return fmt.Errorf("start %s: %w", name, err)
+		}
+		defer end()
+		s.Targets = append(s.Targets, more...)
+	}
+	return measureLoad(ctx, s, stdout, stderr)
 }
 
 // reached is the cluster to measure.
@@ -107,6 +136,7 @@ type reached struct {
 	monitor string                                                  // address
 	call    func(func(context.Context) (string, error)) call.Caller // by HTTP
 	secret  string                                                  // file; "" for none
+	servers []int                                                   // process ids; nil: not known
 }
 
 // loadSubject returns the cluster to measure: that of the named monitor, or one that is
@@ -127,7 +157,7 @@ func loadSubject(ctx context.Context, o loadSettings) (r reached, end func(), er
 	if o.reads != "" {
 		flags = []string{"-reads", o.reads}
 	}
-	s, stop, err := newSubject(ctx, dir, size{nodes: o.nodes, secure: o.secure}, flags...)
+	s, stop, err := newSubject(ctx, dir, size{nodes: o.nodes, secure: o.secure, programs: o.programs}, flags...)
 	if err != nil {
 		remove()
 		return r, nil, err
@@ -141,6 +171,9 @@ func loadSubject(ctx context.Context, o loadSettings) (r reached, end func(), er
 		return r, nil, err
 	}
 	r.monitor, r.call, r.secret = s.monitorAddress(), s.caller, s.SecretFile()
+	for _, p := range s.Processes() {
+		r.servers = append(r.servers, p.PID)
+	}
 	return r, end, nil
 }
 
@@ -176,27 +209,42 @@ func targets(ways []string, r reached) (all []load.Target, hangUp func(), err er
 	}
 	open := map[string]func() call.Caller{"direct": at(address), "monitor": at(r.monitor), "library": shared}
 	for _, way := range ways {
-		all = append(all, load.Target{Through: way, Open: open[way]})
+		all = append(all, load.Target{Through: way, Open: open[way], Servers: r.servers})
 	}
 	return all, hangUp, nil
 }
 
-func measureLoad(ctx context.Context, opts load.Options, form string, stdout, stderr io.Writer) error {
-	cells := []load.Cell{}
-	err := load.Run(ctx, opts, func(c load.Cell) {
-		cells = append(cells, c)
-		fmt.Fprintf(stderr, "%s %s, %d clients: %.0f/s\n", c.Op, c.Through, c.Clients, c.PerSec)
+func measureLoad(ctx context.Context, s loadSettings, stdout, stderr io.Writer) error {
+	var rounds []load.Cell
+	err := load.Run(ctx, s.Options, func(c load.Cell) {
+		rounds = append(rounds, c)
+		fmt.Fprintf(stderr, "%s %s, %d clients: %.0f/s, CPU %s + %s µs\n",
+			c.Op, c.Name(), c.Clients, c.PerSec, figure(c.ServerCPU), figure(c.ClientCPU))
 	})
 	if err != nil {
 		return err
 	}
-	if form == "json" {
-		return writeJSON(stdout, cells)
+	cells := load.Medians(rounds)
+	switch {
+	case s.form == "json":
+		err = writeJSON(stdout, cells)
+	case len(s.against) > 0:
+		err = showComparison(stdout, cells)
+	default:
+		err = showLoad(stdout, cells)
 	}
-	t := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "through\top\tclients\tops/s\tp50 µs\tp99 µs\tp999 µs\tmax µs\terrors\t")
+	if err != nil || s.plot == "" {
+		return err
+	}
+	return os.WriteFile(s.plot, plot(cells), 0o644)
+}
+
+func showLoad(w io.Writer, cells []load.Cell) error {
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintln(t, "through\top\tclients\tops/s\tp50 µs\tp99 µs\tp999 µs\tmax µs\terrors\tserver CPU µs\tclient CPU µs\t")
 	for _, c := range cells {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t\n", c.Through, c.Op, c.Clients, c.PerSec, c.P50, c.P99, c.P999, c.Max, c.Errors)
+		fmt.Fprintf(t, "%s\t%s\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t\n", c.Through, c.Op, c.Clients,
+			c.PerSec, c.P50, c.P99, c.P999, c.Max, c.Errors, figure(c.ServerCPU), figure(c.ClientCPU))
 	}
 	return t.Flush()
 }

@@ -17,7 +17,7 @@ import (
 
 const usage = `bench measures a cluster that it starts for the purpose:
 
-  bench load      throughput and latency of reads and writes
+  bench load      throughput, latency and CPU time of reads and writes, also against other stores
   bench failover  takes the primary away under load, in several ways, and judges what clients saw
   bench resync    fills an empty node under load, and tells what writers waited for it
   bench topology  compares a star of standbys with a chain

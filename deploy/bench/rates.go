@@ -42,7 +42,7 @@ func parseRates(list string) ([]load.Rate, error) {
 // checkRates refuses flags of the closed loop beside -rates.
 func checkRates(fs *flag.FlagSet) (err error) {
 	fs.Visit(func(f *flag.Flag) {
-		if f.Name == "clients" || f.Name == "through" || f.Name == "ops" {
+		if slices.Contains([]string{"clients", "through", "ops", "against", "rounds", "plot"}, f.Name) {
 			err = fmt.Errorf("%w: -%s is not for -rates, which names the operations itself and goes through the monitor", errUsage, f.Name)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -51,12 +52,21 @@ type size struct {
 	monitors int  // 0: one
 	linked   bool // with links that can be cut
 	secure   bool
+	programs string // their directory; "": build them
+}
+
+func (s size) binaries(ctx context.Context) (cluster.Binaries, error) {
+	if s.programs == "" {
+		return cluster.Build(ctx)
+	}
+	dir, err := filepath.Abs(s.programs) // a bare name would be looked up in PATH
+	return cluster.BinariesIn(dir), err
 }
 
 // newSubject builds and starts a cluster in a directory; end stops it. The flags
 // are the monitor's.
 func newSubject(ctx context.Context, dir string, of size, flags ...string) (s subject, end func(), err error) {
-	binaries, err := cluster.Build(ctx)
+	binaries, err := of.binaries(ctx)
 	if err != nil {
 		return s, nil, err
 	}

@@ -5,10 +5,12 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -62,6 +64,52 @@ func TestEveryCellIsMeasured(t *testing.T) {
 	}
 	require.Equal(t, "write", cells[0].Op)
 	require.Equal(t, 4, cells[1].Clients)
+}
+
+// store is a caller that takes a millisecond, and has a key once it is written.
+type store struct{ keys sync.Map }
+
+func (s *store) Close() {}
+
+func (s *store) Call(_ context.Context, req call.Request) call.Answer {
+	time.Sleep(time.Millisecond)
+	if req.Method == http.MethodPut {
+		s.keys.Store(req.Key, true)
+	}
+	if _, ok := s.keys.Load(req.Key); !ok {
+		return call.Answer{Status: http.StatusNotFound}
+	}
+	return call.Answer{Status: http.StatusOK}
+}
+
+func TestStoresTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var own, other store
+		opts := options(Target{Through: "direct", Open: func() call.Caller { return &own }})
+		opts.Targets = append(opts.Targets, Target{Rival: "other", Open: func() call.Caller { return &other }})
+		opts.Ops, opts.Rounds = []string{Read}, 2
+		var order []string
+		require.NoError(t, Run(t.Context(), opts, func(c Cell) {
+			require.Zero(t, c.Errors, "each store has the keys")
+			order = append(order, c.Name()+strconv.Itoa(c.Clients))
+		}))
+		require.Equal(t, "direct1 other1 direct4 other4 other1 direct1 other4 direct4", strings.Join(order, " "))
+	})
+}
+
+func TestMedians(t *testing.T) {
+	require.Equal(t, []Cell{
+		{Through: "a", PerSec: 20, ServerCPU: 5, Max: 9, Errors: 3},
+		{Through: "a", Rival: "old", PerSec: 3},
+		{Through: "a", Clients: 2, PerSec: 7},
+	}, Medians([]Cell{
+		{Through: "a", PerSec: 90, ServerCPU: 5, Max: 1, Errors: 1},
+		{Through: "a", Rival: "old", PerSec: 2},
+		{Through: "a", Clients: 2, PerSec: 7},
+		{Through: "a", Rival: "old", PerSec: 4},
+		{Through: "a", PerSec: 10, ServerCPU: 6, Max: 9},
+		{Through: "a", PerSec: 20, ServerCPU: 1, Max: 2, Errors: 2},
+	}))
 }
 
 func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {

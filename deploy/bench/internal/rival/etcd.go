@@ -30,7 +30,7 @@ type etcd struct {
 	opened  atomic.Int64
 }
 
-func startEtcd(ctx context.Context, dir string, flags ...string) (Rival, error) {
+func startEtcd(ctx context.Context, dir string, flags ...string) (*etcd, error) {
 	path, err := program("etcd", "etcd-server")
 	if err != nil {
 		return nil, err

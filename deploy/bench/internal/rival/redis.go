@@ -71,14 +71,8 @@ func startRedis(ctx context.Context, dir string) (Rival, error) {
 	}
 	r := &redis{processes: newProcesses(), servers: addresses[:redisServers], sentinels: addresses[redisServers:]}
 	first := port(r.servers[0])
-	for i, address := range r.servers {
-		settings := redisSettings
-		if i > 0 {
-			settings += fmt.Sprintf("replicaof 127.0.0.1 %d\n", first)
-		}
-		if err := r.configure(dir, serverName(i), server, settings, port(address)); err != nil {
-			return nil, err
-		}
+	if err := r.configureServers(dir, server); err != nil {
+		return nil, err
 	}
 	for i, address := range r.sentinels {
 		settings := strings.Replace(sentinelSettings, "map 127.0.0.1 %d", "map 127.0.0.1 "+strconv.Itoa(first), 1)
@@ -87,6 +81,20 @@ func startRedis(ctx context.Context, dir string) (Rival, error) {
 		}
 	}
 	return r, r.startAll()
+}
+
+// configureServers makes the first server the master, and the others its replicas.
+func (r *redis) configureServers(dir, program string) error {
+	for i, address := range r.servers {
+		settings := redisSettings
+		if i > 0 {
+			settings += fmt.Sprintf("replicaof 127.0.0.1 %d\n", port(r.servers[0]))
+		}
+		if err := r.configure(dir, serverName(i), program, settings, port(address)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func serverName(i int) string { return "redis" + strconv.Itoa(i+1) }
@@ -259,11 +267,11 @@ func (r *redis) Remove(ctx context.Context, keys []string) error {
 
 // Open returns a client that asks the sentinels for the master when it has lost
 // its connection or was refused.
-func (r *redis) Open() call.Caller { return &redisCaller{redis: r} }
+func (r *redis) Open() call.Caller { return &redisCaller{master: r.master} }
 
 type redisCaller struct {
-	redis *redis
-	conn  *respConn // nil: not connected
+	master func(context.Context) (address string, err error)
+	conn   *respConn // nil: not connected
 }
 
 // Close closes the connection.
@@ -277,7 +285,7 @@ func (c *redisCaller) Close() {
 // Call sets or gets a key.
 func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Answer {
 	if c.conn == nil {
-		address, err := c.redis.master(ctx)
+		address, err := c.master(ctx)
 		if err == nil {
 			c.conn, err = dialResp(ctx, address)
 		}
@@ -310,12 +318,9 @@ func (c *redisCaller) send(req call.Request) (call.Answer, error) {
 		}
 		return call.Answer{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
-	if _, err := c.conn.do("SET", req.Key, string(req.Body)); err != nil {
-		return call.Answer{}, err
-	}
-	copies, err := c.conn.do("WAIT", "1", "500")
+	copies, err := c.conn.pipeline([]string{"SET", req.Key, string(req.Body)}, []string{"WAIT", "1", "500"})
 	if err != nil {
-		return call.Answer{}, fmt.Errorf("wait for a copy: %w", err)
+		return call.Answer{}, err
 	}
 	if copies.number < 1 {
 		return call.Answer{}, errors.New("no other server has acknowledged the write within 500 ms")

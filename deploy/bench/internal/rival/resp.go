@@ -54,18 +54,30 @@ func dialResp(ctx context.Context, address string) (*respConn, error) {
 func (c *respConn) close() { _ = c.conn.Close() }
 
 // do sends a command and reads its answer.
-func (c *respConn) do(args ...string) (reply, error) {
+func (c *respConn) do(args ...string) (reply, error) { return c.pipeline(args) }
+
+// pipeline sends commands in one write, and returns the answer to the last. If it
+// fails with several commands, answers may be left unread: close the connection.
+func (c *respConn) pipeline(commands ...[]string) (last reply, err error) {
 	if err := c.conn.SetDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return reply{}, err
 	}
-	b := fmt.Appendf(nil, "*%d\r\n", len(args))
-	for _, a := range args {
-		b = fmt.Appendf(b, "$%d\r\n%s\r\n", len(a), a)
+	var b []byte
+	for _, args := range commands {
+		b = fmt.Appendf(b, "*%d\r\n", len(args))
+		for _, a := range args {
+			b = fmt.Appendf(b, "$%d\r\n%s\r\n", len(a), a)
+		}
 	}
 	if _, err := c.conn.Write(b); err != nil {
 		return reply{}, err
 	}
-	return readReply(c.r, 0)
+	for range commands {
+		if last, err = readReply(c.r, 0); err != nil {
+			return reply{}, err
+		}
+	}
+	return last, nil
 }
 
 // readReply reads one answer. What the server says of lengths is bounded.

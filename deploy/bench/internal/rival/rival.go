@@ -1,6 +1,6 @@
 // Package rival runs other replicated stores on this machine, so that they can
-// be put through the same trials: Redis with Sentinel, and etcd. Their programs
-// are used where they are installed; nothing of the project needs them.
+// be put through the same trials and the same load: Redis and etcd. Their
+// programs are used where they are installed; nothing of the project needs them.
 package rival
 
 import (
@@ -190,6 +190,17 @@ func (p processes) Close() {
 	for name := range p.all {
 		_ = p.Kill(name) // it may have ended, or never begun
 	}
+}
+
+// pids returns the ids of the processes. All must have been started.
+func (p processes) pids() []int {
+	var all []int
+	for _, one := range p.all {
+		one.mu.Lock()
+		all = append(all, one.cmd.Process.Pid)
+		one.mu.Unlock()
+	}
+	return all
 }
 
 // await polls until done says that nothing is missing.

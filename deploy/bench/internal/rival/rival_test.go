@@ -75,6 +75,31 @@ func TestAStoreGoesOnWithoutItsPrimary(t *testing.T) {
 	}
 }
 
+func TestASteadyStore(t *testing.T) {
+	if os.Getenv(envRivals) == "" {
+		t.Skip("set " + envRivals + "=1 to start other stores where they are installed")
+	}
+	for name, servers := range map[string]int{"redis": 2, "etcd": 3} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := Installed(name); err != nil {
+				t.Skip(err)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			defer cancel()
+			s, err := StartSteady(ctx, name, t.TempDir())
+			require.NoError(t, err)
+			defer s.Close()
+			require.Len(t, s.Servers, servers)
+			c := s.Open()
+			defer c.Close()
+			get := call.Request{Method: http.MethodGet, Key: "a"}
+			require.Equal(t, http.StatusNotFound, c.Call(ctx, get).Status)
+			require.True(t, c.Call(ctx, call.Request{Method: http.MethodPut, Key: "a", Body: []byte("1")}).Success())
+			require.Equal(t, "1", string(c.Call(ctx, get).Body))
+		})
+	}
+}
+
 func TestAProgramThatIsNotInstalled(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	for _, name := range Names() {
