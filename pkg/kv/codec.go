@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -116,7 +117,10 @@ func listOf[T any](d *Decoder, least int, read func() T) []T {
 		return nil
 	}
 	list := make([]T, 0, min(n, 64))
-	for range n {
+	for left := n; left > 0; left-- {
+		if len(list) == cap(list) { // append grows a long list by only a quarter, and copies it too often
+			list = slices.Grow(list, int(min(left, uint64(len(list)))))
+		}
 		if list = append(list, read()); d.err != nil {
 			return nil
 		}

@@ -37,8 +37,10 @@ func AppendEntry(b []byte, e *Entry) []byte {
 }
 
 // Entry reads an entry.
-func (d *Decoder) Entry() *Entry {
-	return &Entry{Mod: Revision(d.Number()), Create: Revision(d.Number()), Version: d.Number(), Lease: LeaseID(d.Number()), Key: d.Text(), Value: d.Text()}
+func (d *Decoder) Entry() *Entry { return new(d.entry()) }
+
+func (d *Decoder) entry() Entry {
+	return Entry{Mod: Revision(d.Number()), Create: Revision(d.Number()), Version: d.Number(), Lease: LeaseID(d.Number()), Key: d.Text(), Value: d.Text()}
 }
 
 // AppendEntries appends entries.

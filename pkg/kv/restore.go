@@ -76,7 +76,7 @@ func AppendSaved(b []byte, s *Saved) []byte {
 }
 
 // Saved reads an entry of a backup.
-func (d *Decoder) Saved() Saved { return Saved{*d.Entry(), d.seconds()} }
+func (d *Decoder) Saved() Saved { return Saved{d.entry(), d.seconds()} }
 
 // ParseRestore reads the value of an [OpRestore]. The error is a [problem.Error].
 func ParseRestore(value string) (*Restore, error) {

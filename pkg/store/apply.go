@@ -117,7 +117,9 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 	if e.txn, err = m.resolve(t); err == nil {
 		e.txn, err = m.complete(e.txn)
 	}
-	if err == nil {
+	if err == nil && alone(e.txn) == kv.OpRestore {
+		e.step, err = checkedStep(&m.state, e.txn, m.limit)
+	} else if err == nil {
 		err = m.check(e.txn)
 	}
 	if e.refused = refusalOf(err); err != nil {
@@ -176,6 +178,8 @@ type effect struct {
 	time    int64  // the map's time, in Unix nanoseconds
 	refused refusal
 	txn     *kv.Txn // resolved: its conditions are already decided
+
+	step *kv.Restore // parsed from txn, if that has a step of a restore; not in the record
 }
 
 func appendEffect(b []byte, e *effect) []byte {
@@ -205,7 +209,7 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 		err = m.ids.check(e.id, pos)
 	}
 	if err == nil && alone(e.txn) == kv.OpRestore {
-		err = checkRestore(&m.state, e.txn, 0)
+		e.step, err = checkedStep(&m.state, e.txn, 0)
 	}
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
@@ -218,7 +222,7 @@ func (m *Map) apply(pos protocol.Position, e *effect) (out kv.Outcome, done Appl
 	if err := m.follows(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
 	}
-	r := runner{state: &m.state, next: m.revision + 1, now: e.time}
+	r := runner{state: &m.state, next: m.revision + 1, now: e.time, step: e.step}
 	out = r.txn(e.txn)
 	m.commit(&r)
 	m.position, m.time = pos, max(m.time, e.time)

@@ -42,14 +42,19 @@ func (s *state) Stage() (_ kv.Stage, bytes, used int64) {
 	return s.stage.Stage, s.stage.bytes, s.stage.used
 }
 
-// checkRestore refuses a resolved transaction with a step of a restore that does not fit the state.
-// limit bounds the bytes of the stage; 0: nothing does.
-func checkRestore(s *state, t *kv.Txn, limit int64) error {
+// checkedStep returns the step of a restore that a resolved transaction has, and an error unless it fits
+// the state. limit bounds the bytes of the stage; 0: nothing does.
+func checkedStep(s *state, t *kv.Txn, limit int64) (*kv.Restore, error) {
 	ops, _ := taken(t)
 	r, err := kv.ParseRestore(ops[0].Value)
+	if err != nil {
+		return nil, err
+	}
+	return r, checkRestore(s, r, limit)
+}
+
+func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	switch {
-	case err != nil:
-		return err
 	case r.Step != kv.StepBegin && (s.stage == nil || s.stage.ID != r.ID):
 		return problem.Errorf(problem.StaleVersion, "the map has discarded the keys of this restore: another one has begun, or this one was idle for a day")
 	case r.Step != kv.StepRelease && s.stage != nil && s.stage.Swapped:
@@ -130,8 +135,7 @@ func (g *stage) add(e *kv.Saved) {
 }
 
 // restore carries out a step that checkRestore has accepted.
-func (r *runner) restore(op *kv.Op) {
-	step, _ := kv.ParseRestore(op.Value)
+func (r *runner) restore(step *kv.Restore) {
 	switch step.Step {
 	case kv.StepBegin:
 		r.stage = &stage{kv.Stage{ID: step.ID, Revision: epochRevision(r.position.Epoch) + span}, content{tree: newEntries()}, step.Revision, r.now}

@@ -116,6 +116,8 @@ type runner struct {
 	read    int   // bytes returned so far, as MaxRead counts them
 	now     int64 // the map's time
 	swapped bool  // a restore has replaced all keys and leases
+
+	step *kv.Restore // that of the effect
 }
 
 func (r *runner) txn(t *kv.Txn) kv.Outcome {
@@ -187,7 +189,7 @@ func (r *runner) op(op *kv.Op) (res kv.OpResult) {
 	case kv.OpCompact:
 		r.past.compact(op)
 	case kv.OpRestore:
-		r.restore(op)
+		r.restore(r.step)
 	}
 	return res
 }
@@ -334,9 +336,6 @@ func (m *Map) checkCompaction(at kv.Revision) error {
 
 // check refuses a resolved transaction that violates the profile or a limit.
 func (m *Map) check(t *kv.Txn) error {
-	if alone(t) == kv.OpRestore {
-		return checkRestore(&m.state, t, m.limit)
-	}
 	if err := m.profile.check(&m.state, t); err != nil {
 		return err
 	}
