@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/backup"
@@ -110,15 +111,25 @@ func (a action) restore(ctx context.Context) error {
 		defer f.Close()
 		// A damaged file need not cost the cluster anything. A pipe can be read only once.
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			if err := backup.Check(interruptible{ctx, io.NewSectionReader(f, 0, info.Size())}); err != nil {
+			if err := checkFile(ctx, f, info.Size()); err != nil {
 				return fmt.Errorf("%s: %w (nothing was restored)", a.in.operand, err)
 			}
 		}
 		from = f
 	}
 	return a.withCluster(a.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
-		return c.Restore(ctx, interruptible{ctx, from}, backup.Target{Map: a.in.mapName, From: a.in.from, Replace: a.in.replace})
+		return c.Restore(ctx, &interruptible{ctx: ctx, from: from}, backup.Target{Map: a.in.mapName, From: a.in.from, Replace: a.in.replace})
 	})
+}
+
+// checkFile returns an error if a backup is cut off or changed. Only then does it decode the keys, to name
+// the first line that is wrong.
+func checkFile(ctx context.Context, f io.ReaderAt, size int64) error {
+	whole := func() io.Reader { return &interruptible{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
+	if backup.Intact(whole()) {
+		return nil
+	}
+	return backup.Check(whole())
 }
 
 // interruptible reads until ctx ends. A read of standard input cannot be cancelled, so the last one
@@ -126,10 +137,12 @@ func (a action) restore(ctx context.Context) error {
 type interruptible struct {
 	ctx  context.Context
 	from io.Reader
+	own  []byte // for the next read; an interrupted one keeps its buffer
 }
 
-func (r interruptible) Read(b []byte) (int, error) {
-	own, done := make([]byte, len(b)), make(chan error, 1)
+func (r *interruptible) Read(b []byte) (int, error) {
+	own, done := slices.Grow(r.own[:0], len(b))[:len(b)], make(chan error, 1)
+	r.own = nil
 	go func() {
 		n, err := r.from.Read(own)
 		own = own[:n]
@@ -137,6 +150,7 @@ func (r interruptible) Read(b []byte) (int, error) {
 	}()
 	select {
 	case err := <-done:
+		r.own = own
 		return copy(b, own), err
 	case <-r.ctx.Done():
 		return 0, errors.New("interrupted")

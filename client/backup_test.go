@@ -34,7 +34,7 @@ func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
-	_, err := io.ReadAll(interruptible{ctx, silent})
+	_, err := io.ReadAll(&interruptible{ctx: ctx, from: silent})
 	require.ErrorContains(t, err, "interrupted")
 }
 

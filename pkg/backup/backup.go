@@ -1,5 +1,5 @@
 // Package backup writes the data of a cluster to a stream, and restores it from there. It runs in the
-// client, and keeps only a page of keys in memory. pkg/kv/DESIGN.md says how a map takes a restore.
+// client, and keeps only a few pages of keys in memory. pkg/kv/DESIGN.md says how a map takes a restore.
 package backup
 
 import (

@@ -77,11 +77,15 @@ func TestTheFormatIsStable(t *testing.T) {
 
 func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 	text := golden(t)
+	require.True(t, Intact(bytes.NewReader(text)))
+	require.False(t, Intact(bytes.NewReader(append(bytes.Clone(text), text...))))
 	for i := range text {
+		require.False(t, Intact(bytes.NewReader(text[:i])), "at %d", i)
 		require.ErrorContains(t, Check(bytes.NewReader(text[:i])), "cut off", "at %d", i)
 		for _, bit := range []byte{1, 0x20} {
 			changed := bytes.Clone(text)
 			changed[i] ^= bit
+			require.False(t, Intact(bytes.NewReader(changed)), "at %d", i)
 			require.Error(t, Check(bytes.NewReader(changed)), "at %d", i)
 		}
 	}

@@ -16,10 +16,11 @@ import (
 // reader reads a backup. It keeps one line in memory.
 type reader struct {
 	head
-	in     *bufio.Reader
-	hash   hash.Hash
-	line   []byte
-	number int // of the line
+	in      *bufio.Reader
+	hash    hash.Hash
+	line    []byte
+	number  int // of the line
+	decoder keyDecoder
 }
 
 // newReader reads the head.
@@ -91,7 +92,8 @@ func (r *reader) sum() error {
 	return r.damaged(errors.New("the checksum does not match the lines before"))
 }
 
-// each calls fn for each map. fn must call all, once. What it has got is sound only if each returns nil.
+// each calls fn for each map. fn must call all once, or read the same lines. What it has got is sound only
+// if each returns nil.
 func (r *reader) each(fn func(m mapLine, all keys) error) error {
 	for _, name := range r.Maps {
 		var m mapLine
@@ -121,11 +123,14 @@ func (r *reader) each(fn func(m mapLine, all keys) error) error {
 }
 
 func (r *reader) keys(m mapLine, take func(kv.Saved) error) error {
+	var l keyLine
 	last := ""
 	for range m.Keys {
-		var l keyLine
-		if err := r.decode(&l); err != nil {
+		if err := r.next(); err != nil {
 			return err
+		}
+		if err := r.decoder.decode(r.line, &l); err != nil {
+			return r.damaged(err)
 		}
 		e, err := l.entry(m)
 		if err == nil && e.Key <= last {
@@ -150,4 +155,21 @@ func Check(from io.Reader) error {
 		return err
 	}
 	return r.each(skip)
+}
+
+// Intact reports whether a backup is complete and has the right checksums. It does not decode the keys, so
+// it is several times faster than [Check]. A restore checks the keys in any case.
+func Intact(from io.Reader) bool {
+	r, err := newReader(from)
+	if err != nil {
+		return false
+	}
+	return r.each(func(m mapLine, _ keys) error {
+		for range m.Keys {
+			if err := r.next(); err != nil {
+				return err
+			}
+		}
+		return r.sum()
+	}) == nil
 }

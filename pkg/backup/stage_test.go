@@ -1,0 +1,60 @@
+package backup
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+)
+
+// source has n keys, two for each step, and then returns err.
+type source struct {
+	n, read int
+	err     error
+	ended   bool
+}
+
+func (s *source) all(take func(kv.Saved) error) error {
+	defer func() { s.ended = true }()
+	value := strings.Repeat("x", stepBytes/2)
+	for s.read < s.n {
+		s.read++
+		if err := take(saved(strconv.Itoa(s.read), value)); err != nil {
+			return err
+		}
+	}
+	return s.err
+}
+
+func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
+	for n := range 10 {
+		taken := 0
+		require.NoError(t, ahead((&source{n: n}).all)(func(e kv.Saved) error {
+			taken++
+			require.Equal(t, strconv.Itoa(taken), e.Key)
+			return nil
+		}))
+		require.Equal(t, n, taken)
+		damaged := &source{n: n, err: errors.New("damaged")}
+		require.Equal(t, damaged.err, skip(mapLine{}, ahead(damaged.all)))
+	}
+}
+
+func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
+	for _, n := range []int{1, 5, 100} {
+		synctest.Test(t, func(t *testing.T) {
+			s, refused := &source{n: n}, errors.New("refused")
+			require.Equal(t, refused, ahead(s.all)(func(kv.Saved) error {
+				synctest.Wait()
+				return refused
+			}))
+			require.True(t, s.ended)
+			require.Equal(t, min(n, 6), s.read)
+		})
+	}
+}
