@@ -113,8 +113,12 @@ func (o *Options) openSegment(h segmentHeader, size int64) (*segment, error) {
 	return &segment{header: h, file: f, seed: h.seed(), size: size, end: segmentHeaderSize}, nil
 }
 
+// zeroPiece is how many zeros are written at once. Linux caches a file in units as large as its
+// writes were, and each later write and sync of a batch goes through the whole unit.
+const zeroPiece = 16 << 10
+
 func writeZeros(w io.Writer, n int64, halt <-chan struct{}) error {
-	zeros := make([]byte, min(n, 1<<20))
+	zeros := make([]byte, min(n, zeroPiece))
 	for n > 0 {
 		select {
 		case <-halt:
