@@ -21,6 +21,11 @@ import (
 // together.
 const readBuffer = 32 << 10
 
+// NoWait is how many bytes a socket takes without waiting if the peer has read everything before. The
+// smallest send buffer of Linux has 4,608 bytes, and counts nearly 1 KiB for each packet. That leaves
+// room for encryption, and for a few frames with a number.
+const NoWait = 2 << 10
+
 // maxAnswer is the most bytes of a refusal, and of the header fields that accept an upgrade.
 const maxAnswer = 64 << 10
 

@@ -91,5 +91,9 @@ func (j *job) final(b []byte) {
 	frame.AppendHeader(b[:0], frameLast, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], j.number)
 	j.conn.release(j)
-	j.conn.out.add(b)
+	if j.conn.inFlight.Load() > 0 {
+		j.conn.out.add(b) // other answers may share the write
+		return
+	}
+	j.conn.out.addAnswer(b)
 }

@@ -59,11 +59,14 @@ func (c *clientConn) do(ctx context.Context, q *call) (reply, error) {
 		return reply{}, c.client.notSent(err)
 	}
 	x.seal()
-	if !c.out.post(&x.message, x.frame) {
+	if !c.post(x) {
 		return reply{}, errMoved // and run ends the exchange
 	}
 	if err := c.await(ctx, x); err != nil {
 		return reply{}, err
+	}
+	if c.waiting.Load() == 0 {
+		c.out.answered(&x.message)
 	}
 	var res reply
 	if x.size > 0 {
@@ -85,6 +88,14 @@ func (c *clientConn) do(ctx context.Context, q *call) (reply, error) {
 	res.text = x.answer.String()
 	c.client.reuse(x)
 	return res, nil
+}
+
+// post sends a call. It reports false if nothing is sent any more.
+func (c *clientConn) post(x *exchange) bool {
+	if c.waiting.Load() > 1 {
+		return c.out.post(&x.message, x.frame) // other calls may share the write
+	}
+	return c.out.postCall(&x.message, x.frame)
 }
 
 // await waits until there is an outcome, and returns the error if it is one.

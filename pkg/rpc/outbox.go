@@ -18,6 +18,16 @@ const (
 // outbox gathers the frames that go out on a connection. One goroutine, run,
 // takes all there is as a batch and writes it; what comes meanwhile is the next
 // batch.
+//
+// Waking run takes more CPU than a short write. So the goroutine that has a lone message writes
+// it, as a batch of its own. It takes the place of run for that time: idle is false, so run is not
+// woken, and other goroutines queue their frames and go on. It does not hold mu while it writes.
+//
+// A write cannot be interrupted without losing the connection, so a caller must not wait in one: its
+// context could end. A caller therefore writes only into an empty socket. The answer to the last
+// frame that was written proves that. The number of calls in flight does not, because pings, cancels
+// and the rest of a refused call may be unread. A server has no such proof, and needs none: its
+// worker has nothing else to do, and waits no longer than run would.
 type outbox struct {
 	net  net.Conn
 	wake wake.Bell     // there is something to write
@@ -33,7 +43,10 @@ type outbox struct {
 	turns   []*bulk    // bodies of which bytes may be sent, in turn
 	taken   uint64     // batches taken to be written; the next is taken + 1
 	reached int        // how far the kernel has taken the last of them, once it failed; -1: it did not
-	idle    bool       // run waits for wake
+	size    int        // bytes of the last of them
+	read    uint64     // batches that the peer has certainly read; only a client knows
+	err     error      // of a write that run did not make
+	idle    bool       // run waits for wake, and no other goroutine writes
 	closing bool       // nothing is added any more
 	dead    bool       // nothing is written any more
 }
@@ -76,6 +89,66 @@ func (o *outbox) post(m *message, frames []byte) bool {
 	}
 	o.ring()
 	return true
+}
+
+// postCall is post for a lone call. The caller writes it if the socket is certainly empty.
+func (o *outbox) postCall(m *message, frames []byte) bool {
+	o.mu.Lock()
+	mine := o.read == o.taken && o.takeAlone(m, frames)
+	o.mu.Unlock()
+	if !mine {
+		return o.post(m, frames)
+	}
+	o.writeAlone(frames)
+	return true
+}
+
+// addAnswer is add for a lone answer. It may wait for the peer, until the connection ends.
+func (o *outbox) addAnswer(frames []byte) {
+	o.mu.Lock()
+	mine := o.takeAlone(new(message), frames)
+	o.mu.Unlock()
+	if !mine {
+		o.add(frames)
+		return
+	}
+	o.writeAlone(frames)
+}
+
+// takeAlone makes a short message the next batch, if nothing else is to be written. The caller
+// must then call writeAlone. mu is held.
+func (o *outbox) takeAlone(m *message, frames []byte) bool {
+	if !o.idle || o.closing || m.body != nil || len(frames) > frame.NoWait {
+		return false
+	}
+	o.idle = false
+	o.taken++
+	o.size = len(frames)
+	m.sent = receipt{batch: o.taken, to: len(frames)}
+	return true
+}
+
+// writeAlone writes the batch of takeAlone, and leaves the connection to run again.
+func (o *outbox) writeAlone(frames []byte) {
+	err := o.write(frames)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if err != nil {
+		o.err, o.dead = err, true
+		o.wake.Ring()
+		return
+	}
+	o.idle = true
+	o.ring()
+}
+
+// answered notes that the peer has answered a message, and so has read everything up to its end.
+func (o *outbox) answered(m *message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if m.body == nil && m.sent.batch == o.taken && m.sent.to == o.size {
+		o.read = o.taken
+	}
 }
 
 // claim tells whether so many bytes may be added at once. Else a peer that reads slowly would
@@ -156,7 +229,7 @@ func (o *outbox) run() error {
 		runtime.Gosched() // who is about to add something may do so: fewer writes, and no timer
 		var more bool
 		if batch, more = o.take(batch); !more {
-			return nil
+			return o.err // no other goroutine writes any more
 		}
 		if len(batch) == 0 {
 			<-o.wake
@@ -208,5 +281,7 @@ func (o *outbox) take(last []byte) (batch []byte, more bool) {
 	}
 	batch, o.pending, o.claimed = o.pending, last[:0], 0
 	o.taken++
-	return o.takeBodies(batch), true
+	batch = o.takeBodies(batch)
+	o.size = len(batch)
+	return batch, true
 }

@@ -1,6 +1,9 @@
 package memnet
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // bufferSize bounds the unread bytes of one direction. Beyond it, writers wait.
 const bufferSize = 256 << 10
@@ -115,7 +118,7 @@ func (s *stream) unread() bool {
 }
 
 // space returns how many bytes a writer can send without waiting.
-func (s *stream) space() int { return bufferSize - s.bytes }
+func (s *stream) space() int { return max(0, cmp.Or(s.link.Buffer, bufferSize)-s.bytes) }
 
 // drop forgets everything in the stream.
 func (s *stream) drop() { s.queue, s.arrived, s.bytes = nil, 0, 0 }

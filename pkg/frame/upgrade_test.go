@@ -1,0 +1,44 @@
+package frame
+
+import (
+	"crypto/tls"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The kernel is real here, with the smallest buffers that it allows. The peer reads nothing.
+func TestTheSmallestSocketTakesNoWait(t *testing.T) {
+	for _, start := range []func(http.Handler) *httptest.Server{httptest.NewServer, httptest.NewTLSServer} {
+		accepted := make(chan net.Conn, 1)
+		server := start(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			conn, _, _ := Accept(w, r, "test") // nil after an error, which the client sees too
+			accepted <- conn
+		}))
+		t.Cleanup(server.Close)
+		socket, err := net.DialTCP("tcp", nil, server.Listener.Addr().(*net.TCPAddr))
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = socket.Close() })
+		require.NoError(t, socket.SetWriteBuffer(1))
+		var conn net.Conn = socket
+		if server.TLS != nil {
+			config := server.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+			config.ServerName = "example.com"
+			conn = tls.Client(socket, config)
+		}
+		_, err = upgrade(conn, "", "/", "test")
+		require.NoError(t, err)
+		peer := <-accepted
+		t.Cleanup(func() { _ = peer.Close() })
+		require.NoError(t, conn.SetWriteDeadline(time.Now().Add(time.Minute)))
+		const number = HeaderSize + 8
+		for _, size := range []int{number, number, HeaderSize + NoWait + 2*number} {
+			_, err = conn.Write(make([]byte, size))
+			require.NoError(t, err)
+		}
+	}
+}
