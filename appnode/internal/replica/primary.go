@@ -46,8 +46,9 @@ type ownEpoch struct {
 	opened     chan struct{} // closed when a seal ends; nil: there is none
 	// rounds are the confirm rounds that something waits for, by number: the one in flight
 	// and the next.
-	rounds []*round
-	leases leaseClock
+	rounds  []*round
+	crowded bool // several requests shared the last round
+	leases  leaseClock
 
 	// The writer owns the fields below.
 	newest  *store.Map  // the state after the newest record, committed or not
@@ -154,8 +155,13 @@ func (l *primary) tooFewCopies(core *locked) error {
 // before.
 func (l *primary) progressed(core *locked, before protocol.Seq) {
 	if core.Commit() > before {
+		first := l.records.applied.Position().Epoch < l.streams.epoch
 		l.records.publish(core)
-		l.streams.ring(core)
+		if first {
+			l.streams.ring(core) // a standby sends no query before it has applied the epoch-start
+		} else {
+			l.streams.ringSoon(core)
+		}
 	}
 	l.checkRound(core)
 	if core.Pending() {

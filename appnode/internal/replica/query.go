@@ -44,6 +44,14 @@ func (f *standby) readConfirmed(ctx context.Context) (*store.View, error) {
 	return f.published.view.Load(), nil
 }
 
+// hurryCommit has the primary send its commit seq now, if a read needs a newer state than the published one.
+// Otherwise the read could wait for commitDelay.
+func (f *standby) hurryCommit(ready func(*store.View) bool) {
+	if f.connected.Load() && !ready(f.published.view.Load()) {
+		_, _ = f.joinQuery() // the read waits for the state, and not for the answer
+	}
+}
+
 // joinQuery returns a query that is sent after this call.
 func (f *standby) joinQuery() (*commitQuery, error) {
 	core := f.core.lock()

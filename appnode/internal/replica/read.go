@@ -70,11 +70,13 @@ func (r *Replica) readState(ctx context.Context, level kv.Level, least kv.Revisi
 		}
 		return r.primary.read(ctx)
 	case kv.Session:
+		r.standby.hurryCommit(reached)
 		if !r.published.await(ctx, r.settings.hold(), reached) {
 			return nil, problem.RetryLater(problem.Overloaded, "%s has not reached revision %s yet: it is at %s", r.opts.Name, least, r.published.view.Load().Revision())
 		}
 	case kv.Stale:
 		r.published.awaitStart(ctx)
+		r.standby.hurryCommit(reached)
 		r.published.await(ctx, staleWait, reached)
 	case kv.Recent:
 		if !r.core.serving.Load() && !r.isRecent() {

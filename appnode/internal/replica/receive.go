@@ -69,7 +69,7 @@ func (f *standby) syncBatch(s *incoming, buf []byte) error {
 	}
 	if err == nil {
 		b := &batch{chunk: chunk{run.first, run.last, data}, buf: buf}
-		err = f.records.append(b, func(core *locked) error { return f.accept(core, s, run) })
+		err = f.records.append(b, func(core *locked) error { return f.accept(core, s, run) }, func() {})
 	}
 	if err != nil {
 		return errors.Join(err, f.complain(s, err))

@@ -104,20 +104,18 @@ var errJournal = errors.New("write the journal")
 
 // append makes a batch durable, and adds it to the tail. accept is called, with the core
 // locked, when the disk has room for the batch: it takes the batch into the protocol's
-// history, or refuses it.
+// history, or refuses it. If it takes the batch, accepted is called before the sync, without the lock.
 //
 // After an errJournal, whether the batch is in the journal is not known. After any other
 // error it is not: accept has refused it, or the disk is full.
-func (r *records) append(b *batch, accept func(*locked) error) error {
+func (r *records) append(b *batch, accept func(*locked) error, accepted func()) error {
 	refused := false
 	err := r.opts.Journal.Write(b.buf, func() error {
-		core := r.core.lock()
-		defer core.unlock()
-		if err := accept(core); err != nil {
+		if err := r.addToTail(b, accept); err != nil {
 			refused = true
 			return err
 		}
-		r.tail = append(r.tail, b)
+		accepted()
 		return nil
 	})
 	switch {
@@ -129,6 +127,16 @@ func (r *records) append(b *batch, accept func(*locked) error) error {
 		return err
 	}
 	return fmt.Errorf("%w: %w", errJournal, err)
+}
+
+func (r *records) addToTail(b *batch, accept func(*locked) error) error {
+	core := r.core.lock()
+	defer core.unlock()
+	if err := accept(core); err != nil {
+		return err
+	}
+	r.tail = append(r.tail, b)
+	return nil
 }
 
 // shown returns the seq up to which readers see the records here.

@@ -11,8 +11,8 @@
 //   - snapshots: snapshots and the trimming of the journal, in any role
 //   - control: the loop that begins and ends the roles
 //
-// A write goes through writer.go, judge.go and send.go. It then waits until the standbys have it on
-// disk, and commit.go answers it. expiry.go ends leases, with their keys, by the clock of leaseclock.go.
+// A write goes through writer.go, judge.go, and push.go or send.go. It then waits until the standbys have
+// it on disk, and commit.go answers it. expiry.go ends leases, with their keys, by the clock of leaseclock.go.
 package replica
 
 import (

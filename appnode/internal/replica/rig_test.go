@@ -23,6 +23,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replica"
 	"understudy.example/pkg/rpc"
+	"understudy.example/pkg/secure"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/wire"
@@ -45,7 +46,8 @@ type rig struct {
 	members []*member
 	desk    *desk
 	profile []byte
-	copying bool // the disks copy on write
+	copying bool   // the disks copy on write
+	secret  string // the file with which the members encrypt their connections; "": they do not
 	// grow is by how many powers of two the members' segments and snapshots are
 	// larger than a test wants them.
 	grow int
@@ -60,7 +62,8 @@ type member struct {
 
 	dir     *datadir.Dir
 	journal *journal.Journal
-	replica *Replica // nil: none runs; changed by desk.runs
+	keys    *secure.Keys // nil: the rig has no secret
+	replica *Replica     // nil: none runs; changed by desk.runs
 	cancel  context.CancelFunc
 	group   *daemon.Group
 	ended   chan error // capacity 1
@@ -189,6 +192,11 @@ func (m *member) start() {
 	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	host := m.rig.net.Host(m.name)
+	if m.rig.secret != "" {
+		self := access.Peer{Encrypted: true, Role: access.RoleNode, Name: m.name, UUID: m.dir.UUID(), Boot: m.dir.Boot()}
+		m.keys, err = secure.Open(secure.Options{SecretFile: m.rig.secret, Self: self, Dial: host.Dial, Log: zerolog.Nop()})
+		require.NoError(t, err)
+	}
 	r, err := New(Options{
 		Name: m.name, Cluster: m.dir.Cluster, Me: m.boot(), Epochs: m.dir, Journal: m.journal, Commit: opened.Commit,
 		Config: replica.DefaultConfig(), Profile: m.rig.profile, SnapshotBytes: testSnapshot << m.rig.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
@@ -206,6 +214,9 @@ func (m *member) start() {
 func (m *member) dial(host *memnet.Host) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		m.dialled.Add(1)
+		if m.keys != nil {
+			return m.keys.DialNew(ctx, network, address)
+		}
 		return host.Dial(ctx, network, address)
 	}
 }
@@ -244,6 +255,9 @@ func (m *member) serve(host *memnet.Host, r *Replica) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ln, err := host.Listen(ctx, m.address())
 	require.NoError(m.rig.t, err)
+	if m.keys != nil {
+		ln = m.keys.Listen(ln, nil, 100)
+	}
 	g := daemon.NewGroup(ctx, zerolog.Nop())
 	g.Go("http", func(ctx context.Context) error {
 		return daemon.Serve(ctx, ln, daemon.HTTPOptions{Handler: mux, Log: zerolog.Nop(), Grace: time.Second})

@@ -16,24 +16,33 @@ type round struct {
 	done    chan struct{}
 	err     error    // why it will never be confirmed; set before done is closed
 	batches []*batch // committed answers that change nothing
+	shared  bool     // several requests wait for it
 }
 
 // joinRound returns a round whose confirm is sent after this call. This replica must serve.
 func (g *ownEpoch) joinRound(core *locked) *round {
+	rd, begun := g.enterRound(core)
+	if begun {
+		g.streams.ring(core)
+	}
+	return rd
+}
+
+// enterRound is joinRound, but leaves it to the caller to have the confirm sent if the round has just begun.
+func (g *ownEpoch) enterRound(core *locked) (_ *round, begun bool) {
 	now, before := time.Now(), core.Primary().ConfirmNumber()
 	if core.Primary().Rouse(now) {
 		g.core.wake.Ring()
 	}
 	n := core.Primary().JoinRound(now)
-	if core.Primary().ConfirmNumber() > before {
-		g.streams.ring(core)
-	}
+	begun = core.Primary().ConfirmNumber() > before
 	if k := len(g.rounds); k > 0 && g.rounds[k-1].number == n {
-		return g.rounds[k-1]
+		g.rounds[k-1].shared = true
+		return g.rounds[k-1], begun
 	}
 	rd := &round{number: n, since: now, done: make(chan struct{})}
 	g.rounds = append(g.rounds, rd)
-	return rd
+	return rd, begun
 }
 
 // checkRound ends the rounds that the whole view has answered. It is called whenever an answer came or
@@ -58,6 +67,7 @@ func (g *ownEpoch) endRound(core *locked, rd *round) {
 	for _, b := range rd.batches {
 		g.tell(core, b)
 	}
+	g.crowded = rd.shared
 	close(rd.done)
 }
 
@@ -105,8 +115,15 @@ func (l *primary) read(ctx context.Context) (*store.View, error) {
 		core.unlock()
 		return view, nil
 	}
-	rd := l.current.joinRound(core)
+	rd, begun := l.current.enterRound(core)
+	lone := begun && !l.current.crowded
+	if begun && !lone {
+		l.streams.ring(core) // the senders let other reads go first
+	}
 	core.unlock()
+	if lone {
+		l.streams.push()
+	}
 	<-rd.done // after the hold at the latest: to watch for the end of the caller costs more
 	return view, rd.err
 }

@@ -31,7 +31,7 @@ func (s *streams) send(c *peerConn) {
 	defer c.close()
 	var buf []byte
 	for {
-		out := s.gather(c)
+		out := s.nextTurn(c)
 		if out.nothing {
 			select {
 			case <-c.done:
@@ -40,6 +40,7 @@ func (s *streams) send(c *peerConn) {
 				// Goroutines that are about to write or read go first: one frame then
 				// serves them all. Where there are none, this takes no time.
 				runtime.Gosched()
+			case <-c.commitDue.C:
 			}
 			continue
 		}
@@ -51,18 +52,27 @@ func (s *streams) send(c *peerConn) {
 			}
 			out.records = []chunk{{data: buf}}
 		}
-		n, err := s.write(c, out)
-		s.opts.Metrics.streamed.Add(float64(n))
-		if err != nil || out.last {
+		if err := s.write(c, out); err != nil || out.last {
 			return
 		}
 	}
 }
 
-// gather decides what is to be sent next, and counts it as sent.
-func (s *streams) gather(c *peerConn) outgoing {
+// nextTurn returns what the sender is to write now.
+func (s *streams) nextTurn(c *peerConn) outgoing {
 	core := s.core.lock()
 	defer core.unlock()
+	if c.pushing {
+		c.senderWaits = true
+		return outgoing{nothing: true}
+	}
+	out := s.gather(core, c)
+	c.sending = !out.nothing
+	return out
+}
+
+// gather decides what is to be sent next, and counts it as sent.
+func (s *streams) gather(core *locked, c *peerConn) outgoing {
 	if c.refusal != nil {
 		return outgoing{numbers: c.refusal, last: true}
 	}
@@ -87,15 +97,21 @@ func (s *streams) gather(c *peerConn) outgoing {
 			}
 		}
 	}
+	c.commitWaits = false
 	if commit := s.records.shown(core); commit > c.committed {
 		c.committed = commit
+		c.loneCommits++
 		out.numbers = frame.AppendNumber(out.numbers, frameCommit, c.epoch, uint64(commit))
 	}
 	if n := core.Primary().ConfirmNumber(); n > c.confirm {
-		c.confirm = n
+		c.confirm, c.loneCommits = n, 0
 		out.numbers = frame.AppendNumber(out.numbers, frameConfirm, c.epoch, n)
 	}
-	out.nothing = out.records == nil && out.from == 0 && out.numbers == nil
+	hasRecords := out.records != nil || out.from > 0
+	if hasRecords {
+		c.loneCommits = 0
+	}
+	out.nothing = !hasRecords && out.numbers == nil
 	return out
 }
 
@@ -166,6 +182,9 @@ func (c inParts) Write(b []byte) (n int, err error) {
 }
 
 // write sends everything.
-func (s *streams) write(c *peerConn, out outgoing) (int64, error) {
-	return s.opts.Siblings.write(inParts{c.conn, c.pace.send}, append(recordsFrame(c.epoch, out.records), out.numbers))
+func (s *streams) write(c *peerConn, out outgoing) error {
+	pieces := append(recordsFrame(c.epoch, out.records), out.numbers)
+	n, err := s.opts.Siblings.write(inParts{c.conn, c.pace.send}, pieces)
+	s.opts.Metrics.streamed.Add(float64(n))
+	return err
 }

@@ -40,6 +40,10 @@ func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
 			release()
 			release = b.disk.Stall("journal sync")
 			synctest.Wait()
+			core := a.replica.core.lock()
+			a.replica.streams.ring(core) // the commit seq is sent now, and not after its delay
+			core.unlock()
+			synctest.Wait()
 			require.LessOrEqual(t, b.state().Position().Seq, a.state().Position().Seq)
 		}
 		require.Greater(t, b.state().Len(), 200)

@@ -52,6 +52,9 @@ type peerConn struct {
 	done  chan struct{} // closed with the connection
 	once  sync.Once
 	pace  pace
+	// commitDue wakes the sender for a commit seq that no other frame has taken along. It has no
+	// goroutine or function of its own, so nothing of it outlives the sender.
+	commitDue *time.Timer
 
 	// The lock of the core guards the fields below.
 	next      protocol.Seq // the next record to send
@@ -63,6 +66,14 @@ type peerConn struct {
 	refusal   []byte       // the last frame to send, then close
 	snapshot  bool         // the standby was sent away to fetch one
 	chained   bool         // another standby sends it the records
+
+	wasChained  bool   // chained is or was set: an acknowledgement may be for records from elsewhere
+	confirmed   uint64 // newest number answered
+	loneCommits int    // commit frames since the last records or confirm; a standby does not answer them
+	commitWaits bool   // commitDue runs for a commit seq that is not passed on yet
+	sending     bool   // the sender writes
+	pushing     bool   // another goroutine writes
+	senderWaits bool   // the sender was woken during that write
 }
 
 // sentRun is a run of records on its way to a standby.
@@ -180,6 +191,7 @@ func (s *streams) trouble(c *peerConn, epoch protocol.Epoch, text string) {
 func (s *streams) confirmed(c *peerConn, epoch protocol.Epoch, number uint64) {
 	core := s.core.lock()
 	defer core.unlock()
+	c.confirmed = max(c.confirmed, number)
 	core.Primary().Confirmed(c.id, epoch, number, time.Now())
 	s.progressed(core, core.Commit())
 }
@@ -206,7 +218,9 @@ func (s *streams) acked(c *peerConn, epoch protocol.Epoch, seq protocol.Seq) err
 	behind := s.recent.behind(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
 	core.Primary().Acked(c.id, epoch, replica.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
 	s.progressed(core, before)
-	c.wake.Ring() // the window may have opened
+	if c.next <= core.Last().Seq {
+		c.wake.Ring() // the window may have opened
+	}
 	return nil
 }
 
@@ -214,7 +228,7 @@ func (s *streams) acked(c *peerConn, epoch protocol.Epoch, seq protocol.Seq) err
 func (s *streams) sendFrom(c *peerConn, from protocol.Seq) error {
 	core := s.core.lock()
 	defer core.unlock()
-	c.chained = from == 0
+	c.chained, c.wasChained = from == 0, true
 	if s.epoch != c.epoch || c.chained {
 		return nil
 	}

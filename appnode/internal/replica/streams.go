@@ -53,11 +53,8 @@ func (s *streams) close(_ *locked) {
 	}
 }
 
-// add has new records sent.
-func (s *streams) add(core *locked, c chunk) {
-	s.recent.add(c)
-	s.ring(core)
-}
+// add keeps new records for the standbys. The caller must call push afterwards.
+func (s *streams) add(_ *locked, c chunk) { s.recent.add(c) }
 
 // ring wakes all senders.
 func (s *streams) ring(_ *locked) {
@@ -137,6 +134,8 @@ func (s *streams) welcome(conn net.Conn, id replica.ConnID, h replica.Hello, m h
 	c = &peerConn{
 		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, pace: paceOf(rec, m.UUID),
 		wake: wake.NewBell(), done: make(chan struct{}), next: answer.Part + 1, acked: answer.Part,
+		commitDue: time.NewTimer(commitDelay),
+		sending:   true, // nothing may be pushed before the welcome is written
 	}
 	c.snapshot = s.needsSnapshot(core, answer.Part)
 	s.conns[id] = c

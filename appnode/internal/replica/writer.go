@@ -223,7 +223,7 @@ func (g *ownEpoch) append(b *batch) error {
 	if err := g.admit(b); err != nil || empty {
 		return err
 	}
-	err := g.records.append(b, func(core *locked) error { return g.show(core, b) })
+	err := g.records.append(b, func(core *locked) error { return g.show(core, b) }, g.streams.push)
 	core := g.core.lock()
 	defer core.unlock()
 	switch {

@@ -1,0 +1,253 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/frame"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/secure"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// withSmallSockets runs a test with a as primary, and b and c in sync, with and without encryption. The
+// socket to c has room for one push and little more.
+func withSmallSockets(t *testing.T, test func(t *testing.T, r *rig, a *member)) {
+	t.Helper()
+	secret := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(secret, []byte(secure.NewLine()+"\n"), 0o600))
+	for name, secret := range map[string]string{"plain": "", "encrypted": secret} {
+		t.Run(name, func(t *testing.T) {
+			inRig(t, nil, func(t *testing.T, r *rig) {
+				r.secret, r.grow = secret, 3
+				r.addMember("a")
+				r.addMember("b")
+				r.addMember("c")
+				r.desk.promote("a")
+				r.desk.waitInSync("a", "b", "c")
+				r.net.SetLink("a", "c", memnet.Link{Buffer: frame.NoWait + 256})
+				test(t, r, r.member("a"))
+			})
+		})
+	}
+}
+
+// syncsAtOnce begins a write, which must reach the primary's disk before any time passes. It returns
+// the size of its record.
+func (m *member) syncsAtOnce(valueBytes int) int {
+	m.rig.t.Helper()
+	before := m.seq()
+	m.begin(put("k", strings.Repeat("v", valueBytes)))
+	core := m.replica.core.lock()
+	defer core.unlock()
+	require.Greater(m.rig.t, core.Durable(), before, "the writer waits")
+	chunks := m.replica.streams.recent.chunks
+	return len(chunks[len(chunks)-1].data)
+}
+
+func TestTheWriterNeverWaitsForASocket(t *testing.T) {
+	for _, size := range []int{200, frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 2 * frame.NoWait} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			withSmallSockets(t, func(t *testing.T, r *rig, a *member) {
+				overhead := a.syncsAtOnce(1000) - 1000
+				time.Sleep(2 * commitDelay) // a commit frame stays without an answer
+				r.net.Freeze("c")
+				defer r.net.Unfreeze("c")
+				require.InDelta(t, size, a.syncsAtOnce(size-overhead), float64(max(0, min(1, 1000-size))))
+				for range 20 {
+					a.syncsAtOnce(size - overhead)
+				}
+			})
+		})
+	}
+}
+
+// Confirms fill a socket too, although no record is without an acknowledgement.
+func TestNoReadOrWriteWaitsForASocketFullOfConfirms(t *testing.T) {
+	withSmallSockets(t, func(t *testing.T, r *rig, a *member) {
+		r.net.Freeze("c")
+		defer r.net.Unfreeze("c")
+		r.desk.waitInSync("a", "b")
+		require.NotNil(t, a.streamTo(r.member("c")))
+		began := time.Now()
+		for range 200 {
+			_, err := a.read("k")
+			require.NoError(t, err)
+		}
+		a.syncsAtOnce(10)
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// streamTo returns the primary's end of the stream to a standby, or nil.
+func (m *member) streamTo(standby *member) *peerConn {
+	core := m.replica.core.lock()
+	defer core.unlock()
+	for _, c := range m.replica.streams.conns {
+		if c.uuid == standby.dir.UUID() {
+			return c
+		}
+	}
+	return nil
+}
+
+func TestWhatMayBePushed(t *testing.T) {
+	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+		core := a.replica.core.lock()
+		defer core.unlock()
+		last := core.Last().Seq
+		for name, test := range map[string]struct {
+			bytes int
+			conn  *peerConn
+			may   bool
+		}{
+			"below the limit":          {frame.NoWait - 1, &peerConn{}, true},
+			"at the limit":             {frame.NoWait, &peerConn{}, true},
+			"above the limit":          {frame.NoWait + 1, &peerConn{}, false},
+			"after a commit frame":     {1, &peerConn{loneCommits: 1}, true},
+			"after two commit frames":  {1, &peerConn{loneCommits: 2}, false},
+			"a confirm is unanswered":  {1, &peerConn{confirm: 1}, false},
+			"records are unanswered":   {1, &peerConn{sent: []sentRun{{}}}, false},
+			"records came by a chain":  {1, &peerConn{wasChained: true}, false},
+			"the sender writes":        {1, &peerConn{sending: true}, false},
+			"another goroutine writes": {1, &peerConn{pushing: true}, false},
+			"the stream is to end":     {1, &peerConn{refusal: []byte{1}}, false},
+		} {
+			var s streams
+			s.add(core, chunk{last, last, make([]byte, test.bytes)})
+			test.conn.next = last
+			require.Equal(t, test.may, s.mayPush(core, test.conn), name)
+		}
+	})
+}
+
+// The standby expects the welcome first, and that is written without the lock.
+func TestNothingIsPushedBeforeTheWelcome(t *testing.T) {
+	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		hello := helloOf(b)
+		r.net.Freeze("b")
+		defer r.net.Unfreeze("b")
+		conn := r.dialStream(a)
+		c, _ := a.replica.streams.shakeHands(t.Context(), conn, r.desk.record().Epoch, hello)
+		require.NotNil(t, c)
+		defer a.replica.streams.forget(c)
+		core := a.replica.core.lock()
+		defer core.unlock()
+		c.next = core.Last().Seq + 1
+		require.False(t, a.replica.streams.mayPush(core, c))
+	})
+}
+
+// readsAtOnce checks that reads of each level at a standby see a write before any time passes.
+func readsAtOnce(t *testing.T, primary, standby *member) {
+	t.Helper()
+	for _, level := range []kv.Level{kv.Linearizable, kv.Session, kv.Stale} {
+		value := fmt.Sprint(standby.name, level)
+		written := primary.write("k", value)
+		began := time.Now()
+		e, err := standby.entry(t.Context(), "k", level, written.Revision)
+		require.NoError(t, err)
+		require.Equal(t, value, e.Value)
+		require.Zero(t, time.Since(began), "level %v at %s", level, standby.name)
+	}
+}
+
+func TestNoReadWaitsForTheDelayedCommit(t *testing.T) {
+	t.Run("star", func(t *testing.T) {
+		inPair(t, func(t *testing.T, _ *rig, a, b *member) {
+			time.Sleep(startWait)
+			readsAtOnce(t, a, b)
+		})
+	})
+	t.Run("chain", func(t *testing.T) {
+		inChain(t, 3, func(t *testing.T, _ *rig, a *member, row []*member) {
+			for _, m := range row {
+				readsAtOnce(t, a, m)
+			}
+		})
+	})
+	t.Run("outside the view", func(t *testing.T) {
+		inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			r.net.Freeze("b")
+			r.desk.waitInSync("a")
+			r.net.Unfreeze("b")
+			time.Sleep(500 * time.Millisecond)
+			readsAtOnce(t, a, b)
+			require.Equal(t, []string{"a"}, r.desk.inSync())
+		})
+	})
+	t.Run("after a failover", func(t *testing.T) {
+		inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
+			a.write("k", "v")
+			a.crash()
+			release := stall(t, c, "journal sync")
+			r.desk.promote("b", "a")
+			r.eventually("c follows b", func() bool { return c.replica.Status().Upstream == b.dir.UUID() })
+			time.Sleep(50 * time.Millisecond)
+			read := c.reads("k")
+			release()
+			began := time.Now()
+			require.Equal(t, answered{value: "v"}, <-read)
+			require.Zero(t, time.Since(began))
+		})
+	})
+}
+
+func TestAStandbyLearnsEachCommitWithinTheDelay(t *testing.T) {
+	for _, pause := range []time.Duration{commitDelay / 5, commitDelay - 1, commitDelay, commitDelay + 1} {
+		inPair(t, func(t *testing.T, _ *rig, a, b *member) {
+			var committed []protocol.Seq
+			var at []time.Time
+			for i := range 20 {
+				a.write("k", fmt.Sprint(i))
+				committed, at = append(committed, a.state().Position().Seq), append(at, time.Now())
+				require.NotEqual(t, fmt.Sprint(i), b.has("k"), "the commit seq waits for the next records")
+				time.Sleep(pause)
+				synctest.Wait()
+				for k, seq := range committed {
+					if time.Since(at[k]) >= commitDelay {
+						require.GreaterOrEqual(t, b.state().Position().Seq, seq)
+					}
+				}
+			}
+		})
+	}
+}
+
+// Acknowledgements arrive one after the other, and no records follow that could take the commit seq along.
+func TestLaterCommitsDoNotPostponeAnEarlierOne(t *testing.T) {
+	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		const link = 20 * time.Millisecond
+		r.net.SetLink("b", "a", memnet.Link{Delay: link})
+		began := time.Now()
+		for i := range 15 {
+			go a.send(context.Background(), put(fmt.Sprint(i), "v"))
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Until(began.Add(link + commitDelay)))
+		synctest.Wait()
+		require.Equal(t, "v", b.has("0"))
+	})
+}
+
+func TestTheDelayOfACommitEndsWithTheReplica(t *testing.T) {
+	inPair(t, func(t *testing.T, _ *rig, a, b *member) {
+		a.write("k", "v")
+		c, core := a.streamTo(b), a.replica.core
+		a.stop()
+		synctest.Wait()
+		core.lock()
+		defer core.state.unlock()
+		time.Sleep(2 * commitDelay) // anything that still took the lock would stop the clock here
+		require.Less(t, c.committed, core.state.Commit(), "nothing was sent after the end")
+	})
+}
