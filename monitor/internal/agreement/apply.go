@@ -14,9 +14,11 @@ import (
 // Apply applies c and returns the state right after it. It sets a zero c.At to the current
 // time, and waits at most [ApplyTimeout].
 //
-// If the registry refused the command, the error says why in a [problem.Error], and the returned state
-// is the one that the decision was based on. Otherwise the error wraps [ErrNotLeader], [ErrClosed] or
-// [ErrOutcomeUnknown]. After a timeout the outcome is unknown too.
+// The returned state may also have later commands, which were committed together with this one.
+//
+// If the registry refused the command, the error says why in a [problem.Error]. Otherwise the error
+// wraps [ErrNotLeader], [ErrClosed] or [ErrOutcomeUnknown].
+// After a timeout the outcome is unknown too.
 func (r *Registry) Apply(ctx context.Context, c registry.Command) (registry.Registry, error) {
 	if c.At.IsZero() {
 		c.At = time.Now()

@@ -140,7 +140,6 @@ func (c DropMap) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	case c.Map == protocol.DefaultMap:
 		return g, problem.Errorf(problem.Forbidden, "the map %s cannot be dropped: delete its keys instead", c.Name)
 	}
-	g.Maps = maps.Clone(g.Maps)
 	delete(g.Maps, c.Map)
 	g.Committed = maps.Clone(g.Committed)
 	delete(g.Committed, c.Map)

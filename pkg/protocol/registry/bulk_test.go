@@ -1,0 +1,45 @@
+package registry_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// Each monitor cuts the log into batches of its own. All must get the same registry.
+func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
+	for seed := range uint64(6) {
+		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
+		found := &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}
+		reg, _ := registry.Registry{}.Apply(registry.Command{At: wall, Found: found})
+		for range 20 {
+			reg.History = slices.Grow(reg.History, 100) // an append without a copy would use this room
+			room := reg.History[len(reg.History):cap(reg.History)]
+			before, single := toJSON(t, reg), reg
+			var commands []registry.Command
+			var want []any
+			for range 1 + g.rng.IntN(20) {
+				c := g.next(single)
+				if g.rng.IntN(8) == 0 {
+					// It changes the default map, and is then refused.
+					c = registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{protocol.DefaultMap, 7}}}
+				}
+				next, refusal := single.Apply(c)
+				single, commands, want = next, append(commands, c), append(want, refusal)
+			}
+			batch, refusals := reg.ApplyAll(commands...)
+			for i, refusal := range refusals {
+				require.Equal(t, want[i], refusal)
+			}
+			require.Equal(t, single, batch)
+			require.Equal(t, before, toJSON(t, reg), "the older registry has changed")
+			require.Zero(t, room[0], "the older registry's history was written to")
+			reg = batch
+		}
+	}
+}
