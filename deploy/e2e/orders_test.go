@@ -26,7 +26,7 @@ func (s *story) orders(node string) string {
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
 	sender := &heartbeat.Sender{Dial: s.DialAs(self), Monitor: strings.TrimPrefix(s.Monitor(), "http://"), Timeout: soon}
 	defer sender.Close()
-	a, err := sender.Send(s.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: []byte(beat), Number: 1})
+	a, err := sender.Send(s.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &hb.NodeReport})
 	require.NoError(s.t, err)
 	require.Len(s.t, a.Maps, 1)
 	answer, err := json.Marshal(a)

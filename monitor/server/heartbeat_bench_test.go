@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -50,13 +51,15 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	}
 	held := protocol.NodeReport{State: protocol.StateStandby}
 	var m heartbeat.Message
-	stale := true
+	stale, round := true, 0
 	beat := func() (*wire.Assignment, error) {
 		var err error
 		if stale || changed {
-			m.Maps, err = json.Marshal(held)
-			require.NoError(b, err)
-			m.Number++
+			m.Maps = &protocol.NodeReport{State: held.State, Maps: slices.Clone(held.Maps)}
+			round++
+			for i := range m.Maps.Maps {
+				m.Maps.Maps[i].Keys += round
+			}
 			stale = false
 		}
 		hb.Sent = time.Now()

@@ -132,7 +132,7 @@ func TestHeartbeat(t *testing.T) {
 	c.closed = make(chan any, 2)
 	send := sender(t, route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft")}))
 	for range 2 {
-		a, err := send.Send(t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: []byte(beat), Number: 1})
+		a, err := send.Send(t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &protocol.NodeReport{State: protocol.StateStandby}})
 		require.NoError(t, err)
 		require.Equal(t, "c1", a.Cluster)
 	}

@@ -104,6 +104,7 @@ var permissions = []permission{
 	{"", "/internal/snapshot", nobody, nodes},
 	{"", "/internal/proposal", nobody, members}, // monitors forward them to the leader
 	{"", "/internal/assign", nobody, members},   // a primary informs nodes that no monitor reaches
+	{"", "/internal/ring", nobody, monitors},
 	{"", "/internal/seal", nobody, monitors},
 	{"", "/internal/raft", nobody, monitors},
 	{"", "/internal/monitor", nobody, monitors},

@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/wire"
 )
 
@@ -23,15 +24,17 @@ import (
 type monitor struct {
 	mu     sync.Mutex // guards the fields below
 	taken  []string
+	maps   *protocol.NodeReport // of the last heartbeat
 	answer func() (*wire.Assignment, error)
 	opened int
 	ended  chan struct{}
 }
 
-func (m *monitor) take(beat, maps []byte) (*wire.Assignment, error) {
+func (m *monitor) take(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.taken = append(m.taken, string(beat)+string(maps))
+	m.taken = append(m.taken, string(beat)+string(maps.State))
+	m.maps = maps
 	return m.answer()
 }
 
@@ -50,7 +53,7 @@ func (m *monitor) connections() int {
 // serve returns a monitor and the end of a node that sends to it.
 func serve(t *testing.T) (*monitor, *Sender, *httptest.Server) {
 	t.Helper()
-	m := &monitor{ended: make(chan struct{}, 100)}
+	m := &monitor{ended: make(chan struct{}, 1000)}
 	taker := new(Receiver)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		m.mu.Lock()
@@ -82,23 +85,6 @@ func TestTheWordComesOnceAndThenByName(t *testing.T) {
 	require.Equal(t, "c-2", other.Cluster)
 	require.Equal(t, []string{"one", "two", "three"}, m.taken)
 	require.Equal(t, 1, m.connections())
-}
-
-func TestMapsAreSentOnceOnEachConnection(t *testing.T) {
-	m, s, server := serve(t)
-	m.answers(&wire.Assignment{}, nil)
-	send := func(beat, maps string, number uint64) {
-		_, err := s.Send(t.Context(), Message{Beat: []byte(beat), Maps: []byte(maps), Number: number})
-		require.NoError(t, err)
-	}
-	send("1", " maps", 1)
-	send("2", " maps", 1)
-	send("3", " others", 2)
-	send("4", " others", 2)
-	server.CloseClientConnections()
-	require.NoError(t, s.conn.Close())
-	send("5", " others", 2)
-	require.Equal(t, []string{"1 maps", "2", "3 others", "4", "5 others"}, m.taken)
 }
 
 func TestARefusalKeepsTheConnection(t *testing.T) {
@@ -195,6 +181,7 @@ func FuzzAnswer(f *testing.F) {
 	text, err := json.Marshal(&wire.Assignment{V: wire.Format, Cluster: "c-1"})
 	require.NoError(f, err)
 	f.Add(byte(frameAssignment), text)
+	f.Add(byte(frameAssignmentChanges), []byte(`{"maps":{"after":0,"set":[{"map":7}]},"rest":{"v":1}}`))
 	f.Add(byte(frameSame), []byte(nil))
 	f.Add(byte(frameRefused), []byte(`{"code":"duplicate_node","detail":"no"}`))
 	f.Add(byte(99), []byte("{}"))

@@ -91,7 +91,7 @@ func (c *cluster) assignment(node string) string {
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
 	sender := &heartbeat.Sender{Dial: c.dialAs(self), Monitor: monitorAddress, Timeout: time.Second}
 	defer sender.Close()
-	a, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: beat, Maps: beat, Number: 1})
+	a, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: beat, Maps: &hb.NodeReport})
 	require.NoError(c.t, err)
 	require.Len(c.t, a.Maps, 1)
 	text, err := json.Marshal(a)

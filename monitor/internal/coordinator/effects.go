@@ -18,7 +18,7 @@ func (c *Coordinator) carryOut(ctx context.Context) {
 	for _, e := range c.monitor.Effects() {
 		switch e.Kind {
 		case monitor.EffectProbe:
-			brief := c.pushes[e.Node] != nil && c.assignment.Load().Pause() > 0
+			brief := c.pushes[e.Node] != nil && c.assignment.Load().HasManyMaps()
 			c.work.Go(func() { c.probe(ctx, e, brief) })
 		case monitor.EffectPropose:
 			if m := e.Command.SetMembers; m != nil && m.Kind == registry.KindReplaced {

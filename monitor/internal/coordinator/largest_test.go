@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/heartbeat"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -28,14 +29,16 @@ func TestTheLargestMessagesAreRead(t *testing.T) {
 	t.Run("heartbeat and its answer", func(t *testing.T) {
 		receiver := new(heartbeat.Receiver)
 		monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			receiver.Serve(w, r, func([]byte, []byte) (*wire.Assignment, error) { return assignment, nil })
+			receiver.Serve(w, r, func([]byte, *protocol.NodeReport) (*wire.Assignment, error) { return assignment, nil })
 		}))
 		defer monitor.Close()
 		node := &heartbeat.Sender{Dial: new(net.Dialer).DialContext, Monitor: strings.TrimPrefix(monitor.URL, "http://"), Timeout: time.Minute}
 		defer node.Close()
-		got, err := node.Send(t.Context(), heartbeat.Message{Beat: text, Maps: text, Number: 1})
-		require.NoError(t, err)
-		require.Equal(t, assignment, got)
+		for range 2 { // the second heartbeat has its maps as changes
+			got, err := node.Send(t.Context(), heartbeat.Message{Beat: text, Maps: &beat.NodeReport})
+			require.NoError(t, err)
+			require.Equal(t, assignment, got)
+		}
 	})
 
 	t.Run("events", func(t *testing.T) {

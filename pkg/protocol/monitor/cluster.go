@@ -66,6 +66,13 @@ func (c *cluster) Nodes() []NodeState {
 	return out
 }
 
+// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within the expiry,
+// on a connection that is still open. Answers to probes do not count.
+func (c *cluster) GetsHeartbeats(name string, now time.Time) bool {
+	w := c.nodes[name]
+	return w != nil && w.closedAt == 0 && now.Sub(w.lastHeartbeat) <= w.expiry()
+}
+
 // heardNodes returns, by name, the registered nodes that have been heard and are not
 // down, stopping, in maintenance, removed or followers.
 func (c *cluster) heardNodes() []*watchedNode {

@@ -89,7 +89,7 @@ func (h *Herd) register(ctx context.Context) {
 			if named[hb.UUID] {
 				continue
 			}
-			message, err := messageOf(hb, i)
+			message, err := messageOf(hb)
 			if err != nil {
 				return // it is a value of this package
 			}
@@ -105,10 +105,10 @@ func (h *Herd) register(ctx context.Context) {
 	}
 }
 
-// messageOf encodes the heartbeat of node i. Its maps never change.
-func messageOf(hb wire.Heartbeat, i int) (heartbeat.Message, error) {
+// messageOf encodes the heartbeat of a node. Its maps never change.
+func messageOf(hb wire.Heartbeat) (heartbeat.Message, error) {
 	text, err := json.Marshal(hb)
-	return heartbeat.Message{Beat: text, Maps: text, Number: uint64(i) + 1}, err
+	return heartbeat.Message{Beat: text, Maps: &hb.NodeReport}, err
 }
 
 // learn notes which of the nodes a word names.
@@ -126,7 +126,7 @@ func (h *Herd) beat(ctx context.Context, i int) {
 	ticker := time.NewTicker(h.opts.Every)
 	defer ticker.Stop()
 	for {
-		message, err := messageOf(h.says(i), i)
+		message, err := messageOf(h.says(i))
 		if err == nil {
 			began := time.Now()
 			_, err = s.Send(ctx, message)

@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/pkg/heartbeat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/wire"
 )
 
@@ -27,7 +28,7 @@ type monitor struct {
 	fails bool
 }
 
-func (m *monitor) take(message, _ []byte) (*wire.Assignment, error) {
+func (m *monitor) take(message []byte, _ *protocol.NodeReport) (*wire.Assignment, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var hb wire.Heartbeat
