@@ -8,7 +8,7 @@ import "understudy.example/pkg/problem"
 type Level uint32
 
 // KnownLevel is the highest level of this source. Level 0 has all features of version 0.1.0, and
-// level 1 adds followers.
+// level 1 adds followers, and heartbeats that carry only changes.
 const KnownLevel Level = 1
 
 // MaxRelease bounds the version of a program, in bytes.

@@ -106,7 +106,7 @@ var (
 // TestMutants requires that the simulation finds every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
-	mutanttest.Run(t, slices.Concat(mutants(), copyMutants()), trial, func(t *testing.T, r mutant.Result) {
+	mutanttest.Run(t, slices.Concat(mutants(), copyMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := caughtBy.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant ended otherwise than by a finding:\n%s", r.Tail())
 		if steps := worldsText.FindString(r.Output); steps != "" {

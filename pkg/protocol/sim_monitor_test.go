@@ -283,15 +283,18 @@ func (p *process) heartbeat() {
 }
 
 func (p *process) heartbeatTo(m *monitorProcess) {
-	w, r := p.w, p.report()
+	w, r, conn := p.w, p.report(), p.connTo(m)
+	reports := conn.reports.carry(w, conn, r.Maps)
 	w.send(p.n.address, m.name, func() {
 		m.event(func() {
+			r.Maps = reports()
 			if no := m.core.Heard(r, w.now); no != nil {
 				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Boot, no.Detail)
 				return
 			}
 			known := m.known
-			w.send(m.name, p.n.address, func() { p.event(func() { p.learn(known, known.Maps[0]) }) })
+			records := conn.records.carry(w, conn, []protocol.MapRecord{known.Maps[0]})
+			w.send(m.name, p.n.address, func() { p.event(func() { p.learn(known, records()[0]) }) })
 		})
 	})
 }

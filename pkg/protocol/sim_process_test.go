@@ -37,6 +37,7 @@ type process struct {
 	// unanswered counts its questions on new connections, since the last answer.
 	unanswered map[string]int
 	sealing    sealing
+	beatConns  [3]*beatConn // by the monitor's number
 }
 
 // leading is the state of a primary.

@@ -1,0 +1,45 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// mirrorMutants lists the rules for changes that the simulation must find.
+func mirrorMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("changes apply only to the list that they were made from", "changes.go", "c.After != m.count", "false"),
+		mutant.One("changes are made from the last list", "changes.go", "\tm.list = now\n", "\tif m.count == 0 {\n\t\tm.list = now\n\t}\n"),
+		mutant.One("a report changes without a new version", "changes.go", "g.Position == o.Position && ", ""),
+	}
+}
+
+// changesMutants lists the rules for changes that need several maps.
+func changesMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("changes name the last maps that are gone", "changes.go", "c.Gone = append(c.Gone, P(&before[i]).id())", "_ = i"),
+		mutant.One("changes keep the maps in order", "changes.go", " || !isInOrder[T, P](list)", ""),
+		mutant.One("changes do not go by the version", "changes.go", "r.Primary == o.Primary && ", ""),
+	}
+}
+
+// batchMutants lists the rules for batches of the registry's commands.
+func batchMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("a refused command leaves nothing in a batch", "registry/registry.go", "!copied || !c.refusesBeforeWriting()", "!copied"),
+		mutant.One("a batch has no copy after a refusal", "registry/registry.go", "if refusals[i] == nil {", "if copied = true; refusals[i] == nil {"),
+		mutant.One("a batch copies the history", "registry/registry.go", "slices.Clip(g.History)", "g.History"),
+	}
+}
+
+// TestChangesMutants requires that the tests of changes find every mutant.
+func TestChangesMutants(t *testing.T) {
+	mutanttest.Run(t, changesMutants(), mutant.Trial{Package: ".", Tests: "^TestChanges(Lead|That|Cover)"}, nil)
+}
+
+// TestBatchMutants requires that the test of batches finds every mutant.
+func TestBatchMutants(t *testing.T) {
+	mutanttest.Run(t, batchMutants(), mutant.Trial{Package: "./registry", Tests: "^TestABatch"}, nil)
+}

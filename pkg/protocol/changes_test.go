@@ -1,0 +1,105 @@
+package protocol_test
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+// listOf returns the list whose digits in base 3 are the versions of four maps. 0 leaves a map out.
+func listOf(digits int) []protocol.MapRecord {
+	list := []protocol.MapRecord{}
+	for id := range protocol.MapID(4) {
+		if v := protocol.Version(digits % 3); v > 0 {
+			list = append(list, protocol.MapRecord{Map: id, Version: v})
+		}
+		digits /= 3
+	}
+	return list
+}
+
+func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
+	for i := range 81 * 81 {
+		before, now := listOf(i/81), listOf(i%81)
+		var sender, receiver protocol.RecordMirror
+		first, _ := receiver.Merge(sender.Diff(before))
+		changes := sender.Diff(now)
+		second, ok := receiver.Merge(changes)
+		require.True(t, ok)
+		require.Equal(t, now, second)
+		require.Equal(t, before, first, "an earlier list has changed")
+		for _, r := range changes.Set {
+			require.NotContains(t, before, r)
+		}
+	}
+}
+
+func TestChangesThatDoNotFitAreRefused(t *testing.T) {
+	type changes = protocol.Changes[protocol.MapRecord]
+	many := make([]protocol.MapRecord, 4*protocol.MaxMaps+1)
+	for i := range many {
+		many[i].Map = protocol.MapID(i)
+	}
+	for name, c := range map[string]changes{
+		"repeated":       {After: 0},
+		"after a loss":   {After: 2},
+		"an unknown map": {After: 1, Gone: []protocol.MapID{9}},
+		"out of order":   {After: 1, Set: []protocol.MapRecord{{Map: 9}, {Map: 8}}},
+		"a map twice":    {After: 1, Set: []protocol.MapRecord{{Map: 0}, {Map: 0}}},
+		"too many":       {After: 1, Set: many},
+	} {
+		var receiver protocol.RecordMirror
+		_, ok := receiver.Merge(changes{Set: listOf(1)})
+		require.True(t, ok)
+		_, ok = receiver.Merge(c)
+		require.False(t, ok, name)
+	}
+}
+
+// A new field that the comparison leaves out would never reach the other side.
+func TestChangesCoverEveryField(t *testing.T) {
+	requireEveryField[protocol.MapRecord](t)
+	requireEveryField[protocol.MapReport](t)
+}
+
+func requireEveryField[T any, P protocol.Listed[T]](t *testing.T) {
+	t.Helper()
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[T]()) {
+		before := make([]T, 1)
+		now := slices.Clone(before)
+		setOther(t, reflect.ValueOf(&now[0]).Elem().FieldByIndex(field.Index))
+		var sender protocol.Mirror[T, P]
+		sender.Diff(before)
+		require.Equal(t, now, sender.Diff(now).Set, field.Name)
+	}
+}
+
+// setOther gives a zero value another one.
+func setOther(t *testing.T, v reflect.Value) {
+	t.Helper()
+	switch {
+	case v.CanInt():
+		v.SetInt(1)
+	case v.CanUint():
+		v.SetUint(1)
+	case v.Kind() == reflect.Bool:
+		v.SetBool(true)
+	case v.Kind() == reflect.String:
+		v.SetString("x")
+	case v.Kind() == reflect.Slice:
+		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
+	case v.Kind() == reflect.Map:
+		v.Set(reflect.MakeMap(v.Type()))
+		v.SetMapIndex(reflect.Zero(v.Type().Key()), reflect.Zero(v.Type().Elem()))
+	case v.Type() == reflect.TypeFor[time.Time]():
+		v.Set(reflect.ValueOf(time.Unix(1, 0)))
+	default:
+		require.Equal(t, reflect.Struct, v.Kind())
+		setOther(t, v.Field(0))
+	}
+}
