@@ -2,6 +2,7 @@ package server
 
 import (
 	"encoding/json"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -44,4 +45,13 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 		require.ErrorContains(t, e, c.words)
 	}
 	require.EqualValues(t, 7, n.known.Load().Event)
+}
+
+func TestARingAsksForAHeartbeat(t *testing.T) {
+	n := newTestNode(t)
+	bell := n.monitors.begin("m1:8080")
+	w := httptest.NewRecorder()
+	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathRing, nil))
+	require.Equal(t, http.StatusNoContent, w.Code)
+	require.Len(t, bell, 1)
 }

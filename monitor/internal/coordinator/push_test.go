@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,3 +84,66 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 		require.Equal(t, []protocol.Version{1, 2, 50}, versions)
 	})
 }
+
+// A node that sends heartbeats gets many maps with their answers, as changes. Any other node needs the push.
+func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
+	const ring, assign = wire.PathRing, wire.PathAssign
+	for name, tc := range map[string]struct {
+		maps   protocol.MapID
+		level  protocol.Level
+		beats  bool
+		status int // of the answer to a ring; 0: none
+		want   []string
+	}{
+		"few maps":      {9, 1, true, http.StatusNoContent, []string{assign}},
+		"level 0":       {10, 0, true, http.StatusNoContent, []string{assign}},
+		"heartbeats":    {10, 1, true, http.StatusNoContent, []string{ring}},
+		"no heartbeats": {10, 1, false, http.StatusNoContent, []string{ring, assign}},
+		"refused":       {10, 1, true, http.StatusNotFound, []string{ring, assign}},
+		"dead":          {10, 1, false, 0, []string{ring}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
+				reg := &lagging{state: at(1), leads: true}
+				reg.state.Level, reg.state.Nodes = tc.level, map[string]registry.NodeEntry{"app1": node}
+				for id := range tc.maps {
+					reg.state.Maps[id] = protocol.MapRecord{Map: id}
+				}
+				measures, err := NewMetrics(prometheus.NewRegistry())
+				require.NoError(t, err)
+				c := New(Options{
+					Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+					Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+				})
+				var paths []string
+				c.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+					paths = append(paths, r.URL.Path)
+					if r.URL.Path != ring || tc.status == 0 {
+						return nil, net.ErrClosed
+					}
+					w := httptest.NewRecorder()
+					w.WriteHeader(tc.status)
+					return w.Result(), nil
+				})
+				c.begin(t.Context())
+				defer c.timer.Stop()
+				c.work.Wait()
+				paths = nil
+				c.mu.Lock()
+				if tc.beats {
+					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
+					require.Nil(t, c.monitor.Heard(report, time.Now()))
+				}
+				c.pushTo(node.Name)
+				c.mu.Unlock()
+				c.work.Wait()
+				require.Equal(t, tc.want, paths)
+			})
+		})
+	}
+}
+
+type roundTrip func(*http.Request) (*http.Response, error)
+
+func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
