@@ -78,13 +78,13 @@ func (p *published) update(reg registry.Registry, nodes []monitor.NodeState, mon
 	last := p.latest.Load()
 	next := &latest{
 		cluster: reg.Cluster, history: reg.History, views: make(map[protocol.MapID]*view, len(reg.Maps)), monitors: monitors,
-		changed: make(chan struct{}), news: last.news,
+		primaries: slices.Grow([]wire.PrimaryEvent(nil), len(reg.Maps)), changed: make(chan struct{}), news: last.news,
 	}
 	for _, n := range nodes {
 		next.nodes = append(next.nodes, wire.NodeInfo{Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address})
 	}
 	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
-	for id := range reg.Maps {
+	for _, id := range last.orderOf(reg) {
 		v, had := next.viewOf(reg.Maps[id], nodes), last.views[id]
 		if had != nil && !moved && v.equal(had) {
 			v = had
@@ -109,6 +109,24 @@ func (p *published) update(reg registry.Registry, nodes []monitor.NodeState, mon
 	for _, changed := range old {
 		close(changed)
 	}
+}
+
+// orderOf returns the registry's maps in the order of l, and then the new ones. To sort 1,000 maps is
+// fast only if they are almost in order.
+func (l *latest) orderOf(reg registry.Registry) []protocol.MapID {
+	ids := make([]protocol.MapID, 0, len(reg.Maps))
+	for i := range l.primaries {
+		id := l.primaries[i].Map
+		if _, ok := reg.Maps[id]; ok {
+			ids = append(ids, id)
+		}
+	}
+	for id := range reg.Maps {
+		if l.views[id] == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // publishEnd ends all subscriptions.

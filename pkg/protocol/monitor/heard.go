@@ -88,7 +88,7 @@ func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
 		w.m.changedAt = now
 		w.m.log(LogInfo, w.name, "node is back", fmt.Sprintf("after %s", now.Sub(w.downAt).Round(time.Millisecond)))
 	}
-	news := w.saysNew(n)
+	news, changed := w.saysNew(n), w.changedMaps(n)
 	w.report, w.heard, w.suspicion, w.down, w.spareRequested, w.closedAt = n, now, nil, false, false, 0
 	w.missing = now
 	w.slowest.note(n.LongestBusy(), now)
@@ -113,6 +113,8 @@ func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
 	}
 	if news {
 		w.m.judge(now)
+	} else if len(changed) > 0 {
+		w.m.judgeMaps(changed, now) // the next tick judges all others
 	}
 }
 
@@ -126,7 +128,7 @@ func (w *watchedNode) follows(n protocol.NodeReport) bool {
 	return n.Follower && (w.entry.Follower && !w.entry.Removed || w.m.reg.MayFollow(w.name) == nil)
 }
 
-// saysNew reports whether a report may change a decision or the displayed state.
+// saysNew reports whether a report may change a decision for any map, or the displayed state.
 // Positions, and when other nodes were heard, are left out: they change all the time,
 // and are used only in decisions that another event causes.
 func (w *watchedNode) saysNew(n protocol.NodeReport) bool {
@@ -135,10 +137,33 @@ func (w *watchedNode) saysNew(n protocol.NodeReport) bool {
 	return w.heard.IsZero() || w.suspicion != nil || w.down || w.spareRequested ||
 		w.differs(n) || n.State != o.State || n.Stopping != o.Stopping || n.Disk.Full != o.Disk.Full ||
 		stalls(n) || stalls(o) || !slices.Equal(n.Closed, o.Closed) ||
-		w.m.reg.Stamps.Knows(n.Stamp) != w.m.reg.Stamps.Knows(o.Stamp) ||
-		!slices.EqualFunc(n.Maps, o.Maps, func(a, b protocol.MapReport) bool {
-			return a.Map == b.Map && a.Name == b.Name && a.Epoch == b.Epoch && a.Version == b.Version && a.Serving == b.Serving && a.IsCorrupt() == b.IsCorrupt()
-		})
+		w.m.reg.Stamps.Knows(n.Stamp) != w.m.reg.Stamps.Knows(o.Stamp)
+}
+
+// changedMaps is saysNew for each replica. It returns the maps in order, also those that the node no
+// longer has.
+func (w *watchedNode) changedMaps(n protocol.NodeReport) (ids []protocol.MapID) {
+	before := w.report.Maps
+	for i := range n.Maps {
+		a := &n.Maps[i]
+		for ; len(before) > 0 && before[0].Map < a.Map; before = before[1:] {
+			ids = append(ids, before[0].Map)
+		}
+		if len(before) == 0 || before[0].Map != a.Map {
+			ids = append(ids, a.Map)
+			continue
+		}
+		b := &before[0]
+		if a.Name != b.Name || a.Epoch != b.Epoch || a.Version != b.Version || a.Serving != b.Serving ||
+			a.IsCorrupt() != b.IsCorrupt() {
+			ids = append(ids, a.Map)
+		}
+		before = before[1:]
+	}
+	for i := range before {
+		ids = append(ids, before[i].Map)
+	}
+	return ids
 }
 
 // byMap returns reports in the order of their maps. The caller's list stays as it is.

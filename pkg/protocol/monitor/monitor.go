@@ -171,10 +171,16 @@ func (m *Monitor) Tick(now time.Time) {
 	m.tickDue = len(m.out) > before
 }
 
-// judge applies the rules to every map: to each the first one that fits. If the rule has
-// changed the monitor's own state, it applies the rules again.
-func (m *Monitor) judge(now time.Time) {
-	for _, id := range sortedKeys(m.reg.Maps) {
+// judge applies the rules to every map.
+func (m *Monitor) judge(now time.Time) { m.judgeMaps(sortedKeys(m.reg.Maps), now) }
+
+// judgeMaps applies the rules to those of these maps that the registry has: to each the first one that
+// fits. If the rule has changed the monitor's own state, it applies the rules again.
+func (m *Monitor) judgeMaps(ids []protocol.MapID, now time.Time) {
+	for _, id := range ids {
+		if _, ok := m.reg.Maps[id]; !ok {
+			continue
+		}
 		for again := true; again; {
 			s := &decision{facts: m.facts(id, now), m: m}
 			s.observe()
