@@ -22,6 +22,7 @@ const usage = `bench measures a cluster that it starts for the purpose:
   bench resync    fills an empty node under load, and tells what writers waited for it
   bench topology  compares a star of standbys with a chain
   bench idle      what a cluster costs that nobody asks anything
+  bench maps      creates many maps, kills a node, and tells when all its maps have taken a write
   bench heartbeats  what the heartbeats of many simulated nodes cost a monitor
 
 bench load -help and so on list the flags.
@@ -46,7 +47,7 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%w: name what to measure: load, failover, resync, topology, idle or heartbeats", errUsage)
+		return fmt.Errorf("%w: name what to measure: load, failover, resync, topology, idle, maps or heartbeats", errUsage)
 	}
 	switch args[0] {
 	case "load":
@@ -59,11 +60,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return runTopology(ctx, args[1:], stdout, stderr)
 	case "idle":
 		return runIdle(ctx, args[1:], stdout, stderr)
+	case "maps":
+		return runMaps(ctx, args[1:], stdout, stderr)
 	case "heartbeats":
 		return runHeartbeats(ctx, args[1:], stdout, stderr)
 	case "-h", "-help", "--help":
 		_, err := io.WriteString(stdout, usage)
 		return err
 	}
-	return fmt.Errorf("%w: %q is not known: load, failover, resync, topology, idle or heartbeats", errUsage, args[0])
+	return fmt.Errorf("%w: %q is not known: load, failover, resync, topology, idle, maps or heartbeats", errUsage, args[0])
 }
