@@ -75,10 +75,10 @@ func New(o Options) *Endpoint {
 		none := noReplica{kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)}}
 		e.opts.Own = func(protocol.MapID) reroute.Own { return none }
 	}
-	questions := new(rpc.Questions)
+	pool := new(rpc.Pool)
 	e.Maps = reroute.NewMaps(func(id protocol.MapID) (*reroute.Client, error) {
 		reach := reroute.Options{
-			Map: id, Dial: o.Network.Dial, OwnAddress: o.Address(), Budget: e.Memory, Questions: questions,
+			Map: id, Dial: o.Network.Dial, OwnAddress: o.Address(), Budget: e.Memory, Pool: pool,
 			Log: o.Log.With().Str("component", "failover").Logger(),
 		}
 		if o.Own != nil {

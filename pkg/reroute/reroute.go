@@ -74,9 +74,9 @@ type Options struct {
 	Hold time.Duration
 	// Own is the replica of this process; nil: it has none.
 	Own        Own
-	OwnAddress string         // of this process; empty: it accepts no requests
-	Budget     *web.Budget    // bounds what long answers take; nil: nothing does
-	Questions  *rpc.Questions // of all clients of this process; nil: of this one alone
+	OwnAddress string      // of this process; empty: it accepts no requests
+	Budget     *web.Budget // bounds what long answers take; nil: nothing does
+	Pool       *rpc.Pool   // of all clients of this process; nil: this one has connections of its own
 	// Connect makes the connection to a process; nil is an [rpc.Client].
 	Connect func(address string, forward bool) Node
 	// Reopened is called after every time without a primary. It must not block.
@@ -138,12 +138,9 @@ func New(o Options) *Client {
 	c := &Client{options: o, ids: newSource(), doubts: wake.NewBell()}
 	c.Replicas = &Replicas{client: c, nodes: map[string]Node{}}
 	c.spread.client = c
-	if o.Questions == nil {
-		o.Questions = new(rpc.Questions)
-	}
 	if o.Connect == nil {
 		c.options.Connect = func(address string, forward bool) Node {
-			return rpc.NewClient(rpc.ClientOptions{Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Budget: o.Budget, Questions: o.Questions})
+			return rpc.NewClient(rpc.ClientOptions{Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Budget: o.Budget, Pool: o.Pool})
 		}
 	}
 	if o.Reopened == nil {

@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/frame"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/wake"
 	"understudy.example/pkg/web"
 )
 
@@ -23,19 +24,24 @@ type ClientOptions struct {
 	Conns       int            // at most; 0: 2
 	Budget      *web.Budget    // bounds the memory of answers; nil: nothing does
 	DialTimeout time.Duration  // for a connection and its upgrade; 0: 2 s
-	Questions   *Questions     // of all clients of this process; nil: of this one alone
+	Pool        *Pool          // has the connections that maps share; nil: this client uses only its own
 	// Authorization logs each new connection in, as [access.Authorization] returns it. It may be nil.
 	Authorization func() string
 }
 
-// Client carries calls to one process on a few connections, which it makes when they are
-// needed and makes anew when they broke. It never sends a call twice. Its methods may be
+// Client carries the calls of one map to one process. It never sends a call twice. Its methods may be
 // called at the same time.
 type Client struct {
+	*link        // its own connections
+	share *share // of the pool's connections; nil: there is no pool
+}
+
+// link is a few connections to one process. It makes them when they are needed, and again when they broke.
+type link struct {
 	options   ClientOptions
 	exchanges sync.Pool // of *exchange that nobody refers to
 
-	context context.Context // ends with Close
+	context context.Context // ends with close
 	cancel  context.CancelFunc
 	wait    sync.WaitGroup // connections and dials
 
@@ -57,33 +63,58 @@ type slot struct {
 type dialing struct {
 	done chan struct{}
 	err  error // to be read after done
-	asks bool  // it is a question: see [Questions]
 }
 
 // NewClient returns a client without connections.
 func NewClient(o ClientOptions) *Client {
+	c := &Client{link: newLink(o)}
+	if o.Pool != nil {
+		c.share = o.Pool.join(o)
+	}
+	return c
+}
+
+// Close ends every call of this client, and the connections that no other client uses. It waits
+// until nothing is left of those.
+func (c *Client) Close() {
+	c.close()
+	if c.share != nil {
+		c.share.leave()
+	}
+}
+
+// do carries a call to the other side and returns its answer. ctx bounds it until it
+// returns, and the handler as well. The error wraps ErrNotSent or ErrLost, and the
+// context's own error where that is the reason.
+func (c *Client) do(ctx context.Context, q *call) (reply, error) {
+	if c.share != nil && c.context.Err() == nil {
+		res, err := c.share.carry(ctx, *q, c.context.Done())
+		if !errors.Is(err, errNoRoom) {
+			return res, err
+		}
+	}
+	return c.carry(ctx, q)
+}
+
+func newLink(o ClientOptions) *link {
 	if o.Conns <= 0 {
 		o.Conns = defaultConns
 	}
 	if o.DialTimeout <= 0 {
 		o.DialTimeout = defaultDial
 	}
-	if o.Questions == nil {
-		o.Questions = new(Questions)
-	}
-	c := &Client{options: o, slots: make([]slot, o.Conns)}
-	c.context, c.cancel = context.WithCancel(context.Background())
-	return c
+	l := &link{options: o, slots: make([]slot, o.Conns)}
+	l.context, l.cancel = context.WithCancel(context.Background())
+	return l
 }
 
-// Close ends the connections and every request in flight, and waits until
-// nothing of them is left.
-func (c *Client) Close() {
-	c.mu.Lock()
-	c.closed = true
-	c.mu.Unlock()
-	c.cancel()
-	c.wait.Wait()
+// close ends the connections and every call on them, and waits until nothing of them is left.
+func (l *link) close() {
+	l.mu.Lock()
+	l.closed = true
+	l.mu.Unlock()
+	l.cancel()
+	l.wait.Wait()
 }
 
 // call is what is requested of the other side.
@@ -93,6 +124,8 @@ type call struct {
 	patient bool // the answer may take long
 	size    int  // about the bytes of the message
 	append  func(b []byte) []byte
+	// left is closed when the call's client leaves the pool. It is nil on a client's own connections.
+	left <-chan struct{}
 }
 
 // reply is an answer.
@@ -102,38 +135,36 @@ type reply struct {
 }
 
 // giveBack releases an answer and its memory.
-func (c *Client) giveBack(r *reply) {
+func (l *link) giveBack(r *reply) {
 	r.memory.GiveBack()
 	*r = reply{}
 }
 
-// do carries a call to the other side and returns its answer. ctx bounds it until it
-// returns, and the handler as well. The error wraps ErrNotSent or ErrLost, and the
-// context's own error where that is the reason.
-func (c *Client) do(ctx context.Context, q *call) (reply, error) {
+// carry is [Client.do] on these connections.
+func (l *link) carry(ctx context.Context, q *call) (reply, error) {
 	// A connection may end before a call has been put on it.
-	for range len(c.slots) + 1 {
-		conn, err := c.pick(ctx, q.size)
+	for range len(l.slots) + 1 {
+		conn, err := l.pick(ctx, q)
 		if err != nil {
-			return reply{}, c.notSent(err)
+			return reply{}, l.notSent(err)
 		}
 		res, err := conn.do(ctx, q)
 		if !errors.Is(err, errMoved) {
 			return res, err
 		}
 	}
-	return reply{}, c.notSent(errMoved)
+	return reply{}, l.notSent(errMoved)
 }
 
-func (c *Client) notSent(err error) error {
-	return fmt.Errorf("%w to %s: %w", ErrNotSent, c.options.Address, err)
+func (l *link) notSent(err error) error {
+	return fmt.Errorf("%w to %s: %w", ErrNotSent, l.options.Address, err)
 }
 
 // pick returns the connection with the fewest requests in flight, and sees to
 // it that all are made once one does not suffice.
-func (c *Client) pick(ctx context.Context, size int) (*clientConn, error) {
+func (l *link) pick(ctx context.Context, q *call) (*clientConn, error) {
 	for {
-		conn, dialing, err := c.choose(ctx, size)
+		conn, dialing, err := l.choose(ctx, q.size)
 		if conn != nil || err != nil {
 			return conn, err
 		}
@@ -144,23 +175,25 @@ func (c *Client) pick(ctx context.Context, size int) (*clientConn, error) {
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()
+		case <-q.left:
+			return nil, ErrClosed
 		}
 	}
 }
 
 // choose returns a connection for a call with so many bytes, or a dial to wait for.
-func (c *Client) choose(ctx context.Context, size int) (*clientConn, *dialing, error) {
+func (l *link) choose(ctx context.Context, size int) (*clientConn, *dialing, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, nil, err
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
 		return nil, nil, ErrClosed
 	}
 	var best *clientConn
 	var empty, dials *slot
-	slots := c.slotsFor(size)
+	slots := l.slotsFor(size)
 	for i := range slots {
 		switch s := &slots[i]; {
 		case s.conn != nil && !s.conn.over():
@@ -176,9 +209,9 @@ func (c *Client) choose(ctx context.Context, size int) (*clientConn, *dialing, e
 	switch {
 	case best == nil && dials == nil:
 		dials = empty
-		c.dial(empty)
+		l.dial(empty)
 	case best != nil && empty != nil && best.inFlight.Load() > 0 && time.Since(empty.failed) > redialAfter && time.Since(best.made) > moreAfter:
-		c.dial(empty) // nobody waits for it
+		l.dial(empty) // nobody waits for it
 	}
 	if best != nil {
 		return best, nil, nil
@@ -187,49 +220,54 @@ func (c *Client) choose(ctx context.Context, size int) (*clientConn, *dialing, e
 }
 
 // dial makes a connection for the slot. mu is held.
-func (c *Client) dial(s *slot) {
+func (l *link) dial(s *slot) {
 	d := &dialing{done: make(chan struct{})}
 	s.dialing = d
-	c.wait.Go(func() {
-		conn, err := c.connect()
-		for _, old := range c.place(s, conn, err) {
+	pause := time.Until(s.failed.Add(dialPause))
+	l.wait.Go(func() {
+		conn, err := l.connect(pause)
+		for _, old := range l.place(s, conn, err) {
 			old.leave()
 		}
 		d.err = err
 		close(d.done)
 		if err == nil {
 			conn.run()
-			c.vacate(conn)
+			l.vacate(conn)
 		}
 	})
 }
 
-func (c *Client) connect() (*clientConn, error) {
-	ctx, cancel := context.WithTimeout(c.context, c.options.DialTimeout)
+// connect makes a connection after a pause.
+func (l *link) connect(pause time.Duration) (*clientConn, error) {
+	if pause > 0 && wake.Sleep(l.context, pause) != nil {
+		return nil, ErrClosed
+	}
+	ctx, cancel := context.WithTimeout(l.context, l.options.DialTimeout)
 	defer cancel()
 	authorization := ""
-	if c.options.Authorization != nil {
-		authorization = c.options.Authorization()
+	if l.options.Authorization != nil {
+		authorization = l.options.Authorization()
 	}
-	conn, in, err := frame.DialAs(ctx, c.options.Dial, authorization, c.options.Address, Path, Protocol)
+	conn, in, err := frame.DialAs(ctx, l.options.Dial, authorization, l.options.Address, Path, Protocol)
 	if err != nil {
-		if c.context.Err() != nil {
+		if l.context.Err() != nil {
 			err = ErrClosed
 		}
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	made := &clientConn{client: c, made: time.Now(), conn: newConn(conn, in, c.context.Done()), exchanges: map[uint64]*exchange{}}
-	made.doubt = func() { c.doubt(made) }
+	made := &clientConn{client: l, made: time.Now(), conn: newConn(conn, in, l.context.Done()), exchanges: map[uint64]*exchange{}}
+	made.doubt = func() { l.doubt(made) }
 	return made, nil
 }
 
 // vacate takes a connection that takes no more requests out of its slot.
-func (c *Client) vacate(conn *clientConn) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for i := range c.slots {
-		if c.slots[i].conn == conn {
-			c.slots[i].conn = nil
+func (l *link) vacate(conn *clientConn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range l.slots {
+		if l.slots[i].conn == conn {
+			l.slots[i].conn = nil
 		}
 	}
 }

@@ -18,7 +18,7 @@ var errMoved = errors.New("the connection takes no more requests")
 // clientConn is the client's end of a connection.
 type clientConn struct {
 	conn
-	client *Client
+	client *link
 	made   time.Time
 	passed atomic.Bool // others are in use because it, or one beside it, was silent
 
@@ -107,6 +107,11 @@ func (c *clientConn) await(ctx context.Context, x *exchange) (err error) {
 			return c.broken(c.takeBack(x), ctx.Err())
 		}
 		err = <-x.done // the answer was quicker
+	case <-x.left:
+		if c.abandon(x) {
+			return c.broken(c.takeBack(x), ErrClosed)
+		}
+		err = <-x.done
 	}
 	if x.body != nil {
 		c.out.drop(x.body) // an answer need not wait for the whole call
@@ -152,6 +157,9 @@ func (c *clientConn) tryEnter(x *exchange) (room <-chan struct{}, err error) {
 		return nil, errMoved
 	}
 	if len(c.exchanges) >= MaxInFlight || c.held+x.held > MaxHeld {
+		if x.left != nil {
+			return nil, errNoRoom // the calls of other maps may never end
+		}
 		if c.room == nil {
 			c.room = make(chan struct{})
 		}

@@ -19,6 +19,8 @@ type exchange struct {
 	held    int    // bytes of the whole call
 	patient bool   // the answer may take long
 
+	left <-chan struct{} // as in the call
+
 	answer    strings.Builder
 	size      int        // of a long answer; 0: it is none
 	err       error      // why it ended without its answer
@@ -30,8 +32,8 @@ type exchange struct {
 }
 
 // blank returns an exchange to be filled in.
-func (c *Client) blank() *exchange {
-	x, ok := c.exchanges.Get().(*exchange)
+func (l *link) blank() *exchange {
+	x, ok := l.exchanges.Get().(*exchange)
 	if !ok {
 		return &exchange{done: make(chan error, 1)}
 	}
@@ -40,16 +42,16 @@ func (c *Client) blank() *exchange {
 }
 
 // reuse keeps an exchange that nobody refers to.
-func (c *Client) reuse(x *exchange) {
+func (l *link) reuse(x *exchange) {
 	x.answer, x.body = strings.Builder{}, nil
 	if cap(x.frame) <= 2*maxInline {
-		c.exchanges.Put(x)
+		l.exchanges.Put(x)
 	}
 }
 
 // write begins the message. Its number is not known yet.
 func (x *exchange) write(ctx context.Context, q *call) {
-	x.patient = q.patient
+	x.patient, x.left = q.patient, q.left
 	h := callHead{method: q.method, forward: q.forward, user: access.UserOf(ctx)}
 	if deadline, ok := ctx.Deadline(); ok {
 		h.within = min(max(time.Until(deadline), time.Microsecond), maxWithin)

@@ -1,5 +1,5 @@
 // Package rpc carries the operations of package kv from one process to another: many at
-// once on a few connections.
+// once on a few connections, which the maps of a process share: see [Pool].
 //
 // A connection begins as an HTTP Upgrade to [Protocol] and then carries frames (package
 // frame). Every call has a number. The server ends every number with exactly one final
@@ -55,8 +55,10 @@ const (
 	readerWait   = time.Minute     // for a long answer to be fetched
 	defaultDial  = 2 * time.Second // for a connection and its upgrade: four round trips, maybe to a follower
 	redialAfter  = time.Second     // before an additional connection is tried again
-	// moreAfter is the age of the first connection at which more are made. After a failover many
-	// maps connect at once, and one each is enough then.
+	// dialPause is the time from a failed dial to the next. All calls of that time wait for the same
+	// dial. Without it, each map would dial a dead process by itself, because a refusal is so quick.
+	dialPause = 10 * time.Millisecond
+	// moreAfter is the age of the first connection at which more are made. One is enough for a short use.
 	moreAfter    = time.Second
 	defaultConns = 2       // to one process
 	keepBuffer   = 1 << 20 // bytes of a buffer that is used again

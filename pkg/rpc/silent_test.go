@@ -50,9 +50,9 @@ func (c *narrowConn) Write(b []byte) (int, error) {
 func (s *scene) through(clients int) (*narrow, []*Client) {
 	n := &narrow{dial: s.net.Host("a").Dial}
 	all := make([]*Client, clients)
-	questions := new(Questions)
+	pool := new(Pool)
 	for i := range all {
-		all[i] = NewClient(ClientOptions{Dial: n.Dial, Address: address, Questions: questions})
+		all[i] = NewClient(ClientOptions{Dial: n.Dial, Address: address, Pool: pool})
 	}
 	return n, all
 }
@@ -126,8 +126,8 @@ func TestSlowAnswersMakeNoConnections(t *testing.T) {
 	})
 }
 
-// While a peer does not answer, all clients together ask once a second. Once it does, each may
-// ask.
+// While a peer does not answer, all clients together ask once a second. Once it does, the new
+// connection serves them all.
 func TestQuestionsAreBounded(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
 		const maps = 100
@@ -144,8 +144,11 @@ func TestQuestionsAreBounded(t *testing.T) {
 		time.Sleep(1200 * time.Millisecond)
 		require.EqualValues(t, 1, n.dials.Load()-before)
 		n.dead.Store(false)
-		require.Eventually(t, func() bool { return n.dials.Load()-before >= maps }, 3*tick, tick/10)
+		time.Sleep(3 * tick)
+		for _, c := range clients {
+			require.NoError(t, put(limited(t, time.Millisecond), c, "a", "3"))
+		}
 		time.Sleep(time.Minute)
-		require.LessOrEqual(t, n.dials.Load()-before, int32(defaultConns*maps+10))
+		require.LessOrEqual(t, n.dials.Load()-before, int32(defaultConns+1))
 	})
 }

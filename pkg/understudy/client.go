@@ -71,12 +71,12 @@ type Client struct {
 
 // connection is what the clients of a cluster's maps have in common.
 type connection struct {
-	options   Options
-	login     *secure.Login
-	questions rpc.Questions // of the clients of all maps
-	views     *views
-	waited    waited
-	http      *http.Client // to monitors
+	options Options
+	login   *secure.Login
+	pool    rpc.Pool // of the clients of all maps
+	views   *views
+	waited  waited
+	http    *http.Client // to monitors
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -155,7 +155,7 @@ func (c *connection) client(id protocol.MapID) *Client {
 }
 
 // Service returns the requests to a map as the data model has them, for tools such as the backup.
-// Each request must name that map. The service has connections of its own, until end is called.
+// Each request must name that map. The service follows the map's primary until end is called.
 func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	ctx, end := context.WithCancel(c.ctx)
 	return c.observed(id, c.reach(ctx, id)), end
@@ -174,7 +174,7 @@ func (c *connection) reach(ctx context.Context, id protocol.MapID) *reroute.Clie
 		View: func() (reroute.View, <-chan struct{}) { return c.views.of(id) },
 		Map:  id, Hold: c.options.Hold, Stopped: ErrClosed, Log: c.options.Log,
 		Connect: func(address string, forward bool) reroute.Node {
-			return rpc.NewClient(rpc.ClientOptions{Dial: c.login.Dial, Authorization: c.login.Authorization, Address: address, Map: id, Forward: forward, Questions: &c.questions})
+			return rpc.NewClient(rpc.ClientOptions{Dial: c.login.Dial, Authorization: c.login.Authorization, Address: address, Map: id, Forward: forward, Pool: &c.pool})
 		},
 	})
 	c.running.Go(func() { _ = m.Run(ctx) }) // it ends with the context, without an error

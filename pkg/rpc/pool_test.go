@@ -1,0 +1,143 @@
+package rpc
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// pooled returns the clients of so many maps, and counts their dials.
+func (s *scene) pooled(maps int, address string) (clients []*Client, dials *atomic.Int32) {
+	pool, dials := new(Pool), new(atomic.Int32)
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		dials.Add(1)
+		return s.net.Host("a").Dial(ctx, network, address)
+	}
+	for id := range protocol.MapID(maps) {
+		c := NewClient(ClientOptions{Dial: dial, Address: address, Map: id, Conns: 1, Pool: pool})
+		s.t.Cleanup(c.Close)
+		clients = append(clients, c)
+	}
+	return clients, dials
+}
+
+// stick has writes of the key "stuck" wait for the end of their context. It counts those that wait.
+func (s *service) stick() *atomic.Int32 {
+	stuck := new(atomic.Int32)
+	s.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+		if t.Then[0].Key == "stuck" {
+			stuck.Add(1)
+			defer stuck.Add(-1)
+			<-ctx.Done()
+		}
+		return &kv.TxnResult{}, ctx.Err()
+	}
+	return stuck
+}
+
+func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		clients, dials := s.pooled(20, address)
+		for i, c := range clients {
+			s.server.services.Serves = func(_ context.Context, id protocol.MapID, _ bool) error {
+				require.EqualValues(t, i, id)
+				return nil
+			}
+			require.NoError(t, c.Serves(t.Context()))
+			c.Close()
+			c.Close() // it leaves only once
+		}
+		require.EqualValues(t, 1, dials.Load())
+		synctest.Wait()
+		require.Empty(t, s.server.conns)
+		require.Empty(t, clients[0].options.Pool.links)
+	})
+}
+
+func TestDeadProcessIsDialledOnceForAllMaps(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		clients, dials := s.pooled(100, "b:81")
+		require.ErrorIs(t, clients[0].Serves(t.Context()), ErrNotSent)
+		var wait sync.WaitGroup
+		for _, c := range clients {
+			wait.Go(func() { require.ErrorIs(t, c.Serves(t.Context()), ErrNotSent) })
+			time.Sleep(dialPause / 200)
+		}
+		wait.Wait()
+		require.EqualValues(t, 2, dials.Load())
+	})
+}
+
+func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		stuck := s.service.stick()
+		clients, dials := s.pooled(4, address)
+		begin := func(c *Client, value string) chan error {
+			ended := make(chan error, 1)
+			go func() { ended <- put(t.Context(), c, "stuck", value) }()
+			synctest.Wait()
+			return ended
+		}
+		closed := func(c *Client, ended chan error, want, not error) {
+			c.Close()
+			synctest.Wait()
+			require.Len(t, ended, 1)
+			err := <-ended
+			require.ErrorIs(t, err, ErrClosed)
+			require.ErrorIs(t, err, want)
+			require.NotErrorIs(t, err, not)
+		}
+		s.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
+		closed(clients[0], begin(clients[0], "waits for the dial"), ErrNotSent, ErrLost)
+		other, arrived := begin(clients[3], "v"), begin(clients[1], "v")
+		time.Sleep(tick / 5)
+		require.EqualValues(t, 2, stuck.Load())
+		closed(clients[1], arrived, ErrLost, ErrNotSent)
+		closed(clients[2], begin(clients[2], pattern(kv.MaxValue)), ErrNotSent, ErrLost)
+		closed(clients[2], begin(clients[2], "after the close"), ErrNotSent, ErrLost)
+		time.Sleep(2 * time.Second)
+		require.EqualValues(t, 1, stuck.Load(), "the server has ended the call that it had, and begun no other")
+		require.Empty(t, other)
+		require.NoError(t, put(t.Context(), clients[3], "k", "v"))
+		require.EqualValues(t, 1, dials.Load())
+	})
+}
+
+// The server has as many stuck calls as it accepts, and more wait at the client.
+func TestStuckMapsBlockNoOther(t *testing.T) {
+	const full = MaxInFlight / shareCalls
+	for name, c := range map[string]struct{ maps, calls, size, arrive, dials int }{
+		"one fills its share and its own connection": {1, shareCalls + MaxInFlight + 1, 1, shareCalls + MaxInFlight, 0},
+		"one fills its share of the bytes":           {1, 9, shareBytes / 9, 9, 0},
+		"many fill the common connection":            {full, shareCalls, 1, MaxInFlight, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, s *scene) {
+				stuck := s.service.stick()
+				clients, dials := s.pooled(c.maps+1, address)
+				for _, client := range clients[1:] {
+					for range c.calls {
+						go func() { _ = put(t.Context(), client, "stuck", pattern(c.size)) }()
+					}
+				}
+				time.Sleep(time.Millisecond)
+				require.EqualValues(t, c.arrive, stuck.Load())
+				before := dials.Load()
+				require.EqualValues(t, 2-c.dials, before, "a map beyond its share has a connection of its own")
+				require.NoError(t, put(limited(t, time.Millisecond), clients[0], "k", "v"))
+				require.EqualValues(t, c.dials, dials.Load()-before)
+				require.EqualValues(t, c.arrive, stuck.Load(), "the server has cut no connection")
+			})
+		})
+	}
+}
