@@ -22,6 +22,7 @@ const mapsWithin = 10 * time.Minute
 type mapsSettings struct {
 	common
 	maps     int
+	creators int
 	settle   time.Duration
 	programs string
 }
@@ -43,6 +44,7 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	fs := newFlags("maps", help, &s.common)
 	s.nodes, fs.Lookup("nodes").DefValue = 3, "3"
 	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, with the map default")
+	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
 	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
 	s.secureFlag(fs)
@@ -52,6 +54,8 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	switch {
 	case s.maps < 1 || s.maps > protocol.MaxMaps:
 		return s, fmt.Errorf("%w: -maps %d is out of range: 1 to %d", errUsage, s.maps, protocol.MaxMaps)
+	case s.creators < 1 || s.creators > maxClients:
+		return s, fmt.Errorf("%w: -creators %d is out of range: 1 to %d", errUsage, s.creators, maxClients)
 	case s.nodes < 2:
 		return s, fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
 	}
@@ -77,12 +81,7 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 	}
 	defer end()
 	began := time.Now()
-	for i := 1; i < s.maps; i++ {
-		if err := sub.CreateMap(ctx, fmt.Sprintf("map%d", i)); err != nil {
-			return err
-		}
-	}
-	if err := sub.WaitReady(ctx); err != nil {
+	if err := sub.createMaps(ctx, s.maps, s.creators); err != nil {
 		return err
 	}
 	r := mapsResult{Maps: s.maps, Creation: time.Since(began).Seconds()}
@@ -93,6 +92,24 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 		return writeJSON(stdout, r)
 	}
 	return r.show(stdout)
+}
+
+// createMaps creates maps until there are so many, and waits until all their copies are in sync.
+func (s subject) createMaps(ctx context.Context, maps, creators int) error {
+	errs := make([]error, creators)
+	var running sync.WaitGroup
+	for c := range creators {
+		running.Go(func() {
+			for i := 1 + c; i < maps && errs[c] == nil; i += creators {
+				errs[c] = s.CreateMap(ctx, fmt.Sprintf("map%d", i))
+			}
+		})
+	}
+	running.Wait()
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return s.WaitReady(ctx)
 }
 
 // failOverMaps kills the node with the most primaries, and writes to each of its maps through the monitor.
