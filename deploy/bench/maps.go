@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -18,6 +18,9 @@ import (
 
 // mapsWithin bounds a whole run of bench maps.
 const mapsWithin = 10 * time.Minute
+
+// warmAtOnce is how many maps get their first write at the same time.
+const warmAtOnce = 16
 
 type mapsSettings struct {
 	common
@@ -106,7 +109,7 @@ func (s subject) createMaps(ctx context.Context, maps, creators int) error {
 		})
 	}
 	running.Wait()
-	if err := errors.Join(errs...); err != nil {
+	if err := cmp.Or(errs...); err != nil {
 		return err
 	}
 	return s.WaitReady(ctx)
@@ -127,11 +130,16 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	}
 	client := &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: len(view.Maps)}}
 	defer client.CloseIdleConnections()
-	// All maps are in use before the kill, and the writers have their connections.
+	// All maps are in use before the kill. Few are written at a time, so that this is no test of its own.
 	for _, names := range primaries {
-		if _, err := s.writeToEach(ctx, client, names, time.Now()); err != nil {
-			return err
+		for some := range slices.Chunk(names, warmAtOnce) {
+			if _, err := s.writeToEach(ctx, client, some, time.Now()); err != nil {
+				return err
+			}
 		}
+	}
+	if err := s.WaitReady(ctx); err != nil {
+		return err
 	}
 	if err := pass(ctx, settle); err != nil {
 		return err
@@ -169,7 +177,7 @@ func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string,
 	}
 	writers.Wait()
 	slices.Sort(took)
-	return took, errors.Join(errs...)
+	return took, cmp.Or(errs...)
 }
 
 // cpuWithout returns the milliseconds of CPU time that each process but one has used so far.
