@@ -119,7 +119,7 @@ func (c *control) decide() []replica.Effect {
 	if rec := core.assigned; rec != nil {
 		core.assigned = nil
 		if taken = core.Record(*rec, time.Now()); taken {
-			c.records.publish(core)
+			c.primary.publish(core)
 		}
 	}
 	rec, effects := core.MapRecord(), append([]replica.Effect(nil), core.Effects()...)

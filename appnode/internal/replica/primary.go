@@ -155,18 +155,26 @@ func (l *primary) tooFewCopies(core *locked) error {
 // before.
 func (l *primary) progressed(core *locked, before protocol.Seq) {
 	if core.Commit() > before {
-		first := l.records.applied.Position().Epoch < l.streams.epoch
-		l.records.publish(core)
-		if first {
-			l.streams.ring(core) // a standby sends no query before it has applied the epoch-start
-		} else {
-			l.streams.ringSoon(core)
-		}
+		l.publish(core)
 	}
 	l.checkRound(core)
 	if core.Pending() {
 		l.core.serving.Store(core.Serving())
 		l.core.wake.Ring()
+	}
+}
+
+// publish publishes what is committed. As primary, it also has the new commit seq sent to the standbys.
+func (l *primary) publish(core *locked) {
+	before := l.records.applied.Position()
+	l.records.publish(core)
+	if !core.Serving() || l.records.applied.Position() == before {
+		return
+	}
+	if before.Epoch < l.streams.epoch {
+		l.streams.ring(core) // a standby sends no query before it has applied the epoch-start
+	} else {
+		l.streams.ringSoon(core)
 	}
 }
 
@@ -183,5 +191,5 @@ func (l *primary) tick(core *locked, now time.Time) {
 		core.Primary().NextConfirm(now)
 		l.streams.ring(core)
 	}
-	l.records.publish(core)
+	l.publish(core)
 }

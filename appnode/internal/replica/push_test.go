@@ -251,3 +251,15 @@ func TestTheDelayOfACommitEndsWithTheReplica(t *testing.T) {
 		require.Less(t, c.committed, core.state.Commit(), "nothing was sent after the end")
 	})
 }
+
+// No acknowledgement commits this write: the map record without the frozen standby does.
+func TestACommitByARemovalIsLearnedWithinTheDelay(t *testing.T) {
+	inTrio(t, func(t *testing.T, r *rig, a, b, _ *member) {
+		r.net.Freeze("c")
+		defer r.net.Unfreeze("c")
+		a.write("k", "v")
+		time.Sleep(commitDelay)
+		synctest.Wait()
+		require.Equal(t, "v", b.has("k"))
+	})
+}
