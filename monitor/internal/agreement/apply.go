@@ -14,7 +14,7 @@ import (
 // Apply applies c and returns the state right after it. It sets a zero c.At to the current
 // time, and waits at most [ApplyTimeout].
 //
-// The returned state may also have later commands, which were committed together with this one.
+// After a command of a failover, the state may also have later ones of these: see [registry.FirstBatch].
 //
 // If the registry refused the command, the error says why in a [problem.Error]. Otherwise the error
 // wraps [ErrNotLeader], [ErrClosed] or [ErrOutcomeUnknown].

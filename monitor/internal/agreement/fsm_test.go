@@ -32,9 +32,38 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 	require.Len(t, state.History, 2)
 	require.Equal(t, 1, changes)
 	require.EqualValues(t, 4, m.applied.Load())
-	require.Equal(t, outcome{state: state}, got[0])
+	first := got[0].(outcome)
+	require.Equal(t, outcome{state: first.state}, first)
+	require.Equal(t, state.History[:1], first.state.History)
 	require.Equal(t, problem.BadRequest, got[2].(outcome).refusal.Code)
 	require.Equal(t, outcome{state: state}, got[3])
 	require.ErrorContains(t, got[4].(outcome).err, "log entry 5")
 	require.ErrorContains(t, got[5].(outcome).err, "log entry 5")
+}
+
+// A restore looks its map up in the state that it gets. Without the map there, it would take the default map.
+func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
+	node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "n"}, Address: "app1:1"}
+	primary := protocol.ReplicaBoot{UUID: node.UUID, Boot: node.Boot}
+	change := protocol.ChangeInSync{Map: 7, Version: 2, Epoch: 2, Primary: primary, InSync: []protocol.UUID{node.UUID}}
+	commands := []registry.Command{
+		{Found: &registry.Found{Cluster: "c1", Settings: protocol.DefaultSettings()}},
+		{Register: &registry.Register{Node: node, Empty: true}},
+		{CreateMap: &registry.CreateMap{Map: 7, Name: "shop", Nodes: []protocol.ReplicaBoot{primary}}},
+		{RaiseEpoch: &registry.RaiseEpoch{Map: 7, Version: 1}},
+		{ChangeInSync: &change},
+		{DropMap: &registry.DropMap{Map: 7, Name: "shop"}},
+	}
+	var logs []*raft.Log
+	for i, c := range commands {
+		data, err := encodeCommand(c)
+		require.NoError(t, err)
+		logs = append(logs, &raft.Log{Index: uint64(i + 1), Data: data})
+	}
+	var versions []protocol.Version
+	for _, got := range newMachine(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
+		require.Nil(t, got.(outcome).refusal)
+		versions = append(versions, got.(outcome).state.Maps[7].Version)
+	}
+	require.Equal(t, []protocol.Version{0, 0, 1, 2, 3, 0}, versions)
 }

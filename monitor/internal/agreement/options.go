@@ -80,7 +80,7 @@ type Options struct {
 	Log      zerolog.Logger
 	Rand     io.Reader // for the cluster id and the directory's uuid; nil: crypto/rand
 
-	// OnChange receives every new state in order, including the states replayed at the start.
+	// OnChange receives the new state after each batch of the log, also of those replayed at the start.
 	// OnLeader is called when this monitor starts to lead, with all earlier commands applied,
 	// and when it stops. Both may be called before Open returns. They must not block, and must
 	// not call Apply or Close. Neither is called concurrently with itself.
