@@ -175,7 +175,7 @@ func TestChangesArriveInOrder(t *testing.T) {
 		var seen []uint64
 		o := testOptions(dir)
 		o.OnChange = func(s registry.Registry) { seen = append(seen, s.NextID) }
-		for range 2 { // the second time replayed from the log
+		for _, last := range []int{21, 41} { // the second time, the first 21 are replayed from the log in batches
 			seen = nil
 			r := openLeading(t, o)
 			for i := range 20 {
@@ -183,11 +183,12 @@ func TestChangesArriveInOrder(t *testing.T) {
 				require.NoError(t, err)
 			}
 			require.NoError(t, r.Close())
-			for i, id := range seen {
-				require.Equal(t, uint64(i+1), id)
+			require.IsIncreasing(t, seen)
+			require.GreaterOrEqual(t, len(seen), 21)
+			for i, id := range seen[len(seen)-21:] { // the state at the start, and one after each note
+				require.EqualValues(t, last-20+i, id)
 			}
 		}
-		require.Len(t, seen, 41)
 	})
 }
 
