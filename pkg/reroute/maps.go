@@ -16,8 +16,9 @@ import (
 // Maps has a [Client] for each map, made when the map is first asked for. Run must be
 // running. Its methods may be called at the same time.
 type Maps struct {
-	open    func(protocol.MapID) (*Client, error)
-	clients atomic.Pointer[map[protocol.MapID]*Client] // replaced, never changed, with mu held
+	open      func(protocol.MapID) (*Client, error)
+	clients   atomic.Pointer[map[protocol.MapID]*Client] // replaced, never changed, with mu held
+	searching atomic.Int64                               // see the field of [Client]
 
 	mu      sync.Mutex // guards the fields below
 	ctx     context.Context
@@ -65,6 +66,7 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.searching = &m.searching
 	c.SetHold(m.hold)
 	c.SetSpread(m.spread)
 	ctx, end := context.WithCancel(m.ctx)

@@ -1,6 +1,7 @@
 package reroute
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -116,5 +117,30 @@ func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
 		}
 		require.Zero(t, time.Since(began))
 		requireProblem(t, m.put(9, "x"), problem.NoPrimary, "this process is stopping")
+	})
+}
+
+func TestManyMapsAskForTheirPrimariesLessOften(t *testing.T) {
+	const count = 400
+	playMaps(t, func(t *testing.T, m *several) {
+		s := m.scenes[7]
+		s.serves("a", func(context.Context) error { return problem.Errorf(problem.NotPrimary, "not yet") })
+		s.names("a")
+		for id := range protocol.MapID(count) {
+			m.scenes[100+id] = s
+			_, err := m.Of(100 + id)
+			require.NoError(t, err)
+		}
+		time.Sleep(time.Second)
+		before := s.probes("a")
+		time.Sleep(2 * time.Second)
+		require.InDelta(t, 4000, s.probes("a")-before, 2*count, "2,000 a second")
+
+		s.serves("a", yes)
+		s.change(func() {})
+		synctest.Wait()
+		for id, c := range m.All() {
+			require.True(t, c.Open(), "a new view ends the pause of map %d", id)
+		}
 	})
 }

@@ -102,6 +102,8 @@ type Client struct {
 	view    atomic.Pointer[View]
 	spread  spread
 	closing sync.WaitGroup // connections that were left
+	// searching counts the probes under way. The clients of a [Maps] share it.
+	searching *atomic.Int64
 
 	// route is where requests go now; nil while no primary is known to serve.
 	route  atomic.Pointer[route]
@@ -135,7 +137,7 @@ func newCandidate(n Node) *candidate {
 
 // New makes a client.
 func New(o Options) *Client {
-	c := &Client{options: o, ids: newSource(), doubts: wake.NewBell()}
+	c := &Client{options: o, ids: newSource(), doubts: wake.NewBell(), searching: new(atomic.Int64)}
 	c.Replicas = &Replicas{client: c, nodes: map[string]Node{}}
 	c.spread.client = c
 	if o.Connect == nil {

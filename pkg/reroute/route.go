@@ -14,6 +14,10 @@ import (
 // one is repeated. A new primary serves a few milliseconds after it was named.
 var probePauses = []time.Duration{0, 1, 2, 2, 3, 5, 5, 10, 20, 40, 50}
 
+// pausePerMap is the least pause for each other map of this process that looks for its primary. So all of
+// them together repeat at most 2,000 probes a second. More would take the CPU from their failover.
+const pausePerMap = 500 * time.Microsecond
+
 // probeTimeout bounds one probe, with the connection that it may need.
 const probeTimeout = 500 * time.Millisecond
 
@@ -38,6 +42,7 @@ type resolver struct {
 	probing bool
 	cancel  context.CancelFunc // of the probe under way
 	results chan probed        // capacity 1
+	hurry   wake.Bell          // ends the pause before the probe under way
 
 	unreached time.Time // since when the target cannot be reached directly; zero: it can
 }
@@ -51,12 +56,20 @@ type probed struct {
 
 // Run finds the way to the primary until ctx ends. Then every request that waits ends.
 func (c *Client) Run(ctx context.Context) error {
-	p := &resolver{Client: c, results: make(chan probed, 1), cancel: func() {}}
+	p := &resolver{Client: c, results: make(chan probed, 1), hurry: wake.NewBell(), cancel: func() {}}
 	defer p.stop()
 	retry := time.NewTimer(directEvery)
 	defer retry.Stop()
+	var seen <-chan struct{} // closed when the last view is out of date
 	for {
 		view, changed := c.look()
+		select {
+		case <-seen: // it is checked here, because another event may have ended the wait below
+			p.probes = 0
+			p.hurry.Ring()
+		default:
+		}
+		seen = changed
 		if view.Refused != "" {
 			c.release()
 		}
@@ -70,7 +83,6 @@ func (c *Client) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-			p.probes = 0
 		case <-c.doubts:
 			p.probes = 0
 		case <-retry.C:
@@ -140,19 +152,43 @@ func (p *resolver) next() *candidate {
 // probe asks a node whether it serves, after the pause that is due.
 func (p *resolver) probe(ctx context.Context, node *candidate) {
 	pause := probePauses[min(p.probes, len(probePauses)-1)] * time.Millisecond
+	if p.probes > 0 {
+		pause = max(pause, time.Duration(p.searching.Load())*pausePerMap)
+	}
 	p.probes++
 	p.probing, p.asked = true, node
+	p.searching.Add(1)
+	select {
+	case <-p.hurry: // it was for an earlier probe
+	default:
+	}
 	ctx, p.cancel = context.WithTimeout(ctx, pause+probeTimeout)
 	cancel := p.cancel
 	go func() {
 		defer cancel()
-		err := wake.Sleep(ctx, pause)
+		defer p.searching.Add(-1)
+		err := p.sleep(ctx, pause)
 		began := time.Now()
 		if err == nil {
 			err = node.Serves(ctx)
 		}
 		p.results <- probed{node, began, err}
 	}()
+}
+
+// sleep waits for the pause before a probe. A new view ends it early.
+func (p *resolver) sleep(ctx context.Context, pause time.Duration) error {
+	if pause == 0 {
+		return ctx.Err()
+	}
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	case <-p.hurry:
+	}
+	return ctx.Err()
 }
 
 // reached tells whether the other side has answered, whatever it said.
