@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -17,7 +16,7 @@ func (g *Primary) decide(now time.Time) {
 		g.awake = now
 	}
 	want := []protocol.UUID{g.me.UUID}
-	for _, u := range slices.Sorted(maps.Keys(g.peers)) {
+	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		p := g.peers[u]
 		switch {
 		case g.record.IsInSync(u):
@@ -300,4 +299,17 @@ func (s *slowness) sum(now time.Time, window time.Duration) time.Duration {
 		total += b
 	}
 	return total
+}
+
+// usualPeers is the room for the peers of a usual map. A constant capacity keeps a slice on the stack.
+const usualPeers = 8
+
+// peerIDs appends the ids of all peers to an empty slice, in order. Each tick and each report of each map
+// needs them, so it allocates nothing if they fit.
+func (g *Primary) peerIDs(ids []protocol.UUID) []protocol.UUID {
+	for u := range g.peers {
+		ids = append(ids, u)
+	}
+	slices.Sort(ids)
+	return ids
 }

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -100,7 +99,7 @@ func (g *Primary) View() []protocol.UUID {
 		return nil
 	}
 	view := slices.Clone(g.record.InSync)
-	for _, u := range slices.Sorted(maps.Keys(g.peers)) {
+	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		if g.InView(u) && !slices.Contains(view, u) {
 			view = append(view, u)
 		}
@@ -310,7 +309,7 @@ func (g *Primary) Peers(now time.Time) []PeerView {
 		return nil
 	}
 	out := make([]PeerView, 0, len(g.peers))
-	for _, u := range slices.Sorted(maps.Keys(g.peers)) {
+	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		p := g.peers[u]
 		if !g.record.WantsCopy(u) && !g.InView(u) {
 			continue
