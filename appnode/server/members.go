@@ -24,14 +24,18 @@ const (
 // would not learn that it has been replaced.
 func (n *node) informMembers(ctx context.Context) error {
 	for {
+		serving := n.serving
+		if a := n.known.Load(); a != nil && a.HasManyMaps() {
+			serving = nil // hundreds of maps may begin to serve, and each message has all
+		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(wake.Until(informEvery)):
-		case <-n.serving:
+		case <-serving:
 		}
 		n.informAll(ctx)
-		_ = wake.Sleep(ctx, informEvery/2) // hundreds of maps may begin to serve, and each message has all
+		_ = wake.Sleep(ctx, informEvery/2)
 	}
 }
 

@@ -185,7 +185,11 @@ func (p *peers) heartbeatOf(ctx context.Context, address string) (*wire.Heartbea
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, p.client, http.MethodGet, address, wire.PathProbe, nil, hb); err != nil {
+	path := wire.PathProbe
+	if a := p.known.Load(); a != nil && a.HasManyMaps() {
+		path += "?only=default" // a view shows one map in any case
+	}
+	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
 		return nil, err
 	}
 	return hb, wire.CheckFormat(hb.V)

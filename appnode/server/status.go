@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/go-chi/chi/v5"
 
@@ -12,6 +13,7 @@ import (
 	"understudy.example/pkg/httpapi"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/page"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/web"
 	"understudy.example/pkg/wire"
@@ -80,7 +82,16 @@ func (a *statusAPI) status(w http.ResponseWriter, r *http.Request) {
 
 // heartbeat answers a monitor's probe.
 func (a *statusAPI) heartbeat(w http.ResponseWriter, r *http.Request) {
-	a.Answer(w, r, http.StatusOK, a.node.Status())
+	hb := a.node.Status()
+	switch only := r.URL.Query().Get("only"); only {
+	case "":
+	case protocol.DefaultMapName:
+		hb.Maps = slices.DeleteFunc(hb.Maps, func(m protocol.MapReport) bool { return m.Map != protocol.DefaultMap })
+	default:
+		web.WriteError(w, problem.Errorf(problem.BadRequest, "only=%q is not known: give only=default, or leave it out", only))
+		return
+	}
+	a.Answer(w, r, http.StatusOK, hb)
 }
 
 // kill answers, then ends the process at once.

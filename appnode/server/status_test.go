@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/wire"
 )
 
@@ -65,4 +66,13 @@ func TestPathsThatANodeDoesNotHave(t *testing.T) {
 	n := newFakeNode(t)
 	refused(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node has data at /v1/state and /v1/kv/KEY, that of other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
 	refused(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "there is nothing at /v1/failover, because app1 is a node: name a monitor")
+}
+
+func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {
+	n := newFakeNode(t)
+	n.status.Maps = []protocol.MapReport{{Map: protocol.DefaultMap, Keys: 3}, {Map: 7}}
+	var heartbeat wire.Heartbeat
+	require.NoError(t, json.Unmarshal(n.do("GET", wire.PathProbe+"?only=default", "").Body.Bytes(), &heartbeat))
+	require.Equal(t, []protocol.MapReport{{Map: protocol.DefaultMap, Keys: 3}}, heartbeat.Maps)
+	require.Equal(t, http.StatusBadRequest, n.do("GET", wire.PathProbe+"?only=orders", "").Code)
 }

@@ -18,7 +18,7 @@ func (c *Coordinator) carryOut(ctx context.Context) {
 	for _, e := range c.monitor.Effects() {
 		switch e.Kind {
 		case monitor.EffectProbe:
-			brief := c.pushes[e.Node] != nil && c.assignment.Load().HasManyMaps()
+			brief := c.assignment.Load().HasManyMaps()
 			c.work.Go(func() { c.probe(ctx, e, brief) })
 		case monitor.EffectPropose:
 			if m := e.Command.SetMembers; m != nil && m.Kind == registry.KindReplaced {
@@ -51,7 +51,7 @@ func (c *Coordinator) carryOut(ctx context.Context) {
 
 // probe requests a node's heartbeat on a new connection. It sends the registry's state along,
 // so that the node learns this monitor's address. A brief probe does not: the state has many maps,
-// and is being pushed already.
+// and the node is probably dead. If it answers and sends no heartbeats, it gets a push.
 func (c *Coordinator) probe(ctx context.Context, e monitor.Effect, brief bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.Within)
 	defer cancel()
@@ -81,6 +81,9 @@ func (c *Coordinator) probe(ctx context.Context, e monitor.Effect, brief bool) {
 		c.monitor.ProbeDone(e.Node, e.Probe, outcome, report, now)
 		if outcome == monitor.ProbeAnswered {
 			c.keep(hb)
+			if _, registered := c.reg.Nodes[e.Node]; brief && registered && c.leads && !c.monitor.GetsHeartbeats(e.Node, now) {
+				c.pushTo(e.Node)
+			}
 		}
 	})
 }

@@ -147,3 +147,34 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 type roundTrip func(*http.Request) (*http.Response, error)
 
 func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
+
+// A node that does not know this monitor's address must learn it, although a brief probe does not carry it.
+func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
+		reg := &lagging{state: at(1), leads: true}
+		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+		measures, err := NewMetrics(prometheus.NewRegistry())
+		require.NoError(t, err)
+		c := New(Options{
+			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		})
+		var paths []string
+		c.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+			paths = append(paths, r.URL.Path)
+			report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
+			w := httptest.NewRecorder()
+			err := json.NewEncoder(w).Encode(wire.Heartbeat{V: wire.Format, NodeReport: report})
+			return w.Result(), err
+		})
+		c.probes.Transport = c.client.Transport
+		c.begin(t.Context())
+		defer c.timer.Stop()
+		c.work.Wait()
+		paths = nil
+		c.probe(t.Context(), monitor.Effect{Node: node.Name, Address: node.Address, Within: time.Second}, true)
+		c.work.Wait()
+		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
+	})
+}

@@ -66,11 +66,12 @@ func (c *cluster) Nodes() []NodeState {
 	return out
 }
 
-// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within the expiry,
-// on a connection that is still open. Answers to probes do not count.
+// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries,
+// on a connection that is still open. Answers to probes do not count. One expiry would be too short: an
+// overloaded node would get messages with all maps, and these would make its heartbeats later still.
 func (c *cluster) GetsHeartbeats(name string, now time.Time) bool {
 	w := c.nodes[name]
-	return w != nil && w.closedAt == 0 && now.Sub(w.lastHeartbeat) <= w.expiry()
+	return w != nil && w.closedAt == 0 && now.Sub(w.lastHeartbeat) <= 3*w.expiry()
 }
 
 // heardNodes returns, by name, the registered nodes that have been heard and are not
