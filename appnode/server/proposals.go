@@ -48,11 +48,12 @@ func (p proposals) take() []protocol.ChangeInSync {
 	return out
 }
 
-// proposing bounds the proposals that are under way at the same time.
+// proposing bounds the requests with proposals that are under way at the same time.
 const proposing = 32
 
-// run calls send for each proposal, until ctx ends.
-func (p proposals) run(ctx context.Context, send func(context.Context, protocol.ChangeInSync)) error {
+// sendProposals sends the proposals of the primaries here, until ctx ends. Those that wait together share a
+// request: when a node dies, each of its maps needs one.
+func (n *node) sendProposals(ctx context.Context) error {
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	places := make(chan struct{}, proposing)
@@ -60,37 +61,54 @@ func (p proposals) run(ctx context.Context, send func(context.Context, protocol.
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-p.wake:
+		case <-n.proposals.wake:
 		}
-		for _, c := range p.take() {
+		size, pause := 1, time.Duration(0)
+		if a := n.known.Load(); a != nil && a.Level >= protocol.ChangesLevel {
+			size, pause = wire.MaxChanges, a.Pause()
+		}
+		for changes := range slices.Chunk(n.proposals.take(), size) {
 			select {
 			case <-ctx.Done():
 				return nil
 			case places <- struct{}{}:
 			}
 			sending.Go(func() {
-				send(ctx, c)
+				n.propose(ctx, changes)
 				<-places
 			})
 		}
+		_ = wake.Sleep(ctx, pause)
 	}
 }
 
-// propose sends a primary's proposal to the monitors. The result is a new record, which comes with
+// propose sends proposals to the monitors in one request. The results are new records, which come with
 // the answer or with a heartbeat's answer.
-func (n *node) propose(ctx context.Context, c protocol.ChangeInSync) {
-	if r, err := n.replicaOf(c.Map); err == nil && r.Record().Version > c.Version {
-		return // it was repeated, and the first one was answered meanwhile
+func (n *node) propose(ctx context.Context, changes []protocol.ChangeInSync) {
+	changes = slices.DeleteFunc(changes, func(c protocol.ChangeInSync) bool {
+		r, err := n.replicaOf(c.Map)
+		return err == nil && r.Record().Version > c.Version // it was repeated, and the first one was answered meanwhile
+	})
+	if len(changes) == 0 {
+		return
 	}
-	c.Stamp = *n.stamp.Load()
+	for i := range changes {
+		changes[i].Stamp = *n.stamp.Load()
+	}
+	proposal := wire.Proposal{V: wire.Format, Cluster: n.dir.Cluster(), Change: changes[0], More: changes[1:]}
 	for _, m := range n.monitors.inOrder() {
 		var answer wire.ProposalAnswer
 		try, cancel := context.WithTimeout(ctx, proposeTimeout)
-		err := web.Call(try, n.client, http.MethodPost, m, wire.PathProposal, wire.Proposal{V: wire.Format, Cluster: n.dir.Cluster(), Change: c}, &answer)
+		err := web.Call(try, n.client, http.MethodPost, m, wire.PathProposal, proposal, &answer)
 		cancel()
 		if err == nil {
-			if r, err := n.replicaOf(c.Map); err == nil {
-				r.Assign(answer.Record)
+			for _, rec := range append(answer.More, answer.Record) {
+				if r, err := n.replicaOf(rec.Map); err == nil {
+					r.Assign(rec)
+				}
+			}
+			if len(answer.More) < len(proposal.More) {
+				n.heartbeatNow() // some were refused, probably for an old version
 			}
 			return
 		}

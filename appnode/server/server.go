@@ -54,7 +54,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("replicas", n.maps.Run)
 	g.Go("spares", n.confirmSpares)
 	g.Go("heartbeats", n.sendHeartbeats)
-	g.Go("proposer", func(ctx context.Context) error { return n.proposals.run(ctx, n.propose) })
+	g.Go("proposer", n.sendProposals)
 	g.Go("peers", n.peers.Run)
 	g.Go("members", n.informMembers)
 	g.Go("disk probe", n.probeDisk)

@@ -79,3 +79,16 @@ func TestANodeSpeaksForItselfAlone(t *testing.T) {
 		require.Empty(t, c.proposed)
 	}
 }
+
+func TestEveryChangeOfAProposalMustBeItsSenders(t *testing.T) {
+	c := new(fakeCoordinator)
+	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "aa"}}
+	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
+		w := httptest.NewRecorder()
+		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
+			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}},
+				"more":[{"map":7,"primary":{"uuid":"`+more+`","boot":"1-aa"}}]}`)))
+		require.Equal(t, status, w.Code, w.Body)
+	}
+	require.Len(t, c.proposed, 1)
+}

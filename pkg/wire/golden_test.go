@@ -71,6 +71,11 @@ var (
 func examples() map[string]any {
 	saved := protocol.Saved{Settings: settings, Users: []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
 	program := protocol.Program{Release: "0.3.0", Level: 2}
+	change := protocol.ChangeInSync{
+		Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
+		InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaBoot{{UUID: uuid2, Boot: boot2}}, Reason: "it has caught up",
+		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
+	}
 	return map[string]any{
 		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
@@ -94,18 +99,11 @@ func examples() map[string]any {
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
 			Settings: settings, Users: users, Stamps: registry.Stamps{Before: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
 		},
-		"new_user":     NewUser{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
-		"users":        Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
-		"user_changed": UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
-		"proposal": Proposal{
-			V: Format, Cluster: "c-7f3a",
-			Change: protocol.ChangeInSync{
-				Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
-				InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaBoot{{UUID: uuid2, Boot: boot2}}, Reason: "it has caught up",
-				Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
-			},
-		},
-		"proposal_answer": ProposalAnswer{V: Format, Record: record},
+		"new_user":        NewUser{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
+		"users":           Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
+		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
+		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
+		"proposal_answer": ProposalAnswer{V: Format, Record: record, More: []protocol.MapRecord{record}},
 		"cluster": Cluster{
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",

@@ -117,11 +117,16 @@ func raftConfig(id raft.ServerID) *raft.Config {
 	conf.ElectionTimeout = electionTimeout
 	conf.LeaderLeaseTimeout = leaseTimeout
 	conf.CommitTimeout = commitTimeout
+	conf.MaxAppendEntries = commandsAtOnce
 	conf.SnapshotThreshold = snapshotEvery
 	conf.TrailingLogs = trailingLogs
 	conf.NoLegacyTelemetry = true
 	return conf
 }
+
+// commandsAtOnce bounds the commands in one write to the log, and in one new state. A failover has several
+// commands for each map.
+const commandsAtOnce = 256
 
 // State returns the newest applied state, which must not be modified. It never blocks. Its
 // Cluster is empty until the registry has been created.

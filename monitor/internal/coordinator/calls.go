@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -74,7 +75,7 @@ func (c *Coordinator) ConnClosed(conn any) {
 	})
 }
 
-// Propose applies a primary's proposal to the registry.
+// Propose applies the changes in a node's proposal to the registry.
 func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
 	if err := wire.CheckFormat(p.V); err != nil {
 		return wire.ProposalAnswer{}, err
@@ -82,11 +83,30 @@ func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.Propo
 	if have := c.opts.Registry.State().Cluster; p.Cluster != have {
 		return wire.ProposalAnswer{}, problem.Errorf(problem.WrongCluster, "the proposal is for cluster %s, and this monitor belongs to cluster %s", p.Cluster, have)
 	}
-	reg, err := c.opts.Registry.Apply(ctx, registry.Command{ChangeInSync: &p.Change})
-	if err != nil {
-		return wire.ProposalAnswer{}, err
+	changes := p.Changes()
+	if len(changes) > wire.MaxChanges {
+		return wire.ProposalAnswer{}, problem.Errorf(problem.BadRequest,
+			"the proposal has %d changes: send at most %d in one", len(changes), wire.MaxChanges)
 	}
-	return wire.ProposalAnswer{V: wire.Format, Record: reg.Maps[p.Change.Map]}, nil
+	records, errs := make([]protocol.MapRecord, len(changes)), make([]error, len(changes))
+	var applying sync.WaitGroup
+	for i := range changes {
+		applying.Go(func() { // commands that wait together share a write to the log
+			reg, err := c.opts.Registry.Apply(ctx, registry.Command{ChangeInSync: &changes[i]})
+			records[i], errs[i] = reg.Maps[changes[i].Map], err
+		})
+	}
+	applying.Wait()
+	accepted := records[:0]
+	for i, err := range errs {
+		if err == nil {
+			accepted = append(accepted, records[i])
+		}
+	}
+	if len(accepted) == 0 {
+		return wire.ProposalAnswer{}, errs[0]
+	}
+	return wire.ProposalAnswer{V: wire.Format, Record: accepted[0], More: accepted[1:]}, nil
 }
 
 // Reopened reports the first answer of a primary after an interruption. It does not block: the

@@ -1,0 +1,69 @@
+package coordinator
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/wire"
+)
+
+// versionOne is a registry in which each map is at version 1.
+type versionOne struct {
+	lagging
+	applied atomic.Int64
+}
+
+func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Registry, error) {
+	change := c.ChangeInSync
+	if change.Version != 1 {
+		return v.State(), problem.Errorf(problem.StaleVersion, "map %d is at version 1", change.Map)
+	}
+	v.applied.Add(1)
+	return registry.Registry{Maps: map[protocol.MapID]protocol.MapRecord{change.Map: {Map: change.Map, Version: 2}}}, nil
+}
+
+// proposeVersions proposes a change of the maps 0, 1, 2 and so on, each on the given version.
+func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAnswer, int, error) {
+	var changes []protocol.ChangeInSync
+	for i, version := range versions {
+		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
+	}
+	reg := &versionOne{lagging: lagging{state: at(1)}}
+	answer, err := New(Options{Registry: reg}).Propose(t.Context(),
+		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
+	return answer, int(reg.applied.Load()), err
+}
+
+func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
+	answer, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
+	require.NoError(t, err)
+	require.Equal(t, protocol.MapRecord{Map: 1, Version: 2}, answer.Record)
+	require.Equal(t, []protocol.MapRecord{{Map: 3, Version: 2}}, answer.More)
+
+	_, _, err = proposeVersions(t, []protocol.Version{0, 0})
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
+}
+
+func TestTheChangesOfAProposalAreBounded(t *testing.T) {
+	for _, count := range []int{wire.MaxChanges - 1, wire.MaxChanges, wire.MaxChanges + 1} {
+		versions := make([]protocol.Version, count)
+		for i := range versions {
+			versions[i] = 1
+		}
+		answer, applied, err := proposeVersions(t, versions)
+		if count > wire.MaxChanges {
+			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+			require.Zero(t, applied)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, count, applied)
+		require.Len(t, answer.More, count-1)
+	}
+}
