@@ -38,11 +38,11 @@ type Mirror[T any, P Listed[T]] struct {
 	count uint64 // of the Changes so far
 }
 
-// The mirrors of a node's reports and of the registry's configurations.
-type (
-	ReportMirror = Mirror[MapReport, *MapReport]
-	RecordMirror = Mirror[MapRecord, *MapRecord]
-)
+// ReportMirror mirrors a node's reports of its maps.
+type ReportMirror = Mirror[MapReport, *MapReport]
+
+// RecordMirror mirrors the registry's configurations of the maps.
+type RecordMirror = Mirror[MapRecord, *MapRecord]
 
 // Diff returns what turns the last list into now. It keeps now, which must not be modified afterwards.
 func (m *Mirror[T, P]) Diff(now []T) Changes[T] {

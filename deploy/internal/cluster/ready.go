@@ -67,7 +67,7 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	answered := false
 	for _, monitor := range c.Monitors() {
 		var said wire.Cluster
-		if failed := c.get(ctx, monitor+"/v1/cluster", nil, &said); failed != nil {
+		if failed := c.get(ctx, monitor+"/v1/cluster", &said); failed != nil {
 			err = failed
 			continue
 		}
@@ -86,7 +86,7 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 func (c *Cluster) Hour(ctx context.Context) *tally.Summary {
 	for _, monitor := range c.Monitors() {
 		var view page.View
-		if c.get(ctx, monitor+page.PathView, nil, &view) == nil {
+		if c.get(ctx, monitor+page.PathView, &view) == nil {
 			return view.Hour
 		}
 	}
@@ -133,7 +133,7 @@ func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 		case err == nil:
 			return nil
 		case !code.Meaning().Retryable:
-			if c.get(ctx, c.Monitor()+wire.PathMaps+"/"+name, nil, new(wire.MapView)) == nil {
+			if c.get(ctx, c.Monitor()+wire.PathMaps+"/"+name, new(wire.MapView)) == nil {
 				return nil
 			}
 			return fmt.Errorf("create map %s: %w", name, err)

@@ -15,9 +15,9 @@ import (
 	"understudy.example/pkg/wire"
 )
 
-// get reads JSON. Header is for the request.
-func (c *Cluster) get(ctx context.Context, address string, header map[string]string, into any) error {
-	return getWith(ctx, c.http, address, header, into)
+// get reads JSON.
+func (c *Cluster) get(ctx context.Context, address string, into any) error {
+	return getWith(ctx, c.http, address, nil, into)
 }
 
 func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, into any) error {
@@ -44,7 +44,7 @@ func getWith(ctx context.Context, client *http.Client, address string, header ma
 
 // Heartbeat asks the named node for its word on itself.
 func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat, err error) {
-	err = c.get(ctx, c.Node(name)+wire.PathProbe, nil, &hb)
+	err = c.get(ctx, c.Node(name)+wire.PathProbe, &hb)
 	return hb, err
 }
 
