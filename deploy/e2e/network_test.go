@@ -109,7 +109,7 @@ func TestAStandbyThatCannotBeReachedIsLeftOut(t *testing.T) {
 	s.cutPeers()
 	s.awaitInSync(primary)
 	s.moreAcknowledged(20)
-	s.await(standby+" is told to be behind", func() bool { return s.status(standby).State == "catching-up" })
+	s.await(standby+" knows that it is behind", func() bool { return s.status(standby).State == "catching-up" })
 	require.False(t, s.mapView().Failover.Possible)
 	s.awaitStatusLine("only " + primary + " holds every acknowledged write")
 	s.kill(primary)

@@ -211,7 +211,7 @@ func (l *link) choose(ctx context.Context, size int) (*clientConn, *dialing, err
 		dials = empty
 		l.dial(empty)
 	case best != nil && empty != nil && best.inFlight.Load() > 0 && time.Since(empty.failed) > redialAfter && time.Since(best.made) > moreAfter:
-		l.dial(empty) // nobody waits for it
+		l.dial(empty) // no call waits for it
 	}
 	if best != nil {
 		return best, nil, nil
