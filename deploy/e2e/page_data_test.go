@@ -41,7 +41,7 @@ func (b *tab) drop(file []byte) {
 
 // The parts share a cluster, and the page of its standby.
 func TestThePageShowsTheData(t *testing.T) {
-	s := tellAlone(t)
+	s := tellAlone(t, unencrypted)
 	b := openTab(t, s.Node("app2"))
 	b.await("#data-source", "The copy of app2, a standby")
 	p := dataPage{s, b}

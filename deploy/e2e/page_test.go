@@ -24,7 +24,7 @@ const (
 // machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
 // In package bubble, the event and the view are there 300 ms after a crash.
 func TestAKillByThePage(t *testing.T) {
-	s := tellAlone(t)
+	s := tellAlone(t, unencrypted)
 	b := openTab(t, s.Monitor())
 	require.Zero(t, s.client("-put", "a=1").code)
 	b.await("#health", "All is well")
@@ -52,7 +52,7 @@ func TestAKillByThePage(t *testing.T) {
 
 // The page of a process that is gone says so. That of a node works without a monitor.
 func TestThePageOfALostMonitor(t *testing.T) {
-	s := tellAlone(t)
+	s := tellAlone(t, unencrypted)
 	b := openTab(t, s.Monitor())
 	b.await("#health", "All is well")
 	s.kill("m1")
