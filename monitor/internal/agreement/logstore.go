@@ -1,6 +1,8 @@
 package agreement
 
 import (
+	"time"
+
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
@@ -12,13 +14,21 @@ import (
 type logStore struct {
 	*raftboltdb.BoltStore
 	reserve *disk.Reserve
+
+	// Only Raft's main goroutine uses the fields below.
+	pause   func() time.Duration // the least time between two writes of entries; nil: none
+	written time.Time            // when the last such write ended
 }
 
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements [raft.LogStore].
+// StoreLogs implements [raft.LogStore]. Commands that arrive during the pause share the next write.
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
+	if s.pause != nil {
+		time.Sleep(time.Until(s.written.Add(s.pause())))
+	}
+	defer func() { s.written = time.Now() }()
 	return s.reserve.Do(func() error { return s.BoltStore.StoreLogs(entries) })
 }
 

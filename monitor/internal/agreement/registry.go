@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -63,6 +64,7 @@ func Open(ctx context.Context, o Options) (*Registry, error) {
 		r.changed.Ring()
 		o.OnChange(state)
 	})
+	store.pause = func() time.Duration { return writePause(len(r.State().Maps)) }
 	// The libraries may panic on a damaged file.
 	if err := guard(r.start); err != nil {
 		return nil, fmt.Errorf("open registry in %s: %w", o.Dir, errors.Join(err, store.Close()))
@@ -127,6 +129,10 @@ func raftConfig(id raft.ServerID) *raft.Config {
 // commandsAtOnce bounds the commands in one write to the log, and in one new state. A failover has several
 // commands for each map.
 const commandsAtOnce = 256
+
+// writePause returns the least time between two writes to the log: 1 ms for each 50 maps. Each write is followed by
+// a copy of all maps. Without the pause, a failover of hundreds of maps would have as many writes.
+func writePause(maps int) time.Duration { return time.Duration(maps/50) * time.Millisecond }
 
 // State returns the newest applied state, which must not be modified. It never blocks. Its
 // Cluster is empty until the registry has been created.

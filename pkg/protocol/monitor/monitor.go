@@ -7,6 +7,7 @@
 package monitor
 
 import (
+	"slices"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -98,11 +99,15 @@ func (m *Monitor) Lead(leader bool, now time.Time) {
 
 // Registry sets the newest state of the registry.
 func (m *Monitor) Registry(reg registry.Registry, now time.Time) {
-	m.adopt(reg, now)
-	m.judge(now)
+	if changed := m.adopt(reg, now); len(changed) > 0 {
+		m.judgeMaps(changed, now) // the next tick judges all others
+	} else {
+		m.judge(now)
+	}
 }
 
-func (m *Monitor) adopt(reg registry.Registry, now time.Time) {
+// adopt stores the registry's state. It returns the maps with a new version, in order.
+func (m *Monitor) adopt(reg registry.Registry, now time.Time) (changed []protocol.MapID) {
 	m.load = reg.Load()
 	if reg.Stamps.Newest() != m.reg.Stamps.Newest() {
 		m.upkeep.stampedAt = now
@@ -119,6 +124,7 @@ func (m *Monitor) adopt(reg registry.Registry, now time.Time) {
 	for id, rec := range reg.Maps {
 		if rec.Version != m.reg.Maps[id].Version {
 			m.changedAt = now
+			changed = append(changed, id)
 		}
 		m.watchedMap(id).adopt(reg, m.reg.Maps[id], rec, now)
 	}
@@ -143,6 +149,8 @@ func (m *Monitor) adopt(reg registry.Registry, now time.Time) {
 			m.directories[w.entry.UUID] = w
 		}
 	}
+	slices.Sort(changed)
+	return changed
 }
 
 func (m *Monitor) watchedMap(id protocol.MapID) *watchedMap {
