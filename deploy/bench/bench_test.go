@@ -50,6 +50,7 @@ func TestUsageErrors(t *testing.T) {
 		"no duration may be negative":                                    {"failover", "-down", "-1s"},
 		"-nodes must be at least 2":                                      {"failover", "-nodes", "1"},
 		"-nodes needs a value: a whole number":                           {"failover", "-nodes"},
+		"-copies 4 is out of range: 2 to -nodes (3)":                     {"maps", "-copies", "4"},
 		"-maps 1001 is out of range: 1 to 1000":                          {"maps", "-maps", "1001"},
 		"-copies must be at least 2":                                     {"topology", "-copies", "3,1"},
 		`-copies: "10" is not a whole number from 1 to 9`:                {"topology", "-copies", "10"},

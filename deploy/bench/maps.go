@@ -22,9 +22,14 @@ const mapsWithin = 10 * time.Minute
 // warmAtOnce is how many maps get their first write at the same time.
 const warmAtOnce = 16
 
+// afterMetrics is the pause between reading the CPU times and the kill. The metrics of 1,000 maps are large, and the
+// processes collect that garbage first. The CPU times include the pause.
+const afterMetrics = 200 * time.Millisecond
+
 type mapsSettings struct {
 	common
 	maps     int
+	copies   int
 	creators int
 	settle   time.Duration
 	programs string
@@ -47,6 +52,7 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	fs := newFlags("maps", help, &s.common)
 	s.nodes, fs.Lookup("nodes").DefValue = 3, "3"
 	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, with the map default")
+	fs.IntVar(&s.copies, "copies", protocol.DefaultSettings().WantCopies, "`number` of copies of each map")
 	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
 	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
@@ -61,6 +67,8 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 		return s, fmt.Errorf("%w: -creators %d is out of range: 1 to %d", errUsage, s.creators, maxClients)
 	case s.nodes < 2:
 		return s, fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
+	case s.copies < 2 || s.copies > s.nodes:
+		return s, fmt.Errorf("%w: -copies %d is out of range: 2 to -nodes (%d)", errUsage, s.copies, s.nodes)
 	}
 	return s, nil
 }
@@ -78,7 +86,7 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 		return err
 	}
 	defer remove()
-	sub, end, err := newSubject(ctx, dir, size{nodes: s.nodes, secure: s.secure, programs: s.programs})
+	sub, end, err := newSubject(ctx, dir, size{nodes: s.nodes, copies: s.copies, secure: s.secure, programs: s.programs})
 	if err != nil {
 		return err
 	}
@@ -146,6 +154,9 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	}
 	before, err := s.cpuWithout(ctx, r.Killed)
 	if err != nil {
+		return err
+	}
+	if err := pass(ctx, afterMetrics); err != nil {
 		return err
 	}
 	killed := time.Now()

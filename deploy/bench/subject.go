@@ -49,6 +49,7 @@ func tempDir() (dir string, remove func(), err error) {
 // size is what cluster to start.
 type size struct {
 	nodes    int
+	copies   int  // of each map; 0: one on each node
 	monitors int  // 0: one
 	linked   bool // with links that can be cut
 	secure   bool
@@ -71,7 +72,8 @@ func newSubject(ctx context.Context, dir string, of size, flags ...string) (s su
 		return s, nil, err
 	}
 	opts := cluster.Options{
-		Binaries: binaries, Nodes: of.nodes, Monitors: max(1, of.monitors), Secure: of.secure, Dir: dir, MonitorFlags: flags, Log: zerolog.Nop(),
+		Binaries: binaries, Nodes: of.nodes, WantCopies: of.copies, Monitors: max(1, of.monitors), Secure: of.secure,
+		Dir: dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
 	if of.linked {
 		s.links = newLinks(ctx)
