@@ -8,12 +8,16 @@ import (
 	"os"
 	"strings"
 	"syscall"
+	"time"
 
 	"understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
 )
 
-func main() { os.Exit(daemon.Main(os.Args[1:], os.Stderr, "appnode", options, server.Run)) }
+func main() {
+	daemon.SetTimerSlack(150 * time.Microsecond) // a node waits for its disk at each write
+	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "appnode", options, server.Run))
+}
 
 // options parses the command line and the environment.
 func options(args []string, stderr *daemon.Output) (server.Options, error) {

@@ -13,7 +13,10 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-func main() { os.Exit(daemon.Main(os.Args[1:], os.Stderr, "monitor", options, server.Run)) }
+func main() {
+	daemon.SetTimerSlack(time.Millisecond) // a monitor rarely waits for its disk
+	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "monitor", options, server.Run))
+}
 
 // options parses the command line and the environment.
 func options(args []string, stderr *daemon.Output) (server.Options, error) {
