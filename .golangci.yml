@@ -54,6 +54,34 @@ linters:
             - {pkg: understudy.example/monitor, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/appnode, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+        # In pkg, imports run one way:
+        # understudy -> (daemon, testkit) -> (transport, store) -> (kv, sys) -> protocol -> problem.
+        layer-daemon:
+          list-mode: lax
+          files: ["${base-path}/pkg/daemon/**", "${base-path}/pkg/testkit/**", "!$test"]
+          deny:
+            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
+        layer-transport:
+          list-mode: lax
+          files: ["${base-path}/pkg/transport/**", "${base-path}/pkg/store/**", "!$test"]
+          deny:
+            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/daemon, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/testkit, desc: "it is in a higher layer"}
+        layer-kv:
+          list-mode: lax
+          files: ["${base-path}/pkg/kv/**", "${base-path}/pkg/sys/**", "!$test"]
+          deny:
+            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/daemon, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/testkit, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/transport, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/store, desc: "it is in a higher layer"}
+        layer-problem:
+          list-mode: lax
+          files: ["${base-path}/pkg/problem/**", "!$test"]
+          deny:
+            - {pkg: understudy.example, desc: "pkg/problem imports no other package"}
         # The pure core: no I/O, no clock, no goroutine, nothing of the house but error codes.
         protocol:
           list-mode: lax
@@ -69,23 +97,23 @@ linters:
             - {pkg: math/rand, desc: "randomness is an argument"}
             - {pkg: crypto/rand, desc: "randomness is an argument"}
         # A monitor knows the registry. Otherwise the three do not know each other.
-        protocol-monitor:
+        protocol-failover:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/monitor/*.go", "!$test"]
+          files: ["${base-path}/pkg/protocol/failover/*.go", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/replica, desc: "a monitor knows replicas only from reports"}
-        protocol-replica:
+            - {pkg: understudy.example/pkg/protocol/replication, desc: "a monitor knows replicas only from reports"}
+        protocol-replication:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/replica/*.go", "!$test"]
+          files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/monitor, desc: "a replica knows only its configuration"}
+            - {pkg: understudy.example/pkg/protocol/failover, desc: "a replica knows only its configuration"}
             - {pkg: understudy.example/pkg/protocol/registry, desc: "a replica knows only its configuration"}
         protocol-registry:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/registry/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/monitor, desc: "the registry decides by what is in it"}
-            - {pkg: understudy.example/pkg/protocol/replica, desc: "the registry decides by what is in it"}
+            - {pkg: understudy.example/pkg/protocol/failover, desc: "the registry decides by what is in it"}
+            - {pkg: understudy.example/pkg/protocol/replication, desc: "the registry decides by what is in it"}
         # The copies of a map agree only if its state depends on the records alone.
         store:
           list-mode: lax

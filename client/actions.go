@@ -8,7 +8,7 @@ import (
 	"net/url"
 
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/secure"
+	"understudy.example/pkg/transport/secure"
 )
 
 // action is an invocation with its dependencies.

@@ -6,7 +6,7 @@ import (
 
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // adopt rebuilds a lost registry from the nodes. It prints the nodes' reports too, even if the

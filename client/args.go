@@ -11,12 +11,12 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/flags"
+	"understudy.example/client/lock"
+	"understudy.example/client/role"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/lock"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/role"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

@@ -10,11 +10,11 @@ import (
 	"path/filepath"
 	"slices"
 
+	"understudy.example/client/backup"
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/backup"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/rpc"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/understudy"
 )
 

@@ -14,8 +14,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
 )
 
 // certificate makes a key and a certificate for a user, and writes them to the directory of -cert.

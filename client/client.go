@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/access"
 )
 
 // bubble is a place where time passes only while everybody waits, so that nothing

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 const ample = 10 * time.Second

@@ -20,10 +20,10 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/rpc"
 	"understudy.example/pkg/testkit/fakemap"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // fake is a monitor whose answers the test chooses by "METHOD /path". It has the default map

@@ -10,8 +10,8 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
-	"understudy.example/pkg/wire"
 )
 
 // withMap calls fn with a client of the map. Its requests wait for a primary for the timeout at

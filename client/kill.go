@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

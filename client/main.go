@@ -8,7 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"understudy.example/pkg/program"
+	"understudy.example/client/program"
 )
 
 func main() {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // rateOver is the time between the two readings that give the writes a second.

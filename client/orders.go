@@ -13,7 +13,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // changePrimary is -switchover and -failover, which have the names of their paths.

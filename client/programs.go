@@ -11,10 +11,10 @@ import (
 	"os/signal"
 	"strings"
 
-	"understudy.example/pkg/lock"
-	"understudy.example/pkg/program"
+	"understudy.example/client/lock"
+	"understudy.example/client/program"
+	"understudy.example/client/role"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/role"
 	"understudy.example/pkg/understudy"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/lock"
+	"understudy.example/client/lock"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestTheCommandIsLeftAsItIs(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/client/program"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/program"
 )
 
 // Process holds the arguments and streams of the client's process.

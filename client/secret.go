@@ -9,8 +9,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
 )
 
 // login returns how to connect to the cluster. Call it only once: its files may be pipes.

@@ -15,10 +15,10 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestNewSecretAndItsCertificate(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // compareWithin bounds the wait for the primary before a named node is read. That copy is needed most

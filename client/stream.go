@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
-	"understudy.example/pkg/wire"
 )
 
 // events prints the primary and new events until it is interrupted.

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
-	"understudy.example/pkg/wire"
 )
 
 // checkLogin refuses flags of a login that contradict each other.

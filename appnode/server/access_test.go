@@ -7,10 +7,10 @@ import (
 	"github.com/go-chi/chi/v5"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/access/accesstest"
-	"understudy.example/pkg/rpc"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/access/accesstest"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Lists which callers may use each path of a node. A new path needs an entry.

@@ -6,9 +6,9 @@ import (
 	"net/http"
 	"sync"
 
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // copyAnswer is the answer of the checks for a copy of a map. They follow Patroni's convention: a

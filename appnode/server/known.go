@@ -9,8 +9,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
 )
 
 // known is the registry's state as this node knows it. Its methods may be called concurrently.

@@ -7,8 +7,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A node passes requests on by what the registry has told it last.

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // latencies counts requests for the status. It is safe for concurrent use.

@@ -15,11 +15,11 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
-	protocolreplica "understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	protocolreplica "understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
 )
 
 // mapsOptions are what [openMaps] needs.

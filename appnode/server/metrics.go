@@ -6,7 +6,7 @@ import (
 	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // statusCollector reads the metrics from the node's status at each scrape. So no metrics remain

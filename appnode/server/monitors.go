@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

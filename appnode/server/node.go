@@ -12,16 +12,16 @@ import (
 
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/appnode/internal/virtual"
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/disk"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/appnode/internal/vip"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/tally"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // node is a running node with one data directory. All fields but the atomic ones are set before
@@ -60,7 +60,7 @@ type node struct {
 	proposals proposals
 	serving   wake.Bell // this node may have become a serving primary
 
-	virtual   *virtual.Holder                    // nil without a virtual address
+	virtual   *vip.Holder                        // nil without a virtual address
 	promotion atomic.Pointer[protocol.MapRecord] // see notePromotion
 }
 

@@ -10,10 +10,10 @@ import (
 
 	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
-	protocolreplica "understudy.example/pkg/protocol/replica"
+	protocolreplica "understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/disk"
 )
 
 // Options are the node's settings.

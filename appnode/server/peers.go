@@ -13,9 +13,9 @@ import (
 	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"understudy.example/pkg/disk"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // probeEvery is the interval of the disk probe.

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"time"
 
-	"understudy.example/pkg/page"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/transport/web"
 )
 
 // viewTimeout bounds the wait for the view of the page, which a monitor answers at once.

@@ -9,11 +9,11 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // fakeMonitor notes the requests that it gets besides those for its clock. It answers with its name, or

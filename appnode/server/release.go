@@ -7,14 +7,14 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	protocolreplica "understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/rpc"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	protocolreplica "understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A node deletes a copy of a map that still exists in one place only: [heldMaps.release].

@@ -13,7 +13,7 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // The configuration changes after the primary has answered, and before the copy is deleted.

@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // sealTimeout bounds the wait for pending writes to be committed.

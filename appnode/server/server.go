@@ -10,11 +10,11 @@ import (
 
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // Run runs a node until ctx ends, or returns why it cannot continue.

@@ -8,15 +8,15 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/endpoint"
-	"understudy.example/pkg/httpapi"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // statusSource provides the node's state. Its methods may be called concurrently.

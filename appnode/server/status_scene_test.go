@@ -12,13 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // fakeNode is a fake [statusSource] named app1, with its interface.

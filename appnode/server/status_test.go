@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestWhatANodeSaysOfItself(t *testing.T) {

@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // unreached answers a request for the monitors that none of them has received. For the page, this

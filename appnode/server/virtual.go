@@ -8,20 +8,20 @@ import (
 	"slices"
 	"sync"
 
-	"understudy.example/appnode/internal/virtual"
+	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Machine is the kernel's part of a virtual address.
-type Machine = virtual.Machine
+type Machine = vip.Machine
 
 // checkVirtual returns an error for a virtual address that cannot be right on any machine.
 func (o Options) checkVirtual() error {
 	if o.VirtualAddress == "" {
 		return nil
 	}
-	a, err := virtual.Parse(o.VirtualAddress)
+	a, err := vip.Parse(o.VirtualAddress)
 	if err != nil {
 		return err
 	}
@@ -39,18 +39,18 @@ func (o Options) checkVirtual() error {
 
 // openVirtual returns the holder of the virtual address, or nil without one. It extends the
 // network's listener, so it must come before the encryption.
-func (o *Options) openVirtual() (*virtual.Holder, error) {
+func (o *Options) openVirtual() (*vip.Holder, error) {
 	if o.VirtualAddress == "" {
 		return nil, nil
 	}
-	a, err := virtual.Parse(o.VirtualAddress)
+	a, err := vip.Parse(o.VirtualAddress)
 	if err == nil && o.Machine == nil {
-		o.Machine, err = virtual.Kernel(a)
+		o.Machine, err = vip.Kernel(a)
 	}
 	if err != nil {
 		return nil, err
 	}
-	h := virtual.New(a, o.Machine, o.Log)
+	h := vip.New(a, o.Machine, o.Log)
 	o.Network.Listen = h.Listen(o.Network.Listen)
 	return h, nil
 }
@@ -63,10 +63,10 @@ func (n *node) notePromotion() {
 	}
 }
 
-// holding implements [virtual.Node].
+// holding implements [vip.Node].
 type holding struct{ *node }
 
-// Epoch implements [virtual.Node].
+// Epoch implements [vip.Node].
 func (n holding) Epoch() (protocol.Epoch, <-chan struct{}) {
 	changed := n.news.Next() // first, so that no change is missed
 	if h := n.maps.Get(protocol.DefaultMap); h != nil && h.Replica != nil {
@@ -75,7 +75,7 @@ func (n holding) Epoch() (protocol.Epoch, <-chan struct{}) {
 	return 0, changed
 }
 
-// Confirm implements [virtual.Node].
+// Confirm implements [vip.Node].
 func (n holding) Confirm(ctx context.Context) error {
 	r, err := n.replicaOf(protocol.DefaultMap)
 	if err != nil {
@@ -84,15 +84,15 @@ func (n holding) Confirm(ctx context.Context) error {
 	return r.Confirm(ctx)
 }
 
-// Others implements [virtual.Node]. It asks the primary, and the nodes that were in sync and up at the
+// Others implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the
 // last promotion. So a failover does not wait for the node that has failed.
-func (n holding) Others(ctx context.Context) virtual.Others {
+func (n holding) Others(ctx context.Context) vip.Others {
 	rec := n.known.record(protocol.DefaultMap)
 	if r, err := n.replicaOf(protocol.DefaultMap); err == nil && r.Record().Version > rec.Version {
 		rec = r.Record()
 	}
 	nodes := n.known.nodes()
-	answers := make([]virtual.Others, len(nodes)+1) // one more: there may be no nodes
+	answers := make([]vip.Others, len(nodes)+1) // one more: there may be no nodes
 	var asking sync.WaitGroup
 	for i, info := range nodes {
 		first, u := n.promotion.Load(), info.UUID
@@ -105,16 +105,16 @@ func (n holding) Others(ctx context.Context) virtual.Others {
 }
 
 // ask asks one node. If it does not answer and has left the in-sync set, it has stopped or failed.
-func (n holding) ask(ctx context.Context, address string, inSync bool) virtual.Others {
+func (n holding) ask(ctx context.Context, address string, inSync bool) vip.Others {
 	switch hb, err := n.peers.heartbeatOf(ctx, address); {
 	case err != nil && inSync:
-		return virtual.Silent
+		return vip.Silent
 	case err != nil, !n.shares(hb):
-		return virtual.None
+		return vip.None
 	case hb.VirtualAddress.State == wire.AddressHeld:
-		return virtual.Held
+		return vip.Held
 	}
-	return virtual.Between
+	return vip.Between
 }
 
 // shares returns true if another node has this one's virtual address, or is about to.
@@ -122,18 +122,18 @@ func (n holding) shares(hb *wire.Heartbeat) bool {
 	return hb.VirtualAddress.Address == n.virtual.Status().Address && hb.VirtualAddress.State != wire.AddressAbsent
 }
 
-// IsUsed implements [virtual.Node].
+// IsUsed implements [vip.Node].
 func (n holding) IsUsed() bool {
 	return slices.ContainsFunc(n.peers.views(nil), func(s peerView) bool { return s.why == "" && s.said != nil && n.shares(s.said) })
 }
 
-// Checked implements [virtual.Node].
+// Checked implements [vip.Node].
 func (n holding) Checked() string {
 	address, _ := n.dir.VirtualAddress() // if the file is damaged, the address is checked again
 	return address
 }
 
-// SetChecked implements [virtual.Node].
+// SetChecked implements [vip.Node].
 func (n holding) SetChecked(address string) {
 	if err := n.dir.SetVirtualAddress(address); err != nil {
 		n.log.Warn().Err(err).Msg("cannot store that the virtual address is free: the next start checks it again")

@@ -93,7 +93,7 @@ func (o options) compile(ctx context.Context, to, from, arch string) error {
 	if err != nil {
 		return err
 	}
-	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", "-s -w -X understudy.example/pkg/version.release="+o.version, "-o", to, from)
+	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", "-s -w -X understudy.example/pkg/sys/version.release="+o.version, "-o", to, from)
 	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch)
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build %s for %s: %w", from, arch, err)

@@ -9,12 +9,12 @@ import (
 	"github.com/go-chi/chi/v5"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/access/accesstest"
-	"understudy.example/pkg/heartbeat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/access/accesstest"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Lists which callers may use each path of a monitor. A new path needs an entry.

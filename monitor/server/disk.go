@@ -11,9 +11,9 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/monitor/internal/agreement"
-	"understudy.example/pkg/disk"
-	"understudy.example/pkg/wake"
+	"understudy.example/monitor/internal/consensus"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -90,5 +90,5 @@ func (d *diskProbe) Err() error {
 
 func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
 	file := filepath.Join(dir, "probe")
-	return &diskProbe{Probe: disk.NewProbe(disk.OS(), file), file: file, log: filepath.Join(dir, agreement.LogFile), reserve: reserve}
+	return &diskProbe{Probe: disk.NewProbe(disk.OS(), file), file: file, log: filepath.Join(dir, consensus.LogFile), reserve: reserve}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/monitor/internal/agreement"
-	"understudy.example/pkg/disk"
+	"understudy.example/monitor/internal/consensus"
+	"understudy.example/pkg/sys/disk"
 )
 
 func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
@@ -48,7 +48,7 @@ func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	synctest.Test(t, func(t *testing.T) {
 		require.NoError(t, os.Mkdir(dir, 0o700))
-		require.NoError(t, os.WriteFile(filepath.Join(dir, agreement.LogFile), nil, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, consensus.LogFile), nil, 0o600))
 		d := newDiskProbe(dir, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -12,10 +12,10 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
-	protocolmonitor "understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/secure"
+	protocolmonitor "understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
 )
 
 // found is closed when a text is written to the log.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/heartbeat"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/wire"
 )
 
 // BenchmarkHeartbeat is one heartbeat of a registered node and its answer, from

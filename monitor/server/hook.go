@@ -8,7 +8,7 @@ import (
 
 	"understudy.example/monitor/internal/hook"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/secure"
+	"understudy.example/pkg/transport/secure"
 )
 
 // Hook configures the reports of events to the outside. Empty: there are none.

@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"strings"
 
-	"understudy.example/pkg/page"
-	"understudy.example/pkg/rpc"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/wire"
 )
 
 // entry is a line of the index.

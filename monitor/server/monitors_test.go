@@ -10,7 +10,7 @@ import (
 
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // members is a fake [apiMembership] that notes what the leader alone is asked.

@@ -1,6 +1,6 @@
 // Package server runs a monitor: the registry, the coordinator with the failover rules, and the
 // HTTP interface. paths.go has the paths that it adds to those
-// of package endpoint. The rules themselves are in pkg/protocol/monitor.
+// of package endpoint. The rules themselves are in pkg/protocol/failover.
 package server
 
 import (
@@ -8,11 +8,11 @@ import (
 	"net"
 	"strings"
 
-	"understudy.example/monitor/internal/agreement"
+	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	protocolmonitor "understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/wire"
+	protocolmonitor "understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Options are the monitor's settings.
@@ -32,7 +32,7 @@ type Options struct {
 }
 
 // Peer is a monitor with its name and host:port.
-type Peer = agreement.Peer
+type Peer = consensus.Peer
 
 // ParsePeers parses a list of the form m1=host:port,m2=host:port.
 func ParsePeers(text string) ([]Peer, error) {

@@ -6,12 +6,12 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/endpoint"
-	"understudy.example/pkg/heartbeat"
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/wire"
 )
 
 // apiCoordinator answers the requests. Its methods may be called concurrently.

@@ -18,13 +18,13 @@ import (
 
 	"understudy.example/monitor/internal/orders"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/endpoint"
-	"understudy.example/pkg/heartbeat"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // fakeCoordinator is a fake [apiCoordinator] that answers every call with err, or well.

@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"time"
 
-	"understudy.example/pkg/endpoint"
-	"understudy.example/pkg/tally"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/wire"
 )
 
 // requests has the last hour's requests of the whole cluster, for the page. Each monitor counts for

@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/page"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestTheLimitsOfWhatTheLibraryReports(t *testing.T) {

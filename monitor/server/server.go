@@ -13,18 +13,18 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/monitor/internal/agreement"
+	"understudy.example/monitor/internal/consensus"
 	"understudy.example/monitor/internal/coordinator"
 	"understudy.example/monitor/internal/hook"
 	"understudy.example/monitor/internal/orders"
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/disk"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
 )
 
 // Run runs a monitor until ctx ends, or returns why it cannot continue.
@@ -39,14 +39,14 @@ func Run(ctx context.Context, o Options) error {
 	}
 	for {
 		err := runOnce(ctx, o, outside)
-		if !errors.Is(err, agreement.ErrWentBack) {
+		if !errors.Is(err, consensus.ErrWentBack) {
 			return err
 		}
 		if len(o.Peers) < 2 {
 			return fmt.Errorf("%w: it can only continue as a new monitor: list all monitors in -peers", err)
 		}
 		o.Log.Warn().Err(err).Msg("setting the log aside and restarting as a new monitor")
-		if err := agreement.SetAside(o.Data); err != nil {
+		if err := consensus.SetAside(o.Data); err != nil {
 			return err
 		}
 	}
@@ -130,8 +130,8 @@ func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
 // monitor holds the parts of a running monitor.
 type monitor struct {
 	disk        *diskProbe
-	registry    *agreement.Registry
-	membership  *agreement.Membership
+	registry    *consensus.Registry
+	membership  *consensus.Membership
 	coordinator *coordinator.Coordinator
 	hooks       *hook.Metrics
 
@@ -162,7 +162,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 			c.RegistryChanged()
 		}
 	}
-	m.registry, err = agreement.Open(ctx, agreement.Options{
+	m.registry, err = consensus.Open(ctx, consensus.Options{
 		Name: o.Name, Address: o.Address(), Dir: o.Data, Reserve: reserve, Peers: o.Peers, Settings: o.Settings, Program: o.Program,
 		Dial: o.Network.Dial, Encryption: o.EncryptionStatus, Hears: func() map[string]int64 { return m.coordinator.Hears() },
 		OnChange: func(registry.Registry) { changed() }, OnLeader: func(bool) { changed() },
@@ -171,7 +171,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.membership = agreement.NewMembership(m.registry)
+	m.membership = consensus.NewMembership(m.registry)
 	m.requests = newRequests(m.membership.Waits)
 	var compared sync.Once
 	o.Protocol.Stamp = rand.Text()

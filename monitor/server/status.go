@@ -4,11 +4,11 @@ import (
 	"net/http"
 	"slices"
 
-	"understudy.example/pkg/endpoint"
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // reply answers with the result of get as JSON, or with its error.

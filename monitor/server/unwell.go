@@ -8,8 +8,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/page"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"understudy.example/pkg/version"
+	"understudy.example/pkg/sys/version"
 )
 
 // registerBuildInfo registers the metric understudy_build_info. It is always 1, and has the

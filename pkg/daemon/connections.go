@@ -11,11 +11,11 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
 )
 
 // A process accepts connections for at most half of its open files. The other half is for its

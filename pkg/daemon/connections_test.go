@@ -17,10 +17,10 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/secure"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
 )
 
 // port is a server with room for few connections, in a bubble. A call of /slow is under

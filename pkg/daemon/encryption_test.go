@@ -15,8 +15,8 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/secure"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
 )
 
 func TestEncryptionFlagsAreChecked(t *testing.T) {

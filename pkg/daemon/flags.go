@@ -3,7 +3,7 @@ package daemon
 import (
 	"flag"
 
-	"understudy.example/pkg/flags"
+	"understudy.example/pkg/sys/flags"
 )
 
 // EnvPrefix is the prefix of the environment variables for a daemon's flags.

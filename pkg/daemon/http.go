@@ -12,7 +12,7 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
+	"understudy.example/pkg/transport/access"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/web"
 )
 
 // Network is a daemon's access to the network: TCP in production, an in-memory network in

@@ -14,11 +14,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/version"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/version"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Options are the settings that monitors and nodes have in common.

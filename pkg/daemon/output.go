@@ -9,7 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (

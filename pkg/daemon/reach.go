@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"understudy.example/pkg/access"
+	"understudy.example/pkg/transport/access"
 )
 
 // reachWithin bounds the answer of [Network.Reaches]. It is a little less than the interval of

@@ -9,7 +9,7 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 // Supervisor is what started this process, and starts it again: systemd, by the protocol of

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
 )
 
 const (

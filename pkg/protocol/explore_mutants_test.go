@@ -19,7 +19,7 @@ var foundIn = regexp.MustCompile(`Messages: +\t(.*): found in (\d+) steps: (.*)`
 // TestMutantsAreExplored requires that the exploration finds every mutant, and logs the
 // shortest trace.
 func TestMutantsAreExplored(t *testing.T) {
-	trial := mutant.Trial{Package: "./replica", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
+	trial := mutant.Trial{Package: "./replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
 	mutanttest.Run(t, mutants(), trial, func(t *testing.T, r mutant.Result) {
 		shortest, scope, finding := 1<<30, "", ""
 		for _, f := range foundIn.FindAllStringSubmatch(r.Output, -1) {

@@ -18,13 +18,13 @@ func followerMutants() []mutant.Mutant {
 		mutant.One("a follower in sync is leaving", "registry/follower.go", "r.IsInSync(u) && !r.IsLeaving(u)", "false"),
 		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Follower", ""),
 		mutant.One("no write waits for a follower", "types.go", "return r.IsMember(u) && !r.IsLeaving(u)", "return r.WantsCopy(u) && !r.IsLeaving(u)"),
-		mutant.One("a follower is no spare", "monitor/cluster.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
-		mutant.One("a follower does not show that the monitor hears nodes", "monitor/cluster.go", "if !w.isFollower() {", "if true {"),
-		mutant.One("nor does it make the monitor wait for them", "monitor/heard.go", "silence > 0 && !n.Follower", "silence > 0"),
-		mutant.One("a follower with the only copy is promoted again", "monitor/candidate.go", " || w.entry.Follower {", " {"),
-		mutant.One("a follower that is the last member is replaced", "monitor/members.go", "w.entry.Removed || w.entry.Follower || ", "w.entry.Removed || "),
-		mutant.One("an adoption prefers other nodes", "monitor/adopt.go", "count(v.Follower)-count(w.Follower), ", ""),
-		mutant.One("an adoption makes no follower a member", "monitor/adopt.go", "old.Maintenance || w.Follower", "old.Maintenance"),
+		mutant.One("a follower is no spare", "failover/cluster.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
+		mutant.One("a follower does not show that the monitor hears nodes", "failover/cluster.go", "if !w.isFollower() {", "if true {"),
+		mutant.One("nor does it make the monitor wait for them", "failover/heard.go", "silence > 0 && !n.Follower", "silence > 0"),
+		mutant.One("a follower with the only copy is promoted again", "failover/candidate.go", " || w.entry.Follower {", " {"),
+		mutant.One("a follower that is the last member is replaced", "failover/members.go", "w.entry.Removed || w.entry.Follower || ", "w.entry.Removed || "),
+		mutant.One("an adoption prefers other nodes", "failover/adopt.go", "count(v.Follower)-count(w.Follower), ", ""),
+		mutant.One("an adoption makes no follower a member", "failover/adopt.go", "old.Maintenance || w.Follower", "old.Maintenance"),
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 )
 
 // DESIGN.md lists the rules. UPDATE_RULES=1 updates the list.
@@ -24,7 +24,7 @@ func TestRulesAreListed(t *testing.T) {
 	require.True(t, ok)
 
 	var table strings.Builder
-	for _, r := range monitor.Rules() {
+	for _, r := range failover.Rules() {
 		fmt.Fprintf(&table, "| `%s` | %s | %s |\n", r.Name, r.When, r.Do)
 	}
 	want := head + begin + table.String() + "<!-- end of rules -->" + tail

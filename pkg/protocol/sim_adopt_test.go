@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -105,7 +105,7 @@ func (w *world) adopt() {
 		if !w.monitor.well() || !w.unadopted() {
 			return
 		}
-		c, no := w.monitor.core.Adoption(monitor.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
+		c, no := w.monitor.core.Adoption(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
 		if no != nil {
 			w.tell("%s is not adopted: %s", name, no.Detail)
 			return

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 )
 
 // ailment is what keeps a node from serving others while it runs and sends heartbeats.
@@ -64,7 +64,7 @@ func (w *world) ask() {
 			}
 		}
 	}
-	w.after(monitor.ReachEvery, w.ask)
+	w.after(failover.ReachEvery, w.ask)
 }
 
 // answers reports whether a node answers on a new connection.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 )
 
 // checker checks the invariants after every step. It knows more than any process of the
@@ -159,7 +159,7 @@ func (c *checker) registry(w *world, before, now protocol.MapRecord) {
 	}
 }
 
-func (c *checker) prospect(w *world, p monitor.Prospect) {
+func (c *checker) prospect(w *world, p failover.Prospect) {
 	if (p.Candidate == "") == (p.Reason == "") {
 		c.fail(w, "a prospect with candidate %q and reason %q", p.Candidate, p.Reason)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // The faults in this file copy, move and restore data directories, as operators and
@@ -180,7 +180,7 @@ func (w *world) restores(n *node, backup *directory) bool {
 // ended process of a standby had on disk: it has not noticed the end, or it waits only for
 // another replica.
 func (w *world) acknowledgesFor(primary *process, u protocol.UUID) bool {
-	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replica.PeerView) bool {
+	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerView) bool {
 		return p.UUID == u && (p.Connected || p.InView && p.Durable > w.check.top.Seq)
 	})
 }

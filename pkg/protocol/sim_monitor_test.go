@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -15,7 +15,7 @@ type monitorProcess struct {
 	w      *world
 	number int
 	name   string
-	core   *monitor.Monitor
+	core   *failover.Monitor
 	known  registry.Registry // what it has applied; a follower may be behind
 	dead   bool
 	frozen time.Time
@@ -42,11 +42,11 @@ func (w *world) startMonitors() {
 
 func (w *world) startMonitor(number int) {
 	w.starts++
-	cfg := monitor.DefaultConfig()
+	cfg := failover.DefaultConfig()
 	cfg.Stamp, cfg.StampEvery = strconv.Itoa(w.starts), stampEvery
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
-		core: monitor.New(cfg, w.reg, w.now),
+		core: failover.New(cfg, w.reg, w.now),
 	}
 	again := w.monitor == w.monitors[number] && w.monitor != nil
 	w.monitors[number] = m
@@ -122,22 +122,22 @@ func (m *monitorProcess) event(do func()) {
 func (m *monitorProcess) carryOut() {
 	for _, e := range m.core.Effects() {
 		switch e.Kind {
-		case monitor.EffectProbe:
+		case failover.EffectProbe:
 			m.probe(e)
-		case monitor.EffectPropose:
+		case failover.EffectPropose:
 			m.propose(e.Command)
-		case monitor.EffectLog:
+		case failover.EffectLog:
 			m.w.tell("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
-		case monitor.EffectFailover:
+		case failover.EffectFailover:
 			m.w.check.completed(m.w, e.Report)
-		case monitor.EffectAnswered: // the history has it too
-		case monitor.EffectSeal:
+		case failover.EffectAnswered: // the history has it too
+		case failover.EffectSeal:
 			m.seal(e)
-		case monitor.EffectOrderDone:
+		case failover.EffectOrderDone:
 			m.w.tell("%s: order %d ends: %s", m.name, e.Order, e.Text)
-		case monitor.EffectAskPeers:
+		case failover.EffectAskPeers:
 			m.askPeers(e.Node)
-		case monitor.EffectYield:
+		case failover.EffectYield:
 			m.propose(e.Command)
 			for _, other := range m.w.monitors {
 				if other.name == e.Peer && other.well() && m == m.w.monitor {
@@ -184,9 +184,9 @@ func (m *monitorProcess) askPeers(node string) {
 }
 
 // probe requests a node's report, and waits for 100 ms.
-func (m *monitorProcess) probe(e monitor.Effect) {
+func (m *monitorProcess) probe(e failover.Effect) {
 	open := true
-	done := func(outcome monitor.ProbeOutcome, r protocol.NodeReport) {
+	done := func(outcome failover.ProbeOutcome, r protocol.NodeReport) {
 		m.event(func() {
 			if open {
 				open = false
@@ -194,19 +194,19 @@ func (m *monitorProcess) probe(e monitor.Effect) {
 			}
 		})
 	}
-	m.w.after(100*time.Millisecond, func() { done(monitor.ProbeSilent, protocol.NodeReport{}) })
+	m.w.after(100*time.Millisecond, func() { done(failover.ProbeSilent, protocol.NodeReport{}) })
 	m.w.send(m.name, e.Address, func() {
 		p, silent := m.w.open(e.Address)
 		if silent {
 			return
 		}
 		if p == nil {
-			m.w.send(e.Address, m.name, func() { done(monitor.ProbeRefused, protocol.NodeReport{}) })
+			m.w.send(e.Address, m.name, func() { done(failover.ProbeRefused, protocol.NodeReport{}) })
 			return
 		}
 		p.event(func() {
 			r := p.report()
-			m.w.send(e.Address, m.name, func() { done(monitor.ProbeAnswered, r) })
+			m.w.send(e.Address, m.name, func() { done(failover.ProbeAnswered, r) })
 		})
 	})
 }

@@ -6,9 +6,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // sealing is the state of a seal at the primary's process.
@@ -19,7 +19,7 @@ type sealing struct {
 }
 
 // seal sends the monitor's request to the primary. The answer may be lost.
-func (m *monitorProcess) seal(e monitor.Effect) {
+func (m *monitorProcess) seal(e failover.Effect) {
 	m.w.send(m.name, e.Address, func() {
 		p, silent := m.w.open(e.Address)
 		if p == nil || silent {
@@ -29,7 +29,7 @@ func (m *monitorProcess) seal(e monitor.Effect) {
 			p.seal(e, func(at protocol.Position, err string) {
 				m.w.send(e.Address, m.name, func() {
 					m.event(func() {
-						m.core.SealAnswered(monitor.SealAnswer{Order: e.Order, Position: at, Err: err}, m.w.now)
+						m.core.SealAnswered(failover.SealAnswer{Order: e.Order, Position: at, Err: err}, m.w.now)
 					})
 				})
 			})
@@ -37,7 +37,7 @@ func (m *monitorProcess) seal(e monitor.Effect) {
 	})
 }
 
-func (p *process) seal(e monitor.Effect, answer func(protocol.Position, string)) {
+func (p *process) seal(e failover.Effect, answer func(protocol.Position, string)) {
 	before := p.core.Primary().Sealed()
 	if no := p.core.Primary().Seal(e.Epoch, e.To, p.w.now); no != nil {
 		p.w.tell("%s does not seal: %s", p.n.name, no.Detail)
@@ -51,7 +51,7 @@ func (p *process) seal(e monitor.Effect, answer func(protocol.Position, string))
 }
 
 // sealed answers the monitor that the successor has every record.
-func (p *process) sealed(e replica.Effect) {
+func (p *process) sealed(e replication.Effect) {
 	if !p.core.Primary().Sealed() {
 		return // the seal has ended since
 	}
@@ -72,7 +72,7 @@ func (p *process) reopened(why string) {
 }
 
 // sealed checks that the successor has all records of the primary.
-func (c *checker) sealed(w *world, p *process, e replica.Effect) {
+func (c *checker) sealed(w *world, p *process, e replication.Effect) {
 	w.tell("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
 	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !holds(d, e.Position, d.durable)) {
 		c.fail(w, "%s is sealed at %s with %s, and %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
@@ -94,7 +94,7 @@ func (c *checker) sealedFor(w *world, p *process) {
 }
 
 // completed counts the completed changes of the primary.
-func (c *checker) completed(w *world, f monitor.Failover) {
+func (c *checker) completed(w *world, f failover.Failover) {
 	c.failovers++
 	if f.Kind == registry.KindSwitchover {
 		c.switchovers++
@@ -104,7 +104,7 @@ func (c *checker) completed(w *world, f monitor.Failover) {
 
 // switchOver orders a switchover to a random node.
 func (w *world) switchOver() {
-	o := monitor.Order{By: "somebody", Reason: "a change"}
+	o := failover.Order{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}
@@ -113,7 +113,7 @@ func (w *world) switchOver() {
 
 // failOver orders a failover, regardless of the primary's state.
 func (w *world) failOver() {
-	o := monitor.Order{By: "somebody", Reason: "a change"}
+	o := failover.Order{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // process is one boot of a node: a simplified version of the code around the core.
@@ -15,21 +15,21 @@ type process struct {
 	n      *node
 	dir    *directory
 	me     protocol.ReplicaBoot
-	core   *replica.Replica
+	core   *replication.Replica
 	dead   bool
 	frozen time.Time // it does nothing until then
 
-	effects []replica.Effect
+	effects []replication.Effect
 	working bool
 	role    int  // rises when a role ends
 	busy    bool // the disk is being written
 	commit  protocol.Seq
 
 	lead   *leading
-	peers  map[replica.ConnID]*stream // of a primary
-	in     *stream                    // of a standby
-	queue  []batch                    // received and not written yet
-	connID replica.ConnID
+	peers  map[replication.ConnID]*stream // of a primary
+	in     *stream                        // of a standby
+	queue  []batch                        // received and not written yet
+	connID replication.ConnID
 	asked  []*pendingRead // reads at a standby
 
 	knows    map[string]protocol.UUID // the other nodes' directories, from the registry
@@ -67,11 +67,11 @@ func (w *world) startProcess(n *node) {
 	}
 	n.dir.boots++
 	p := &process{
-		w: w, n: n, dir: n.dir, peers: map[replica.ConnID]*stream{},
+		w: w, n: n, dir: n.dir, peers: map[replication.ConnID]*stream{},
 		me: protocol.ReplicaBoot{UUID: n.dir.uuid, Boot: protocol.Boot{Count: n.dir.boots, Nonce: fmt.Sprintf("x%d", w.rng.Uint32())}},
 	}
 	n.dir.durable = len(n.dir.records)
-	p.core = replica.New(simConfig(), 0, p.me, n.dir.saved())
+	p.core = replication.New(simConfig(), 0, p.me, n.dir.saved())
 	p.commit = p.core.Commit()
 	n.process = p
 	w.tell("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)
@@ -88,8 +88,8 @@ func (w *world) startProcess(n *node) {
 	p.event(p.heartbeat)
 }
 
-func simConfig() replica.Config {
-	c := replica.DefaultConfig()
+func simConfig() replication.Config {
+	c := replication.DefaultConfig()
 	c.OutMax = 4 * time.Second // so that standbys can return before the end of the run
 	c.EnterBytes = 8 * entryBytes
 	return c
@@ -163,36 +163,36 @@ func (p *process) work() {
 }
 
 // do carries out one effect. It returns false if it must be tried again.
-func (p *process) do(e replica.Effect) bool {
+func (p *process) do(e replication.Effect) bool {
 	switch e.Kind {
-	case replica.EffectEndRole:
+	case replication.EffectEndRole:
 		return p.endRole()
-	case replica.EffectPersistEpoch:
+	case replication.EffectPersistEpoch:
 		p.w.check.accepts(p.w, p.dir, e.Epoch)
 		p.dir.accepted = e.Epoch
-	case replica.EffectSettle:
+	case replication.EffectSettle:
 		p.core.Settled(p.dir.accepted, p.w.now)
-	case replica.EffectBeginPrimary:
+	case replication.EffectBeginPrimary:
 		p.w.tell("%s begins its leadership of epoch %d after %s", p.n.name, e.Epoch, p.dir.last())
 		p.lead = &leading{epoch: e.Epoch}
 		p.append(1, p.me)
-	case replica.EffectBeginStandby:
+	case replication.EffectBeginStandby:
 		p.w.tell("%s follows %s in epoch %d", p.n.name, e.Peer, p.core.Accepted())
 		p.dial(e.Peer)
-	case replica.EffectServe:
+	case replication.EffectServe:
 		p.w.tell("%s serves in epoch %d", p.n.name, e.Epoch)
-	case replica.EffectPropose:
+	case replication.EffectPropose:
 		p.propose(e.Change)
-	case replica.EffectDropPeer:
+	case replication.EffectDropPeer:
 		if s := p.peers[e.Conn]; s != nil {
 			delete(p.peers, e.Conn)
 			s.broken()
 		}
-	case replica.EffectLog:
+	case replication.EffectLog:
 		p.w.tell("%s: %s: %s", p.n.name, e.Peer, e.Text)
-	case replica.EffectSealed:
+	case replication.EffectSealed:
 		p.sealed(e)
-	case replica.EffectReopen:
+	case replication.EffectReopen:
 		p.reopened(e.Text)
 	}
 	return true
@@ -209,7 +209,7 @@ func (p *process) endRole() bool {
 	for _, s := range p.streams() {
 		s.broken()
 	}
-	p.peers = map[replica.ConnID]*stream{}
+	p.peers = map[replication.ConnID]*stream{}
 	return !p.busy
 }
 
@@ -306,7 +306,7 @@ func (p *process) die() {
 // streams returns a primary's streams in a fixed order.
 func (p *process) streams() []*stream {
 	var out []*stream
-	for id := replica.ConnID(1); id <= p.connID; id++ {
+	for id := replication.ConnID(1); id <= p.connID; id++ {
 		if s := p.peers[id]; s != nil {
 			out = append(out, s)
 		}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // stream is a connection from a standby to its primary. Each direction keeps its order.
@@ -15,7 +15,7 @@ type stream struct {
 	w          *world
 	standby    *process
 	primary    *process
-	sid, pid   replica.ConnID // its number at each end
+	sid, pid   replication.ConnID // its number at each end
 	up, down   pipe
 	isBroken   bool
 	welcomedAt time.Time
@@ -131,7 +131,7 @@ func (p *process) lostPrimary(s *stream) {
 }
 
 // hello delivers a handshake to the primary.
-func (p *process) hello(s *stream, h replica.Hello, rec protocol.MapRecord) {
+func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapRecord) {
 	if rec.Version > 0 {
 		p.record(rec)
 	}
@@ -141,7 +141,7 @@ func (p *process) hello(s *stream, h replica.Hello, rec protocol.MapRecord) {
 
 // shakeHands passes a handshake to the core. If the core needs to know whether the
 // standby answers at an address, that is checked first.
-func (p *process) shakeHands(s *stream, h replica.Hello, id replica.ConnID) {
+func (p *process) shakeHands(s *stream, h replication.Hello, id replication.ConnID) {
 	answer := p.core.Primary().Hello(id, h, p.w.now)
 	if answer.Ask != "" && h.Found == "" {
 		p.w.send(p.n.address, answer.Ask, func() {
@@ -171,10 +171,10 @@ func (p *process) shakeHands(s *stream, h replica.Hello, id replica.ConnID) {
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
-func (p *process) welcomed(s *stream, a replica.HelloAnswer) {
+func (p *process) welcomed(s *stream, a replication.HelloAnswer) {
 	err := p.core.Welcomed(s.sid, a.Epoch, a.Part)
 	switch {
-	case errors.Is(err, replica.ErrWouldUndo):
+	case errors.Is(err, replication.ErrWouldUndo):
 		p.w.check.fail(p.w, "%s: %v", p.n.name, err)
 		return
 	case err != nil:
@@ -209,7 +209,7 @@ func (p *process) acked(s *stream, seq protocol.Seq) {
 		return
 	}
 	s.acked = max(s.acked, seq)
-	p.core.Primary().Acked(s.pid, s.epoch, replica.Ack{Seq: seq, Behind: int64(p.dir.last().Seq-seq) * entryBytes}, p.w.now)
+	p.core.Primary().Acked(s.pid, s.epoch, replication.Ack{Seq: seq, Behind: int64(p.dir.last().Seq-seq) * entryBytes}, p.w.now)
 }
 
 // feed sends each standby what is new for it: records, the commit seq, the newest

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // world is a simulated cluster in virtual time: real replicas, one or three real
@@ -213,8 +213,8 @@ func (d *directory) last() protocol.Position {
 }
 
 // saved returns the state that a process finds in its directory when it starts.
-func (d *directory) saved() replica.Saved {
-	s := replica.Saved{Accepted: d.accepted, Last: d.last()}
+func (d *directory) saved() replication.Saved {
+	s := replication.Saved{Accepted: d.accepted, Last: d.last()}
 	for _, r := range d.records {
 		s.Commit = max(s.Commit, r.commit)
 		if n := len(s.Boundaries); n == 0 || s.Boundaries[n-1].Epoch != r.at.Epoch {

@@ -13,16 +13,16 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
-	"understudy.example/pkg/rpc"
-	"understudy.example/pkg/secure"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

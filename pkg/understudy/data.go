@@ -8,7 +8,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 // Entry is a key with its value.

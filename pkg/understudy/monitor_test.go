@@ -14,11 +14,11 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
-	"understudy.example/pkg/rpc"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // monitor is a fake that tells of the primary, and passes requests on to it.

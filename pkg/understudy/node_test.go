@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/rpc"
+	"understudy.example/pkg/transport/rpc"
 )
 
 // replicated is the map of a cluster, and which node leads it. What one node has answered,

@@ -25,8 +25,8 @@ import (
 	"path/filepath"
 	"sync"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 const (

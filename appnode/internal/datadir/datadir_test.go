@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/datadir"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/memdisk"
 )
 

@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // files reads and writes the locked directory, also on a full disk. It keeps nothing of what is in

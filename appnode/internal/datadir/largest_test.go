@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/memdisk"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A file that the next start refuses would end the node for good.

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/datadir"
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/memdisk"
 )
 

@@ -7,8 +7,8 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 const asideDir = "aside"

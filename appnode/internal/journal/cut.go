@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 const cutName = "cut"

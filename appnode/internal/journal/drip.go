@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/testsize"
 )

@@ -6,8 +6,8 @@ import (
 	"io"
 	"path/filepath"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // InstallSnapshot reads a snapshot from r, in the form that StreamSnapshot writes, and

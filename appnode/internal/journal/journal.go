@@ -27,8 +27,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // DefaultSegmentBytes is the largest size of a segment file if Options does not set one.

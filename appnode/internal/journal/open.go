@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // Open opens the journal in a directory, or creates an empty one. It finishes a cut

@@ -3,7 +3,7 @@ package journal
 import (
 	"path/filepath"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // CheckPlace returns an error that wraps disk.ErrGone if the file to which records are written has

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // fullPause is how long to wait after a full disk before the next attempt. Each attempt

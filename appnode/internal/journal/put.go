@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // put writes b after the records of the present segment, without a sync. If the disk is

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // scan is the result of reading a journal's files. It changes nothing on disk.

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // stride is the distance in bytes between two entries of a segment's index. It is

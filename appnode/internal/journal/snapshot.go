@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 const snapshotName = "snapshot"

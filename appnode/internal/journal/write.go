@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 )
 
 // startRoom returns how many bytes of each segment are kept free for epoch-start

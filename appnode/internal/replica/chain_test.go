@@ -16,9 +16,9 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/web"
 )
 
 // inChain runs a test with a as the primary and the standbys in a row behind it,
@@ -128,7 +128,7 @@ func TestMovingWaitsForASlowDisk(t *testing.T) {
 		time.Sleep(chainCalm - 20*time.Millisecond)
 		release := stall(t, row[1], "journal sync")
 		done := a.begin(put("k", "v"))
-		time.Sleep(20*time.Millisecond + 3*replica.DefaultConfig().ReturnGrace)
+		time.Sleep(20*time.Millisecond + 3*replication.DefaultConfig().ReturnGrace)
 		release()
 		require.NoError(t, (<-done).err)
 		r.waitChained(row...)
@@ -143,7 +143,7 @@ func TestMovingWaitsForAnUpstreamThatIsFarAway(t *testing.T) {
 		r.desk.promote("a")
 		r.desk.waitInSync("a", "b", "c")
 		row, asked := r.row(), len(r.desk.asked)
-		r.net.SetLink(row[1].name, row[0].name, memnet.Link{Delay: 2 * replica.DefaultConfig().ReturnGrace})
+		r.net.SetLink(row[1].name, row[0].name, memnet.Link{Delay: 2 * replication.DefaultConfig().ReturnGrace})
 		r.desk.settings.Topology = protocol.Chain
 		r.desk.tellAll()
 		r.waitChained(row...)

@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // control is the loop that carries out what the protocol's state machine decides, in order:
@@ -113,7 +113,7 @@ func (c *control) work(ctx context.Context) error {
 }
 
 // decide hands the newest map record to the core, and returns what the core asks for.
-func (c *control) decide() []replica.Effect {
+func (c *control) decide() []replication.Effect {
 	core := c.core.lock()
 	before, taken := core.MapRecord(), false
 	if rec := core.assigned; rec != nil {
@@ -122,7 +122,7 @@ func (c *control) decide() []replica.Effect {
 			c.primary.publish(core)
 		}
 	}
-	rec, effects := core.MapRecord(), append([]replica.Effect(nil), core.Effects()...)
+	rec, effects := core.MapRecord(), append([]replication.Effect(nil), core.Effects()...)
 	if taken || len(effects) > 0 {
 		c.opts.Siblings.changes.Add(1)
 	}
@@ -131,7 +131,7 @@ func (c *control) decide() []replica.Effect {
 	core.unlock()
 	if taken {
 		for _, u := range c.opts.Metrics.removed(c.removal, before, rec) {
-			if replica.IsFault(c.removal.Reason) { // it may be back before any other line becomes a warning
+			if replication.IsFault(c.removal.Reason) { // it may be back before any other line becomes a warning
 				c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.removal.Reason).Msg("standby removed from the in-sync set")
 			}
 		}
@@ -143,41 +143,41 @@ func (c *control) decide() []replica.Effect {
 }
 
 // do carries out one effect of the core.
-func (c *control) do(ctx context.Context, e replica.Effect) error {
+func (c *control) do(ctx context.Context, e replication.Effect) error {
 	switch e.Kind {
-	case replica.EffectEndRole:
+	case replication.EffectEndRole:
 		c.endRole()
 		select {
 		case err := <-c.core.fatal: // the journal failed under the old role
 			return err
 		default:
 		}
-	case replica.EffectPersistEpoch:
+	case replication.EffectPersistEpoch:
 		return c.persistEpoch(ctx, e.Epoch)
-	case replica.EffectSettle:
+	case replication.EffectSettle:
 		core := c.core.lock()
 		core.Settled(c.opts.Epochs.AcceptedEpoch(c.opts.Map), time.Now())
 		core.unlock()
-	case replica.EffectBeginPrimary:
+	case replication.EffectBeginPrimary:
 		work, err := c.primary.begin(e.Epoch)
 		if err != nil {
 			return err
 		}
 		c.startRole(ctx, work)
-	case replica.EffectBeginStandby:
+	case replication.EffectBeginStandby:
 		c.startRole(ctx, c.standby.begin(e.Peer))
-	case replica.EffectServe:
+	case replication.EffectServe:
 		c.opts.Log.Info().Uint64("epoch", uint64(e.Epoch)).Msg("serving as primary")
 		c.opts.Changed()
-	case replica.EffectPropose:
+	case replication.EffectPropose:
 		c.propose(e.Change)
-	case replica.EffectDropPeer:
+	case replication.EffectDropPeer:
 		c.streams.drop(e.Conn)
-	case replica.EffectSealed:
+	case replication.EffectSealed:
 		c.primary.sealed(e.Position)
-	case replica.EffectReopen:
+	case replication.EffectReopen:
 		c.primary.reopen()
-	case replica.EffectLog:
+	case replication.EffectLog:
 		c.opts.Log.Info().Str("standby", c.opts.NameOf(e.Peer)).Msg(e.Text)
 	}
 	return nil

@@ -11,8 +11,8 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/wake"
 )
 
 // Each new lease wakes the control loop. That must not put off its ticks, which are rarer at a node with many maps.

@@ -6,8 +6,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
 )
 
 // core is the protocol's state machine, behind the lock of the replica. The lock also guards the
@@ -26,10 +26,10 @@ type core struct {
 // caller has it, also where the function only uses fields that the lock guards.
 type locked struct {
 	mu sync.Mutex
-	*replica.Replica
+	*replication.Replica
 	opts     *Options
 	assigned *protocol.MapRecord // the newest record that the state machine has not taken yet
-	connID   replica.ConnID      // the newest, of a stream in either direction
+	connID   replication.ConnID  // the newest, of a stream in either direction
 	closed   bool                // the replica has ended
 }
 
@@ -64,7 +64,7 @@ func (c *core) assign(rec protocol.MapRecord) {
 }
 
 // newConn returns the number of a new connection.
-func (l *locked) newConn() replica.ConnID {
+func (l *locked) newConn() replication.ConnID {
 	l.connID++
 	return l.connID
 }

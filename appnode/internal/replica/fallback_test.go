@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/frame"
 )
 
 // standIn follows a in the place of b, and says that it has no records.

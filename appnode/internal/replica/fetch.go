@@ -11,12 +11,12 @@ import (
 	"strconv"
 	"time"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // errNotFilled tells that a snapshot of the primary's could not replace this copy.

@@ -7,16 +7,16 @@ import (
 	"net"
 	"time"
 
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/wire"
 )
 
 // handshake says hello on a new connection. From its beginning nothing of an earlier
 // connection has an effect, and its answer has none once a newer connection or a newer epoch
 // has begun.
-func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replica.ConnID, welcomeMessage, error) {
+func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID, welcomeMessage, error) {
 	var w welcomeMessage
 	core := f.core.lock()
 	id := core.newConn()

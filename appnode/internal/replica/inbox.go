@@ -6,9 +6,9 @@ import (
 	"sync"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/frame"
 )
 
 // inbox is the records that have arrived for a standby, in sequence. Its syncer takes them. In a

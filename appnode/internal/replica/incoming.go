@@ -11,19 +11,19 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/wire"
 )
 
 // incoming is the stream from the primary. Its goroutines share it.
 type incoming struct {
 	conn      net.Conn
 	primary   protocol.UUID
-	id        replica.ConnID
+	id        replication.ConnID
 	epoch     protocol.Epoch
 	epochName string
 	data      *inbox                    // received records, in order
@@ -33,7 +33,7 @@ type incoming struct {
 }
 
 // newIncoming returns the stream of a connection on which the primary has welcomed this standby.
-func (f *standby) newIncoming(conn net.Conn, id replica.ConnID, primary protocol.UUID) *incoming {
+func (f *standby) newIncoming(conn net.Conn, id replication.ConnID, primary protocol.UUID) *incoming {
 	core := f.core.lock()
 	defer core.unlock()
 	epoch := core.Accepted()

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // Metrics are what a replica measures of its own work. Gauges that mirror its
@@ -51,7 +51,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m.syncs = m.histogram("journal_sync_duration_seconds", "How long a batch of records took to be written and synced.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
 	m.repeats = m.counter("repeated_requests_total", "Writes that came again with their id and got their first answer again.")
-	m.removals = m.counters("standby_removals_total", "Standbys that the registry removed from the in-sync set at the request of this primary, by reason.", "reason", append(slices.Collect(maps.Values(replica.RemovalLabels)), troubleLabel)...)
+	m.removals = m.counters("standby_removals_total", "Standbys that the registry removed from the in-sync set at the request of this primary, by reason.", "reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), troubleLabel)...)
 	m.written = m.counters("snapshots_written_total", "Snapshots of the state written to this node's disk, by result.", "result", resultOK, resultFailed)
 	m.writing = m.histogram("snapshot_write_duration_seconds", "How long a snapshot took to be written to this node's disk.", transferBuckets)
 	m.fetched = m.counters("resyncs_total", "Snapshots of the primary fetched in the place of this replica's copy, by result.", "result", resultOK, resultFailed)
@@ -172,7 +172,7 @@ func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapR
 	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
 		return nil
 	}
-	reason := cmp.Or(replica.RemovalLabels[asked.Reason], troubleLabel)
+	reason := cmp.Or(replication.RemovalLabels[asked.Reason], troubleLabel)
 	for _, u := range before.InSync {
 		if !rec.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()

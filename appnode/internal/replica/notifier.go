@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/web"
 )
 
 // Bounds of the watches.

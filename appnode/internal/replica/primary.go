@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 // primary is what a replica does for clients as primary: it judges their writes, has them

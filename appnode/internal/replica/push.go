@@ -3,7 +3,7 @@ package replica
 import (
 	"time"
 
-	"understudy.example/pkg/frame"
+	"understudy.example/pkg/transport/frame"
 )
 
 // A lone request spends more CPU on waking threads than on its work. Two things here spare wakings.

@@ -12,11 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/secure"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/secure"
 )
 
 // withSmallSockets runs a test with a as primary, and b and c in sync, with and without encryption. The

@@ -4,12 +4,12 @@ import (
 	"context"
 	"runtime"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/rpc"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/rpc"
 )
 
 // commitQuery asks the primary up to where records are committed, for the linearizable reads of a

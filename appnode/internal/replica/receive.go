@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/frame"
 )
 
 // run is a checked run of received records.

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // records is this replica's copy of the map. All records pass through it, whatever the

@@ -27,9 +27,9 @@ import (
 
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/web"
 )
 
 // Bounds of the replica's waits and buffers.
@@ -60,7 +60,7 @@ type Options struct {
 	Journal *journal.Journal
 	// Commit is the highest seq that the disk shows to be committed.
 	Commit  protocol.Seq
-	Config  replica.Config
+	Config  replication.Config
 	Profile []byte // JSON, for the birth of the map; nil for none
 	// Follower means that the node is a follower. Its link to the primary may be slow.
 	Follower bool
@@ -114,7 +114,7 @@ func New(opts Options) (*Replica, error) {
 	published := &published{opts: o, core: core, started: time.Now(), recovered: opts.Journal.Last().Seq}
 	published.notifier = newNotifier(published.view.Load)
 	records := &records{opts: o, core: core, room: room, published: published, begun: wake.NewBell()}
-	streams := &streams{opts: o, core: core, records: records, conns: map[replica.ConnID]*peerConn{}}
+	streams := &streams{opts: o, core: core, records: records, conns: map[replication.ConnID]*peerConn{}}
 	primary := &primary{opts: o, core: core, settings: settings, room: room, records: records, published: published, streams: streams, began: newMoment()}
 	records.answer, streams.progressed = primary.answer, primary.progressed
 	o.Siblings.replicas.Add(1)
@@ -123,7 +123,7 @@ func New(opts Options) (*Replica, error) {
 		published.close(state)
 		return nil, err
 	}
-	state.Replica = replica.New(opts.Config, opts.Map, opts.Me, replica.Saved{
+	state.Replica = replication.New(opts.Config, opts.Map, opts.Me, replication.Saved{
 		Accepted: opts.Epochs.AcceptedEpoch(opts.Map), Last: opts.Journal.Last(),
 		Commit: records.applied.Position().Seq, Boundaries: opts.Journal.Boundaries(),
 	})

@@ -18,15 +18,15 @@ import (
 
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/rpc"
-	"understudy.example/pkg/secure"
+	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (
@@ -199,7 +199,7 @@ func (m *member) start() {
 	}
 	r, err := New(Options{
 		Name: m.name, Cluster: m.dir.Cluster, Me: m.boot(), Epochs: m.dir, Journal: m.journal, Commit: opened.Commit,
-		Config: replica.DefaultConfig(), Profile: m.rig.profile, SnapshotBytes: testSnapshot << m.rig.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
+		Config: replication.DefaultConfig(), Profile: m.rig.profile, SnapshotBytes: testSnapshot << m.rig.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
 		Address: m.rig.addressOf, BootAt: m.rig.bootAt, NameOf: func(u protocol.UUID) string { return m.rig.desk.registry().NameOf(u) },
 		Propose: func(c protocol.ChangeInSync) { m.rig.desk.propose(m.name, c) },
 		Changed: func() {}, Metrics: metrics, Log: zerolog.New(zerolog.TestWriter{T: t}).Level(logLevel).Hook(stamp(m.name)),

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/disk"
 )
 
 // room is whether the disk has room. Any goroutine may ask.

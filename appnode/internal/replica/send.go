@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/frame"
 )
 
 // sendBytes bounds the records of one frame that are taken from memory.

@@ -10,7 +10,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 // Siblings are what the replicas of one node share. It is safe for concurrent use.

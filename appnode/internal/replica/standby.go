@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // standby is what a replica does as standby: it takes the primary's stream and, in a chain, passes the
@@ -92,7 +92,7 @@ func (f *standby) follow(ctx context.Context, primary protocol.UUID) {
 	refill := refillPause
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		lasted, err := f.followOnce(ctx, primary)
-		if errors.Is(err, replica.ErrHistoryLost) {
+		if errors.Is(err, replication.ErrHistoryLost) {
 			f.core.die(err) // the node sets this copy aside and begins anew
 			return
 		}

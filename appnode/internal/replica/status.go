@@ -8,7 +8,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
+	"understudy.example/pkg/protocol/replication"
 )
 
 // Status returns the replica as it sees itself. It never waits for a disk.
@@ -141,7 +141,7 @@ func (r *Replica) NotFollowing(out map[protocol.UUID]bool) {
 	}
 	peers := core.Primary().Peers(time.Now())
 	for _, u := range core.MapRecord().Members {
-		if u != r.opts.Me.UUID && !slices.ContainsFunc(peers, func(p replica.PeerView) bool { return p.UUID == u && p.Connected }) {
+		if u != r.opts.Me.UUID && !slices.ContainsFunc(peers, func(p replication.PeerView) bool { return p.UUID == u && p.Connected }) {
 			out[u] = true
 		}
 	}

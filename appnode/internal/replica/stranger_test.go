@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/wire"
 )
 
 // stranger is a peer in the hands of the test, at one end of a stream.

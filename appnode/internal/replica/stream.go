@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Bounds of a stream's waits.
@@ -44,7 +44,7 @@ func paceOf(rec protocol.MapRecord, u protocol.UUID) pace {
 
 // peerConn is the primary's end of one standby's stream.
 type peerConn struct {
-	id    replica.ConnID
+	id    replication.ConnID
 	epoch protocol.Epoch
 	uuid  protocol.UUID
 	conn  net.Conn
@@ -216,7 +216,7 @@ func (s *streams) acked(c *peerConn, epoch protocol.Epoch, seq protocol.Seq) err
 	}
 	before := core.Commit()
 	behind := s.recent.behind(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
-	core.Primary().Acked(c.id, epoch, replica.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
+	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
 	s.progressed(core, before)
 	if c.next <= core.Last().Seq {
 		c.wake.Ring() // the window may have opened

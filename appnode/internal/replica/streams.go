@@ -8,9 +8,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
 )
 
 // streams is the primary's ends of the streams to its standbys, and what is kept for
@@ -23,7 +23,7 @@ type streams struct {
 	// is the commit seq before that.
 	progressed func(core *locked, before protocol.Seq)
 
-	conns  map[replica.ConnID]*peerConn
+	conns  map[replication.ConnID]*peerConn
 	epoch  protocol.Epoch // that this replica leads; 0: it is not primary
 	recent recent         // records of this epoch
 	holds  []*hold        // journal kept for standbys that were sent a snapshot
@@ -64,7 +64,7 @@ func (s *streams) ring(_ *locked) {
 }
 
 // drop closes a connection at the core's request.
-func (s *streams) drop(id replica.ConnID) {
+func (s *streams) drop(id replication.ConnID) {
 	core := s.core.lock()
 	c := s.conns[id]
 	delete(s.conns, id)
@@ -92,7 +92,7 @@ const askTimeout = 500 * time.Millisecond
 // standby was refused, and the answer to send. Where the core needs to know whether the
 // standby runs at an address, that address is asked.
 func (s *streams) shakeHands(ctx context.Context, conn net.Conn, epoch protocol.Epoch, m helloMessage) (*peerConn, []byte) {
-	h := replica.Hello{UUID: m.UUID, Boot: m.Boot, Epoch: epoch, Last: m.Last, Boundaries: m.Boundaries}
+	h := replication.Hello{UUID: m.UUID, Boot: m.Boot, Epoch: epoch, Last: m.Last, Boundaries: m.Boundaries}
 	core := s.core.lock()
 	id := core.newConn()
 	core.unlock()
@@ -114,11 +114,11 @@ func (s *streams) shakeHands(ctx context.Context, conn net.Conn, epoch protocol.
 
 // welcome has the core judge a hello. If ask is set, the standby is refused unless it runs
 // at that address.
-func (s *streams) welcome(conn net.Conn, id replica.ConnID, h replica.Hello, m helloMessage) (c *peerConn, message []byte, ask string) {
+func (s *streams) welcome(conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage) (c *peerConn, message []byte, ask string) {
 	core := s.core.lock()
 	defer core.unlock()
 	rec := core.MapRecord()
-	answer := replica.HelloAnswer{Refused: problem.NotPrimary}
+	answer := replication.HelloAnswer{Refused: problem.NotPrimary}
 	if !core.closed {
 		answer = core.Primary().Hello(id, h, time.Now())
 	}

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/web"
 )
 
 // The transfer of a snapshot can go on after a break. The primary keeps the state that it began with,

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/access"
 )
 
 // watcher implements [kv.Watcher] for the committed changes of this replica, whatever its

@@ -9,11 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/access"
 )
 
 // A standby that was filled by a snapshot has the changes from before it, too. What the map has

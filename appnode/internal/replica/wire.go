@@ -4,11 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"understudy.example/pkg/frame"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replica"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/wire"
 )
 
 // StreamProtocol names the protocol that a stream connection is upgraded to.
@@ -85,7 +85,7 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 		return m, problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, map %d, and %s to cluster %s, map %d",
 			m.Name, m.Cluster, m.Map, o.Name, o.Cluster(), o.Map)
 	}
-	if err := replica.CheckBoundaries(m.Boundaries, m.Last); err != nil {
+	if err := replication.CheckBoundaries(m.Boundaries, m.Last); err != nil {
 		return m, problem.Errorf(problem.BadRequest, "the hello of %s is not valid: %v", m.Name, err)
 	}
 	return m, nil

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/disk"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // work is the writer: the one goroutine that judges and appends while this replica is

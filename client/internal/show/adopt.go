@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Adopted prints the result of an adoption.

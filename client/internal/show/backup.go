@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/backup"
+	"understudy.example/client/backup"
 )
 
 // Backup prints what was saved or restored. did is one of these two words.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // PrimaryChanged prints the result of a change of the primary. Without a kind, none was needed.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // encryption prints which processes have which line of the secret, unless all have the same, and

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Explain prints which nodes could take over, and what would happen if a primary failed now.

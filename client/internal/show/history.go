@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // History prints the cluster's history, oldest event first.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Maps prints the maps. before is an earlier reading, for the writes a second.

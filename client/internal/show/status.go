@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Status prints the cluster's status.

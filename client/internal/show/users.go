@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Users prints the users.

@@ -73,7 +73,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 		{"tar", "xf", "source.tar"},
 		append([]string{
 			"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
-			"-ldflags", "-s -w -X understudy.example/pkg/version.release=" + hash, "-o", to + string(filepath.Separator),
+			"-ldflags", "-s -w -X understudy.example/pkg/sys/version.release=" + hash, "-o", to + string(filepath.Separator),
 		}, packages...),
 	} {
 		if _, err := output(ctx, source, step...); err != nil {

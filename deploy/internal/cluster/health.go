@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // freshHeartbeat is the age up to which a node counts as heard.

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // well is two copies and a spare, as a monitor shows them when nothing ails them.

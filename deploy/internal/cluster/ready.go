@@ -11,11 +11,11 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/page"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/tally"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 const readyPoll = 20 * time.Millisecond

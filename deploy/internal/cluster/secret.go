@@ -11,8 +11,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/secure"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
 )
 
 // SecretFile returns the file with the cluster's secret, or "" if it has none.

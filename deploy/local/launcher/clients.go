@@ -13,8 +13,8 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/understudy"
-	"understudy.example/pkg/wake"
 )
 
 const (

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/understudy/understudytest"
-	"understudy.example/pkg/wire"
 )
 
 func TestTheClientsWriteToTheDefaultMapAndChangeNoKey(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // readyWithin bounds the start of a cluster, and then the creation of each map.

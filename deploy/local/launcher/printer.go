@@ -16,7 +16,7 @@ import (
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (

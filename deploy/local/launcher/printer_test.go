@@ -15,9 +15,9 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/tally"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/wire"
 )
 
 // TestTheStoryOfAFailover kills the primary of real processes. With several monitors

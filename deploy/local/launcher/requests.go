@@ -3,7 +3,7 @@ package main
 import (
 	"time"
 
-	"understudy.example/pkg/tally"
+	"understudy.example/pkg/transport/tally"
 )
 
 // settle is how long after a change the requests are printed. Until then the monitor learns how long

@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // assigned returns the registry's state for the nodes. It returns an empty assignment while

@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // BenchmarkCluster is what the page costs the leading monitor each second, with 100 maps of two
@@ -45,7 +45,7 @@ func BenchmarkCluster(b *testing.B) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(b, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	c.begin(b.Context())

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // caller sends messages to other processes.

@@ -1,4 +1,4 @@
-// Package coordinator runs the monitor's rules ([monitor.Monitor]). It feeds them
+// Package coordinator runs the monitor's rules ([failover.Monitor]). It feeds them
 // heartbeats, probe results and time. It carries their decisions to the registry, and the
 // registry's state to the nodes.
 //
@@ -18,12 +18,12 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wake"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Bounds of the shell's waits.
@@ -71,7 +71,7 @@ type Options struct {
 	Name     string // of this monitor
 	Address  string
 	Registry Registry
-	Config   monitor.Config
+	Config   failover.Config
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	// Reaches returns true if the process at an address answers on a new connection. It takes
 	// less than a second. nil: no process is asked.
@@ -116,7 +116,7 @@ type Coordinator struct {
 	mu         sync.Mutex // guards the fields below
 	ctx        context.Context
 	stopped    bool
-	monitor    *monitor.Monitor
+	monitor    *failover.Monitor
 	reg        registry.Registry
 	leads      bool           // this monitor leads, and reg holds all earlier commands
 	behind     bool           // reg is old: the registry has not caught up yet
@@ -185,7 +185,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	defer c.end()
 	c.begin(ctx)
 	defer c.timer.Stop()
-	ask := time.NewTimer(wake.Until(monitor.ReachEvery))
+	ask := time.NewTimer(wake.Until(failover.ReachEvery))
 	defer ask.Stop()
 	for {
 		select {
@@ -199,7 +199,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			c.step(c.tick)
 		case <-ask.C:
 			c.step(c.askNodes)
-			ask.Reset(wake.Until(monitor.ReachEvery))
+			ask.Reset(wake.Until(failover.ReachEvery))
 		}
 	}
 }
@@ -209,7 +209,7 @@ func (c *Coordinator) begin(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ctx, c.timer = ctx, time.NewTimer(0)
-	c.monitor = monitor.New(c.opts.Config, c.reg, now)
+	c.monitor = failover.New(c.opts.Config, c.reg, now)
 	c.refresh(now)
 	close(c.begun)
 }

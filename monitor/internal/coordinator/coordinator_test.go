@@ -15,9 +15,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // lagging is a registry that has won an election and has not applied its log
@@ -92,7 +92,7 @@ func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -139,7 +139,7 @@ func TestAHeartbeatDoesNotOvertakeTheRegistry(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		c.begin(t.Context())
@@ -157,7 +157,7 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		go func() { _ = c.Run(t.Context()) }()

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Explain returns for every map which nodes could take over, and what would happen if its
@@ -24,7 +24,7 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	return out, err
 }
 
-func explanation(rec protocol.MapRecord, x monitor.Explanation) wire.Explanation {
+func explanation(rec protocol.MapRecord, x failover.Explanation) wire.Explanation {
 	out := wire.Explanation{
 		Map: rec.Map, Name: rec.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
 		IfPrimaryDied: wire.IfPrimaryDied{

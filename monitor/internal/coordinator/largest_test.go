@@ -12,11 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/heartbeat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/largest"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A message that its reader refuses would be refused for as long as the cluster has this state.

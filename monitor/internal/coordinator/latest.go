@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/reroute"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
 )
 
 // published has the cluster's state for those who read it without the coordinator's mutex.
@@ -74,7 +74,7 @@ func (c *Coordinator) publish() {
 
 // update publishes the newest state, and wakes those who wait for what has changed. Only one call may run
 // at a time.
-func (p *published) update(reg registry.Registry, nodes []monitor.NodeState, monitors []string) {
+func (p *published) update(reg registry.Registry, nodes []failover.NodeState, monitors []string) {
 	last := p.latest.Load()
 	next := &latest{
 		cluster: reg.Cluster, history: reg.History, views: make(map[protocol.MapID]*view, len(reg.Maps)), monitors: monitors,
@@ -146,9 +146,9 @@ func newestID(history []registry.HistoryEvent) uint64 {
 }
 
 // viewOf returns the state of a map: what its record and the nodes' reports say.
-func (l *latest) viewOf(rec protocol.MapRecord, nodes []monitor.NodeState) *view {
+func (l *latest) viewOf(rec protocol.MapRecord, nodes []failover.NodeState) *view {
 	v := &view{View: reroute.ViewOf(l.cluster, rec, l.nodes, l.monitors)}
-	var standby *monitor.NodeState
+	var standby *failover.NodeState
 	for i := range nodes {
 		n := &nodes[i]
 		g := n.Report.Map(rec.Map)
@@ -172,14 +172,14 @@ func (l *latest) viewOf(rec protocol.MapRecord, nodes []monitor.NodeState) *view
 }
 
 // serves returns true if the primary of a record, which is on n, serves.
-func serves(rec protocol.MapRecord, n *monitor.NodeState) bool {
+func serves(rec protocol.MapRecord, n *failover.NodeState) bool {
 	g := n.Report.Map(rec.Map)
 	return n.Entry.Boot == rec.Primary.Boot && g.Serving && g.Epoch == rec.Epoch && !n.Down && n.Closed == ""
 }
 
 // better returns true if a is the better standby to read from: in sync first, then by position.
-func better(rec protocol.MapRecord, a, b *monitor.NodeState) bool {
-	rank := func(n *monitor.NodeState) int {
+func better(rec protocol.MapRecord, a, b *failover.NodeState) bool {
+	rank := func(n *failover.NodeState) int {
 		if rec.IsInSync(n.Entry.UUID) {
 			return 1
 		}

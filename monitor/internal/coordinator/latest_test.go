@@ -11,7 +11,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -20,7 +20,7 @@ func TestNewsAreToldOnce(t *testing.T) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	_, _, changed := c.Latest()

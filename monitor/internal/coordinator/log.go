@@ -6,19 +6,19 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
 // logEvent writes one log line for the operator.
-func logEvent(log zerolog.Logger, reg registry.Registry, e monitor.Effect) {
+func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	var line *zerolog.Event
 	switch e.Level {
-	case monitor.LogInfo:
+	case failover.LogInfo:
 		line = log.Info()
-	case monitor.LogWarn:
+	case failover.LogWarn:
 		line = log.Warn()
-	case monitor.LogError:
+	case failover.LogError:
 		line = log.Error()
 	}
 	if e.Map != protocol.DefaultMap {
@@ -36,7 +36,7 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e monitor.Effect) {
 	line.Msg(e.Text)
 }
 
-func logFailover(log zerolog.Logger, mapName string, f monitor.Failover) {
+func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("from", f.From).Str("to", f.To).Str("cause", f.Cause)
 	timeline := f.Timeline()
 	for _, step := range []string{"suspected", "declared", "asked", "sealed", "committed", "accepted", "serving"} {
@@ -47,7 +47,7 @@ func logFailover(log zerolog.Logger, mapName string, f monitor.Failover) {
 	line.Int64("duration_ms", registry.DurationMS(timeline)).Str("summary", f.Summary()).Msg(f.Kind + " complete")
 }
 
-func logFirstAnswer(log zerolog.Logger, mapName string, f monitor.Failover) {
+func logFirstAnswer(log zerolog.Logger, mapName string, f failover.Failover) {
 	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
 		Msg("the new primary has answered its first request")
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestEachMapHasItsOwnView(t *testing.T) {
@@ -26,10 +26,10 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg, leads: true}, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
-	c.reg, c.monitor = reg, monitor.New(c.opts.Config, reg, time.Now())
+	c.reg, c.monitor = reg, failover.New(c.opts.Config, reg, time.Now())
 	c.publish()
 	first, unchanged := c.View(0)
 	require.Equal(t, wire.PrimaryEvent{Cluster: "c", MapName: "of app1", Name: "app1", Address: "app1:1", Epoch: 3, Version: 3}, first.Primary)

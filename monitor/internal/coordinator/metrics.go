@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Metrics are a monitor's counters of failovers and replaced members.
@@ -46,7 +46,7 @@ var reasons = []string{
 	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-balance", "operator",
 }
 
-func (m *Metrics) failover(f monitor.Failover) {
+func (m *Metrics) failover(f failover.Failover) {
 	m.failovers.WithLabelValues(f.Cause, "complete").Inc()
 	for phase, ms := range f.Timeline() {
 		m.durations.WithLabelValues(f.Kind, phase).Observe(ms / 1000)
@@ -54,7 +54,7 @@ func (m *Metrics) failover(f monitor.Failover) {
 }
 
 // answered records the time until the first answer, as clients of this monitor saw it.
-func (m *Metrics) answered(f monitor.Failover) {
+func (m *Metrics) answered(f failover.Failover) {
 	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
 }
 

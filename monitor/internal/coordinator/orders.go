@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Limits of operators' orders.
@@ -18,13 +18,13 @@ const (
 
 // result is the outcome of an order.
 type result struct {
-	report monitor.Failover
+	report failover.Failover
 	why    string // why it was aborted; empty: it was carried out
 }
 
 // Change changes a primary. begin gives the order to the rules, as one event, and returns its number.
 // Change waits for its result, for up to 10 s.
-func (c *Coordinator) Change(ctx context.Context, begin func(m *monitor.Monitor, now time.Time) (uint64, *problem.Error)) (monitor.Failover, error) {
+func (c *Coordinator) Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, *problem.Error)) (failover.Failover, error) {
 	ctx, cancel := context.WithTimeout(ctx, orderDeadline)
 	defer cancel()
 	done := make(chan result, 1)
@@ -41,26 +41,26 @@ func (c *Coordinator) Change(ctx context.Context, begin func(m *monitor.Monitor,
 	})
 	switch {
 	case err != nil:
-		return monitor.Failover{}, err
+		return failover.Failover{}, err
 	case refusal != nil:
-		return monitor.Failover{}, refusal
+		return failover.Failover{}, refusal
 	}
 	select {
 	case e := <-done:
 		if e.why != "" {
-			return monitor.Failover{}, problem.Errorf(problem.StaleVersion, "aborted: %s", e.why)
+			return failover.Failover{}, problem.Errorf(problem.StaleVersion, "aborted: %s", e.why)
 		}
 		return e.report, nil
 	case <-c.done: // no result will come
-		return monitor.Failover{}, problem.Errorf(problem.OutcomeUnknown, "this monitor stops before the change is complete: see client -history for its outcome")
+		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown, "this monitor stops before the change is complete: see client -history for its outcome")
 	case <-ctx.Done():
 		c.notify(func(time.Time) { delete(c.orders, order) })
-		return monitor.Failover{}, problem.Errorf(problem.OutcomeUnknown, "the change is still under way: see client -history for its outcome")
+		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown, "the change is still under way: see client -history for its outcome")
 	}
 }
 
 // orderDone delivers the result of an order. c.mu is held.
-func (c *Coordinator) orderDone(e monitor.Effect) {
+func (c *Coordinator) orderDone(e failover.Effect) {
 	if done := c.orders[e.Order]; done != nil {
 		done <- result{e.Report, e.Text}
 		delete(c.orders, e.Order)
@@ -68,8 +68,8 @@ func (c *Coordinator) orderDone(e monitor.Effect) {
 }
 
 // seal asks the primary to stop writing, so that a standby can take over.
-func (c *Coordinator) seal(ctx context.Context, e monitor.Effect, cluster string) {
-	a := monitor.SealAnswer{Map: e.Map, Order: e.Order}
+func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster string) {
+	a := failover.SealAnswer{Map: e.Map, Order: e.Order}
 	var answer wire.SealAnswer
 	err := c.Call(ctx, sealDeadline, e.Address, wire.PathSeal, wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}, &answer)
 	if err == nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	protocolregistry "understudy.example/pkg/protocol/registry"
 )
 
@@ -23,11 +23,11 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: &lagging{state: at(1), leads: true}, Config: monitor.DefaultConfig(),
+			Name: "m1", Membership: alone{}, Registry: &lagging{state: at(1), leads: true}, Config: failover.DefaultConfig(),
 			Dial:    func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
 			Applied: func(protocolregistry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
-		accepted := func(*monitor.Monitor, time.Time) (uint64, *problem.Error) { return 1, nil }
+		accepted := func(*failover.Monitor, time.Time) (uint64, *problem.Error) { return 1, nil }
 		ctx, cancel := context.WithCancel(t.Context())
 		result := make(chan error, 1)
 		go func() { result <- c.Run(ctx) }()

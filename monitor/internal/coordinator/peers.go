@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 )
 
 // askPeers asks the other monitors whether they receive heartbeats of a suspected node.
@@ -21,7 +21,7 @@ func (c *Coordinator) askPeers(ctx context.Context, node string) {
 }
 
 // yield records the reason in the history, then transfers the leadership to another monitor.
-func (c *Coordinator) yield(ctx context.Context, e monitor.Effect) {
+func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
 	if err := c.opts.Registry.HandOver(ctx, e.Peer); err != nil {
 		c.log.Warn().Err(err).Str("to", e.Peer).Msg("leadership not handed over")

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -34,7 +34,7 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 				measures, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+					Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
 					Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
 					Reaches: func(_ context.Context, address string) bool {
 						mu.Lock()

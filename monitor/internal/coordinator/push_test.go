@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A failover of many maps changes the registry many times while a node is still busy with an
@@ -52,7 +52,7 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
 			Dial: func(context.Context, string, string) (net.Conn, error) {
 				here, there := net.Pipe()
 				go serve(there)
@@ -113,7 +113,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 				measures, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+					Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
 					Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 				})
 				var paths []string
@@ -157,7 +157,7 @@ func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
 			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		var paths []string
@@ -173,7 +173,7 @@ func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 		defer c.timer.Stop()
 		c.work.Wait()
 		paths = nil
-		c.probe(t.Context(), monitor.Effect{Node: node.Name, Address: node.Address, Within: time.Second}, true)
+		c.probe(t.Context(), failover.Effect{Node: node.Name, Address: node.Address, Within: time.Second}, true)
 		c.work.Wait()
 		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
 	})

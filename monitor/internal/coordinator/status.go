@@ -6,9 +6,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Cluster returns the cluster's status. While this monitor has not applied all earlier commands, it
@@ -64,7 +64,7 @@ func (c *Coordinator) Witnesses() (wire.Witnesses, error) {
 	return out, err
 }
 
-func witnessesOf(heard []monitor.Witness) []wire.Witness {
+func witnessesOf(heard []failover.Witness) []wire.Witness {
 	out := make([]wire.Witness, 0, len(heard))
 	for _, h := range heard {
 		w := wire.Witness{
@@ -80,8 +80,8 @@ func witnessesOf(heard []monitor.Witness) []wire.Witness {
 // status describes the cluster at one moment. It is only valid while c.mu is held.
 type status struct {
 	reg        registry.Registry
-	monitor    *monitor.Monitor
-	nodes      []monitor.NodeState
+	monitor    *failover.Monitor
+	nodes      []failover.NodeState
 	heartbeats map[string]*received
 	now        time.Time
 }
@@ -114,7 +114,7 @@ func (s status) mapView(id protocol.MapID) wire.MapView {
 		return v
 	}
 	v.Primary = s.reg.NameOf(rec.Primary.UUID)
-	if i := slices.IndexFunc(s.nodes, func(n monitor.NodeState) bool { return n.Entry.UUID == rec.Primary.UUID }); i >= 0 {
+	if i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == rec.Primary.UUID }); i >= 0 {
 		v.Serving = serves(rec, &s.nodes[i])
 	}
 	if hb := s.heartbeats[v.Primary]; hb != nil {
@@ -131,7 +131,7 @@ func (s status) spares(id protocol.MapID) []string {
 	return []string{}
 }
 
-func (s status) nodeView(n monitor.NodeState) wire.NodeView {
+func (s status) nodeView(n failover.NodeState) wire.NodeView {
 	v := wire.NodeView{
 		Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address, Program: n.Entry.Program, State: n.Report.State,
 		Maintenance: n.Entry.Maintenance, Removed: n.Entry.Removed, Closed: n.Closed, HeartbeatAgeMS: -1, Maps: []wire.NodeMapView{}, Sees: map[string]string{},
@@ -166,7 +166,7 @@ func (s status) nodeView(n monitor.NodeState) wire.NodeView {
 	return v
 }
 
-func (s status) nodeMapView(n monitor.NodeState, g protocol.MapReport) wire.NodeMapView {
+func (s status) nodeMapView(n failover.NodeState, g protocol.MapReport) wire.NodeMapView {
 	v := wire.NodeMapView{Map: g.Map, Name: g.Name, Role: g.Role, State: g.State, Position: g.Position, Trouble: g.Trouble}
 	switch {
 	case n.Down:
@@ -196,7 +196,7 @@ func (s status) nodeMapView(n monitor.NodeState, g protocol.MapReport) wire.Node
 
 // refused returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
 func (s status) refused() []wire.Witness {
-	return witnessesOf(slices.DeleteFunc(s.monitor.Witnesses(s.now), func(w monitor.Witness) bool {
+	return witnessesOf(slices.DeleteFunc(s.monitor.Witnesses(s.now), func(w failover.Witness) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
 		return registered && w.Program.Level >= s.reg.Level || !w.There
 	}))

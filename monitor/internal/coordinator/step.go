@@ -3,7 +3,7 @@ package coordinator
 import (
 	"time"
 
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 )
 
 const (
@@ -42,7 +42,7 @@ func (c *Coordinator) report(fn func(now time.Time)) error {
 }
 
 // Event runs fn as one event of the rules. fn must not block.
-func (c *Coordinator) Event(fn func(m *monitor.Monitor, now time.Time)) error {
+func (c *Coordinator) Event(fn func(m *failover.Monitor, now time.Time)) error {
 	return c.do(func(now time.Time) { fn(c.monitor, now) })
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -45,7 +45,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 		var reads atomic.Int64
 		var version atomic.Uint64
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: monitor.DefaultConfig(),
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
 			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("no network") },
 			Applied: func(r registry.Registry) {
 				reads.Add(1)

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/reroute"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // A standby may be read from while it is in the in-sync set, means to stay there,
@@ -35,12 +35,12 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg}, Config: monitor.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	now := time.Now()
 	c.reg = reg
-	c.monitor = monitor.New(c.opts.Config, reg, now)
+	c.monitor = failover.New(c.opts.Config, reg, now)
 	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
 		require.Nil(t, c.monitor.Heard(protocol.NodeReport{
 			Cluster: "c", Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1",

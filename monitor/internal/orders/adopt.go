@@ -6,9 +6,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // adopt rebuilds a lost registry from the nodes.
@@ -18,9 +18,9 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	reg, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		var no *problem.Error
-		cmd, no = m.Adoption(monitor.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
+		cmd, no = m.Adoption(failover.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
 		return registry.Command{Adopt: cmd}, no
 	})
 	if err != nil {
@@ -31,7 +31,7 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 		out.Maps = append(out.Maps, reg.Maps[g.Map])
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapRecord) string { return m.Name })
-	out.Serving = o.await(ctx, followTimeout, func(*monitor.Monitor, time.Time) bool {
+	out.Serving = o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool {
 		for _, g := range cmd.Maps {
 			if !o.serves(g.Map, g.Epoch) {
 				return false

@@ -9,16 +9,16 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // inventory lists what belongs into a backup. It is an order, so that the log shows who has read the
 // hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
 	var no *problem.Error
-	if err := o.Coordinator.Event(func(m *monitor.Monitor, now time.Time) { no = m.CheckCurrent(now) }); err != nil {
+	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { no = m.CheckCurrent(now) }); err != nil {
 		return nil, err
 	}
 	if no != nil {
@@ -52,11 +52,11 @@ func beginRestore(ctx context.Context, o *order, c wire.BeginRestore) (any, erro
 			if _, err := endRestore(ctx, o, wire.EndRestore{Maps: []protocol.MapID{left.Map}, Abort: true}); err != nil {
 				return nil, err
 			}
-			o.await(ctx, followTimeout, func(m *monitor.Monitor, _ time.Time) bool { return !m.Holds(left.Map, left.Primary.UUID) })
+			o.await(ctx, followTimeout, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(left.Map, left.Primary.UUID) })
 		}
 		return o.createMap(ctx, c.Name, max(c.Epoch, 1))
 	}
-	reg, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		cmd, no := m.RaiseEpoch(c.Name, o.by, c.Epoch, now)
 		return registry.Command{RaiseEpoch: cmd}, no
 	})
@@ -64,7 +64,7 @@ func beginRestore(ctx context.Context, o *order, c wire.BeginRestore) (any, erro
 		return nil, err
 	}
 	rec, _ := reg.MapNamed(c.Name)
-	if !o.await(ctx, followTimeout, func(*monitor.Monitor, time.Time) bool { return o.serves(rec.Map, rec.Epoch) }) {
+	if !o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool { return o.serves(rec.Map, rec.Epoch) }) {
 		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary in epoch %d yet: try again in a moment", c.Name, rec.Epoch)
 	}
 	return wire.MapChanged{Name: c.Name, Map: rec.Map, Serving: true}, nil
@@ -79,12 +79,12 @@ func endRestore(ctx context.Context, o *order, c wire.EndRestore) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	behind := func(n monitor.NodeState) bool {
+	behind := func(n failover.NodeState) bool {
 		return !n.Down && slices.ContainsFunc(c.Maps, func(id protocol.MapID) bool {
 			return n.Report.Holds(id) && n.Report.Map(id).Version < reg.Maps[id].Version
 		})
 	}
-	o.await(ctx, usersTimeout, func(m *monitor.Monitor, _ time.Time) bool {
+	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) bool {
 		_, known := withoutUsers(m.Nodes(), reg.Users.Version)
 		return known && !slices.ContainsFunc(m.Nodes(), behind)
 	})

@@ -7,8 +7,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
 )
 
 // switchover changes the primary while the old one cooperates.
@@ -16,22 +16,22 @@ func switchover(ctx context.Context, o *order, c wire.ChangeOrder) (any, error) 
 	if c.Force || c.PrimaryIsStopped {
 		return nil, problem.Errorf(problem.BadRequest, "a switchover needs the primary, so it cannot be forced: use /v1/failover")
 	}
-	return o.changePrimary(ctx, c, (*monitor.Monitor).Switchover)
+	return o.changePrimary(ctx, c, (*failover.Monitor).Switchover)
 }
 
-// failover changes the primary without the old one's cooperation. With force, the new primary may
+// failOver changes the primary without the old one's cooperation. With force, the new primary may
 // lack acknowledged writes.
-func failover(ctx context.Context, o *order, c wire.ChangeOrder) (any, error) {
+func failOver(ctx context.Context, o *order, c wire.ChangeOrder) (any, error) {
 	switch {
 	case c.Force && (c.To == "" || c.Reason == ""):
 		return nil, problem.Errorf(problem.BadRequest, "a forced failover needs the node in to, and a reason for the history")
 	case c.PrimaryIsStopped && !c.Force:
 		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped needs force")
 	case !c.Force:
-		return o.changePrimary(ctx, c, (*monitor.Monitor).FailOver)
+		return o.changePrimary(ctx, c, (*failover.Monitor).FailOver)
 	}
 	var loss string
-	changed, err := o.changePrimary(ctx, c, func(m *monitor.Monitor, to monitor.Order, now time.Time) (n uint64, no *problem.Error) {
+	changed, err := o.changePrimary(ctx, c, func(m *failover.Monitor, to failover.Order, now time.Time) (n uint64, no *problem.Error) {
 		n, loss, no = m.Override(to, c.PrimaryIsStopped, now)
 		return n, no
 	})
@@ -40,13 +40,13 @@ func failover(ctx context.Context, o *order, c wire.ChangeOrder) (any, error) {
 }
 
 // changePrimary gives the order to the rules, and waits until they have carried it out.
-func (o *order) changePrimary(ctx context.Context, c wire.ChangeOrder, begin func(*monitor.Monitor, monitor.Order, time.Time) (uint64, *problem.Error)) (wire.PrimaryChanged, error) {
-	f, err := o.Coordinator.Change(ctx, func(m *monitor.Monitor, now time.Time) (uint64, *problem.Error) {
+func (o *order) changePrimary(ctx context.Context, c wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, *problem.Error)) (wire.PrimaryChanged, error) {
+	f, err := o.Coordinator.Change(ctx, func(m *failover.Monitor, now time.Time) (uint64, *problem.Error) {
 		rec, no := o.Registry.State().MapNamed(cmp.Or(c.Map, protocol.DefaultMapName))
 		if no != nil {
 			return 0, no
 		}
-		return begin(m, monitor.Order{Map: rec.Map, To: c.To, Reason: c.Reason, By: o.by}, now)
+		return begin(m, failover.Order{Map: rec.Map, To: c.To, Reason: c.Reason, By: o.by}, now)
 	})
 	if err != nil {
 		return wire.PrimaryChanged{}, err

@@ -14,15 +14,15 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // cluster has the real rules and the real registry. Its nodes follow each change at once. It
@@ -30,7 +30,7 @@ import (
 type cluster struct {
 	*endpoint.Router
 	t     *testing.T
-	rules *monitor.Monitor
+	rules *failover.Monitor
 	reg   registry.Registry
 	now   time.Time
 	lag   bool  // nodes do not follow
@@ -49,7 +49,7 @@ func newCluster(t *testing.T) *cluster {
 	settings := protocol.DefaultSettings()
 	settings.WantCopies = 2
 	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
-	c.rules = monitor.New(monitor.DefaultConfig(), c.reg, c.now)
+	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
 	c.rules.Lead(true, c.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
 		boot := protocol.Boot{Count: 1, Nonce: name}
@@ -104,17 +104,17 @@ func (c *cluster) follow() {
 }
 
 // settle carries out the decisions of the rules. It returns the end of a change of the primary.
-func (c *cluster) settle() (done monitor.Effect) {
+func (c *cluster) settle() (done failover.Effect) {
 	for effects := c.rules.Effects(); len(effects) > 0; effects = c.rules.Effects() {
 		for _, e := range effects {
 			switch e.Kind {
-			case monitor.EffectPropose:
+			case failover.EffectPropose:
 				_, _ = c.Apply(c.t.Context(), e.Command) // a refusal shows in later effects
-			case monitor.EffectSeal:
-				c.rules.SealAnswered(monitor.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: c.reg.Maps[e.Map].Epoch, Seq: 10}}, c.now)
-			case monitor.EffectOrderDone:
+			case failover.EffectSeal:
+				c.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: c.reg.Maps[e.Map].Epoch, Seq: 10}}, c.now)
+			case failover.EffectOrderDone:
 				done = e
-			case monitor.EffectProbe, monitor.EffectLog, monitor.EffectFailover, monitor.EffectAnswered, monitor.EffectAskPeers, monitor.EffectYield: // no order waits for these
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectYield: // no order waits for these
 			}
 		}
 		c.rules.Tick(c.now)
@@ -141,15 +141,15 @@ func (c *cluster) Apply(_ context.Context, cmd registry.Command) (registry.Regis
 	return c.reg, nil
 }
 
-func (c *cluster) Event(fn func(*monitor.Monitor, time.Time)) error {
+func (c *cluster) Event(fn func(*failover.Monitor, time.Time)) error {
 	fn(c.rules, c.now)
 	return nil
 }
 
-func (c *cluster) Change(_ context.Context, begin func(*monitor.Monitor, time.Time) (uint64, *problem.Error)) (monitor.Failover, error) {
+func (c *cluster) Change(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, *problem.Error)) (failover.Failover, error) {
 	n, refusal := begin(c.rules, c.now)
 	if refusal != nil {
-		return monitor.Failover{}, refusal
+		return failover.Failover{}, refusal
 	}
 	done := c.settle()
 	require.Equal(c.t, n, done.Order)

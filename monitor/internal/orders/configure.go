@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings

@@ -7,9 +7,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // createMap creates a map on the nodes with the fewest copies. It waits until the map can be used
@@ -21,7 +21,7 @@ func createMap(ctx context.Context, o *order, c wire.MapOrder) (any, error) {
 // createMap takes restore as [registry.CreateMap] does.
 func (o *order) createMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
-	reg, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		cmd, no := m.CreateMap(name, o.by, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
 		if no == nil {
 			id, cmd.Restore = cmd.Map, restore
@@ -36,7 +36,7 @@ func (o *order) createMap(ctx context.Context, name string, restore protocol.Epo
 	for _, u := range rec.Members {
 		out.Members = append(out.Members, reg.NameOf(u))
 	}
-	o.await(ctx, followTimeout, func(*monitor.Monitor, time.Time) bool {
+	o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool {
 		out.Serving = o.serves(id, rec.Epoch)
 		now := o.Registry.State().Maps[id]
 		return out.Serving && len(now.InSync) >= len(now.Members)

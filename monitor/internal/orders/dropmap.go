@@ -6,9 +6,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // dropMap deletes a map with all its data. It waits until the map's primary has confirmed that:
@@ -19,7 +19,7 @@ func dropMap(ctx context.Context, o *order) (any, error) {
 	}
 	stopped, out := o.flag("primary_is_stopped"), wire.MapChanged{Name: o.name}
 	var primary protocol.UUID
-	reg, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		cmd, no := m.DropMap(o.name, o.by, stopped, now)
 		if no == nil {
 			out.Map, primary = cmd.Map, o.Registry.State().Maps[cmd.Map].Primary.UUID
@@ -29,7 +29,7 @@ func dropMap(ctx context.Context, o *order) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	gone := o.await(ctx, followTimeout, func(m *monitor.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
+	gone := o.await(ctx, followTimeout, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
 	if !gone && !stopped {
 		out.Unconfirmed = reg.NameOf(primary)
 	}

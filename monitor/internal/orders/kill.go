@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 const killTimeout = time.Second

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // maintain begins or ends the maintenance of a node. When it begins, the answer waits until the
@@ -21,7 +21,7 @@ func maintain(ctx context.Context, o *order, c wire.Maintenance) (any, error) {
 	}
 	set := wire.Maintenance{Node: o.name, On: c.On}
 	if c.On {
-		o.await(ctx, followTimeout, func(m *monitor.Monitor, now time.Time) bool {
+		o.await(ctx, followTimeout, func(m *failover.Monitor, now time.Time) bool {
 			var passing bool
 			set.Needed, passing = m.Needed(o.name, now)
 			return !passing

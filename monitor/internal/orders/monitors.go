@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // addMonitor adds a monitor that is running.

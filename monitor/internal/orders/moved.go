@@ -5,15 +5,15 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // moved records that the data directory of a replica in sync was moved to the node's current address.
 func moved(ctx context.Context, o *order) (any, error) {
 	out := wire.Moved{Node: o.name}
-	_, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		move, no := m.Moved(o.name, o.by, now)
 		if no != nil {
 			return registry.Command{}, no

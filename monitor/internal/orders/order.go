@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -32,10 +32,10 @@ type order struct {
 func (o *order) flag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
 
 // propose lets the rules decide about a change of the registry, and applies it.
-func (o *order) propose(ctx context.Context, decide func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error)) (registry.Registry, error) {
+func (o *order) propose(ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error)) (registry.Registry, error) {
 	var cmd registry.Command
 	var refusal *problem.Error
-	if err := o.Coordinator.Event(func(m *monitor.Monitor, now time.Time) { cmd, refusal = decide(m, now) }); err != nil {
+	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) }); err != nil {
 		return registry.Registry{}, err
 	}
 	if refusal != nil {
@@ -56,12 +56,12 @@ func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Regis
 // await waits until done returns true. It runs done as an event of the rules, after each change of the
 // registry or of a primary, and after each awaitPause. It returns false after limit, or when the
 // monitor stops.
-func (o *order) await(ctx context.Context, limit time.Duration, done func(m *monitor.Monitor, now time.Time) bool) (is bool) {
+func (o *order) await(ctx context.Context, limit time.Duration, done func(m *failover.Monitor, now time.Time) bool) (is bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
 		_, _, changed := o.Coordinator.Latest()
-		err := o.Coordinator.Event(func(m *monitor.Monitor, now time.Time) { is = done(m, now) })
+		err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { is = done(m, now) })
 		if is || err != nil {
 			return is
 		}

@@ -14,12 +14,12 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
-	"understudy.example/pkg/access"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
 )
 
 // row is an order: where it arrives, and what it does.
@@ -54,7 +54,7 @@ const (
 
 var table = []row{
 	{"POST", "/v1/switchover", atLeader, with(switchover), "change the primary while it cooperates: {to}"},
-	{"POST", "/v1/failover", atLeader, with(failover), "change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}"},
+	{"POST", "/v1/failover", atLeader, with(failOver), "change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}"},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
 	{"POST", wire.PathAdopt, atLeader, with(adopt), "rebuild a lost registry from the nodes: {node, reason, force}"},
 	{"POST", wire.PathMaps, atLeader, with(createMap), "create a map: {name}"},
@@ -93,9 +93,9 @@ type Registry interface {
 // Coordinator runs the monitor's rules. Its methods may be called concurrently.
 type Coordinator interface {
 	// Event runs fn as one event of the rules. fn must not block.
-	Event(fn func(m *monitor.Monitor, now time.Time)) error
+	Event(fn func(m *failover.Monitor, now time.Time)) error
 	// Change changes a primary. begin gives the order to the rules and returns its number.
-	Change(ctx context.Context, begin func(m *monitor.Monitor, now time.Time) (uint64, *problem.Error)) (monitor.Failover, error)
+	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, *problem.Error)) (failover.Failover, error)
 	// Latest returns the primary of every map, and a channel that is closed at the next change. It is
 	// nil after the monitor has stopped.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})

@@ -10,8 +10,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/web"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestChangesOfThePrimary(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // remove removes a node from the cluster. The rules replace it in its maps by a spare, if there is
@@ -17,7 +17,7 @@ import (
 func remove(ctx context.Context, o *order) (any, error) {
 	var alone []string // maps without a spare for the node
 	member := false
-	_, err := o.propose(ctx, func(m *monitor.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
 		reg := o.Registry.State()
 		for id, rec := range reg.Maps {
 			if rec.IsMember(reg.Nodes[o.name].UUID) {

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/monitor"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
 )
 
 // usersTimeout bounds the wait for the nodes to know a change of the users.
@@ -64,7 +64,7 @@ func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any
 			out.Password = password // a user that was there keeps its own
 		}
 	}
-	o.await(ctx, usersTimeout, func(m *monitor.Monitor, _ time.Time) (known bool) {
+	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) (known bool) {
 		out.Unconfirmed, known = withoutUsers(m.Nodes(), reg.Users.Version)
 		return known
 	})
@@ -73,7 +73,7 @@ func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any
 
 // withoutUsers returns the nodes that do not have a list of users yet, and whether all nodes have it
 // that are up.
-func withoutUsers(nodes []monitor.NodeState, version protocol.Version) (behind []string, known bool) {
+func withoutUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
 	known = true
 	for _, n := range nodes {
 		if !n.Entry.Removed && n.Report.UsersVersion < version {

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/wake"
+	"understudy.example/pkg/sys/wake"
 )
 
 // copies is what the answers to writes report: a primary and its standby.

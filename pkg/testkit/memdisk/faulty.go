@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // Faulty wraps a file system for tests, and makes chosen operations fail or wait. Calls

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"syscall"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 )
 
 // ErrPowerOff is returned by every call on a Disk after a power cut or after Kill.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/disk"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/memdisk"
 )
 

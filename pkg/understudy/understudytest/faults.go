@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/pkg/etcdapi"
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/web"
+	"understudy.example/pkg/transport/web"
 )
 
 // failoverPause is about as long as a cluster has no primary after a crash.

@@ -6,9 +6,9 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
 	"understudy.example/pkg/testkit/fakemap"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
 )
 
 // namedMap is a map of the cluster.

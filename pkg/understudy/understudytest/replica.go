@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/reroute"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // replica is a map behind the faults of its cluster. It never waits for the end of one: package reroute

@@ -28,14 +28,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"understudy.example/pkg/access"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/endpoint"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/understudy"
-	"understudy.example/pkg/wake"
 )
 
 // New returns a client of an empty cluster in memory. Both end with the test.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/wire"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Main is for TestMain, and returns the exit code: with a daemon's flags on the

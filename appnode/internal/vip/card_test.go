@@ -1,0 +1,68 @@
+package vip
+
+import (
+	"net"
+	"net/netip"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestTheInterfaceOfAnAddress(t *testing.T) {
+	in := func(networks ...string) (all []netip.Prefix) {
+		for _, n := range networks {
+			all = append(all, netip.MustParsePrefix(n))
+		}
+		return all
+	}
+	cards := []card{
+		{"lo", false, in("127.0.0.1/8")},
+		{"eth0", true, in("10.0.0.1/24", "10.0.0.2/24", "fd00::1/64", "10.1.0.1/24")},
+		{"eth1", true, in("10.1.0.2/24", "10.2.0.1/31")},
+		{"wg0", false, in("10.9.0.1/24")},
+	}
+	for text, want := range map[string]string{
+		"10.0.0.254": "=eth0", "fd00::100": "=eth0", "::ffff:10.0.0.100": "=eth0", "10.2.0.0": "=eth1", "10.1.0.9@eth1": "=eth1", "192.0.2.1@eth0": "=eth0",
+		"10.0.0.255":                "the whole network 10.0.0.0/24",
+		"10.0.0.0":                  "the whole network 10.0.0.0/24",
+		"10.0.1.1":                  "add @INTERFACE, or choose an address in one of [10.0.0.0/24, fd00::/64, 10.1.0.0/24, 10.2.0.0/31]",
+		"10.0.0.2@eth1":             "already an address of eth0",
+		"10.1.0.9":                  "add @eth0 or @eth1",
+		"10.9.0.9":                  "wg0 has no ARP",
+		"10.0.0.9@123456789012345":  "has no interface 123456789012345: name one of lo, eth0, eth1, wg0",
+		"10.0.0.9@1234567890123456": "of 1 to 15 bytes",
+		"10.0.0.9@":                 "of 1 to 15 bytes",
+		"10.0.0.9/24":               "without a port or a prefix length",
+		"10.0.0.9:8080":             "without a port or a prefix length",
+		"fd00::9%eth0":              "is no IP address",
+		"127.0.0.2":                 "loopback",
+		"fe80::1":                   "link-local",
+		"224.0.0.1":                 "group",
+	} {
+		a, err := Parse(text)
+		i := 0
+		if err == nil {
+			i, err = a.choose(cards)
+		}
+		if want[0] == '=' {
+			require.NoError(t, err, text)
+			require.Equal(t, want[1:], cards[i].name, text)
+		} else {
+			require.ErrorContains(t, err, want, text)
+		}
+	}
+}
+
+// Any machine of the network can send what a probe reads.
+func TestOnlyAWholeClaimNamesAUser(t *testing.T) {
+	mac := net.HardwareAddr{2, 0, 0, 0, 0, 9}
+	for _, ip := range []netip.Addr{netip.MustParseAddr("10.0.0.100"), netip.MustParseAddr("fd00::100")} {
+		claim := announcement(ip, mac).data
+		require.Equal(t, mac, userOf(ip, claim))
+		require.Nil(t, userOf(ip.Next(), claim))
+		require.Nil(t, userOf(ip, probe(ip, mac).data), "two nodes may start together")
+		for n := range claim {
+			require.Nil(t, userOf(ip, claim[:n:n]))
+		}
+	}
+}

@@ -1,0 +1,10 @@
+//go:build !linux
+
+package vip
+
+import "errors"
+
+// Kernel returns an error: only Linux has addresses with a lifetime for both IPv4 and IPv6.
+func Kernel(Address) (Machine, error) {
+	return nil, errors.New("-virtual-address needs Linux: start the node without it")
+}

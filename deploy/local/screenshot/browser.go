@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
+
+	"understudy.example/pkg/sys/wake"
+)
+
+// The browser's window, in its pixels. Each is two of the picture.
+const (
+	width  = 1180
+	height = 1000
+)
+
+// recovered is true once the page shows the failover, and the killed node is in sync again.
+const recovered = `!document.getElementById("recent").hidden && document.getElementById("state").dataset.health === "well"`
+
+// asDescribed is true if the page shows what README.md says of the picture.
+const asDescribed = recovered + ` && document.getElementById("line").textContent.includes(" 0 failed")`
+
+// photograph opens the page, calls fail, and writes the pictures when the cluster has recovered. It
+// writes none before it has both.
+func photograph(ctx context.Context, chromium, url, dir string, fail func() error) error {
+	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
+		chromedp.ExecPath(chromium), chromedp.DisableGPU, chromedp.Flag("disable-component-update", true))
+	if os.Geteuid() == 0 {
+		options = append(options, chromedp.NoSandbox)
+	}
+	ctx, end := chromedp.NewExecAllocator(ctx, options...)
+	defer end()
+	ctx, end = chromedp.NewContext(ctx)
+	defer end()
+	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, height, chromedp.EmulateScale(2))); err != nil {
+		return fmt.Errorf("start the browser: %w", err)
+	}
+	if err := until(ctx, "the page", func() bool { return chromedp.Do(ctx, chromedp.Navigate(url)) == nil }); err != nil {
+		return err
+	}
+	if err := fail(); err != nil {
+		return err
+	}
+	if err := until(ctx, "the failover on the page", func() bool {
+		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](recovered))
+		return shown && err == nil
+	}); err != nil {
+		return err
+	}
+	light, err := take(ctx, "light")
+	if err != nil {
+		return fmt.Errorf("the light picture: %w", err)
+	}
+	dark, err := take(ctx, "dark")
+	if err != nil {
+		return fmt.Errorf("the dark picture: %w", err)
+	}
+	return errors.Join(os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644), os.WriteFile(filepath.Join(dir, "page-dark.png"), dark, 0o644))
+}
+
+func until(ctx context.Context, what string, there func() bool) error {
+	for !there() {
+		if err := wake.Sleep(ctx, 200*time.Millisecond); err != nil {
+			return fmt.Errorf("wait for %s: %w", what, err)
+		}
+	}
+	return nil
+}
+
+// redraw is how long the page takes at most to draw its charts again, in the colours of a new scheme.
+const redraw = 2200 * time.Millisecond
+
+// take returns a picture of the page down to the requests. More would push the commands of
+// README.md off the first screen.
+func take(ctx context.Context, scheme string) ([]byte, error) {
+	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
+	if _, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media); err != nil {
+		return nil, err
+	}
+	if err := wake.Sleep(ctx, redraw); err != nil {
+		return nil, err
+	}
+	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](`Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom) + 16`))
+	if err != nil {
+		return nil, err
+	}
+	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, bottom, chromedp.EmulateScale(2))); err != nil {
+		return nil, err
+	}
+	picture, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
+	if err != nil {
+		return nil, err
+	}
+	switch same, err := chromedp.Run(ctx, chromedp.Evaluate[bool](asDescribed)); {
+	case err != nil:
+		return nil, err
+	case !same:
+		return nil, errors.New("a request has failed, or the cluster is not well: try again on an idle machine")
+	}
+	return shrink(picture)
+}

@@ -1,0 +1,193 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/bench/internal/load"
+	"understudy.example/deploy/test/bench/internal/rival"
+)
+
+// isBuild tells a directory of programs from the name of another store.
+func isBuild(against string) bool { return strings.Contains(against, "/") }
+
+// checkAgainst finds what is wrong or missing before any process is started.
+func (s *loadSettings) checkAgainst() error {
+	seen := map[string]bool{}
+	for _, name := range s.against {
+		label := filepath.Base(name)
+		if seen[label] {
+			return fmt.Errorf("%w: -against has two of the name %q", errUsage, label)
+		}
+		seen[label] = true
+		if err := s.checkRival(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *loadSettings) checkRival(name string) error {
+	if isBuild(name) {
+		return checkBuild(name)
+	}
+	switch {
+	case !slices.Contains(rival.SteadyNames(), name):
+		return fmt.Errorf("%w: -against: %q is not known: %s, or a directory such as ./old",
+			errUsage, name, strings.Join(rival.SteadyNames(), ", "))
+	case slices.Contains(s.Ops, load.StaleRead) || slices.Contains(s.Ops, load.KeyWrite):
+		return fmt.Errorf("%w: -against %s is only for -ops read,write", errUsage, name)
+	case s.secure:
+		return fmt.Errorf("%w: -secure is not for -against %s, which would run without encryption", errUsage, name)
+	}
+	_, err := rival.Installed(name)
+	return err
+}
+
+func checkBuild(dir string) error {
+	programs := cluster.BinariesIn(dir)
+	for _, path := range []string{programs.Monitor, programs.Appnode} {
+		if _, err := os.Stat(path); err != nil {
+			return fmt.Errorf("%s must have the programs monitor and appnode: %w", dir, err)
+		}
+	}
+	return nil
+}
+
+// startRival starts one of -against, and returns the ways to it.
+func (s *loadSettings) startRival(ctx context.Context, name string, progress io.Writer) ([]load.Target, func(), error) {
+	if isBuild(name) {
+		return s.startBuild(ctx, name)
+	}
+	version, err := rival.Version(ctx, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	fmt.Fprintln(progress, version)
+	dir, remove, err := tempDir()
+	if err != nil {
+		return nil, nil, err
+	}
+	ready, cancel := context.WithTimeout(ctx, readyWithin)
+	defer cancel()
+	r, err := rival.StartSteady(ready, name, dir)
+	if err != nil {
+		remove()
+		return nil, nil, err
+	}
+	return []load.Target{{Rival: name, Open: r.Open, Servers: r.Servers}}, func() { r.Close(); remove() }, nil
+}
+
+// startBuild starts a second cluster with the programs in a directory. Its clients are
+// those of this build.
+func (s *loadSettings) startBuild(ctx context.Context, dir string) ([]load.Target, func(), error) {
+	other := *s
+	other.monitor, other.programs = "", dir
+	r, end, err := loadSubject(ctx, other)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, hangUp, err := targets(s.ways, r)
+	if err != nil {
+		end()
+		return nil, nil, err
+	}
+	for i := range all {
+		all[i].Rival = filepath.Base(dir)
+	}
+	return all, func() { hangUp(); end() }, nil
+}
+
+// groups splits cells where their key changes.
+func groups[K comparable](cells []load.Cell, key func(load.Cell) K) [][]load.Cell {
+	var all [][]load.Cell
+	for i, c := range cells {
+		if i == 0 || key(c) != key(cells[i-1]) {
+			all = append(all, nil)
+		}
+		all[len(all)-1] = append(all[len(all)-1], c)
+	}
+	return all
+}
+
+// contests returns the cells of each operation and number of clients. Each contest has
+// the same targets in the same order.
+func contests(cells []load.Cell) [][]load.Cell {
+	return groups(cells, func(c load.Cell) string { return c.Op + strconv.Itoa(c.Clients) })
+}
+
+// showComparison prints Markdown, so that it can be pasted into the documentation.
+func showComparison(w io.Writer, cells []load.Cell) error {
+	var b strings.Builder
+	b.WriteString("Operations per second. A ratio above 1 means that Understudy is faster:\n\n")
+	compare(&b, cells,
+		func(c load.Cell) string { return figure(c.PerSec) },
+		func(c load.Cell) float64 { return c.PerSec })
+	b.WriteString("\nCPU time for one operation in µs, of all servers + of the clients. " +
+		"The ratios are of the servers; below 1, Understudy takes less:\n\n")
+	compare(&b, cells,
+		func(c load.Cell) string { return figure(c.ServerCPU) + " + " + figure(c.ClientCPU) },
+		func(c load.Cell) float64 { return c.ServerCPU })
+	for _, c := range cells {
+		if c.Errors > 0 {
+			fmt.Fprintf(&b, "\n%s %s, %d clients: %d requests failed.\n", c.Op, c.Name(), c.Clients, c.Errors)
+		}
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+// compare writes one table. It compares each way to the cluster with each other store,
+// and with the same way to another build.
+func compare(b *strings.Builder, cells []load.Cell, text func(load.Cell) string, value func(load.Cell) float64) {
+	for i, contest := range contests(cells) {
+		head, row := []string{"", "clients"}, []string{contest[0].Op, strconv.Itoa(contest[0].Clients)}
+		for _, c := range contest {
+			head, row = append(head, c.Name()), append(row, text(c))
+		}
+		for _, other := range contest {
+			for _, own := range contest {
+				if own.Rival == "" && other.Rival != "" && (other.Through == "" || other.Through == own.Through) {
+					head = append(head, own.Through+" ÷ "+other.Rival)
+					row = append(row, ratio(value(own), value(other)))
+				}
+			}
+		}
+		if i == 0 {
+			fmt.Fprintf(b, "| %s |\n|---|%s\n", strings.Join(head, " | "), strings.Repeat("--:|", len(head)-1))
+		}
+		fmt.Fprintf(b, "| %s |\n", strings.Join(row, " | "))
+	}
+}
+
+// unknown stands for a figure that could not be measured.
+const unknown = "?"
+
+func ratio(a, b float64) string {
+	if a <= 0 || b <= 0 {
+		return unknown
+	}
+	return fmt.Sprintf("%.2f", a/b)
+}
+
+// figure writes a measured number with commas, and a small one with a decimal.
+func figure(v float64) string {
+	if v <= 0 {
+		return unknown
+	}
+	if v < 9.95 {
+		return fmt.Sprintf("%.1f", v)
+	}
+	s := fmt.Sprintf("%.0f", v)
+	for i := len(s) - 3; i > 0; i -= 3 {
+		s = s[:i] + "," + s[i:]
+	}
+	return s
+}

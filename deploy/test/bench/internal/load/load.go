@@ -1,0 +1,235 @@
+// Package load measures a cluster's throughput and latency, in a closed loop, where
+// each of a number of clients sends its next request when the last is answered, or
+// at fixed rates.
+package load
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"understudy.example/deploy/test/bench/internal/call"
+	"understudy.example/deploy/test/bench/internal/histogram"
+)
+
+// afterError keeps a client from spinning while the cluster refuses.
+const afterError = 10 * time.Millisecond
+
+// The operations.
+const (
+	Read      = "read"       // linearizable
+	StaleRead = "stale-read" // of the state as it is, without a confirm
+	Write     = "write"
+	HopWrite  = "hop-write" // with the id that a first hop gives it
+	KeyWrite  = "key-write" // with a key of the client's own
+)
+
+// Target is where requests go.
+type Target struct {
+	Through string             // the way to the store
+	Rival   string             // the store; "" for the cluster that is compared with the others
+	Open    func() call.Caller // for one client
+	Servers []int              // the ids of the store's processes; nil: not known
+}
+
+// Options says what to measure. Every combination of a target, an operation and
+// a number of clients is one cell.
+type Options struct {
+	Targets []Target
+	Ops     []string
+	Clients []int
+	Rounds  int           // how often each cell is measured; 0: once
+	For     time.Duration // of each cell
+	WarmUp  time.Duration // before each cell, not counted
+	Value   int           // size of a value in bytes
+	Keys    int           // how many different keys
+}
+
+// Cell is one measurement. Times are in microseconds.
+type Cell struct {
+	Through string  `json:"through"`
+	Rival   string  `json:"rival,omitempty"`
+	Op      string  `json:"op"`
+	Clients int     `json:"clients"`
+	PerSec  float64 `json:"ops_per_second"`
+	P50     float64 `json:"p50_us"`
+	P99     float64 `json:"p99_us"`
+	P999    float64 `json:"p999_us"`
+	Max     float64 `json:"max_us"`
+	Errors  int     `json:"errors"`
+	// CPU time for one operation: of all servers together, and of this process. 0: not known.
+	ServerCPU float64 `json:"server_cpu_us,omitzero"`
+	ClientCPU float64 `json:"client_cpu_us,omitzero"`
+}
+
+// Name tells the cell's target from the others.
+func (c Cell) Name() string {
+	if c.Rival == "" || c.Through == "" {
+		return c.Rival + c.Through
+	}
+	return c.Rival + " " + c.Through
+}
+
+// Run measures every cell in each round, and passes each on when it is done. The keys
+// are written first, so that reads find them.
+//
+// The targets take turns within an operation and a number of clients. So cells that
+// are compared are seconds apart, and a slow minute of the machine affects them all.
+// Each round begins with another target, because a store may still be busy with its
+// files while the next is measured.
+func Run(ctx context.Context, opts Options, done func(Cell)) error {
+	if err := prepare(ctx, opts); err != nil {
+		return err
+	}
+	for round := range max(1, opts.Rounds) {
+		for _, op := range opts.Ops {
+			for _, clients := range opts.Clients {
+				for i := range opts.Targets {
+					cell, err := measure(ctx, opts, opts.Targets[(round+i)%len(opts.Targets)], op, clients)
+					if err != nil {
+						return err
+					}
+					done(cell)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// Medians makes one cell of the rounds of each, in the order of the first round. Errors
+// are added up, and the longest time is that of all rounds: a median would hide them.
+func Medians(cells []Cell) []Cell {
+	var all []Cell
+	for i, c := range cells {
+		same := func(o Cell) bool { return o.Name() == c.Name() && o.Op == c.Op && o.Clients == c.Clients }
+		if slices.ContainsFunc(all, same) {
+			continue
+		}
+		rounds := []Cell{c}
+		for _, later := range cells[i+1:] {
+			if same(later) {
+				rounds = append(rounds, later)
+				c.Errors += later.Errors
+				c.Max = max(c.Max, later.Max)
+			}
+		}
+		c.PerSec = median(rounds, func(c Cell) float64 { return c.PerSec })
+		c.P50 = median(rounds, func(c Cell) float64 { return c.P50 })
+		c.P99 = median(rounds, func(c Cell) float64 { return c.P99 })
+		c.P999 = median(rounds, func(c Cell) float64 { return c.P999 })
+		c.ServerCPU = median(rounds, func(c Cell) float64 { return c.ServerCPU })
+		c.ClientCPU = median(rounds, func(c Cell) float64 { return c.ClientCPU })
+		all = append(all, c)
+	}
+	return all
+}
+
+func median(cells []Cell, of func(Cell) float64) float64 {
+	values := make([]float64, len(cells))
+	for i, c := range cells {
+		values[i] = of(c)
+	}
+	slices.Sort(values)
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+}
+
+func key(i int) string { return "bench/" + strconv.Itoa(i) }
+
+// prepare writes every key once to each store.
+func prepare(ctx context.Context, opts Options) error {
+	filled := map[string]bool{}
+	for _, target := range opts.Targets {
+		if filled[target.Rival] {
+			continue
+		}
+		filled[target.Rival] = true
+		if err := fill(ctx, opts, target); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func fill(ctx context.Context, opts Options, target Target) error {
+	c := target.Open()
+	defer c.Close()
+	for i := range opts.Keys {
+		res := c.Call(ctx, call.Request{Method: http.MethodPut, Key: key(i), Body: make([]byte, opts.Value)})
+		if !res.Success() {
+			return fmt.Errorf("prepare key %d: %s", i, res.Detail)
+		}
+	}
+	return nil
+}
+
+// measure runs one cell.
+func measure(ctx context.Context, opts Options, target Target, op string, clients int) (Cell, error) {
+	from := time.Now().Add(opts.WarmUp)
+	until := from.Add(opts.For)
+	workers := make([]*worker, clients)
+	var running sync.WaitGroup
+	for i := range workers {
+		w := &worker{
+			caller: target.Open(), op: op, keys: opts.Keys, value: make([]byte, opts.Value),
+			random: rand.New(rand.NewPCG(uint64(i), 1)), from: from, until: until,
+		}
+		workers[i] = w
+		running.Go(func() { w.run(ctx) })
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(time.Until(from)):
+	}
+	serversBefore, clientsBefore := cpuTime(target.Servers...), cpuTime(os.Getpid())
+	running.Wait()
+	serverCPU, clientCPU := cpuTime(target.Servers...)-serversBefore, cpuTime(os.Getpid())-clientsBefore
+	if ctx.Err() != nil {
+		return Cell{}, ctx.Err()
+	}
+	var all histogram.Histogram
+	errs := 0
+	for _, w := range workers {
+		all.Merge(&w.times)
+		errs += w.errors
+	}
+	c := Cell{Through: target.Through, Rival: target.Rival, Op: op, Clients: clients, Errors: errs}
+	if all.Count() == 0 && workers[0].last == nil {
+		return Cell{}, fmt.Errorf("%s %s with %d clients: no request was answered within %s: measure for longer",
+			op, c.Name(), clients, opts.For)
+	}
+	if all.Count() == 0 {
+		return Cell{}, fmt.Errorf("%s %s with %d clients: no request succeeded: %w", op, c.Name(), clients, workers[0].last)
+	}
+	count := float64(all.Count())
+	c.PerSec = count / opts.For.Seconds()
+	c.P50, c.P99, c.P999 = micros(all.Quantile(0.5)), micros(all.Quantile(0.99)), micros(all.Quantile(0.999))
+	c.Max = micros(all.Max())
+	c.ServerCPU, c.ClientCPU = micros(serverCPU)/count, micros(clientCPU)/count
+	return c, nil
+}
+
+// cpuTime returns the CPU time that processes have used, or 0 where the system does not
+// say. It reads the clocks of clock_getcpuclockid(3), which only Linux numbers this way.
+// /proc and /metrics count in steps of 10 ms, too coarse for a cell of one second.
+func cpuTime(pids ...int) time.Duration {
+	var sum time.Duration
+	for _, pid := range pids {
+		var used unix.Timespec
+		if err := unix.ClockGettime(^int32(pid)<<3|2, &used); err != nil {
+			return 0
+		}
+		sum += time.Duration(used.Nano())
+	}
+	return sum
+}
+
+func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }

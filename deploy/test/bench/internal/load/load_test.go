@@ -1,0 +1,184 @@
+package load
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/test/bench/internal/call"
+	"understudy.example/pkg/transport/wire"
+)
+
+func serve(t *testing.T, h http.HandlerFunc) Target {
+	t.Helper()
+	srv := httptest.NewServer(h)
+	t.Cleanup(srv.Close)
+	address := strings.TrimPrefix(srv.URL, "http://")
+	return Target{Through: "direct", Open: func() call.Caller { return call.NewHTTP(call.At(address), 10*time.Second) }}
+}
+
+// cellTime is long enough for a request to be answered, on a busy machine too.
+const cellTime = 500 * time.Millisecond
+
+func options(target Target) Options {
+	return Options{Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, For: cellTime, WarmUp: 10 * time.Millisecond, Value: 10, Keys: 20}
+}
+
+func TestEveryCellIsMeasured(t *testing.T) {
+	t.Parallel()
+	var values sync.Map
+	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut {
+			b, _ := io.ReadAll(r.Body)
+			values.Store(r.URL.Path, b)
+			w.WriteHeader(http.StatusNoContent)
+			return
+		}
+		v, ok := values.Load(r.URL.Path)
+		if !ok {
+			http.NotFound(w, r)
+			return
+		}
+		_, _ = w.Write(v.([]byte))
+	})
+	var cells []Cell
+	require.NoError(t, Run(t.Context(), options(target), func(c Cell) { cells = append(cells, c) }))
+	require.Len(t, cells, 4)
+	for _, c := range cells {
+		require.Equal(t, "direct", c.Through)
+		require.Zero(t, c.Errors, "all keys were there")
+		require.Positive(t, c.PerSec)
+		require.LessOrEqual(t, c.P50, c.P99)
+		require.LessOrEqual(t, c.P99, c.P999)
+		require.LessOrEqual(t, c.P999, c.Max)
+	}
+	require.Equal(t, "write", cells[0].Op)
+	require.Equal(t, 4, cells[1].Clients)
+}
+
+// store is a caller that takes a millisecond, and has a key once it is written.
+type store struct{ keys sync.Map }
+
+func (s *store) Close() {}
+
+func (s *store) Call(_ context.Context, req call.Request) call.Answer {
+	time.Sleep(time.Millisecond)
+	if req.Method == http.MethodPut {
+		s.keys.Store(req.Key, true)
+	}
+	if _, ok := s.keys.Load(req.Key); !ok {
+		return call.Answer{Status: http.StatusNotFound}
+	}
+	return call.Answer{Status: http.StatusOK}
+}
+
+func TestStoresTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var own, other store
+		opts := options(Target{Through: "direct", Open: func() call.Caller { return &own }})
+		opts.Targets = append(opts.Targets, Target{Rival: "other", Open: func() call.Caller { return &other }})
+		opts.Ops, opts.Rounds = []string{Read}, 2
+		var order []string
+		require.NoError(t, Run(t.Context(), opts, func(c Cell) {
+			require.Zero(t, c.Errors, "each store has the keys")
+			order = append(order, c.Name()+strconv.Itoa(c.Clients))
+		}))
+		require.Equal(t, "direct1 other1 direct4 other4 other1 direct1 other4 direct4", strings.Join(order, " "))
+	})
+}
+
+func TestMedians(t *testing.T) {
+	require.Equal(t, []Cell{
+		{Through: "a", PerSec: 20, ServerCPU: 5, Max: 9, Errors: 3},
+		{Through: "a", Rival: "old", PerSec: 3},
+		{Through: "a", Clients: 2, PerSec: 7},
+	}, Medians([]Cell{
+		{Through: "a", PerSec: 90, ServerCPU: 5, Max: 1, Errors: 1},
+		{Through: "a", Rival: "old", PerSec: 2},
+		{Through: "a", Clients: 2, PerSec: 7},
+		{Through: "a", Rival: "old", PerSec: 4},
+		{Through: "a", PerSec: 10, ServerCPU: 6, Max: 9},
+		{Through: "a", PerSec: 20, ServerCPU: 1, Max: 2, Errors: 2},
+	}))
+}
+
+func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {
+	t.Parallel()
+	var n atomic.Int64
+	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+		switch i := n.Add(1); {
+		case i <= 20: // the preparation
+		case i%10 == 0:
+			w.WriteHeader(http.StatusServiceUnavailable)
+		case i%10 == 3:
+			panic(http.ErrAbortHandler)
+		case i%10 == 5:
+			w.Header().Set("Connection", "close")
+		}
+	})
+	var cells []Cell
+	opts := options(target)
+	opts.For = 2 * cellTime // long enough for every tenth request, on a busy machine too
+	require.NoError(t, Run(t.Context(), opts, func(c Cell) { cells = append(cells, c) }))
+	for _, c := range cells {
+		require.Positive(t, c.Errors)
+		require.Positive(t, c.PerSec)
+	}
+}
+
+func TestNothingSucceeds(t *testing.T) {
+	t.Parallel()
+	var n atomic.Int64
+	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+		if n.Add(1) > 20 {
+			http.Error(w, "no primary", http.StatusServiceUnavailable)
+		}
+	})
+	err := Run(t.Context(), options(target), func(Cell) {})
+	require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: the server answered 503: no primary")
+}
+
+func TestThePreparationFails(t *testing.T) {
+	err := Run(t.Context(), options(serve(t, http.NotFound)), func(Cell) {})
+	require.ErrorContains(t, err, "prepare key 0: the server answered 404")
+}
+
+func TestAnInterruption(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var n atomic.Int64
+	opts := options(serve(t, func(http.ResponseWriter, *http.Request) {
+		if n.Add(1) == 30 {
+			cancel()
+		}
+	}))
+	opts.For = time.Hour
+	require.ErrorIs(t, Run(ctx, opts, func(Cell) {}), context.Canceled)
+}
+
+func TestWritesWithKeysOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	var plain, keyed atomic.Int64
+	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(wire.HeaderKey) == "" {
+			plain.Add(1)
+		} else {
+			keyed.Add(1)
+		}
+		w.WriteHeader(http.StatusNoContent)
+	})
+	o := options(target)
+	o.Ops, o.Clients, o.For = []string{KeyWrite}, []int{4}, 2*cellTime
+	require.NoError(t, Run(t.Context(), o, func(c Cell) { require.Zero(t, c.Errors) }))
+	require.EqualValues(t, o.Keys, plain.Load(), "the preparation")
+	require.Positive(t, keyed.Load())
+}

@@ -1,0 +1,221 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// mapsWithin bounds a whole run of bench maps.
+const mapsWithin = 10 * time.Minute
+
+// warmAtOnce is how many maps get their first write at the same time.
+const warmAtOnce = 16
+
+// afterMetrics is the pause between reading the CPU times and the kill. The metrics of 1,000 maps are large, and the
+// processes collect that garbage first. The CPU times include the pause.
+const afterMetrics = 200 * time.Millisecond
+
+type mapsSettings struct {
+	common
+	maps     int
+	copies   int
+	creators int
+	settle   time.Duration
+	programs string
+}
+
+// mapsResult is what bench maps has measured.
+type mapsResult struct {
+	Maps     int     `json:"maps"`
+	Creation float64 `json:"creation_s"` // until all copies are in sync
+	Killed   string  `json:"killed"`
+	Moved    int     `json:"moved"` // maps whose primary was killed
+	// From the kill until the first, half, and all of those maps have taken a write.
+	First float64            `json:"first_ms"`
+	Half  float64            `json:"half_ms"`
+	All   float64            `json:"all_ms"`
+	CPU   map[string]float64 `json:"cpu_ms"` // of each remaining process in that time
+}
+
+func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
+	fs := newFlags("maps", help, &s.common)
+	s.nodes, fs.Lookup("nodes").DefValue = 3, "3"
+	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, with the map default")
+	fs.IntVar(&s.copies, "copies", protocol.DefaultSettings().WantCopies, "`number` of copies of each map")
+	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
+	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
+	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
+	s.secureFlag(fs)
+	if err = s.parse(fs, args); err != nil {
+		return s, err
+	}
+	switch {
+	case s.maps < 1 || s.maps > protocol.MaxMaps:
+		return s, fmt.Errorf("%w: -maps %d is out of range: 1 to %d", errUsage, s.maps, protocol.MaxMaps)
+	case s.creators < 1 || s.creators > maxClients:
+		return s, fmt.Errorf("%w: -creators %d is out of range: 1 to %d", errUsage, s.creators, maxClients)
+	case s.nodes < 2:
+		return s, fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
+	case s.copies < 2 || s.copies > s.nodes:
+		return s, fmt.Errorf("%w: -copies %d is out of range: 2 to -nodes (%d)", errUsage, s.copies, s.nodes)
+	}
+	return s, nil
+}
+
+// runMaps measures how long it takes to create many maps, and to fail over those of one node.
+func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
+	s, err := parseMaps(args, stdout)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, mapsWithin)
+	defer cancel()
+	dir, remove, err := tempDir()
+	if err != nil {
+		return err
+	}
+	defer remove()
+	sub, end, err := newSubject(ctx, dir, size{nodes: s.nodes, copies: s.copies, secure: s.secure, programs: s.programs})
+	if err != nil {
+		return err
+	}
+	defer end()
+	began := time.Now()
+	if err := sub.createMaps(ctx, s.maps, s.creators); err != nil {
+		return err
+	}
+	r := mapsResult{Maps: s.maps, Creation: time.Since(began).Seconds()}
+	if err := sub.failOverMaps(ctx, s.settle, &r); err != nil {
+		return err
+	}
+	if s.form == "json" {
+		return writeJSON(stdout, r)
+	}
+	return r.show(stdout)
+}
+
+// createMaps creates maps until there are so many, and waits until all their copies are in sync.
+func (s subject) createMaps(ctx context.Context, maps, creators int) error {
+	errs := make([]error, creators)
+	var running sync.WaitGroup
+	for c := range creators {
+		running.Go(func() {
+			for i := 1 + c; i < maps && errs[c] == nil; i += creators {
+				errs[c] = s.CreateMap(ctx, fmt.Sprintf("map%d", i))
+			}
+		})
+	}
+	running.Wait()
+	if err := cmp.Or(errs...); err != nil {
+		return err
+	}
+	return s.WaitReady(ctx)
+}
+
+// failOverMaps kills the node with the most primaries, and writes to each of its maps through the monitor.
+func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *mapsResult) error {
+	view, err := s.View(ctx)
+	if err != nil {
+		return err
+	}
+	primaries := map[string][]string{}
+	for _, m := range view.Maps {
+		primaries[m.Primary] = append(primaries[m.Primary], m.Name)
+		if len(primaries[m.Primary]) > len(primaries[r.Killed]) {
+			r.Killed = m.Primary
+		}
+	}
+	client := &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: len(view.Maps)}}
+	defer client.CloseIdleConnections()
+	// All maps are in use before the kill. Few are written at a time, so that this is no test of its own.
+	for _, names := range primaries {
+		for some := range slices.Chunk(names, warmAtOnce) {
+			if _, err := s.writeToEach(ctx, client, some, time.Now()); err != nil {
+				return err
+			}
+		}
+	}
+	if err := s.WaitReady(ctx); err != nil {
+		return err
+	}
+	if err := pass(ctx, settle); err != nil {
+		return err
+	}
+	before, err := s.cpuWithout(ctx, r.Killed)
+	if err != nil {
+		return err
+	}
+	if err := pass(ctx, afterMetrics); err != nil {
+		return err
+	}
+	killed := time.Now()
+	if err := s.Kill(r.Killed); err != nil {
+		return err
+	}
+	took, err := s.writeToEach(ctx, client, primaries[r.Killed], killed)
+	if err != nil {
+		return err
+	}
+	r.Moved, r.First, r.Half, r.All = len(took), took[0], took[len(took)/2], took[len(took)-1]
+	r.CPU, err = s.cpuWithout(ctx, r.Killed)
+	for name := range r.CPU {
+		r.CPU[name] -= before[name]
+	}
+	return err
+}
+
+// writeToEach writes to all these maps at once. It returns the milliseconds from began to each answer, sorted.
+func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string, began time.Time) ([]float64, error) {
+	took, errs := make([]float64, len(maps)), make([]error, len(maps))
+	var writers sync.WaitGroup
+	for i, name := range maps {
+		writers.Go(func() {
+			path := wire.PathMaps + "/" + name + "/state"
+			errs[i] = web.Call(ctx, c, http.MethodPatch, s.monitorAddress(), path, map[string]string{"bench": name}, nil)
+			took[i] = 1000 * time.Since(began).Seconds()
+		})
+	}
+	writers.Wait()
+	slices.Sort(took)
+	return took, cmp.Or(errs...)
+}
+
+// cpuWithout returns the milliseconds of CPU time that each process but one has used so far.
+func (s subject) cpuWithout(ctx context.Context, name string) (map[string]float64, error) {
+	all := map[string]float64{}
+	for _, p := range s.Processes() {
+		if p.Name == name {
+			continue
+		}
+		u, err := s.usageOf(ctx, p.URL)
+		if err != nil {
+			return nil, err
+		}
+		all[p.Name] = 1000 * u.cpu
+	}
+	return all, nil
+}
+
+func (r *mapsResult) show(w io.Writer) error {
+	var cpu []string
+	for name, ms := range r.CPU {
+		cpu = append(cpu, fmt.Sprintf("%s %.0f ms", name, ms))
+	}
+	slices.Sort(cpu)
+	_, err := fmt.Fprintf(w, "%d maps were created in %.1f s.\n"+
+		"%s was killed. Its %d maps took a write: the first after %.0f ms, half after %.0f ms, all after %.0f ms.\n"+
+		"CPU time meanwhile: %s.\n",
+		r.Maps, r.Creation, r.Killed, r.Moved, r.First, r.Half, r.All, strings.Join(cpu, ", "))
+	return err
+}

@@ -1,0 +1,150 @@
+package bubble
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	health "understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// page asks a process for what its page shows.
+func (c *client) page(at string) (v page.View, ok bool) {
+	a := c.sendWithin(time.Second, http.MethodGet, at+page.PathView, "")
+	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
+}
+
+// This is the cluster's part of the second in which the page shows the next primary.
+func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		began := time.Now()
+		c.crash(primary)
+		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
+		v, ok := c.http.page(monitorAddress)
+		require.True(t, ok)
+		require.Equal(t, standby, v.Maps[0].Primary)
+		require.Less(t, time.Since(began), 300*time.Millisecond)
+	})
+}
+
+// A monitor that does not lead asks the leader in the name of the user.
+func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		shown := func(o wire.UserOrder) []any {
+			user := c.addUser(o)
+			time.Sleep(soon)
+			var v page.View
+			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+page.PathView, "").body, &v))
+			require.Equal(t, c.leader(), v.By)
+			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.MayOrder}
+		}
+		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserOrder{Name: "dan", Can: "write", Map: "orders"}))
+		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserOrder{Name: "eve", Can: "read"}))
+		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserOrder{Name: "ann", Can: "admin"}))
+	})
+}
+
+// judgePage compares what the page of a leading monitor says with its status, whatever has happened. A
+// status may change and change back while the page is asked, so an error must last.
+func (x *chaos) judgePage(name string, copies int) {
+	for tries := 1; ; tries++ {
+		before := x.http.clusterAt(monitorAt(name))
+		view, ok := x.http.page(monitorAt(name))
+		after := x.http.clusterAt(monitorAt(name))
+		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(lasting(before), lasting(after)) {
+			return
+		}
+		untrue := contradiction(view, before, copies)
+		switch {
+		case untrue == "":
+			return
+		case tries == 3:
+			x.find("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			return
+		}
+	}
+}
+
+// lasting returns a status without what changes all the time.
+func lasting(c wire.Cluster) wire.Cluster {
+	c.Maps, c.Nodes = slices.Clone(c.Maps), slices.Clone(c.Nodes)
+	for i := range c.Maps {
+		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
+	}
+	for i, n := range c.Nodes {
+		c.Nodes[i] = wire.NodeView{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees}
+	}
+	for i := range c.Refused {
+		c.Refused[i].AgoMS = 0
+	}
+	return c
+}
+
+// contradiction returns what of the status a page contradicts, or "".
+func contradiction(v page.View, c wire.Cluster, copies int) string {
+	m := c.Maps[0]
+	unreached := func(name string) bool {
+		return slices.ContainsFunc(v.Problems, func(p string) bool { return strings.HasPrefix(p, name+" is down, or ") })
+	}
+	for _, n := range c.Nodes {
+		if down := n.State == protocol.StateUnreachable; down != unreached(n.Name) {
+			return fmt.Sprintf("%s is %s", n.Name, n.State)
+		}
+	}
+	switch {
+	case m.Serving != strings.HasPrefix(v.Summary, m.Primary+" serves map default") && v.Health != page.Failure:
+		return fmt.Sprintf("%s serves: %t", m.Primary, m.Serving)
+	case m.Failover.Possible && m.Serving && v.Health != page.Failure && strings.Contains(v.Summary, "no failover is possible"),
+		!m.Failover.Possible && strings.Contains(v.Summary, " would take over"):
+		return fmt.Sprintf("a failover is possible: %t", m.Failover.Possible)
+	case strings.Contains(v.Summary, " would take over") && !slices.ContainsFunc(m.InSync, func(name string) bool {
+		return name != m.Primary && strings.Contains(v.Summary, " "+name+" would take over")
+	}):
+		return "in sync are " + strings.Join(m.InSync, ", ")
+	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies:
+		return "requests are served"
+	case v.Health != page.Well && health.Ailment(c, copies) == "" && !needsOperator(c):
+		return "nothing ails the cluster"
+	case v.Health == page.Well && (!m.Serving || len(m.InSync) < copies || copies > 1 && !m.Failover.Possible):
+		return "not all is well"
+	}
+	return ""
+}
+
+// needsOperator returns true for what only an operator can end, although the cluster is well.
+func needsOperator(c wire.Cluster) bool {
+	return c.Settings.Paused || c.Stray() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full })
+}
+
+// judgePages requires that every process shows that all is well.
+func (x *chaos) judgePages() {
+	x.t.Helper()
+	var doors []string
+	for _, name := range x.monitorNames() {
+		doors = append(doors, monitorAt(name))
+	}
+	for _, name := range x.names() {
+		doors = append(doors, address(name))
+	}
+	for _, at := range doors {
+		view, ok := x.http.page(at)
+		if !ok || view.Health != page.Well || len(view.Problems) > 0 {
+			x.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
+		}
+	}
+}

@@ -1,0 +1,136 @@
+package container
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/test/internal/ledger"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// composed is a cluster in containers, seen from their host.
+type composed struct {
+	host
+	published map[string]string // addresses by name
+	dial      secure.Dial
+	ledgers   []*ledger.Ledger
+}
+
+func connect(h host, m1, app1, app2 string) *composed {
+	keys, err := secure.Open(secure.Options{
+		SecretFile: filepath.Join(h.dir, "secrets/secret"),
+		Self:       access.Peer{Role: access.RoleClient, Name: "root"},
+		Dial:       new(net.Dialer).DialContext,
+	})
+	require.NoError(h.t, err)
+	c := &composed{host: h, published: map[string]string{"m1": m1, "app1": app1, "app2": app2}, dial: keys.Dial}
+	c.primary()
+	return c
+}
+
+// get returns the body of an answer, and true if its status is 200.
+func (c *composed) get(name, path string) ([]byte, bool) {
+	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+c.published[name]+path, nil)
+	require.NoError(c.t, err)
+	client := http.Client{Timeout: 15 * time.Second, Transport: &http.Transport{DialContext: c.dial, DisableKeepAlives: true}}
+	answer, err := client.Do(request)
+	if err != nil {
+		return []byte(err.Error()), false
+	}
+	defer answer.Body.Close()
+	body, err := io.ReadAll(answer.Body)
+	return body, err == nil && answer.StatusCode == http.StatusOK
+}
+
+func (c *composed) is(name, path string) bool {
+	_, ok := c.get(name, path)
+	return ok
+}
+
+func (c *composed) await(what string, done func() bool) {
+	c.t.Helper()
+	require.Eventually(c.t, done, time.Minute, 100*time.Millisecond, what)
+}
+
+// primary waits until all three processes work, and returns the name of the primary.
+func (c *composed) primary() (name string) {
+	c.t.Helper()
+	c.await("a primary, a standby in sync and a monitor", func() bool {
+		name = "app1"
+		if !c.is(name, "/primary") {
+			name = "app2"
+		}
+		return c.is(name, "/primary") && c.is(other(name), "/standby") && c.is("m1", "/health")
+	})
+	return name
+}
+
+func other(node string) string { return map[string]string{"app1": "app2", "app2": "app1"}[node] }
+
+// container returns the name of the container of a service.
+func container(service string) string { return "understudy-" + service }
+
+func (c *composed) ip(service string) string {
+	return c.sh("podman inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' " + container(service))
+}
+
+// underLoad runs a fault while clients read and write through a process that stays. No request may
+// fail. The fault can call served, which waits for more acknowledged writes.
+func (c *composed) underLoad(what, through string, fault func(served func())) {
+	c.t.Helper()
+	l := ledger.New(ledger.Options{
+		Target: "http://" + c.published[through], Dial: c.dial,
+		Writers: 3, Pause: 20 * time.Millisecond, Prefix: fmt.Sprintf("load%d/", len(c.ledgers)),
+	})
+	c.ledgers = append(c.ledgers, l)
+	served := func() {
+		before := l.Counts().Acknowledged
+		c.await(what+": writes go on", func() bool { return l.Counts().Acknowledged > before+30 })
+	}
+	ctx, stop := context.WithCancel(c.t.Context())
+	defer stop()
+	var writers sync.WaitGroup
+	writers.Go(func() { l.Run(ctx) })
+	served()
+	fault(served)
+	c.primary()
+	served()
+	stop()
+	writers.Wait()
+	counts := l.Counts()
+	c.t.Logf("%s: %d writes, longest pause %d ms", what, counts.Acknowledged, counts.LongestGap.Milliseconds())
+	require.Zero(c.t, counts.Refused+counts.Unknown, "%s: requests failed: %+v", what, counts)
+	c.nothingLost()
+}
+
+// nothingLost checks the map against all that clients have seen since the start.
+func (c *composed) nothingLost() {
+	c.t.Helper()
+	var items []wire.Item
+	for node, after := c.primary(), ""; ; {
+		body, ok := c.get(node, "/v1/kv?limit=1000&after="+url.QueryEscape(after))
+		require.True(c.t, ok, "%s", body)
+		var page wire.Page
+		require.NoError(c.t, json.Unmarshal(body, &page))
+		items = append(items, page.Items...)
+		if after = page.Next; after == "" {
+			break
+		}
+	}
+	for _, l := range c.ledgers {
+		l.Check(items)
+		require.Empty(c.t, l.Violations())
+	}
+}

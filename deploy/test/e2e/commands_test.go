@@ -1,0 +1,194 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/test/internal/netns"
+)
+
+// commander is a client in the background, in a process group of its own.
+type commander struct {
+	*exec.Cmd
+	s   *story
+	out string // the file with all that it and its command have printed
+}
+
+// command starts the client on a host, or with nil on this one. Its command is a line of the shell.
+func (s *story) command(host *netns.Host, line string, args ...string) *commander {
+	s.t.Helper()
+	if runtime.GOOS != "linux" {
+		s.t.Skip("the client runs commands on Linux only")
+	}
+	return s.background(host, append(args, "--", "sh", "-c", line)...)
+}
+
+// background starts the client on a host, or with nil on this one. It has the secret, unless it is a user.
+func (s *story) background(host *netns.Host, args ...string) *commander {
+	s.t.Helper()
+	args = append([]string{"-monitor", strings.ReplaceAll(strings.Join(s.Monitors(), ","), "http://", ""), "-timeout", soon.String()}, args...)
+	c := &commander{exec.CommandContext(s.t.Context(), binaries.Client, args...), s, filepath.Join(s.t.TempDir(), "out")}
+	out, err := os.Create(c.out)
+	require.NoError(s.t, err)
+	defer out.Close()
+	c.Stdout, c.Stderr = out, out
+	if !slices.Contains(args, "-user") {
+		c.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile())
+	}
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if host == nil {
+		require.NoError(s.t, c.Start())
+	} else {
+		require.NoError(s.t, host.Start(c.Cmd))
+	}
+	s.t.Cleanup(func() { c.wait() })
+	return c
+}
+
+func (c *commander) printed() string {
+	text, err := os.ReadFile(c.out)
+	require.NoError(c.s.t, err)
+	return string(text)
+}
+
+func (c *commander) await(text string) *commander {
+	c.s.t.Helper()
+	c.s.await("the client prints "+text, func() bool { return strings.Contains(c.printed(), text) })
+	return c
+}
+
+// role returns that of the newest run of sayRole.
+func (c *commander) role() string {
+	runs := strings.Split(c.printed(), "ROLE=")
+	role, _, _ := strings.Cut(runs[len(runs)-1], "\n")
+	return role
+}
+
+func (c *commander) awaitRole(role string) {
+	c.s.t.Helper()
+	c.s.await("the command runs for the role "+role, func() bool { return c.role() == role })
+}
+
+const sayRole = "echo ROLE=$UNDERSTUDY_ROLE"
+
+func (c *commander) wait() int {
+	_ = c.Wait() // its state tells
+	return c.ProcessState.ExitCode()
+}
+
+// stubborn leaves a process in a session of its own that ignores SIGTERM. While it lives, it has a lock of
+// the kernel on a file.
+func stubborn(file string) string {
+	return `(trap '' TERM; setsid flock ` + file + ` sh -c 'echo running; sleep 100' &); sleep 100`
+}
+
+func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
+	s := tell(t, machines)
+	apart, err := s.net.Add("apart")
+	require.NoError(t, err)
+	faults := map[string]func(pid int) error{
+		"cut":    func(int) error { return apart.Up(false) },
+		"frozen": func(pid int) error { return syscall.Kill(-pid, syscall.SIGSTOP) }, // as by Ctrl-Z
+		"killed": func(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) },
+		"group":  func(pid int) error { return syscall.Kill(-pid, syscall.SIGKILL) },
+	}
+	holders, nexts := map[string]*commander{}, map[string]*commander{}
+	for name, fault := range faults {
+		file, host := s.file(name, ""), s.hosts["app1"]
+		if name == "cut" {
+			host = apart
+		}
+		holders[name] = s.command(host, stubborn(file), "lock", name, "-ttl", "8s").await("running")
+		nexts[name] = s.command(s.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
+		require.NoError(t, fault(holders[name].Process.Pid))
+	}
+	for name, next := range nexts {
+		require.Zero(t, next.wait(), "%s: %s", name, next.printed())
+	}
+	require.NoError(t, holders["frozen"].Process.Signal(syscall.SIGCONT))
+	for _, name := range []string{"cut", "frozen"} {
+		require.Equal(t, 3, holders[name].wait(), name)
+		require.Contains(t, holders[name].printed(), "was lost")
+	}
+}
+
+// A client of etcd waits in the same queue. SIGHUP would not do here: under nohup, all processes ignore it.
+func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
+	s := tell(t, with(nil, []string{"-fsync", "none"})) // a release waits only 2 s
+	holder := s.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
+	require.Equal(t, 4, s.command(nil, "true", "-lock", "job", "-no-wait").wait())
+	waiter := s.command(nil, "true", "-lock", "job").await("waiting")
+	require.NoError(t, waiter.Process.Signal(syscall.SIGUSR1))
+	require.Equal(t, 1, waiter.wait())
+
+	require.NoError(t, holder.Process.Signal(syscall.SIGUSR1))
+	holder.await("usr1")
+	etcd := make(chan int, 1)
+	go func() {
+		status, _ := s.call(patience, "POST", s.Monitor()+"/v3/lock/lock", `{"name":"am9i"}`)
+		etcd <- status
+	}()
+	s.await("both are in the queue", func() bool {
+		_, keys := s.call(soon, "GET", s.Monitor()+"/v1/kv?prefix=job/", "")
+		return strings.Count(keys, `"job/`) == 2
+	})
+	require.Empty(t, etcd)
+	require.NoError(t, holder.Process.Signal(syscall.SIGTERM))
+	require.Equal(t, 9, holder.wait())
+	require.Regexp(t, `^job/[0-9a-f]+ running\nusr1\n$`, holder.printed())
+	require.Equal(t, 200, <-etcd)
+	s.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
+}
+
+func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
+	s := tell(t, quickExpiry, machines)
+	beside := map[string]*commander{}
+	for _, name := range s.Nodes() {
+		beside[name] = s.command(s.hosts[name], sayRole, "on-role", name)
+	}
+	awaitRoles := func() { // a busy machine may cause further failovers
+		s.await("the commands have run for the primary and for the standby", func() bool {
+			roles := []string{beside["app1"].role(), beside["app2"].role()}
+			if s.mapView().Primary == "app2" {
+				slices.Reverse(roles)
+			}
+			return slices.Equal(roles, []string{"primary", "standby"})
+		})
+	}
+	awaitRoles()
+	old, next := s.roles()
+	s.net.Both(old, "m1", severed)
+	s.net.Both(old, next, severed)
+	s.awaitTakeover(next)
+	beside[old].awaitRole("none")
+	beside[next].awaitRole("primary")
+	s.net.Heal()
+	awaitRoles()
+	s.roles()
+	s.order("-switchover", "-to", old)
+	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, s.client("-switchover", "-to", old))
+	awaitRoles()
+	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
+	require.Zero(t, beside[old].wait())
+}
+
+// programsAcross starts a command with a lock, and one that follows a role. The result requires that both
+// have lasted through all that happened in between.
+func (s *story) programsAcross() (judge func()) {
+	holder := s.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "-lock", "across", "-ttl", "1m").await("running")
+	follower := s.command(nil, sayRole, "-on-role", "app1").await("ROLE=")
+	return func() {
+		s.t.Helper()
+		s.await("the command has the role of app1", func() bool { return follower.role() == string(s.status("app1").Role) })
+		require.NoError(s.t, holder.Process.Signal(syscall.SIGTERM))
+		require.Equal(s.t, 9, holder.wait(), holder.printed())
+	}
+}

@@ -1,0 +1,215 @@
+package e2e
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// previousCommit is the hash of the newest release.
+//
+//go:embed previous
+var previousCommit string
+
+// buildPrevious returns the programs of the newest release. Only the first call compiles.
+func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
+	dir, err := build.Commit(ctx, strings.TrimSpace(previousCommit), "./monitor", "./appnode", "./client")
+	return cluster.BinariesIn(dir), err
+}
+
+// preparePrevious compiles before the tests begin, if their selection needs it. Later there is no
+// network for modules, and the compiler would slow down running clusters.
+func preparePrevious() {
+	if !testsize.Full() {
+		return
+	}
+	selected, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	for _, test := range []string{"TestUpgradeFromThePreviousRelease", "TestVirtualAddressBesideThePreviousRelease"} {
+		if needed, _ := regexp.MatchString(selected, test); needed {
+			_, _ = buildPrevious(context.Background()) // the test reports an error
+		}
+	}
+}
+
+func TestUpgradeFromThePreviousRelease(t *testing.T) {
+	testsize.FullOnly(t)
+	previous, err := buildPrevious(t.Context())
+	if errors.Is(err, build.ErrNoHistory) {
+		t.Skipf("the previous release cannot be built: %v", err)
+	}
+	require.NoError(t, err, "the commit is named in deploy/test/e2e/previous")
+	t.Run("three monitors first", func(t *testing.T) {
+		u := beginUpgrade(t, previous, threeMonitors)
+		u.upgrade("m1")
+		u.backAndForth("m1")
+		leader, _ := u.leader()
+		u.underLoad(leader, func() { u.kill(leader) })
+		u.upgrade("m2")
+		u.upgrade("m3")
+		u.failOver()
+		u.upgradeNodes()
+		u.finish()
+	})
+	t.Run("nodes first, with a secret", func(t *testing.T) {
+		u := beginUpgrade(t, previous, func(_ *story, o *cluster.Options) { o.Secure = true })
+		u.upgradeNodes()
+		u.failOver()
+		u.upgrade("m1")
+		u.finish()
+		u.becomeFollower("app2")
+		u.useClients("followed", u.previous.Client, binaries.Client)
+	})
+}
+
+// upgrade is a cluster that began with the previous release.
+type upgrade struct {
+	*story
+	previous cluster.Binaries
+	upgraded []string
+	past     []*loads
+	across   func() // judges the programs that run during the whole upgrade
+}
+
+func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*story, *cluster.Options)) *upgrade {
+	t.Helper()
+	// No power is cut here, and a busy disk would take standbys out of the in-sync set.
+	unsynced := with(nil, []string{"-fsync", "none"})
+	u := &upgrade{previous: previous, story: tell(t, shape, small, unsynced, func(_ *story, o *cluster.Options) {
+		o.Binaries, o.WantCopies = previous, 2
+	})}
+	u.await("both nodes have a snapshot", func() bool {
+		require.Equal(t, 204, u.put(soon, u.Monitor(), "large", strings.Repeat("x", 16<<10)))
+		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
+	})
+	u.across = u.programsAcross()
+	return u
+}
+
+func (u *upgrade) hasSnapshot(node string) bool {
+	_, err := os.Stat(filepath.Join(u.Data(node), "maps", "0", "snapshot"))
+	return err == nil
+}
+
+// underLoad ends a process and starts it again. Meanwhile no request to any other process may fail.
+func (u *upgrade) underLoad(name string, end func()) {
+	u.t.Helper()
+	var others []string
+	for _, p := range u.Processes() {
+		if p.Name != name {
+			others = append(others, p.URL)
+		}
+	}
+	load := u.writersThrough(others, fmt.Sprintf("step%d/", len(u.past)), 2)
+	u.past = append(u.past, load)
+	end()
+	u.start(name)
+	u.await(name+" is ready", func() bool {
+		status, _ := u.call(soon, "GET", u.Node(name)+"/readyz", "")
+		return status == 200
+	})
+	load.more(20)
+	load.end()
+	u.awaitQuiet()
+}
+
+func (u *upgrade) upgrade(name string) {
+	u.t.Helper()
+	u.install(name, binaries)
+	u.upgraded = append(u.upgraded, name)
+	u.awaitVersions()
+	u.useClients(name, u.previous.Client, binaries.Client)
+}
+
+// upgradeNodes lets each version take over from the other on the way.
+func (u *upgrade) upgradeNodes() {
+	u.t.Helper()
+	u.upgrade("app1")
+	u.failOver()
+	u.failOver()
+	u.backAndForth("app1")
+	u.upgrade("app2")
+}
+
+// backAndForth runs the previous release on the files that the present source has written.
+func (u *upgrade) backAndForth(name string) {
+	u.t.Helper()
+	u.install(name, u.previous)
+	u.install(name, binaries)
+}
+
+func (u *upgrade) install(name string, b cluster.Binaries) {
+	u.t.Helper()
+	require.NoError(u.t, u.Install(name, b))
+	u.underLoad(name, func() { require.NoError(u.t, u.Terminate(name)) })
+}
+
+// failOver kills the primary, and starts it again when the standby has taken over.
+func (u *upgrade) failOver() {
+	u.t.Helper()
+	before := u.awaitView()
+	u.underLoad(before.Primary, func() {
+		u.kill(before.Primary)
+		u.awaitSuccessor(before)
+	})
+}
+
+// awaitVersions waits until the status shows which processes still run the previous release.
+func (u *upgrade) awaitVersions() {
+	u.t.Helper()
+	u.await("the status has the version of each process", func() bool {
+		view, _ := u.View(u.t.Context())
+		programs := maps.Collect(view.Programs)
+		return !slices.ContainsFunc(u.Processes(), func(p cluster.Info) bool {
+			release := programs[p.Name].Release
+			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == strings.TrimSpace(previousCommit))
+		})
+	})
+}
+
+// useClients writes, reads and asks for the status with each command line.
+func (u *upgrade) useClients(key string, clients ...string) {
+	u.t.Helper()
+	for i, client := range clients {
+		run := func(args ...string) string {
+			o := u.run(client, append([]string{"-monitor", strings.TrimPrefix(u.Monitor(), "http://"), "-timeout", soon.String()}, args...)...)
+			require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
+			return o.stdout
+		}
+		value := fmt.Sprintf("client%d", i)
+		run("-put", key+"="+value)
+		require.Contains(u.t, run("-get", key), value)
+		require.Contains(u.t, run("-status"), "app2")
+	}
+}
+
+// finish requires that all features are on, and judges the requests of all steps.
+func (u *upgrade) finish() {
+	u.t.Helper()
+	u.await("all features are on", func() bool {
+		view, err := u.View(u.t.Context())
+		return err == nil && view.Level == protocol.KnownLevel
+	})
+	u.across()
+	all := u.past[0]
+	for _, load := range u.past[1:] {
+		all.ledgers = append(all.ledgers, load.ledgers...)
+	}
+	all.judge()
+	require.Empty(u.t, u.watch.Violations())
+}

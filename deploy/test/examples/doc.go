@@ -1,0 +1,2 @@
+// Package examples runs the programs in pkg/understudy/examples through a failover.
+package examples

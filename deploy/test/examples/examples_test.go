@@ -1,0 +1,285 @@
+package examples
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/cookiejar"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/understudy"
+)
+
+// sources is the directory of the examples.
+const sources = "../../../pkg/understudy/examples/"
+
+func TestEachHasUnder100Lines(t *testing.T) {
+	for _, file := range []string{"shop/main.go", "queue/main.go", "leader/main.go", "config/follow.py"} {
+		text, err := os.ReadFile(sources + file)
+		require.NoError(t, err)
+		require.Less(t, strings.Count(string(text), "\n"), 100, file)
+	}
+}
+
+// scene is the cluster that all examples share.
+type scene struct {
+	*cluster.Cluster
+	bin, monitor, primary string
+	store                 *understudy.Client
+}
+
+// An example is started by its function. The result checks it after the failover.
+type example func(*testing.T, *scene) (after func(*testing.T))
+
+// All examples are at work when the primary is killed.
+func TestThroughAFailover(t *testing.T) {
+	testsize.FullOnly(t)
+	build.DependOnSources(t)
+	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./pkg/understudy/examples/shop", "./pkg/understudy/examples/queue", "./pkg/understudy/examples/leader")
+	require.NoError(t, err)
+	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: cluster.BinariesIn(bin), Nodes: 2, Monitors: 1, Dir: t.TempDir()})
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	s := &scene{Cluster: c, bin: bin, monitor: strings.TrimPrefix(c.Monitor(), "http://")}
+	s.store, err = understudy.Open(understudy.Options{Monitors: []string{s.monitor}})
+	require.NoError(t, err)
+	t.Cleanup(s.store.Close)
+	s.awaitStandby(t)
+
+	checks := map[string]func(*testing.T){}
+	for name, begin := range map[string]example{"shop": shop, "queue": queue, "config": config, "leader": leader} {
+		checks[name] = begin(t, s)
+	}
+	s.awaitStandby(t)
+	require.NoError(t, s.Kill(s.primary))
+	_, err = s.store.Put(t.Context(), "failover", nil) // answered by the next primary
+	require.NoError(t, err)
+	for name, check := range checks {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			check(t)
+		})
+	}
+}
+
+// awaitStandby waits until a failover is possible, and notes the primary.
+func (s *scene) awaitStandby(t *testing.T) {
+	await(t, "a standby is in sync", func() bool {
+		view, err := s.View(t.Context())
+		if err != nil || len(view.Maps) == 0 {
+			return false
+		}
+		s.primary = view.Maps[0].Primary
+		return view.Maps[0].Serving && view.Maps[0].Failover.Possible
+	})
+}
+
+func (s *scene) start(t *testing.T, name string, args ...string) *program {
+	return start(t, filepath.Join(s.bin, name), append([]string{"-monitors", s.monitor}, args...)...)
+}
+
+func (s *scene) list(t *testing.T, prefix string) map[string]string {
+	entries, _, err := s.store.List(t.Context(), prefix, "", 0)
+	require.NoError(t, err)
+	values := map[string]string{}
+	for _, e := range entries {
+		values[e.Key] = string(e.Value)
+	}
+	return values
+}
+
+// repeat calls step in the background until it fails. The result ends that after some more
+// steps, and returns their number.
+func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func(*testing.T) int) {
+	var steps, last atomic.Int64
+	var failure error
+	var running sync.WaitGroup
+	running.Go(func() {
+		for failure == nil && (last.Load() == 0 || steps.Load() < last.Load()) {
+			failure = step(t.Context(), int(steps.Add(1)))
+			time.Sleep(20 * time.Millisecond) // spares the processor
+		}
+	})
+	t.Cleanup(running.Wait)
+	return func(t *testing.T) int {
+		last.Store(steps.Load() + 5)
+		running.Wait()
+		require.NoError(t, failure)
+		return int(steps.Load())
+	}
+}
+
+// One visitor fills a cart at two servers at once. No request fails, and each counts once.
+func shop(t *testing.T, s *scene) func(*testing.T) {
+	jar, err := cookiejar.New(nil)
+	require.NoError(t, err)
+	visitor := &http.Client{Jar: jar, Timeout: patience}
+	ask := func(ctx context.Context, method, url string) (string, error) {
+		request, _ := http.NewRequestWithContext(ctx, method, url, http.NoBody)
+		answer, err := visitor.Do(request)
+		if err != nil {
+			return "", err
+		}
+		defer answer.Body.Close()
+		body, err := io.ReadAll(answer.Body)
+		if answer.StatusCode != http.StatusOK {
+			err = fmt.Errorf("%s: %s", answer.Status, body)
+		}
+		return string(body), err
+	}
+	var servers [2]*program
+	var carts [2]string
+	for i := range servers {
+		free, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		require.NoError(t, free.Close())
+		servers[i], carts[i] = s.start(t, "shop", "-listen", free.Addr().String()), "http://"+free.Addr().String()+"/cart"
+		await(t, "the shop answers", func() bool { cart, _ := ask(t.Context(), "GET", carts[i]); return cart == "{}\n" })
+	}
+	_, err = ask(t.Context(), "POST", carts[0]+"/pear")
+	require.NoError(t, err)
+	var ends [2]func(*testing.T) int
+	for i := range ends {
+		ends[i] = repeat(t, func(ctx context.Context, _ int) error { _, err := ask(ctx, "POST", carts[i]+"/apple"); return err })
+	}
+	return func(t *testing.T) {
+		apples := ends[0](t) + ends[1](t)
+		servers[0].signal(os.Kill)
+		_, err := ask(t.Context(), "POST", carts[1]+"/"+strings.Repeat("x", 4<<10))
+		require.ErrorContains(t, err, "the cart is full")
+		cart, err := ask(t.Context(), "GET", carts[1])
+		require.NoError(t, err)
+		require.JSONEq(t, fmt.Sprintf(`{"apple": %d, "pear": 1}`, apples), cart)
+		require.Len(t, s.list(t, "sessions/"), 1)
+	}
+}
+
+// Each job gets one result, also the one whose worker is killed.
+func queue(t *testing.T, s *scene) func(*testing.T) {
+	add := func(ctx context.Context, id, job string) error {
+		_, err := s.store.Put(ctx, "jobs/"+id, []byte(job))
+		return err
+	}
+	// The command of this worker kills it.
+	require.NoError(t, add(t.Context(), "orphan", "left"))
+	dying := s.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
+	require.ErrorContains(t, dying.cmd.Wait(), "killed")
+	var workers [2]*program
+	for i := range workers {
+		workers[i] = s.start(t, "queue", "sh", "-c", `read -r job; [ "$job" = endless ] && exec yes; [ "$job" != bad ] && printf %s "$job!"`)
+	}
+	require.NoError(t, add(t.Context(), "bad", "bad"))
+	require.NoError(t, add(t.Context(), "endless", "endless"))
+	end := repeat(t, func(ctx context.Context, i int) error { return add(ctx, strconv.Itoa(i), strconv.Itoa(i)) })
+	await(t, "a job is done", func() bool { return len(s.list(t, "done/")) > 0 })
+	return func(t *testing.T) {
+		done := map[string]string{"done/orphan": "left!"}
+		for i := range end(t) {
+			done[fmt.Sprint("done/", i+1)] = fmt.Sprint(i+1, "!")
+		}
+		results := func() int { return len(workers[0].lines()) + len(workers[1].lines()) }
+		await(t, "all jobs have a result", func() bool { return len(s.list(t, "jobs/")) == 0 && results() > len(done)+1 })
+		require.Equal(t, len(done)+2, results())
+		require.Equal(t, map[string]string{"fail/bad": "bad", "fail/endless": "endless"}, s.list(t, "fail/"))
+		state, err := s.store.State(t.Context())
+		require.NoError(t, err)
+		require.Subset(t, state, done)
+		require.Empty(t, s.list(t, "busy/"))
+	}
+}
+
+// The follower reads from the node that is killed. It prints each state once, in order, and whole.
+func config(t *testing.T, s *scene) func(*testing.T) {
+	python, err := exec.LookPath("python3")
+	if err != nil {
+		require.NotEqual(t, "true", os.Getenv("CI"), "python3 is not installed")
+		return func(t *testing.T) { t.Skip("python3 is not installed") }
+	}
+	set := func(ctx context.Context, i int) error { // the name of the second key changes, too
+		n := strconv.Itoa(i)
+		_, err := s.store.Update(ctx, map[string]*string{"config/n": &n, "config/" + n: new("é"), fmt.Sprint("config/", i-1): nil})
+		return err
+	}
+	require.NoError(t, set(t.Context(), 0))
+	file := filepath.Join(t.TempDir(), "config.json")
+	p := start(t, python, sources+"config/follow.py", "--servers", strings.TrimPrefix(s.Node(s.primary), "http://")+","+s.monitor, file)
+	await(t, "the first state is printed", func() bool { return len(p.lines()) > 0 })
+	end := repeat(t, set)
+	return func(t *testing.T) {
+		writes := end(t)
+		await(t, "all states are printed", func() bool { return len(p.lines()) > writes })
+		for i, line := range p.lines() {
+			require.JSONEq(t, fmt.Sprintf(`{"n": "%d", "%[1]d": "é"}`, i), line)
+		}
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		var settings map[string]string
+		require.NoError(t, json.Unmarshal(text, &settings))
+		require.Equal(t, strconv.Itoa(writes), settings["n"])
+	}
+}
+
+// The checks go on after the failover, and after the end of the leader. Only the leader stores results.
+func leader(t *testing.T, s *scene) func(*testing.T) {
+	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(site.Close)
+	began, all := s.store.Revision(), map[string]*program{}
+	for _, name := range []string{"a", "b", "c"} {
+		all[name] = s.start(t, "leader", "-name", name, "-every", "100ms", site.URL)
+	}
+	leading := func(t *testing.T) (name string) { // one that is left, once it has stored another result
+		before := map[string]int{}
+		for name, p := range all {
+			before[name] = len(p.lines())
+		}
+		await(t, "a leader checks", func() bool {
+			name = s.list(t, "leaders/")["leaders/"+site.URL]
+			return all[name] != nil && len(all[name].lines()) > before[name]
+		})
+		return name
+	}
+	leading(t)
+	return func(t *testing.T) {
+		for _, end := range []os.Signal{os.Kill, syscall.SIGTERM, os.Kill} {
+			name := leading(t)
+			all[name].signal(end)
+			delete(all, name)
+		}
+		holder, results, authors := "", "", map[string]bool{}
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		for event, err := range s.store.Watch(ctx, "", understudy.Since(began)) {
+			require.NoError(t, err)
+			switch change := event.Changes[0]; change.Key {
+			case "leaders/" + site.URL:
+				require.True(t, change.Deleted || holder == "" || holder == string(change.Value), "%s took the key from %s", change.Value, holder)
+				holder = string(change.Value)
+			case "checks/" + site.URL:
+				require.Contains(t, string(change.Value), " "+holder+": ")
+				authors[holder], results = true, results+string(change.Value)
+			}
+			if len(authors) == 3 {
+				break
+			}
+		}
+		require.Contains(t, results, ": 200 OK")
+	}
+}

@@ -1,0 +1,69 @@
+package consensus
+
+import (
+	"testing"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
+	entry := func(index uint64, c registry.Command) *raft.Log {
+		data, err := encodeCommand(c)
+		require.NoError(t, err)
+		return &raft.Log{Index: index, Data: data}
+	}
+	note := registry.Command{Note: &registry.HistoryEvent{Kind: "note"}}
+	changes := 0
+	m := newMachine(protocol.Program{}, func(registry.Registry) { changes++ })
+	got := m.ApplyBatch([]*raft.Log{
+		entry(1, note),
+		{Index: 2, Type: raft.LogConfiguration, Data: []byte("members")},
+		entry(3, registry.Command{}),
+		entry(4, note),
+		{Index: 5, Data: []byte("damaged")},
+		entry(6, note),
+	})
+	state := *m.state.Load()
+	require.Len(t, state.History, 2)
+	require.Equal(t, 1, changes)
+	require.EqualValues(t, 4, m.applied.Load())
+	first := got[0].(outcome)
+	require.Equal(t, outcome{state: first.state}, first)
+	require.Equal(t, state.History[:1], first.state.History)
+	require.Equal(t, problem.BadRequest, got[2].(outcome).refusal.Code)
+	require.Equal(t, outcome{state: state}, got[3])
+	require.ErrorContains(t, got[4].(outcome).err, "log entry 5")
+	require.ErrorContains(t, got[5].(outcome).err, "log entry 5")
+}
+
+// A restore looks its map up in the state that it gets. Without the map there, it would take the default map.
+func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
+	node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "n"}, Address: "app1:1"}
+	primary := protocol.ReplicaBoot{UUID: node.UUID, Boot: node.Boot}
+	change := protocol.ChangeInSync{Map: 7, Version: 2, Epoch: 2, Primary: primary, InSync: []protocol.UUID{node.UUID}}
+	commands := []registry.Command{
+		{Found: &registry.Found{Cluster: "c1", Settings: protocol.DefaultSettings()}},
+		{Register: &registry.Register{Node: node, Empty: true}},
+		{CreateMap: &registry.CreateMap{Map: 7, Name: "shop", Nodes: []protocol.ReplicaBoot{primary}}},
+		{RaiseEpoch: &registry.RaiseEpoch{Map: 7, Version: 1}},
+		{ChangeInSync: &change},
+		{DropMap: &registry.DropMap{Map: 7, Name: "shop"}},
+	}
+	var logs []*raft.Log
+	for i, c := range commands {
+		data, err := encodeCommand(c)
+		require.NoError(t, err)
+		logs = append(logs, &raft.Log{Index: uint64(i + 1), Data: data})
+	}
+	var versions []protocol.Version
+	for _, got := range newMachine(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
+		require.Nil(t, got.(outcome).refusal)
+		versions = append(versions, got.(outcome).state.Maps[7].Version)
+	}
+	require.Equal(t, []protocol.Version{0, 0, 1, 2, 3, 0}, versions)
+}

@@ -1,0 +1,258 @@
+package consensus
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// host is the HTTP port of a monitor with a link.
+type host struct {
+	link      *link
+	transport *paced
+	server    *http.Server
+}
+
+func serve(t *testing.T, n *memnet.Net, name string, self raft.ServerID) *host {
+	t.Helper()
+	at := n.Host(name)
+	ln, err := at.Listen(t.Context(), name+":80")
+	require.NoError(t, err)
+	h := &host{link: newLink(Options{Address: name + ":80", Dial: at.Dial}, self)}
+	h.transport = h.link.transport(hclog.NewNullLogger())
+	h.server = &http.Server{Handler: h.link, ReadHeaderTimeout: time.Second}
+	go func() { _ = h.server.Serve(ln) }()
+	h.link.takePart(true)
+	return h
+}
+
+func (h *host) close() {
+	_ = h.transport.Close()
+	_ = h.server.Close()
+}
+
+// grant answers every request for a vote with yes, until ctx ends.
+func (h *host) grant(ctx context.Context) {
+	for {
+		select {
+		case rpc := <-h.transport.Consumer():
+			rpc.Respond(&raft.RequestVoteResponse{Term: rpc.Command.(*raft.RequestVoteRequest).Term, Granted: true}, nil)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// vote requests a vote at to.
+func vote(from *host, id raft.ServerID, address raft.ServerAddress, term uint64) (raft.RequestVoteResponse, error) {
+	var out raft.RequestVoteResponse
+	err := from.transport.RequestVote(id, address, &raft.RequestVoteRequest{Term: term}, &out)
+	return out, err
+}
+
+func TestMessagesGoToTheVoterThatTheyAreMeantFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b, starting := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b"), serve(t, n, "c", "m3")
+		defer a.close()
+		defer b.close()
+		defer starting.close()
+		starting.link.takePart(false)
+		require.Equal(t, raft.ServerAddress("m1-a@a:80"), a.transport.LocalAddr())
+		require.Equal(t, "a:80", hostPort(a.transport.LocalAddr()))
+
+		answering, stop := context.WithCancel(t.Context())
+		defer stop()
+		go b.grant(answering)
+		for term := range uint64(100) { // the connection is reused
+			out, err := vote(a, "m2-b", raftAddress("m2-b", "b:80"), term+1)
+			require.NoError(t, err)
+			require.Equal(t, term+1, out.Term)
+			require.True(t, out.Granted)
+		}
+
+		_, err := vote(a, "m2-old", raftAddress("m2-old", "b:80"), 1)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(err), "its disk was lost: it is another voter")
+		require.ErrorContains(t, err, "m2-b")
+		_, err = vote(a, "m3", raftAddress("m3", "c:80"), 1)
+		require.Equal(t, problem.NoLeader, problem.CodeOf(err), "it has not opened its registry yet")
+		_, err = vote(a, "m2-b", "b:80", 1)
+		require.ErrorContains(t, err, "ID@host:port")
+	})
+}
+
+// A disabled voter gets no requests for votes and sends none, not even on an open
+// connection.
+func TestWhoTakesNoPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		defer b.close()
+		answering, stop := context.WithCancel(t.Context())
+		defer stop()
+		go b.grant(answering)
+		address := raftAddress("m2-b", "b:80")
+		_, err := vote(a, "m2-b", address, 1)
+		require.NoError(t, err)
+
+		b.link.takePart(false)
+		_, err = vote(a, "m2-b", address, 1)
+		require.Error(t, err)
+		_, err = vote(a, "m2-b", address, 1)
+		require.Equal(t, problem.NoLeader, problem.CodeOf(err))
+		b.link.takePart(true)
+		a.link.takePart(false)
+		_, err = vote(a, "m2-b", address, 1)
+		require.ErrorIs(t, err, errNoPart)
+		a.link.takePart(true)
+		_, err = vote(a, "m2-b", address, 1)
+		require.NoError(t, err)
+	})
+}
+
+// A voter has moved. The registry still has its old address, where another one answers
+// now.
+func TestAVoterIsReachedWhereItIs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b, c := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b"), serve(t, n, "c", "m3-c")
+		defer a.close()
+		defer b.close()
+		defer c.close()
+		answering, stop := context.WithCancel(t.Context())
+		defer stop()
+		go b.grant(answering)
+		_, err := vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
+		a.link.setPlaces(map[raft.ServerID]string{"m2-b": "b:80"})
+		_, err = vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		require.NoError(t, err)
+	})
+}
+
+// A voter was away while many maps changed, and is behind a slow link.
+func TestALongBacklogArrivesInParts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		defer b.close()
+		n.SetLink("a", "b", memnet.Link{Rate: 5e6 / 8})
+		answering, stop := context.WithCancel(t.Context())
+		defer stop()
+		go func() {
+			for {
+				select {
+				case rpc := <-b.transport.Consumer():
+					rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+				case <-answering.Done():
+					return
+				}
+			}
+		}()
+		var backlog []*raft.Log
+		for i := range 64 {
+			backlog = append(backlog, &raft.Log{Index: uint64(i) + 1, Data: make([]byte, 45_000)})
+		}
+		for sent := 0; sent < len(backlog); { // as Raft does
+			args := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: uint64(sent), Entries: backlog[sent:]}
+			require.NoError(t, a.transport.AppendEntries("m2-b", raftAddress("m2-b", "b:80"), args, new(raft.AppendEntriesResponse)))
+			require.NotEmpty(t, args.Entries)
+			sent += len(args.Entries)
+		}
+	})
+}
+
+func TestMessagesAreBounded(t *testing.T) {
+	of := func(sizes ...int) (out []*raft.Log) {
+		for _, n := range sizes {
+			out = append(out, &raft.Log{Data: make([]byte, n)})
+		}
+		return out
+	}
+	require.Empty(t, batchOf(nil))
+	require.Len(t, batchOf(of(maxBatch-1, 1)), 2)
+	require.Len(t, batchOf(of(maxBatch, 1)), 1)
+	require.Len(t, batchOf(of(maxBatch+1, 1)), 1, "an entry cannot be divided")
+}
+
+func TestCloseEndsEveryConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer b.close()
+		c, err := a.link.Dial(raftAddress("m2-b", "b:80"), time.Second)
+		require.NoError(t, err)
+		waiting := make(chan error, 1)
+		go func() {
+			_, err := c.Read(make([]byte, 1))
+			waiting <- err
+		}()
+		synctest.Wait()
+		a.close()
+		require.Error(t, <-waiting)
+		_, err = a.link.Dial(raftAddress("m2-b", "b:80"), time.Second)
+		require.Error(t, err)
+		_, err = a.link.Accept()
+		require.ErrorIs(t, err, net.ErrClosed)
+	})
+}
+
+func TestSilentVoterIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		defer b.close()
+		n.CutBoth("a", "b")
+		began := time.Now()
+		_, err := vote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
+		require.Error(t, err)
+		require.LessOrEqual(t, time.Since(began), rpcTimeout)
+	})
+}
+
+// Raft may write to its log for a heartbeat, and the log is closed after the transport.
+func TestCloseWaitsForAHeartbeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		begun, handled := make(chan struct{}), make(chan struct{})
+		b.transport.SetHeartbeatHandler(func(raft.RPC) {
+			close(begun)
+			time.Sleep(time.Second)
+			close(handled)
+		})
+		go func() {
+			beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 1}
+			_ = a.transport.AppendEntries("m2-b", b.transport.LocalAddr(), beat, new(raft.AppendEntriesResponse))
+		}()
+		<-begun
+		b.close()
+		select {
+		case <-handled:
+		default:
+			<-handled
+			require.Fail(t, "the transport is closed, and a heartbeat is being handled")
+		}
+	})
+}

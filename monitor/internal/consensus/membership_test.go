@@ -1,0 +1,283 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestTheLowestNameBeginsOnceAllAreThere(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1 := s.start("m1", "m1", "m2", "m3")
+		m2 := s.start("m2", "m1", "m2", "m3")
+		time.Sleep(time.Minute)
+		require.False(t, m1.Registry.born(), "m3 has not been heard")
+		require.Contains(t, m1.Waiting(), "monitor m3 at m3:80 has not answered yet")
+		m3 := s.start("m3", "m1", "m2", "m3")
+		time.Sleep(2 * time.Second)
+		require.Empty(t, m1.Waiting())
+		require.NotEmpty(t, m1.Registry.State().Cluster)
+		for _, p := range []*process{m1, m2, m3} {
+			require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, p.voters())
+			require.Equal(t, m1.Registry.State().Cluster, p.Registry.State().Cluster)
+		}
+	})
+}
+
+func TestNobodyBeginsWhereThatCouldBeASecondBirth(t *testing.T) {
+	for name, prepare := range map[string]func(s *scene){
+		"one is born":              func(s *scene) { s.start("m2") },
+		"one was told of others":   func(s *scene) { s.start("m2", "m1", "m2", "m3") },
+		"one is another by name":   func(s *scene) { s.run(s.open("m2", "m9", "m1", "m2")) },
+		"one does not answer":      func(s *scene) { s.start("m2", "m1", "m2"); s.net.CutBoth("m1", "m2") },
+		"one answers, and it ends": func(*scene) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, s *scene) {
+				prepare(s)
+				m1 := s.start("m1", "m1", "m2")
+				time.Sleep(time.Minute)
+				require.False(t, m1.Registry.born())
+			})
+		})
+	}
+}
+
+func TestTheLeaderAnswersWhoeverIsAsked(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		three(s)
+		_, text := s.ask("m1", "/order")
+		require.Contains(t, text, "m1 was asked by client")
+		_, text = s.ask("m2", "/order")
+		require.Contains(t, text, "m1 was asked by client")
+		require.Contains(t, text, "through m2")
+		_, text = s.ask("m2", "/order", "Origin", "http://m2:80")
+		require.Contains(t, text, "m1 was asked by client", "a page of m2's own")
+		status, _ := s.ask("m2", "/order", "Origin", "http://elsewhere")
+		require.Equal(t, http.StatusForbidden, status)
+		status, text = s.ask("m2", "/order", wire.HeaderForwarded, "client through m3")
+		require.Equal(t, http.StatusServiceUnavailable, status, "it goes round in no circle")
+		require.Contains(t, text, "m2 no longer leads")
+
+		s.silence()
+		began := time.Now()
+		status, text = s.ask("m2", "/order")
+		require.Equal(t, http.StatusServiceUnavailable, status)
+		require.Contains(t, text, "no_leader")
+		require.LessOrEqual(t, time.Since(began), leaderWait+10*time.Millisecond)
+	})
+}
+
+func TestARequestWaitsForAnElection(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		three(s)
+		s.net.Crash("m1")
+		began := time.Now()
+		_, text := s.ask("m3", "/order")
+		require.Regexp(t, "m[23] was asked by client", text)
+		require.Greater(t, time.Since(began), heartbeatTimeout/2)
+	})
+}
+
+func TestOneThatLostItsDiskIsTakenIn(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, m3 := three(s)
+		before := m3.Registry.id()
+		s.end("m3")
+		s.wipe("m3")
+		m3 = s.start("m3", "m1", "m2", "m3")
+		time.Sleep(2 * roundEvery)
+		require.NotEqual(t, before, m3.Registry.id())
+		require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, m3.voters())
+		require.Equal(t, m1.Registry.members(), m3.Registry.members())
+		require.Equal(t, m1.Registry.State().Cluster, m3.Registry.State().Cluster)
+	})
+}
+
+// One that was taken out, and goes on running, says so: what another one says that knows of no leader
+// is no news.
+func TestOneThatWasTakenOutSaysSo(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m := s.several("m1", "m2", "m3", "m4")
+		require.NoError(t, m["m1"].Remove(t.Context(), "m2"))
+		s.net.CutBoth("m3", "m1")
+		s.net.CutBoth("m3", "m4")
+		time.Sleep(2*roundEvery + leaderWait)
+		require.Empty(t, m["m3"].Registry.LeaderName())
+		m2 := m["m2"]
+		m2.mu.Lock()
+		defer m2.mu.Unlock()
+		require.Contains(t, m2.logged, "m2 does not belong to the monitors")
+	})
+}
+
+func TestWhoIsTakenIn(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		leader, _, _ := three(s)
+		ctx := t.Context()
+		m4 := s.start("m4", "m1", "m2", "m3", "m4")
+		require.Equal(t, problem.Forbidden, problem.CodeOf(leader.Join(ctx, m4.Self())), "nobody has named it")
+		require.NoError(t, leader.Add(ctx, wire.MonitorOrder{Name: "m4", Address: "m4:80"}))
+		require.Contains(t, leader.voters(), "m4@m4:80")
+
+		for want, o := range map[string]wire.MonitorOrder{
+			`"" is no name for a monitor`:       {Address: "m4:80"},
+			`"m4" is no address: use host:port`: {Name: "m4", Address: "m4"},
+			"no monitor answers":                {Name: "m5", Address: "m5:80"},
+			"monitor m4 answers at m4:80, not":  {Name: "m5", Address: "m4:80"},
+			`"m@4" is no name for a monitor`:    {Name: "m@4", Address: "m4:80"},
+		} {
+			err := leader.Add(ctx, o)
+			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+			require.ErrorContains(t, err, want)
+		}
+		s.start("m6")
+		time.Sleep(time.Second)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(leader.Add(ctx, wire.MonitorOrder{Name: "m6", Address: "m6:80"})))
+
+		// A second m3 somewhere else, while the first is alive.
+		who := s.open("twin", "m3", "m1", "m2", "m3").Self()
+		require.Equal(t, problem.DuplicateNode, problem.CodeOf(leader.Join(ctx, who)))
+		who.ID = "m3-lie"
+		require.Equal(t, problem.BadRequest, problem.CodeOf(leader.Join(ctx, who)), "another answers there")
+		require.Equal(t, problem.NoLeader, problem.CodeOf(noLeader(errors.New("the leadership was lost"))))
+		require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80", "m4@m4:80"}, leader.voters())
+	})
+}
+
+func TestAMajorityStays(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		ctx := t.Context()
+		require.Equal(t, problem.NotFound, problem.CodeOf(m1.Remove(ctx, "m9")))
+		s.net.CutBoth("m1", "m3")
+		err := m1.Remove(ctx, "m2")
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
+		require.ErrorContains(t, err, "without a majority")
+		require.NoError(t, m1.Remove(ctx, "m3"), "the one that is cut off")
+		require.Equal(t, []string{"m1@m1:80", "m2@m2:80"}, m1.voters())
+	})
+}
+
+// Of four monitors one is down. Each of the others could go, but not two of them.
+func TestTwoThatAreRemovedAtOnceAreRemovedInTurn(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1 := s.several("m1", "m2", "m3", "m4")["m1"]
+		s.end("m4")
+		codes := make(chan problem.Code, 2)
+		for _, name := range []string{"m2", "m3"} {
+			go func() { codes <- problem.CodeOf(m1.Remove(t.Context(), name)) }()
+		}
+		require.ElementsMatch(t, []problem.Code{"", problem.WouldLoseData}, []problem.Code{<-codes, <-codes})
+		require.Len(t, m1.voters(), 3)
+	})
+}
+
+// One that is still being taken in answers, and has no vote.
+func TestANewcomerIsNoPartOfTheMajority(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		id := s.open("m4", "m4", "m1", "m4").Registry.id()
+		require.NoError(t, m1.Registry.raft.AddNonvoter(raft.ServerID(id), raftAddress(id, "m4:80"), 0, time.Second).Error())
+		s.net.CutBoth("m1", "m3")
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(m1.Remove(t.Context(), "m2")))
+		require.NoError(t, m1.Remove(t.Context(), "m4"))
+		require.Len(t, m1.Registry.members(), 3)
+	})
+}
+
+// A monitor that lost its disk and is started without -peers begins a cluster of its own. It answers
+// under the old name and address, and has no vote.
+func TestAnotherMonitorAtTheAddressDoesNotCount(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		s.end("m3")
+		s.wipe("m3")
+		s.start("m3")
+		time.Sleep(2 * roundEvery)
+		require.Equal(t, wire.MonitorView{Name: "m3", Address: "m3:80"}, m1.Views("m1")[2])
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(m1.Remove(t.Context(), "m2")))
+
+		s.end("m3")
+		s.wipe("m3")
+		s.start("m3", "m1", "m2", "m3")
+		time.Sleep(2 * roundEvery)
+		require.True(t, m1.Views("m1")[2].Reachable)
+	})
+}
+
+// The leader that is to go hands over, and has its successor remove it.
+func TestALeaderHasItsSuccessorRemoveIt(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, m2, _ := three(s)
+		require.NoError(t, m1.Remove(t.Context(), "m1"))
+		time.Sleep(time.Second)
+		require.Equal(t, []string{"m2@m2:80", "m3@m3:80"}, m2.voters())
+	})
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		s.silence()
+		began := time.Now()
+		require.Equal(t, problem.NoLeader, problem.CodeOf(m1.Remove(t.Context(), "m1")))
+		require.LessOrEqual(t, time.Since(began), leaderWait+askTimeout)
+	})
+}
+
+func TestViewsAndWhatOthersHear(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		m1, _, _ := three(s)
+		s.net.CutBoth("m1", "m3")
+		time.Sleep(3 * time.Second)
+		require.Equal(t, []wire.MonitorView{
+			{Name: "m1", Address: "m1:80", Leader: true, Reachable: true},
+			{Name: "m2", Address: "m2:80", Reachable: true},
+			{Name: "m3", Address: "m3:80"},
+		}, m1.Views("m1"))
+		heard := map[string]time.Duration{}
+		var mu sync.Mutex
+		m1.AskHears(t.Context(), func(peer string, ago map[string]time.Duration) {
+			mu.Lock()
+			defer mu.Unlock()
+			heard[peer] = ago["app1"]
+		})
+		require.Len(t, heard, 1, "m3 does not answer")
+		require.GreaterOrEqual(t, heard["m2"], 20*time.Millisecond)
+		address, ok := m1.AddressOf("m2")
+		require.True(t, ok)
+		require.Equal(t, "m2:80", address)
+		_, ok = m1.AddressOf("m9")
+		require.False(t, ok)
+	})
+}
+
+// A monitor that has voted, and has no log yet.
+func TestThoseItWasToBeginWithAreNoneAnyMore(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.dirs["m2"] = t.TempDir()
+		store, err := openStore(t.Context(), Options{Dir: s.dirs["m2"]})
+		require.NoError(t, err)
+		require.NoError(t, store.SetUint64([]byte(keyTerm), 7))
+		require.NoError(t, store.Close())
+		require.Len(t, s.start("m2", "m1", "m2", "m3").Views("m2"), 1)
+	})
+}
+
+func TestMonitorsAreBoundedInNumber(t *testing.T) {
+	var members []Member
+	for i := range wire.MaxMonitors {
+		name := fmt.Sprint("m", i)
+		require.NoError(t, checkRoom(members, name))
+		members = append(members, Member{Name: name})
+	}
+	require.NoError(t, checkRoom(members, "m7"), "it is there already, and has lost its disk")
+	require.ErrorContains(t, checkRoom(members, "m64"), "there are 64 monitors, and no more are possible: remove one first")
+}

@@ -1,0 +1,179 @@
+package endpoint
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/go-chi/chi/v5"
+	"github.com/go-chi/chi/v5/middleware"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// Handlers answer on the paths that monitors and nodes have in common.
+type Handlers struct {
+	Clients http.Handler // the client API
+	Calls   http.Handler // the same for other processes
+	Health  http.Handler // GET /health
+	Metrics http.Handler // GET /metrics
+	Data    http.Handler // the keys that the page shows
+}
+
+// Router has the paths of a process, and its way to answer. The process adds paths of its own.
+// Package access has already checked the caller.
+type Router struct {
+	*chi.Mux
+	Process daemon.Options
+	Hint    string // ends the answer for a path that is not there
+	clients http.Handler
+	clock   *web.Clock // for the deadlines of orders
+}
+
+// NewRouter returns a router with the paths that monitors and nodes have in common.
+func NewRouter(o daemon.Options, h Handlers) *Router {
+	r := &Router{Mux: chi.NewRouter(), Process: o, clients: h.Clients, clock: web.NewClock(o.Log)}
+	r.NotFound(r.notFound)
+	r.MethodNotAllowed(r.methodNotAllowed)
+	r.Use(middleware.GetHead)
+	for _, path := range httpapi.Patterns() {
+		r.Handle(path, h.Clients)
+	}
+	r.Method(http.MethodGet, rpc.Path, h.Calls)
+	r.Check("/health", h.Health.ServeHTTP)
+	r.Method(http.MethodGet, "/metrics", h.Metrics)
+	r.Get(page.Files, page.ServeFile)
+	r.Method(http.MethodGet, page.PathData, h.Data)
+	r.Method(http.MethodGet, wire.PathClock, r.clock)
+	r.Orders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
+	return r
+}
+
+// ServeHTTP implements [http.Handler]. Client requests skip the router: they are by far the most
+// frequent, and it would take longer than the answer.
+func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if httpapi.Has(req.URL.Path) {
+		r.clients.ServeHTTP(w, req)
+		return
+	}
+	r.Mux.ServeHTTP(w, req)
+}
+
+// Check adds a path for load balancers and supervisors. Some of them send OPTIONS.
+func (r *Router) Check(path string, h http.HandlerFunc) {
+	r.Get(path, h)
+	r.Options(path, h)
+}
+
+// Orders adds paths for orders. An order is not carried out after its sender has given up.
+func (r *Router) Orders(add func(chi.Router)) {
+	r.Group(func(m chi.Router) {
+		m.Use(r.clock.Guard)
+		add(m)
+	})
+}
+
+// Answer sends v as JSON.
+func (r *Router) Answer(w http.ResponseWriter, req *http.Request, status int, v any) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		r.Fail(w, req, fmt.Errorf("encode the answer: %w", err))
+		return
+	}
+	web.WriteJSON(w, status, append(text, '\n'))
+}
+
+// Done answers with v, or with err.
+func (r *Router) Done(w http.ResponseWriter, req *http.Request, v any, err error) {
+	if err != nil {
+		r.Fail(w, req, err)
+		return
+	}
+	r.Answer(w, req, http.StatusOK, v)
+}
+
+// Fail answers with err. An error without a code is a fault of this program, so it is logged too.
+func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
+	if problem.CodeOf(err) == "" && req.Context().Err() == nil {
+		r.Process.Log.Error().Err(err).Str("method", req.Method).Str("path", req.URL.Path).Msg("request failed")
+	}
+	w.Header().Set(wire.HeaderNode, r.Process.Name)
+	web.WriteError(w, err)
+}
+
+func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
+	r.Fail(w, req, problem.Errorf(problem.NotFound, "there is nothing at %s%s", req.URL.EscapedPath(), r.Hint))
+}
+
+func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
+	path := req.URL.RawPath
+	if path == "" {
+		path = req.URL.Path
+	}
+	var allowed []string
+	for _, m := range []string{http.MethodGet, http.MethodOptions, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete} {
+		if r.Match(chi.NewRouteContext(), m, path) {
+			allowed = append(allowed, m)
+		}
+	}
+	if allowed == nil {
+		r.notFound(w, req)
+		return
+	}
+	w.Header().Set(wire.HeaderNode, r.Process.Name)
+	web.NotAllowed(w, req, strings.Join(allowed, ", "))
+}
+
+// ReadOrder reads an operator's order. An empty body is an order without options. Unknown fields are
+// refused, because they might have been meant to restrict the order.
+func ReadOrder[T any](w http.ResponseWriter, r *http.Request) (order T, err error) {
+	data, err := web.ReadBody(w, r, wire.MaxOrder, nil)
+	if err != nil || len(bytes.TrimSpace(data)) == 0 {
+		return order, err
+	}
+	dec := json.NewDecoder(bytes.NewReader(data))
+	dec.DisallowUnknownFields()
+	if err = dec.Decode(&order); err == nil && !dec.More() {
+		return order, nil
+	}
+	return order, problem.Errorf(problem.BadRequest, "the order is not valid JSON of the known fields: %v", err)
+}
+
+// freeze stops this process for a while, as if it hung.
+func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
+	var o wire.Freeze
+	err := r.MayKill()
+	if err == nil {
+		o, err = ReadOrder[wire.Freeze](w, req)
+	}
+	if err == nil {
+		err = o.Check()
+	}
+	if err == nil {
+		err = r.Process.Freeze(time.Duration(o.For))
+	}
+	if err != nil {
+		r.Fail(w, req, err)
+		return
+	}
+	r.Process.Log.Warn().Str("client", access.Sender(req)).Dur("for_ms", time.Duration(o.For)).Msg("frozen on request")
+	r.Answer(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
+}
+
+// MayKill returns an error if operators may not stop this process.
+func (r *Router) MayKill() error {
+	if !r.Process.AllowKill {
+		return problem.Errorf(problem.Forbidden, "%s cannot be killed or frozen over HTTP: it was started without -allow-kill", r.Process.Name)
+	}
+	return nil
+}

@@ -1,0 +1,217 @@
+package etcdapi
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	electionpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+)
+
+func TestLeases(t *testing.T) {
+	s := newScene(t)
+	l, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: -1, ID: 7})
+	require.NoError(t, err)
+	require.Equal(t, []int64{7, 1}, []int64{l.ID, l.TTL}, "one second is the least")
+	_, err = s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Lease: 7})
+	require.NoError(t, err)
+
+	alive, err := s.LeaseKeepAlive(t.Context())
+	require.NoError(t, err)
+	for id, ttl := range map[int64]int64{7: 1, 8: 0, -1: 0} {
+		require.NoError(t, alive.Send(&pb.LeaseKeepAliveRequest{ID: id}))
+		res, err := alive.Recv()
+		require.NoError(t, err)
+		require.Equal(t, []int64{id, ttl}, []int64{res.ID, res.TTL})
+	}
+	left, err := s.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true})
+	require.NoError(t, err)
+	require.Equal(t, []any{int64(1), int64(1), [][]byte{[]byte("a")}}, []any{left.TTL, left.GrantedTTL, left.Keys})
+	left, err = s.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 8})
+	require.NoError(t, err)
+	require.Equal(t, []int64{-1, 2}, []int64{left.TTL, left.Header.Revision})
+	all, err := s.LeaseLeases(t.Context(), &pb.LeaseLeasesRequest{})
+	require.NoError(t, err)
+	require.Len(t, all.Leases, 1)
+
+	_, err = s.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 7})
+	require.NoError(t, err)
+	_, err = s.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 7})
+	require.EqualError(t, err, rpctypes.ErrGRPCLeaseNotFound.Error())
+}
+
+func TestTimesOfLeases(t *testing.T) {
+	s := newScene(t)
+	for ttl, want := range map[int64]int64{-1: 1, 1: 1, 4_611_686_019: 4_611_686_019, 8_999_999_999: 8_999_999_999, 9_000_000_000: 9_000_000_000} {
+		l, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: ttl})
+		require.NoError(t, err)
+		require.Equal(t, want, l.TTL)
+		left, err := s.LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: l.ID})
+		require.NoError(t, err)
+		require.Equal(t, []int64{want, want}, []int64{left.TTL, left.GrantedTTL})
+		_, err = s.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: l.ID})
+		require.NoError(t, err)
+	}
+	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 9_000_000_001})
+	require.EqualError(t, err, rpctypes.ErrGRPCLeaseTTLTooLarge.Error())
+}
+
+func TestMaintenance(t *testing.T) {
+	s := newScene(t)
+	s.put("a=1")
+	res, err := s.Status(t.Context(), &pb.StatusRequest{})
+	require.NoError(t, err)
+	require.Equal(t, []any{Version, int64(42), idOf("10.0.0.2:80"), int64(2)}, []any{res.Version, res.DbSize, res.Leader, res.Header.Revision})
+	hash := func(at int64) uint32 {
+		res, err := s.HashKV(t.Context(), &pb.HashKVRequest{Revision: at})
+		require.NoError(t, err)
+		return res.Hash
+	}
+	first := hash(0)
+	s.put("a=1")
+	require.NotEqual(t, first, hash(0))
+	require.Equal(t, first, hash(2))
+	_, err = s.Defragment(t.Context(), &pb.DefragmentRequest{})
+	require.NoError(t, err)
+	alarms, err := s.Alarm(t.Context(), &pb.AlarmRequest{})
+	require.NoError(t, err)
+	require.Empty(t, alarms.Alarms)
+	members, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
+	require.NoError(t, err)
+	require.Len(t, members.Members, 2)
+	require.Equal(t, []string{"http://10.0.0.1:80"}, members.Members[0].ClientURLs)
+	require.Equal(t, []string{"http://10.0.0.2:80"}, members.Members[1].ClientURLs)
+	require.Equal(t, res.Leader, members.Members[1].ID)
+	_, err = s.MoveLeader(t.Context(), &pb.MoveLeaderRequest{})
+	require.ErrorContains(t, err, "code = Unimplemented desc = Understudy does not have etcd's call /etcdserverpb.Maintenance/MoveLeader")
+	snapshot, err := s.Snapshot(t.Context(), &pb.SnapshotRequest{})
+	require.NoError(t, err)
+	_, err = snapshot.Recv()
+	require.ErrorContains(t, err, "does not have etcd's call /etcdserverpb.Maintenance/Snapshot")
+}
+
+func TestLogin(t *testing.T) {
+	password, hash := access.NewPassword("ann")
+	users := new(access.Users)
+	rights := func(version protocol.Version, right protocol.Right) {
+		users.Set(protocol.Users{Version: version, List: []protocol.User{{Name: "ann", Can: right, Passwords: [][]byte{hash}}}})
+	}
+	rights(1, protocol.MayRead)
+	s := sceneOf(t, access.Peer{Encrypted: true}, users)
+	auth, locks, elections := pb.NewAuthClient(s.conn), lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)
+	members, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
+	require.NoError(t, err)
+	require.Equal(t, []string{"https://10.0.0.1:80"}, members.Members[0].ClientURLs)
+	_, err = s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")})
+	require.EqualError(t, err, rpctypes.ErrGRPCUserEmpty.Error())
+	_, err = s.Range(withToken(t.Context(), "x"), &pb.RangeRequest{Key: []byte("a")})
+	require.EqualError(t, err, rpctypes.ErrGRPCInvalidAuthToken.Error())
+	_, err = auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "ann", Password: "x"})
+	require.EqualError(t, err, rpctypes.ErrGRPCAuthFailed.Error())
+	res, err := auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "ann", Password: password})
+	require.NoError(t, err)
+
+	ctx := withToken(t.Context(), res.Token)
+	_, err = s.Range(ctx, &pb.RangeRequest{Key: []byte("a")})
+	require.NoError(t, err)
+	for _, write := range []func() error{
+		func() error { _, err := s.Put(ctx, &pb.PutRequest{Key: []byte("a")}); return err },
+		func() error { _, err := s.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a")}); return err },
+		func() error {
+			_, err := s.Txn(ctx, &pb.TxnRequest{Failure: []*pb.RequestOp{opPut("a", "")}})
+			return err
+		},
+		func() error { _, err := s.Compact(ctx, &pb.CompactionRequest{Revision: 1}); return err },
+		func() error { _, err := s.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 5}); return err },
+		func() error { _, err := s.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 5}); return err },
+		func() error { _, err := locks.Lock(ctx, &lockpb.LockRequest{Name: []byte("a")}); return err },
+		func() error { _, err := locks.Unlock(ctx, &lockpb.UnlockRequest{Key: []byte("a")}); return err },
+		func() error { _, err := elections.Campaign(ctx, &electionpb.CampaignRequest{Lease: 5}); return err },
+		func() error {
+			_, err := elections.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: &electionpb.LeaderKey{Key: []byte("a"), Lease: 5}})
+			return err
+		},
+		func() error {
+			_, err := elections.Resign(ctx, &electionpb.ResignRequest{Leader: &electionpb.LeaderKey{Key: []byte("a")}})
+			return err
+		},
+	} {
+		require.EqualError(t, write(), rpctypes.ErrGRPCPermissionDenied.Error())
+	}
+	_, err = elections.Leader(ctx, &electionpb.LeaderRequest{})
+	require.EqualError(t, err, errNoneLeads.Error())
+	w, err := s.Watch(ctx)
+	require.NoError(t, err)
+	stream{t, w}.create(key("a"))
+	stream{t, w}.next()
+	users.Set(protocol.Users{Version: 2})
+	_, err = w.Recv()
+	require.EqualError(t, err, rpctypes.ErrGRPCWatchCanceled.Error(), "it ends with the right")
+}
+
+// A process that has just started may not know the users. "No leader" would end watches for good.
+func TestLoginBeforeTheUsersAreKnown(t *testing.T) {
+	s := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users))
+	w, err := s.Watch(withToken(t.Context(), "ann.x"))
+	require.NoError(t, err)
+	_, err = w.Recv()
+	require.Equal(t, codes.Unavailable, status.Code(err))
+	require.ErrorContains(t, err, "this process knows no users yet")
+}
+
+func TestLoginWithoutEncryption(t *testing.T) {
+	s := newScene(t)
+	_, err := pb.NewAuthClient(s.conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "ann", Password: "x"})
+	require.EqualError(t, err, rpctypes.ErrGRPCAuthNotEnabled.Error(), "clients then go on without a token")
+}
+
+// A user that has taken all its places leaves some to others.
+func TestOneUserLeavesPlacesToOthers(t *testing.T) {
+	users, tokens := new(access.Users), map[string]string{}
+	list := protocol.Users{Version: 1}
+	for _, name := range []string{"ann", "ben"} {
+		password, hash := access.NewPassword(name)
+		tokens[name] = password
+		list.List = append(list.List, protocol.User{Name: name, Can: protocol.MayRead, Passwords: [][]byte{hash}})
+	}
+	users.Set(list)
+	s := sceneOf(t, access.Peer{Encrypted: true}, users)
+	read := func(name string) error {
+		_, err := s.Range(withToken(t.Context(), tokens[name]), &pb.RangeRequest{Key: []byte("a")})
+		return err
+	}
+	for range maxCallsOfOne - 1 {
+		require.NoError(t, s.api.callShares.Enter("user ann"))
+	}
+	require.NoError(t, read("ann"))
+	require.NoError(t, s.api.callShares.Enter("user ann"))
+	err := read("ann")
+	require.Equal(t, codes.ResourceExhausted, status.Code(err))
+	require.ErrorContains(t, err, "user ann has 5000 calls under way: that is the most for one client")
+	require.NoError(t, read("ben"))
+	for range maxCallsOfOne {
+		s.api.callShares.Leave("user ann")
+	}
+
+	watch := func(name string) string {
+		w, err := s.Watch(withToken(t.Context(), tokens[name]))
+		require.NoError(t, err)
+		require.NoError(t, w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("a")}}}))
+		res, err := w.Recv()
+		require.NoError(t, err)
+		return res.CancelReason
+	}
+	for range maxWatchesOfOne - 1 {
+		require.NoError(t, s.api.watchShares.Enter("user ann"))
+	}
+	require.Empty(t, watch("ann"))
+	require.Contains(t, watch("ann"), "user ann has 3000 watches and waiting calls: that is the most for one client")
+	require.Empty(t, watch("ben"))
+}

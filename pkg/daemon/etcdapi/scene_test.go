@@ -1,0 +1,110 @@
+package etcdapi
+
+import (
+	"context"
+	"net"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// scene is an API over a map in memory, with a client.
+type scene struct {
+	t    *testing.T
+	data *fakemap.Map
+	api  *API
+	conn *grpc.ClientConn
+	pb.KVClient
+	pb.WatchClient
+	pb.LeaseClient
+	pb.MaintenanceClient
+	pb.ClusterClient
+}
+
+// view is that of a cluster whose primary is another node.
+func view() *reroute.View {
+	return &reroute.View{
+		Primary: wire.PrimaryEvent{Name: "app2", Address: "10.0.0.2:80", Epoch: 7},
+		Nodes:   []wire.NodeInfo{{Name: "app1", Address: "10.0.0.1:80"}, {Name: "app2", Address: "10.0.0.2:80"}},
+	}
+}
+
+func newScene(t *testing.T) *scene { return sceneOf(t, access.Peer{}, nil) }
+
+// sceneOf has a client that is this peer.
+func sceneOf(t *testing.T, p access.Peer, users *access.Users) *scene {
+	s := &scene{t: t, data: fakemap.New("app1")}
+	s.api = New(Options{
+		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Budget: web.NewBudget(web.DefaultBudget, access.ClientOf),
+		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
+	})
+	ended := make(chan error, 1)
+	go func() { ended <- s.api.Run(context.Background()) }()
+	var err error
+	s.conn, err = grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			here, there := net.Pipe()
+			s.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
+			return here, nil
+		}))
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		require.NoError(t, s.conn.Close())
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		s.api.Shutdown(ctx)
+		require.NoError(t, <-ended)
+		require.Zero(t, s.api.calls.Load())
+		require.Zero(t, s.api.watches.Load())
+		for i := 0; i < 1000 && s.api.opts.Budget.Used() > 0; i++ {
+			runtime.GC() // only this frees what was not sent
+		}
+		require.Zero(t, s.api.opts.Budget.Used())
+	})
+	s.KVClient, s.WatchClient, s.LeaseClient = pb.NewKVClient(s.conn), pb.NewWatchClient(s.conn), pb.NewLeaseClient(s.conn)
+	s.MaintenanceClient, s.ClusterClient = pb.NewMaintenanceClient(s.conn), pb.NewClusterClient(s.conn)
+	return s
+}
+
+// put sets keys to values, as in "a=1 b=2", each with a revision of its own. The first is 2.
+func (s *scene) put(pairs string) (newest int64) {
+	s.t.Helper()
+	for pair := range strings.FieldsSeq(pairs) {
+		key, value, _ := strings.Cut(pair, "=")
+		res, err := s.Put(s.t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte(value)})
+		require.NoError(s.t, err)
+		newest = res.Header.Revision
+	}
+	return newest
+}
+
+// get reads a key. It returns "" if there is none.
+func (s *scene) get(key string) string {
+	s.t.Helper()
+	res, err := s.data.Range(s.t.Context(), &kv.RangeRequest{Key: key})
+	require.NoError(s.t, err)
+	if len(res.Entries) == 0 {
+		return ""
+	}
+	return res.Entries[0].Value
+}
+
+// withToken returns the context of calls with a token.
+func withToken(ctx context.Context, token string) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
+}

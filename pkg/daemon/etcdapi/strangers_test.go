@@ -1,0 +1,135 @@
+package etcdapi
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"understudy.example/pkg/transport/access"
+)
+
+// Types and flags of frames of HTTP/2.
+const (
+	frameData, frameHeaders, frameReset, frameSettings, frameContinuation = 0, 1, 3, 4, 9
+
+	endHeaders = 4
+)
+
+// rawConn is a connection of HTTP/2 whose client keeps to no limit.
+type rawConn struct {
+	t *testing.T
+	net.Conn
+	arrived chan string // a letter for each answer: h for header fields, r for a reset
+}
+
+// stranger connects without a login.
+func (s *scene) stranger() *rawConn { return s.client(access.Peer{Encrypted: true}) }
+
+// client connects as a peer.
+func (s *scene) client(p access.Peer) *rawConn {
+	s.t.Helper()
+	here, there := net.Pipe()
+	s.t.Cleanup(func() { _ = here.Close() })
+	s.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
+	c := &rawConn{s.t, here, make(chan string, 1000)}
+	go func() { // ends with the connection
+		defer close(c.arrived)
+		for in := bufio.NewReader(here); ; {
+			head := make([]byte, 9)
+			if _, err := io.ReadFull(in, head); err != nil {
+				return
+			}
+			if _, err := io.CopyN(io.Discard, in, int64(binary.BigEndian.Uint32(head)>>8)); err != nil {
+				return
+			}
+			switch head[3] {
+			case frameHeaders:
+				c.arrived <- "h"
+			case frameReset:
+				c.arrived <- "r"
+			}
+		}
+	}()
+	_, err := io.WriteString(c, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+	require.NoError(s.t, err)
+	require.NoError(s.t, c.frame(frameSettings, 0, 0, ""))
+	return c
+}
+
+func (c *rawConn) frame(kind, flags byte, stream uint32, payload string) error {
+	head := binary.BigEndian.AppendUint32(nil, uint32(len(payload))<<8|uint32(kind))
+	head = binary.BigEndian.AppendUint32(append(head, flags), stream)
+	_, err := io.WriteString(c, string(head)+payload)
+	return err
+}
+
+// fields encodes header fields as HPACK does without any compression.
+func fields(pairs ...string) string {
+	var b strings.Builder
+	for i, text := range pairs {
+		if i%2 == 0 {
+			b.WriteByte(0)
+		}
+		b.WriteByte(byte(len(text)))
+		b.WriteString(text)
+	}
+	return b.String()
+}
+
+func (c *rawConn) login(stream uint32, more string) error {
+	return c.frame(frameHeaders, endHeaders, stream, fields(":method", "POST", ":scheme", "http", ":path", pb.Auth_Authenticate_FullMethodName,
+		":authority", "x", "content-type", "application/grpc")+more)
+}
+
+func TestHeaderFieldsAreLimited(t *testing.T) {
+	c := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users)).stranger()
+	const own = 5*32 + len(":method"+"POST"+":scheme"+"http"+":path"+pb.Auth_Authenticate_FullMethodName+":authority"+"x"+"content-type"+"application/grpc")
+	const most = (maxHeader - own) / 33
+	require.NoError(t, c.login(1, strings.Repeat(fields("x", ""), most)))
+	require.NoError(t, c.frame(frameData, 1, 1, "\x00\x00\x00\x00\x00"))
+	require.Equal(t, "h", <-c.arrived, "an answer")
+	require.NoError(t, c.login(3, strings.Repeat(fields("x", ""), most+1)))
+	require.Equal(t, "r", <-c.arrived, "the call is refused before it begins")
+	// Far above the limit, the connection ends.
+	_ = c.frame(frameHeaders, 0, 5, fields(":method", "POST"))
+	var err error
+	for i := 0; i < 50 && err == nil; i++ {
+		err = c.frame(frameContinuation, 0, 5, strings.Repeat(fields("x", ""), 4000))
+	}
+	require.Error(t, err)
+}
+
+// Messages that never end take neither all memory nor the places of clients that log in.
+func TestUnfinishedCallsOfStrangersGiveWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users))
+		c := s.stranger()
+		hang := func(from, calls int) {
+			for i := range calls {
+				id := uint32(2*(from+i) + 1)
+				require.NoError(t, c.login(id, ""))
+				require.NoError(t, c.frame(frameData, 0, id, "\x00\x00\x10\x00\x00part"))
+			}
+			synctest.Wait()
+		}
+		hang(0, maxStrangers)
+		require.Empty(t, c.arrived)
+		hang(maxStrangers, 1)
+		require.Equal(t, maxStrangers, s.api.strangers.calls.Len())
+		require.Equal(t, "h", <-c.arrived, "the oldest has ended")
+		_, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
+		require.NoError(t, err)
+		time.Sleep(strangerTimeout)
+		synctest.Wait()
+		require.Zero(t, s.api.strangers.calls.Len())
+	})
+}

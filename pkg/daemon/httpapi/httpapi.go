@@ -1,0 +1,309 @@
+// Package httpapi is the client API over HTTP and JSON. Monitors and nodes serve the same
+// one. It translates between requests and the operations of package kv, and is the only
+// place that knows their paths, headers and statuses.
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// Paths of the API.
+const (
+	PathState = "/v1/state"
+	PathKeys  = "/v1/kv"
+	keyPrefix = PathKeys + "/"
+)
+
+// PathMaps is the root of the maps: the paths above are for the default map, and those of any
+// map have its name in them, as in /v1/maps/orders/kv.
+const PathMaps = "/v1/maps"
+
+// Replicas reads the copies of single replicas.
+type Replicas interface {
+	Range(ctx context.Context, from string, r *kv.RangeRequest) (*kv.RangeResult, error)
+}
+
+// Options are what [New] needs. Service, Replicas and Name are required.
+type Options struct {
+	Service  kv.Service
+	Replicas Replicas
+	// Maps returns the id of a map by its name; nil: there is only the default map.
+	Maps   func(name string) (protocol.MapID, error)
+	Users  *access.Users // checks the rights for each request; nil: everybody may do everything
+	Name   string        // of this process
+	Budget *web.Budget   // bounds the bodies of requests; nil: nothing does
+	// Closed tells that a map has no primary now: what one client may leave waiting for it is
+	// then bounded. It may be nil.
+	Closed func(protocol.MapID) bool
+	// Observe is told of each request that was answered. It may be nil.
+	Observe func(operation string, status int, node string, took time.Duration)
+	// Overloaded is called for each request that is refused because too many are under way. It may be nil.
+	Overloaded func()
+	Log        zerolog.Logger
+}
+
+// API is an [http.Handler] for the paths of the API.
+type API struct {
+	Options
+	name    []string // value of the header that names this process
+	clients clients
+	state   atomic.Pointer[encoded]
+	ending  context.Context // ends every watch
+	end     context.CancelFunc
+	watches atomic.Int64
+	shares  web.Places // of the watches
+}
+
+// New returns the API.
+func New(o Options) *API {
+	a := &API{Options: o, name: []string{o.Name}}
+	a.clients.left = a.clients.leave
+	a.clients.shares = web.Places{What: "requests under way", Most: maxShare}
+	a.shares = web.Places{What: "watches", Most: maxWatchesOfOne}
+	if o.Closed == nil {
+		a.Closed = func(protocol.MapID) bool { return false }
+	}
+	a.ending, a.end = context.WithCancel(context.Background())
+	return a
+}
+
+// Drain ends all watches: their clients go on elsewhere.
+func (a *API) Drain() { a.end() }
+
+// Watches returns how many watches are open.
+func (a *API) Watches() int64 { return a.watches.Load() }
+
+// Patterns returns the paths of the API, as package chi writes them.
+func Patterns() []string {
+	return []string{PathState, PathKeys, keyPrefix + "*", wire.PathWatch, PathMaps + "/{map}/*"}
+}
+
+// Has tells whether a path belongs to the API.
+func Has(path string) bool {
+	return strings.HasPrefix(path, keyPrefix) || path == PathState || path == PathKeys || path == wire.PathWatch || mapOf(path) != ""
+}
+
+// mapOf returns the name of the map in a path, "" if there is none.
+func mapOf(path string) string {
+	rest, ok := strings.CutPrefix(path, PathMaps+"/")
+	name, _, more := strings.Cut(rest, "/")
+	if !ok || !more {
+		return ""
+	}
+	return name
+}
+
+// locate sets the map of the request, and its path without the map's name.
+func (x *exchange) locate() error {
+	x.path = x.r.URL.Path
+	name := mapOf(x.path)
+	if name == "" {
+		return nil
+	}
+	x.path = "/v1" + x.path[len(PathMaps)+1+len(name):]
+	var err error
+	if name != protocol.DefaultMapName {
+		if x.Maps == nil {
+			return protocol.NoMap(name)
+		}
+		x.id, err = x.Maps(name)
+	}
+	return err
+}
+
+// ServeHTTP implements [http.Handler].
+func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	x := exchange{API: a, w: w, r: r, began: time.Now(), operation: "other", status: http.StatusOK}
+	if err := x.admit(); err != nil {
+		x.fail(err)
+	}
+	if a.Observe != nil {
+		a.Observe(x.operation, x.status, x.node, time.Since(x.began))
+	}
+}
+
+// exchange is one request and its answer.
+type exchange struct {
+	*API
+	w         http.ResponseWriter
+	r         *http.Request
+	began     time.Time
+	operation string // for metrics
+	id        protocol.MapID
+	path      string // as for the default map
+	status    int
+	memory    web.Memory
+	node      string   // that answered; empty: none
+	tag       string   // the ETag of the answer's revision
+	values    []string // of headers
+}
+
+// route is one method of a path.
+type route struct {
+	method    string
+	operation string
+	serve     func(*exchange) error
+}
+
+// The routes of each path. HEAD is served as GET.
+var (
+	keyRoutes = []route{
+		{http.MethodGet, "get", (*exchange).getKey},
+		{http.MethodPut, "put", (*exchange).putKey},
+		{http.MethodDelete, "delete", (*exchange).deleteKey},
+	}
+	stateRoutes = []route{
+		{http.MethodGet, "state", (*exchange).getState},
+		{http.MethodPatch, "patch", (*exchange).patchState},
+	}
+	listRoutes  = []route{{http.MethodGet, "list", (*exchange).list}}
+	watchRoutes = []route{{http.MethodGet, "watch", (*exchange).watch}}
+)
+
+func routesOf(path string) []route {
+	switch {
+	case strings.HasPrefix(path, keyPrefix):
+		return keyRoutes
+	case path == PathState:
+		return stateRoutes
+	case path == PathKeys:
+		return listRoutes
+	case path == wire.PathWatch:
+		return watchRoutes
+	}
+	return nil
+}
+
+// admit serves the request if there is room for it.
+func (x *exchange) admit() error {
+	missing := x.locate()
+	if missing != nil {
+		if problem.CodeOf(missing) != problem.NotFound {
+			return missing
+		}
+		x.id = protocol.NoMapID // so that a user with rights for one map does not learn which others there are
+	}
+	ctx, end, err := x.Users.Enter(x.r.Context(), x.id, x.r.Method != http.MethodGet && x.r.Method != http.MethodHead)
+	if err == nil {
+		defer end()
+		err = missing
+	}
+	if err != nil {
+		return err
+	}
+	if ctx != x.r.Context() {
+		x.r = x.r.WithContext(ctx)
+	}
+	leave, err := x.clients.enter(x.r, x.id, x.Closed(x.id))
+	if err != nil {
+		if x.Overloaded != nil {
+			x.Overloaded()
+		}
+		return err
+	}
+	defer leave() // also where an answer has to break off
+	return x.serve()
+}
+
+func (x *exchange) serve() error {
+	x.memory = x.Budget.Memory()
+	defer x.memory.GiveBack()
+	method := x.r.Method
+	if method == http.MethodHead {
+		method = http.MethodGet
+	}
+	routes := routesOf(x.path)
+	for _, route := range routes {
+		if route.method == method {
+			x.operation = route.operation
+			return route.serve(x)
+		}
+	}
+	if routes == nil {
+		return problem.Errorf(problem.NotFound, "there is nothing at %s", x.r.URL.Path)
+	}
+	return methodError(routes)
+}
+
+// methodError refuses a method that a path does not have.
+type methodError []route
+
+// Error implements error.
+func (m methodError) Error() string {
+	var names []string
+	for _, r := range m {
+		names = append(names, r.method)
+	}
+	return strings.Join(names, ", ")
+}
+
+// fail answers with an error.
+func (x *exchange) fail(err error) {
+	h := x.w.Header()
+	if h[wire.HeaderNode] == nil { // no replica has answered
+		h[wire.HeaderNode] = x.name
+	}
+	delete(h, "Content-Length")
+	if allowed, ok := errors.AsType[methodError](err); ok {
+		x.status = http.StatusMethodNotAllowed
+		web.NotAllowed(x.w, x.r, allowed.Error())
+		return
+	}
+	if problem.CodeOf(err) == "" {
+		x.Log.Error().Err(err).Str("method", x.r.Method).Str("operation", x.operation).Msg("request failed")
+	}
+	x.status = web.StatusOf(err)
+	web.WriteError(x.w, err)
+}
+
+// Header values in canonical form, stored in answers as they are. Each slice is full, so
+// that an Add to an answer's header cannot write into it.
+var (
+	octetStream = []string{"application/octet-stream"}
+	jsonText    = []string{"application/json"}
+	noCache     = []string{"no-cache"} // a cache must ask again: no stale reads
+	yes         = []string{"true"}
+)
+
+const keyETag = "Etag"
+
+// stamp writes the headers that every answer from a replica has.
+func (x *exchange) stamp(h *kv.Header) {
+	out := x.w.Header()
+	x.node, x.tag = h.Node, etag(h.Revision)
+	out[wire.HeaderNode] = x.value(x.node)
+	out[wire.HeaderRevision] = x.value(x.tag[1 : len(x.tag)-1])
+}
+
+// value returns the value of a header. All values of an answer share one array.
+func (x *exchange) value(text string) []string {
+	if x.values == nil {
+		x.values = make([]string, 0, 4)
+	}
+	x.values = append(x.values, text)
+	n := len(x.values)
+	return x.values[n-1 : n : n]
+}
+
+// sendJSON answers with a short JSON text.
+func (x *exchange) sendJSON(text []byte) {
+	h := x.w.Header()
+	h["Content-Type"], h["Cache-Control"] = jsonText, noCache
+	h["Content-Length"] = []string{strconv.Itoa(len(text))}
+	_, _ = web.Answer(x.w, len(text)).Write(text) // the client may be gone
+}

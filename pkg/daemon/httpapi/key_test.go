@@ -1,0 +1,233 @@
+package httpapi
+
+import (
+	"bufio"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestAKeyIsRead(t *testing.T) {
+	s := newScene(t, "name", "Ada\x00\xff", "empty", "")
+	w := s.do("GET", "/v1/kv/name", "")
+	require.Equal(t, http.StatusOK, w.Code)
+	require.Equal(t, "Ada\x00\xff", w.Body.String())
+	for name, want := range map[string]string{
+		"ETag": `"2"`, "Content-Length": "5", "Content-Type": "application/octet-stream", "Cache-Control": "no-cache",
+		wire.HeaderNode: "app1", wire.HeaderRevision: "3", wire.HeaderCopies: "",
+	} {
+		require.Equal(t, want, w.Header().Get(name), name)
+	}
+	w = s.do("GET", "/v1/kv/empty", "")
+	require.Equal(t, http.StatusOK, w.Code)
+	require.Equal(t, "0", w.Header().Get("Content-Length"))
+
+	w = s.do("GET", "/v1/kv/absent", "")
+	refused(t, w, http.StatusNotFound, problem.NotFound, `there is no key "absent"`)
+	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session goes on from here")
+	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
+}
+
+// Some header values are shared between answers, so that a read allocates little.
+func TestAnswersDoNotShareHeaders(t *testing.T) {
+	s := newScene(t, "a", "1")
+	names := []string{"ETag", "Content-Type", "Content-Length", "Cache-Control", wire.HeaderNode, wire.HeaderRevision}
+	for _, name := range names {
+		s.do("GET", "/v1/kv/a", "").Header().Add(name, "added by a wrapper")
+	}
+	w := s.do("GET", "/v1/kv/a", "")
+	for _, name := range names {
+		require.Len(t, w.Header().Values(name), 1, name)
+		require.NotContains(t, w.Header().Get(name), "added", name)
+	}
+}
+
+func TestAKeyIsWrittenAndDeleted(t *testing.T) {
+	s := newScene(t)
+	w := s.do("PUT", "/v1/kv/a", "\xff raw")
+	require.Equal(t, http.StatusNoContent, w.Code)
+	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderCopies: "2", wire.HeaderNode: "app1", wire.HeaderRepeated: ""} {
+		require.Equal(t, want, w.Header().Get(name), name)
+	}
+	require.Equal(t, map[string]string{"a": "\xff raw"}, s.content())
+	require.Equal(t, `"3"`, s.do("PUT", "/v1/kv/a", "").Header().Get("ETag"))
+	require.Equal(t, map[string]string{"a": ""}, s.content())
+
+	w = s.do("DELETE", "/v1/kv/a", "")
+	require.Equal(t, http.StatusNoContent, w.Code)
+	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision))
+	require.Empty(t, w.Header().Get("ETag"))
+	require.Empty(t, s.content())
+	refused(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `there is no key "a"`)
+}
+
+func TestAKeyEndsAfterATime(t *testing.T) {
+	s := newScene(t)
+	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
+	res, err := s.Lease(t.Context(), &kv.LeaseRequest{})
+	require.NoError(t, err)
+	require.Len(t, res.Leases, 1)
+	require.Equal(t, 90*time.Second, res.Leases[0].TTL)
+	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
+		refused(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
+	}
+	for _, ttl := range []string{"1s", "8999999999s", "9000000000s"} {
+		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
+	}
+	for _, ttl := range []string{"9000000001s", "9300000000s"} {
+		refused(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
+	}
+	refused(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "it is whole seconds")
+	refused(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "it is for PUT")
+	refused(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "can only have ttl")
+}
+
+func TestEarlierRevisionsAreRead(t *testing.T) {
+	s := newScene(t, "a", "1", "b", "1")
+	s.do("PUT", "/v1/kv/a", "2")
+	s.do("DELETE", "/v1/kv/b", "")
+	for path, want := range map[string]string{
+		"/v1/kv/a": "2", "/v1/kv/a?revision=3": "1", "/v1/state?revision=3": `{"a":"1","b":"1"}`, "/v1/state": `{"a":"2"}`, "/v1/state?revision=4": `{"a":"2","b":"1"}`,
+		"/v1/kv?revision=2": `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`,
+	} {
+		w := s.do("GET", path, "")
+		require.Equal(t, want, strings.TrimSpace(w.Body.String()), path)
+		require.Equal(t, "5", w.Header().Get(wire.HeaderRevision))
+	}
+	for _, path := range []string{"/v1/kv/a", "/v1/state", "/v1/kv"} {
+		refused(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
+	}
+}
+
+// What follows the prefix is the key, unescaped once: a server that cleaned the path would
+// write another one.
+func TestPathsAreNotCleaned(t *testing.T) {
+	s := newScene(t)
+	srv := httptest.NewServer(s.api)
+	defer srv.Close()
+	conn, err := net.Dial("tcp", srv.Listener.Addr().String())
+	require.NoError(t, err)
+	defer conn.Close()
+	in := bufio.NewReader(conn)
+	send := func(method, target, body string) *http.Response {
+		_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", method, target, len(body), body)
+		require.NoError(t, err)
+		answer, err := http.ReadResponse(in, &http.Request{Method: method})
+		require.NoError(t, err)
+		require.NoError(t, answer.Body.Close())
+		return answer
+	}
+	for path, key := range map[string]string{
+		"a/b/": "a/b/", "//a": "//a", "..": "..", "a/./b/../c": "a/./b/../c", "a%2Fb": "a/b", "a%252Fb": "a%2Fb",
+		"a%3Fb%23c": "a?b#c", "a+b%20c": "a+b c", "%C3%A9/é": "é/é", "%00%0A": "\x00\n", "%FF": "\xff", "*": "*", "{x}": "{x}",
+	} {
+		require.Equal(t, http.StatusNoContent, send("PUT", "/v1/kv/"+path, "<html>").StatusCode, path)
+		require.Equal(t, map[string]string{key: "<html>"}, s.content(), path)
+		head := send("HEAD", "/v1/kv/"+path, "")
+		require.EqualValues(t, 6, head.ContentLength)
+		require.Equal(t, "application/octet-stream", head.Header.Get("Content-Type"), "a browser must not take it for a page")
+		require.Equal(t, http.StatusNoContent, send("DELETE", "/v1/kv/"+path, "").StatusCode, path)
+	}
+	require.Empty(t, s.content())
+}
+
+func TestKeysThatAreRefused(t *testing.T) {
+	long := strings.Repeat("k", 1025)
+	s := newScene(t)
+	for _, method := range []string{"GET", "PUT", "DELETE"} {
+		for target, words := range map[string]string{
+			"/v1/kv/":    "the key is empty: a key has 1 to 1024 bytes",
+			"/v1/kv/a?b": "a question mark in a key is written %3F",
+			"/v1/kv/a?":  "a question mark in a key is written %3F",
+		} {
+			refused(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
+		}
+		refused(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "has 1025 bytes: a key has 1 to 1024 bytes")
+	}
+	require.Empty(t, s.writes)
+	require.Empty(t, s.reads)
+	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/"+long[1:], "").Code)
+}
+
+// The key a was last written by revision 3, and b is not there.
+func TestConditionsOfWrites(t *testing.T) {
+	for _, c := range []struct {
+		key, header string
+		holds       bool
+	}{
+		{"a", `If-Match: "3"`, true},
+		{"a", `If-Match: "x", "9" ,"3"`, true},
+		{"a", `If-Match: "x,y", "3"`, true},
+		{"a", `If-Match: *`, true},
+		{"a", `If-Match: "2"`, false},
+		{"a", `If-Match: "2", "4"`, false},
+		{"a", `If-Match: W/"3"`, false},
+		{"a", `If-Match: "03"`, false},
+		{"a", `If-Match: `, false},
+		{"b", `If-Match: *`, false},
+		{"b", `If-Match: "0"`, false},
+		{"b", `If-None-Match: *`, true},
+		{"b", `If-None-Match: "3"`, true},
+		{"a", `If-None-Match: *`, false},
+		{"a", `If-None-Match: "2", "3"`, false},
+		{"a", `If-None-Match: W/"3"`, false},
+		{"a", `If-None-Match: "2", "4"`, true},
+	} {
+		t.Run(c.key+" "+c.header, func(t *testing.T) {
+			for _, method := range []string{"PUT", "DELETE"} {
+				s := newScene(t, "a", "old", "a", "1")
+				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
+				switch {
+				case !c.holds:
+					refused(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("does not hold for key %q: read it again", c.key))
+					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
+					require.Equal(t, map[string]string{"a": "1"}, s.content())
+				case method == "PUT":
+					require.Equal(t, http.StatusNoContent, w.Code, w.Body)
+					require.Equal(t, "new", s.content()[c.key])
+				default:
+					require.NotContains(t, s.content(), c.key)
+				}
+			}
+		})
+	}
+	s := newScene(t, "a", "1")
+	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
+	refused(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
+}
+
+func TestConditionsOfReads(t *testing.T) {
+	s := newScene(t, "a", "value")
+	w := s.do("GET", "/v1/kv/a", "", `If-None-Match: "1", "2"`)
+	require.Equal(t, http.StatusNotModified, w.Code)
+	require.Empty(t, w.Body.String())
+	require.Equal(t, `"2"`, w.Header().Get("ETag"))
+	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
+	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
+	refused(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `has the ETag "2"`)
+}
+
+func TestConditionsThatAreRefused(t *testing.T) {
+	s := newScene(t, "a", "1")
+	for _, header := range []string{
+		"If-Match: 2", `If-Match: "2`, `If-Match: "2" "3"`, `If-None-Match: *, "2"`, `If-None-Match: W/2`, `If-Match: "2"x`,
+	} {
+		name, value, _ := strings.Cut(header, ": ")
+		for _, method := range []string{"GET", "PUT", "DELETE"} {
+			refused(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
+				fmt.Sprintf("%s is %q: it is * or a list of ETags in double quotes", name, value))
+		}
+	}
+	require.Empty(t, s.writes)
+	require.Empty(t, s.reads)
+}

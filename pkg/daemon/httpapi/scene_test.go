@@ -1,0 +1,139 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/web"
+)
+
+// service notes what a map in memory is asked.
+type service struct {
+	kv.Service
+	reads  []kv.RangeRequest
+	writes []*kv.Txn
+	err    error                                   // the answer to everything, if set
+	answer func(*kv.RangeResult, *kv.RangeRequest) // changes the answer to a read, if set
+}
+
+// Range implements [kv.Service].
+func (s *service) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	s.reads = append(s.reads, *r)
+	if s.err != nil {
+		return nil, s.err
+	}
+	res, err := s.Service.Range(ctx, r)
+	if err == nil && s.answer != nil {
+		s.answer(res, r)
+	}
+	return res, err
+}
+
+// Txn implements [kv.Service].
+func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	s.writes = append(s.writes, t)
+	if s.err != nil {
+		return nil, s.err
+	}
+	return s.Service.Txn(ctx, t)
+}
+
+// replicas answers for one copy, which is named here.
+type replicas struct {
+	*service
+	name string
+}
+
+// Range implements [Replicas].
+func (r replicas) Range(ctx context.Context, from string, q *kv.RangeRequest) (*kv.RangeResult, error) {
+	if from != r.name {
+		return nil, problem.Errorf(problem.NotFound, "no node is named %s", from)
+	}
+	return r.service.Range(ctx, q)
+}
+
+// scene is the API in front of a map in memory. Its own name is m1, and that of the node
+// that answers app1.
+type scene struct {
+	*service
+	t   *testing.T
+	api *API
+}
+
+// newScene returns a scene whose map has these keys and values. The first is written by
+// revision 2.
+func newScene(t *testing.T, pairs ...string) *scene {
+	t.Helper()
+	s := &scene{t: t, service: &service{Service: fakemap.New("app1")}}
+	s.api = New(Options{Service: s.service, Replicas: replicas{s.service, "app2"}, Name: "m1", Log: zerolog.Nop()})
+	for i := 0; i < len(pairs); i += 2 {
+		s.set(pairs[i], pairs[i+1])
+	}
+	return s
+}
+
+// set writes keys and values in one transaction, past the API.
+func (s *scene) set(pairs ...string) {
+	s.t.Helper()
+	txn := &kv.Txn{}
+	for i := 0; i < len(pairs); i += 2 {
+		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: pairs[i], Value: pairs[i+1]})
+	}
+	_, err := s.Service.Txn(s.t.Context(), txn)
+	require.NoError(s.t, err)
+}
+
+// content returns the keys and values of the map.
+func (s *scene) content() map[string]string {
+	s.t.Helper()
+	res, err := s.Service.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(s.t, err)
+	out := map[string]string{}
+	for more := true; more; more = !res.Last() {
+		page, err := res.Next(s.t.Context())
+		require.NoError(s.t, err)
+		for _, e := range page {
+			out[e.Key] = e.Value
+		}
+	}
+	return out
+}
+
+// do sends a request. Each header is "Name: value".
+func (s *scene) do(method, target, body string, headers ...string) *httptest.ResponseRecorder {
+	s.t.Helper()
+	r := httptest.NewRequestWithContext(s.t.Context(), method, target, strings.NewReader(body))
+	for _, line := range headers {
+		name, value, _ := strings.Cut(line, ": ")
+		r.Header.Add(name, value)
+	}
+	return s.send(r)
+}
+
+func (s *scene) send(r *http.Request) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	s.api.ServeHTTP(w, r)
+	return w
+}
+
+// refused expects an answer that is an error with these words.
+func refused(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+	t.Helper()
+	require.Equal(t, status, w.Code, w.Body)
+	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
+	var b web.ErrorBody
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
+	require.Equal(t, code, b.Code)
+	require.Equal(t, status, b.Status)
+	require.Contains(t, b.Detail, words)
+}

@@ -1,0 +1,214 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestTheWholeMapIsRead(t *testing.T) {
+	s := newScene(t)
+	require.JSONEq(t, "{}", s.do("GET", "/v1/state", "").Body.String())
+	s.set("name", "Ada\r\n\t\"\\\x01é", "raw", "\xff")
+	for range 2 { // the second answer may come from memory
+		w := s.do("GET", "/v1/state", "")
+		require.Equal(t, http.StatusOK, w.Code)
+		require.JSONEq(t, `{"name":"Ada\r\n\t\"\\\u0001é","raw":{"base64":"/w=="}}`, w.Body.String())
+		for name, want := range map[string]string{
+			"Content-Type": "application/json", "Cache-Control": "no-cache", wire.HeaderNode: "app1", wire.HeaderRevision: "2",
+		} {
+			require.Equal(t, want, w.Header().Get(name), name)
+		}
+	}
+	s.set("raw", "text")
+	require.Contains(t, s.do("GET", "/v1/state", "").Body.String(), `"raw":"text"`)
+}
+
+// A large value is escaped and sent in pieces, which must not part a character.
+func TestALargeMapIsWhole(t *testing.T) {
+	text, raw := strings.Repeat("aé\n", 100_000), strings.Repeat("\xff\x00", 100_000)
+	s := newScene(t, "text", text, "raw", raw)
+	w := s.do("GET", "/v1/state", "")
+	var got struct {
+		Text string
+		Raw  struct{ Base64 []byte }
+	}
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
+	require.Equal(t, text, got.Text)
+	require.Equal(t, raw, string(got.Raw.Base64))
+}
+
+// JSON has no bytes: a key that is not text has a form of its own, in both directions.
+func TestKeysThatAreNoText(t *testing.T) {
+	s := newScene(t, "\xff\x00", "1")
+	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"base64:_w":"2","base64:YmFzZTY0Og":"3"}`).Code)
+	require.Equal(t, map[string]string{"\xff\x00": "1", "\xff": "2", "base64:": "3"}, s.content())
+	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
+	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
+	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
+	refused(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `after "base64:" come the bytes`)
+}
+
+func TestTheCopyOfOneNodeIsRead(t *testing.T) {
+	s := newScene(t, "a", "1")
+	require.JSONEq(t, `{"a":"1"}`, s.do("GET", "/v1/state?from=app2", "").Body.String())
+	refused(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
+	refused(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
+}
+
+func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
+	s := newScene(t, "name", "Ada", "gone", "x")
+	w := s.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
+	require.Equal(t, http.StatusOK, w.Code, w.Body)
+	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
+	require.Equal(t, "2", w.Header().Get(wire.HeaderCopies))
+	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision), "one transaction")
+	require.Equal(t, kv.Session, s.reads[0].Level)
+	require.EqualValues(t, 4, s.reads[0].Least, "the answer shows what was written")
+
+	w = s.do("PATCH", "/v1/state", `{}`)
+	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
+	require.Len(t, s.writes, 1, "there was nothing to write")
+}
+
+func TestAWriterMayWantNoMap(t *testing.T) {
+	for header, applied := range map[string]bool{
+		"return=minimal": true, "respond-async, Return=Minimal": true, "return=representation": false, "return=minimalist": false,
+	} {
+		s := newScene(t)
+		w := s.do("PATCH", "/v1/state", `{"a":"1"}`, "Prefer: "+header)
+		require.Equal(t, map[string]string{"a": "1"}, s.content())
+		if !applied {
+			require.JSONEq(t, `{"a":"1"}`, w.Body.String())
+			continue
+		}
+		require.Equal(t, http.StatusNoContent, w.Code)
+		require.Equal(t, "return=minimal", w.Header().Get("Preference-Applied"))
+		require.Empty(t, s.reads)
+	}
+}
+
+// pages is an answer in pages. Behind them it ends, or fails with err.
+type pages struct {
+	left [][]*kv.Entry
+	err  error
+}
+
+func (p *pages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
+	if len(p.left) == 0 {
+		return nil, p.err
+	}
+	next := p.left[0]
+	p.left = p.left[1:]
+	return &kv.RangeResult{Entries: next, More: len(p.left) > 0 || p.err != nil}, nil
+}
+
+// begin puts the first page into an answer.
+func (p *pages) begin(res *kv.RangeResult, r *kv.RangeRequest) {
+	first, _ := p.read(context.Background(), r)
+	res.Entries, res.More = first.Entries, first.More
+	res.ReadOn(r, p.read)
+}
+
+var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")
+
+// An error would have the client write once more what was written.
+func TestAWriteThatWasAppliedIsNoError(t *testing.T) {
+	s := newScene(t)
+	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) { (&pages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
+	w := s.do("PATCH", "/v1/state", `{"a":"1"}`)
+	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
+	require.Equal(t, "2", w.Header().Get(wire.HeaderRevision))
+	refused(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
+}
+
+// What was sent cannot be taken back: only a broken connection tells that it is not whole.
+func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
+	s := newScene(t)
+	srv := httptest.NewServer(s.api)
+	defer srv.Close()
+	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
+		(&pages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*piece), Version: 1}}}, errLost}).begin(res, r)
+	}
+	for _, path := range []string{PathState, PathKeys} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+path, http.NoBody)
+		require.NoError(t, err)
+		answer, err := srv.Client().Do(r)
+		if err == nil {
+			err = json.NewDecoder(answer.Body).Decode(new(any))
+			require.NoError(t, answer.Body.Close())
+		}
+		require.ErrorContains(t, err, "EOF")
+	}
+	srv.Close()
+	require.Zero(t, s.api.clients.requests.Load(), "it is no longer under way")
+}
+
+// gone is a client that takes nothing more.
+type gone struct{ http.ResponseWriter }
+
+// Write implements [http.ResponseWriter].
+func (gone) Write([]byte) (int, error) { return 0, net.ErrClosed }
+
+// A map may be large, and come from another node.
+func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
+	s := newScene(t, "a", "1")
+	for path, want := range map[string]string{PathState: `{"a":"1"}`, PathKeys: `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`} {
+		times := 3
+		s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
+			if times--; times > 0 {
+				(&pages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
+			}
+		}
+		require.Equal(t, http.StatusGone, s.do("GET", path+"?revision=2", "").Code)
+		times = 3
+		w := s.do("GET", path, "")
+		require.Equal(t, http.StatusOK, w.Code, w.Body)
+		require.JSONEq(t, want, w.Body.String())
+	}
+}
+
+func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
+	s := newScene(t)
+	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*piece), Version: 1}}
+	for _, path := range []string{PathState, PathKeys} {
+		rest := &pages{left: [][]*kv.Entry{large, large, large}}
+		s.answer = rest.begin
+		s.api.ServeHTTP(gone{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+		require.Len(t, rest.left, 1, "one more is looked at")
+	}
+}
+
+func TestPatchesThatAreRefused(t *testing.T) {
+	for name, c := range map[string]struct{ body, header, query, words string }{
+		"empty":      {"", "", "", "the body is empty: a JSON object is wanted"},
+		"number":     {`{"age": 41}`, "", "", `the value of key "age" is a number: a value is a string in double quotes, or null to delete the key`},
+		"array":      {`[{"a": "b"}]`, "", "", "it is an array: a JSON object is wanted"},
+		"twice":      {`{"a": "1", "a": "2"}`, "", "", `key "a" is given twice`},
+		"trailing":   {`{"a": "1"} x`, "", "", "follows the JSON object"},
+		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "is not UTF-8"},
+		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "a condition is for one key"},
+		"none-match": {`{"a": "1"}`, `If-None-Match: *`, "", "a condition is for one key"},
+		"query":      {`{"a": "1"}`, "", "?from=app1", `the query has a parameter "from", and none is known here`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			var headers []string
+			if c.header != "" {
+				headers = []string{c.header}
+			}
+			refused(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.words)
+			require.Empty(t, s.writes)
+		})
+	}
+}

@@ -1,0 +1,170 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestAWatchBeginsWithTheState(t *testing.T) {
+	inWatch(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchScene) {
+		r := s.open("?prefix=a/")
+		defer r.close()
+		for name, want := range map[string]string{
+			"Content-Type": "text/event-stream", "Cache-Control": "no-cache", wire.HeaderNode: "app1", wire.HeaderRevision: "4",
+		} {
+			require.Equal(t, want, r.answer.Header.Get(name), name)
+		}
+		require.Equal(t, `4 snapshot {"first":true,"last":true,"items":[{"key":"a/1","value":"x","etag":"\"3\""},{"key":"a/2","value":"y","etag":"\"4\""}]}`, r.event())
+
+		s.set("b", "z")
+		s.set("a/1", "<1>\n", "b", "3", "a/3", "\xfe")
+		require.Equal(t, `6 batch {"revision":"6","changes":[{"key":"a/1","value":"<1>\n"},{"key":"a/3","base64":"/g=="}]}`, r.event())
+		require.Equal(t, http.StatusNoContent, s.do("DELETE", "/v1/kv/a/2", "").Code)
+		require.Equal(t, `7 batch {"revision":"7","changes":[{"key":"a/2","deleted":true}]}`, r.event())
+	})
+}
+
+func TestAWatchOfNothing(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+		r := s.open("")
+		defer r.close()
+		require.Equal(t, `1 snapshot {"first":true,"last":true,"items":[]}`, r.event())
+		s.set("k", "v")
+		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"k","value":"v"}]}`, r.event())
+	})
+}
+
+// Only the last page has an id: who saw less begins anew.
+func TestALargeStateComesInPages(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+		s.answer = (&pages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+		r := s.open("")
+		defer r.close()
+		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
+		require.Equal(t, `snapshot {"items":[{"key":"b","value":"","etag":"\"1\""}]}`, r.event())
+		require.Equal(t, `1 snapshot {"last":true,"items":[{"key":"c","value":"","etag":"\"1\""}]}`, r.event())
+	})
+}
+
+// A browser that connects again sends the id of the last event, and its first address.
+func TestAWatchGoesOnWhereItWas(t *testing.T) {
+	inWatch(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchScene) {
+		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
+			r := s.open(c[0], c[1])
+			require.Equal(t, "3", r.answer.Header.Get(wire.HeaderRevision))
+			require.Equal(t, `4 batch {"revision":"4","changes":[{"key":"c","value":"3"}]}`, r.event())
+			r.close()
+		}
+	})
+}
+
+func TestWatchesThatAreRefused(t *testing.T) {
+	s := newScene(t)
+	for target, words := range map[string]string{
+		"?since=":          "since: revision \"\" is not a number",
+		"?since=3.1":       `since: revision "3.1" is not a number such as 1042`,
+		"?since=1&since=2": "the query gives since more than once",
+		"?from=app2":       `the query has a parameter "from": known here is prefix, since`,
+	} {
+		refused(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
+	}
+	refused(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is still to come: the map is at 1")
+	refused(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: revision "x" is not`)
+	require.Zero(t, s.api.Watches())
+}
+
+// A reader whose keys are quiet is told how far the map has come, and where nobody writes,
+// that the connection lives.
+func TestAQuietWatch(t *testing.T) {
+	inWatch(t, []string{"a", "1"}, func(t *testing.T, s *watchScene) {
+		r := s.open("?since=2&prefix=a")
+		defer r.close()
+		began := time.Now()
+		require.Equal(t, ": nothing new", r.event())
+		require.Equal(t, commentEvery, time.Since(began))
+		for range 10 {
+			s.set("b", "x")
+		}
+		require.Equal(t, "12", r.event(), "no event, but an id")
+		require.Equal(t, commentEvery+idEvery, time.Since(began))
+		s.set("a", "2")
+		require.Equal(t, `13 batch {"revision":"13","changes":[{"key":"a","value":"2"}]}`, r.event())
+	})
+}
+
+// A large transaction comes in parts, with any time between them. It is one event.
+func TestAnEventInParts(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+		part := func(key string, more bool) kv.Event {
+			return kv.Event{Revision: 2, Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
+		}
+		s.api.Service = &script{Service: s.service, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
+		r := s.open("?since=1")
+		defer r.close()
+		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"a","deleted":true},{"key":"b","deleted":true},{"key":"c","deleted":true}]}`, r.event())
+	})
+}
+
+// The last word is an event of its own, also where a piece of the one before was not sent
+// yet.
+func TestAWatchThatEndsSaysWhy(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", piece+piece/2), Mod: 2, Version: 1}
+		gone := problem.Errorf(problem.Compacted, "the changes are gone")
+		s.api.Service = &script{Service: s.service, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: gone}}}
+		r := s.open("?since=1")
+		defer r.close()
+		require.Equal(t, fmt.Sprintf(`2 batch {"revision":"2","changes":[{"key":"a","value":"%s"}]}`, large.Value), r.event())
+		e, err := r.Next()
+		require.NoError(t, err)
+		require.Equal(t, "error", e.Name)
+		require.False(t, e.HasID)
+		var body web.ErrorBody
+		require.NoError(t, json.Unmarshal(e.Data, &body))
+		require.Equal(t, web.ErrorBodyOf(gone), body)
+		_, err = r.Next()
+		require.Equal(t, io.EOF, err)
+	})
+}
+
+func TestWatchesEndWithTheProcess(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+		r := s.open("?since=1")
+		defer r.close()
+		synctest.Wait()
+		require.EqualValues(t, 1, s.api.Watches())
+		s.api.Drain()
+		_, err := r.Next()
+		require.Equal(t, io.EOF, err, "without a reason, so that the reader goes on elsewhere")
+	})
+}
+
+// A clean end would let a client take the part for an event.
+func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
+	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", piece+piece/2), Mod: 2, Version: 1}}
+	for name, last := range map[string]step{"the source fails": {err: errLost}, "the process stops": {after: time.Hour}} {
+		t.Run(name, func(t *testing.T) {
+			inWatch(t, nil, func(t *testing.T, s *watchScene) {
+				s.api.Service = &script{Service: s.service, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
+				r := s.open("?since=1")
+				defer r.close()
+				defer time.AfterFunc(time.Second, s.api.Drain).Stop()
+				_, err := io.ReadAll(r.answer.Body)
+				require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+			})
+		})
+	}
+}

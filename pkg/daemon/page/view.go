@@ -1,0 +1,203 @@
+package page
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/wire"
+)
+
+// Health says how urgent something is.
+type Health string
+
+// The values of [Health], the best first.
+const (
+	Well    Health = "well"
+	Warning Health = "warning" // everything is served, and something is missing
+	Failure Health = "failure" // requests may wait or be refused
+)
+
+// View is what the page shows of the cluster at one moment. Its sentences are true of what one
+// process has heard until then.
+type View struct {
+	By       string   `json:"by"` // the process that has heard this
+	Cluster  string   `json:"cluster"`
+	Health   Health   `json:"health"`
+	Summary  string   `json:"summary"`
+	Problems []string `json:"problems"`
+	// Takeover is how soon a node is promoted after the primary of a map has failed; "" if no map
+	// has a candidate.
+	Takeover string `json:"takeover"`
+	// IntervalMS is the time between two heartbeats of a node.
+	IntervalMS int64     `json:"interval_ms"`
+	Maps       []Map     `json:"maps"`
+	Nodes      []Node    `json:"nodes"`
+	Monitors   []Monitor `json:"monitors"`
+	MayOrder   bool      `json:"may_order"` // the user may give orders
+	// Hour has the requests to all maps. It is nil if by is a node, or the user may not read all maps.
+	Hour *tally.Summary `json:"hour,omitempty"`
+}
+
+// Map is a row of the page.
+type Map struct {
+	Name    string       `json:"name"`
+	Health  Health       `json:"health"`
+	Primary string       `json:"primary"` // "": there is none
+	Serving bool         `json:"serving"`
+	InSync  []string     `json:"in_sync"`
+	Next    string       `json:"next"` // who would take over; "": no node
+	Why     string       `json:"why"`  // why no node would
+	Loss    string       `json:"loss"` // what would be lost if the primary failed now; "": by does not know
+	Size    wire.MapSize `json:"size"`
+
+	problem string // without the name of the map; "": there is none
+}
+
+// Node is a row of the page.
+type Node struct {
+	Name        string         `json:"name"`
+	Address     string         `json:"address"`
+	Health      Health         `json:"health"`
+	State       string         `json:"state"`
+	Maintenance bool           `json:"maintenance"`
+	AgeMS       int64          `json:"age_ms"` // since the last heartbeat; -1: none yet
+	Heartbeats  uint64         `json:"heartbeats"`
+	Requests    wire.Latencies `json:"requests"`
+	Primaries   int            `json:"primaries"`   // maps of which it is the primary
+	Copies      int            `json:"copies"`      // maps of which it has a copy in sync
+	LagRecords  int64          `json:"lag_records"` // the largest of its copies
+	LagMS       int64          `json:"lag_ms"`
+	AllowKill   bool           `json:"allow_kill"`
+	// IfFailed says what would happen if the node failed now.
+	IfFailed string `json:"if_failed"`
+}
+
+// Monitor is a row of the page.
+type Monitor struct {
+	Name      string `json:"name"`
+	Address   string `json:"address"`
+	Leader    bool   `json:"leader"`
+	Reachable bool   `json:"reachable"`
+}
+
+// Rights are what the user of the page may do.
+type Rights struct {
+	All   bool                         // read all maps, and see nodes and monitors
+	Order bool                         // give orders
+	Map   func(id protocol.MapID) bool // read a map
+}
+
+// Everything returns the rights of an operator.
+func Everything() Rights {
+	return Rights{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
+}
+
+// RightsOf returns the rights of the user of a request.
+func RightsOf(ctx context.Context, users *access.Users) Rights {
+	return Rights{
+		All: users.MayReadAll(ctx) == nil, Order: users.MayOrder(ctx) == nil,
+		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
+	}
+}
+
+// NewView returns the view of a cluster for a user. by is the process that has heard this.
+func NewView(by string, c wire.Cluster, may Rights) View {
+	v := View{
+		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
+		Maps: []Map{}, Nodes: []Node{}, Monitors: []Monitor{}, Problems: []string{},
+	}
+	for _, m := range c.Maps {
+		if !may.Map(m.Map) {
+			continue
+		}
+		if m.Failover.Possible {
+			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang", m.Failover.CrashedMS, m.Failover.SilentMS)
+		}
+		v.Maps = append(v.Maps, newMap(m, c.Settings))
+	}
+	v.Problems = append(v.Problems, mapProblems(v.Maps)...)
+	if may.All {
+		for _, n := range c.Nodes {
+			v.Nodes = append(v.Nodes, newNode(n, c, v.Maps))
+		}
+		for _, m := range c.Monitors {
+			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable})
+		}
+		v.Problems = append(v.Problems, clusterProblems(by, c)...)
+	}
+	v.Health, v.Summary = v.summary(c, may)
+	return v
+}
+
+func newMap(m wire.MapView, s protocol.Settings) Map {
+	out := Map{
+		Name: m.Name, Primary: m.Primary, Serving: m.Serving, InSync: append([]string{}, m.InSync...), Size: m.Size, // JSON has [] for none
+		Next: m.Failover.Candidate, Why: m.Failover.Reason, Health: Well,
+		Loss: strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+	}
+	switch {
+	case !m.Serving:
+		out.Health, out.problem = Failure, "no primary is known to serve"
+		if out.Next == "" && out.Why != "" {
+			out.problem += ": " + out.Why
+		}
+	case len(m.InSync) < s.MinCopies:
+		out.Health, out.problem = Failure, fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d", count(len(m.InSync), "copy is", "copies are"), s.MinCopies)
+	case s.WantCopies > 1 && out.Next == "" && out.Loss != "":
+		out.Health, out.problem = Warning, out.Why
+	case len(m.InSync) < s.WantCopies:
+		out.Health, out.problem = Warning, fmt.Sprintf("%s in sync, and %d are wanted", count(len(m.InSync), "copy is", "copies are"), s.WantCopies)
+	}
+	return out
+}
+
+func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
+	out := Node{
+		Name: n.Name, Address: n.Address, State: n.Describe(n.State), Health: Well, Maintenance: n.Maintenance, AgeMS: n.HeartbeatAgeMS,
+		Heartbeats: n.Heartbeats, Requests: n.Requests, AllowKill: n.AllowKill, IfFailed: ifFailed(n.Name, maps),
+	}
+	for _, m := range maps {
+		if m.Primary == n.Name {
+			out.Primaries++
+		}
+		if slices.Contains(m.InSync, n.Name) {
+			out.Copies++
+		}
+	}
+	for _, m := range n.Maps {
+		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.CopiesBehindMS)
+	}
+	switch n.State {
+	case protocol.StateUnreachable, protocol.StateCorrupt:
+		out.Health = Failure
+	case protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower:
+	case protocol.StatePrimaryAlone:
+		if c.Settings.WantCopies > 1 {
+			out.Health = Warning
+		}
+	case protocol.StateStarting, protocol.StateCatchingUp, protocol.StateDraining, protocol.StateFenced, protocol.StateMaintenance:
+		out.Health = Warning
+	}
+	if address := n.HeldAddress(); address != "" {
+		out.State += ", has " + address
+	}
+	if n.Closed != "" {
+		out.Health = Failure
+	}
+	if out.Health == Well && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {
+		out.Health = Warning
+	}
+	return out
+}
+
+func count(n int, one, several string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, several)
+}

@@ -1,0 +1,264 @@
+package page
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// healthy returns a cluster of two nodes with so many maps.
+func healthy(maps int) wire.Cluster {
+	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorView{{Name: "m1", Reachable: true, Leader: true}}}
+	for i := range maps {
+		m := wire.MapView{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
+		m.Failover = wire.FailoverView{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550}
+		if i > 0 {
+			m.Name = fmt.Sprint("map", i)
+		}
+		c.Maps = append(c.Maps, m)
+	}
+	for _, name := range []string{"app1", "app2"} {
+		c.Nodes = append(c.Nodes, wire.NodeView{Name: name, State: protocol.StateStandby, HeartbeatAgeMS: 40, Monitors: 1})
+	}
+	c.Nodes[0].State = protocol.StatePrimary
+	return c
+}
+
+func TestSummary(t *testing.T) {
+	alone := func(c *wire.Cluster, i int) {
+		c.Maps[i].InSync = c.Maps[i].InSync[:1]
+		c.Maps[i].Failover = wire.FailoverView{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
+	}
+	for name, test := range map[string]struct {
+		maps     int
+		change   func(c *wire.Cluster)
+		health   Health
+		summary  string
+		problems []string
+	}{
+		"one map": {
+			maps: 1, health: Well,
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"several maps": {
+			maps: 3, health: Well,
+			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+		},
+		"one copy wanted": {
+			maps: 1, health: Well,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Settings.WantCopies = 1
+			},
+			summary: "app1 serves map default. One copy of each is wanted, so there may be no node that could take over.",
+		},
+		"a spare is down": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: 5000})
+			},
+			summary:  "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+			problems: []string{"app3 is down, or m1 does not reach it"},
+		},
+		"the standby is down": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Nodes[1].State = protocol.StateUnreachable
+			},
+			summary:  "app1 serves map default, but no failover is possible for it now.",
+			problems: []string{"map default: no other replica is in sync: only app1 holds every acknowledged write", "app2 is down, or m1 does not reach it"},
+		},
+		"some maps are alone": {
+			maps: 9, health: Warning,
+			change: func(c *wire.Cluster) {
+				for i := range 7 {
+					alone(c, i)
+				}
+			},
+			summary:  "All 9 maps are served, but no failover is possible for 7 of them now.",
+			problems: []string{"7 maps (default, map1, map2, map3, map4 and 2 more): no other replica is in sync: only app1 holds every acknowledged write"},
+		},
+		"a copy is missing": {
+			maps: 2, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Settings.WantCopies = 3
+			},
+			summary:  "All 2 maps are served, but copies are missing for all of them.",
+			problems: []string{"maps default, map1: 2 copies are in sync, and 3 are wanted"},
+		},
+		"no primary": {
+			maps: 2, health: Failure,
+			change: func(c *wire.Cluster) {
+				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverView{Reason: "app1 is down: start it again"}
+			},
+			summary:  "1 of 2 maps has no primary that is known to serve.",
+			problems: []string{"map map1: no primary is known to serve: app1 is down: start it again"},
+		},
+		"too few copies to write": {
+			maps: 1, health: Failure,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Settings.MinCopies = 2
+			},
+			summary:  "Map default refuses writes.",
+			problems: []string{"map default: writes are refused: 1 copy is in sync, and min-copies is 2"},
+		},
+		"the primary cannot be reached": {
+			maps: 1, health: Failure,
+			change: func(c *wire.Cluster) {
+				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverView{Reason: "no other replica is in sync"}
+				c.Nodes[0].Closed = "app1 answers no new connections at host:1"
+			},
+			summary: "Map default has no primary that is known to serve.",
+			problems: []string{
+				"map default: no primary is known to serve: no other replica is in sync", "app1 answers no new connections at host:1",
+			},
+		},
+		"before the first node": {
+			maps: 1, health: Failure,
+			change: func(c *wire.Cluster) {
+				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "the map has no primary yet"}}
+			},
+			summary:  "No node has joined yet: start some, with the addresses of the monitors in -monitors.",
+			problems: []string{"map default: no primary is known to serve: the map has no primary yet"},
+		},
+		"before the first map": {health: Warning, summary: "There is no map yet: the monitors create it when a node has joined; see client -status for the nodes, and why some are refused."},
+		"before the first leader": {
+			health: Failure, change: func(c *wire.Cluster) { c.Cluster = "" },
+			summary: "This monitor does not know the cluster yet: a majority of the monitors must run and reach each other.",
+		},
+		"before all monitors have answered": {
+			health: Failure, change: func(c *wire.Cluster) {
+				c.Cluster, c.Unknown = "", "monitor m0 is in no cluster yet: monitor m2 has not answered yet"
+			},
+			summary: "Monitor m0 is in no cluster yet: monitor m2 has not answered yet.",
+		},
+		"a node and the only monitor on one machine": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8080", "10.0.0.2:8081", "10.0.0.1:8081"
+			},
+			summary:  "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+			problems: []string{"app2 and m1 are on the same machine: if it fails, no other node takes over. Run monitors on machines of their own"},
+		},
+		"a node and one monitor of three on one machine": {
+			maps: 1, health: Well,
+			change: func(c *wire.Cluster) {
+				c.Monitors = []wire.MonitorView{
+					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true}, {Name: "m2", Address: "10.0.0.2:8080", Reachable: true}, {Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
+				}
+				c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8081", "10.0.0.2:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"a node and two monitors of three on one machine": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Monitors = []wire.MonitorView{
+					{Name: "m1", Address: "[fd00::1]:8080", Reachable: true}, {Name: "m2", Address: "[fd00::2]:8080", Reachable: true}, {Name: "m3", Address: "[fd00::1]:8083", Reachable: true},
+				}
+				c.Nodes[0].Address, c.Nodes[1].Address = "[fd00::1]:8081", "[fd00::2]:8081"
+			},
+			summary:  "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+			problems: []string{"app1 and m1, m3 are on the same machine: if it fails, no other node takes over. Run monitors on machines of their own"},
+		},
+		"everything on one machine, to try it": {
+			maps: 1, health: Well,
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Nodes[0].Address = "127.0.0.1:8080", "127.0.0.1:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"a standby that does not catch up": {
+			maps: 3, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes[1].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", Trouble: "the disk is full"}}
+				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "map1", Trouble: "one reason"}, {Name: "map2", Trouble: "another"}}
+			},
+			summary:  "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+			problems: []string{"app1 failed to copy 2 maps, and tries again; map1: one reason", "app2 failed to copy map map1, and tries again: the disk is full"},
+		},
+		"a spare that keeps a copy": {
+			maps: 3, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
+			},
+			summary:  "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+			problems: []string{"app1 is a spare, but keeps its copy of map map1 until the primary confirms 2 other copies in sync"},
+		},
+		"what an operator should know": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Settings.Paused = true
+				c.Nodes[0].Disk.Full, c.Nodes[1].Maintenance = true, true
+				c.Nodes[0].Sees = map[string]string{"app2": wire.SeesDown}
+				c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"})
+				c.Refused = []wire.Witness{{Name: "app9", Why: "app9 belongs to another cluster"}}
+				c.Nodes[1].Monitors = 3
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+			problems: []string{
+				"automatic failover is paused: client -resume ends that", "app1 has a full disk: make room on it",
+				"app2 is in maintenance: end that with client -maintenance app2=off", "m2 is down, or m1 does not reach it",
+				"app1 does not reach app2, but the monitor does", "app9 belongs to another cluster",
+				"the -monitors of app2 list monitors that do not belong to this cluster: correct them, or add the monitors with client -add-monitor",
+			},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := healthy(test.maps)
+			if test.change != nil {
+				test.change(&c)
+			}
+			v := NewView("m1", c, Everything())
+			require.Equal(t, test.summary, v.Summary)
+			require.Equal(t, test.health, v.Health)
+			require.Equal(t, append([]string{}, test.problems...), v.Problems)
+			text, err := json.Marshal(v)
+			require.NoError(t, err)
+			require.NotContains(t, string(text), "null", "scripts expect lists")
+		})
+	}
+}
+
+func TestWhatAFailureWouldDo(t *testing.T) {
+	said := func(maps int, change func(c *wire.Cluster)) (all []string) {
+		c := healthy(maps)
+		c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateSpare})
+		change(&c)
+		for _, n := range NewView("m1", c, Everything()).Nodes {
+			all = append(all, n.IfFailed)
+		}
+		return all
+	}
+	standby := "It serves no map as the primary. Writes to its copies would wait for a moment, until the primaries go on without it."
+	spare := "No request would wait: it has no copy that is in sync."
+	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, said(1, func(*wire.Cluster) {}))
+	require.Equal(t, []string{
+		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,
+	}, said(3, func(c *wire.Cluster) {
+		c.Maps[2].Failover = wire.FailoverView{Reason: "app2 is down: start it again"}
+	}))
+}
+
+// A user with a right for one map sees that one, and no nodes.
+func TestAUserOfOneMapSeesNoOther(t *testing.T) {
+	c := healthy(3)
+	c.Settings.Paused = true
+	one := Rights{Map: func(id protocol.MapID) bool { return id == 1 }}
+	v := NewView("m1", c, one)
+	require.Equal(t, "app1 serves map map1. If it failed now, app2 would take over, and no acknowledged write would be lost.", v.Summary)
+	require.Len(t, v.Maps, 1)
+	require.Empty(t, v.Nodes)
+	require.Empty(t, v.Monitors)
+	require.Empty(t, v.Problems)
+	require.False(t, v.MayOrder)
+	one.Map = func(protocol.MapID) bool { return false }
+	require.Equal(t, "There is no map that you may see.", NewView("m1", c, one).Summary)
+}

@@ -1,0 +1,397 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// mapsOf returns a monitor with nodes that carry out what the registry says, and with so
+// many maps beside the default one.
+func mapsOf(t *testing.T, maps int, nodes ...string) *desk {
+	t.Helper()
+	d := unborn(t, nodes...)
+	d.live(2 * time.Second)
+	for i := range maps {
+		d.creates(fmt.Sprintf("m%02d", i))
+	}
+	d.live(time.Second)
+	return d
+}
+
+func (d *desk) creates(name string) protocol.MapID {
+	d.t.Helper()
+	c, no := d.m.CreateMap(name, "ann", protocol.MapID(len(d.reg.History)+1_000_000), d.now)
+	require.Nil(d.t, no, "%v", no)
+	require.Nil(d.t, d.applies(registry.Command{CreateMap: c}))
+	return c.Map
+}
+
+// live lets time pass, in which nodes follow the registry, and primaries add and remove
+// standbys.
+func (d *desk) live(t time.Duration) {
+	d.t.Helper()
+	for range t / (100 * ms) {
+		for _, name := range sortedKeys(d.nodes) {
+			d.obeys(d.nodes[name])
+		}
+		for _, id := range sortedKeys(d.reg.Maps) {
+			d.leads(d.reg.Maps[id])
+		}
+		for _, e := range d.seals {
+			d.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, d.now)
+		}
+		d.seals = nil
+		d.carryOut()
+		d.passes(100 * ms)
+	}
+}
+
+func (d *desk) obeys(n *protocol.NodeReport) {
+	n.Cluster, n.Maps = d.reg.Cluster, nil
+	for _, id := range sortedKeys(d.reg.Maps) {
+		if r := d.reg.Maps[id]; r.Epoch > 0 && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)) {
+			n.Maps = append(n.Maps, protocol.MapReport{
+				Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Position: protocol.Position{Epoch: r.Epoch, Seq: 10},
+				Serving: r.Primary == protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot},
+			})
+		}
+	}
+}
+
+func (d *desk) leads(r protocol.MapRecord) {
+	if r.Epoch == 0 || d.refusing[d.reg.NameOf(r.Primary.UUID)] {
+		return
+	}
+	var set []protocol.UUID
+	var added []protocol.ReplicaBoot
+	for _, u := range r.Members {
+		n, _ := d.reg.NodeOf(u)
+		if !d.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
+			set, added = append(set, u), append(added, protocol.ReplicaBoot{UUID: u, Boot: n.Boot})
+		}
+	}
+	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
+		require.Nil(d.t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
+		d.carryOut()
+	}
+}
+
+func sorted(us []protocol.UUID) []protocol.UUID { return slices.Sorted(slices.Values(us)) }
+
+// spread returns how many copies and primaries each node has, by name.
+func (d *desk) spread() map[string]registry.NodeLoad {
+	out := map[string]registry.NodeLoad{}
+	for u, l := range d.reg.Load() {
+		out[d.reg.NameOf(u)] = l
+	}
+	return out
+}
+
+func TestNewMapsAreSpread(t *testing.T) {
+	d := mapsOf(t, 5, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}, "c": {Copies: 4, Primaries: 2}}, d.spread())
+	for _, r := range d.reg.Maps {
+		require.Len(t, r.InSync, 2, r.Name)
+	}
+}
+
+// The maps of a dead node are spread over the others. When it returns, so does the
+// balance, one map at a time. What an operator has chosen stays.
+func TestMapsOfADeadNodeAreSpread(t *testing.T) {
+	d := mapsOf(t, 11, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, d.spread())
+	d.crashes("a")
+	d.live(time.Second)
+	require.Equal(t, 6, d.spread()["b"].Primaries)
+	require.Equal(t, 6, d.spread()["c"].Primaries)
+	d.live(time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Copies: 12, Primaries: 6}, "c": {Copies: 12, Primaries: 6}}, d.spread(), "spares have taken the place of its copies")
+
+	d.returns("a", of("ua", 2))
+	before := d.reg.NextID
+	d.live(5 * time.Second)
+	require.Equal(t, registry.NodeLoad{}, d.spread()["a"], "nothing moves at once")
+	d.live(10 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, d.spread())
+	for _, r := range d.reg.Maps {
+		require.Len(t, r.InSync, 2, r.Name)
+	}
+	require.Less(t, d.reg.NextID-before, uint64(100), "no map moves back and forth")
+
+	quiet := d.reg.NextID
+	d.live(time.Minute)
+	require.Equal(t, quiet, d.reg.NextID, "a balance is the end of it")
+}
+
+func TestAnOperatorsChoiceStays(t *testing.T) {
+	d := mapsOf(t, 3, "a", "b")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, d.spread())
+	var placed []protocol.MapID
+	for _, id := range sortedKeys(d.reg.Maps) {
+		if d.reg.NameOf(d.reg.Maps[id].Primary.UUID) == "a" {
+			placed = append(placed, id)
+			_, no := d.m.Switchover(Order{Map: id, To: "b", By: "ann"}, d.now)
+			require.Nil(t, no, "%v", no)
+			d.live(time.Second)
+		}
+	}
+	require.Equal(t, 4, d.spread()["b"].Primaries)
+	d.live(5 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, d.spread(), "the others have moved")
+	for _, id := range placed {
+		require.Equal(t, protocol.UUID("ub"), d.reg.Maps[id].Primary.UUID)
+	}
+}
+
+func TestMapsAreCreatedAndDropped(t *testing.T) {
+	d := mapsOf(t, 1, "a", "b")
+	_, no := d.m.CreateMap("m00", "", 7, d.now)
+	require.Contains(t, no.Detail, "there is a map m00 already")
+	for _, name := range []string{"", "a b", "-x", "/", string(make([]byte, 65))} {
+		_, no = d.m.CreateMap(name, "", 7, d.now)
+		require.Equal(t, problem.BadRequest, no.Code, "%q", name)
+	}
+	first, _ := d.reg.MapNamed("m00")
+	drop := func(id protocol.MapID, name string) *problem.Error {
+		return d.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
+	}
+	require.Equal(t, problem.Forbidden, drop(protocol.DefaultMap, protocol.DefaultMapName).Code)
+	require.Equal(t, problem.NotFound, drop(7, "m01").Code)
+	require.Nil(t, drop(first.Map, "m00"))
+	d.live(time.Second)
+	require.Len(t, d.reg.Maps, 1)
+	require.Equal(t, []protocol.MapID{first.Map}, d.reg.Dropped)
+
+	again := d.creates("m00")
+	require.NotEqual(t, first.Map, again)
+	r := d.reg.Maps[again]
+	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
+	require.Equal(t, r.Epoch, r.OverrideEpoch, "so its revisions are new, too")
+	require.Equal(t, problem.NotFound, drop(first.Map, "m00").Code, "decided before it was created again")
+	require.Equal(t, problem.StaleVersion, d.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}}).Code, "an id is never used again")
+}
+
+// Each node holds the newest of another map. An adoption without a name takes each map from
+// the node that has everything, and no dropped map comes back.
+func TestAnAdoptionJudgesEachMap(t *testing.T) {
+	d := unborn(t)
+	report := func(a, b protocol.Seq) []protocol.MapReport {
+		return []protocol.MapReport{
+			{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 5}},
+			{Map: 8, Name: "orders", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: a}},
+			{Map: 9, Name: "users", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: b}},
+			{Map: 7, Name: "gone", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 1}},
+		}
+	}
+	for _, n := range []string{"A", "B"} {
+		d.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Boot: boot(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
+	}
+	d.nodes["A"].Maps, d.nodes["B"].Maps, d.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
+	d.passes(time.Second)
+	d.refusesAdoption(adoptA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
+	c := d.adopts(AdoptOrder{Reason: "disk lost"})
+	require.Empty(t, c.Loss)
+	require.Len(t, d.reg.Maps, 3)
+	for id, primary := range map[protocol.MapID]protocol.UUID{0: "A", 8: "A", 9: "B"} {
+		require.Equal(t, primary, d.reg.Maps[id].Primary.UUID, d.reg.Maps[id].Name)
+	}
+	require.Equal(t, "users", d.reg.Maps[9].Name)
+	require.Equal(t, []protocol.MapID{7}, d.reg.Dropped)
+}
+
+// Each of two nodes has a damaged journal of one map, and a healthy one of the other.
+func TestADamagedJournalConcernsItsMapAlone(t *testing.T) {
+	d := mapsOf(t, 1, "a", "b")
+	other, _ := d.reg.MapNamed("m00")
+	a, b := d.reg.NameOf(d.reg.Maps[0].Primary.UUID), d.reg.NameOf(other.Primary.UUID)
+	require.NotEqual(t, a, b)
+	for name, id := range map[string]protocol.MapID{a: 0, b: other.Map} {
+		n := d.nodes[name]
+		n.Maps = slices.Clone(n.Maps)
+		for i := range n.Maps {
+			if n.Maps[i].Map == id {
+				n.Maps[i].State = protocol.StateCorrupt
+			}
+		}
+	}
+	d.passes(time.Second)
+	require.Equal(t, d.nodes[b].UUID, d.reg.Maps[0].Primary.UUID)
+	require.Equal(t, d.nodes[a].UUID, d.reg.Maps[other.Map].Primary.UUID)
+}
+
+// restored returns a cluster whose registry was restored from an old copy: the nodes do not
+// carry out what it says, and their reports are changed.
+func restored(t *testing.T, maps int, change func(n *protocol.NodeReport)) *desk {
+	t.Helper()
+	d := mapsOf(t, maps, "a", "b")
+	for _, n := range d.nodes {
+		n.Knows, n.Maps = knowing(n.Name, "a", "b"), slices.Clone(n.Maps)
+		for other := range n.Knows {
+			n.Knows[other] = d.nodes[other].UUID
+		}
+		change(n)
+	}
+	d.passes(time.Second)
+	return d
+}
+
+func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
+	d := restored(t, 2, func(n *protocol.NodeReport) {
+		n.Maps = slices.DeleteFunc(n.Maps, func(g protocol.MapReport) bool { return g.Name == "m00" })
+		if n.Name == "b" {
+			n.Dropped = append(n.Dropped, 1, 2) // not in this registry
+		}
+	})
+	old, no := d.reg.MapNamed("m00")
+	require.Nil(t, no)
+	d.nodes["b"].Dropped = append(d.nodes["b"].Dropped, old.Map)
+	d.passes(time.Second)
+	_, no = d.reg.MapNamed("m00")
+	require.NotNil(t, no)
+	_, no = d.reg.MapNamed("m01")
+	require.Nil(t, no)
+}
+
+// The registry is from before a map was created. It must not be created anew, and an adoption
+// brings it back. Where it was created anew all the same, both are kept.
+func TestAMapThatTheRegistryHasLost(t *testing.T) {
+	lost := func(n *protocol.NodeReport) {
+		n.Maps = append(n.Maps, protocol.MapReport{Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100}, Serving: n.Name == "b"})
+	}
+	d := restored(t, 0, lost)
+	require.Equal(t, "registry-behind", d.reg.History[len(d.reg.History)-1].Kind)
+	_, no := d.m.CreateMap("orders", "", 78, d.now)
+	require.Equal(t, problem.RegistryBehind, no.Code)
+	require.Contains(t, no.Detail, "holds a map orders (77), which the registry does not know")
+	d.creates("other")
+	c := d.adopts(AdoptOrder{Reason: "old copy"})
+	require.Empty(t, c.Loss)
+	require.Equal(t, "orders", d.reg.Maps[77].Name)
+
+	d = restored(t, 0, func(*protocol.NodeReport) {})
+	again := d.creates("orders")
+	d.live(time.Second)
+	for _, n := range d.nodes {
+		n.Maps = slices.Clone(n.Maps)
+		lost(n)
+	}
+	d.passes(time.Second)
+	d.adopts(AdoptOrder{Reason: "old copy"})
+	require.Equal(t, "orders", d.reg.Maps[77].Name, "the one with the higher epoch")
+	require.Equal(t, fmt.Sprint("orders-", again), d.reg.Maps[again].Name)
+}
+
+func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
+	d := mapsOf(t, 1, "a", "b")
+	r, _ := d.reg.MapNamed("m00")
+	primary, standby := d.reg.NameOf(r.Primary.UUID), "a"
+	if primary == "a" {
+		standby = "b"
+	}
+	d.crashes(standby)
+	d.live(time.Second)
+	d.silent[primary] = true
+	d.passes(2 * time.Second)
+	_, no := d.m.DropMap("m00", "ann", false, d.now)
+	require.Equal(t, problem.WouldLoseData, no.Code)
+	require.Contains(t, no.Detail, primary+" was heard")
+	c, no := d.m.DropMap("m00", "ann", true, d.now)
+	require.Nil(t, no)
+	require.Equal(t, r.Map, c.Map)
+	d.silent[primary] = false
+	d.live(time.Second)
+	_, no = d.m.DropMap("m00", "ann", false, d.now)
+	require.Nil(t, no)
+}
+
+func TestTheBalanceNeverMovesThePrimaryOfTheDefaultMap(t *testing.T) {
+	d := mapsOf(t, 1, "a", "b")
+	d.crashes("a")
+	d.live(time.Second)
+	before := d.reg.Maps[protocol.DefaultMap]
+	d.returns("a", of("ua", 2))
+	d.live(time.Minute)
+	require.Equal(t, before.Epoch, d.reg.Maps[protocol.DefaultMap].Epoch)
+	require.Equal(t, 1, d.spread()["a"].Primaries, "the other map has moved")
+}
+
+func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
+	d := mapsOf(t, 3, "a", "b")
+	d.crashes("a")
+	d.live(time.Second)
+	d.returns("a", of("ua", 2))
+	d.live(5 * time.Second)
+	seals := 0
+	for range 5 * 600 {
+		for _, name := range sortedKeys(d.nodes) {
+			d.obeys(d.nodes[name])
+		}
+		for _, id := range sortedKeys(d.reg.Maps) {
+			d.leads(d.reg.Maps[id])
+		}
+		for _, e := range d.seals {
+			seals++
+			d.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Err: "not everything was committed in time"}, d.now)
+		}
+		d.seals = nil
+		d.carryOut()
+		d.passes(100 * ms)
+	}
+	require.NotZero(t, seals)
+	require.Less(t, seals, 30)
+}
+
+func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
+	d := mapsOf(t, 3, "a", "b")
+	var placed []protocol.MapID
+	for _, id := range sortedKeys(d.reg.Maps) {
+		r := d.reg.Maps[id]
+		if d.reg.NameOf(r.Primary.UUID) == "a" {
+			placed = append(placed, id)
+			require.Nil(t, d.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
+			d.live(time.Second)
+		}
+	}
+	d.live(2 * time.Minute)
+	for _, id := range placed {
+		require.Equal(t, protocol.UUID("ub"), d.reg.Maps[id].Primary.UUID)
+	}
+}
+
+func TestNothingMovesWhilePaused(t *testing.T) {
+	d := mapsOf(t, 3, "a", "b")
+	d.crashes("a")
+	d.live(time.Second)
+	settings := d.reg.Settings
+	settings.Paused = true
+	require.Nil(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
+	d.returns("a", of("ua", 2))
+	d.live(time.Minute)
+	require.Zero(t, d.spread()["a"].Primaries)
+}
+
+// A surplus member that cannot get in sync leaves before the others.
+func TestASurplusMemberWithAFullDiskLeaves(t *testing.T) {
+	d := mapsOf(t, 3, "a", "b")
+	n := *d.nodes["a"]
+	n.Name, n.UUID, n.Boot, n.Address, n.Maps, n.Disk.Full = "c", "uc", boot(1), "c:1", nil, true
+	d.nodes["c"] = &n
+	d.passes(time.Second)
+	r := d.reg.Maps[0]
+	require.Nil(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
+	for range 600 { // the primary does not take it in
+		for _, name := range sortedKeys(d.nodes) {
+			d.obeys(d.nodes[name])
+		}
+		d.passes(100 * ms)
+	}
+	require.ElementsMatch(t, r.Members, d.reg.Maps[0].Members)
+}

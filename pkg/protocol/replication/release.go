@@ -1,0 +1,79 @@
+package replication
+
+import (
+	"fmt"
+
+	"understudy.example/pkg/protocol"
+)
+
+// Confirmation is what a spare has found at the primary of a map. The spare made a linearizable read
+// there, and after its answer it fetched the node's report.
+//
+// The read alone is not enough. It is also answered after the primary has removed all its standbys, and
+// by any process that uses the address now. The report alone is not enough either: a primary that was
+// replaced, or whose standbys have just died, still reports that it serves.
+type Confirmation struct {
+	// Asked is the version of the configuration that the spare had before it began the read.
+	Asked protocol.Version
+	// By is the process that sent Disk and Report.
+	By     protocol.ReplicaBoot
+	Disk   protocol.Disk
+	Report protocol.MapReport
+}
+
+// Spare is a copy that the registry's newest configuration may not need any more.
+type Spare struct {
+	UUID       protocol.UUID
+	Own        protocol.MapReport // of the copy
+	Config     protocol.MapRecord
+	WantCopies int
+}
+
+// CheckRelease returns why the copy must be kept, or nil if the primary has confirmed that enough other
+// replicas have the map. The configuration cannot show that: its in-sync set still names the replicas of
+// machines that were lost together. See "Deleting a copy" in DESIGN.md.
+func (s Spare) CheckRelease(c Confirmation) error {
+	switch version := s.Config.Version; {
+	case s.Config.WantsCopy(s.UUID):
+		return fmt.Errorf("version %d of the configuration needs this copy", version)
+	case s.Own.Version != version:
+		return fmt.Errorf("the copy has version %d of the configuration, and the registry has %d", s.Own.Version, version)
+	case c.Asked != version:
+		return fmt.Errorf("the read began before version %d of the configuration arrived", version)
+	case c.By != s.Config.Primary || !c.Report.Serving:
+		return fmt.Errorf("the process at the primary's address does not serve epoch %d", s.Config.Epoch)
+	case c.Report.Version != version:
+		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d", c.Report.Version, version)
+	case s.confirmed(c) < s.WantCopies:
+		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmed(c), s.WantCopies)
+	}
+	return nil
+}
+
+// confirmed counts the replicas that are in the in-sync set and have taken part in the confirm round.
+// The view alone also has replicas that are being added. The set alone may be that of an old copy of
+// the registry, which gave out the same version again.
+func (s Spare) confirmed(c Confirmation) int {
+	n := 0
+	if !c.Disk.Gone {
+		n++ // the primary itself
+	}
+	for _, p := range c.Report.Peers {
+		if p.InView && s.Config.IsInSync(p.UUID) {
+			n++
+		}
+	}
+	return n
+}
+
+// Loss returns why the copy may have acknowledged writes that the primary lacks, or "". Such a copy is
+// set aside, not deleted.
+func (s Spare) Loss(c Confirmation) string {
+	switch {
+	case s.Config.OverrideEpoch > s.Own.Position.Epoch:
+		return "the map went on without this copy, after an override"
+	case s.Own.Commit.Seq > c.Report.Commit.Seq: // a rebuilt registry does not know of earlier overrides
+		return "this copy has committed records that the primary lacks"
+	}
+	return ""
+}

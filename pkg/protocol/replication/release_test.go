@@ -1,0 +1,60 @@
+package replication
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+// confirmedSpare returns the spare C, and a confirmation of the primary A that A and B are in sync.
+func confirmedSpare() (Spare, Confirmation) {
+	a := protocol.ReplicaBoot{UUID: "A", Boot: protocol.Boot{Count: 1, Nonce: "a"}}
+	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}
+	s := Spare{
+		UUID: "C", WantCopies: 2, Own: protocol.MapReport{Version: 7, Position: at, Commit: at},
+		Config: protocol.MapRecord{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
+	}
+	return s, Confirmation{Asked: 7, By: a, Report: protocol.MapReport{
+		Version: 7, Serving: true, Commit: at, Peers: []protocol.PeerReport{{UUID: "B", InView: true}},
+	}}
+}
+
+func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
+	t.Parallel()
+	s, c := confirmedSpare()
+	require.NoError(t, s.CheckRelease(c))
+	for name, change := range map[string]func(*Spare, *Confirmation){
+		"it is a member":                      func(s *Spare, _ *Confirmation) { s.Config.Members = []protocol.UUID{"A", "C"} },
+		"the copy has a newer configuration":  func(s *Spare, _ *Confirmation) { s.Own.Version++ },
+		"the copy has refused the older one":  func(s *Spare, _ *Confirmation) { s.Own.Version = 0 },
+		"the read began before it was spare":  func(_ *Spare, c *Confirmation) { c.Asked-- },
+		"the primary has restarted":           func(_ *Spare, c *Confirmation) { c.By.Boot.Count++ },
+		"another directory has the address":   func(_ *Spare, c *Confirmation) { c.By.UUID = "D" },
+		"the primary does not serve":          func(_ *Spare, c *Confirmation) { c.Report.Serving = false },
+		"the primary has another set by now":  func(_ *Spare, c *Confirmation) { c.Report.Version++ },
+		"the primary has an older set":        func(_ *Spare, c *Confirmation) { c.Report.Version-- },
+		"the primary's directory is gone":     func(_ *Spare, c *Confirmation) { c.Disk.Gone = true },
+		"only an old registry has B in sync":  func(_ *Spare, c *Confirmation) { c.Report.Peers[0].InView = false },
+		"the standby is only being added":     func(_ *Spare, c *Confirmation) { c.Report.Peers[0].UUID = "D" },
+		"more copies are wanted by this time": func(s *Spare, _ *Confirmation) { s.WantCopies++ },
+	} {
+		s, c := confirmedSpare()
+		change(&s, &c)
+		require.Error(t, s.CheckRelease(c), name)
+	}
+}
+
+func TestASpareWithWritesThatThePrimaryMayLackIsSetAside(t *testing.T) {
+	t.Parallel()
+	s, c := confirmedSpare()
+	s.Config.OverrideEpoch = s.Own.Position.Epoch
+	require.Empty(t, s.Loss(c), "it has followed since the override")
+	s.Config.OverrideEpoch++
+	require.Contains(t, s.Loss(c), "after an override")
+
+	s, c = confirmedSpare()
+	c.Report.Commit = protocol.Position{Epoch: 4, Seq: 1}
+	require.Contains(t, s.Loss(c), "that the primary lacks")
+}

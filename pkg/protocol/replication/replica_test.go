@@ -1,0 +1,214 @@
+package replication
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+func TestRecordIsTakenOnlyForward(t *testing.T) {
+	s := replicaOf(t, of("B", 1), Saved{Accepted: 3})
+	s.ignores(rec(9, 2, of("A", 1), "A", "B")) // below the accepted epoch
+	s.takes(rec(5, 3, of("A", 1), "A", "B"))
+	for name, r := range map[string]protocol.MapRecord{
+		"the same again":                    rec(5, 3, of("A", 1), "A", "B"),
+		"an older version":                  rec(4, 3, of("A", 1), "A"),
+		"an older version, a higher epoch":  rec(4, 4, of("B", 1), "A", "B"),
+		"a higher version, an older epoch":  rec(6, 2, of("B", 1), "A", "B"),
+		"another map":                       {Map: 1, Version: 9, Epoch: 9, Primary: of("B", 1)},
+		"nothing, from an unborn registry ": {},
+	} {
+		t.Run(name, func(t *testing.T) { s.ignores(r) })
+	}
+	s.takes(rec(6, 3, of("A", 1), "A"))
+	require.Equal(t, protocol.Version(6), s.r.MapRecord().Version)
+}
+
+func TestRoleOfARecord(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		rec  protocol.MapRecord
+		role protocol.Role
+	}{
+		{"primary of this boot", rec(1, 1, of("B", 2), "B"), protocol.RolePrimary},
+		{"primary of an earlier boot", rec(1, 1, of("B", 1), "B"), protocol.RoleNone},
+		{"standby in sync", rec(1, 1, of("A", 1), "A", "B"), protocol.RoleStandby},
+		{"member", rec(1, 1, of("A", 1), "A"), protocol.RoleStandby},
+		{"in sync, no member any more", protocol.MapRecord{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
+		{"no member", protocol.MapRecord{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
+		{"unborn map", rec(1, 0, protocol.ReplicaBoot{}), protocol.RoleNone},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := replicaOf(t, of("B", 2), Saved{})
+			require.Equal(t, protocol.RoleNone, s.r.Role())
+			s.takes(c.rec)
+			require.Equal(t, c.role, s.r.Role())
+			require.Equal(t, c.rec.Epoch, s.r.Accepted())
+		})
+	}
+}
+
+func TestRoleEndsThenEpochIsPersistedThenRoleBegins(t *testing.T) {
+	s := replicaOf(t, of("B", 1), Saved{})
+	s.takes(rec(1, 1, of("A", 1), "A", "B"))
+	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
+	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary}, s.kinds())
+	s.writes(1)
+	s.takes(rec(3, 2, of("B", 1), "B")) // the same leadership goes on
+	require.Equal(t, []EffectKind{EffectServe}, s.kinds())
+	s.takes(rec(4, 3, of("A", 1), "B"))
+	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
+}
+
+func TestStreamGoesOnOverARecordOfTheSamePrimary(t *testing.T) {
+	s := replicaOf(t, of("B", 1), Saved{})
+	s.takes(rec(1, 1, of("A", 1), "A", "B"))
+	s.kinds()
+	s.takes(rec(2, 1, of("A", 1), "A"))
+	require.Empty(t, s.kinds())
+	out := rec(3, 1, of("A", 1), "A")
+	out.Members = []protocol.UUID{"A", "C"}
+	s.takes(out)
+	require.Equal(t, []EffectKind{EffectEndRole, EffectSettle}, s.kinds())
+	require.Equal(t, protocol.StateSpare, s.r.State())
+}
+
+// While a new epoch is being saved, a newer configuration arrives. The older one must
+// not be carried out any more.
+func TestRecordDuringAChange(t *testing.T) {
+	s := replicaOf(t, of("B", 1), Saved{})
+	s.held = true
+	s.takes(rec(1, 1, of("B", 1), "A", "B"))
+	s.takes(rec(2, 2, of("A", 1), "A", "B"))
+	require.Equal(t, protocol.RoleNone, s.r.Role())
+	require.Zero(t, s.r.Accepted(), "nothing is accepted before it is on disk")
+	s.carryOut()
+	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
+	require.Equal(t, protocol.Epoch(2), s.r.Accepted())
+	require.Equal(t, protocol.RoleStandby, s.r.Role())
+}
+
+func TestSettledAsserts(t *testing.T) {
+	changing := func() *scene {
+		s := replicaOf(t, of("B", 1), Saved{Accepted: 1})
+		s.held = true
+		s.takes(rec(2, 2, of("A", 1), "A", "B"))
+		return s
+	}
+	require.Panics(t, func() { replicaOf(t, of("B", 1), Saved{}).r.Settled(1, wall) }, "outside of a change")
+	require.Panics(t, func() { changing().r.Settled(0, wall) }, "the epoch goes back")
+	require.Panics(t, func() {
+		s := changing()
+		s.r.Appended(protocol.Position{Epoch: 1, Seq: 1}, wall)
+		s.r.Settled(2, wall)
+	}, "an unsynced tail")
+}
+
+// If the journal has the epoch-start, the epoch already had its leadership.
+func TestNoSecondLeadershipOfAnEpoch(t *testing.T) {
+	s := replicaOf(t, of("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 4}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.takes(rec(3, 1, of("A", 1), "A"))
+	require.Equal(t, protocol.RoleNone, s.r.Role())
+	s.takes(rec(4, 2, of("A", 1), "A"))
+	require.Equal(t, protocol.RolePrimary, s.r.Role())
+}
+
+func TestStates(t *testing.T) {
+	s := replicaOf(t, of("A", 1), Saved{})
+	require.Equal(t, protocol.StateStarting, s.r.State())
+	alone := rec(1, 1, of("B", 1), "B")
+	alone.Members = []protocol.UUID{"B"}
+	s.takes(alone)
+	require.Equal(t, protocol.StateSpare, s.r.State())
+	s.takes(rec(2, 1, of("B", 1), "B"))
+	require.Equal(t, protocol.StateCatchingUp, s.r.State())
+	s.takes(rec(3, 1, of("B", 1), "A", "B"))
+	require.Equal(t, protocol.StateStandby, s.r.State())
+	s.takes(rec(4, 2, of("A", 1), "A", "B"))
+	require.Equal(t, protocol.StateStarting, s.r.State(), "no start committed")
+	s.writes(1)
+	s.connects(1, "B")
+	s.acks(1, 1)
+	require.Equal(t, protocol.StatePrimary, s.r.State())
+	s.takes(rec(5, 2, of("A", 1), "A"))
+	require.Equal(t, protocol.StatePrimaryAlone, s.r.State())
+	s.takes(rec(6, 3, of("B", 1), "A", "B"))
+	require.Equal(t, protocol.StateFenced, s.r.State(), "replaced, and follows no primary yet")
+	_, err := s.r.Dialled(7)
+	require.NoError(t, err)
+	require.NoError(t, s.r.Welcomed(7, 3, 1))
+	require.Equal(t, protocol.StateStandby, s.r.State(), "it follows the new primary")
+
+	s = replicaOf(t, of("A", 2), Saved{Accepted: 1})
+	s.takes(rec(2, 1, of("A", 1), "A"))
+	require.Equal(t, protocol.StateStarting, s.r.State(), "the record names an earlier boot of it")
+}
+
+func TestAppendedAsserts(t *testing.T) {
+	saved := Saved{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}}
+	for name, p := range map[string]protocol.Position{"a gap": {Epoch: 2, Seq: 7}, "a repetition": {Epoch: 2, Seq: 5}, "an epoch back": {Epoch: 1, Seq: 6}} {
+		require.Panics(t, func() { replicaOf(t, of("A", 1), saved).r.Appended(p, wall) }, name)
+	}
+	require.Panics(t, func() { replicaOf(t, of("A", 1), saved).r.Synced(6, wall) }, "synced what was not appended")
+}
+
+func TestAppendedToIsAppendedOneByOne(t *testing.T) {
+	saved := Saved{Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}
+	for _, end := range []protocol.Position{{Epoch: 1, Seq: 6}, {Epoch: 1, Seq: 9}, {Epoch: 2, Seq: 6}, {Epoch: 2, Seq: 9}} {
+		a, b := replicaOf(t, of("A", 1), saved), replicaOf(t, of("A", 1), saved)
+		a.r.AppendedTo(end, wall)
+		for seq := protocol.Seq(6); seq <= end.Seq; seq++ {
+			b.r.Appended(protocol.Position{Epoch: end.Epoch, Seq: seq}, wall)
+		}
+		require.Equal(t, b.r.Last(), a.r.Last())
+		require.Equal(t, b.r.Boundaries(), a.r.Boundaries())
+		require.Equal(t, protocol.Seq(5), a.r.Durable())
+		require.Equal(t, end.Epoch, EpochAt(a.r.Boundaries(), end.Seq))
+	}
+}
+
+func TestPart(t *testing.T) {
+	type history []protocol.Boundary
+	for _, c := range []struct {
+		name  string
+		a     history
+		aLast protocol.Seq
+		b     history
+		bLast protocol.Seq
+		part  protocol.Seq
+	}{
+		{"both empty", nil, 0, nil, 0, 0},
+		{"one empty", history{{Epoch: 1, First: 1}}, 9, nil, 0, 0},
+		{"equal", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 9, 9},
+		{"one is shorter", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
+		{"one went on in another epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
+		{"both went on from 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
+		{"one kept more of epoch 1", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 8, 4},
+		{"the same epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 8, 8},
+		{"an epoch that one has not", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
+		{"nothing in common", history{{Epoch: 2, First: 1}}, 5, history{{Epoch: 1, First: 1}}, 5, 0},
+		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			require.Equal(t, c.part, CommonEnd(c.a, c.aLast, c.b, c.bLast))
+			require.Equal(t, c.part, CommonEnd(c.b, c.bLast, c.a, c.aLast))
+		})
+	}
+}
+
+func TestSavedStateIsTheStart(t *testing.T) {
+	s := replicaOf(t, of("A", 1), Saved{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 7}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}}})
+	require.Equal(t, protocol.Seq(5), s.r.Commit())
+	require.Equal(t, protocol.Seq(7), s.r.Durable())
+	require.Equal(t, protocol.Epoch(3), s.r.Accepted())
+	require.False(t, s.r.Serving())
+	require.Zero(t, s.r.Primary().Copies())
+	require.Nil(t, s.r.Primary().View())
+	require.Nil(t, s.r.Primary().Peers(wall))
+	s.r.Tick(wall.Add(time.Hour))
+	require.False(t, s.r.Pending())
+}

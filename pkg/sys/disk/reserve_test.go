@@ -1,0 +1,130 @@
+package disk_test
+
+import (
+	"os"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/memdisk"
+)
+
+const (
+	wholeReserve = 1 << 20
+	others       = 64 << 10 // bytes of other files on the disk
+)
+
+// fullDisks runs a test on disks that are full except for the reserve.
+func fullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *disk.Reserve)) {
+	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
+		t.Run(name, func(t *testing.T) {
+			m := memdisk.New()
+			if copying {
+				m.CopyOnWrite()
+			}
+			require.NoError(t, disk.WriteFile(m, "others", "/others", make([]byte, others)))
+			require.NoError(t, disk.WriteFile(m, "write", "/small", []byte("old")))
+			r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+			require.NoError(t, err)
+			require.NoError(t, r.Fill())
+			m.SetRoom(m.Used())
+			test(t, m, r)
+		})
+	}
+}
+
+func sizeOf(t *testing.T, m disk.FS, name string) int64 {
+	t.Helper()
+	info, err := m.Stat("stat", name)
+	require.NoError(t, err)
+	return info.Size()
+}
+
+func TestASmallFileIsWrittenOnAFullDisk(t *testing.T) {
+	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+		write := func() error { return disk.WriteFile(m, "write", "/small", []byte("new")) }
+		require.True(t, disk.IsFull(write()))
+		for range 100 {
+			require.NoError(t, r.Do(write))
+		}
+		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(wholeReserve-1024), "it is taken back")
+		require.True(t, disk.IsFull(write()))
+
+		r, err := disk.OpenReserve(m.Kill(), "/reserve", wholeReserve)
+		require.NoError(t, err)
+		require.True(t, r.Fill() == nil || disk.IsFull(r.Fill()))
+	})
+}
+
+func TestWhatStaysLeavesHalfOfTheReserve(t *testing.T) {
+	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+		name := "/kept-"
+		kept := 0
+		for err := error(nil); err == nil; kept++ {
+			require.Less(t, kept, 100)
+			name += "x"
+			err = r.Keep(50<<10, func() error { return disk.WriteFile(m, "keep", name, make([]byte, 50<<10)) })
+		}
+		require.Greater(t, kept, 5)
+		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(wholeReserve/2))
+		require.NoError(t, r.Do(func() error { return disk.WriteFile(m, "write", "/small", []byte("new")) }))
+	})
+}
+
+func TestTheReserveGrowsWhenThereIsRoom(t *testing.T) {
+	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+		err := r.Do(func() error { return disk.WriteFile(m, "write", "/large", make([]byte, wholeReserve-100)) })
+		require.NoError(t, err)
+		require.True(t, disk.IsFull(r.Fill()))
+		require.Less(t, sizeOf(t, m, "/reserve"), int64(1024))
+		require.True(t, disk.IsFull(r.Do(func() error { return disk.WriteFile(m, "write", "/more", make([]byte, 2048)) })))
+		m.SetRoom(0)
+		require.NoError(t, r.Fill())
+		require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+	})
+}
+
+// A file system may have room for data, but not for another file.
+func TestTheReserveIsAlsoAFile(t *testing.T) {
+	m := memdisk.New()
+	r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+	require.NoError(t, err)
+	require.NoError(t, r.Fill())
+	write := func() error {
+		if _, err := m.Stat("stat", "/reserve"); err == nil {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	require.NoError(t, r.Do(write))
+	require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+}
+
+// An operator may delete the reserve to free disk space.
+func TestAReserveThatWasRemovedIsMadeAgain(t *testing.T) {
+	m := memdisk.New()
+	r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+	require.NoError(t, err)
+	require.NoError(t, r.Fill())
+	require.NoError(t, m.Remove("remove", "/reserve"))
+	require.ErrorIs(t, r.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
+	require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+}
+
+func TestTheReserveIsForFullDisksAlone(t *testing.T) {
+	f := memdisk.NewFaulty(memdisk.New())
+	r, err := disk.OpenReserve(f, "/reserve", wholeReserve)
+	require.NoError(t, err)
+	require.NoError(t, r.Fill())
+	tries := 0
+	require.ErrorIs(t, r.Do(func() error { tries++; return syscall.EIO }), syscall.EIO)
+	require.Equal(t, 1, tries)
+	f.FailAlways("disk reserve truncate", syscall.EIO)
+	require.ErrorIs(t, r.Do(func() error { return syscall.ENOSPC }), syscall.EIO)
+	var none *disk.Reserve
+	require.NoError(t, none.Fill())
+	require.ErrorIs(t, none.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
+	require.ErrorIs(t, none.Keep(1, func() error { return os.ErrExist }), os.ErrExist)
+}

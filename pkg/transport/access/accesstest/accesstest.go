@@ -1,0 +1,202 @@
+// Package accesstest checks which callers can use the paths of a process.
+package accesstest
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+)
+
+// Audience is the group of callers that may use a path. Without encryption, only the paths for
+// members are closed to anybody.
+type Audience string
+
+// The audiences.
+const (
+	Open     Audience = "open"     // all requests, with any Host
+	Users    Audience = "users"    // users with any right: the handler decides what they see
+	Readers  Audience = "readers"  // users who may read all maps
+	Admins   Audience = "admins"   // users with the right admin
+	Status   Audience = "status"   // readers and members
+	Callers  Audience = "callers"  // users and members
+	Members  Audience = "members"  // members of the cluster: monitors and nodes
+	Monitors Audience = "monitors" // monitors
+	Nodes    Audience = "nodes"    // nodes
+)
+
+// name belongs to the process. rebound belongs to a web page whose name resolves to the
+// process. site is another page's origin.
+const (
+	name    = "db.example.org:8080"
+	rebound = "evil.example:8080"
+	site    = "http://evil.example"
+)
+
+// callers lists the headers of each kind of caller, and which requests are accepted: to open
+// paths, to read, to change something, and to paths for members.
+var callers = []struct {
+	who, host, origin            string
+	open, reads, changes, member bool
+}{
+	{"a page of another site", "127.0.0.1:8080", site, true, true, false, false},
+	{"a page whose name was rebound", rebound, "http://" + rebound, true, false, false, false},
+	{"the same, without an Origin", rebound, "", true, false, false, false},
+	{"a page that has the name of members", access.MemberHost, "http://" + access.MemberHost, false, false, false, false},
+	{"a page of this process", name, "http://" + name, true, true, true, false},
+	{"curl by IPv4", "192.0.2.7:8080", "", true, true, true, false},
+	{"curl by IPv6", "[2001:db8::7]:8080", "", true, true, true, false},
+	{"curl by localhost", "localhost:8080", "", true, true, true, false},
+	{"curl by a name", "DB.example.org.:8080", "", true, true, true, false},
+	{"a load balancer without a name", "", "", true, true, true, false},
+	{"a member", access.MemberHost, "", true, true, true, true},
+}
+
+// visitor is who connects with encryption, and which paths are open to them.
+type visitor struct {
+	who    string
+	peer   access.Peer
+	header map[string]string
+	in     []Audience
+	code   problem.Code // of a refusal
+}
+
+var (
+	monitor  = access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
+	node     = access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1"}
+	root     = access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
+	stranger = access.Peer{Encrypted: true}
+)
+
+// visitors returns one of each kind, and the list of users that they belong to.
+func visitors() ([]visitor, *access.Users) {
+	list := protocol.Users{Version: 1}
+	login := func(name string, can protocol.Right, on *protocol.MapID) map[string]string {
+		password, hash := access.NewPassword(name)
+		list.List = append(list.List, protocol.User{Name: name, Can: can, Map: on, Passwords: [][]byte{hash}})
+		return map[string]string{"Authorization": access.Authorization(name, password)}
+	}
+	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
+	reader := []Audience{Open, Users, Callers, Readers, Status}
+	one := []Audience{Open, Users, Callers}
+	ann := login("ann", protocol.MayAdmin, nil)
+	bearer := map[string]string{"Authorization": "Bearer " + passwordOf(ann)}
+	forged := maps.Clone(ann)
+	forged[access.HeaderUser] = "root"
+	all := []visitor{
+		{"a monitor", monitor, nil, []Audience{Open, Status, Callers, Members, Monitors}, problem.Forbidden},
+		{"a node", node, nil, []Audience{Open, Status, Callers, Members, Nodes}, problem.Forbidden},
+		{"a monitor for an admin", monitor, map[string]string{access.HeaderUser: "ann"}, admin, problem.Forbidden},
+		{"a node for a reader", node, map[string]string{access.HeaderUser: "eve"}, reader, problem.Forbidden},
+		{"a node for a removed user", node, map[string]string{access.HeaderUser: "carl"}, []Audience{Open}, problem.Forbidden},
+		{"who has the secret", root, nil, admin, problem.Forbidden},
+		{"an admin", stranger, ann, admin, problem.Forbidden},
+		{"an admin with the password alone", stranger, bearer, admin, problem.Forbidden},
+		{"an admin who names another user", stranger, forged, []Audience{Open}, problem.Forbidden},
+		{"a writer", stranger, login("bob", protocol.MayWrite, nil), reader, problem.Forbidden},
+		{"a reader", stranger, login("eve", protocol.MayRead, nil), reader, problem.Forbidden},
+		{"a writer of one map", stranger, login("dan", protocol.MayWrite, new(protocol.MapID(7))), one, problem.Forbidden},
+		{"a wrong password", stranger, map[string]string{"Authorization": access.Authorization("bob", passwordOf(ann))}, []Audience{Open}, problem.Unauthenticated},
+		{"a stranger", stranger, nil, []Audience{Open}, problem.Unauthenticated},
+	}
+	users := new(access.Users)
+	users.Set(list)
+	return all, users
+}
+
+func passwordOf(header map[string]string) string {
+	r := http.Request{Header: http.Header{"Authorization": {header["Authorization"]}}}
+	_, password, _ := r.BasicAuth()
+	return password
+}
+
+// concrete replaces what stands for names and keys in a route.
+var concrete = strings.NewReplacer("{map}/*", "orders/kv/a", "*", "a", "{name}", "x")
+
+// Check sends a request of each caller to every route, "METHOD /path", without encryption and as
+// each kind of visitor. paths must list all routes by their audience, with a method only where
+// those of a path have different ones.
+func Check(t *testing.T, routes []string, paths map[Audience][]string) {
+	t.Helper()
+	audiences := map[string]Audience{}
+	for audience, list := range paths {
+		for _, path := range list {
+			audiences[path] = audience
+		}
+	}
+	passed := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
+	all, users := visitors()
+	guard := access.NewGuard("127.0.0.1:8080", name)
+	guard.Users = users
+	handler := guard.Handler(passed)
+	seen := map[string]Audience{}
+	for _, route := range routes {
+		method, path, _ := strings.Cut(route, " ")
+		key := path
+		if _, ok := audiences[route]; ok {
+			key = route
+		}
+		audience, ok := audiences[key]
+		require.True(t, ok, "say who may call %s", route)
+		seen[key] = audience
+		for _, c := range callers {
+			passes := c.changes
+			switch {
+			case audience == Open:
+				passes = c.open
+			case strings.HasPrefix(path, "/internal/"):
+				passes = c.member
+			case slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, method):
+				passes = c.reads
+			}
+			ask := func(v visitor) (*httptest.ResponseRecorder, string) {
+				r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), v.peer), method, concrete.Replace(path), http.NoBody)
+				r.Host = c.host
+				if c.origin != "" {
+					r.Header.Set("Origin", c.origin)
+				}
+				for name, value := range v.header {
+					r.Header.Set(name, value)
+				}
+				w := httptest.NewRecorder()
+				handler.ServeHTTP(w, r)
+				return w, fmt.Sprintf("%s: %s at %s: %s", c.who, v.who, route, w.Body)
+			}
+			w, what := ask(visitor{})
+			requireAnswer(t, w, passes, problem.Forbidden, what)
+			for _, v := range all {
+				code := v.code
+				if slices.Contains(v.in, audience) {
+					code = problem.Forbidden
+				}
+				w, what := ask(v)
+				requireAnswer(t, w, passes && slices.Contains(v.in, audience), code, what)
+			}
+		}
+	}
+	require.Equal(t, audiences, seen, "there is no such path")
+}
+
+// requireAnswer checks that a request has passed, or was refused with the code.
+func requireAnswer(t *testing.T, w *httptest.ResponseRecorder, passes bool, code problem.Code, what string) {
+	t.Helper()
+	if passes {
+		require.Equal(t, http.StatusNoContent, w.Code, what)
+		return
+	}
+	require.Equal(t, web.Status(code), w.Code, what)
+	var said web.ErrorBody
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &said))
+	require.Equal(t, code, said.Code)
+}

@@ -1,0 +1,532 @@
+package reroute
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/wire"
+)
+
+const ms = time.Millisecond
+
+func wait(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d) }
+
+// scene is a client in front of nodes that a test plays. It is also what the client knows of
+// them. The nodes share one map.
+type scene struct {
+	*Client
+	t      *testing.T
+	ledger *ledger
+
+	mu      sync.Mutex // guards the fields below, and those of the nodes
+	target  Target
+	changed chan struct{}
+	refused string
+	others  []string // processes that pass requests on
+	inSync  []string // standbys
+	standby string
+	nodes   map[string]*node
+	passing map[string]Own  // processes that pass requests on
+	cut     map[string]bool // from the client
+	opened  []Reopening
+	left    int // connections of which nothing is left
+}
+
+// play runs fn in a bubble with a client and the nodes a, b and c, none of which is known to
+// be the primary. change may change the client's options.
+func play(t *testing.T, change func(s *scene, o *Options), fn func(t *testing.T, s *scene)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t)
+		o := Options{View: s.known, Connect: s.connect, Reopened: func(r Reopening) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.opened = append(s.opened, r)
+		}}
+		if change != nil {
+			change(s, &o)
+		}
+		s.Client = New(o)
+		s.ids.saw(s.ledger.newest) // it is not a new client, which has to learn a position first
+		defer s.run(s.Client.Run)()
+		fn(t, s)
+	})
+}
+
+func newScene(t *testing.T) *scene {
+	s := &scene{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]Own{}, cut: map[string]bool{}}
+	for _, name := range []string{"a", "b", "c"} {
+		s.nodes[name] = &node{scene: s, name: name, ready: yes, act: answers}
+	}
+	return s
+}
+
+// run runs what ends with its context, and returns what ends it.
+func (s *scene) run(fn func(context.Context) error) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { _ = fn(ctx) }) // it ends without an error
+	synctest.Wait()
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// change changes what the client knows.
+func (s *scene) change(how func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	how()
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+// names makes a node the primary of the next epoch, as the client knows it; "": there is none.
+func (s *scene) names(name string) {
+	s.change(func() { s.target = Target{Name: name, Address: name, Epoch: s.target.Epoch + 1} })
+}
+
+// does changes what a node does with requests.
+func (s *scene) does(name string, act act) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.nodes[name].act = act
+}
+
+// serves changes what a node says when it is asked whether it serves.
+func (s *scene) serves(name string, says func(context.Context) error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.nodes[name].ready = says
+}
+
+// cuts cuts the client off from other processes, and from no others.
+func (s *scene) cuts(from ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.cut)
+	for _, name := range from {
+		s.cut[name] = true
+	}
+}
+
+// asked returns the ids of the writes that a node got, and "" for each read.
+func (s *scene) asked(name string) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.nodes[name].asked)
+}
+
+func (s *scene) probes(name string) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.nodes[name].probes
+}
+
+// put writes a value that no other write has, and returns who answered.
+func (s *scene) put(value string) (node string, err error) {
+	return put(s.t.Context(), s, kv.ID{}, value)
+}
+
+func put(ctx context.Context, to kv.Service, id kv.ID, value string) (node string, err error) {
+	res, err := to.Txn(ctx, &kv.Txn{ID: id, Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Value: value}}})
+	if err != nil {
+		return "", err
+	}
+	return res.Node, nil
+}
+
+// get reads a key, and returns who answered.
+func (s *scene) get() (node string, err error) { return get(s.t.Context(), s) }
+
+// pages reads so many pages of an answer that has more.
+func (s *scene) pages(from kv.Service, n int) {
+	for _, node := range s.nodes {
+		node.pages = true
+	}
+	res, err := from.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(s.t, err)
+	defer res.Close()
+	for range n {
+		entries, err := res.Next(s.t.Context())
+		require.NoError(s.t, err)
+		require.Len(s.t, entries, 1)
+	}
+}
+
+func get(ctx context.Context, from kv.Service) (node string, err error) {
+	res, err := from.Range(ctx, &kv.RangeRequest{Key: "k"})
+	if err != nil {
+		return "", err
+	}
+	return res.Node, nil
+}
+
+func (s *scene) known() (View, <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: s.target.Epoch} }
+	v := View{Standby: at(s.standby), Monitors: s.others, Refused: s.refused}
+	v.Primary = wire.PrimaryEvent{Name: s.target.Name, Address: s.target.Address, Epoch: s.target.Epoch}
+	for _, name := range s.inSync {
+		v.InSync = append(v.InSync, at(name))
+	}
+	for name := range s.nodes {
+		v.Nodes = append(v.Nodes, wire.NodeInfo{Name: name, Address: name})
+	}
+	return v, s.changed
+}
+
+// node is a fake node.
+type node struct {
+	scene  *scene
+	name   string
+	ready  func(ctx context.Context) error // what it says when it is asked whether it serves
+	act    act
+	watch  func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
+	free   func()          // of its answers to reads
+	pages  bool            // its answers to reads go on
+	asked  []string        // ids of writes, and "" for each read
+	read   kv.RangeRequest // the last one
+	probes int
+}
+
+// act is what a node does with a request. apply carries the request out.
+type act func(ctx context.Context, apply func() error) error
+
+var (
+	errUnsent = fmt.Errorf("connection refused: %w", rpc.ErrNotSent)
+	errLost   = fmt.Errorf("connection reset: %w", rpc.ErrLost)
+)
+
+func yes(context.Context) error { return nil }
+
+func no(context.Context) error { return problem.Errorf(problem.NotPrimary, "it is a standby") }
+
+func gone(context.Context) error { return errUnsent }
+
+func answers(_ context.Context, apply func() error) error { return apply() }
+
+// loses carries the request out, and its answer is lost.
+func loses(_ context.Context, apply func() error) error {
+	_ = apply()
+	return errLost
+}
+
+// drops loses the request. The client cannot tell that from a lost answer.
+func drops(context.Context, func() error) error { return errLost }
+
+func refuses(context.Context, func() error) error { return errUnsent }
+
+// hangs never answers.
+func hangs(ctx context.Context, _ func() error) error {
+	<-ctx.Done()
+	return fmt.Errorf("%w: %w", rpc.ErrLost, ctx.Err())
+}
+
+// after answers so late.
+func after(d time.Duration) act {
+	return func(ctx context.Context, apply func() error) error {
+		if err := wait(ctx, d); err != nil {
+			return fmt.Errorf("%w: %w", rpc.ErrLost, err)
+		}
+		return apply()
+	}
+}
+
+func says(code problem.Code) act {
+	return func(context.Context, func() error) error { return problem.Errorf(code, "so it is") }
+}
+
+// inTurn does one thing after the other, and then the last one again and again.
+func inTurn(acts ...act) act {
+	var mu sync.Mutex // guards acts
+	return func(ctx context.Context, apply func() error) error {
+		mu.Lock()
+		next := acts[0]
+		if len(acts) > 1 {
+			acts = acts[1:]
+		}
+		mu.Unlock()
+		return next(ctx, apply)
+	}
+}
+
+// Range implements [kv.Service].
+func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if err := r.Check(); err != nil {
+		return nil, err
+	}
+	n.scene.mu.Lock()
+	n.read = *r
+	n.scene.mu.Unlock()
+	var res *kv.RangeResult
+	err := n.do(ctx, "", func() error {
+		res = &kv.RangeResult{Header: n.scene.ledger.header(n.name), Free: n.free}
+		if n.pages {
+			res.More, res.Entries = true, []*kv.Entry{{Key: "k"}}
+		}
+		return nil
+	})
+	return res, err
+}
+
+// Txn implements [kv.Service].
+func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	var res *kv.TxnResult
+	err := n.do(ctx, t.ID.AsKey(), func() (err error) {
+		res, err = n.scene.ledger.txn(n.name, t)
+		return err
+	})
+	return res, err
+}
+
+// do plays a request.
+func (n *node) do(ctx context.Context, mark string, apply func() error) error {
+	n.scene.mu.Lock()
+	n.asked = append(n.asked, mark)
+	act := n.act
+	n.scene.mu.Unlock()
+	return act(ctx, apply)
+}
+
+// Lease implements [kv.Service]: every lease has a minute left.
+func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResult, err error) {
+	err = n.do(ctx, fmt.Sprint("lease ", r.ID), func() error {
+		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Left: time.Minute}}}
+		return nil
+	})
+	return res, err
+}
+
+// Watch implements [kv.Service].
+func (n *node) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+	n.scene.mu.Lock()
+	watch := n.watch
+	n.scene.mu.Unlock()
+	if watch == nil {
+		return nil, problem.Errorf(problem.NotPrimary, "%s is not watched", n.name)
+	}
+	return watch(ctx, w)
+}
+
+// Serves implements [Own].
+func (n *node) Serves(ctx context.Context) error {
+	n.scene.mu.Lock()
+	n.probes++
+	ready := n.ready
+	n.scene.mu.Unlock()
+	return ready(ctx)
+}
+
+// conn is what the client has to a process, until it is closed.
+type conn struct {
+	Own
+	scene *scene
+	to    string
+	open  context.Context
+	close context.CancelFunc
+}
+
+func (s *scene) connect(address string, forward bool) Node {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := &conn{Own: s.nodes[address], scene: s, to: address}
+	if forward {
+		if c.Own = s.passing[address]; c.Own == nil {
+			c.Own = &node{scene: s, ready: no} // the nodes reach no other
+		}
+	}
+	c.open, c.close = context.WithCancel(context.Background())
+	return c
+}
+
+// Close implements [Node].
+func (c *conn) Close() {
+	c.close()
+	c.scene.mu.Lock()
+	defer c.scene.mu.Unlock()
+	c.scene.left++
+}
+
+// silence is how long a connection may be silent.
+const silence = 3 * time.Second
+
+// do carries a call. Nothing answers where the way is cut, or the connection is closed.
+func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) error {
+	if c.open.Err() != nil {
+		return fmt.Errorf("%w: %w", rpc.ErrNotSent, rpc.ErrClosed)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.open, cancel)()
+	c.scene.mu.Lock()
+	cut := c.scene.cut[c.to]
+	c.scene.mu.Unlock()
+	if cut {
+		_ = wait(ctx, silence)
+		return errUnsent
+	}
+	err := call(ctx)
+	if err != nil && c.open.Err() != nil {
+		return fmt.Errorf("%w: %w", rpc.ErrLost, rpc.ErrClosed)
+	}
+	return err
+}
+
+// Serves implements [Node].
+func (c *conn) Serves(ctx context.Context) error { return c.do(ctx, c.Own.Serves) }
+
+// Range implements [kv.Service].
+func (c *conn) Range(ctx context.Context, r *kv.RangeRequest) (res *kv.RangeResult, err error) {
+	err = c.do(ctx, func(ctx context.Context) error {
+		res, err = c.Own.Range(ctx, r)
+		return err
+	})
+	return res, err
+}
+
+// Watch implements [kv.Service].
+func (c *conn) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+	events, err := c.Own.Watch(ctx, w)
+	if err != nil {
+		return nil, err
+	}
+	return &connected{events, c}, nil
+}
+
+// connected is a watch that ends with its connection.
+type connected struct {
+	kv.Watcher
+	conn *conn
+}
+
+// Next implements [kv.Watcher].
+func (w *connected) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
+	err = w.conn.do(ctx, func(ctx context.Context) error {
+		e, err = w.Watcher.Next(ctx, quiet)
+		return err
+	})
+	return e, err
+}
+
+// Txn implements [kv.Service].
+func (c *conn) Txn(ctx context.Context, t *kv.Txn) (res *kv.TxnResult, err error) {
+	err = c.do(ctx, func(ctx context.Context) error {
+		res, err = c.Own.Txn(ctx, t)
+		return err
+	})
+	return res, err
+}
+
+// ledger is a map as far as the ids of writes matter.
+type ledger struct {
+	mu       sync.Mutex // guards the fields below
+	newest   protocol.Seq
+	horizon  protocol.Seq // the highest birth of a session that was forgotten
+	sessions map[kv.SessionID]*memory
+	keys     map[string]kv.TxnResult
+	applied  map[string]int // how often, by the value
+}
+
+// memory is what the ledger knows of a session.
+type memory struct {
+	birth  protocol.Seq
+	lowest uint64
+	used   time.Time
+	known  map[uint64]kv.TxnResult
+}
+
+func newLedger() *ledger {
+	return &ledger{newest: 1, sessions: map[kv.SessionID]*memory{}, keys: map[string]kv.TxnResult{}, applied: map[string]int{}}
+}
+
+func (l *ledger) header(node string) kv.Header {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return kv.Header{Node: node, Revision: kv.Revision(l.newest), Seq: l.newest}
+}
+
+// count returns how often a value was written.
+func (l *ledger) count(value string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.applied[value]
+}
+
+// txn applies a write once, however often it comes.
+func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.forget()
+	if t.ID.Key != "" {
+		res, ok := l.keys[t.ID.Key]
+		if !ok {
+			res = l.apply(node, t)
+			l.keys[t.ID.Key] = res
+		}
+		return &res, nil
+	}
+	m := l.sessions[t.ID.Session]
+	switch {
+	case m == nil && (t.ID.Birth <= l.horizon || t.ID.Birth > l.newest), m != nil && t.ID.Serial < m.lowest:
+		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(l.newest)}
+	case m == nil:
+		m = &memory{birth: t.ID.Birth, known: map[uint64]kv.TxnResult{}}
+		l.sessions[t.ID.Session] = m
+	}
+	m.used, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
+	for serial := range m.known {
+		if serial < m.lowest {
+			delete(m.known, serial)
+		}
+	}
+	res, ok := m.known[t.ID.Serial]
+	if res.Repeated = ok; !ok {
+		res = l.apply(node, t)
+		m.known[t.ID.Serial] = res
+	}
+	return &res, nil
+}
+
+func (l *ledger) apply(node string, t *kv.Txn) kv.TxnResult {
+	l.newest++
+	l.applied[t.Then[0].Value]++
+	out := kv.Outcome{Succeeded: true}
+	for i, op := range t.Then {
+		if op.TTL != 0 {
+			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Left: op.TTL}})
+		}
+	}
+	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(l.newest), Seq: l.newest}, Outcome: out}
+}
+
+// forget drops the sessions that were idle for ten minutes.
+func (l *ledger) forget() {
+	for id, m := range l.sessions {
+		if time.Since(m.used) > 10*time.Minute {
+			l.horizon = max(l.horizon, m.birth)
+			delete(l.sessions, id)
+		}
+	}
+}
+
+// requireProblem checks the code of an error, and words of its sentence.
+func requireProblem(t *testing.T, err error, code problem.Code, words string) {
+	t.Helper()
+	require.Equal(t, code, problem.CodeOf(err), "%v", err)
+	require.ErrorContains(t, err, words)
+}

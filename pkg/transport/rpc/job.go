@@ -1,0 +1,182 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+)
+
+// job is a call at the server. The reader fills it in; once it is started it belongs to the
+// goroutine that runs it.
+type job struct {
+	conn    *serverConn
+	number  uint64
+	head    callHead
+	refused bool
+	started bool // the reader's
+
+	// The connection's mutex guards these until the message is whole.
+	body   strings.Builder
+	memory web.Memory  // for the body
+	whole  bool        // all of the message is here
+	late   *time.Timer // ends the wait for more; nil: the message came at once
+	last   time.Time   // by which the message must be whole
+
+	arrived time.Time
+	context context.Context // ends at the caller's deadline, or when the caller cancels
+	cancel  context.CancelFunc
+	leave   func()        // ends the call for its user, once it is answered; nil: the user was not let in
+	bulk    bulk          // a long answer
+	fetch   sync.Once     // of wanted
+	wanted  chan struct{} // closed when the client fetches the long answer
+}
+
+func (c *serverConn) newJob(number uint64, head callHead) *job {
+	j := &job{conn: c, number: number, head: head, whole: head.length == 0, memory: c.server.budget.Memory(), wanted: make(chan struct{})}
+	j.bulk = bulk{number: number, part: framePart, last: frameLast}
+	if head.within > 0 {
+		j.arrived = time.Now()
+	}
+	return j
+}
+
+// from returns a context for a message that is arriving, whose user may have no right to send it. That of a
+// large one has the user, for its share of the memory.
+func (j *job) from(size int) context.Context {
+	if size > web.SmallRequest {
+		if ctx, err := access.For(j.conn.context, j.head.user); err == nil {
+			return ctx
+		}
+	}
+	return j.conn.context
+}
+
+// enter checks the rights of the call's user. The job's context then has the user, and ends with its rights.
+func (j *job) enter(id protocol.MapID, write bool) error {
+	ctx, err := access.For(j.context, j.head.user)
+	if err != nil {
+		return err
+	}
+	client, users := access.ClientOf(ctx), &j.conn.server.users
+	if err := users.Enter(client); err != nil {
+		return err
+	}
+	ctx, end, err := j.conn.server.services.Users.Enter(ctx, id, write)
+	if err != nil {
+		users.Leave(client)
+		return err
+	}
+	j.context, j.leave = ctx, func() { end(); users.Leave(client) }
+	return nil
+}
+
+// admin returns an error if the right admin is needed, and the call's user lacks it.
+func (j *job) admin(ctx context.Context, needed bool) error {
+	if !needed {
+		return nil
+	}
+	return j.conn.server.services.Users.MayOrder(ctx)
+}
+
+// run carries the call out and answers it. A panic ends the process, as everywhere: a
+// broken invariant must not be served on.
+func (j *job) run() {
+	defer j.cancel()
+	b := j.conn.server.buffer()
+	out, err := j.serve(append(b, answerOK))
+	if err != nil {
+		out = refusal(b, err)
+	}
+	j.answer(out)
+	if j.leave != nil {
+		j.leave()
+	}
+	j.conn.server.reuse(out)
+}
+
+// serve carries the call out, and appends its result to b.
+func (j *job) serve(b []byte) ([]byte, error) {
+	s := j.conn.server.services
+	service := s.Local
+	if j.head.forward {
+		service = s.Any
+	}
+	in := kv.NewDecoder(j.body.String())
+	j.body.Reset() // the decoder has it
+	var err error
+	switch j.head.method {
+	case methodTxn:
+		t := in.Txn()
+		err = j.checked(in, t.Map, t.Writes(), func(ctx context.Context) error {
+			if err := j.admin(ctx, t.Restores()); err != nil {
+				return err
+			}
+			t.ID = t.ID.ChosenBy(access.ClientOf(ctx))
+			res, err := service.Txn(ctx, t)
+			if err == nil {
+				b = kv.AppendResult(b, res)
+			}
+			return err
+		})
+	case methodRange:
+		r := in.Range()
+		err = j.checked(in, r.Map, false, func(ctx context.Context) error {
+			if err := j.admin(ctx, r.Source == kv.FromStage); err != nil {
+				return err
+			}
+			res, err := service.Range(ctx, r)
+			if err == nil {
+				b = kv.AppendPage(b, res)
+				res.Close()
+			}
+			return err
+		})
+	case methodWatch:
+		w, waits := in.Watch(), in.Byte() == 1
+		err = j.checked(in, w.Map, false, func(ctx context.Context) (err error) {
+			b, err = appendEvents(ctx, b, service, w, waits)
+			return err
+		})
+	case methodLease:
+		r := in.LeaseRequest()
+		err = j.checked(in, r.Map, r.Renew, func(ctx context.Context) error {
+			res, err := service.Lease(ctx, r)
+			if err == nil {
+				b = kv.AppendLeases(b, res)
+			}
+			return err
+		})
+	case methodServes:
+		id := in.MapID()
+		if err = in.End(); err == nil {
+			return b, s.Serves(j.context, id, j.head.forward)
+		}
+		err = malformed(err)
+	default:
+		err = malformed(errors.New("its method is not known"))
+	}
+	return b, err
+}
+
+// checked calls fn if the message was read to its end and the user may call this.
+func (j *job) checked(in *kv.Decoder, id protocol.MapID, write bool, fn func(context.Context) error) error {
+	if err := in.End(); err != nil {
+		return malformed(err)
+	}
+	if err := j.enter(id, write); err != nil {
+		return err
+	}
+	return fn(j.context)
+}
+
+func malformed(err error) error {
+	return problem.Errorf(problem.UnsupportedVersion, "the call cannot be read (do all processes run the same release?): %v", err)
+}

@@ -1,0 +1,191 @@
+package rpc
+
+import (
+	"context"
+	"runtime"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/web"
+)
+
+// heap returns the bytes in use.
+func heap() int64 {
+	runtime.GC()
+	runtime.GC() // what was in a pool
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+// grown returns what the bubble keeps since before, without what the budgets have of it.
+func (s *scene) grown(before int64) int64 {
+	synctest.Wait()
+	return heap() - before - s.own.Used() - s.memory.Used()
+}
+
+// large has reads and transactions answered with the same entry of so many bytes, several times.
+func (s *scene) large(size, times int) {
+	entries := make([]*kv.Entry, times)
+	for i := range entries {
+		entries[i] = &kv.Entry{Key: "k", Value: pattern(size), Mod: 5, Version: 1}
+	}
+	s.service.read = (&series{entries: times, size: size}).read
+	s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+		return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries}}}}, nil
+	}
+}
+
+// Beside the budgets, a reader that waits takes at most a part at each end.
+func TestReadersThatWaitTakeTheBudget(t *testing.T) {
+	const readers = 30
+	for _, values := range []int{1, 8} {
+		play(t, func(t *testing.T, s *scene) {
+			s.large(kv.MaxValue, values)
+			require.NoError(t, s.Serves(t.Context()))
+			before := heap()
+			for range readers {
+				res, err := s.all()
+				require.NoError(t, err)
+				defer res.Close()
+				for range min(2, values-1) {
+					entries, err := res.Next(t.Context())
+					require.NoError(t, err)
+					require.Len(t, entries, 1)
+				}
+			}
+			require.Less(t, s.grown(before)/readers, int64(maxPart))
+		})
+	}
+}
+
+// A key that is kept does not keep its value.
+func TestKeysDoNotKeepValues(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.large(kv.MaxValue, 30)
+		res, err := s.all()
+		require.NoError(t, err)
+		before := heap()
+		var keys []string
+		for {
+			entries, err := res.Next(t.Context())
+			require.NoError(t, err)
+			if len(entries) == 0 {
+				break
+			}
+			keys = append(keys, entries[0].Key)
+		}
+		res.Close()
+		require.Less(t, s.grown(before), int64(kv.MaxValue))
+		require.Len(t, keys, 30)
+	})
+}
+
+// A write under way takes the budget of the server, and nothing at the client, which has sent it.
+func TestWritesUnderWayTakeTheBudget(t *testing.T) {
+	const writes = 30
+	play(t, func(t *testing.T, s *scene) {
+		require.NoError(t, s.Serves(t.Context()))
+		s.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
+			<-ctx.Done()
+			runtime.KeepAlive(txn)
+			return nil, ctx.Err()
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		before := heap()
+		for range writes {
+			go func() { _ = s.put(ctx, "k", pattern(kv.MaxValue)) }() // it is given up below
+		}
+		require.Less(t, s.grown(before)/writes, int64(maxPart))
+		cancel()
+	})
+}
+
+// The same for answers that a client has asked for and does not read: long ones, and many
+// short ones.
+func TestAnswersThatNobodyReadsTakeTheBudget(t *testing.T) {
+	for name, tc := range map[string]struct{ calls, size, times int }{
+		"long":  {20, 256 << 10, 8},
+		"short": {2000, 60 << 10, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, s *scene) {
+				s.large(tc.size, tc.times)
+				p, text := s.peer(), txnText(&kv.Txn{})
+				before := heap()
+				for i := range tc.calls {
+					p.write(callFrame(uint64(i), methodTxn, text, len(text)))
+				}
+				require.Less(t, s.grown(before), int64(16<<20))
+				require.NoError(t, p.conn.Close())
+			})
+		})
+	}
+}
+
+// A transaction was carried out, even if one of the two ends has no memory for its answer.
+func TestNoMemoryForTheAnswerToATransaction(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.large(kv.MaxValue, 1)
+		other := s.memory.Memory()
+		require.True(t, other.Try(t.Context(), sceneBudget*3/4))
+		_, err := s.Txn(t.Context(), &kv.Txn{})
+		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
+		other.GiveBack()
+		other = s.own.Memory()
+		require.True(t, other.Try(t.Context(), sceneBudget*3/4))
+		_, err = s.Txn(t.Context(), &kv.Txn{})
+		require.ErrorIs(t, err, ErrLost)
+		require.Empty(t, problem.CodeOf(err))
+		other.GiveBack()
+		_, err = s.Txn(t.Context(), &kv.Txn{})
+		require.NoError(t, err)
+	})
+}
+
+// The next bytes of a call have to come as soon as those of a request over HTTP.
+func TestClientThatStopsWithinACall(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		p := s.peer()
+		p.write(callFrame(1, methodTxn, pattern(MaxMessage), 0))
+		start := time.Now()
+		sent := start
+		for refused := false; !refused; {
+			switch got, _ := p.read(); got {
+			case framePing: // one a second
+				p.write(frame.Append(nil, framePong, 0, nil))
+				if time.Since(start) < 20*time.Second {
+					p.write(appendPart(nil, frameMore, 1, []byte("x")))
+					sent = time.Now()
+				}
+			case frameRefuse:
+				refused = true
+			}
+		}
+		require.Equal(t, web.BodyPatience, time.Since(sent))
+		require.Zero(t, s.memory.Used())
+		require.NoError(t, p.conn.Close())
+	})
+}
+
+// Readers that keep their pages leave room for small requests, however many they are.
+func TestPagesLeaveRoomForSmallRequests(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.large(10_000, 100)
+		for {
+			res, err := s.all()
+			if err != nil {
+				require.Equal(t, problem.Overloaded, problem.CodeOf(err))
+				break
+			}
+			defer res.Close()
+		}
+		require.LessOrEqual(t, s.own.Used(), int64(sceneBudget*3/4))
+	})
+}

@@ -1,0 +1,142 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/frame"
+)
+
+// smallSocket has room for one lone message.
+var smallSocket = memnet.Link{Buffer: frame.NoWait}
+
+func TestWhichCallsTheCallerWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		o := newOutbox(near)
+		go func() { _ = o.run() }()
+		defer o.close(false)
+		// writes reports whether the caller waits in a write: a pipe takes nothing before it is read.
+		writes := func(m *message, size int) bool {
+			synctest.Wait()
+			posted := make(chan bool, 1)
+			go func() { posted <- o.postCall(m, make([]byte, size)) }()
+			synctest.Wait()
+			waits := len(posted) == 0
+			_, err := io.ReadFull(far, make([]byte, size))
+			require.NoError(t, err)
+			require.True(t, <-posted)
+			return waits
+		}
+		var m, later message
+		for _, size := range []int{frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 1} {
+			require.Equal(t, size <= frame.NoWait, writes(&m, size), "%d bytes", size)
+			o.answered(&m)
+		}
+		require.True(t, writes(&m, 1))
+		require.False(t, writes(&later, 1), "the last call has no answer")
+		o.answered(&m)
+		require.False(t, writes(&m, 1), "the answer was for an earlier call")
+	})
+}
+
+func TestLoneCallsEndInTimeIfTheServerStopsReading(t *testing.T) {
+	for _, size := range []int{10, frame.NoWait - 100, frame.NoWait, 2 * frame.NoWait} {
+		play(t, func(t *testing.T, s *scene) {
+			s.connect(1)
+			require.NoError(t, s.put(t.Context(), "k", "v"))
+			s.net.SetLink("a", "b", smallSocket)
+			synctest.Wait()
+			s.net.Freeze("b")
+			defer s.net.Unfreeze("b")
+			for range 50 {
+				began := time.Now()
+				require.ErrorIs(t, s.put(limited(t, time.Millisecond), "k", pattern(size)), context.DeadlineExceeded)
+				require.Equal(t, time.Millisecond, time.Since(began))
+			}
+		})
+	}
+}
+
+// The server answers a call while the cancel of an earlier one, and more, may be unread.
+func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.connect(1)
+		s.net.SetLink("b", "a", memnet.Link{Delay: 2 * time.Millisecond})
+		require.NoError(t, s.put(t.Context(), "k", "v"))
+		s.net.SetLink("a", "b", smallSocket)
+		answered := s.under("k", "v")
+		synctest.Wait()
+		s.net.Cut("a", "b")
+		defer s.net.Heal("a", "b")
+		s.Client.mu.Lock()
+		conn := s.slots[0].conn
+		s.Client.mu.Unlock()
+		for range frame.NoWait / frame.HeaderSize {
+			conn.out.add(frame.Append(nil, framePong, 0, nil))
+		}
+		require.NoError(t, <-answered)
+		began := time.Now()
+		require.ErrorIs(t, s.put(limited(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
+		require.Equal(t, time.Millisecond, time.Since(began))
+	})
+}
+
+// A worker that writes its answer may wait for the client. Other calls are carried out and cancelled meanwhile.
+func TestAWorkerThatWritesHoldsUpNoOtherCall(t *testing.T) {
+	for _, readsOn := range []bool{true, false} {
+		t.Run(fmt.Sprint("reads on: ", readsOn), func(t *testing.T) {
+			play(t, func(t *testing.T, s *scene) {
+				p := s.peer()
+				defer p.conn.Close()
+				s.net.SetLink("b", "a", memnet.Link{Buffer: 1})
+				cancelled := make(chan error, 1)
+				s.service.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+					if t.Then[0].Key == "waits" {
+						<-ctx.Done()
+						cancelled <- ctx.Err()
+					}
+					return &kv.TxnResult{}, nil
+				}
+				for i, key := range []string{"first", "second", "waits"} {
+					synctest.Wait()
+					text := txnText(writing(key, "v"))
+					p.write(callFrame(uint64(i+1), methodTxn, text, len(text)))
+				}
+				began := time.Now()
+				p.write(appendPart(nil, frameCancel, 3, nil))
+				require.Equal(t, context.Canceled, <-cancelled)
+				if readsOn {
+					require.Equal(t, []uint64{1, 2, 3}, []uint64{numberOf(p.in), numberOf(p.in), numberOf(p.in)})
+				} else {
+					s.server.Close() // it waits for the workers
+				}
+				require.Zero(t, time.Since(began))
+			})
+		})
+	}
+}
+
+func TestALoneCallThatCannotBeWrittenIsNotSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		o := newOutbox(near)
+		ended := make(chan error, 1)
+		go func() { ended <- o.run() }()
+		synctest.Wait()
+		require.NoError(t, far.Close())
+		var m message
+		o.postCall(&m, make([]byte, 10))
+		require.ErrorIs(t, <-ended, io.ErrClosedPipe)
+		require.False(t, o.gone(&m))
+	})
+}

@@ -1,0 +1,322 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/web"
+)
+
+const address = "b:80"
+
+// scene is a client at host a and a server at host b, in a bubble. When play returns, no
+// goroutine of either is left, and no memory of their budgets is taken.
+type scene struct {
+	*Client
+	t       *testing.T
+	net     *memnet.Net
+	service *service // of the server; a test fills it in before its first call
+	server  *Server
+	// The budgets of the client and of the server.
+	own, memory *web.Budget
+}
+
+const sceneBudget = 64 << 20
+
+// play runs fn with a client and a server.
+func play(t *testing.T, fn func(t *testing.T, s *scene)) {
+	t.Helper()
+	perform(t, func(s *scene) http.Handler {
+		s.server = NewServer(Services{Local: s.service, Any: s.service, Serves: s.service.Serves}, s.memory, zerolog.Nop())
+		return s.server
+	}, fn)
+}
+
+// playServer runs fn with a server of the test's own.
+func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, s *scene)) {
+	t.Helper()
+	perform(t, func(*scene) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			conn, in, err := frame.Accept(w, r, Protocol)
+			if err != nil {
+				return
+			}
+			defer conn.Close()
+			serve(conn, in)
+		})
+	}, fn)
+}
+
+func perform(t *testing.T, handler func(s *scene) http.Handler, fn func(t *testing.T, s *scene)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		s := &scene{t: t, net: memnet.New(1), service: new(service), own: web.NewBudget(sceneBudget, nil), memory: web.NewBudget(sceneBudget, nil)}
+		ln, err := s.net.Host("b").Listen(t.Context(), address)
+		require.NoError(t, err)
+		srv := &http.Server{Handler: handler(s), ReadHeaderTimeout: time.Second}
+		var wait sync.WaitGroup
+		wait.Go(func() { _ = srv.Serve(ln) })
+		s.connect(defaultConns)
+		defer func() { // also when fn fails
+			s.Client.Close()
+			if s.server != nil {
+				s.server.Close()
+			}
+			_ = srv.Close()
+			wait.Wait()
+			s.net.Close()
+		}()
+		fn(t, s)
+		s.Client.Close()
+		if s.server != nil {
+			s.server.Close()
+		}
+		require.Zero(t, s.own.Used(), "memory is given back")
+		require.Zero(t, s.memory.Used(), "memory is given back")
+	})
+}
+
+// connect gives the scene another client, of so many connections.
+func (s *scene) connect(conns int) {
+	if s.Client != nil {
+		s.Client.Close()
+	}
+	s.Client = NewClient(ClientOptions{Dial: s.net.Host("a").Dial, Address: address, Conns: conns, Budget: s.own})
+}
+
+// settled tells whether nothing is in flight at the client any more.
+func (s *scene) settled() bool { return settled(s.Client) }
+
+func settled(c *Client) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range c.slots {
+		if conn := c.slots[i].conn; conn != nil && !conn.settled() {
+			return false
+		}
+	}
+	return true
+}
+
+func (c *clientConn) settled() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.exchanges) == 0 && c.held == 0 && c.inFlight.Load() == 0
+}
+
+// service is a [kv.Service] made of functions. Where there is none it answers at once.
+type service struct {
+	txn    func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
+	read   func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error)
+	watch  func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
+	serves func(ctx context.Context, forward bool) error
+}
+
+// Txn answers with what was put.
+func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	if s.txn != nil {
+		return s.txn(ctx, t)
+	}
+	res := &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Ops: make([]kv.OpResult, len(t.Then))}}
+	for i, op := range t.Then {
+		res.Ops[i].Entries = []*kv.Entry{{Key: op.Key, Value: op.Value, Version: 1}}
+	}
+	return res, nil
+}
+
+func (s *service) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if s.read != nil {
+		return s.read(ctx, r)
+	}
+	return &kv.RangeResult{}, nil
+}
+
+func (s *service) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Keys: []string{"a"}}}}, nil
+}
+
+func (s *service) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+	return s.watch(ctx, w)
+}
+
+func (s *service) Serves(ctx context.Context, _ protocol.MapID, forward bool) error {
+	if s.serves != nil {
+		return s.serves(ctx, forward)
+	}
+	return nil
+}
+
+// wait has transactions wait for the end of their context, and returns where that shows.
+func (s *service) wait() (ended chan error) {
+	ended = make(chan error, 1)
+	s.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
+		<-ctx.Done()
+		select {
+		case ended <- ctx.Err():
+		default: // one is enough
+		}
+		return nil, ctx.Err()
+	}
+	return ended
+}
+
+// put writes a value, and expects it back.
+func (s *scene) put(ctx context.Context, key, value string) error {
+	return put(ctx, s.Client, key, value)
+}
+
+func put(ctx context.Context, c *Client, key, value string) error {
+	res, err := c.Txn(ctx, writing(key, value))
+	if err == nil && len(res.Ops) > 0 && (res.Ops[0].Entries[0].Key != key || res.Ops[0].Entries[0].Value != value) {
+		return fmt.Errorf("the answer to %.20q is another one's", key)
+	}
+	return err
+}
+
+func writing(key, value string) *kv.Txn {
+	return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, Value: value}}}
+}
+
+// under puts a transaction under way, and returns where its error comes.
+func (s *scene) under(key, value string) chan error {
+	err := make(chan error, 1)
+	go func() { err <- s.put(s.t.Context(), key, value) }()
+	return err
+}
+
+// series is a range of so many entries with values of so many bytes.
+type series struct {
+	entries, size int
+	given         atomic.Int32
+	fail          func() error // of a page; nil: all are answered
+}
+
+func entryOf(i, size int) *kv.Entry {
+	return &kv.Entry{Key: fmt.Sprintf("%08d", i), Value: source[i%256:][:size], Create: 1, Mod: kv.Revision(i + 1), Version: 1}
+}
+
+// read answers with a page.
+func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if s.fail != nil {
+		if err := s.fail(); err != nil {
+			return nil, err
+		}
+	}
+	at := 0
+	if r.Key != "" {
+		last, _ := strconv.Atoi(r.Key[:8])
+		at = last + 1
+	}
+	res := &kv.RangeResult{Header: kv.Header{Node: "app1", Revision: 7, Seq: 9}}
+	for size := 0; at < s.entries && (size == 0 || size+s.size <= kv.PageBytes); size += s.size {
+		res.Entries = append(res.Entries, entryOf(at, s.size))
+		at++
+	}
+	s.given.Add(int32(len(res.Entries)))
+	res.More = at < s.entries
+	return res, nil
+}
+
+// all asks for everything.
+func (s *scene) all() (*kv.RangeResult, error) {
+	return s.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+}
+
+// drain reads a series to its end, and returns how many entries came.
+func drain(ctx context.Context, t *testing.T, res *kv.RangeResult, size int) (n int, err error) {
+	t.Helper()
+	defer res.Close()
+	for {
+		entries, err := res.Next(ctx)
+		if err != nil || len(entries) == 0 {
+			return n, err
+		}
+		for _, e := range entries {
+			if *e != *entryOf(n, size) {
+				require.Equal(t, entryOf(n, size), e)
+			}
+			n++
+		}
+	}
+}
+
+// peer is a client of the test's own.
+type peer struct {
+	t    *testing.T
+	conn net.Conn
+	in   *bufio.Reader
+}
+
+func (s *scene) peer() *peer {
+	conn, in, err := frame.Dial(s.t.Context(), s.net.Host("a").Dial, address, Path, Protocol)
+	require.NoError(s.t, err)
+	return &peer{s.t, conn, in}
+}
+
+func (p *peer) write(frames []byte) {
+	_, err := p.conn.Write(frames)
+	require.NoError(p.t, err)
+}
+
+func (p *peer) read() (frame.Type, []byte) {
+	h, payload, err := frame.Read(p.in, nil)
+	require.NoError(p.t, err)
+	return h.Type, payload
+}
+
+// callFrame is a call whose frame holds so many bytes of its text.
+func callFrame(number uint64, m Method, text string, bytes int) []byte {
+	b := appendCallHead(begin(nil), callHead{method: m, length: len(text)})
+	head := len(b)
+	b = append(b, text[:bytes]...)
+	seal(b, frameCall, number, head)
+	return b
+}
+
+func txnText(t *kv.Txn) string { return string(kv.AppendTxn(nil, t)) }
+
+// okFrame is the first part of an answer that is no error.
+func okFrame(t frame.Type, number uint64, text string) []byte {
+	return appendPart(nil, t, number, []byte("\x00"+text))
+}
+
+// numberOf returns the number that the next frame begins with.
+func numberOf(in *bufio.Reader) uint64 {
+	_, payload, _ := frame.Read(in, nil)
+	number, _, _ := cutNumber(payload)
+	return number
+}
+
+// source is a text that shows where bytes are lost or swapped.
+var source = func() string {
+	b := make([]byte, MaxMessage+1<<10)
+	for i := range b {
+		b[i] = byte(i ^ i>>8 ^ i>>16)
+	}
+	return string(b)
+}()
+
+func pattern(n int) string { return source[:n] }
+
+// limited returns a context that ends after d.
+func limited(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}

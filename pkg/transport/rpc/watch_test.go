@@ -1,0 +1,245 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/web"
+)
+
+// feed has the events that watches return.
+type feed struct {
+	calls atomic.Int32
+	open  atomic.Int32
+
+	mu      sync.Mutex // guards the fields below
+	events  []kv.Event
+	err     error // of each watch from now on
+	now     kv.Revision
+	changed chan struct{}
+}
+
+// follow has watches answered from a feed. The map is at revision 2.
+func (s *scene) follow() *feed {
+	f := &feed{now: 2, changed: make(chan struct{})}
+	s.service.watch = func(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+		f.calls.Add(1)
+		f.open.Add(1)
+		return &following{f, max(w.After, 1)}, nil
+	}
+	return f
+}
+
+// add adds an event, or progress, or an error.
+func (f *feed) add(e kv.Event, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.err = err; len(e.Entries) > 0 {
+		f.events = append(f.events, e)
+	}
+	f.now = max(f.now, e.Revision)
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+func (f *feed) after(at kv.Revision) (e kv.Event, changed chan struct{}, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.events {
+		if e.Revision > at {
+			return e, f.changed, nil
+		}
+	}
+	return kv.Event{Revision: f.now}, f.changed, f.err
+}
+
+// following implements [kv.Watcher].
+type following struct {
+	*feed
+	at kv.Revision
+}
+
+func (f *following) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	timer := time.NewTimer(quiet)
+	defer timer.Stop()
+	for {
+		e, changed, err := f.after(f.at)
+		if err != nil || len(e.Entries) > 0 {
+			f.at = e.Revision
+			return e, err
+		}
+		select {
+		case <-changed:
+		case <-timer.C:
+			return e, nil
+		case <-ctx.Done():
+			return kv.Event{}, ctx.Err()
+		}
+	}
+}
+
+func (f *following) Close() { f.open.Add(-1) }
+
+// putAt is an event of one key.
+func putAt(at kv.Revision, size int) kv.Event {
+	return kv.Event{Revision: at, Entries: []*kv.Entry{{Key: "a", Value: pattern(size), Mod: at, Version: 1}}}
+}
+
+func TestWatch(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		f := s.follow()
+		w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 1})
+		require.NoError(t, err)
+		next := func(quiet time.Duration) kv.Event {
+			e, err := w.Next(t.Context(), quiet)
+			require.NoError(t, err)
+			return e
+		}
+		require.Equal(t, kv.Event{Revision: 2}, next(time.Minute), "how far the map is")
+		began := time.Now()
+		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "nothing has come")
+		require.Equal(t, 100*time.Millisecond, time.Since(began))
+		f.add(kv.Event{Revision: 3}, nil)
+		require.Equal(t, kv.Event{Revision: 3}, next(time.Minute))
+		require.LessOrEqual(t, time.Since(began), 2*progressEvery)
+		for at := range kv.Revision(3) {
+			f.add(putAt(4+at, 1), nil)
+		}
+		for at := range kv.Revision(3) {
+			require.Equal(t, putAt(4+at, 1), next(time.Minute))
+		}
+
+		_, err = w.Next(limited(t, time.Millisecond), time.Minute)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		gone := problem.Errorf(problem.Compacted, "gone")
+		f.add(kv.Event{}, gone)
+		_, err = w.Next(t.Context(), time.Minute)
+		require.Equal(t, gone, err, "the end comes as it was, also after a wait that was given up")
+		w.Close()
+		synctest.Wait()
+		require.Zero(t, f.open.Load())
+		_, err = s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 6})
+		require.Equal(t, gone, err, "and at once to a new one")
+	})
+}
+
+// A watch whose keys are quiet calls seldom, and does not raise the pings on its connection.
+func TestQuietWatchesCostLittle(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.connect(1)
+		f := s.follow()
+		w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+		require.NoError(t, err)
+		defer w.Close()
+		heard := s.slots[0].conn.heard.Load()
+		for began := time.Now(); time.Since(began) < 10*watchWait; {
+			_, err := w.Next(t.Context(), time.Second)
+			require.NoError(t, err)
+		}
+		require.LessOrEqual(t, f.calls.Load(), int32(12))
+		require.Less(t, s.slots[0].conn.heard.Load()-heard, uint64(15*watchWait/time.Second))
+	})
+}
+
+// The entries before take much more than a deletion itself. Each answer has as many of both as fit.
+func TestWatchOfALargeDeletion(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		f := s.follow()
+		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 8, Before: true})
+		require.NoError(t, err)
+		defer w.Close()
+		gone := kv.Event{Revision: 9}
+		for i := range 3000 {
+			e := &kv.Entry{Key: fmt.Sprintf("%05d", i), Value: pattern(10_000), Create: 2, Mod: 2, Version: 1}
+			gone.Entries = append(gone.Entries, &kv.Entry{Key: e.Key, Mod: 9})
+			gone.Before = append(gone.Before, e)
+		}
+		gone.Before[7].Value = pattern(kv.MaxValue)
+		f.add(gone, nil)
+		var got kv.Event
+		for len(got.Entries) < len(gone.Entries) {
+			e, err := w.Next(t.Context(), time.Minute)
+			require.NoError(t, err, "after %d deletions", len(got.Entries))
+			require.Equal(t, len(got.Entries), e.Place)
+			got.Entries, got.Before = append(got.Entries, e.Entries...), append(got.Before, e.Before...)
+			require.Equal(t, len(got.Entries) < len(gone.Entries), e.Partial)
+		}
+		require.Equal(t, gone.Entries, got.Entries)
+		require.Equal(t, gone.Before, got.Before)
+	})
+}
+
+// A large event waits for memory, also when the context of the call has ended. Close ends
+// the wait.
+func TestWatchWaitsForMemory(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		const most = sceneBudget * 3 / 4 // that large requests may take
+		other := s.own.Memory()
+		require.True(t, other.Try(t.Context(), most))
+		for _, room := range []bool{false, true} {
+			f := s.follow()
+			ctx, cancel := context.WithCancel(t.Context())
+			w, err := s.Watch(ctx, &kv.WatchRequest{Key: "a", After: 2})
+			require.NoError(t, err)
+			cancel()
+			f.add(putAt(5, kv.MaxValue), nil)
+			e, err := w.Next(t.Context(), web.BudgetWait/2)
+			require.NoError(t, err)
+			require.Empty(t, e.Entries)
+			if room {
+				other.GiveBack()
+				e, err = w.Next(t.Context(), time.Minute)
+				require.NoError(t, err)
+				require.Equal(t, putAt(5, kv.MaxValue), e)
+			}
+			began := time.Now()
+			w.Close()
+			require.Zero(t, time.Since(began))
+			synctest.Wait()
+			require.Zero(t, f.open.Load())
+		}
+	})
+}
+
+// An answer with several events can be sent at once.
+func TestEventsThatAreAnsweredTogether(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		f, w := s.follow(), kv.WatchRequest{Key: "a", After: 2}
+		for at := range kv.Revision(100) {
+			f.add(putAt(3+at, 10_000), nil)
+		}
+		b, err := appendEvents(t.Context(), nil, s.service, &w, false)
+		require.NoError(t, err)
+		require.Greater(t, len(b), kv.PageBytes/2)
+		require.LessOrEqual(t, len(b), kv.PageBytes)
+	})
+}
+
+func TestWatchThatIsClosedOrLost(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		for _, lost := range []bool{false, true} {
+			f := s.follow()
+			w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+			require.NoError(t, err)
+			_, err = w.Next(t.Context(), time.Millisecond) // a call is under way
+			require.NoError(t, err)
+			if lost {
+				s.net.Reset("a", "b")
+				_, err = w.Next(t.Context(), time.Minute)
+				require.ErrorIs(t, err, ErrLost)
+			}
+			w.Close()
+			synctest.Wait()
+			require.Zero(t, f.open.Load())
+		}
+	})
+}

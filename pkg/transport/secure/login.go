@@ -1,0 +1,178 @@
+package secure
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/transport/access"
+)
+
+// Credentials say who a client is: the holder of the secret, a user, or with none of them a client
+// of a cluster without encryption.
+type Credentials struct {
+	SecretFile string
+	// User has Password, or the one in PasswordFile.
+	User, Password, PasswordFile string
+	// CAFile has the certificates by which a user verifies the servers, as client -ca prints them.
+	// Without it those count that the system trusts.
+	CAFile string
+}
+
+func (c Credentials) check() error {
+	switch {
+	case c.User != "" && c.SecretFile != "":
+		return errors.New("a client has the cluster's secret or is a user: give one of the two")
+	case c.User == "" && c.PasswordFile != "":
+		return errors.New("a password file belongs to a user: add the user's name")
+	case c.Password != "" && c.PasswordFile != "":
+		return errors.New("a user has a password or a password file: give one of the two")
+	}
+	return nil
+}
+
+// Login connects a client to a cluster, and follows the changes of its files. It reads them before
+// each use: an operator may drop the old password right after the file was replaced. A file that is
+// missing, empty or incomplete changes nothing. Its methods may be called concurrently.
+type Login struct {
+	user  string
+	plain Dial
+	log   zerolog.Logger
+
+	mu       sync.Mutex // guards the fields below, and the sources of keys
+	keys     *Keys      // nil without a secret
+	password source[string]
+	trusted  source[*x509.CertPool]
+}
+
+// NewLogin reads the files. dial connects without encryption.
+func NewLogin(c Credentials, dial Dial, log zerolog.Logger) (l *Login, err error) {
+	if err := c.check(); err != nil {
+		return nil, err
+	}
+	l = &Login{user: c.User, plain: dial, log: log, password: fixed(c.Password), trusted: fixed[*x509.CertPool](nil)}
+	if c.SecretFile != "" {
+		l.keys, err = Open(Options{SecretFile: c.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: dial, Log: log})
+		if err != nil {
+			return nil, err
+		}
+	}
+	if c.User != "" && c.CAFile != "" {
+		l.trusted = authorityFile(c.CAFile)
+	}
+	if c.PasswordFile != "" {
+		l.password = passwordFile(c.PasswordFile, c.User)
+	}
+	if _, err := l.trusted.read(); err != nil {
+		return nil, fmt.Errorf("read the authority's certificate: %w", err)
+	}
+	if _, err := l.password.read(); err != nil {
+		return nil, fmt.Errorf("read the password: %w", err)
+	}
+	return l, nil
+}
+
+// Run reads the files again and again until ctx ends. So a new value is kept even if its file is gone
+// at the next use, and connections end whose line of the secret was deleted.
+func (l *Login) Run(ctx context.Context) {
+	if l.user != "" || l.keys != nil {
+		again(ctx, func() { l.read() })
+	}
+}
+
+// read returns the newest values that could be used.
+func (l *Login) read() (password string, trusted *x509.CertPool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.keys != nil {
+		l.keys.reread()
+	}
+	if l.password.reread(l.log) {
+		l.log.Info().Str("user", l.user).Msg("password read again")
+	}
+	if l.trusted.reread(l.log) {
+		l.log.Info().Msg("certificates read again")
+	}
+	return l.password.value, l.trusted.value
+}
+
+// Authorization returns the value of the header with the user's password; "" without a user.
+func (l *Login) Authorization() string {
+	if l.user == "" {
+		return ""
+	}
+	password, _ := l.read()
+	return access.Authorization(l.user, password)
+}
+
+// Dial connects to a monitor or a node, like [net.Dialer.DialContext].
+func (l *Login) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	_, trusted := l.read()
+	switch {
+	case l.keys != nil:
+		return l.keys.Dial(ctx, network, address)
+	case l.user == "":
+		return l.plain(ctx, network, address)
+	}
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	raw, err := l.plain(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	s, config := &socket{Conn: raw}, base()
+	config.ServerName, config.RootCAs = host, trusted
+	conn := tls.Client(s, config)
+	err = s.within(ctx, func() error {
+		return conn.Handshake() //nolint:noctx // within bounds it
+	})
+	if err != nil {
+		_ = raw.Close()
+		if errors.Is(err, errNotOurs) {
+			err = errNotVerified
+		}
+		return nil, &net.OpError{Op: "dial", Net: network, Addr: raw.RemoteAddr(), Err: err}
+	}
+	return &Conn{Conn: conn, socket: s}, nil
+}
+
+// passwordFile is the source of a user's password. Its errors never show the password.
+func passwordFile(name, user string) source[string] {
+	return source[string]{files: []string{name}, parse: func(texts [][]byte) (string, error) {
+		password := strings.TrimSpace(string(texts[0]))
+		if !access.IsPasswordOf(user, password) {
+			return "", fmt.Errorf("%s does not have exactly one whole password of the user %s: store there what client -add-user or -new-password prints", name, user)
+		}
+		return password, nil
+	}}
+}
+
+// authorityFile is the source of the certificates that a user trusts.
+func authorityFile(name string) source[*x509.CertPool] {
+	return source[*x509.CertPool]{files: []string{name}, parse: func(texts [][]byte) (*x509.CertPool, error) {
+		pool := x509.NewCertPool()
+		if !pool.AppendCertsFromPEM(texts[0]) {
+			return nil, fmt.Errorf("%s has no certificate: store there what client -ca prints", name)
+		}
+		// The pool ignores a last certificate that is cut off, which may be the one that the servers use.
+		block, rest := pem.Decode(texts[0])
+		for block != nil {
+			block, rest = pem.Decode(rest)
+		}
+		if bytes.HasPrefix(bytes.TrimSpace(rest), []byte("-")) {
+			return nil, fmt.Errorf("%s ends within a certificate: store there all that client -ca prints", name)
+		}
+		return pool, nil
+	}}
+}

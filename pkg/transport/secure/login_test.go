@@ -1,0 +1,69 @@
+package secure
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/access"
+)
+
+func TestAPasswordCountsOnceItIsWhole(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	old, _ := access.NewPassword("ann")
+	next, _ := access.NewPassword("ann")
+	other, _ := access.NewPassword("bob")
+	require.NoError(t, os.WriteFile(file, []byte(old+"\n"), 0o600))
+	var log strings.Builder
+	l, err := NewLogin(Credentials{User: "ann", PasswordFile: file}, nil, zerolog.New(&log))
+	require.NoError(t, err)
+
+	bad := []string{next + "A", old + "\n" + next, other}
+	for n := range len(next) {
+		bad = append(bad, next[:n])
+	}
+	for _, text := range bad {
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+		require.Equal(t, access.Authorization("ann", old), l.Authorization(), text)
+		_, err := NewLogin(Credentials{User: "ann", PasswordFile: file}, nil, zerolog.Nop())
+		require.ErrorContains(t, err, "one whole password of the user ann")
+	}
+	require.Equal(t, 1, strings.Count(log.String(), "cannot be used"), "the same error is logged once")
+
+	require.NoError(t, os.WriteFile(file, []byte(next), 0o600))
+	require.Equal(t, access.Authorization("ann", next), l.Authorization())
+	require.NoError(t, os.Remove(file))
+	require.Equal(t, access.Authorization("ann", next), l.Authorization())
+	require.NoError(t, syscall.Mkfifo(file, 0o600))
+	require.Equal(t, access.Authorization("ann", next), l.Authorization(), "it does not wait for a pipe")
+	require.NotContains(t, log.String(), next[4:12])
+}
+
+func TestCertificatesCountOnceTheyAreWhole(t *testing.T) {
+	both, err := parse("secret", []byte(NewLine()+"\n"+NewLine()))
+	require.NoError(t, err)
+	first, whole := both[0].PEM(), slices.Concat(both[0].PEM(), both[1].PEM())
+	for n := range len(whole) + 1 {
+		_, err := authorityFile("ca.pem").parse([][]byte{whole[:n]})
+		complete := n == len(first)-1 || n == len(first) || n >= len(whole)-1 // with or without the line end
+		require.Equal(t, complete, err == nil, "%d bytes: %v", n, err)
+	}
+}
+
+func TestCredentialsThatContradictEachOther(t *testing.T) {
+	for says, c := range map[string]Credentials{
+		"secret or is a user":           {User: "ann", SecretFile: "secret"},
+		"add the user's name":           {PasswordFile: "password"},
+		"a password or a password file": {User: "ann", Password: "ann.x", PasswordFile: "password"},
+		"read the password: open":       {User: "ann", PasswordFile: filepath.Join(t.TempDir(), "none")},
+	} {
+		_, err := NewLogin(c, nil, zerolog.Nop())
+		require.ErrorContains(t, err, says)
+	}
+}

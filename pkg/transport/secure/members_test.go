@@ -1,0 +1,250 @@
+package secure
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/access"
+)
+
+// While a line is replaced, two machines can be in any two of these states. They reach each
+// other if they have a line in common.
+func TestEveryStateOfAReplacedSecret(t *testing.T) {
+	old, next := NewLine(), NewLine()
+	states := [][]string{{old}, {old, next}, {next, old}, {next}}
+	for i, from := range states {
+		for j, to := range states {
+			play(t, func(s *scene) {
+				a, b := s.process("a", from), s.process("b", to)
+				b.serves("b")
+				_, err := a.reaches("b")
+				if common := len(from) == 2 || len(to) == 2 || i == j; common {
+					require.NoError(s, err)
+				} else {
+					require.ErrorIs(s, err, errNotOurs)
+				}
+			})
+		}
+	}
+}
+
+func TestBothEndsKnowEachOther(t *testing.T) {
+	play(t, func(s *scene) {
+		secret := []string{NewLine()}
+		a := s.process("app1", secret)
+		b := s.process("m1", secret, func(o *Options) { o.Self = monitor("m1") })
+		c := s.process("somebody", secret, func(o *Options) { o.Self = access.Peer{Role: access.RoleClient, Name: "root"} })
+		met := b.serves("m1")
+		conn, err := a.reaches("m1")
+		require.NoError(s, err)
+		require.Equal(s, monitor("m1"), PeerOf(conn))
+		_, err = c.reaches("m1")
+		require.NoError(s, err)
+		require.Equal(s, []access.Peer{node("app1"), {Encrypted: true, Role: access.RoleClient, Name: "root"}}, met.met())
+
+		c.serves("client")
+		_, err = a.reaches("client")
+		require.ErrorIs(s, err, errNotOurs, "a client cannot pass for a server")
+	})
+}
+
+// Certificates do not depend on clocks. A bubble begins in the year 2000.
+func TestClocksDoNotMatter(t *testing.T) {
+	play(t, func(s *scene) {
+		secret := []string{NewLine()}
+		a, b := s.process("a", secret), s.process("b", secret)
+		b.serves("b")
+		require.NotEqual(s, verifiedAt.Year(), time.Now().Year())
+		conn, err := a.reaches("b")
+		require.NoError(s, err)
+		for _, cert := range conn.(*Conn).ConnectionState().VerifiedChains[0] {
+			require.Equal(s, 2000, cert.NotBefore.Year())
+			require.Equal(s, 9999, cert.NotAfter.Year())
+		}
+	})
+}
+
+func TestAChangedSecretIsReadAgain(t *testing.T) {
+	play(t, func(s *scene) {
+		old, next := NewLine(), NewLine()
+		a, b := s.process("a", []string{old}), s.process("b", []string{old})
+		b.serves("b")
+		first, err := a.reaches("b")
+		require.NoError(s, err)
+		for _, p := range []*process{a, b} {
+			p.writes(old, next)
+			s.wait(readEvery)
+			require.NoError(s, talk(first), "a new line changes nothing for connections")
+		}
+		require.Equal(s, b.Lines(), a.Lines())
+		require.Len(s, a.Lines(), 2)
+
+		for _, spoilt := range []string{"", "nonsense", next + "x", old + "\n" + old} {
+			a.writes(spoilt)
+			s.wait(3 * readEvery)
+			require.NoError(s, talk(first), "an unreadable file changes nothing")
+		}
+		require.NoError(s, os.Remove(a.file))
+		s.wait(3 * readEvery)
+		require.NoError(s, talk(first))
+		require.Equal(s, 4, strings.Count(a.log.String(), "cannot be used"), "each mistake is logged once: %s", a.log)
+
+		a.writes(next)
+		s.wait(readEvery)
+		require.NoError(s, talk(first), "pending requests are answered")
+		require.True(s, IsEnding(first))
+		s.wait(lastRequests)
+		require.Error(s, talk(first), "its line was deleted")
+		second, err := a.reaches("b")
+		require.NoError(s, err)
+		b.writes(next)
+		s.wait(readEvery)
+		require.NoError(s, talk(second), "it rests on the line that is left")
+		require.Len(s, a.conns, 1)
+		require.NotContains(s, a.log.String()+b.log.String(), next[len(linePrefix):])
+	})
+}
+
+// A server refuses a certificate after the client's handshake has succeeded. Dial must fail all
+// the same: then it is certain that nothing was sent.
+func TestARefusedMemberHasSentNothing(t *testing.T) {
+	play(t, func(s *scene) {
+		secret := []string{NewLine()}
+		a, b := s.process("a", secret), s.process("b", secret)
+		met := b.serves("b")
+		forged := derive(make([]byte, keySize)).forMembers(node("a"), a.key)
+		m := *a.current.Load()
+		m.dial = m.dial.Clone()
+		m.dial.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &forged, nil }
+		a.current.Store(&m)
+		_, err := a.reaches("b")
+		op, ok := errors.AsType[*net.OpError](err)
+		require.True(s, ok)
+		require.Equal(s, "dial", op.Op)
+		require.ErrorIs(s, err, errNotAccepted)
+		require.Empty(s, met.met())
+		synctest.Wait() // the server notes it a moment later
+		require.EqualValues(s, 1, b.Failed(FailedOther))
+	})
+}
+
+func TestAHangingServerIsGivenUp(t *testing.T) {
+	play(t, func(s *scene) {
+		a := s.process("a", []string{NewLine()})
+		ln, err := s.net.Host("b").Listen(s.Context(), "b:80")
+		require.NoError(s, err)
+		defer ln.Close()
+		ctx, cancel := context.WithTimeout(s.Context(), 300*time.Millisecond)
+		defer cancel()
+		began := time.Now()
+		_, err = a.Dial(ctx, "tcp", "b:80")
+		require.ErrorIs(s, err, context.DeadlineExceeded)
+		require.Equal(s, 300*time.Millisecond, time.Since(began))
+		_, err = a.Dial(context.Background(), "tcp", "b:80")
+		require.ErrorIs(s, err, context.DeadlineExceeded)
+		require.Equal(s, 300*time.Millisecond+handshakeTimeout, time.Since(began))
+	})
+}
+
+// Callers close connections while they hold locks, also those of a peer that hangs.
+func TestCloseDoesNotWaitForThePeer(t *testing.T) {
+	play(t, func(s *scene) {
+		secret := []string{NewLine()}
+		a, b := s.process("a", secret), s.process("b", secret)
+		ln, err := s.net.Host("b").Listen(s.Context(), "b:80")
+		require.NoError(s, err)
+		ln = b.Listen(ln, nil, maxStrangers)
+		defer ln.Close()
+		for _, dial := range []Dial{a.Dial, s.stranger(b, "a")} {
+			conn, err := dial(s.Context(), "tcp", "b:80")
+			require.NoError(s, err)
+			served, err := ln.Accept()
+			require.NoError(s, err)
+			go func() {
+				for err := error(nil); err == nil; {
+					_, err = served.Write(make([]byte, 1<<20))
+				}
+			}()
+			synctest.Wait() // nothing more fits
+			began := time.Now()
+			_ = served.Close()
+			require.LessOrEqual(s, time.Since(began), farewellWait)
+			_ = conn.Close()
+		}
+	})
+}
+
+func TestTheEndOfAConnectionIsClean(t *testing.T) {
+	play(t, func(s *scene) {
+		secret := []string{NewLine()}
+		a, b := s.process("a", secret), s.process("b", secret)
+		b.serves("b")
+		ln, err := s.net.Host("c").Listen(s.Context(), "c:80")
+		require.NoError(s, err)
+		ln = b.Listen(ln, nil, maxStrangers)
+		defer ln.Close()
+		for _, dial := range []Dial{a.Dial, s.stranger(b, "a")} {
+			conn, err := dial(s.Context(), "tcp", "c:80")
+			require.NoError(s, err)
+			served, err := ln.Accept()
+			require.NoError(s, err)
+			_, err = io.WriteString(served, "last words")
+			require.NoError(s, err)
+			require.NoError(s, served.Close())
+			text, err := io.ReadAll(conn)
+			require.NoError(s, err)
+			require.Equal(s, "last words", string(text))
+			_ = conn.Close() // the other end is closed already
+		}
+	})
+}
+
+func TestSecretFilesThatAreRefused(t *testing.T) {
+	a, b := NewLine(), NewLine()
+	var many []string
+	for range maxLines + 1 {
+		many = append(many, NewLine())
+	}
+	for _, c := range []struct{ text, says string }{
+		{"", "F, line 1: a secret begins with understudy-secret-: make one with client -new-secret"},
+		{"hunter2", "F, line 1: a secret begins with understudy-secret-"},
+		{a + "\n" + b[:len(b)-1], "F, line 2: the secret is damaged: copy the whole line again"},
+		{a + "\n\n" + b, "F, line 2: a secret begins with"},
+		{a[:30] + string(a[30]^1) + a[31:], "F, line 1: the secret is damaged"},
+		{a + "\n" + b + "\n" + a, "F, line 3: this is line 1 again: delete one of them"},
+		{strings.Join(many, "\n"), "F has more than 8 lines: delete old ones"},
+	} {
+		_, err := parse("F", []byte(c.text))
+		require.ErrorContains(t, err, c.says)
+		for line := range strings.SplitSeq(c.text, "\n") {
+			if len(line) > len(linePrefix) {
+				require.NotContains(t, err.Error(), line[len(linePrefix):])
+			}
+		}
+	}
+	for _, text := range []string{a, a + "\n", a + "\r\n" + b + "\r\n", " " + a + " \n"} {
+		all, err := parse("F", []byte(text))
+		require.NoError(t, err)
+		require.Len(t, all, strings.Count(text, linePrefix))
+	}
+	_, err := ReadFile("/dev/null/none")
+	require.Error(t, err)
+}
+
+// Machines compare what client -ca prints.
+func TestTheAuthorityIsTheSameEverywhere(t *testing.T) {
+	secret := []byte(strings.Repeat("s", keySize))
+	a, b := derive(secret), derive(secret)
+	require.Equal(t, a.PEM(), b.PEM())
+	require.Equal(t, "f08afd824416e23a", a.ID, "with another one, releases would not reach each other")
+}

@@ -1,0 +1,174 @@
+package tally
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+const ms = time.Millisecond
+
+// process returns an hour, and a counter whose start it has heard.
+func process() (*Hour, *Counter) {
+	h, c := NewHour(), NewCounter()
+	h.Hear("a", 0, c.Read())
+	return h, c
+}
+
+func TestTheLine(t *testing.T) {
+	for want, c := range map[string]Count{
+		"no requests":                                        {},
+		"1 request, 1 failed, longest 1 ms":                  {1, 1, 1},
+		"999 requests, 0 failed, longest 74 ms":              {999, 0, 74_000},
+		"12,431 requests, 0 failed, longest 75 ms":           {12_431, 0, 74_001},
+		"1,000,005 requests, 1,000 failed, longest 1,000 ms": {1_000_005, 1000, 1e6},
+	} {
+		require.Equal(t, want, c.Text())
+	}
+}
+
+func TestACounterKeepsTheLongestOfEachSecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewCounter()
+		var all sync.WaitGroup
+		for i := range 100 {
+			all.Go(func() { c.Add(1, time.Duration(i+1)*ms) })
+		}
+		all.Wait()
+		time.Sleep(5 * time.Second)
+		c.Add(0, 2*wire.MaxLongest)
+		require.Equal(t, [6]uint32{0: 3600e6, 5: 100e3}, c.Read().LongestUS)
+		time.Sleep(time.Second)
+		require.Equal(t, [6]uint32{1: 3600e6}, c.Read().LongestUS)
+		c.Add(0, ms) // in the place of the first second
+		require.Equal(t, [6]uint32{1e3, 3600e6}, c.Read().LongestUS)
+		require.EqualValues(t, 100, c.Read().Failed)
+	})
+}
+
+func TestAReportCountsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := NewHour()
+		time.Sleep(500 * ms) // the seconds of the process are not those of the monitor
+		c := NewCounter()
+		old := c.Read()
+		h.Hear("a", 0, old)
+		c.Add(2, 74*ms)
+		for range 30 {
+			h.Hear("a", 10, c.Read())
+			h.Hear("a", 0, old)
+			time.Sleep(100 * ms)
+		}
+		require.Equal(t, []Count{{12, 2, 74e3}, {}, {}, {}}, h.Summary().Steps)
+	})
+}
+
+func TestALateReportHasTheTimeOfItsWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, c := process()
+		c.Add(0, 74*ms)
+		time.Sleep(2 * time.Second)
+		h.Hear("a", 1, c.Read())
+		require.Equal(t, []Count{{LongestUS: 74e3}, {}, {Requests: 1}}, h.Summary().Steps)
+	})
+}
+
+func TestRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewCounter()
+		c.Add(7, time.Second)
+		h := NewHour()
+		h.Hear("a", 1000, c.Read())
+		require.Zero(t, h.Summary().Count, "that was before the monitor's start")
+		h.Hear("a", 1010, c.Read())
+		time.Sleep(ms)
+		c = NewCounter()
+		c.Add(1, ms)
+		h.Hear("a", 5, c.Read())
+		require.Equal(t, Count{16, 1, 1e3}, h.Summary().Count, "a node's restart loses nothing")
+	})
+}
+
+func TestTheHourEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, c := process()
+		c.Add(1, time.Second)
+		stepsAt := map[int][2]int{0: {1, 1}, 119: {120, 1}, 120: {25, 5}, 600: {41, 15}, 1800: {61, 30}, 3599: {120, 30}, 3600: {120, 30}}
+		for second := range 2*kept + 30 {
+			h.Hear("a", uint64(second+1), c.Read())
+			if want, ok := stepsAt[second]; ok {
+				s := h.Summary()
+				require.Equal(t, want, [2]int{len(s.Steps), int(s.StepSeconds)}, second)
+				require.Equal(t, second < kept, s.Failed == 1 && s.LongestUS == 1e6, second)
+				require.EqualValues(t, min(second+1, kept), s.Seconds)
+			}
+			time.Sleep(time.Second)
+		}
+		require.Equal(t, Count{Requests: kept - 30}, h.Summary().Count, "the last step has just begun")
+		time.Sleep(time.Hour)
+		require.Zero(t, h.Summary().Count, "also without reports")
+	})
+}
+
+func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := NewHour()
+		for i := range 600 {
+			h.Hear(fmt.Sprint(i), 0, wire.Waits{})
+			time.Sleep(time.Minute)
+		}
+		require.Len(t, h.sources, 61)
+	})
+}
+
+func TestWhatIsAFailure(t *testing.T) {
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	no := func(code problem.Code) error { return problem.Errorf(code, "no") }
+	for _, c := range []struct {
+		ctx    context.Context
+		took   time.Duration
+		err    error
+		failed uint64
+	}{
+		{t.Context(), time.Second, nil, 0},
+		{t.Context(), 0, no(problem.BadRequest), 0},
+		{t.Context(), 0, no(problem.LeaseNotFound), 0},
+		{t.Context(), 0, no(problem.Forbidden), 0},
+		{t.Context(), 0, no(problem.NoPrimary), 1},
+		{t.Context(), 0, no(problem.OutcomeUnknown), 1},
+		{t.Context(), 0, no(problem.DiskFull), 1},
+		{t.Context(), 0, no(problem.OutOfMemory), 1},
+		{t.Context(), 0, errors.New("without a code"), 1},
+		{cancelled, patience - 1, no(problem.NoPrimary), 0},
+		{cancelled, patience, no(problem.NoPrimary), 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			calls := 0
+			s := Observed(kv.ByMap(func(protocol.MapID) (kv.Service, error) {
+				time.Sleep(c.took)
+				return kv.Refusing{Why: c.err}, nil
+			}), func(failed uint64, took time.Duration) {
+				calls++
+				require.Equal(t, c.failed, failed, c.err)
+				require.Equal(t, c.took, took)
+			})
+			_, _ = s.Range(c.ctx, new(kv.RangeRequest))
+			_, _ = s.Txn(c.ctx, new(kv.Txn))
+			_, err := s.Lease(c.ctx, new(kv.LeaseRequest))
+			require.Equal(t, c.err, err)
+			require.Equal(t, 3, calls)
+		})
+	}
+}

@@ -1,0 +1,162 @@
+package web
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+// receiver is a process that takes orders, and a client that reaches it without a network.
+type receiver struct {
+	clock *Clock
+	taken []string
+	// left is how long the newest order taken may go on.
+	left time.Duration
+}
+
+func newReceiver() *receiver { return &receiver{clock: NewClock(zerolog.Nop())} }
+
+func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if req.URL.Path == wire.PathClock {
+		r.clock.ServeHTTP(w, req)
+		return
+	}
+	r.clock.Guard(http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
+		body, _ := io.ReadAll(req.Body)
+		r.taken = append(r.taken, string(body))
+		by, _ := req.Context().Deadline()
+		r.left = time.Until(by)
+	})).ServeHTTP(w, req)
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (r *receiver) RoundTrip(req *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	r.ServeHTTP(w, httptest.NewRequestWithContext(req.Context(), req.Method, req.URL.String(), req.Body))
+	return w.Result(), nil
+}
+
+// prepare returns an order whose sender waits for the limit.
+func (r *receiver) prepare(t *testing.T, limit time.Duration) *http.Request {
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	t.Cleanup(cancel)
+	order := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/order", strings.NewReader("pause"))
+	require.NoError(t, SetDeadline(ctx, &http.Client{Transport: r}, order))
+	return order.WithContext(t.Context()) // the receiver sees nothing of the sender's context
+}
+
+// give has the receiver read the order now.
+func (r *receiver) give(order *http.Request) (problem.Code, string) {
+	w := httptest.NewRecorder()
+	r.ServeHTTP(w, order)
+	if w.Code == http.StatusOK {
+		return "", ""
+	}
+	why := ParseError(w.Code, w.Header(), w.Body.Bytes())
+	return why.Code, why.Detail
+}
+
+func TestAnOrderIsCarriedOutBeforeItsDeadlineOnly(t *testing.T) {
+	for _, c := range []struct {
+		after time.Duration
+		taken bool
+	}{{0, true}, {800 * time.Millisecond, true}, {900 * time.Millisecond, false}, {time.Second, false}, {time.Hour, false}} {
+		t.Run(c.after.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newReceiver()
+				order := r.prepare(t, time.Second)
+				time.Sleep(c.after)
+				code, why := r.give(order)
+				if c.taken {
+					require.Empty(t, code, why)
+					require.Equal(t, []string{"pause"}, r.taken)
+					require.Equal(t, 900*time.Millisecond-c.after, r.left, "the work ends before the sender gives up")
+					return
+				}
+				require.Equal(t, problem.TooLate, code)
+				require.Contains(t, why, "not carried out")
+				require.Empty(t, r.taken)
+			})
+		})
+	}
+}
+
+// A process that has started again cannot know how old the order is.
+func TestAnOrderForAnEarlierRunIsVoid(t *testing.T) {
+	order := newReceiver().prepare(t, time.Minute)
+	r := newReceiver()
+	code, why := r.give(order)
+	require.Equal(t, problem.TooLate, code)
+	require.Contains(t, why, "has started")
+	require.Empty(t, r.taken)
+}
+
+func TestADeadlineThatCannotBeRead(t *testing.T) {
+	r := newReceiver()
+	for _, by := range []string{"x", "5", ".", r.clock.run, r.clock.run + ".x"} {
+		order := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
+		order.Header.Set(wire.HeaderDeadline, by)
+		code, why := r.give(order)
+		require.Equal(t, problem.BadRequest, code, by)
+		require.Contains(t, why, "RUN.MS")
+	}
+	require.Empty(t, r.taken)
+}
+
+func TestNothingIsSentToWhatDoesNotTellItsClock(t *testing.T) {
+	order, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://m1:8080/v1/order", nil)
+	require.NoError(t, err)
+	require.ErrorContains(t, SetDeadline(t.Context(), nil, order), "deadline")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	silent := httptest.NewServer(http.NotFoundHandler())
+	defer silent.Close()
+	order, err = http.NewRequestWithContext(ctx, http.MethodPost, silent.URL+"/v1/order", nil)
+	require.NoError(t, err)
+	require.ErrorContains(t, SetDeadline(ctx, silent.Client(), order), "404")
+	require.Empty(t, order.Header)
+}
+
+// A process that was stopped finds orders in its sockets, and the ends of their
+// connections behind them.
+func TestAnOrderOnAClosedConnectionIsVoid(t *testing.T) {
+	for _, closed := range []bool{false, true} {
+		r := newReceiver()
+		handled := make(chan struct{})
+		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			defer close(handled)
+			body, _ := io.ReadAll(req.Body)
+			req.Body = io.NopCloser(bytes.NewReader(body))
+			for closed && !hasEnded(req.Context()) { // its end is a packet of its own
+				time.Sleep(time.Millisecond)
+			}
+			r.ServeHTTP(w, req.WithContext(context.WithoutCancel(req.Context())))
+		}))
+		srv.Config.ConnContext = WithConn
+		srv.Start()
+		sender, err := new(net.Dialer).DialContext(t.Context(), "tcp", srv.Listener.Addr().String())
+		require.NoError(t, err)
+		_, err = io.WriteString(sender, "POST /v1/order HTTP/1.1\r\nHost: m1\r\nContent-Length: 5\r\n\r\npause")
+		require.NoError(t, err)
+		if closed {
+			require.NoError(t, sender.Close())
+		}
+		<-handled
+		require.Equal(t, closed, len(r.taken) == 0, "closed: %t", closed)
+		_ = sender.Close()
+		srv.Close()
+	}
+}
