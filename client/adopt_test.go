@@ -31,7 +31,7 @@ func TestAdopt(t *testing.T) {
 	f := newFake(t)
 	adopted := wire.Adopted{
 		Node: "app1", Cluster: "c-0", Serving: true, Heard: heardNodes(),
-		Maps: []protocol.MapRecord{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaBoot{UUID: "u1"}}},
+		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaBoot{UUID: "u1"}}},
 	}
 	f.on("POST /v1/adopt", adopted)
 	r := f.run(t, "-adopt", "app1", "-reason", "disk lost")

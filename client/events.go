@@ -26,7 +26,7 @@ type Event struct {
 func (c *Client) Events(ctx context.Context, take func(Event) error) error {
 	var final error
 	heard, primaries := time.Now(), map[protocol.MapID]wire.PrimaryEvent{}
-	f := web.Follower{HTTP: c.http, Monitors: c.monitors}
+	f := web.EventStream{HTTP: c.http, Monitors: c.monitors}
 	f.Take = func(_ string, block web.Event) error {
 		heard = time.Now()
 		var e Event

@@ -36,7 +36,7 @@ func newTestNode(t *testing.T) *node {
 // or only the settings.
 func TestAnOldWordIsNotLearnt(t *testing.T) {
 	assignment := func(version protocol.Version, event uint64) *wire.Assignment {
-		return &wire.Assignment{Event: event, Maps: []protocol.MapRecord{{Version: version}}}
+		return &wire.Assignment{Event: event, Maps: []protocol.MapConfig{{Version: version}}}
 	}
 	newest := assignment(7, 20)
 	for _, c := range []struct {
@@ -58,8 +58,8 @@ func TestAnOldWordIsNotLearnt(t *testing.T) {
 // Each of these numbers only grows, so one that is false would count as the newest for
 // ever.
 func TestAnImpossibleNumberIsNotLearnt(t *testing.T) {
-	record := func(v protocol.Version, e protocol.Epoch) []protocol.MapRecord {
-		return []protocol.MapRecord{{Version: v, Epoch: e}}
+	record := func(v protocol.Version, e protocol.Epoch) []protocol.MapConfig {
+		return []protocol.MapConfig{{Version: v, Epoch: e}}
 	}
 	for what, a := range map[string]*wire.Assignment{
 		"epoch":   {Maps: record(1, math.MaxUint64)},
@@ -94,7 +94,7 @@ func TestARecordIsFoundInAnyOrder(t *testing.T) {
 	for _, ids := range [][]protocol.MapID{{0, 3, 5, 9}, {9, 5, 3, 0}, {5, 0, 9, 3}} {
 		a := &wire.Assignment{}
 		for _, id := range ids {
-			a.Maps = append(a.Maps, protocol.MapRecord{Map: id, Version: protocol.Version(id + 1)})
+			a.Maps = append(a.Maps, protocol.MapConfig{Map: id, Version: protocol.Version(id + 1)})
 		}
 		for _, id := range ids {
 			require.Equal(t, protocol.Version(id+1), recordOf(a, id).Version, "%d in %v", id, ids)

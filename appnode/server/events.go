@@ -73,7 +73,7 @@ func (n api) ownEvents(w http.ResponseWriter, r *http.Request) {
 // user of ctx may read its map.
 func (n api) appendPrimaries(ctx context.Context, dst []byte, sent map[protocol.MapID]wire.PrimaryEvent) []byte {
 	all := slices.Clone(n.known.Load().Maps)
-	protocol.SortMaps(all, func(m protocol.MapRecord) string { return m.Name })
+	protocol.SortMaps(all, func(m protocol.MapConfig) string { return m.Name })
 	for _, m := range all {
 		view, _ := n.view(m.Map)
 		e := view.Primary

@@ -20,23 +20,23 @@ type known struct {
 }
 
 // record returns the record of a map that the registry sent last.
-func (k *known) record(id protocol.MapID) protocol.MapRecord {
+func (k *known) record(id protocol.MapID) protocol.MapConfig {
 	if a := k.Load(); a != nil {
 		return recordOf(a, id)
 	}
-	return protocol.MapRecord{}
+	return protocol.MapConfig{}
 }
 
 // recordOf returns a map's record in an assignment. Every request looks its map up, and after each
 // change of the registry every waiting client does. Monitors send the maps in the order of their
 // ids; in another order the search may miss the map, so that all must be compared.
-func recordOf(a *wire.Assignment, id protocol.MapID) protocol.MapRecord {
+func recordOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
 	i := sort.Search(len(a.Maps), func(i int) bool { return a.Maps[i].Map >= id })
 	if i == len(a.Maps) || a.Maps[i].Map != id {
-		i = slices.IndexFunc(a.Maps, func(rec protocol.MapRecord) bool { return rec.Map == id })
+		i = slices.IndexFunc(a.Maps, func(rec protocol.MapConfig) bool { return rec.Map == id })
 	}
 	if i < 0 {
-		return protocol.MapRecord{}
+		return protocol.MapConfig{}
 	}
 	return a.Maps[i]
 }

@@ -22,13 +22,13 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	require.Equal(t, []string{"m1:8080", "app1:8081"}, none.Processes(), "a monitor may know more")
 	require.Zero(t, none.Standby)
 
-	rec := protocol.MapRecord{
+	rec := protocol.MapConfig{
 		Version: 3, Epoch: 2, Primary: protocol.ReplicaBoot{UUID: "u2"},
 		Members: []protocol.UUID{"u2", me, "u3"}, InSync: []protocol.UUID{"u2", "u3"},
 	}
 	nodes := []wire.NodeInfo{{Name: "app2", UUID: "u2", Address: "app2:8081"}, {Name: "app3", UUID: "u3", Address: "app3:8081"}}
 	learn := func() {
-		n.learn(&wire.Assignment{Event: uint64(rec.Version), Maps: []protocol.MapRecord{rec}, Nodes: nodes})
+		n.learn(&wire.Assignment{Event: uint64(rec.Version), Maps: []protocol.MapConfig{rec}, Nodes: nodes})
 	}
 	learn()
 	<-changed
@@ -73,7 +73,7 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	requireCode(problem.NoPrimary, 7, unsure)
 	require.Empty(t, n.port.Maps.All(), "a client would stay for as long as the node runs")
 
-	n.learn(&wire.Assignment{Maps: []protocol.MapRecord{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
+	n.learn(&wire.Assignment{Maps: []protocol.MapConfig{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
 	id, err := n.known.mapNamed("orders")
 	require.NoError(t, err)
 	require.EqualValues(t, 7, id)

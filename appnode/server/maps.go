@@ -203,14 +203,14 @@ func (m *heldMaps) assignment() *wire.Assignment {
 }
 
 // holds tells whether a replica must have a copy of the map.
-func holds(rec protocol.MapRecord, u protocol.UUID) bool {
+func holds(rec protocol.MapConfig, u protocol.UUID) bool {
 	return rec.WantsCopy(u) || rec.Primary.UUID == u
 }
 
 // excludes returns true if a record's in-sync set lacks this corrupt replica. No primary can
 // add it on an older version, nor while it does not connect. So its data may then go. Records
 // older than what this replica has accepted or received are ignored.
-func (m *heldMaps) excludes(h *heldMap, rec protocol.MapRecord) bool {
+func (m *heldMaps) excludes(h *heldMap, rec protocol.MapConfig) bool {
 	for {
 		seen := h.seen.Load()
 		if uint64(rec.Version) < seen || rec.Epoch < m.opts.Dir.AcceptedEpoch(h.ID) {
@@ -301,7 +301,7 @@ func (m *heldMaps) follow(ctx context.Context) error {
 			}
 		}
 	}
-	var begin []protocol.MapRecord
+	var begin []protocol.MapConfig
 	for _, rec := range a.Maps {
 		if err := m.check(ctx, rec); err != nil {
 			return err
@@ -313,7 +313,7 @@ func (m *heldMaps) follow(ctx context.Context) error {
 			begin = append(begin, rec)
 		}
 	}
-	opened, err := openEach(begin, func(rec protocol.MapRecord) (*heldMap, error) {
+	opened, err := openEach(begin, func(rec protocol.MapConfig) (*heldMap, error) {
 		_, existing := m.opts.Dir.Maps()[rec.Map]
 		return m.open(rec.Map, rec.Name, existing)
 	})
@@ -337,7 +337,7 @@ func (m *heldMaps) follow(ctx context.Context) error {
 }
 
 // check empties a corrupt replica that no configuration counts as in sync any more.
-func (m *heldMaps) check(ctx context.Context, rec protocol.MapRecord) error {
+func (m *heldMaps) check(ctx context.Context, rec protocol.MapConfig) error {
 	h := m.Get(rec.Map)
 	if why, failed := m.opts.Dir.Failed(rec.Map); h != nil && h.Replica != nil && failed {
 		// It has just failed. It waits like one that was found corrupt at the start.

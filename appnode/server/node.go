@@ -61,7 +61,7 @@ type node struct {
 	serving   wake.Bell // this node may have become a serving primary
 
 	virtual   *vip.Holder                        // nil without a virtual address
-	promotion atomic.Pointer[protocol.MapRecord] // see notePromotion
+	promotion atomic.Pointer[protocol.MapConfig] // see notePromotion
 }
 
 func newNode(o Options, dir *datadir.Dir) *node {

@@ -38,7 +38,7 @@ const (
 
 // isSpare returns true if the registry lists all wanted copies of a map at other nodes. A follower keeps its
 // copies: it is in no record for a moment after an adoption, and may need hours to load them again.
-func (m *heldMaps) isSpare(rec protocol.MapRecord, a *wire.Assignment) bool {
+func (m *heldMaps) isSpare(rec protocol.MapConfig, a *wire.Assignment) bool {
 	me := m.opts.Replica
 	return !me.Follower && !holds(rec, me.Me.UUID) && len(rec.InSync) >= a.Settings.WantCopies
 }

@@ -63,14 +63,14 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 		next.Event += a.Event
 	}
 	next.Settings.WantCopies = 1
-	rec := protocol.MapRecord{
+	rec := protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: protocol.Version(next.Event), Epoch: 1,
 		Primary: protocol.ReplicaBoot{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
 	}
 	if member {
 		rec.Members = append(rec.Members, me)
 	}
-	next.Maps = []protocol.MapRecord{rec}
+	next.Maps = []protocol.MapConfig{rec}
 	return next
 }
 

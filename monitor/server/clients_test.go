@@ -18,7 +18,7 @@ import (
 )
 
 // maps is a registry that has only maps.
-type maps map[protocol.MapID]protocol.MapRecord
+type maps map[protocol.MapID]protocol.MapConfig
 
 func (m maps) State() registry.Registry { return registry.Registry{Cluster: "c1", Maps: m} }
 func (m maps) Apply(context.Context, registry.Command) (registry.Registry, error) {

@@ -130,7 +130,7 @@ func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
 // monitor holds the parts of a running monitor.
 type monitor struct {
 	disk        *diskProbe
-	registry    *consensus.Registry
+	registry    *consensus.Store
 	membership  *consensus.Membership
 	coordinator *coordinator.Coordinator
 	hooks       *hook.Metrics

@@ -43,7 +43,7 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	view, err := a.coordinator.MapView(name)
 	if err == nil {
-		err = protocol.MapRecord{Name: name, Hidden: view.Hidden}.CheckVisible()
+		err = protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
 	}
 	id := view.Map
 	if problem.CodeOf(err) == problem.NotFound {

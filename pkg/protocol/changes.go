@@ -41,8 +41,8 @@ type Mirror[T any, P Listed[T]] struct {
 // ReportMirror mirrors a node's reports of its maps.
 type ReportMirror = Mirror[MapReport, *MapReport]
 
-// RecordMirror mirrors the registry's configurations of the maps.
-type RecordMirror = Mirror[MapRecord, *MapRecord]
+// ConfigMirror mirrors the registry's configurations of the maps.
+type ConfigMirror = Mirror[MapConfig, *MapConfig]
 
 // Diff returns what turns the last list into now. It keeps now, which must not be modified afterwards.
 func (m *Mirror[T, P]) Diff(now []T) Changes[T] {
@@ -124,9 +124,9 @@ func (g *MapReport) equal(o *MapReport) bool {
 		g.Upstream == o.Upstream && g.Trouble == o.Trouble && slices.Equal(g.Peers, o.Peers)
 }
 
-func (r *MapRecord) id() MapID { return r.Map }
+func (r *MapConfig) id() MapID { return r.Map }
 
-func (r *MapRecord) equal(o *MapRecord) bool {
+func (r *MapConfig) equal(o *MapConfig) bool {
 	return r.Map == o.Map && r.Name == o.Name && r.Version == o.Version && r.Epoch == o.Epoch &&
 		r.Primary == o.Primary && slices.Equal(r.InSync, o.InSync) && maps.Equal(r.Addresses, o.Addresses) &&
 		slices.Equal(r.Leaving, o.Leaving) && slices.Equal(r.Down, o.Down) && slices.Equal(r.HeldOut, o.HeldOut) &&

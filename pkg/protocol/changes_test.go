@@ -12,11 +12,11 @@ import (
 )
 
 // listOf returns the list whose digits in base 3 are the versions of four maps. 0 leaves a map out.
-func listOf(digits int) []protocol.MapRecord {
-	list := []protocol.MapRecord{}
+func listOf(digits int) []protocol.MapConfig {
+	list := []protocol.MapConfig{}
 	for id := range protocol.MapID(4) {
 		if v := protocol.Version(digits % 3); v > 0 {
-			list = append(list, protocol.MapRecord{Map: id, Version: v})
+			list = append(list, protocol.MapConfig{Map: id, Version: v})
 		}
 		digits /= 3
 	}
@@ -26,7 +26,7 @@ func listOf(digits int) []protocol.MapRecord {
 func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
 	for i := range 81 * 81 {
 		before, now := listOf(i/81), listOf(i%81)
-		var sender, receiver protocol.RecordMirror
+		var sender, receiver protocol.ConfigMirror
 		first, _ := receiver.Merge(sender.Diff(before))
 		changes := sender.Diff(now)
 		second, ok := receiver.Merge(changes)
@@ -40,8 +40,8 @@ func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
 }
 
 func TestChangesThatDoNotFitAreRefused(t *testing.T) {
-	type changes = protocol.Changes[protocol.MapRecord]
-	many := make([]protocol.MapRecord, 4*protocol.MaxMaps+1)
+	type changes = protocol.Changes[protocol.MapConfig]
+	many := make([]protocol.MapConfig, 4*protocol.MaxMaps+1)
 	for i := range many {
 		many[i].Map = protocol.MapID(i)
 	}
@@ -49,11 +49,11 @@ func TestChangesThatDoNotFitAreRefused(t *testing.T) {
 		"repeated":       {After: 0},
 		"after a loss":   {After: 2},
 		"an unknown map": {After: 1, Gone: []protocol.MapID{9}},
-		"out of order":   {After: 1, Set: []protocol.MapRecord{{Map: 9}, {Map: 8}}},
-		"a map twice":    {After: 1, Set: []protocol.MapRecord{{Map: 0}, {Map: 0}}},
+		"out of order":   {After: 1, Set: []protocol.MapConfig{{Map: 9}, {Map: 8}}},
+		"a map twice":    {After: 1, Set: []protocol.MapConfig{{Map: 0}, {Map: 0}}},
 		"too many":       {After: 1, Set: many},
 	} {
-		var receiver protocol.RecordMirror
+		var receiver protocol.ConfigMirror
 		_, ok := receiver.Merge(changes{Set: listOf(1)})
 		require.True(t, ok)
 		_, ok = receiver.Merge(c)
@@ -63,7 +63,7 @@ func TestChangesThatDoNotFitAreRefused(t *testing.T) {
 
 // A new field that the comparison leaves out would never reach the other side.
 func TestChangesCoverEveryField(t *testing.T) {
-	requireEveryField[protocol.MapRecord](t)
+	requireEveryField[protocol.MapConfig](t)
 	requireEveryField[protocol.MapReport](t)
 }
 

@@ -19,7 +19,7 @@ const (
 )
 
 // IsFollower reports whether u is the replica of a follower.
-func (r MapRecord) IsFollower(u UUID) bool { return slices.Contains(r.Followers, u) }
+func (r MapConfig) IsFollower(u UUID) bool { return slices.Contains(r.Followers, u) }
 
 // WantsCopy reports whether u is to have a copy of the map.
-func (r MapRecord) WantsCopy(u UUID) bool { return r.IsMember(u) || r.IsInSync(u) || r.IsFollower(u) }
+func (r MapConfig) WantsCopy(u UUID) bool { return r.IsMember(u) || r.IsInSync(u) || r.IsFollower(u) }

@@ -24,7 +24,7 @@ func NoMap(name string) *problem.Error {
 }
 
 // CheckVisible refuses clients that ask for a hidden map.
-func (r MapRecord) CheckVisible() error {
+func (r MapConfig) CheckVisible() error {
 	if r.Hidden {
 		return problem.Errorf(problem.NotFound, "there is no map %q yet: its restore has not ended. If that was interrupted, repeat it", r.Name)
 	}

@@ -87,7 +87,7 @@ func (p *process) addAilments(r *protocol.NodeReport) {
 }
 
 // relieves checks that a map does not change its primary again and again.
-func (c *checker) relieves(w *world, before protocol.MapRecord) {
+func (c *checker) relieves(w *world, before protocol.MapConfig) {
 	p := w.running(before.Primary.UUID)
 	if !before.Relieved.IsZero() && p != nil && p.core.Serving() {
 		c.fail(w, "%s is relieved, and the primary was relieved %s ago", p.n.name, w.now.Sub(before.Relieved))

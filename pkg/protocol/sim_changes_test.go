@@ -11,7 +11,7 @@ import (
 type beatConn struct {
 	monitor *monitorProcess // that has the other end
 	reports direction[protocol.MapReport, *protocol.MapReport]
-	records direction[protocol.MapRecord, *protocol.MapRecord]
+	records direction[protocol.MapConfig, *protocol.MapConfig]
 	closed  bool
 }
 

@@ -147,7 +147,7 @@ func (c *checker) accepts(w *world, d *directory, e protocol.Epoch) {
 	}
 }
 
-func (c *checker) registry(w *world, before, now protocol.MapRecord) {
+func (c *checker) registry(w *world, before, now protocol.MapConfig) {
 	if now.Version < before.Version || now.Epoch < before.Epoch {
 		c.fail(w, "the record goes from v%d epoch %d back to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}

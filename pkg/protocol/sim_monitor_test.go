@@ -212,12 +212,12 @@ func (m *monitorProcess) probe(e failover.Effect) {
 }
 
 // apply changes the registry, and sends changed configurations to the nodes.
-func (w *world) apply(c registry.Command) (protocol.MapRecord, bool) {
+func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	c.At = w.now
 	next, no := w.reg.Apply(c)
 	if no != nil {
 		w.tell("registry refuses: %s", no.Detail)
-		return protocol.MapRecord{}, false
+		return protocol.MapConfig{}, false
 	}
 	before, rec := w.reg.Maps[0], next.Maps[0]
 	w.check.registry(w, before, rec)
@@ -267,7 +267,7 @@ func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
 		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Boot: p.me.Boot, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
-		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapRecord().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving()}},
+		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving()}},
 		Knows: p.knows, Stamp: p.dir.stamp,
 	}
 	p.addAilments(&r)
@@ -293,7 +293,7 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 				return
 			}
 			known := m.known
-			records := conn.records.carry(w, conn, []protocol.MapRecord{known.Maps[0]})
+			records := conn.records.carry(w, conn, []protocol.MapConfig{known.Maps[0]})
 			w.send(m.name, p.n.address, func() { p.event(func() { p.learn(known, records()[0]) }) })
 		})
 	})
@@ -301,7 +301,7 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 
 // learn handles the registry's state from a monitor. A node ignores that of another
 // cluster.
-func (p *process) learn(reg registry.Registry, rec protocol.MapRecord) {
+func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 	if p.dir.cluster != "" && p.dir.cluster != reg.Cluster && (p.dir.cluster != reg.Former || p.core.Last().Seq > 0) {
 		return
 	}

@@ -315,7 +315,7 @@ func (p *process) streams() []*stream {
 }
 
 // record handles a configuration from a monitor or another node.
-func (p *process) record(rec protocol.MapRecord) {
+func (p *process) record(rec protocol.MapConfig) {
 	if p.core.Record(rec, p.w.now) {
 		p.w.tell("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
 	}

@@ -54,7 +54,7 @@ func (w *world) setUpAnew(n *node, old protocol.UUID) bool {
 
 // replaced checks that spares replace one member at a time, and never the last copy
 // that counts.
-func (c *checker) replaced(w *world, before, now protocol.MapRecord) {
+func (c *checker) replaced(w *world, before, now protocol.MapConfig) {
 	c.replacements++
 	gone, come := without(before.Members, now.Members), without(now.Members, before.Members)
 	if len(gone) > 1 || len(come) > 1 || len(now.Members) > w.reg.Settings.WantCopies+1 {

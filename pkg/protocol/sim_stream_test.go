@@ -108,7 +108,7 @@ func (p *process) dial(primary protocol.UUID) {
 		return // the role is ending
 	}
 	p.in = s
-	rec := p.core.MapRecord()
+	rec := p.core.MapConfig()
 	s.put(&s.up, p, to, func() { to.hello(s, hello, rec) })
 	p.later(time.Second, func() {
 		if p.in == s && s.welcomedAt.IsZero() {
@@ -125,13 +125,13 @@ func (p *process) lostPrimary(s *stream) {
 	role := p.role
 	p.later(p.w.upTo(20*time.Millisecond), func() {
 		if p.role == role && p.in == nil && p.core.Role() == protocol.RoleStandby {
-			p.dial(p.core.MapRecord().Primary.UUID)
+			p.dial(p.core.MapConfig().Primary.UUID)
 		}
 	})
 }
 
 // hello delivers a handshake to the primary.
-func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapRecord) {
+func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapConfig) {
 	if rec.Version > 0 {
 		p.record(rec)
 	}
@@ -155,7 +155,7 @@ func (p *process) shakeHands(s *stream, h replication.Hello, id replication.Conn
 	}
 	if answer.Refused != "" {
 		p.w.tell("%s refuses %s: %s %s", p.n.name, h.UUID, answer.Refused, answer.Why)
-		rec := p.core.MapRecord()
+		rec := p.core.MapConfig()
 		s.put(&s.down, p, s.standby, func() {
 			if rec.Version > 0 {
 				s.standby.record(rec)

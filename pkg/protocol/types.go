@@ -132,9 +132,9 @@ type Boundary struct {
 	First Seq   `json:"first"`
 }
 
-// MapRecord is the configuration of a map, as the registry stores it. It is immutable:
+// MapConfig is the configuration of a map, as the registry stores it. It is immutable:
 // each change makes a new one with a higher version.
-type MapRecord struct {
+type MapConfig struct {
 	Map     MapID       `json:"map"`
 	Name    string      `json:"name"`
 	Version Version     `json:"version"`
@@ -173,27 +173,27 @@ type MapRecord struct {
 }
 
 // IsInSync reports whether u is in the in-sync set.
-func (r MapRecord) IsInSync(u UUID) bool { return slices.Contains(r.InSync, u) }
+func (r MapConfig) IsInSync(u UUID) bool { return slices.Contains(r.InSync, u) }
 
 // IsMember reports whether u is a member of the map.
-func (r MapRecord) IsMember(u UUID) bool { return slices.Contains(r.Members, u) }
+func (r MapConfig) IsMember(u UUID) bool { return slices.Contains(r.Members, u) }
 
 // IsLeaving reports whether the primary must remove u from the in-sync set.
-func (r MapRecord) IsLeaving(u UUID) bool { return slices.Contains(r.Leaving, u) }
+func (r MapConfig) IsLeaving(u UUID) bool { return slices.Contains(r.Leaving, u) }
 
 // IsDown reports whether u was down at the last promotion.
-func (r MapRecord) IsDown(u UUID) bool { return slices.Contains(r.Down, u) }
+func (r MapConfig) IsDown(u UUID) bool { return slices.Contains(r.Down, u) }
 
 // IsHeldOut reports whether u is kept out of the in-sync set for maintenance.
-func (r MapRecord) IsHeldOut(u UUID) bool { return slices.Contains(r.HeldOut, u) }
+func (r MapConfig) IsHeldOut(u UUID) bool { return slices.Contains(r.HeldOut, u) }
 
 // MayAdd reports whether u may be added to the in-sync set.
-func (r MapRecord) MayAdd(u UUID) bool {
+func (r MapConfig) MayAdd(u UUID) bool {
 	return r.IsMember(u) && !r.IsLeaving(u) && !r.IsHeldOut(u)
 }
 
 // Clone returns a copy that shares nothing with r.
-func (r MapRecord) Clone() MapRecord {
+func (r MapConfig) Clone() MapConfig {
 	r.InSync = slices.Clone(r.InSync)
 	r.Addresses = maps.Clone(r.Addresses)
 	r.Leaving = slices.Clone(r.Leaving)

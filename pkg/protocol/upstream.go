@@ -13,7 +13,7 @@ const (
 // standbys in sync form the chain, in the order of their uuids. The first of them, and
 // all other standbys, receive from the primary. This only saves the primary bandwidth:
 // acknowledgements and promotions work as with Star.
-func (r MapRecord) Upstream(me UUID) UUID {
+func (r MapConfig) Upstream(me UUID) UUID {
 	inChain := func(u UUID) bool {
 		return u != r.Primary.UUID && r.IsInSync(u) && !r.IsLeaving(u)
 	}

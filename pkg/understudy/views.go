@@ -93,7 +93,7 @@ var errAdrift = errors.New("what it says does not lead to the primary")
 // default map is looked for.
 func (v *views) follow(ctx context.Context, client *http.Client, found func() bool) {
 	var foundAt time.Time // with what this monitor says; zero: it was not asked yet
-	f := web.Follower{HTTP: client, Monitors: v.monitors}
+	f := web.EventStream{HTTP: client, Monitors: v.monitors}
 	f.Take = func(monitor string, e web.Event) error {
 		if e.Name == wire.EventPrimary {
 			if err := v.hear(monitor, e.Data); err != nil {

@@ -82,7 +82,7 @@ func (f *standby) standbyBefore() protocol.UUID {
 	}
 	core := f.core.lock()
 	defer core.unlock()
-	rec := core.MapRecord()
+	rec := core.MapConfig()
 	if u := rec.Upstream(f.opts.Me.UUID); u != rec.Primary.UUID {
 		return u
 	}

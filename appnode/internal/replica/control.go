@@ -115,14 +115,14 @@ func (c *control) work(ctx context.Context) error {
 // decide hands the newest map record to the core, and returns what the core asks for.
 func (c *control) decide() []replication.Effect {
 	core := c.core.lock()
-	before, taken := core.MapRecord(), false
+	before, taken := core.MapConfig(), false
 	if rec := core.assigned; rec != nil {
 		core.assigned = nil
 		if taken = core.Record(*rec, time.Now()); taken {
 			c.primary.publish(core)
 		}
 	}
-	rec, effects := core.MapRecord(), append([]replication.Effect(nil), core.Effects()...)
+	rec, effects := core.MapConfig(), append([]replication.Effect(nil), core.Effects()...)
 	if taken || len(effects) > 0 {
 		c.opts.Siblings.changes.Add(1)
 	}
@@ -227,7 +227,7 @@ func (c *control) startRole(ctx context.Context, work func(context.Context)) {
 func (c *control) endRole() {
 	c.core.serving.Store(false)
 	core := c.core.lock()
-	rec, wasPrimary := core.MapRecord(), c.primary.current != nil
+	rec, wasPrimary := core.MapConfig(), c.primary.current != nil
 	c.primary.end(core)
 	c.streams.end(core, rec)
 	upstream := c.standby.stream

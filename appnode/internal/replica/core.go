@@ -28,7 +28,7 @@ type locked struct {
 	mu sync.Mutex
 	*replication.Replica
 	opts     *Options
-	assigned *protocol.MapRecord // the newest record that the state machine has not taken yet
+	assigned *protocol.MapConfig // the newest record that the state machine has not taken yet
 	connID   replication.ConnID  // the newest, of a stream in either direction
 	closed   bool                // the replica has ended
 }
@@ -54,10 +54,10 @@ func (c *core) die(err error) {
 }
 
 // assign hands the control loop a map record. Older ones change nothing.
-func (c *core) assign(rec protocol.MapRecord) {
+func (c *core) assign(rec protocol.MapConfig) {
 	core := c.lock()
 	defer core.unlock()
-	if rec.Version > core.MapRecord().Version && (core.assigned == nil || rec.Version > core.assigned.Version) {
+	if rec.Version > core.MapConfig().Version && (core.assigned == nil || rec.Version > core.assigned.Version) {
 		core.assigned = &rec
 		c.wake.Ring()
 	}
@@ -78,7 +78,7 @@ func (c *core) commit() protocol.Seq {
 
 // notServing says why this replica does not answer as a primary.
 func (l *locked) notServing() error {
-	rec, o := l.MapRecord(), l.opts
+	rec, o := l.MapConfig(), l.opts
 	switch {
 	case l.State() == protocol.StateFenced:
 		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, rec.Epoch)

@@ -54,7 +54,7 @@ func (d *desk) registry() registry.Registry {
 	return d.reg
 }
 
-func (d *desk) record() protocol.MapRecord { return d.registry().Maps[0] }
+func (d *desk) record() protocol.MapConfig { return d.registry().Maps[0] }
 
 // tellAll hands the newest record to every member in reach.
 func (d *desk) tellAll() {

@@ -21,7 +21,7 @@ func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID
 	core := f.core.lock()
 	id := core.newConn()
 	hello, err := core.Dialled(id)
-	rec, accepted := core.MapRecord(), core.Accepted()
+	rec, accepted := core.MapConfig(), core.Accepted()
 	core.unlock()
 	if err != nil {
 		return 0, w, err

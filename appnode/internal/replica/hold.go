@@ -38,7 +38,7 @@ func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *
 	core := s.core.lock()
 	defer core.unlock()
 	s.endTransfers(core, standby)
-	if core.MapRecord().WantsCopy(standby) {
+	if core.MapConfig().WantsCopy(standby) {
 		h.state = state
 	}
 	s.holds = append(s.holds, h)

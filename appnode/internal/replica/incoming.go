@@ -38,7 +38,7 @@ func (f *standby) newIncoming(conn net.Conn, id replication.ConnID, primary prot
 	defer core.unlock()
 	epoch := core.Accepted()
 	return &incoming{
-		conn: conn, primary: primary, id: id, epoch: epoch, epochName: epochName(epoch, core.MapRecord().Primary),
+		conn: conn, primary: primary, id: id, epoch: epoch, epochName: epochName(epoch, core.MapConfig().Primary),
 		data: newInbox(core.Durable()), write: make(chan struct{}, 1), queries: wake.NewBell(),
 	}
 }
@@ -106,7 +106,7 @@ const leaveTimeout = 20 * time.Millisecond
 
 // leave ends the stream with the newer map record for which this standby leaves. A primary
 // that is cut off from the monitors learns so that it is deposed.
-func (s *incoming) leave(rec protocol.MapRecord) {
+func (s *incoming) leave(rec protocol.MapConfig) {
 	_ = s.conn.SetWriteDeadline(time.Now().Add(leaveTimeout)) // a dead connection shows at the write
 	_, _ = s.conn.Write(encodeJSON(frameRefuse, rec.Epoch, refuseMessage{
 		V: wire.Format, Code: problem.Fenced, Detail: "this standby has taken a newer record", Record: &rec,

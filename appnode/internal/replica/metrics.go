@@ -168,7 +168,7 @@ const troubleLabel = "trouble"
 
 // removed counts the standbys that a record removes from the set of the one
 // before because this primary has asked for it, and returns them.
-func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapRecord) (standbys []protocol.UUID) {
+func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapConfig) (standbys []protocol.UUID) {
 	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
 		return nil
 	}

@@ -67,21 +67,21 @@ func registered(t *testing.T) *prometheus.Registry {
 }
 
 func TestRemovalsAreCountedByReason(t *testing.T) {
-	before := protocol.MapRecord{Version: 7, Epoch: 3, InSync: []protocol.UUID{"a", "b", "c"}}
-	after := protocol.MapRecord{Version: 8, Epoch: 3, InSync: []protocol.UUID{"a", "c"}}
+	before := protocol.MapConfig{Version: 7, Epoch: 3, InSync: []protocol.UUID{"a", "b", "c"}}
+	after := protocol.MapConfig{Version: 8, Epoch: 3, InSync: []protocol.UUID{"a", "c"}}
 	asked := protocol.ChangeInSync{Version: 7, Epoch: 3, Reason: "its answer is overdue"}
 	for name, test := range map[string]struct {
-		change func(asked *protocol.ChangeInSync, rec *protocol.MapRecord)
+		change func(asked *protocol.ChangeInSync, rec *protocol.MapConfig)
 		reason string
 		count  float64
 	}{
-		"a reason of the core":         {func(*protocol.ChangeInSync, *protocol.MapRecord) {}, "overdue", 1},
-		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapRecord) { a.Reason = "its disk has failed" }, troubleLabel, 1},
-		"two at once":                  {func(_ *protocol.ChangeInSync, r *protocol.MapRecord) { r.InSync = r.InSync[:1] }, "overdue", 2},
-		"an addition":                  {func(_ *protocol.ChangeInSync, r *protocol.MapRecord) { r.InSync = append(before.InSync, "d") }, "overdue", 0},
-		"asked on another version":     {func(a *protocol.ChangeInSync, _ *protocol.MapRecord) { a.Version = 6 }, "overdue", 0},
-		"somebody else's later change": {func(_ *protocol.ChangeInSync, r *protocol.MapRecord) { r.Version = 9 }, "overdue", 0},
-		"a promotion":                  {func(_ *protocol.ChangeInSync, r *protocol.MapRecord) { r.Epoch = 4 }, "overdue", 0},
+		"a reason of the core":         {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
+		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, troubleLabel, 1},
+		"two at once":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = r.InSync[:1] }, "overdue", 2},
+		"an addition":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = append(before.InSync, "d") }, "overdue", 0},
+		"asked on another version":     {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Version = 6 }, "overdue", 0},
+		"somebody else's later change": {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.Version = 9 }, "overdue", 0},
+		"a promotion":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.Epoch = 4 }, "overdue", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, a, r := newTestMetrics(t), asked, after

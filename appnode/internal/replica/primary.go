@@ -143,12 +143,12 @@ func (l *primary) enqueue(w *write) error {
 
 // enoughCopies tells whether as many replicas are in sync as a write needs.
 func (l *primary) enoughCopies(core *locked) bool {
-	return len(core.MapRecord().InSync) >= l.settings.copies()
+	return len(core.MapConfig().InSync) >= l.settings.copies()
 }
 
 func (l *primary) tooFewCopies(core *locked) error {
 	return problem.RetryLater(problem.TooFewCopies, "%d replicas are in sync and at least %d must be before a write is taken",
-		len(core.MapRecord().InSync), l.settings.copies())
+		len(core.MapConfig().InSync), l.settings.copies())
 }
 
 // progressed publishes what an acknowledgement or a sync has committed since the commit seq was

@@ -94,5 +94,5 @@ func (r *Replica) isRecent() bool {
 	}
 	core := r.core.lock()
 	defer core.unlock()
-	return core.MapRecord().IsInSync(r.opts.Me.UUID)
+	return core.MapConfig().IsInSync(r.opts.Me.UUID)
 }

@@ -178,7 +178,7 @@ func (r *Replica) shut() {
 }
 
 // Assign hands the replica a map record. Older ones change nothing.
-func (r *Replica) Assign(rec protocol.MapRecord) { r.core.assign(rec) }
+func (r *Replica) Assign(rec protocol.MapConfig) { r.core.assign(rec) }
 
 // Settings hands the replica the cluster's settings.
 func (r *Replica) Settings(s protocol.Settings) {

@@ -138,7 +138,7 @@ func (f *standby) awaitRoom(ctx context.Context, err error) {
 // long the stream lasted.
 func (f *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted time.Duration, err error) {
 	core := f.core.lock()
-	f.far.Store(f.opts.Follower || core.MapRecord().IsFollower(primary))
+	f.far.Store(f.opts.Follower || core.MapConfig().IsFollower(primary))
 	core.unlock()
 	conn, in, err := f.dial(ctx, primary, url.Values{})
 	if err != nil {

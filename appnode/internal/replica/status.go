@@ -18,7 +18,7 @@ func (r *Replica) Status() protocol.MapReport {
 	defer core.unlock()
 	s := protocol.MapReport{
 		Map: r.opts.Map, Role: core.Role(), State: core.State(),
-		Epoch: core.Accepted(), Version: core.MapRecord().Version,
+		Epoch: core.Accepted(), Version: core.MapConfig().Version,
 		Position: core.Last(), Durable: core.Durable(), Commit: core.Committed(), Serving: core.Serving() && !core.closed,
 	}
 	if s.Serving {
@@ -46,7 +46,7 @@ func (r *Replica) PrimaryHeard() (primary protocol.UUID, at time.Time) {
 	heard := r.standby.heard.last()
 	core := r.core.lock()
 	defer core.unlock()
-	rec := core.MapRecord()
+	rec := core.MapConfig()
 	if heard.IsZero() || rec.Epoch == 0 || rec.Primary.UUID == r.opts.Me.UUID {
 		return rec.Primary.UUID, time.Time{}
 	}
@@ -90,10 +90,10 @@ func (r *Replica) Full() bool { return r.room.full.Load() }
 func (r *Replica) Unsynced() time.Duration { return r.opts.Journal.Unsynced(time.Now()) }
 
 // Record returns the newest map record that this replica has taken.
-func (r *Replica) Record() protocol.MapRecord {
+func (r *Replica) Record() protocol.MapConfig {
 	core := r.core.lock()
 	defer core.unlock()
-	return core.MapRecord()
+	return core.MapConfig()
 }
 
 // InSync tells how many replicas the newest record has in sync.
@@ -140,7 +140,7 @@ func (r *Replica) NotFollowing(out map[protocol.UUID]bool) {
 		return
 	}
 	peers := core.Primary().Peers(time.Now())
-	for _, u := range core.MapRecord().Members {
+	for _, u := range core.MapConfig().Members {
 		if u != r.opts.Me.UUID && !slices.ContainsFunc(peers, func(p replication.PeerView) bool { return p.UUID == u && p.Connected }) {
 			out[u] = true
 		}

@@ -35,7 +35,7 @@ type pace struct {
 
 // paceOf returns the pace of a standby. The link may be slow if a follower is at either end. A standby
 // keeps only whole frames, so it advances further there with small ones.
-func paceOf(rec protocol.MapRecord, u protocol.UUID) pace {
+func paceOf(rec protocol.MapConfig, u protocol.UUID) pace {
 	if rec.IsFollower(u) || rec.IsFollower(rec.Primary.UUID) {
 		return pace{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
 	}
@@ -90,7 +90,7 @@ func (c *peerConn) close() {
 }
 
 // deposed ends the stream with a newer map record.
-func (c *peerConn) deposed(_ *locked, rec protocol.MapRecord) {
+func (c *peerConn) deposed(_ *locked, rec protocol.MapConfig) {
 	c.refusal = encodeJSON(frameRefuse, rec.Epoch, refuseMessage{
 		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is not the primary any more", Record: &rec,
 	})

@@ -35,7 +35,7 @@ type streams struct {
 func (s *streams) begin(_ *locked, epoch protocol.Epoch) { s.epoch, s.recent = epoch, recent{} }
 
 // end ends all streams: each sends the newest map record first.
-func (s *streams) end(core *locked, rec protocol.MapRecord) {
+func (s *streams) end(core *locked, rec protocol.MapConfig) {
 	s.epoch, s.recent = 0, recent{}
 	for _, c := range s.conns {
 		c.deposed(core, rec)
@@ -117,7 +117,7 @@ func (s *streams) shakeHands(ctx context.Context, conn net.Conn, epoch protocol.
 func (s *streams) welcome(conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage) (c *peerConn, message []byte, ask string) {
 	core := s.core.lock()
 	defer core.unlock()
-	rec := core.MapRecord()
+	rec := core.MapConfig()
 	answer := replication.HelloAnswer{Refused: problem.NotPrimary}
 	if !core.closed {
 		answer = core.Primary().Hello(id, h, time.Now())

@@ -41,7 +41,7 @@ type helloMessage struct {
 	Name       string              `json:"name"`
 	Last       protocol.Seq        `json:"last"`
 	Boundaries []protocol.Boundary `json:"boundaries"`
-	Record     *protocol.MapRecord `json:"record,omitempty"`
+	Record     *protocol.MapConfig `json:"record,omitempty"`
 }
 
 // welcomeMessage answers a hello: where the histories part, and whether the
@@ -58,7 +58,7 @@ type refuseMessage struct {
 	V      int                 `json:"v"`
 	Code   problem.Code        `json:"code"`
 	Detail string              `json:"detail"`
-	Record *protocol.MapRecord `json:"record,omitempty"`
+	Record *protocol.MapConfig `json:"record,omitempty"`
 }
 
 func encodeJSON(t frame.Type, epoch protocol.Epoch, v any) []byte {

@@ -166,7 +166,7 @@ func (g *ownEpoch) fork() (shown protocol.Seq, payload []byte) {
 	core := g.core.lock()
 	defer core.unlock()
 	shown = g.records.shown(core)
-	if g.newest.Position().Epoch < core.MapRecord().OverrideEpoch {
+	if g.newest.Position().Epoch < core.MapConfig().OverrideEpoch {
 		payload = store.AppendFork(nil, g.records.applied.Revision())
 	}
 	return shown, payload

@@ -19,7 +19,7 @@ import (
 // If the registry refused the command, the error says why in a [problem.Error]. Otherwise the error
 // wraps [ErrNotLeader], [ErrClosed] or [ErrOutcomeUnknown].
 // After a timeout the outcome is unknown too.
-func (r *Registry) Apply(ctx context.Context, c registry.Command) (registry.Registry, error) {
+func (r *Store) Apply(ctx context.Context, c registry.Command) (registry.Registry, error) {
 	if c.At.IsZero() {
 		c.At = time.Now()
 	}
@@ -50,7 +50,7 @@ func (r *Registry) Apply(ctx context.Context, c registry.Command) (registry.Regi
 
 // await calls Raft and waits for its answer until ctx ends. use is called with the answered
 // future before await returns, but not after an error.
-func (r *Registry) await(ctx context.Context, ask func(time.Duration) raft.Future, use func(raft.Future)) error {
+func (r *Store) await(ctx context.Context, ask func(time.Duration) raft.Future, use func(raft.Future)) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (r *Registry) await(ctx context.Context, ask func(time.Duration) raft.Futur
 }
 
 // begin counts a pending request. It returns false if the registry is closed.
-func (r *Registry) begin() bool {
+func (r *Store) begin() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {

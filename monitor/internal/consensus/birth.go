@@ -25,7 +25,7 @@ func (p *Membership) begin() bool {
 		p.logWaiting(why)
 		return false
 	}
-	if err := p.Registry.create(voters); err != nil {
+	if err := p.Store.create(voters); err != nil {
 		p.logWaiting(err.Error())
 		return false
 	}
@@ -42,7 +42,7 @@ func (p *Membership) founders() (voters []Member, why string) {
 	heard := p.answers()
 	for _, o := range p.Peers {
 		if o.Name == p.Name {
-			voters = append(voters, Member{Name: p.Name, ID: p.Registry.id(), Address: p.Options.Address})
+			voters = append(voters, Member{Name: p.Name, ID: p.Store.id(), Address: p.Options.Address})
 			continue
 		}
 		a, asked := heard[o.Name]
@@ -74,7 +74,7 @@ func (p *Membership) logWaiting(why string) {
 
 // Waiting returns why this monitor is in no registry yet; "" if it is in one.
 func (p *Membership) Waiting() string {
-	if p.Registry.born() {
+	if p.Store.born() {
 		return ""
 	}
 	p.mu.Lock()
@@ -99,12 +99,12 @@ const (
 
 // born returns true if this monitor belongs to a registry, or ever did: it has a log or a term.
 // It is false after a monitor lost its disk.
-func (r *Registry) born() bool { return r.raft.CurrentTerm() > 0 || r.raft.LastIndex() > 0 }
+func (r *Store) born() bool { return r.raft.CurrentTerm() > 0 || r.raft.LastIndex() > 0 }
 
 // create creates a registry of several monitors: it writes the voters, including this one, to
-// the empty log. Only one monitor may call it, when all are known not to be [Registry.born].
+// the empty log. Only one monitor may call it, when all are known not to be [Store.born].
 // Later calls fail.
-func (r *Registry) create(voters []Member) error {
+func (r *Store) create(voters []Member) error {
 	var conf raft.Configuration
 	for _, m := range voters {
 		conf.Servers = append(conf.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raftAddress(m.ID, m.Address)})

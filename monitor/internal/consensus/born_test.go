@@ -9,7 +9,7 @@ import (
 )
 
 // several opens a registry that several monitors create together.
-func several(t *testing.T, dir string) *Registry {
+func several(t *testing.T, dir string) *Store {
 	t.Helper()
 	o := testOptions(dir)
 	o.Peers = []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
@@ -18,7 +18,7 @@ func several(t *testing.T, dir string) *Registry {
 	return r
 }
 
-func self(r *Registry) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
+func self(r *Store) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
 
 func TestOneOfSeveralIsNotBornByItself(t *testing.T) {
 	dir := t.TempDir()

@@ -38,12 +38,12 @@ func (a answer) from(id string) bool {
 // others returns all other known monitors, by name.
 func (p *Membership) others() []other {
 	var out []other
-	for _, m := range p.Registry.members() {
+	for _, m := range p.Store.members() {
 		if m.Name != p.Name {
 			out = append(out, other{m.Name, m.ID, []string{m.Address}})
 		}
 	}
-	begun := len(out) > 0 || p.Registry.born()
+	begun := len(out) > 0 || p.Store.born()
 	for _, o := range p.Peers {
 		i := slices.IndexFunc(out, func(k other) bool { return k.name == o.Name })
 		switch {
@@ -77,7 +77,7 @@ func (p *Membership) round(ctx context.Context) {
 		})
 	}
 	asking.Wait()
-	p.Registry.link.setPlaces(places)
+	p.Store.link.setPlaces(places)
 	p.mu.Lock()
 	p.heard = heard
 	p.mu.Unlock()

@@ -24,7 +24,7 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 			s.run(p)
 		}
 		time.Sleep(2 * roundEvery)
-		cluster := s.on["old1"].Registry.State().Cluster
+		cluster := s.on["old1"].Store.State().Cluster
 		require.NotEmpty(t, cluster)
 		disks := map[string]string{}
 		for name, host := range was {
@@ -40,8 +40,8 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 		for _, name := range []string{"m1", "m2", "m3"} {
 			p := s.on[name]
 			require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, p.voters())
-			require.Equal(t, cluster, p.Registry.State().Cluster)
-			require.NotEmpty(t, p.Registry.LeaderName())
+			require.Equal(t, cluster, p.Store.State().Cluster)
+			require.NotEmpty(t, p.Store.LeaderName())
 			address, _ := p.AddressOf("m2")
 			require.Equal(t, "m2:80", address)
 			for _, v := range p.Views("") {
@@ -62,7 +62,7 @@ func (p *process) wentBack() error {
 }
 
 func (p *process) takesPart() bool {
-	l := p.Registry.link
+	l := p.Store.link
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.part
@@ -76,7 +76,7 @@ func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
 		old := copyOf(t, s.dirs["m2"])
 		s.start("m2", "m1", "m2", "m3")
 		for range 10 {
-			_, err := m1.Registry.Apply(t.Context(), note(1))
+			_, err := m1.Store.Apply(t.Context(), note(1))
 			require.NoError(t, err)
 		}
 		time.Sleep(2 * roundEvery)
@@ -91,7 +91,7 @@ func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
 
 		// One that is asked ends it at once.
 		require.True(t, m3.takesPart())
-		m3.Meet(wire.MonitorSelf{Name: "m9", Known: map[string]wire.Held{m3.Registry.id(): {Term: 300, Entry: 8}}})
+		m3.Meet(wire.MonitorSelf{Name: "m9", Known: map[string]wire.Held{m3.Store.id(): {Term: 300, Entry: 8}}})
 		require.False(t, m3.takesPart())
 		require.ErrorContains(t, m3.wentBack(), "m9 has seen it at entry 8 in term 300")
 	})
@@ -129,6 +129,6 @@ func TestARemovedMonitorIsNotTakenInAgain(t *testing.T) {
 		require.Equal(t, problem.Forbidden, problem.CodeOf(m1.Join(t.Context(), m3.Self())))
 		time.Sleep(2 * roundEvery)
 		require.Equal(t, []string{"m1@m1:80", "m2@m2:80"}, m1.voters())
-		require.False(t, m3.Registry.born())
+		require.False(t, m3.Store.born())
 	})
 }

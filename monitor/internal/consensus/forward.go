@@ -26,7 +26,7 @@ const (
 func (p *Membership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		through := r.Header.Get(wire.HeaderForwarded)
-		if !p.Registry.Leader() {
+		if !p.Store.Leader() {
 			body, err := web.ReadBody(w, r, wire.MaxOrder, nil)
 			if err != nil {
 				web.WriteError(w, err)
@@ -53,7 +53,7 @@ func (p *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 	for {
 		address, ok := p.awaitLeader(ctx)
 		switch {
-		case p.Registry.Leader():
+		case p.Store.Leader():
 			return false
 		case !ok && p.Waiting() != "":
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", p.Waiting()))
@@ -76,8 +76,8 @@ func (p *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 // awaitLeader waits until a leader is known, which may be this monitor.
 func (p *Membership) awaitLeader(ctx context.Context) (address string, ok bool) {
 	for {
-		address = p.Registry.leaderAddress()
-		if p.Registry.Leader() || address != "" && p.Registry.LeaderName() != p.Name {
+		address = p.Store.leaderAddress()
+		if p.Store.Leader() || address != "" && p.Store.LeaderName() != p.Name {
 			return address, ctx.Err() == nil
 		}
 		if wake.Sleep(ctx, leaderPoll) != nil {
@@ -92,8 +92,8 @@ func (p *Membership) awaitOther(ctx context.Context) (address string, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, leaderWait)
 	defer cancel()
 	for {
-		address, name := p.Registry.leaderAddress(), p.Registry.LeaderName()
-		if address != "" && name != "" && name != p.Name && !p.Registry.Leader() {
+		address, name := p.Store.leaderAddress(), p.Store.LeaderName()
+		if address != "" && name != "" && name != p.Name && !p.Store.Leader() {
 			return address, true
 		}
 		if wake.Sleep(ctx, leaderPoll) != nil {

@@ -26,16 +26,16 @@ func (p *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 
 // checkLog compares this monitor's log with what another monitor has seen of it.
 func (p *Membership) checkLog(who wire.MonitorSelf) {
-	h, known := who.Known[p.Registry.id()]
-	if !known || p.Registry.holds(h) {
+	h, known := who.Known[p.Store.id()]
+	if !known || p.Store.holds(h) {
 		return
 	}
-	mine := p.Registry.held()
+	mine := p.Store.held()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.wentBackErr == nil {
 		p.wentBackErr = fmt.Errorf("%w: %s has seen it at entry %d in term %d, and it is in term %d now", ErrWentBack, who.Name, h.Entry, h.Term, mine.Term)
-		p.Registry.link.takePart(false)
+		p.Store.link.takePart(false)
 		close(p.wentBack)
 	}
 }
@@ -45,7 +45,7 @@ func (p *Membership) takePart() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.wentBackErr == nil {
-		p.Registry.link.takePart(true)
+		p.Store.link.takePart(true)
 	}
 }
 
@@ -57,7 +57,7 @@ func (p *Membership) remember(heard map[string]answer) {
 			held[a.self.ID] = a.self.Held
 		}
 	}
-	if err := p.Registry.keepLogs(held); err != nil {
+	if err := p.Store.keepLogs(held); err != nil {
 		p.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
 	}
 }
@@ -67,21 +67,21 @@ const keyKnown = "Known"
 
 // held returns how far this voter's log has come: its term, and the newest entry that it knows
 // to be committed. Neither decreases, unless the log is replaced by an older copy.
-func (r *Registry) held() wire.Held {
+func (r *Store) held() wire.Held {
 	return wire.Held{Term: r.raft.CurrentTerm(), Entry: r.raft.CommitIndex()}
 }
 
 // holds returns true if this voter's log is at least as far as h.
-func (r *Registry) holds(h wire.Held) bool {
+func (r *Store) holds(h wire.Held) bool {
 	return r.raft.CurrentTerm() >= h.Term && r.raft.LastIndex() >= h.Entry
 }
 
 // knownLogs returns how far each other voter's log had come, by voter id. It must not be modified.
-func (r *Registry) knownLogs() map[string]wire.Held { return *r.known.Load() }
+func (r *Store) knownLogs() map[string]wire.Held { return *r.known.Load() }
 
 // keepLogs stores how far other voters' logs have come. It keeps the maximum for each voter,
 // and drops former members. Only one call may run at a time.
-func (r *Registry) keepLogs(heard map[string]wire.Held) error {
+func (r *Store) keepLogs(heard map[string]wire.Held) error {
 	before, members := r.knownLogs(), r.members()
 	next := map[string]wire.Held{}
 	for _, all := range []map[string]wire.Held{before, heard} {
@@ -109,7 +109,7 @@ func (r *Registry) keepLogs(heard map[string]wire.Held) error {
 	return nil
 }
 
-func (r *Registry) loadKnown() error {
+func (r *Store) loadKnown() error {
 	known := map[string]wire.Held{}
 	data, err := r.store.Get([]byte(keyKnown))
 	if err == nil {

@@ -12,7 +12,7 @@ type lastCommand struct{ entry, command uint64 }
 // Informed returns true if this monitor follows a live leader, and its state holds every
 // command that it knows to be committed. Raft's own count of applied entries is too early: it
 // includes entries that still wait for the state machine.
-func (r *Registry) Informed() bool {
+func (r *Store) Informed() bool {
 	_, leader := r.raft.LeaderWithID()
 	committed := r.raft.CommitIndex()
 	return r.raft.State() == raft.Follower && leader != "" && committed > 0 &&
@@ -21,7 +21,7 @@ func (r *Registry) Informed() bool {
 
 // lastCommand returns the index of the newest command at or before an entry of the log. It
 // returns 0 if that command is in a snapshot, which the state always includes.
-func (r *Registry) lastCommand(entry uint64) uint64 {
+func (r *Store) lastCommand(entry uint64) uint64 {
 	if known := r.commands.Load(); known != nil && known.entry == entry {
 		return known.command
 	}

@@ -17,14 +17,14 @@ import (
 // Voter returns true if this monitor has a vote, as far as it knows. The address does not matter:
 // the others may reach it at one that is not its own.
 func (p *Membership) Voter() bool {
-	id := p.Registry.id()
-	return slices.ContainsFunc(p.Registry.members(), func(m Member) bool { return m.ID == id && m.Voter })
+	id := p.Store.id()
+	return slices.ContainsFunc(p.Store.members(), func(m Member) bool { return m.ID == id && m.Voter })
 }
 
 // member returns true if this monitor is a voter at its current address, as far as it knows.
 func (p *Membership) member() bool {
-	id := p.Registry.id()
-	return slices.ContainsFunc(p.Registry.members(), func(m Member) bool {
+	id := p.Store.id()
+	return slices.ContainsFunc(p.Store.members(), func(m Member) bool {
 		return m.ID == id && m.Voter && m.Address == p.Options.Address
 	})
 }
@@ -59,7 +59,7 @@ func (p *Membership) join(ctx context.Context) {
 // or address. A removed monitor is refused, even if -peers still lists it. Only the leader can
 // admit monitors.
 func (p *Membership) Join(ctx context.Context, who wire.MonitorSelf) error {
-	if !slices.ContainsFunc(p.Registry.members(), func(m Member) bool { return m.Name == who.Name }) {
+	if !slices.ContainsFunc(p.Store.members(), func(m Member) bool { return m.Name == who.Name }) {
 		return problem.Errorf(problem.Forbidden, "%s does not belong to the monitors: add it with client -add-monitor %s=%s", who.Name, who.Name, who.Address)
 	}
 	return p.admit(ctx, who)
@@ -92,21 +92,21 @@ func (p *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 		return err
 	}
 	defer end()
-	if err := checkRoom(p.Registry.members(), who.Name); err != nil {
+	if err := checkRoom(p.Store.members(), who.Name); err != nil {
 		return err
 	}
 	now, err := p.meet(ctx, who.Address)
-	mine := p.Registry.State().Cluster
+	mine := p.Store.State().Cluster
 	switch {
 	case err != nil || now.ID != who.ID:
 		return problem.Errorf(problem.BadRequest, "%s does not answer at %s: start it with an -advertise address that the other monitors can reach", who.Name, who.Address)
 	case now.Cluster != "" && now.Cluster != mine:
 		return problem.Errorf(problem.WrongCluster, "monitor %s belongs to cluster %s, and these to %s: give it an empty data directory", who.Name, now.Cluster, mine)
 	}
-	if no := now.Program.CheckLevel(who.Name, p.Registry.State().Level); no != nil {
+	if no := now.Program.CheckLevel(who.Name, p.Store.State().Level); no != nil {
 		return no
 	}
-	for _, m := range p.Registry.members() {
+	for _, m := range p.Store.members() {
 		if m.Name != who.Name || m.ID == who.ID || m.Address == who.Address {
 			continue
 		}
@@ -114,7 +114,7 @@ func (p *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 			return problem.Errorf(problem.DuplicateNode, "another monitor named %s runs at %s: stop it, or give this one another name", m.Name, m.Address)
 		}
 	}
-	return noLeader(p.Registry.admit(ctx, Member{Name: who.Name, ID: who.ID, Address: who.Address}))
+	return noLeader(p.Store.admit(ctx, Member{Name: who.Name, ID: who.ID, Address: who.Address}))
 }
 
 // checkRoom refuses a monitor for which there is no room beside the others.
@@ -149,7 +149,7 @@ func (p *Membership) lockChange(ctx context.Context) (end func(), err error) {
 // admit makes m a voter and removes all others of its name: a monitor that lost its disk has a
 // new id. Each step is committed before the next, so that a new leader can continue after any
 // of them. Only the leader can admit voters.
-func (r *Registry) admit(ctx context.Context, m Member) error {
+func (r *Store) admit(ctx context.Context, m Member) error {
 	have := r.members()
 	at := slices.IndexFunc(have, func(h Member) bool { return h.ID == m.ID })
 	others := slices.DeleteFunc(slices.Clone(have), func(h Member) bool { return h.Name != m.Name || h.ID == m.ID })
@@ -178,7 +178,7 @@ func (r *Registry) admit(ctx context.Context, m Member) error {
 }
 
 // correctAddress updates this voter's address in the registry. Only the leader can call it.
-func (r *Registry) correctAddress(ctx context.Context) error {
+func (r *Store) correctAddress(ctx context.Context) error {
 	self, address := r.identity.raftID(), r.transport.LocalAddr()
 	for _, s := range r.raft.GetConfiguration().Configuration().Servers {
 		if s.ID != self || s.Address == address {

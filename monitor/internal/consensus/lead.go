@@ -17,7 +17,7 @@ import (
 const leadRetry = 50 * time.Millisecond
 
 // watch tracks the leadership until ctx ends or the registry fails.
-func (r *Registry) watch(ctx context.Context) {
+func (r *Store) watch(ctx context.Context) {
 	defer r.setLeads(false)
 	for {
 		select {
@@ -35,7 +35,7 @@ func (r *Registry) watch(ctx context.Context) {
 }
 
 // setLeads publishes a change of the leadership. Only watch calls it.
-func (r *Registry) setLeads(leads bool) {
+func (r *Store) setLeads(leads bool) {
 	if r.leads.Swap(leads) != leads {
 		r.opt.Log.Info().Bool("leads", leads).Uint64("term", r.Term()).Msg("registry leadership changed")
 		r.opt.OnLeader(leads)
@@ -44,7 +44,7 @@ func (r *Registry) setLeads(leads bool) {
 
 // takeOver applies all earlier commands, and creates the cluster in an empty registry. It
 // returns true if this monitor still leads afterwards.
-func (r *Registry) takeOver(ctx context.Context) bool {
+func (r *Store) takeOver(ctx context.Context) bool {
 	for r.raft.State() == raft.Leader && ctx.Err() == nil && r.machine.err() == nil {
 		err := r.prepare(ctx)
 		if err == nil {
@@ -59,7 +59,7 @@ func (r *Registry) takeOver(ctx context.Context) bool {
 	return false
 }
 
-func (r *Registry) prepare(ctx context.Context) error {
+func (r *Store) prepare(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
 	err := r.await(ctx, r.raft.Barrier, func(raft.Future) {})
@@ -78,7 +78,7 @@ func (r *Registry) prepare(ctx context.Context) error {
 }
 
 // found sets the cluster id and the settings of an empty registry.
-func (r *Registry) found(ctx context.Context) error {
+func (r *Store) found(ctx context.Context) error {
 	id, err := randomID(r.opt.Rand)
 	if err != nil {
 		return fmt.Errorf("make a cluster id: %w", err)

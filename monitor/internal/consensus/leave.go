@@ -34,12 +34,12 @@ func (p *Membership) Remove(ctx context.Context, name string) error {
 	if err := p.mayRemove(ctx, name); err != nil {
 		return err
 	}
-	return noLeader(p.Registry.dismiss(ctx, name))
+	return noLeader(p.Store.dismiss(ctx, name))
 }
 
 // mayRemove returns why a monitor must not be removed now, or nil.
 func (p *Membership) mayRemove(ctx context.Context, name string) error {
-	voters := p.Registry.members()
+	voters := p.Store.members()
 	if !slices.ContainsFunc(voters, func(m Member) bool { return m.Name == name }) {
 		return problem.Errorf(problem.NotFound, "no monitor is named %q", name)
 	}
@@ -59,7 +59,7 @@ func (p *Membership) mayRemove(ctx context.Context, name string) error {
 
 // removeSelf transfers the leadership, and asks the new leader to remove this monitor.
 func (p *Membership) removeSelf(ctx context.Context) error {
-	if err := p.Registry.HandOver(ctx, ""); err != nil {
+	if err := p.Store.HandOver(ctx, ""); err != nil {
 		return noLeader(err)
 	}
 	address, ok := p.awaitOther(ctx)
@@ -70,7 +70,7 @@ func (p *Membership) removeSelf(ctx context.Context) error {
 }
 
 // dismiss removes every voter of a name. Only the leader can call it, and not for itself.
-func (r *Registry) dismiss(ctx context.Context, name string) error {
+func (r *Store) dismiss(ctx context.Context, name string) error {
 	for _, m := range r.members() {
 		if m.Name != name {
 			continue
@@ -85,7 +85,7 @@ func (r *Registry) dismiss(ctx context.Context, name string) error {
 // HandOver transfers the leadership to the named voter, or to the most advanced one if to is
 // "". It returns after this monitor has stopped leading. It does nothing if this monitor does
 // not lead.
-func (r *Registry) HandOver(ctx context.Context, to string) error {
+func (r *Store) HandOver(ctx context.Context, to string) error {
 	if r.raft.State() != raft.Leader {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 
 // raiseLevel turns on the features that all monitors and nodes know, if this monitor leads.
 func (p *Membership) raiseLevel(ctx context.Context) {
-	if !p.Registry.Leader() || p.Registry.State().Level == p.Program.Level {
+	if !p.Store.Leader() || p.Store.State().Level == p.Program.Level {
 		return
 	}
 	end, err := p.lockChange(ctx) // so that no older monitor is admitted meanwhile
@@ -17,12 +17,12 @@ func (p *Membership) raiseLevel(ctx context.Context) {
 		return
 	}
 	defer end()
-	state := p.Registry.State()
+	state := p.Store.State()
 	next := state.NextLevel(p.commonLevel())
 	if next == state.Level {
 		return
 	}
-	if _, err := p.Registry.Apply(ctx, registry.Command{RaiseLevel: next}); err != nil {
+	if _, err := p.Store.Apply(ctx, registry.Command{RaiseLevel: next}); err != nil {
 		p.Log.Warn().Err(err).Msg("feature level not raised") // the next round tries again
 		return
 	}

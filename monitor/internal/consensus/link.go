@@ -63,7 +63,7 @@ func newLink(o Options, self raft.ServerID) *link {
 }
 
 // Link accepts the connections of other monitors' registries.
-func (r *Registry) Link() http.Handler { return r.link }
+func (r *Store) Link() http.Handler { return r.link }
 
 // transport returns Raft's transport. Closing it closes the link.
 func (l *link) transport(log hclog.Logger) *paced {

@@ -29,10 +29,10 @@ func memberOf(s raft.Server) Member {
 }
 
 // id returns the id of this voter.
-func (r *Registry) id() string { return string(r.identity.raftID()) }
+func (r *Store) id() string { return string(r.identity.raftID()) }
 
 // members returns the registry's monitors by name. It is empty before the registry is created.
-func (r *Registry) members() []Member {
+func (r *Store) members() []Member {
 	f := r.raft.GetConfiguration() // answered at once
 	if f.Error() != nil {
 		return nil
@@ -46,12 +46,12 @@ func (r *Registry) members() []Member {
 }
 
 // leaderAddress returns the leading monitor's host:port, or "".
-func (r *Registry) leaderAddress() string {
+func (r *Store) leaderAddress() string {
 	address, _ := r.raft.LeaderWithID()
 	return hostPort(address)
 }
 
-func (r *Registry) change(ctx context.Context, what string, ask func(time.Duration) raft.Future) error {
+func (r *Store) change(ctx context.Context, what string, ask func(time.Duration) raft.Future) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
 	if err := r.await(ctx, ask, func(raft.Future) {}); err != nil {
@@ -61,7 +61,7 @@ func (r *Registry) change(ctx context.Context, what string, ask func(time.Durati
 	return nil
 }
 
-func (r *Registry) remember(ctx context.Context, kind, detail string) error {
+func (r *Store) remember(ctx context.Context, kind, detail string) error {
 	_, err := r.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})
 	return err
 }

@@ -33,8 +33,8 @@ const (
 // Membership connects a monitor with the others. Its methods may be called concurrently.
 type Membership struct {
 	Options
-	Registry *Registry
-	client   *http.Client
+	Store  *Store
+	client *http.Client
 	// changing is a lock: only one change of the voters may run at a time.
 	changing chan struct{}
 
@@ -48,9 +48,9 @@ type Membership struct {
 }
 
 // NewMembership returns the membership of the monitor that has opened r. [Membership.Run] starts it.
-func NewMembership(r *Registry) *Membership {
+func NewMembership(r *Store) *Membership {
 	return &Membership{
-		Options: r.opt, Registry: r, changing: make(chan struct{}, 1), heard: map[string]answer{}, wentBack: make(chan struct{}),
+		Options: r.opt, Store: r, changing: make(chan struct{}, 1), heard: map[string]answer{}, wentBack: make(chan struct{}),
 		client: &http.Client{Transport: access.Transport(&http.Transport{
 			DialContext: r.opt.Dial, DisableCompression: true, MaxIdleConnsPerHost: 4, IdleConnTimeout: time.Minute,
 			ResponseHeaderTimeout: web.ForwardTimeout,
@@ -68,7 +68,7 @@ func (p *Membership) Run(ctx context.Context) error {
 		p.takePart()
 		p.raiseLevel(ctx)
 		switch {
-		case !p.Registry.born() && p.begin():
+		case !p.Store.born() && p.begin():
 		case p.member() || time.Since(joined) < joinEvery:
 		default:
 			p.join(ctx)
@@ -76,9 +76,9 @@ func (p *Membership) Run(ctx context.Context) error {
 		}
 		wait := wake.Until(roundEvery)
 		switch {
-		case !p.Registry.born():
+		case !p.Store.born():
 			wait = birthEvery
-		case p.Registry.LeaderName() == "":
+		case p.Store.LeaderName() == "":
 			wait = searchEvery
 			if lost := p.lost(); lost != "" {
 				p.logOnce(p.Log.Error(), lost, "no leader can be elected")
@@ -106,9 +106,9 @@ func (p *Membership) Self() wire.MonitorSelf {
 // introduction is [Membership.Self] without the ages of heartbeats.
 func (p *Membership) introduction() wire.MonitorSelf {
 	return wire.MonitorSelf{
-		V: wire.Format, Name: p.Name, ID: p.Registry.id(), Address: p.Address, Program: p.Program,
-		Born: p.Registry.born(), Peers: p.names(), Cluster: p.Registry.State().Cluster,
-		Leader: p.Registry.LeaderName(), Held: p.Registry.held(), Known: p.Registry.knownLogs(), Encryption: p.Encryption(),
+		V: wire.Format, Name: p.Name, ID: p.Store.id(), Address: p.Address, Program: p.Program,
+		Born: p.Store.born(), Peers: p.names(), Cluster: p.Store.State().Cluster,
+		Leader: p.Store.LeaderName(), Held: p.Store.held(), Known: p.Store.knownLogs(), Encryption: p.Encryption(),
 	}
 }
 
@@ -125,7 +125,7 @@ func (p *Membership) names() []string {
 // Addresses returns the host:port of each monitor in the registry, including this one.
 func (p *Membership) Addresses() []string {
 	var out []string
-	for _, m := range p.Registry.members() {
+	for _, m := range p.Store.members() {
 		out = append(out, m.Address)
 	}
 	return out

@@ -20,15 +20,15 @@ func TestTheLowestNameBeginsOnceAllAreThere(t *testing.T) {
 		m1 := s.start("m1", "m1", "m2", "m3")
 		m2 := s.start("m2", "m1", "m2", "m3")
 		time.Sleep(time.Minute)
-		require.False(t, m1.Registry.born(), "m3 has not been heard")
+		require.False(t, m1.Store.born(), "m3 has not been heard")
 		require.Contains(t, m1.Waiting(), "monitor m3 at m3:80 has not answered yet")
 		m3 := s.start("m3", "m1", "m2", "m3")
 		time.Sleep(2 * time.Second)
 		require.Empty(t, m1.Waiting())
-		require.NotEmpty(t, m1.Registry.State().Cluster)
+		require.NotEmpty(t, m1.Store.State().Cluster)
 		for _, p := range []*process{m1, m2, m3} {
 			require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, p.voters())
-			require.Equal(t, m1.Registry.State().Cluster, p.Registry.State().Cluster)
+			require.Equal(t, m1.Store.State().Cluster, p.Store.State().Cluster)
 		}
 	})
 }
@@ -46,7 +46,7 @@ func TestNobodyBeginsWhereThatCouldBeASecondBirth(t *testing.T) {
 				prepare(s)
 				m1 := s.start("m1", "m1", "m2")
 				time.Sleep(time.Minute)
-				require.False(t, m1.Registry.born())
+				require.False(t, m1.Store.born())
 			})
 		})
 	}
@@ -91,15 +91,15 @@ func TestARequestWaitsForAnElection(t *testing.T) {
 func TestOneThatLostItsDiskIsTakenIn(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
 		m1, _, m3 := three(s)
-		before := m3.Registry.id()
+		before := m3.Store.id()
 		s.end("m3")
 		s.wipe("m3")
 		m3 = s.start("m3", "m1", "m2", "m3")
 		time.Sleep(2 * roundEvery)
-		require.NotEqual(t, before, m3.Registry.id())
+		require.NotEqual(t, before, m3.Store.id())
 		require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, m3.voters())
-		require.Equal(t, m1.Registry.members(), m3.Registry.members())
-		require.Equal(t, m1.Registry.State().Cluster, m3.Registry.State().Cluster)
+		require.Equal(t, m1.Store.members(), m3.Store.members())
+		require.Equal(t, m1.Store.State().Cluster, m3.Store.State().Cluster)
 	})
 }
 
@@ -112,7 +112,7 @@ func TestOneThatWasTakenOutSaysSo(t *testing.T) {
 		s.net.CutBoth("m3", "m1")
 		s.net.CutBoth("m3", "m4")
 		time.Sleep(2*roundEvery + leaderWait)
-		require.Empty(t, m["m3"].Registry.LeaderName())
+		require.Empty(t, m["m3"].Store.LeaderName())
 		m2 := m["m2"]
 		m2.mu.Lock()
 		defer m2.mu.Unlock()
@@ -186,12 +186,12 @@ func TestTwoThatAreRemovedAtOnceAreRemovedInTurn(t *testing.T) {
 func TestANewcomerIsNoPartOfTheMajority(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
 		m1, _, _ := three(s)
-		id := s.open("m4", "m4", "m1", "m4").Registry.id()
-		require.NoError(t, m1.Registry.raft.AddNonvoter(raft.ServerID(id), raftAddress(id, "m4:80"), 0, time.Second).Error())
+		id := s.open("m4", "m4", "m1", "m4").Store.id()
+		require.NoError(t, m1.Store.raft.AddNonvoter(raft.ServerID(id), raftAddress(id, "m4:80"), 0, time.Second).Error())
 		s.net.CutBoth("m1", "m3")
 		require.Equal(t, problem.WouldLoseData, problem.CodeOf(m1.Remove(t.Context(), "m2")))
 		require.NoError(t, m1.Remove(t.Context(), "m4"))
-		require.Len(t, m1.Registry.members(), 3)
+		require.Len(t, m1.Store.members(), 3)
 	})
 }
 

@@ -31,7 +31,7 @@ const (
 	commitTimeout = 250 * time.Millisecond
 )
 
-// ApplyTimeout bounds [Registry.Apply] if the context allows more.
+// ApplyTimeout bounds [Store.Apply] if the context allows more.
 const ApplyTimeout = 2 * time.Second
 
 // lockTimeout bounds the wait for a data directory that another process uses.
@@ -46,7 +46,7 @@ const (
 	retainSnapshots = 2
 )
 
-// The errors of [Registry.Apply], besides refusals.
+// The errors of [Store.Apply], besides refusals.
 var (
 	// ErrNotLeader means that another monitor leads, or none. The command was not applied.
 	ErrNotLeader error = problem.Errorf(problem.NoLeader, "this monitor does not lead the registry")

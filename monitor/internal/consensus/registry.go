@@ -1,5 +1,5 @@
 // Package consensus keeps the monitors in agreement on the record of nodes, maps and settings,
-// [registry.Registry]. [Registry] is this monitor's copy: a Raft state machine with its log in the
+// [registry.Store]. [Store] is this monitor's copy: a Raft state machine with its log in the
 // monitor's data directory. A single monitor is a cluster of one voter. [Membership] creates the
 // registry together with the other monitors, joins it as a new voter after a disk was lost, and
 // forwards requests to the leader.
@@ -23,8 +23,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Registry is an open registry. All methods may be called concurrently.
-type Registry struct {
+// Store is an open registry. All methods may be called concurrently.
+type Store struct {
 	opt      Options
 	identity identity
 	machine  *machine
@@ -50,7 +50,7 @@ type Registry struct {
 // directory, if the directory belongs to another monitor, or if a file is damaged. It never
 // repairs a file by dropping data. If the log or a snapshot that it needs is missing, Open sets
 // the rest aside and continues as a new monitor. It does not wait for a leader.
-func Open(ctx context.Context, o Options) (*Registry, error) {
+func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
@@ -59,7 +59,7 @@ func Open(ctx context.Context, o Options) (*Registry, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
-	r := &Registry{opt: o, store: store, changed: wake.NewBell()}
+	r := &Store{opt: o, store: store, changed: wake.NewBell()}
 	r.machine = newMachine(o.Program, func(state registry.Registry) {
 		r.changed.Ring()
 		o.OnChange(state)
@@ -77,7 +77,7 @@ func Open(ctx context.Context, o Options) (*Registry, error) {
 }
 
 // start reads the directory and starts Raft.
-func (r *Registry) start() (err error) {
+func (r *Store) start() (err error) {
 	if err := checkLog(r.store, r.opt.Program); err != nil {
 		return err
 	}
@@ -136,30 +136,30 @@ func writePause(maps int) time.Duration { return time.Duration(maps/50) * time.M
 
 // State returns the newest applied state, which must not be modified. It never blocks. Its
 // Cluster is empty until the registry has been created.
-func (r *Registry) State() registry.Registry { return *r.machine.state.Load() }
+func (r *Store) State() registry.Registry { return *r.machine.state.Load() }
 
 // Leader returns true while this monitor leads and has applied all earlier commands.
-func (r *Registry) Leader() bool { return r.leads.Load() }
+func (r *Store) Leader() bool { return r.leads.Load() }
 
 // LeaderName returns the name of the monitor that leads, or "" while none is known.
-func (r *Registry) LeaderName() string {
+func (r *Store) LeaderName() string {
 	_, id := r.raft.LeaderWithID()
 	return monitorName(id)
 }
 
 // Term returns Raft's current term.
-func (r *Registry) Term() uint64 { return r.raft.CurrentTerm() }
+func (r *Store) Term() uint64 { return r.raft.CurrentTerm() }
 
-// Failed is closed if a committed command cannot be read; [Registry.Err] returns the reason.
+// Failed is closed if a committed command cannot be read; [Store.Err] returns the reason.
 // The state stays as it was before that command, and the process must end.
-func (r *Registry) Failed() <-chan struct{} { return r.machine.failed }
+func (r *Store) Failed() <-chan struct{} { return r.machine.failed }
 
 // Err returns why the registry failed, or nil.
-func (r *Registry) Err() error { return r.machine.err() }
+func (r *Store) Err() error { return r.machine.err() }
 
 // Close stops Raft and releases the directory. It first waits until pending commands are
 // answered.
-func (r *Registry) Close() error {
+func (r *Store) Close() error {
 	r.mu.Lock()
 	again := r.closed
 	r.closed = true

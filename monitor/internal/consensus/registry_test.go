@@ -22,7 +22,7 @@ func testOptions(dir string) Options {
 }
 
 // openLeading opens a registry and waits until it leads. The caller must close it.
-func openLeading(tb testing.TB, o Options) *Registry {
+func openLeading(tb testing.TB, o Options) *Store {
 	tb.Helper()
 	leads := make(chan bool, 16)
 	told := o.OnLeader

@@ -104,7 +104,7 @@ func (p *process) port(host string) http.Handler {
 		}
 		_ = json.NewEncoder(w).Encode(v)
 	}
-	mux.Handle("GET "+wire.PathRaft, p.Registry.Link())
+	mux.Handle("GET "+wire.PathRaft, p.Store.Link())
 	mux.HandleFunc("POST "+wire.PathMeet, func(w http.ResponseWriter, r *http.Request) {
 		var who wire.MonitorSelf
 		_ = json.NewDecoder(r.Body).Decode(&who)
@@ -129,7 +129,7 @@ func (s *scene) end(host string) {
 	p := s.on[host]
 	delete(s.on, host)
 	p.stop()
-	require.NoError(s.t, p.Registry.Close())
+	require.NoError(s.t, p.Store.Close())
 	_ = p.server.Close()
 	synctest.Wait()
 }
@@ -150,7 +150,7 @@ func (s *scene) several(names ...string) map[string]*process {
 		s.start(name, names...)
 	}
 	time.Sleep(2*roundEvery + roundEvery/2)
-	require.True(s.t, s.on["m1"].Registry.Leader())
+	require.True(s.t, s.on["m1"].Store.Leader())
 	return s.on
 }
 
@@ -158,17 +158,17 @@ func (s *scene) several(names ...string) map[string]*process {
 func (s *scene) silence() {
 	for _, p := range s.on {
 		p.stop()
-		p.Registry.link.takePart(false)
+		p.Store.link.takePart(false)
 	}
 	time.Sleep(time.Second)
 	for _, p := range s.on {
-		require.False(s.t, p.Registry.Leader())
+		require.False(s.t, p.Store.Leader())
 	}
 }
 
 // voters returns the members of the registry as a monitor knows them, NAME@ADDRESS.
 func (p *process) voters() (out []string) {
-	for _, m := range p.Registry.members() {
+	for _, m := range p.Store.members() {
 		if m.Voter {
 			out = append(out, m.Name+"@"+m.Address)
 		}

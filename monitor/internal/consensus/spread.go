@@ -9,7 +9,7 @@ import (
 // spread makes followers learn of each commit at once. Raft tells them that an entry is
 // committed only with the next entry, or after the commit timeout. So each change is followed
 // by an empty entry.
-func (r *Registry) spread(ctx context.Context) {
+func (r *Store) spread(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():

@@ -38,7 +38,7 @@ func (c *Coordinator) Hears() map[string]int64 {
 }
 
 func assignmentOf(reg registry.Registry) *wire.Assignment {
-	a := &wire.Assignment{V: wire.Format, Cluster: reg.Cluster, Former: reg.Former, Event: reg.NextID, Settings: reg.Settings, Users: reg.Users, Stamps: reg.Stamps, Level: reg.Level, Dropped: reg.Dropped, Maps: []protocol.MapRecord{}, Nodes: []wire.NodeInfo{}}
+	a := &wire.Assignment{V: wire.Format, Cluster: reg.Cluster, Former: reg.Former, Event: reg.NextID, Settings: reg.Settings, Users: reg.Users, Stamps: reg.Stamps, Level: reg.Level, Dropped: reg.Dropped, Maps: []protocol.MapConfig{}, Nodes: []wire.NodeInfo{}}
 	for _, id := range slices.Sorted(maps.Keys(reg.Maps)) {
 		a.Maps = append(a.Maps, reg.Maps[id])
 	}

@@ -33,7 +33,7 @@ func BenchmarkCluster(b *testing.B) {
 	for i := range protocol.MapID(maps) {
 		first, second := &beats[i%nodes], &beats[(i+1)%nodes]
 		members := []protocol.UUID{first.UUID, second.UUID}
-		reg.state.Maps[i] = protocol.MapRecord{
+		reg.state.Maps[i] = protocol.MapConfig{
 			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3, Primary: protocol.ReplicaBoot{UUID: first.UUID, Boot: boot}, InSync: members, Members: members,
 			Addresses: map[protocol.UUID]string{first.UUID: first.Address, second.UUID: second.Address},
 		}

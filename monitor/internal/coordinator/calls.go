@@ -88,7 +88,7 @@ func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.Propo
 		return wire.ProposalAnswer{}, problem.Errorf(problem.BadRequest,
 			"the proposal has %d changes: send at most %d in one", len(changes), wire.MaxChanges)
 	}
-	records, errs := make([]protocol.MapRecord, len(changes)), make([]error, len(changes))
+	records, errs := make([]protocol.MapConfig, len(changes)), make([]error, len(changes))
 	var applying sync.WaitGroup
 	for i := range changes {
 		applying.Go(func() { // commands that wait together share a write to the log

@@ -25,7 +25,7 @@ func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Regi
 		return v.State(), problem.Errorf(problem.StaleVersion, "map %d is at version 1", change.Map)
 	}
 	v.applied.Add(1)
-	return registry.Registry{Maps: map[protocol.MapID]protocol.MapRecord{change.Map: {Map: change.Map, Version: 2}}}, nil
+	return registry.Registry{Maps: map[protocol.MapID]protocol.MapConfig{change.Map: {Map: change.Map, Version: 2}}}, nil
 }
 
 // proposeVersions proposes a change of the maps 0, 1, 2 and so on, each on the given version.
@@ -43,8 +43,8 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAn
 func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
 	answer, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
 	require.NoError(t, err)
-	require.Equal(t, protocol.MapRecord{Map: 1, Version: 2}, answer.Record)
-	require.Equal(t, []protocol.MapRecord{{Map: 3, Version: 2}}, answer.More)
+	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, answer.Record)
+	require.Equal(t, []protocol.MapConfig{{Map: 3, Version: 2}}, answer.More)
 
 	_, _, err = proposeVersions(t, []protocol.Version{0, 0})
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))

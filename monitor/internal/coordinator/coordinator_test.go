@@ -80,7 +80,7 @@ func (alone) AskHears(context.Context, func(string, map[string]time.Duration)) {
 func at(epoch protocol.Epoch) registry.Registry {
 	return registry.Registry{
 		Cluster: "c", Settings: protocol.DefaultSettings(),
-		Maps: map[protocol.MapID]protocol.MapRecord{0: {Epoch: epoch, Version: protocol.Version(epoch)}},
+		Maps: map[protocol.MapID]protocol.MapConfig{0: {Epoch: epoch, Version: protocol.Version(epoch)}},
 	}
 }
 
@@ -166,7 +166,7 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 			synctest.Wait()
 			next := at(epoch)
 			for id := protocol.MapID(1); id < protocol.MaxMaps; id++ {
-				next.Maps[id] = protocol.MapRecord{Map: id}
+				next.Maps[id] = protocol.MapConfig{Map: id}
 			}
 			reg.mu.Lock()
 			reg.state = next

@@ -24,7 +24,7 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	return out, err
 }
 
-func explanation(rec protocol.MapRecord, x failover.Explanation) wire.Explanation {
+func explanation(rec protocol.MapConfig, x failover.Explanation) wire.Explanation {
 	out := wire.Explanation{
 		Map: rec.Map, Name: rec.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
 		IfPrimaryDied: wire.IfPrimaryDied{

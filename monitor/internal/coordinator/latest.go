@@ -146,7 +146,7 @@ func newestID(history []registry.HistoryEvent) uint64 {
 }
 
 // viewOf returns the state of a map: what its record and the nodes' reports say.
-func (l *latest) viewOf(rec protocol.MapRecord, nodes []failover.NodeState) *view {
+func (l *latest) viewOf(rec protocol.MapConfig, nodes []failover.NodeState) *view {
 	v := &view{View: reroute.ViewOf(l.cluster, rec, l.nodes, l.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
@@ -172,13 +172,13 @@ func (l *latest) viewOf(rec protocol.MapRecord, nodes []failover.NodeState) *vie
 }
 
 // serves returns true if the primary of a record, which is on n, serves.
-func serves(rec protocol.MapRecord, n *failover.NodeState) bool {
+func serves(rec protocol.MapConfig, n *failover.NodeState) bool {
 	g := n.Report.Map(rec.Map)
 	return n.Entry.Boot == rec.Primary.Boot && g.Serving && g.Epoch == rec.Epoch && !n.Down && n.Closed == ""
 }
 
 // better returns true if a is the better standby to read from: in sync first, then by position.
-func better(rec protocol.MapRecord, a, b *failover.NodeState) bool {
+func better(rec protocol.MapConfig, a, b *failover.NodeState) bool {
 	rank := func(n *failover.NodeState) int {
 		if rec.IsInSync(n.Entry.UUID) {
 			return 1

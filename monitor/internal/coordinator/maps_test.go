@@ -21,7 +21,7 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	reg.Nodes = map[string]registry.NodeEntry{}
 	for id, name := range map[protocol.MapID]string{0: "app1", 7: "app2"} {
 		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
-		reg.Maps[id] = protocol.MapRecord{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaBoot{UUID: protocol.UUID(name), Boot: boot}}
+		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaBoot{UUID: protocol.UUID(name), Boot: boot}}
 	}
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)

@@ -108,7 +108,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 				reg := &lagging{state: at(1), leads: true}
 				reg.state.Level, reg.state.Nodes = tc.level, map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
-					reg.state.Maps[id] = protocol.MapRecord{Map: id}
+					reg.state.Maps[id] = protocol.MapConfig{Map: id}
 				}
 				measures, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)

@@ -42,7 +42,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
 	var refusal *problem.Error
 	err = c.do(func(now time.Time) {
-		var rec protocol.MapRecord
+		var rec protocol.MapConfig
 		if rec, refusal = c.reg.MapNamed(name); refusal == nil {
 			view = c.status(now).mapView(rec.Map)
 		} else if c.behind || c.reg.Cluster == "" {

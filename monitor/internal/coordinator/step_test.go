@@ -33,7 +33,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 				next.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Address: name + ":1"}
 			}
 			for id := range protocol.MapID(protocol.MaxMaps) {
-				next.Maps[id] = protocol.MapRecord{Map: id, Epoch: 1, Version: version}
+				next.Maps[id] = protocol.MapConfig{Map: id, Epoch: 1, Version: version}
 			}
 			reg.mu.Lock()
 			defer reg.mu.Unlock()

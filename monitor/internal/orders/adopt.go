@@ -26,11 +26,11 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := wire.Adopted{Node: c.Node, Cluster: cmd.Cluster, Loss: cmd.Loss, Heard: heard.Heard, Maps: []protocol.MapRecord{}}
+	out := wire.Adopted{Node: c.Node, Cluster: cmd.Cluster, Loss: cmd.Loss, Heard: heard.Heard, Maps: []protocol.MapConfig{}}
 	for _, g := range cmd.Maps {
 		out.Maps = append(out.Maps, reg.Maps[g.Map])
 	}
-	protocol.SortMaps(out.Maps, func(m protocol.MapRecord) string { return m.Name })
+	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
 	out.Serving = o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool {
 		for _, g := range cmd.Maps {
 			if !o.serves(g.Map, g.Epoch) {

@@ -90,7 +90,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	c := d.adopts(adoptA())
 	require.Empty(t, c.Loss)
 	require.Equal(t, "c-0", d.reg.Cluster, "the registry is the nodes', and not the nodes the registry's")
-	require.Equal(t, protocol.MapRecord{
+	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 13 + adoptLeap, Epoch: 4 + adoptLeap, Primary: of("A", 4), InSync: []protocol.UUID{"A"},
 		Addresses: map[protocol.UUID]string{"A": "A:1"}, Members: []protocol.UUID{"A", "B"},
 	}, d.reg.Maps[0])

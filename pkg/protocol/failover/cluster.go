@@ -112,7 +112,7 @@ func (c *cluster) totalSilence(now time.Time) time.Duration {
 // ahead returns a node that reports a higher epoch or version of a map than the registry's,
 // or a stamp that the registry does not know: the first by name, or nil. That can also be a
 // node that joined after the copy was made, and is refused.
-func (c *cluster) ahead(rec protocol.MapRecord) (first *watchedNode) {
+func (c *cluster) ahead(rec protocol.MapConfig) (first *watchedNode) {
 	for _, w := range c.registered {
 		r := w.report.Map(rec.Map)
 		if r.Epoch > rec.Epoch || r.Version > rec.Version || !c.reg.Stamps.Knows(w.report.Stamp) {

@@ -13,7 +13,7 @@ type facts struct {
 	*cluster
 	g   *watchedMap // what the monitor remembers about the map
 	id  protocol.MapID
-	rec protocol.MapRecord
+	rec protocol.MapConfig
 	now time.Time
 	// primary is the node of the configuration's primary, nil if its directory belongs
 	// to no registered node any more. atPrimary is what that node reports about the map.

@@ -17,7 +17,7 @@ import (
 // is the primary of every third map, and the next one its standby.
 func crowded(count int) (registry.Registry, []protocol.NodeReport) {
 	names := []string{"a", "b", "c"}
-	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapRecord{}}
+	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapConfig{}}
 	var nodes []protocol.NodeReport
 	for _, n := range names {
 		reg.Nodes[n] = registry.NodeEntry{Name: n, UUID: protocol.UUID(n), Boot: boot(1), Address: n + ":1", Priority: protocol.DefaultPriority}
@@ -26,7 +26,7 @@ func crowded(count int) (registry.Registry, []protocol.NodeReport) {
 	for i := range count {
 		id, p, s := protocol.MapID(i*7919), i%3, (i+1)%3
 		set := []protocol.UUID{protocol.UUID(names[p]), protocol.UUID(names[s])}
-		reg.Maps[id] = protocol.MapRecord{
+		reg.Maps[id] = protocol.MapConfig{
 			Map: id, Name: fmt.Sprint("m", i), Version: 3, Epoch: 1, Primary: protocol.ReplicaBoot{UUID: set[0], Boot: boot(1)}, Members: set, InSync: set,
 			Addresses: map[protocol.UUID]string{set[0]: names[p] + ":1", set[1]: names[s] + ":1"},
 		}

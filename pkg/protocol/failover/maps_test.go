@@ -66,7 +66,7 @@ func (d *desk) obeys(n *protocol.NodeReport) {
 	}
 }
 
-func (d *desk) leads(r protocol.MapRecord) {
+func (d *desk) leads(r protocol.MapConfig) {
 	if r.Epoch == 0 || d.refusing[d.reg.NameOf(r.Primary.UUID)] {
 		return
 	}

@@ -95,7 +95,7 @@ func (w *watchedNode) matches(n protocol.NodeReport) bool {
 }
 
 // whyLastChoice returns why a replica is promoted only if there is no other, or "".
-func (w *watchedNode) whyLastChoice(rec protocol.MapRecord) string {
+func (w *watchedNode) whyLastChoice(rec protocol.MapConfig) string {
 	switch {
 	case w.entry.Removed:
 		return w.name + " is removed from the cluster"
@@ -111,7 +111,7 @@ func (w *watchedNode) whyLastChoice(rec protocol.MapRecord) string {
 
 // whyWrongCopy returns why the node's data directory is not the copy that is in sync,
 // and what to do about it; "" if it is.
-func (w *watchedNode) whyWrongCopy(rec protocol.MapRecord) string {
+func (w *watchedNode) whyWrongCopy(rec protocol.MapConfig) string {
 	if rec.Addresses[w.entry.UUID] != w.entry.Address {
 		return w.entry.Misplaced(rec)
 	}

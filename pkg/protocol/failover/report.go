@@ -41,7 +41,7 @@ func (f *Failover) isCommitted() bool { return f != nil && !f.Committed.IsZero()
 // monitor may have decided the change; if that one fails before the end, the next leader can
 // still write the report to the history. The committed promotion may be an earlier one on the
 // same version, of another replica. If the epoch was skipped, the report is dropped.
-func (g *watchedMap) adopt(reg registry.Registry, old, rec protocol.MapRecord, now time.Time) {
+func (g *watchedMap) adopt(reg registry.Registry, old, rec protocol.MapConfig, now time.Time) {
 	f := g.failover
 	if f == nil {
 		return

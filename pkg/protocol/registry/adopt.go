@@ -25,10 +25,10 @@ func (c Adopt) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	}
 	g = g.withAdopted(c.Nodes)
 	g.Dropped = c.Dropped[max(0, len(c.Dropped)-protocol.MaxDropped):]
-	allMaps := map[protocol.MapID]protocol.MapRecord{}
+	allMaps := map[protocol.MapID]protocol.MapConfig{}
 	for _, a := range c.Maps {
 		node, _ := g.NodeOf(a.Primary.UUID)
-		r := protocol.MapRecord{
+		r := protocol.MapConfig{
 			Map: a.Map, Name: a.Name, Version: a.Version, Epoch: a.Epoch, Primary: a.Primary, InSync: []protocol.UUID{a.Primary.UUID},
 			Addresses: map[protocol.UUID]string{a.Primary.UUID: node.Address}, Members: slices.Clone(a.Members), OverrideEpoch: g.Maps[a.Map].OverrideEpoch,
 		}

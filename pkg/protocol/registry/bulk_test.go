@@ -47,9 +47,9 @@ func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
 // Primaries repeat their proposals while the monitor is busy. A copy of all maps for each kept it busy.
 func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
 	const count = 100
-	reg := registry.Registry{Cluster: "c-1", Maps: map[protocol.MapID]protocol.MapRecord{}}
+	reg := registry.Registry{Cluster: "c-1", Maps: map[protocol.MapID]protocol.MapConfig{}}
 	for id := range protocol.MapID(count) {
-		reg.Maps[id] = protocol.MapRecord{Map: id, Version: 2}
+		reg.Maps[id] = protocol.MapConfig{Map: id, Version: 2}
 	}
 	stale := slices.Repeat([]registry.Command{{At: wall, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
 	allocations := testing.AllocsPerRun(1, func() {

@@ -34,7 +34,7 @@ func (g Registry) followers() (all []protocol.UUID) {
 // withFollowers returns r with the given followers. They are no members, so the rules for members
 // need not know of them: a primary adds only members to the in-sync set, and a replica in sync that
 // is no member hands over and leaves. But a map needs a member, so its last ones stay.
-func withFollowers(r protocol.MapRecord, followers []protocol.UUID) protocol.MapRecord {
+func withFollowers(r protocol.MapConfig, followers []protocol.UUID) protocol.MapConfig {
 	r.Followers = followers
 	if !slices.ContainsFunc(r.Members, r.IsFollower) {
 		return r

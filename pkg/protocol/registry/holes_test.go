@@ -234,7 +234,7 @@ func TestBirth(t *testing.T) {
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("D", 1))) // no member
 	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1))) // not registered
 	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
-	require.Equal(t, protocol.MapRecord{
+	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: of("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
 	}, c.Record())

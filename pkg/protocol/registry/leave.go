@@ -12,7 +12,7 @@ import (
 
 // withHeldOut returns r with HeldOut set from the nodes' maintenance. Those in the
 // in-sync set are also marked as leaving.
-func (g Registry) withHeldOut(r protocol.MapRecord) protocol.MapRecord {
+func (g Registry) withHeldOut(r protocol.MapConfig) protocol.MapConfig {
 	held := g.maintained(r)
 	leaving := r.Leaving
 	for _, u := range held {
@@ -25,7 +25,7 @@ func (g Registry) withHeldOut(r protocol.MapRecord) protocol.MapRecord {
 }
 
 // maintained lists the replicas of a map whose nodes are in maintenance.
-func (g Registry) maintained(r protocol.MapRecord) []protocol.UUID {
+func (g Registry) maintained(r protocol.MapConfig) []protocol.UUID {
 	var out []protocol.UUID
 	for _, u := range slices.Concat(r.Members, r.InSync) {
 		if n, ok := g.NodeOf(u); ok && n.Maintenance && !slices.Contains(out, u) {
@@ -62,7 +62,7 @@ func (c SetMaintenance) apply(g Registry, at time.Time) (Registry, *problem.Erro
 }
 
 // withoutLeaving removes the leaving mark of u, unless u is not a member any more.
-func withoutLeaving(r protocol.MapRecord, u protocol.UUID) protocol.MapRecord {
+func withoutLeaving(r protocol.MapConfig, u protocol.UUID) protocol.MapConfig {
 	r = r.Clone()
 	if r.IsMember(u) {
 		r.Leaving = slices.DeleteFunc(r.Leaving, func(l protocol.UUID) bool { return l == u })

@@ -36,13 +36,13 @@ func (g Registry) MapName(id protocol.MapID) string {
 }
 
 // MapNamed returns the map with a name. No two maps have the same.
-func (g Registry) MapNamed(name string) (protocol.MapRecord, *problem.Error) {
+func (g Registry) MapNamed(name string) (protocol.MapConfig, *problem.Error) {
 	for _, r := range g.Maps {
 		if r.Name == name {
 			return r, nil
 		}
 	}
-	return protocol.MapRecord{}, protocol.NoMap(name)
+	return protocol.MapConfig{}, protocol.NoMap(name)
 }
 
 func (c CreateMap) apply(g Registry, at time.Time) (Registry, *problem.Error) {
@@ -96,7 +96,7 @@ func byOperator(by string) string {
 // place returns the configuration of a new map on some of the nodes. The primary is the
 // one with the fewest primaries. Its standbys have the fewest copies, and differ from those
 // of its other maps: so if it fails, its maps are spread over the others.
-func (g Registry) place(nodes []protocol.ReplicaBoot) protocol.MapRecord {
+func (g Registry) place(nodes []protocol.ReplicaBoot) protocol.MapConfig {
 	load, paired := g.Load(), map[protocol.UUID]int{}
 	best := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaBoot {
 		slices.SortFunc(nodes, func(a, b protocol.ReplicaBoot) int {
@@ -116,7 +116,7 @@ func (g Registry) place(nodes []protocol.ReplicaBoot) protocol.MapRecord {
 		}
 	}
 	node, _ := g.NodeOf(primary.UUID)
-	r := protocol.MapRecord{Primary: primary, Members: []protocol.UUID{primary.UUID}, InSync: []protocol.UUID{primary.UUID}, Addresses: map[protocol.UUID]string{primary.UUID: node.Address}}
+	r := protocol.MapConfig{Primary: primary, Members: []protocol.UUID{primary.UUID}, InSync: []protocol.UUID{primary.UUID}, Addresses: map[protocol.UUID]string{primary.UUID: node.Address}}
 	for len(nodes) > 0 && len(r.Members) < g.Settings.WantCopies {
 		r.Members = append(r.Members, best(func(u protocol.UUID) [3]int { return [3]int{g.neverPrimary(u), load[u].Copies, paired[u]} }).UUID)
 	}

@@ -19,7 +19,7 @@ import (
 
 // Misplaced explains why a replica in sync cannot be promoted at its present address,
 // and what to do.
-func (n NodeEntry) Misplaced(r protocol.MapRecord) string {
+func (n NodeEntry) Misplaced(r protocol.MapConfig) string {
 	return fmt.Sprintf("%s runs at %s, and its copy that was in sync at %s: start it there; or, if its data directory was moved and no other machine has it any more, confirm that with client -moved %s",
 		n.Name, n.Address, cmp.Or(r.Addresses[n.UUID], "an unknown address"), n.Name)
 }

@@ -264,7 +264,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 }
 
 // requireRecord checks the invariants of a configuration.
-func requireRecord(t *testing.T, r protocol.MapRecord) {
+func requireRecord(t *testing.T, r protocol.MapConfig) {
 	t.Helper()
 	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the set holds the primary from birth on")
 	for _, set := range [][]protocol.UUID{r.InSync, r.Members, r.Leaving, r.HeldOut} {

@@ -48,7 +48,7 @@ func (c Remove) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 
 // staysWithout reports whether a member other than u stays in the map. If all members
 // were marked as removed, each would wait for another to take over.
-func (g Registry) staysWithout(r protocol.MapRecord, u protocol.UUID) bool {
+func (g Registry) staysWithout(r protocol.MapConfig, u protocol.UUID) bool {
 	return slices.ContainsFunc(r.Members, func(other protocol.UUID) bool {
 		n, ok := g.NodeOf(other)
 		return other != u && ok && !n.Removed

@@ -129,7 +129,7 @@ func (p *leading) tells(what string) {
 }
 
 func (p *leading) applies(c protocol.ChangeInSync) {
-	if r := p.r.MapRecord(); c.Version == r.Version {
+	if r := p.r.MapConfig(); c.Version == r.Version {
 		r.Version++
 		r.InSync, r.Addresses = c.InSync, homes(c.InSync)
 		p.r.Record(r, p.now)

@@ -50,7 +50,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{rounds{}, 2},
 		{appendTimes{}, 1},
 		{slowness{}, 5},
-		{protocol.MapRecord{}, 16}, // replicas do not read Hidden; Followers stays empty here
+		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
 		{registry.Registry{}, 16},  // those from Adopted on stay empty here
 	} {

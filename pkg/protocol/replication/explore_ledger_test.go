@@ -115,7 +115,7 @@ func (l *ledger) acknowledged(at protocol.Position) {
 	}
 }
 
-func (l *ledger) registry(before, now protocol.MapRecord) {
+func (l *ledger) registry(before, now protocol.MapConfig) {
 	if now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync)) || now.Version < before.Version || now.Epoch < before.Epoch {
 		l.fail("the record goes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}

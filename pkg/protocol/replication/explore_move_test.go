@@ -180,7 +180,7 @@ func (s *spot) does(mv move) bool {
 
 // promotes proposes a promotion that was decided on a given configuration, with the
 // registered boot. The registry may refuse it.
-func (s *spot) promotes(i int, on protocol.MapRecord, down uint8) bool {
+func (s *spot) promotes(i int, on protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nameOf(i)]
 	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaBoot{UUID: e.UUID, Boot: e.Boot}}
 	for _, u := range on.InSync {
@@ -248,7 +248,7 @@ func (s *spot) describe(mv move) string {
 	}[mv.kind]
 }
 
-func tellRecord(r protocol.MapRecord) string {
+func tellRecord(r protocol.MapConfig) string {
 	return fmt.Sprintf("v%d: epoch %d of %s, in sync %v, down %v", r.Version, r.Epoch, r.Primary, r.InSync, r.Down)
 }
 

@@ -37,7 +37,7 @@ const (
 type spot struct {
 	b        *bounds // limits, counted from the root
 	reg      registry.Registry
-	records  []protocol.MapRecord    // the newest configurations, oldest first: each may arrive at any time
+	records  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
 	bag      []protocol.ChangeInSync // all requests of primaries: each may be applied at any time
 	machines [maxNodes]*machine
 	wires    []*wire
@@ -191,7 +191,7 @@ func (s *spot) current(i int) int {
 	})
 }
 
-func (s *spot) record() protocol.MapRecord { return s.reg.Maps[0] }
+func (s *spot) record() protocol.MapConfig { return s.reg.Maps[0] }
 
 // applies applies a command to the registry. A refused one changes nothing.
 func (s *spot) applies(c registry.Command) bool {

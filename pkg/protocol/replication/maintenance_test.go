@@ -13,7 +13,7 @@ import (
 )
 
 // heldOut returns a configuration of A in epoch 1 in which C is held out.
-func heldOut(v protocol.Version, inSync ...protocol.UUID) protocol.MapRecord {
+func heldOut(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
 	r := rec(v, 1, of("A", 1), inSync...)
 	r.HeldOut = []protocol.UUID{"C"}
 	return r
@@ -35,9 +35,9 @@ func TestHeldOutStandbyIsRemovedAndNotAdded(t *testing.T) {
 // A standby is held out while it enters the view. It must leave the view at once.
 // Otherwise the primary would request its addition and wait for it forever.
 func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
-	for name, without := range map[string]func(v protocol.Version) protocol.MapRecord{
-		"held out": func(v protocol.Version) protocol.MapRecord { return heldOut(v, "A") },
-		"no member any more": func(v protocol.Version) protocol.MapRecord {
+	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
+		"held out": func(v protocol.Version) protocol.MapConfig { return heldOut(v, "A") },
+		"no member any more": func(v protocol.Version) protocol.MapConfig {
 			r := rec(v, 1, of("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "B"}
 			return r
@@ -99,7 +99,7 @@ func TestStateOfAHeldOutReplica(t *testing.T) {
 
 // An override promoted B, which lacks records that A had committed.
 func TestHistoryLostByAnOverride(t *testing.T) {
-	returns := func(change func(r *protocol.MapRecord)) error {
+	returns := func(change func(r *protocol.MapConfig)) error {
 		s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 		r := rec(7, 3, of("B", 1), "B")
 		r.OverrideEpoch = 2
@@ -113,11 +113,11 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 		require.ErrorIs(t, s.r.Accepts(1, 3), ErrOldConnection)
 		return err
 	}
-	require.ErrorIs(t, returns(func(*protocol.MapRecord) {}), ErrHistoryLost)
-	for name, change := range map[string]func(r *protocol.MapRecord){
-		"without an override":          func(r *protocol.MapRecord) { r.OverrideEpoch = 0 },
-		"an override of its own past":  func(r *protocol.MapRecord) { r.OverrideEpoch = 1 },
-		"a replica of the in-sync set": func(r *protocol.MapRecord) { r.InSync = []protocol.UUID{"A", "B"} },
+	require.ErrorIs(t, returns(func(*protocol.MapConfig) {}), ErrHistoryLost)
+	for name, change := range map[string]func(r *protocol.MapConfig){
+		"without an override":          func(r *protocol.MapConfig) { r.OverrideEpoch = 0 },
+		"an override of its own past":  func(r *protocol.MapConfig) { r.OverrideEpoch = 1 },
+		"a replica of the in-sync set": func(r *protocol.MapConfig) { r.InSync = []protocol.UUID{"A", "B"} },
 	} {
 		err := returns(change)
 		require.ErrorIs(t, err, ErrWouldUndo, name)

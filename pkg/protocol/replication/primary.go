@@ -122,7 +122,7 @@ func (g *Primary) Copies() int {
 }
 
 // reconfigured handles a newer configuration with the same primary and epoch.
-func (g *Primary) reconfigured(before protocol.MapRecord, now time.Time) {
+func (g *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 	if g.request.version < g.record.Version {
 		g.request = changeRequest{}
 	}

@@ -75,25 +75,25 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 	}
 	assigned := []struct {
 		name  string
-		rec   func() protocol.MapRecord
+		rec   func() protocol.MapConfig
 		role  protocol.Role
 		state protocol.State
 	}{
-		{"primary", func() protocol.MapRecord { return rec(20, 4, of("A", 1), "A", "B") }, protocol.RolePrimary, protocol.StateStarting},
-		{"primary alone", func() protocol.MapRecord { return rec(20, 4, of("A", 1), "A") }, protocol.RolePrimary, protocol.StateStarting},
-		{"standby", func() protocol.MapRecord { return rec(20, 4, of("C", 1), "A", "C") }, protocol.RoleStandby, protocol.StateStandby},
-		{"catching-up", func() protocol.MapRecord { return rec(20, 4, of("C", 1), "C") }, protocol.RoleStandby, protocol.StateCatchingUp},
-		{"out of the map", func() protocol.MapRecord {
+		{"primary", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A", "B") }, protocol.RolePrimary, protocol.StateStarting},
+		{"primary alone", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A") }, protocol.RolePrimary, protocol.StateStarting},
+		{"standby", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "A", "C") }, protocol.RoleStandby, protocol.StateStandby},
+		{"catching-up", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "C") }, protocol.RoleStandby, protocol.StateCatchingUp},
+		{"out of the map", func() protocol.MapConfig {
 			r := rec(20, 4, of("C", 1), "C")
 			r.Members = []protocol.UUID{"B", "C"}
 			return r
 		}, protocol.RoleNone, protocol.StateSpare},
-		{"maintenance", func() protocol.MapRecord {
+		{"maintenance", func() protocol.MapConfig {
 			r := rec(20, 4, of("C", 1), "C")
 			r.HeldOut = []protocol.UUID{"A"}
 			return r
 		}, protocol.RoleStandby, protocol.StateMaintenance},
-		{"its own older boot", func() protocol.MapRecord { return rec(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
+		{"its own older boot", func() protocol.MapConfig { return rec(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
 	}
 	for _, from := range places {
 		for _, to := range assigned {

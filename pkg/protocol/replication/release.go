@@ -25,7 +25,7 @@ type Confirmation struct {
 type Spare struct {
 	UUID       protocol.UUID
 	Own        protocol.MapReport // of the copy
-	Config     protocol.MapRecord
+	Config     protocol.MapConfig
 	WantCopies int
 }
 

@@ -14,7 +14,7 @@ func confirmedSpare() (Spare, Confirmation) {
 	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}
 	s := Spare{
 		UUID: "C", WantCopies: 2, Own: protocol.MapReport{Version: 7, Position: at, Commit: at},
-		Config: protocol.MapRecord{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
+		Config: protocol.MapConfig{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
 	}
 	return s, Confirmation{Asked: 7, By: a, Report: protocol.MapReport{
 		Version: 7, Serving: true, Commit: at, Peers: []protocol.PeerReport{{UUID: "B", InView: true}},

@@ -147,7 +147,7 @@ type state struct {
 	me    protocol.ReplicaBoot
 
 	accepted   protocol.Epoch // on disk
-	record     protocol.MapRecord
+	record     protocol.MapConfig
 	last       protocol.Position
 	durable    protocol.Seq
 	commit     protocol.Seq
@@ -202,8 +202,8 @@ func (r *Replica) Durable() protocol.Seq { return r.durable }
 // Accepted returns the accepted epoch.
 func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
 
-// MapRecord returns the newest configuration that the replica has taken.
-func (r *Replica) MapRecord() protocol.MapRecord { return r.record }
+// MapConfig returns the newest configuration that the replica has taken.
+func (r *Replica) MapConfig() protocol.MapConfig { return r.record }
 
 // Boundaries returns where each epoch begins in the journal.
 func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }
@@ -254,7 +254,7 @@ func (r *Replica) State() protocol.State {
 // its version is higher than the last one's and its epoch is not below the accepted
 // epoch. So a late copy of an older configuration changes nothing. Impossible epochs
 // and versions are refused too.
-func (r *Replica) Record(rec protocol.MapRecord, now time.Time) (taken bool) {
+func (r *Replica) Record(rec protocol.MapConfig, now time.Time) (taken bool) {
 	if rec.Map != r.mapID || rec.Version <= r.record.Version || rec.Epoch < r.accepted || rec.CheckPossible(now) != nil {
 		return false
 	}

@@ -13,7 +13,7 @@ func TestRecordIsTakenOnlyForward(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{Accepted: 3})
 	s.ignores(rec(9, 2, of("A", 1), "A", "B")) // below the accepted epoch
 	s.takes(rec(5, 3, of("A", 1), "A", "B"))
-	for name, r := range map[string]protocol.MapRecord{
+	for name, r := range map[string]protocol.MapConfig{
 		"the same again":                    rec(5, 3, of("A", 1), "A", "B"),
 		"an older version":                  rec(4, 3, of("A", 1), "A"),
 		"an older version, a higher epoch":  rec(4, 4, of("B", 1), "A", "B"),
@@ -24,21 +24,21 @@ func TestRecordIsTakenOnlyForward(t *testing.T) {
 		t.Run(name, func(t *testing.T) { s.ignores(r) })
 	}
 	s.takes(rec(6, 3, of("A", 1), "A"))
-	require.Equal(t, protocol.Version(6), s.r.MapRecord().Version)
+	require.Equal(t, protocol.Version(6), s.r.MapConfig().Version)
 }
 
 func TestRoleOfARecord(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		rec  protocol.MapRecord
+		rec  protocol.MapConfig
 		role protocol.Role
 	}{
 		{"primary of this boot", rec(1, 1, of("B", 2), "B"), protocol.RolePrimary},
 		{"primary of an earlier boot", rec(1, 1, of("B", 1), "B"), protocol.RoleNone},
 		{"standby in sync", rec(1, 1, of("A", 1), "A", "B"), protocol.RoleStandby},
 		{"member", rec(1, 1, of("A", 1), "A"), protocol.RoleStandby},
-		{"in sync, no member any more", protocol.MapRecord{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
-		{"no member", protocol.MapRecord{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
+		{"in sync, no member any more", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
+		{"no member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
 		{"unborn map", rec(1, 0, protocol.ReplicaBoot{}), protocol.RoleNone},
 	} {
 		t.Run(c.name, func(t *testing.T) {

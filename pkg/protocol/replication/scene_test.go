@@ -29,8 +29,8 @@ func replicaOf(t *testing.T, me protocol.ReplicaBoot, s Saved) *scene {
 }
 
 // rec returns a configuration of map 0 with the members A, B and C.
-func rec(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaBoot, inSync ...protocol.UUID) protocol.MapRecord {
-	return protocol.MapRecord{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: homes(inSync), Members: []protocol.UUID{"A", "B", "C"}}
+func rec(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaBoot, inSync ...protocol.UUID) protocol.MapConfig {
+	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: homes(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
 // homes returns the address of each replica, as register sets it.
@@ -84,17 +84,17 @@ func (s *scene) then() {
 	}
 }
 
-func (s *scene) takes(rec protocol.MapRecord) {
+func (s *scene) takes(rec protocol.MapConfig) {
 	s.t.Helper()
 	require.True(s.t, s.r.Record(rec, s.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
 	s.then()
 }
 
-func (s *scene) ignores(rec protocol.MapRecord) {
+func (s *scene) ignores(rec protocol.MapConfig) {
 	s.t.Helper()
-	before := s.r.MapRecord()
+	before := s.r.MapConfig()
 	require.False(s.t, s.r.Record(rec, s.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
-	require.Equal(s.t, before, s.r.MapRecord())
+	require.Equal(s.t, before, s.r.MapConfig())
 	require.False(s.t, s.r.Pending())
 }
 
@@ -124,7 +124,7 @@ func (s *scene) writes(n int) {
 func (s *scene) connects(c ConnID, u protocol.UUID) {
 	s.t.Helper()
 	h := Hello{UUID: u, Boot: boot(1), Epoch: s.r.Accepted()}
-	if s.r.MapRecord().IsInSync(u) {
+	if s.r.MapConfig().IsInSync(u) {
 		h.Last = s.r.Commit()
 		h.Boundaries = slices.DeleteFunc(s.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
 	}
@@ -230,7 +230,7 @@ func (s *scene) joins(u protocol.UUID) protocol.ChangeInSync {
 	s.t.Helper()
 	s.connects(connOf(u), u)
 	s.acks(connOf(u), s.r.Last().Seq)
-	return s.asksFor(append(slices.Clone(s.r.MapRecord().InSync), u)...)
+	return s.asksFor(append(slices.Clone(s.r.MapConfig().InSync), u)...)
 }
 
 const ms = time.Millisecond

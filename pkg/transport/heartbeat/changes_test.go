@@ -58,11 +58,11 @@ func framesIn(t *testing.T, b *bytes.Buffer) (frames []string) {
 // stateOf returns both sides' lists of the maps with the given versions. Version 0 leaves a map out.
 func stateOf(level protocol.Level, versions ...protocol.Version) (*protocol.NodeReport, *wire.Assignment) {
 	report := &protocol.NodeReport{State: protocol.StateStandby, Maps: []protocol.MapReport{}}
-	assignment := &wire.Assignment{V: wire.Format, Level: level, Maps: []protocol.MapRecord{}}
+	assignment := &wire.Assignment{V: wire.Format, Level: level, Maps: []protocol.MapConfig{}}
 	for i, v := range versions {
 		if id := protocol.MapID(i); v > 0 {
 			report.Maps = append(report.Maps, protocol.MapReport{Map: id, Version: v})
-			assignment.Maps = append(assignment.Maps, protocol.MapRecord{Map: id, Version: v})
+			assignment.Maps = append(assignment.Maps, protocol.MapConfig{Map: id, Version: v})
 		} else {
 			report.Dropped = append(report.Dropped, id)
 		}
@@ -158,7 +158,7 @@ func TestNeitherSideKeepsAnOldPicture(t *testing.T) {
 func TestChangesThatDoNotFitEndTheConnection(t *testing.T) {
 	for name, forget := range map[string]func(*Sender){
 		"up":   func(s *Sender) { s.reports = protocol.ReportMirror{} },
-		"down": func(s *Sender) { s.records = protocol.RecordMirror{} },
+		"down": func(s *Sender) { s.records = protocol.ConfigMirror{} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, s, _ := serve(t)

@@ -44,7 +44,7 @@ type mapsChanges struct {
 
 // assignmentChanges is an assignment with only the maps that have changed.
 type assignmentChanges struct {
-	Maps protocol.Changes[protocol.MapRecord] `json:"maps"`
+	Maps protocol.Changes[protocol.MapConfig] `json:"maps"`
 	Rest wire.Assignment                      `json:"rest"` // without maps
 }
 

@@ -47,7 +47,7 @@ func (t *Receiver) Serve(w http.ResponseWriter, r *http.Request, take Take) bool
 		maps     = new(protocol.NodeReport)
 		reports  protocol.ReportMirror
 		sent     *wire.Assignment
-		records  protocol.RecordMirror
+		records  protocol.ConfigMirror
 		buf, out []byte
 	)
 	for {
@@ -98,7 +98,7 @@ func decodeMaps(t frame.Type, payload []byte, reports *protocol.ReportMirror) (*
 
 // appendAssignment appends the form that the assignment's level allows. The monitor refuses the
 // heartbeats of a node that does not know that level.
-func (t *Receiver) appendAssignment(dst []byte, a *wire.Assignment, records *protocol.RecordMirror) ([]byte, error) {
+func (t *Receiver) appendAssignment(dst []byte, a *wire.Assignment, records *protocol.ConfigMirror) ([]byte, error) {
 	whole := a.Level < protocol.ChangesLevel
 	e := t.last.Load()
 	if e == nil || e.assignment != a {

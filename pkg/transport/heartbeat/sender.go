@@ -35,7 +35,7 @@ type Sender struct {
 // connection, so the monitor has received all of it.
 type carried struct {
 	assignment *wire.Assignment
-	records    protocol.RecordMirror
+	records    protocol.ConfigMirror
 	maps       *protocol.NodeReport
 	form       frame.Type // of maps
 	reports    protocol.ReportMirror

@@ -34,7 +34,7 @@ type Target struct {
 }
 
 // ViewOf returns what a map's record says. The slices must not be modified afterwards.
-func ViewOf(cluster string, rec protocol.MapRecord, nodes []wire.NodeInfo, monitors []string) View {
+func ViewOf(cluster string, rec protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) View {
 	v := View{
 		Primary: wire.PrimaryEvent{Cluster: cluster, Map: rec.Map, MapName: rec.Name, Epoch: rec.Epoch, Version: rec.Version},
 		Nodes:   nodes, Monitors: monitors, Followers: rec.Followers,

@@ -12,7 +12,7 @@ import (
 func TestClientsAreSentToAFollowerOnlyIfItIsThePrimary(t *testing.T) {
 	nodes := []wire.NodeInfo{{Name: "a", UUID: "A", Address: "a:1"}, {Name: "far", UUID: "F", Address: "far:1"}}
 	for primary, want := range map[protocol.UUID][]string{"A": {"m:1", "a:1"}, "F": {"m:1", "a:1", "far:1"}} {
-		rec := protocol.MapRecord{Primary: protocol.ReplicaBoot{UUID: primary}, Followers: []protocol.UUID{"F"}}
+		rec := protocol.MapConfig{Primary: protocol.ReplicaBoot{UUID: primary}, Followers: []protocol.UUID{"F"}}
 		v := ViewOf("c", rec, nodes, []string{"m:1"})
 		require.Equal(t, want, v.Processes())
 	}

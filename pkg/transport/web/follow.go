@@ -26,9 +26,9 @@ var ErrSilent = errors.New("the monitor stopped responding")
 
 var errEnded = errors.New("it ended the stream of events")
 
-// Follower reads the events of a cluster from one monitor at a time. If that one fails, it continues at the
+// EventStream reads the events of a cluster from one monitor at a time. If that one fails, it continues at the
 // next one, behind the last event.
-type Follower struct {
+type EventStream struct {
 	HTTP     *http.Client
 	Monitors []string // host:port
 	// Take gets each block, also those without an event. After an error, the next monitor is asked.
@@ -40,21 +40,21 @@ type Follower struct {
 }
 
 // Run reads events until ctx ends.
-func (f *Follower) Run(ctx context.Context) error {
+func (e *EventStream) Run(ctx context.Context) error {
 	failures := 0 // in a row
 	for i := 0; ; i++ {
-		monitor := f.Monitors[i%len(f.Monitors)]
-		told, err := f.listen(ctx, monitor)
+		monitor := e.Monitors[i%len(e.Monitors)]
+		told, err := e.listen(ctx, monitor)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := f.Lost(monitor, err); err != nil {
+		if err := e.Lost(monitor, err); err != nil {
 			return err
 		}
 		if failures++; told {
 			failures = 1
 		}
-		if err := wake.Sleep(ctx, f.pause(failures)); err != nil {
+		if err := wake.Sleep(ctx, e.pause(failures)); err != nil {
 			return err
 		}
 	}
@@ -62,8 +62,8 @@ func (f *Follower) Run(ctx context.Context) error {
 
 // pause returns how long to wait after so many failures in a row: not at all as long as there is a monitor
 // that was not asked since.
-func (f *Follower) pause(failures int) time.Duration {
-	rounds := failures / len(f.Monitors)
+func (e *EventStream) pause(failures int) time.Duration {
+	rounds := failures / len(e.Monitors)
 	switch {
 	case rounds == 0:
 		return 0
@@ -74,7 +74,7 @@ func (f *Follower) pause(failures int) time.Duration {
 }
 
 // listen takes one monitor's events until they end. It returns why they did, and whether there were any.
-func (f *Follower) listen(ctx context.Context, monitor string) (told bool, err error) {
+func (f *EventStream) listen(ctx context.Context, monitor string) (told bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	alarm := time.AfterFunc(silence, func() { cancel(ErrSilent) })
@@ -101,15 +101,15 @@ func (f *Follower) listen(ctx context.Context, monitor string) (told bool, err e
 }
 
 // open asks a monitor for its events. The error is a [problem.Error] if the monitor refuses.
-func (f *Follower) open(ctx context.Context, monitor string) (*http.Response, error) {
+func (e *EventStream) open(ctx context.Context, monitor string) (*http.Response, error) {
 	req, err := NewRequest(ctx, http.MethodGet, monitor, wire.PathEvents+"?"+url.Values{wire.QueryKeepAlive: {keepAlive.String()}}.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
-	if f.last != "" {
-		req.Header.Set(HeaderLastEventID, f.last)
+	if e.last != "" {
+		req.Header.Set(HeaderLastEventID, e.last)
 	}
-	res, err := f.HTTP.Do(req)
+	res, err := e.HTTP.Do(req)
 	if err != nil || res.StatusCode == http.StatusOK {
 		return res, err
 	}

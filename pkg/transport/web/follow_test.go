@@ -35,7 +35,7 @@ func TestFollower(t *testing.T) {
 	refused, unwanted, enough := problem.Errorf(problem.Overloaded, "not now"), errors.New("not this one"), errors.New("enough")
 	m1, m2, m3 := monitor(says("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, refused) }), monitor(says("9", "10"))
 	var taken, left []string
-	f := Follower{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
+	f := EventStream{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
 	f.Take = func(monitor string, e Event) error {
 		if e.Name == "" {
 			return nil
@@ -68,7 +68,7 @@ func TestFollower(t *testing.T) {
 // Each monitor is asked at once, and the next rounds are slower and slower.
 func TestPausesOfAFollower(t *testing.T) {
 	const ms = time.Millisecond
-	f := Follower{Monitors: []string{"m1", "m2"}}
+	f := EventStream{Monitors: []string{"m1", "m2"}}
 	for failures, want := range []time.Duration{0, 0, 20 * ms, 20 * ms, 40 * ms, 40 * ms, 80 * ms, 80 * ms, 160 * ms, 160 * ms, 320 * ms, 320 * ms, 500 * ms} {
 		require.Equal(t, want, f.pause(failures), failures)
 	}

@@ -17,7 +17,7 @@ type AdoptOrder struct {
 type Adopted struct {
 	Node    string               `json:"node,omitempty"`
 	Cluster string               `json:"cluster"` // the nodes' cluster, now also the registry's
-	Maps    []protocol.MapRecord `json:"maps"`
+	Maps    []protocol.MapConfig `json:"maps"`
 	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty: none are
 	Serving bool                 `json:"serving"`        // the primary serves already
 	Heard   []Witness            `json:"heard"`          // the reports on which it was based

@@ -31,7 +31,7 @@ var (
 	boot2 = protocol.Boot{Count: 2, Nonce: "5be1d60c"}
 	sent  = time.Date(2026, 3, 14, 15, 9, 26, 535_000_000, time.UTC)
 
-	record = protocol.MapRecord{
+	record = protocol.MapConfig{
 		Map: 1, Name: "orders", Version: 57, Epoch: 3,
 		Primary: protocol.ReplicaBoot{UUID: uuid1, Boot: boot1},
 		InSync:  []protocol.UUID{uuid1, uuid2, uuid3},
@@ -91,7 +91,7 @@ func examples() map[string]any {
 			},
 		},
 		"assignment": Assignment{
-			V: Format, Level: 1, Leads: true, Cluster: "c-7f3a", Former: "0123", Event: 41, Maps: []protocol.MapRecord{record}, Dropped: []protocol.MapID{7},
+			V: Format, Level: 1, Leads: true, Cluster: "c-7f3a", Former: "0123", Event: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
 			Nodes: []NodeInfo{
 				{Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081"},
 				{Name: "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082"},
@@ -103,7 +103,7 @@ func examples() map[string]any {
 		"users":           Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
 		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
-		"proposal_answer": ProposalAnswer{V: Format, Record: record, More: []protocol.MapRecord{record}},
+		"proposal_answer": ProposalAnswer{V: Format, Record: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
@@ -130,7 +130,7 @@ func examples() map[string]any {
 		},
 		"adopt_order": AdoptOrder{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
 		"adopted": Adopted{
-			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapRecord{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,
+			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapConfig{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,
 			Heard: []Witness{witness},
 		},
 		"witnesses": Witnesses{Cluster: "c-7f3a", Heard: []Witness{witness}},

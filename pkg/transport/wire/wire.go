@@ -108,7 +108,7 @@ type Assignment struct {
 	Former string `json:"former,omitempty"`
 	// Event is the id of the registry's newest event. It orders two assignments.
 	Event    uint64               `json:"event"`
-	Maps     []protocol.MapRecord `json:"maps"`
+	Maps     []protocol.MapConfig `json:"maps"`
 	Dropped  []protocol.MapID     `json:"dropped,omitempty"` // maps whose data is to be deleted
 	Nodes    []NodeInfo           `json:"nodes"`
 	Monitors []string             `json:"monitors"` // host:port of each monitor
@@ -157,8 +157,8 @@ func (p *Proposal) Changes() []protocol.ChangeInSync {
 // the first refusal instead.
 type ProposalAnswer struct {
 	V      int                  `json:"v"`
-	Record protocol.MapRecord   `json:"record"`
-	More   []protocol.MapRecord `json:"more,omitempty"`
+	Record protocol.MapConfig   `json:"record"`
+	More   []protocol.MapConfig `json:"more,omitempty"`
 }
 
 // Cluster is the answer of GET /v1/cluster at a monitor.

@@ -55,7 +55,7 @@ func Born(t *testing.T, inSync ...protocol.UUID) *Cluster {
 }
 
 // Record returns the configuration of map 0.
-func (c *Cluster) Record() protocol.MapRecord { return c.Reg.Maps[0] }
+func (c *Cluster) Record() protocol.MapConfig { return c.Reg.Maps[0] }
 
 // Version returns the version of map 0.
 func (c *Cluster) Version() protocol.Version { return c.Record().Version }
