@@ -9,14 +9,14 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 )
 
 // login returns how to connect to the cluster. Call it only once: its files may be pipes.
 func (in *invocation) login(log zerolog.Logger) (*secure.Login, error) {
 	return secure.NewLogin(secure.Credentials{SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile},
-		web.TCPDialer().Dial, log)
+		dialer.TCP().Dial, log)
 }
 
 // local returns true for actions that need no cluster.

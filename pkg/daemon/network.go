@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/dialer"
 )
 
 // Network is a daemon's access to the network: TCP in production, an in-memory network in
@@ -29,7 +29,7 @@ type Network struct {
 // TCP returns the machine's network. Dial is bounded by its context. It depends on the resolver
 // only for names that were never resolved.
 func TCP() Network {
-	d := web.TCPDialer()
+	d := dialer.TCP()
 	return Network{Listen: listenTCP, Dial: d.Dial, Learn: d.Learn, Known: d.Known}
 }
 

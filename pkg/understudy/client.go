@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/secure"
@@ -108,7 +109,7 @@ func Open(o Options) (*Client, error) {
 		return open(o, o.Login), nil
 	}
 	if o.Dial == nil {
-		o.Dial = web.TCPDialer().Dial
+		o.Dial = dialer.TCP().Dial
 	}
 	login, err := secure.NewLogin(secure.Credentials{
 		SecretFile: o.SecretFile, User: o.User, Password: o.Password, PasswordFile: o.PasswordFile, CAFile: o.CAFile,

@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 )
 
 const (
@@ -148,7 +148,7 @@ func (c *cluster) copies() int { return cmp.Or(c.opts.copies, len(c.nodes)) }
 
 func (c *cluster) network(name, host string) daemon.Network {
 	h := c.net.Host(host)
-	d := web.NewDialer(h.Lookup, h.Dial)
+	d := dialer.New(h.Lookup, h.Dial)
 	n := daemon.Network{Listen: h.Listen, Dial: d.Dial, Learn: d.Learn, Known: d.Known}
 	if c.opts.network != nil {
 		return c.opts.network(name, n)

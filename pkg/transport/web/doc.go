@@ -1,7 +1,6 @@
 // Package web has what all processes do alike over HTTP:
 //
 //	error.go     errors as application/problem+json (RFC 9457), and the status of each code
-//	dialer.go    connects to a host by its name, also while the resolver fails
 //	call.go      sends a message in JSON, and reads the answer
 //	deadline.go  refuses orders that are read after their sender has given up
 //	forward.go   sends a request on to the process that decides about it

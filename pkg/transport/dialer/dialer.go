@@ -1,4 +1,11 @@
-package web
+// Package dialer resolves host names and connects to them, even while the resolver fails or is slow.
+//
+// A failover needs new connections, and the fault that caused it may have hit the resolver too. So a
+// [Dialer] remembers the addresses of every name. A cache with a lifetime would not do: it would
+// connect to an old address after a host has moved, and have none once the entry has expired.
+// Instead, every dial asks the resolver, and uses the remembered addresses if the lookup fails or
+// takes more than a moment. The lookup goes on in the background, and the next dial has its result.
+package dialer
 
 import (
 	"context"
@@ -11,9 +18,9 @@ import (
 )
 
 const (
-	// resolverPatience is how long Dial waits for the resolver if it knows earlier addresses. It is
+	// fallbackDelay is how long Dial waits for the resolver if it knows earlier addresses. It is
 	// short compared to the interval between two probes.
-	resolverPatience = 20 * time.Millisecond
+	fallbackDelay = 20 * time.Millisecond
 	// lookupTimeout bounds a lookup.
 	lookupTimeout = 5 * time.Second
 	// freshFor is how long [Dialer.Learn] considers a name as known.
@@ -22,18 +29,16 @@ const (
 	maxNames = 4096
 )
 
-// Lookup returns the addresses of a host: at least one, or an error.
-type Lookup func(ctx context.Context, host string) ([]string, error)
+// LookupFunc returns the addresses of a host: at least one, or an error.
+type LookupFunc func(ctx context.Context, host string) ([]string, error)
 
-// Dial connects to an address, like [net.Dialer.DialContext].
-type Dial func(ctx context.Context, network, address string) (net.Conn, error)
+// DialFunc connects to an address, like [net.Dialer.DialContext].
+type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dialer connects to hosts by name, even while the resolver fails or is slow. It remembers the
-// addresses of every name, so that a failover does not depend on a resolver. It is
-// safe for concurrent use.
+// Dialer connects to hosts by name, and remembers their addresses. It is safe for concurrent use.
 type Dialer struct {
-	lookup Lookup
-	dial   Dial
+	lookup LookupFunc
+	dial   DialFunc
 
 	mu    sync.Mutex // guards the fields below, and what names point to
 	names map[string]*hostState
@@ -41,21 +46,21 @@ type Dialer struct {
 
 // hostState is the state of a host name.
 type hostState struct {
-	learnt    bool          // by Learn
+	learned   bool          // Learn was called for the host
 	addresses []string      // of the last successful lookup; the last one that accepted a connection is first
 	err       error         // of the last lookup
-	asked     time.Time     // start of the last lookup
-	answered  chan struct{} // closed when the current lookup ends; nil if there is none
+	started   time.Time     // start of the last lookup
+	done      chan struct{} // closed when the current lookup ends; nil if there is none
 }
 
-// NewDialer returns a dialer that resolves names by lookup and connects by dial.
-func NewDialer(lookup Lookup, dial Dial) *Dialer {
+// New returns a dialer that resolves names by lookup and connects by dial.
+func New(lookup LookupFunc, dial DialFunc) *Dialer {
 	return &Dialer{lookup: lookup, dial: dial, names: map[string]*hostState{}}
 }
 
-// TCPDialer returns a dialer for the machine's resolver and network.
-func TCPDialer() *Dialer {
-	return NewDialer(net.DefaultResolver.LookupHost, new(net.Dialer).DialContext)
+// TCP returns a dialer for the machine's resolver and network.
+func TCP() *Dialer {
+	return New(net.DefaultResolver.LookupHost, new(net.Dialer).DialContext)
 }
 
 // Dial connects to "host:port" within ctx. Like [net.Dialer.DialContext], it returns a
@@ -70,18 +75,18 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	var first error
+	var firstErr error
 	for i, a := range addresses {
 		conn, err := d.attempt(ctx, network, net.JoinHostPort(a, port), len(addresses)-i)
 		if err == nil {
-			d.reached(host, a)
+			d.markReached(host, a)
 			return conn, nil
 		}
-		if first == nil {
-			first = err
+		if firstErr == nil {
+			firstErr = err
 		}
 	}
-	return nil, first
+	return nil, firstErr
 }
 
 // Learn resolves the host of an address, unless that was done within the last minute. A later
@@ -93,23 +98,23 @@ func (d *Dialer) Learn(address string) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	n := d.names[host]
+	h := d.names[host]
 	switch {
 	case !named:
-		n = d.add(host)
-		n.addresses = []string{host}
-	case n == nil || n.err != nil || time.Since(n.asked) >= freshFor:
-		n = d.ask(host)
+		h = d.state(host)
+		h.addresses = []string{host}
+	case h == nil || h.err != nil || time.Since(h.started) >= freshFor:
+		h = d.startLookup(host)
 	}
-	n.learnt = true
+	h.learned = true
 }
 
 // Known returns true for the address of a host that Learn was called for.
 func (d *Dialer) Known(address string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, n := range d.names {
-		if n.learnt && slices.Contains(n.addresses, address) {
+	for _, h := range d.names {
+		if h.learned && slices.Contains(h.addresses, address) {
 			return true
 		}
 	}
@@ -122,8 +127,8 @@ func hostName(address string) (host string, named bool) {
 	if err != nil || host == "" {
 		return "", false
 	}
-	_, noIP := netip.ParseAddr(host)
-	return host, noIP != nil
+	_, err = netip.ParseAddr(host)
+	return host, err != nil
 }
 
 // attempt connects to one of several addresses, within its share of the remaining time.
@@ -140,8 +145,9 @@ func (d *Dialer) attempt(ctx context.Context, network, address string, left int)
 // slow, the earlier ones.
 func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 	d.mu.Lock()
-	n := d.ask(host)
-	answered, known, wait := n.answered, len(n.addresses) > 0, resolverPatience-time.Since(n.asked)
+	h := d.startLookup(host)
+	done, known := h.done, len(h.addresses) > 0
+	wait := fallbackDelay - time.Since(h.started)
 	d.mu.Unlock()
 	var late <-chan time.Time // nil, which never fires, if there are no earlier addresses
 	if known {
@@ -150,74 +156,75 @@ func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 		late = timer.C
 	}
 	select {
-	case <-answered:
+	case <-done:
 	case <-late:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(n.addresses) == 0 {
-		return nil, n.err
+	if len(h.addresses) == 0 {
+		return nil, h.err
 	}
-	return slices.Clone(n.addresses), nil
+	return slices.Clone(h.addresses), nil
 }
 
-// ask starts a lookup, unless one is already running. d.mu is held.
-func (d *Dialer) ask(host string) *hostState {
-	n := d.add(host)
-	if n.answered == nil {
-		n.asked, n.answered = time.Now(), make(chan struct{})
-		go d.lookUp(host, n) // ends within lookupTimeout
+// startLookup starts a lookup, unless one is already running. d.mu is held.
+func (d *Dialer) startLookup(host string) *hostState {
+	h := d.state(host)
+	if h.done == nil {
+		h.started, h.done = time.Now(), make(chan struct{})
+		go d.runLookup(host, h) // ends within lookupTimeout
 	}
-	return n
+	return h
 }
 
-// add returns the state of a host. d.mu is held.
-func (d *Dialer) add(host string) *hostState {
-	n := d.names[host]
-	if n == nil {
+// state returns the state of a host, and creates it if there is none. d.mu is held.
+func (d *Dialer) state(host string) *hostState {
+	h := d.names[host]
+	if h == nil {
 		if len(d.names) >= maxNames {
 			clear(d.names)
 		}
-		n = &hostState{}
-		d.names[host] = n
+		h = &hostState{}
+		d.names[host] = h
 	}
-	return n
+	return h
 }
 
-// lookUp runs a lookup and stores the result. It continues after the caller of Dial has given
+// runLookup runs a lookup and stores the result. It continues after the caller of Dial has given
 // up: the next caller can use it.
-func (d *Dialer) lookUp(host string, n *hostState) {
+func (d *Dialer) runLookup(host string, h *hostState) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	addresses, err := d.lookup(ctx, host)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if n.err = err; err == nil {
+	h.err = err
+	if err == nil {
 		last := ""
-		if len(n.addresses) > 0 {
-			last = n.addresses[0]
+		if len(h.addresses) > 0 {
+			last = h.addresses[0]
 		}
-		n.addresses = addresses
-		n.prefer(last)
+		h.addresses = addresses
+		h.prefer(last)
 	}
-	close(n.answered)
-	n.answered = nil
+	close(h.done)
+	h.done = nil
 }
 
-// reached records which address accepted a connection, so that it is tried first.
-func (d *Dialer) reached(host, address string) {
+// markReached records which address accepted a connection, so that it is tried first.
+func (d *Dialer) markReached(host, address string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if n := d.names[host]; n != nil {
-		n.prefer(address)
+	if h := d.names[host]; h != nil {
+		h.prefer(address)
 	}
 }
 
 // prefer moves an address to the front, if the host has it.
-func (n *hostState) prefer(address string) {
-	if i := slices.Index(n.addresses, address); i > 0 {
-		n.addresses = slices.Concat([]string{address}, n.addresses[:i], n.addresses[i+1:])
+func (h *hostState) prefer(address string) {
+	if i := slices.Index(h.addresses, address); i > 0 {
+		h.addresses = slices.Concat([]string{address}, h.addresses[:i], h.addresses[i+1:])
 	}
 }

@@ -1,0 +1,191 @@
+package dialer
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strconv"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// fixture is a resolver and a network.
+type fixture struct {
+	*Dialer
+	addresses map[string][]string // what the resolver answers; none: an error
+	delay     time.Duration       // of its answers
+	up        map[string]bool     // true: the address accepts connections; false: it is silent
+	dialled   []string
+}
+
+func newFixture() *fixture {
+	f := &fixture{addresses: map[string][]string{}, up: map[string]bool{}}
+	f.Dialer = New(f.lookup, f.dial)
+	return f
+}
+
+func (f *fixture) lookup(ctx context.Context, host string) ([]string, error) {
+	select {
+	case <-time.After(f.delay):
+	case <-ctx.Done():
+		return nil, &net.DNSError{Err: "timeout", Name: host, IsTimeout: true}
+	}
+	if a := f.addresses[host]; a != nil {
+		return a, nil
+	}
+	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
+}
+
+func (f *fixture) dial(ctx context.Context, _, address string) (net.Conn, error) {
+	f.dialled = append(f.dialled, address)
+	accepts, known := f.up[address]
+	switch {
+	case accepts:
+		a, b := net.Pipe()
+		return a, b.Close()
+	case known: // it is silent
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+}
+
+// reach connects within a second, and returns how long that took.
+func (f *fixture) reach(t *testing.T, address string) (time.Duration, error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	began := time.Now()
+	f.dialled = nil
+	conn, err := f.Dial(ctx, "tcp", address)
+	took := time.Since(began)
+	if err == nil {
+		require.NoError(t, conn.Close())
+	}
+	synctest.Wait()
+	return took, err
+}
+
+func (f *fixture) requireReached(t *testing.T, address string, within time.Duration, dialled ...string) {
+	t.Helper()
+	took, err := f.reach(t, address)
+	require.NoError(t, err)
+	require.Equal(t, within, took)
+	require.Equal(t, dialled, f.dialled)
+}
+
+func TestTheResolverFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
+		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		delete(f.addresses, "m1")
+		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+
+		f.addresses["m1"], f.up["10.0.0.2:80"] = []string{"10.0.0.2"}, true
+		f.requireReached(t, "m1:80", 0, "10.0.0.2:80")
+
+		_, err := f.reach(t, "m2:80")
+		op, ok := errors.AsType[*net.OpError](err)
+		require.True(t, ok)
+		require.Equal(t, "dial", op.Op)
+		require.ErrorContains(t, err, "lookup m2: no such host")
+	})
+}
+
+// A slow resolver costs a moment, and only once. A changed address is learnt all the same.
+func TestTheResolverIsSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.delay = 100 * time.Millisecond
+		f.addresses["m1"], f.up["10.0.0.1:80"], f.up["10.0.0.2:80"] = []string{"10.0.0.1"}, true, true
+		f.requireReached(t, "m1:80", f.delay, "10.0.0.1:80")
+		f.addresses["m1"] = []string{"10.0.0.2"}
+		f.requireReached(t, "m1:80", fallbackDelay, "10.0.0.1:80")
+		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		time.Sleep(f.delay)
+		f.requireReached(t, "m1:80", fallbackDelay, "10.0.0.2:80")
+		time.Sleep(f.delay)
+	})
+}
+
+func TestTheResolverIsSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.delay = time.Hour
+		took, err := f.reach(t, "m1:80")
+		require.Equal(t, time.Second, took)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		f.delay, f.addresses["m1"], f.up["10.0.0.1:80"] = 0, []string{"10.0.0.1"}, true
+		time.Sleep(lookupTimeout)
+		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+	})
+}
+
+// Of several addresses the one that was reached last comes first, and a silent one leaves
+// time for the others.
+func TestSeveralAddresses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.addresses["m1"] = []string{"::1", "10.0.0.1", "10.0.0.2"}
+		f.up["10.0.0.1:80"] = false
+		f.up["10.0.0.2:80"] = true
+		f.requireReached(t, "m1:80", 500*time.Millisecond, "[::1]:80", "10.0.0.1:80", "10.0.0.2:80")
+		f.requireReached(t, "m1:80", 0, "10.0.0.2:80")
+		delete(f.up, "10.0.0.2:80")
+		f.up["[::1]:80"] = true
+		f.requireReached(t, "m1:80", 0, "10.0.0.2:80", "[::1]:80")
+		delete(f.up, "[::1]:80")
+		delete(f.up, "10.0.0.1:80")
+		_, err := f.reach(t, "m1:80")
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+	})
+}
+
+func TestLearn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.Learn("m1:80")
+		synctest.Wait()
+		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
+		f.Learn("m1:80") // again, because it failed
+		synctest.Wait()
+		delete(f.addresses, "m1")
+		f.Learn("m1:80") // which is known well enough
+		synctest.Wait()
+		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		require.True(t, f.Known("10.0.0.1"))
+		require.False(t, f.Known("10.0.0.2"))
+		f.Learn("10.0.0.2:80")
+		require.True(t, f.Known("10.0.0.2"))
+		f.Learn("nothing")
+		require.Len(t, f.names, 2)
+	})
+}
+
+func TestIPAddressesNeedNoResolver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.delay = time.Hour
+		for _, a := range []string{"10.0.0.1:80", "[::1]:80", "[fe80::1%eth0]:80"} {
+			f.up[a] = true
+			f.requireReached(t, a, 0, a)
+		}
+	})
+}
+
+func TestTheNamesAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		for i := range maxNames {
+			f.names[strconv.Itoa(i)] = &hostState{}
+		}
+		f.Learn("a:80")
+		require.Len(t, f.names, 1)
+		synctest.Wait()
+	})
+}
