@@ -6,13 +6,13 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/web"
@@ -29,14 +29,6 @@ import (
 // until a request of a user or a member was let in. Each takes about 40 KiB.
 const maxStrangers = 1000
 
-// openFiles returns the limit of open files. The Go runtime has raised the soft limit to the
-// hard one.
-func openFiles() int {
-	limit := syscall.Rlimit{Cur: 1024} // if the system call fails
-	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)
-	return int(min(limit.Cur, 1<<30))
-}
-
 // connections is a server's listener. It tracks the accepted connections.
 type connections struct {
 	net.Listener
@@ -44,7 +36,7 @@ type connections struct {
 	// maxStrangers is the constant. Tests have a lower one.
 	maxStrangers int
 	busy         atomic.Int64 // with a pending request, or hijacked
-	users        web.Places
+	users        quota.Limit
 	log          zerolog.Logger
 
 	mu   sync.Mutex // guards the fields below
@@ -57,7 +49,7 @@ type connections struct {
 func newConnections(ln net.Listener, most int, log zerolog.Logger) *connections {
 	return &connections{
 		Listener: ln, max: most, maxStrangers: maxStrangers, log: log, open: map[*connection]struct{}{}, strangers: map[*connection]struct{}{},
-		users: web.Places{What: "connections in use", Most: max(1, most/4)},
+		users: quota.Limit{Name: "connections in use", PerClient: max(1, most/4)},
 	}
 }
 
@@ -286,11 +278,11 @@ func noteUse(next http.Handler) http.Handler {
 		if user == protocol.RootUser || access.CallerOf(r) == access.Checker {
 			user = "" // there may be many programs behind it
 		}
-		if err := c.all.users.Enter(user); err != nil {
+		if err := c.all.users.Acquire(user); err != nil {
 			web.WriteError(w, err)
 			return
 		}
-		defer c.all.users.Leave(user)
+		defer c.all.users.Release(user)
 		next.ServeHTTP(w, r)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -96,7 +97,7 @@ func (n Network) secured(keys *secure.Keys) Network {
 		if err != nil {
 			return nil, err
 		}
-		return keys.Listen(ln, n.Known, openFiles()/8), nil
+		return keys.Listen(ln, n.Known, quota.OpenFiles()/8), nil
 	}
 	n.Dial, n.DialNew = keys.Dial, keys.DialNew
 	return n

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -43,7 +44,7 @@ func Serve(ctx context.Context, ln net.Listener, opts HTTPOptions) error {
 	// Requests may outlive ctx by the grace.
 	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()
-	conns := newConnections(ln, openFiles()/2, opts.Log)
+	conns := newConnections(ln, quota.OpenFiles()/2, opts.Log)
 	guard := access.NewGuard(opts.Names...)
 	if opts.Users != nil {
 		guard.Users = opts.Users

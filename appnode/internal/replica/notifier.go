@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/web"
 )
 
 // Bounds of the watches.
@@ -38,7 +38,7 @@ type notifier struct {
 	view     func() *store.View
 	dirty    wake.Bell // there is a new state
 	watchers atomic.Int32
-	shares   web.Places // for the watchers
+	shares   quota.Limit // for the watchers
 
 	// mu guards the fields below, and those of each waiter. Nothing waits under it.
 	mu      sync.Mutex
@@ -58,7 +58,7 @@ type waiter struct {
 func newNotifier(view func() *store.View) *notifier {
 	return &notifier{
 		view: view, dirty: wake.NewBell(), waiters: map[*waiter]struct{}{},
-		shares: web.Places{What: "watchers", Most: maxWatchersOfOne},
+		shares: quota.Limit{Name: "watchers", PerClient: maxWatchersOfOne},
 	}
 }
 

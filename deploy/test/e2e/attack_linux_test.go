@@ -16,14 +16,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 )
 
 const (
 	// mostAdded is the most memory that the attack may add to a process, in bytes: twice the
 	// budget, since the collector lets the heap double, and some for stacks and the patches.
-	mostAdded = 2*web.DefaultBudget + 64<<20
+	mostAdded = 2*quota.DefaultBudget + 64<<20
 	// refusals is how many large writes each process refuses to each of its writers.
 	refusals = 1
 )

@@ -21,11 +21,11 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/tally"
-	"understudy.example/pkg/transport/web"
 )
 
 // grace bounds how long pending requests may take when the process stops.
@@ -57,7 +57,7 @@ type Endpoint struct {
 	*Router
 	Maps    *reroute.Maps // the clients of all maps
 	Clients *httpapi.API
-	Memory  *web.Budget // of all requests
+	Memory  *quota.Budget // of all requests
 	// Ending ends when the process stops. Streams must end then, and other requests have a moment.
 	Ending context.Context
 
@@ -69,7 +69,7 @@ type Endpoint struct {
 
 // New returns the endpoint of a process.
 func New(o Options) *Endpoint {
-	e := &Endpoint{opts: o, Memory: web.NewBudget(web.DefaultBudget, access.ClientOf)}
+	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.DefaultBudget, access.ClientOf)}
 	e.Ending, e.end = context.WithCancel(context.Background())
 	if o.Own == nil {
 		none := noReplica{kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)}}

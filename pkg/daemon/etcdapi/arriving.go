@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -30,8 +31,8 @@ type connection struct {
 
 	mu     sync.Mutex // guards what follows
 	frames frames
-	memory web.Memory  // for unfinished messages
-	late   *time.Timer // looks after them; nil: there are none
+	memory quota.Memory // for unfinished messages
+	late   *time.Timer  // looks after them; nil: there are none
 }
 
 func (a *API) newConnection(ctx context.Context, conn net.Conn, used func()) *connection {
@@ -63,7 +64,7 @@ func (c *connection) Read(p []byte) (n int, err error) {
 	if len(c.rest) == 0 {
 		c.rest = nil
 	}
-	c.memory.Keep(c.frames.held)
+	c.memory.ShrinkTo(c.frames.held)
 	if c.frames.held > 0 && c.late == nil && c.ctx.Err() == nil {
 		c.late = time.AfterFunc(web.BodyPatience, c.look)
 	}
@@ -72,7 +73,7 @@ func (c *connection) Read(p []byte) (n int, err error) {
 
 // fits takes memory for what unfinished messages take now. It returns false if there is no room. mu is held.
 func (c *connection) fits(held int64) bool {
-	return c.ctx.Err() != nil || c.memory.Try(c.ctx, held-c.memory.Taken())
+	return c.ctx.Err() != nil || c.memory.TryAcquire(c.ctx, held-c.memory.Size())
 }
 
 // look refuses the calls whose message does not come in time. The limits are those for the body of a
@@ -89,7 +90,7 @@ func (c *connection) look() {
 	if c.ctx.Err() != nil {
 		return
 	}
-	c.memory.Keep(c.frames.held)
+	c.memory.ShrinkTo(c.frames.held)
 	if c.frames.held > 0 {
 		c.late = time.AfterFunc(web.BodyPatience/10, c.look)
 	}
@@ -100,7 +101,7 @@ func (c *connection) Close() error {
 	c.end()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.memory.GiveBack()
+	c.memory.Release()
 	if c.late != nil {
 		c.late.Stop()
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -141,8 +142,8 @@ func TestUnfinishedMessagesTakeAShare(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		require.InDelta(t, web.DefaultBudget/2/(1<<20), calls, 10)
-		require.LessOrEqual(t, budget.Used(), int64(web.DefaultBudget/2))
+		require.InDelta(t, quota.DefaultBudget/2/(1<<20), calls, 10)
+		require.LessOrEqual(t, budget.Used(), int64(quota.DefaultBudget/2))
 		require.Equal(t, "h", <-c.arrived)
 		require.Equal(t, "r", <-c.arrived)
 		c.begin(calls)
@@ -159,7 +160,7 @@ func TestUnfinishedMessagesTakeAShare(t *testing.T) {
 // refused with a reason, and nothing else on the connection ends.
 func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
 	s := newScene(t)
-	s.api.opts.Budget = web.NewBudget(16<<20, access.ClientOf)
+	s.api.opts.Budget = quota.NewBudget(16<<20, access.ClientOf)
 	watch, err := s.Watch(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("last")}}}))

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 // answer is a message for a client, with the context of its call.
@@ -33,10 +33,10 @@ func (s answering) SendMsg(m any) error {
 // that reads slowly must not gather any number of them here.
 type codec struct {
 	encoding.CodecV2
-	budget *web.Budget
+	budget *quota.Budget
 }
 
-func newCodec(b *web.Budget) codec { return codec{encoding.GetCodecV2("proto"), b} }
+func newCodec(b *quota.Budget) codec { return codec{encoding.GetCodecV2("proto"), b} }
 
 // Marshal implements [encoding.CodecV2].
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
@@ -45,31 +45,31 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 		return c.CodecV2.Marshal(v)
 	}
 	m := a.Message
-	if proto.Size(m) <= web.SmallRequest {
+	if proto.Size(m) <= quota.SmallRequest {
 		return c.CodecV2.Marshal(m)
 	}
 	taken := c.budget.Memory()
 	if err := takeFor(a.ctx, &taken, m, int64(proto.Size(m))); err != nil {
 		return nil, err
 	}
-	text, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, taken.Taken()), m)
+	text, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, taken.Size()), m)
 	if err != nil {
-		taken.GiveBack()
+		taken.Release()
 		return nil, err
 	}
-	s := &sent{sync.OnceFunc(taken.GiveBack)}
+	s := &sent{sync.OnceFunc(taken.Release)}
 	runtime.AddCleanup(s, func(giveBack func()) { giveBack() }, s.giveBack) // package grpc forgets what a closed connection had not sent
 	return mem.BufferSlice{mem.NewBuffer(&text, s)}, nil
 }
 
 // takeFor takes memory for the text of an answer. A watch has taken it together with that for its events:
 // otherwise many watches of a large value would each have their events, and all would wait for each other.
-func takeFor(ctx context.Context, m *web.Memory, answer proto.Message, size int64) error {
+func takeFor(ctx context.Context, m *quota.Memory, answer proto.Message, size int64) error {
 	if _, ok := answer.(*pb.WatchResponse); ok {
-		m.Add(ctx, size)
+		m.ForceAcquire(ctx, size)
 		return nil
 	}
-	return m.Take(ctx, size)
+	return m.Acquire(ctx, size)
 }
 
 // sent gives memory back when an answer was sent.

@@ -18,6 +18,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/web"
@@ -39,7 +40,7 @@ type Options struct {
 	Users   *access.Users        // checks the rights for each call; nil: everybody may do everything
 	Name    string               // of this process
 	Address string               // host:port of this process, for clients
-	Budget  *web.Budget          // bounds large requests and answers
+	Budget  *quota.Budget        // bounds large requests and answers
 	Cluster func() string        // returns the cluster's id
 	Size    func() int64         // returns the memory that the map takes, in bytes
 }
@@ -57,15 +58,15 @@ type API struct {
 	ending    context.Context // ends every watch
 	end       context.CancelFunc
 
-	callShares, watchShares web.Places
+	callShares, watchShares quota.Limit
 }
 
 // New returns the API. [API.Shutdown] must be called in the end.
 func New(o Options) *API {
 	a := &API{
 		opts: o, conns: newConns(),
-		callShares:  web.Places{What: "calls under way", Most: maxCallsOfOne},
-		watchShares: web.Places{What: "watches and waiting calls", Most: maxWatchesOfOne},
+		callShares:  quota.Limit{Name: "calls under way", PerClient: maxCallsOfOne},
+		watchShares: quota.Limit{Name: "watches and waiting calls", PerClient: maxWatchesOfOne},
 	}
 	a.ending, a.end = context.WithCancel(context.Background())
 	a.server = a.newServer()
@@ -80,17 +81,17 @@ func (a *API) enter(ctx context.Context, write bool) (_ context.Context, leave f
 		return ctx, nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	client := access.ClientOf(ctx)
-	if err := a.callShares.Enter(client); err != nil {
+	if err := a.callShares.Acquire(client); err != nil {
 		a.calls.Add(-1)
 		return ctx, nil, tooMany(err)
 	}
 	ctx, end, err := a.opts.Users.Enter(ctx, protocol.DefaultMap, write)
 	if err != nil {
-		a.callShares.Leave(client)
+		a.callShares.Release(client)
 		a.calls.Add(-1)
 		return ctx, nil, loginError(err)
 	}
-	return ctx, func() { end(); a.callShares.Leave(client); a.calls.Add(-1) }, nil
+	return ctx, func() { end(); a.callShares.Release(client); a.calls.Add(-1) }, nil
 }
 
 // enterWaiting does the same as enter for a call that may wait for long, like a watch.
@@ -105,14 +106,14 @@ func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, fu
 		return ctx, nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	client := access.ClientOf(ctx)
-	if err := a.watchShares.Enter(client); err != nil {
+	if err := a.watchShares.Acquire(client); err != nil {
 		a.watches.Add(-1)
 		leave()
 		return ctx, nil, tooMany(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.endingOf(ctx), cancel)
-	return ctx, func() { stop(); cancel(); a.watchShares.Leave(client); a.watches.Add(-1); leave() }, nil
+	return ctx, func() { stop(); cancel(); a.watchShares.Release(client); a.watches.Add(-1); leave() }, nil
 }
 
 // endingOf returns the context that ends a call if it waits for long.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -60,15 +61,15 @@ func (a *API) serveSingle(w http.ResponseWriter, r *http.Request, call *jsonCall
 		limit = maxLogin
 	}
 	m := a.opts.Budget.Memory()
-	defer m.GiveBack()
+	defer m.Release()
 	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
 		defer web.RenewBody(w) // there may have been a wait for memory
-		return m.Take(r.Context(), bytes)
+		return m.Acquire(r.Context(), bytes)
 	})
 	if err != nil {
 		return errorOf(err)
 	}
-	m.Keep(int64(len(body))) // the call may wait for long
+	m.ShrinkTo(int64(len(body))) // the call may wait for long
 	answer, err := call.single(call.service, r.Context(), func(to any) error { return decode(body, to) }, nil)
 	if err != nil {
 		return missing(call.name, err)
@@ -93,9 +94,9 @@ func decode(text []byte, to any) error {
 }
 
 // encode appends a message to text. It takes memory for a large one.
-func encode(ctx context.Context, text []byte, message any, m *web.Memory) ([]byte, error) {
+func encode(ctx context.Context, text []byte, message any, m *quota.Memory) ([]byte, error) {
 	answer := message.(proto.Message)
-	if size := proto.Size(answer); size > web.SmallRequest {
+	if size := proto.Size(answer); size > quota.SmallRequest {
 		if err := takeFor(ctx, m, answer, int64(size/3*4)); err != nil {
 			return nil, errorOf(err)
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 // gateway serves the JSON form of a scene's API.
@@ -81,8 +81,8 @@ func TestAnnouncedBodies(t *testing.T) {
 		require.NoError(t, err)
 	}
 	used := s.api.opts.Budget.Used
-	require.Eventually(t, func() bool { return used() >= clients*web.SmallRequest }, 10*time.Second, time.Millisecond)
-	require.EqualValues(t, clients*web.SmallRequest, used())
+	require.Eventually(t, func() bool { return used() >= clients*quota.SmallRequest }, 10*time.Second, time.Millisecond)
+	require.EqualValues(t, clients*quota.SmallRequest, used())
 }
 
 func TestGatewayRefuses(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 const (
@@ -30,7 +30,7 @@ type kvService struct {
 
 // read calls take with pages of a read's entries, until it returns an error. The memory for them
 // is taken from m.
-func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *web.Memory, take func([]*mvccpb.KeyValue) error) (*kv.RangeResult, error) {
+func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, take func([]*mvccpb.KeyValue) error) (*kv.RangeResult, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *web.Memory, 
 				size += len(entries[n].Key) + len(entries[n].Value) + entryCost
 				n++
 			}
-			if err := m.Take(ctx, int64(size)); err != nil {
+			if err := m.Acquire(ctx, int64(size)); err != nil {
 				return nil, err
 			}
 			if err := take(keyValues(entries[:n], r)); err != nil {
@@ -73,23 +73,23 @@ func (a kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	}
 	defer leave()
 	m := a.opts.Budget.Memory()
-	defer m.GiveBack()
+	defer m.Release()
 	return a.gather(ctx, r, &m, math.MaxInt)
 }
 
 // gather returns the answer to a read, which has at most so many bytes of keys and values.
-func (a kvService) gather(ctx context.Context, r *pb.RangeRequest, m *web.Memory, limit int) (*pb.RangeResponse, error) {
-	before := m.Taken()
+func (a kvService) gather(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int) (*pb.RangeResponse, error) {
+	before := m.Size()
 	for {
 		res, err := a.gatherOnce(ctx, r, m, limit)
 		if r.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return res, err
 		}
-		m.Keep(before) // the present state was forgotten while it was read
+		m.ShrinkTo(before) // the present state was forgotten while it was read
 	}
 }
 
-func (a kvService) gatherOnce(ctx context.Context, r *pb.RangeRequest, m *web.Memory, limit int) (*pb.RangeResponse, error) {
+func (a kvService) gatherOnce(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int) (*pb.RangeResponse, error) {
 	var kvs []*mvccpb.KeyValue
 	found, err := a.read(ctx, r, m, func(page []*mvccpb.KeyValue) error {
 		for _, e := range page {
@@ -126,12 +126,12 @@ func (a kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServe
 	}
 	defer leave()
 	m := a.opts.Budget.Memory() // a page that waits for the next one is not counted
-	defer m.GiveBack()
+	defer m.Release()
 	var last []*mvccpb.KeyValue
 	found, err := a.read(ctx, r, &m, func(page []*mvccpb.KeyValue) (err error) {
 		if last != nil {
 			err = send(rangeResponse(r, last, 0, false))
-			m.GiveBack()
+			m.Release()
 		}
 		last = page
 		return err
@@ -208,7 +208,7 @@ func (a kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	}
 	defer leave()
 	m := a.opts.Budget.Memory() // for all reads together
-	defer m.GiveBack()
+	defer m.Release()
 	left := kv.MaxRead
 	read := func(q *pb.RangeRequest) (*pb.RangeResponse, error) {
 		found, err := a.gather(ctx, q, &m, left)

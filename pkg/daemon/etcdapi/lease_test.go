@@ -188,16 +188,16 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		return err
 	}
 	for range maxCallsOfOne - 1 {
-		require.NoError(t, s.api.callShares.Enter("user ann"))
+		require.NoError(t, s.api.callShares.Acquire("user ann"))
 	}
 	require.NoError(t, read("ann"))
-	require.NoError(t, s.api.callShares.Enter("user ann"))
+	require.NoError(t, s.api.callShares.Acquire("user ann"))
 	err := read("ann")
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 	require.ErrorContains(t, err, "user ann has 5000 calls under way: that is the most for one client")
 	require.NoError(t, read("ben"))
 	for range maxCallsOfOne {
-		s.api.callShares.Leave("user ann")
+		s.api.callShares.Release("user ann")
 	}
 
 	watch := func(name string) string {
@@ -209,7 +209,7 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		return res.CancelReason
 	}
 	for range maxWatchesOfOne - 1 {
-		require.NoError(t, s.api.watchShares.Enter("user ann"))
+		require.NoError(t, s.api.watchShares.Acquire("user ann"))
 	}
 	require.Empty(t, watch("ann"))
 	require.Contains(t, watch("ann"), "user ann has 3000 watches and waiting calls: that is the most for one client")

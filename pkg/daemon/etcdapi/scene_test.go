@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -50,7 +50,7 @@ func newScene(t *testing.T) *scene { return sceneOf(t, access.Peer{}, nil) }
 func sceneOf(t *testing.T, p access.Peer, users *access.Users) *scene {
 	s := &scene{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
-		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Budget: web.NewBudget(web.DefaultBudget, access.ClientOf),
+		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Budget: quota.NewBudget(quota.DefaultBudget, access.ClientOf),
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	ended := make(chan error, 1)

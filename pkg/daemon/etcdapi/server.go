@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -45,8 +46,8 @@ func (a *API) newServer() *grpc.Server {
 		grpc.MaxConcurrentStreams(maxStreams), grpc.MaxHeaderListSize(maxHeader), grpc.MaxRecvMsgSize(maxRequest), grpc.ForceServerCodecV2(newCodec(a.opts.Budget)),
 		grpc.UnaryInterceptor(func(ctx context.Context, r any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			m := a.opts.Budget.Memory()
-			defer m.GiveBack()
-			if size := proto.Size(r.(proto.Message)); size > web.SmallRequest && !m.Try(ctx, int64(size)) {
+			defer m.Release()
+			if size := proto.Size(r.(proto.Message)); size > quota.SmallRequest && !m.TryAcquire(ctx, int64(size)) {
 				return nil, rpctypes.ErrGRPCRequestTooManyRequests
 			}
 			res, err := next(ctx, r)

@@ -20,6 +20,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
@@ -212,8 +213,8 @@ func TestManyWatchesOfALargeValue(t *testing.T) {
 	s := newScene(t)
 	other := s.api.opts.Budget.Memory()
 	client := access.WithAddress(access.WithPeer(t.Context(), access.Peer{}), "pipe")
-	require.True(t, other.Try(client, web.DefaultBudget/2-12<<20))
-	defer other.GiveBack()
+	require.True(t, other.TryAcquire(client, quota.DefaultBudget/2-12<<20))
+	defer other.Release()
 	var all []pb.Watch_WatchClient
 	for range 40 {
 		watch, err := s.Watch(t.Context())

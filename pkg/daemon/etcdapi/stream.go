@@ -99,7 +99,7 @@ func (s *jsonStream) RecvMsg(to any) error {
 // SendMsg implements [grpc.ServerStream].
 func (s *jsonStream) SendMsg(answer any) error {
 	m := s.api.opts.Budget.Memory()
-	defer m.GiveBack()
+	defer m.Release()
 	text, err := encode(s.ctx, []byte(`{"result":`), answer, &m)
 	if err != nil {
 		return err

@@ -138,7 +138,7 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 	w := newWatch(r, now)
 	w.ctx, w.end = context.WithCancel(s.ctx)
 	w.client = access.ClientOf(s.ctx)
-	full := s.api.watchShares.Enter(w.client)
+	full := s.api.watchShares.Acquire(w.client)
 	switch {
 	case s.api.watches.Add(1) > maxWatches:
 		err = rpctypes.ErrGRPCRequestTooManyRequests
@@ -159,7 +159,7 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 	if err != nil {
 		s.api.watches.Add(-1)
 		if full == nil {
-			s.api.watchShares.Leave(w.client)
+			s.api.watchShares.Release(w.client)
 		}
 		w.end()
 		return s.refuse(w, now, err)

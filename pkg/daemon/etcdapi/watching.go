@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 const (
@@ -42,7 +42,7 @@ type watch struct {
 
 	found  []*mvccpb.Event // of the revision that is being read
 	size   int             // bytes of found
-	memory web.Memory      // for found, and for the message with it
+	memory quota.Memory    // for found, and for the message with it
 	within bool            // a part of that revision was sent
 
 	// Guarded by the stream's mutex:
@@ -79,9 +79,9 @@ func firstKept(err error, after kv.Revision) kv.Revision {
 // follow sends the events of a watch until it ends.
 func (s *watches) follow(w *watch) {
 	defer s.api.watches.Add(-1)
-	defer s.api.watchShares.Leave(w.client)
+	defer s.api.watchShares.Release(w.client)
 	defer w.events.Close()
-	defer func() { w.memory.GiveBack() }()
+	defer func() { w.memory.Release() }()
 	w.memory = s.api.opts.Budget.Memory()
 	for {
 		ctx, wait := s.patience(w)
@@ -165,7 +165,7 @@ func (s *watches) gather(w *watch, e *kv.Event) error {
 				return err
 			}
 		}
-		if err := w.memory.Take(w.ctx, 2*int64(size)); err != nil { // also for its text: see takeFor
+		if err := w.memory.Acquire(w.ctx, 2*int64(size)); err != nil { // also for its text: see takeFor
 			return err
 		}
 		w.found = append(w.found, event)
@@ -201,6 +201,6 @@ func (s *watches) pass(w *watch, at kv.Revision, more bool) error {
 	w.found, w.size, w.within = nil, 0, more
 	w.sent = time.Now()
 	s.newest = max(s.newest, at)
-	defer w.memory.GiveBack()
+	defer w.memory.Release()
 	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at)
 }

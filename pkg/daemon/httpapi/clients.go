@@ -8,8 +8,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 // clients counts the requests under way.
 type clients struct {
 	requests atomic.Int64 // to maps that have a primary
-	shares   web.Places
+	shares   quota.Limit
 	left     func() // is leave
 
 	mu      sync.Mutex // guards the fields below
@@ -50,11 +50,11 @@ func (c *clients) enter(r *http.Request, id protocol.MapID, closed bool) (leave 
 		return nil, overloaded("%d requests are under way", maxRequests)
 	}
 	if client := access.ClientOf(r.Context()); client != "" {
-		if err := c.shares.Enter(client); err != nil {
+		if err := c.shares.Acquire(client); err != nil {
 			c.leave()
 			return nil, err
 		}
-		return func() { c.shares.Leave(client); c.leave() }, nil
+		return func() { c.shares.Release(client); c.leave() }, nil
 	}
 	return c.left, nil
 }

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -46,7 +47,7 @@ type Options struct {
 	Maps   func(name string) (protocol.MapID, error)
 	Users  *access.Users // checks the rights for each request; nil: everybody may do everything
 	Name   string        // of this process
-	Budget *web.Budget   // bounds the bodies of requests; nil: nothing does
+	Budget *quota.Budget // bounds the bodies of requests; nil: nothing does
 	// Closed tells that a map has no primary now: what one client may leave waiting for it is
 	// then bounded. It may be nil.
 	Closed func(protocol.MapID) bool
@@ -66,15 +67,15 @@ type API struct {
 	ending  context.Context // ends every watch
 	end     context.CancelFunc
 	watches atomic.Int64
-	shares  web.Places // of the watches
+	shares  quota.Limit // of the watches
 }
 
 // New returns the API.
 func New(o Options) *API {
 	a := &API{Options: o, name: []string{o.Name}}
 	a.clients.left = a.clients.leave
-	a.clients.shares = web.Places{What: "requests under way", Most: maxShare}
-	a.shares = web.Places{What: "watches", Most: maxWatchesOfOne}
+	a.clients.shares = quota.Limit{Name: "requests under way", PerClient: maxShare}
+	a.shares = quota.Limit{Name: "watches", PerClient: maxWatchesOfOne}
 	if o.Closed == nil {
 		a.Closed = func(protocol.MapID) bool { return false }
 	}
@@ -147,7 +148,7 @@ type exchange struct {
 	id        protocol.MapID
 	path      string // as for the default map
 	status    int
-	memory    web.Memory
+	memory    quota.Memory
 	node      string   // that answered; empty: none
 	tag       string   // the ETag of the answer's revision
 	values    []string // of headers
@@ -222,7 +223,7 @@ func (x *exchange) admit() error {
 
 func (x *exchange) serve() error {
 	x.memory = x.Budget.Memory()
-	defer x.memory.GiveBack()
+	defer x.memory.Release()
 	method := x.r.Method
 	if method == http.MethodHead {
 		method = http.MethodGet

@@ -84,7 +84,7 @@ func TestDocumentedLimits(t *testing.T) {
 // The places of a process, for all clients and for one.
 func TestDocumentedPlaces(t *testing.T) {
 	s := newScene(t)
-	require.Equal(t, []int{5000, 3000}, []int{s.api.clients.shares.Most, s.api.shares.Most})
+	require.Equal(t, []int{5000, 3000}, []int{s.api.clients.shares.PerClient, s.api.shares.PerClient})
 	for target, c := range map[string]struct {
 		taken *atomic.Int64
 		most  int64

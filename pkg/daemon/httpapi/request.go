@@ -84,9 +84,9 @@ func (x *exchange) body(limit int64) ([]byte, error) { return web.ReadBody(x.w, 
 
 // take takes memory from the budget. It is given back at the end of the request.
 func (x *exchange) take(n int64) error {
-	if x.memory.Try(x.r.Context(), n) {
+	if x.memory.TryAcquire(x.r.Context(), n) {
 		return nil
 	}
 	defer web.RenewBody(x.w)
-	return x.memory.Take(x.r.Context(), n)
+	return x.memory.Acquire(x.r.Context(), n)
 }

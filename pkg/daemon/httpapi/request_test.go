@@ -16,7 +16,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -155,7 +155,7 @@ func TestTheSizeOfBodies(t *testing.T) {
 
 func TestABodyThatIsNotWholeIsNotWritten(t *testing.T) {
 	s := newScene(t)
-	for _, length := range []int64{5, web.SmallRequest + 1, -1} {
+	for _, length := range []int64{5, quota.SmallRequest + 1, -1} {
 		r := chunked(t, "PUT", "/v1/kv/a", io.MultiReader(strings.NewReader("v"), iotest.ErrReader(io.ErrUnexpectedEOF)))
 		r.ContentLength = length
 		refused(t, s.send(r), http.StatusBadRequest, problem.BadRequest, "the body could not be read to its end")
@@ -168,17 +168,17 @@ func TestABodyThatIsNotWholeIsNotWritten(t *testing.T) {
 func TestBodiesWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t)
-		memory := web.NewBudget(4<<20, nil)
+		memory := quota.NewBudget(4<<20, nil)
 		s.api.Budget = memory
 		other := memory.Memory()
-		require.True(t, other.Try(t.Context(), 3<<20))
+		require.True(t, other.TryAcquire(t.Context(), 3<<20))
 		value := strings.Repeat("v", kv.MaxValue)
 		began := time.Now()
 		refused(t, s.do("PUT", "/v1/kv/a", value), http.StatusServiceUnavailable, problem.Overloaded, "there is no room for")
-		require.Equal(t, web.BudgetWait, time.Since(began))
+		require.Equal(t, quota.AcquireTimeout, time.Since(began))
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
 
-		time.AfterFunc(time.Second, func() { other.GiveBack() })
+		time.AfterFunc(time.Second, func() { other.Release() })
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
 		require.Zero(t, memory.Used(), "all is given back")
 	})

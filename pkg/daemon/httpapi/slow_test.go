@@ -14,8 +14,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 )
 
 func TestAReaderThatTakesNothingIsCut(t *testing.T) {
@@ -64,16 +64,16 @@ func TestTheShareOfAClientIsBounded(t *testing.T) {
 		defer cancel()
 		return s.send(httptest.NewRequestWithContext(ctx, "GET", path, nil))
 	}
-	for path, shares := range map[string]*web.Places{"/v1/watch": &s.api.shares, "/v1/state": &s.api.clients.shares} {
-		for range shares.Most - 1 {
-			require.NoError(t, shares.Enter("192.0.2.1"))
+	for path, shares := range map[string]*quota.Limit{"/v1/watch": &s.api.shares, "/v1/state": &s.api.clients.shares} {
+		for range shares.PerClient - 1 {
+			require.NoError(t, shares.Acquire("192.0.2.1"))
 		}
 		require.Equal(t, http.StatusOK, get("192.0.2.1:1", path).Code)
-		require.NoError(t, shares.Enter("192.0.2.1"))
+		require.NoError(t, shares.Acquire("192.0.2.1"))
 		refused(t, get("192.0.2.1:2", path), http.StatusServiceUnavailable, problem.Overloaded, "that is the most for one client")
 		require.Equal(t, http.StatusOK, get("192.0.2.2:1", path).Code)
-		for range shares.Most {
-			shares.Leave("192.0.2.1")
+		for range shares.PerClient {
+			shares.Release("192.0.2.1")
 		}
 	}
 	require.Zero(t, s.api.clients.requests.Load())

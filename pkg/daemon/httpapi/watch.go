@@ -69,10 +69,10 @@ func (x *exchange) watch() error {
 		return overloaded("%d watches are open", maxWatches)
 	}
 	client := access.ClientOf(x.r.Context())
-	if err := x.shares.Enter(client); err != nil {
+	if err := x.shares.Acquire(client); err != nil {
 		return err
 	}
-	defer x.shares.Leave(client)
+	defer x.shares.Release(client)
 	ctx, cancel := context.WithCancel(x.r.Context())
 	defer cancel()
 	defer context.AfterFunc(x.ending, cancel)()

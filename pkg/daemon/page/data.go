@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -52,12 +53,12 @@ type DataReader struct {
 	named  func(string) (protocol.MapID, error)
 	users  *access.Users
 	reads  atomic.Int64
-	shares web.Places
+	shares quota.Limit
 }
 
 // NewDataReader returns a reader of the maps, whose ids named returns.
 func NewDataReader(maps kv.Service, named func(string) (protocol.MapID, error), users *access.Users) *DataReader {
-	return &DataReader{maps: maps, named: named, users: users, shares: web.Places{What: "reads of the page under way", Most: maxReadsOfOne}}
+	return &DataReader{maps: maps, named: named, users: users, shares: quota.Limit{Name: "reads of the page under way", PerClient: maxReadsOfOne}}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -69,10 +70,10 @@ func (d *DataReader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	client := access.ClientOf(r.Context())
-	if err := d.shares.Enter(client); err != nil {
+	if err := d.shares.Acquire(client); err != nil {
 		return err
 	}
-	defer d.shares.Leave(client)
+	defer d.shares.Release(client)
 	defer d.reads.Add(-1)
 	if d.reads.Add(1) > maxReads {
 		return problem.RetryLater(problem.Overloaded, "%d reads of the page are under way", maxReads)

@@ -28,9 +28,9 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 )
 
 // Limits of what waits.
@@ -74,9 +74,9 @@ type Options struct {
 	Hold time.Duration
 	// Own is the replica of this process; nil: it has none.
 	Own        Own
-	OwnAddress string      // of this process; empty: it accepts no requests
-	Budget     *web.Budget // bounds what long answers take; nil: nothing does
-	Pool       *rpc.Pool   // of all clients of this process; nil: this one has connections of its own
+	OwnAddress string        // of this process; empty: it accepts no requests
+	Budget     *quota.Budget // bounds what long answers take; nil: nothing does
+	Pool       *rpc.Pool     // of all clients of this process; nil: this one has connections of its own
 	// Connect makes the connection to a process; nil is an [rpc.Client].
 	Connect func(address string, forward bool) Node
 	// Reopened is called after every time without a primary. It must not block.

@@ -58,7 +58,7 @@ func (j *job) answer(b []byte) {
 		return
 	}
 	memory := c.server.budget.Memory()
-	if !memory.Try(j.context, int64(cap(b))) {
+	if !memory.TryAcquire(j.context, int64(cap(b))) {
 		err := problem.RetryLater(problem.Overloaded, "the requests under way take all the memory that there is for long answers")
 		if j.head.method == methodTxn {
 			err.Code = problem.OutcomeUnknown // it was carried out
@@ -66,7 +66,7 @@ func (j *job) answer(b []byte) {
 		j.final(refusal(make([]byte, partHeader), err))
 		return
 	}
-	defer memory.GiveBack()
+	defer memory.Release()
 	c.out.add(longFrame(j.number, size))
 	late := time.NewTimer(readerWait)
 	defer late.Stop()

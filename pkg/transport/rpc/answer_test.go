@@ -10,9 +10,9 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
 )
 
 // long has reads answered with so many entries of 1000 bytes.
@@ -132,10 +132,10 @@ func TestLongAnswerNeedsMemory(t *testing.T) {
 		}
 		const most = sceneBudget * 3 / 4 // that large requests may take
 		other := s.own.Memory()
-		require.True(t, other.Try(t.Context(), most))
+		require.True(t, other.TryAcquire(t.Context(), most))
 		_, err := s.all()
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-		time.AfterFunc(web.BudgetWait/2, other.GiveBack)
+		time.AfterFunc(quota.AcquireTimeout/2, other.Release)
 		res, err := s.all()
 		require.NoError(t, err)
 		res.Close()

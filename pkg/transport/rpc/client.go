@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
 )
 
 // ClientOptions are what [NewClient] needs. Dial and Address are required.
@@ -22,7 +22,7 @@ type ClientOptions struct {
 	Map         protocol.MapID // that [Client.Serves] asks about
 	Forward     bool           // the other side may pass calls on to the primary
 	Conns       int            // at most; 0: 2
-	Budget      *web.Budget    // bounds the memory of answers; nil: nothing does
+	Budget      *quota.Budget  // bounds the memory of answers; nil: nothing does
 	DialTimeout time.Duration  // for a connection and its upgrade; 0: 2 s
 	Pool        *Pool          // has the connections that maps share; nil: this client uses only its own
 	// Authorization logs each new connection in, as [access.Authorization] returns it. It may be nil.
@@ -131,12 +131,12 @@ type call struct {
 // reply is an answer.
 type reply struct {
 	text   string
-	memory web.Memory // that was taken for it
+	memory quota.Memory // that was taken for it
 }
 
 // giveBack releases an answer and its memory.
 func (l *link) giveBack(r *reply) {
-	r.memory.GiveBack()
+	r.memory.Release()
 	*r = reply{}
 }
 

@@ -71,7 +71,7 @@ func (c *clientConn) do(ctx context.Context, q *call) (reply, error) {
 	var res reply
 	if x.size > 0 {
 		res.memory = c.client.options.Budget.Memory()
-		if err := res.memory.Take(ctx, int64(x.size)); err != nil {
+		if err := res.memory.Acquire(ctx, int64(x.size)); err != nil {
 			c.abandon(x)
 			c.takeBack(x)
 			return reply{}, fmt.Errorf("%w from %s: %w", ErrLost, c.client.options.Address, err)

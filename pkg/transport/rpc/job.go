@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 )
 
 // job is a call at the server. The reader fills it in; once it is started it belongs to the
@@ -25,10 +25,10 @@ type job struct {
 
 	// The connection's mutex guards these until the message is whole.
 	body   strings.Builder
-	memory web.Memory  // for the body
-	whole  bool        // all of the message is here
-	late   *time.Timer // ends the wait for more; nil: the message came at once
-	last   time.Time   // by which the message must be whole
+	memory quota.Memory // for the body
+	whole  bool         // all of the message is here
+	late   *time.Timer  // ends the wait for more; nil: the message came at once
+	last   time.Time    // by which the message must be whole
 
 	arrived time.Time
 	context context.Context // ends at the caller's deadline, or when the caller cancels
@@ -51,7 +51,7 @@ func (c *serverConn) newJob(number uint64, head callHead) *job {
 // from returns a context for a message that is arriving, whose user may have no right to send it. That of a
 // large one has the user, for its share of the memory.
 func (j *job) from(size int) context.Context {
-	if size > web.SmallRequest {
+	if size > quota.SmallRequest {
 		if ctx, err := access.For(j.conn.context, j.head.user); err == nil {
 			return ctx
 		}
@@ -66,15 +66,15 @@ func (j *job) enter(id protocol.MapID, write bool) error {
 		return err
 	}
 	client, users := access.ClientOf(ctx), &j.conn.server.users
-	if err := users.Enter(client); err != nil {
+	if err := users.Acquire(client); err != nil {
 		return err
 	}
 	ctx, end, err := j.conn.server.services.Users.Enter(ctx, id, write)
 	if err != nil {
-		users.Leave(client)
+		users.Release(client)
 		return err
 	}
-	j.context, j.leave = ctx, func() { end(); users.Leave(client) }
+	j.context, j.leave = ctx, func() { end(); users.Release(client) }
 	return nil
 }
 

@@ -80,12 +80,12 @@ func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
 		const most = sceneBudget * 3 / 4 // that large requests may take
 		other := s.memory.Memory()
-		require.True(t, other.Try(t.Context(), most))
+		require.True(t, other.TryAcquire(t.Context(), most))
 		err := s.put(t.Context(), "k", pattern(kv.MaxValue))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "take all the memory")
 		require.NoError(t, s.put(t.Context(), "k", "v"))
-		other.GiveBack()
+		other.Release()
 		require.NoError(t, s.put(t.Context(), "k", pattern(kv.MaxValue)))
 	})
 }

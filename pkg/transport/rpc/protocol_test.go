@@ -183,8 +183,8 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 			}, func(t *testing.T, s *scene) {
 				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
 					all := s.own.Memory()
-					all.Add(t.Context(), sceneBudget)
-					time.AfterFunc(time.Millisecond, all.GiveBack)
+					all.ForceAcquire(t.Context(), sceneBudget)
+					time.AfterFunc(time.Millisecond, all.Release)
 				}
 				_, err := s.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, err, ErrLost)

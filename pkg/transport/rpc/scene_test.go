@@ -18,9 +18,9 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
 )
 
 const address = "b:80"
@@ -34,7 +34,7 @@ type scene struct {
 	service *service // of the server; a test fills it in before its first call
 	server  *Server
 	// The budgets of the client and of the server.
-	own, memory *web.Budget
+	own, memory *quota.Budget
 }
 
 const sceneBudget = 64 << 20
@@ -66,7 +66,7 @@ func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn fu
 func perform(t *testing.T, handler func(s *scene) http.Handler, fn func(t *testing.T, s *scene)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t: t, net: memnet.New(1), service: new(service), own: web.NewBudget(sceneBudget, nil), memory: web.NewBudget(sceneBudget, nil)}
+		s := &scene{t: t, net: memnet.New(1), service: new(service), own: quota.NewBudget(sceneBudget, nil), memory: quota.NewBudget(sceneBudget, nil)}
 		ln, err := s.net.Host("b").Listen(t.Context(), address)
 		require.NoError(t, err)
 		srv := &http.Server{Handler: handler(s), ReadHeaderTimeout: time.Second}

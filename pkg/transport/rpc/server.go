@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/web"
@@ -30,10 +31,10 @@ type Services struct {
 // be called at the same time.
 type Server struct {
 	services Services
-	budget   *web.Budget
+	budget   *quota.Budget
 	log      zerolog.Logger
 	answers  sync.Pool     // of *answer
-	users    web.Places    // for their calls
+	users    quota.Limit   // for their calls
 	stop     chan struct{} // closed when the connections are to end
 	ending   sync.Once     // of stop
 
@@ -46,9 +47,9 @@ type Server struct {
 // NewServer returns a server. A call is there as a whole before a service is asked. Its
 // context ends when the caller's does, with the caller's deadline, and when the connection
 // breaks.
-func NewServer(s Services, b *web.Budget, log zerolog.Logger) *Server {
+func NewServer(s Services, b *quota.Budget, log zerolog.Logger) *Server {
 	return &Server{
-		services: s, budget: b, log: log, users: web.Places{What: "calls under way", Most: MaxInFlight}, stop: make(chan struct{}),
+		services: s, budget: b, log: log, users: quota.Limit{Name: "calls under way", PerClient: MaxInFlight}, stop: make(chan struct{}),
 		conns: map[*serverConn]struct{}{}, empty: make(chan struct{}),
 	}
 }

@@ -178,12 +178,12 @@ func (c *serverConn) expect(j *job) {
 // grow makes room for so many bytes of a message, and for up to four times as many: what was
 // only announced takes no memory. mu is held.
 func (c *serverConn) grow(j *job, size int) bool {
-	taken := int(j.memory.Taken())
+	taken := int(j.memory.Size())
 	if size <= taken {
 		return true
 	}
 	size = min(j.head.length, max(size, 4*taken))
-	if !j.memory.Try(j.from(size), int64(size-taken)) {
+	if !j.memory.TryAcquire(j.from(size), int64(size-taken)) {
 		return false
 	}
 	begun := j.body.String()
@@ -214,7 +214,7 @@ func (c *serverConn) release(j *job) {
 }
 
 func (c *serverConn) settle(j *job) {
-	j.memory.GiveBack()
+	j.memory.Release()
 	c.count--
 	c.held -= j.head.length
 	c.inFlight.Add(-1)

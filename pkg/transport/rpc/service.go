@@ -57,7 +57,7 @@ func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 		c.giveBack(&res)
 		return nil, err
 	}
-	if res.memory.Taken() > 0 {
+	if res.memory.Size() > 0 {
 		held := res // so that res stays on the stack for short answers
 		page.Free = func() { c.giveBack(&held) }
 		// Callers keep the node and the last key for longer than the page, which has their bytes.
@@ -73,9 +73,9 @@ func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 // hold returns an answer whose memory is counted until the caller gives it back.
 func (c *Client) hold(ctx context.Context, q call) (reply, error) {
 	res, err := c.ask(ctx, q)
-	if size := int64(len(res.text)); err == nil && res.memory.Taken() == 0 && size > freeAnswer {
+	if size := int64(len(res.text)); err == nil && res.memory.Size() == 0 && size > freeAnswer {
 		res.memory = c.options.Budget.Memory()
-		err = res.memory.Take(ctx, size)
+		err = res.memory.Acquire(ctx, size)
 	}
 	return res, err
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 // Many callers, with texts of all sizes, of whom some leave early: each gets its own answer
 // or the truth, and nothing is left in flight.
 func TestManyCallers(t *testing.T) {
 	const size, entries = 900, 3000
-	memory := web.NewBudget(web.DefaultBudget, nil)
+	memory := quota.NewBudget(quota.DefaultBudget, nil)
 	s := &service{read: (&series{entries: entries, size: size}).read}
 	server := NewServer(Services{Local: s, Any: s, Serves: s.Serves}, memory, zerolog.Nop())
 	srv := httptest.NewServer(server)

@@ -54,15 +54,15 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 
 			synctest.Wait() // the server gives a place back after its answer has arrived
 			for range MaxInFlight - 1 {
-				require.NoError(t, s.server.users.Enter("user ann"))
+				require.NoError(t, s.server.users.Acquire("user ann"))
 			}
 			require.Empty(t, put("ann"))
 			synctest.Wait()
-			require.NoError(t, s.server.users.Enter("user ann"))
+			require.NoError(t, s.server.users.Acquire("user ann"))
 			require.Equal(t, problem.Overloaded, put("ann"))
 			require.Empty(t, put("root"), "others have places")
 			for range MaxInFlight {
-				s.server.users.Leave("user ann")
+				s.server.users.Release("user ann")
 			}
 
 			ended, code := s.service.wait(), make(chan problem.Code)

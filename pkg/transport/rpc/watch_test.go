@@ -13,7 +13,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/sys/quota"
 )
 
 // feed has the events that watches return.
@@ -184,7 +184,7 @@ func TestWatchWaitsForMemory(t *testing.T) {
 	play(t, func(t *testing.T, s *scene) {
 		const most = sceneBudget * 3 / 4 // that large requests may take
 		other := s.own.Memory()
-		require.True(t, other.Try(t.Context(), most))
+		require.True(t, other.TryAcquire(t.Context(), most))
 		for _, room := range []bool{false, true} {
 			f := s.follow()
 			ctx, cancel := context.WithCancel(t.Context())
@@ -192,11 +192,11 @@ func TestWatchWaitsForMemory(t *testing.T) {
 			require.NoError(t, err)
 			cancel()
 			f.add(putAt(5, kv.MaxValue), nil)
-			e, err := w.Next(t.Context(), web.BudgetWait/2)
+			e, err := w.Next(t.Context(), quota.AcquireTimeout/2)
 			require.NoError(t, err)
 			require.Empty(t, e.Entries)
 			if room {
-				other.GiveBack()
+				other.Release()
 				e, err = w.Next(t.Context(), time.Minute)
 				require.NoError(t, err)
 				require.Equal(t, putAt(5, kv.MaxValue), e)

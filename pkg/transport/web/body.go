@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 )
 
 // ReadBody reads the body of r, of at most limit bytes. It calls take for memory as the bytes arrive: a
@@ -25,7 +26,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, take func(byt
 		size = limit + 1 // it is not known: one byte more shows that it is too long
 	}
 	in := Body(w, r, limit)
-	buf := make([]byte, 0, min(size, SmallRequest))
+	buf := make([]byte, 0, min(size, quota.SmallRequest))
 	if err := take(int64(cap(buf))); err != nil {
 		return nil, err
 	}

@@ -8,6 +8,4 @@
 //	follow.go    follows the events of the monitors
 //	body.go      reads a body for which there is memory
 //	slow.go      ends requests whose client does not send the body, or does not read the answer
-//	budget.go    bounds the memory of all requests together
-//	places.go    bounds what one client takes of something that all share
 package web

@@ -1,4 +1,4 @@
-package web
+package quota
 
 import (
 	"context"
@@ -13,31 +13,31 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// taken returns the memory of a request that has taken so many bytes.
-func taken(t *testing.T, b *Budget, bytes int64) *Memory {
+// acquired returns the memory of a request that holds so many bytes.
+func acquired(t *testing.T, b *Budget, bytes int64) *Memory {
 	m := b.Memory()
-	require.True(t, m.Try(t.Context(), bytes))
+	require.True(t, m.TryAcquire(t.Context(), bytes))
 	return &m
 }
 
 func TestLargeRequestsLeaveRoomForSmallOnes(t *testing.T) {
 	b := NewBudget(16*SmallRequest, nil)
-	large := taken(t, b, 12*SmallRequest)
+	large := acquired(t, b, 12*SmallRequest)
 	another := b.Memory()
-	require.False(t, another.Try(t.Context(), SmallRequest+1), "a quarter is for small requests")
-	require.Zero(t, another.Taken())
-	require.True(t, another.Try(t.Context(), SmallRequest))
-	require.False(t, another.Try(t.Context(), 1), "a request is large if it becomes so")
+	require.False(t, another.TryAcquire(t.Context(), SmallRequest+1), "a quarter is for small requests")
+	require.Zero(t, another.Size())
+	require.True(t, another.TryAcquire(t.Context(), SmallRequest))
+	require.False(t, another.TryAcquire(t.Context(), 1), "a request is large if it becomes so")
 	for range 3 {
-		taken(t, b, SmallRequest)
+		acquired(t, b, SmallRequest)
 	}
 	small := b.Memory()
-	require.False(t, small.Try(t.Context(), 1))
-	large.GiveBack()
+	require.False(t, small.TryAcquire(t.Context(), 1))
+	large.Release()
 	require.EqualValues(t, 4*SmallRequest, b.Used())
 	none := (*Budget)(nil).Memory()
-	require.True(t, none.Try(t.Context(), 1<<40))
-	none.GiveBack()
+	require.True(t, none.TryAcquire(t.Context(), 1<<40))
+	none.Release()
 }
 
 type clientKey struct{}
@@ -53,21 +53,21 @@ func TestOneClientTakesHalfOfTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, of := clients(t, 16*SmallRequest)
 		most, more := b.Memory(), b.Memory()
-		require.True(t, most.Try(of("a"), SmallRequest), "small")
-		require.True(t, most.Try(of("a"), 7*SmallRequest), "all that it has counts now")
-		require.False(t, more.Try(of("a"), SmallRequest+1))
-		require.True(t, more.Try(of("a"), SmallRequest), "small requests have no share")
-		more.GiveBack()
+		require.True(t, most.TryAcquire(of("a"), SmallRequest), "small")
+		require.True(t, most.TryAcquire(of("a"), 7*SmallRequest), "all that it has counts now")
+		require.False(t, more.TryAcquire(of("a"), SmallRequest+1))
+		require.True(t, more.TryAcquire(of("a"), SmallRequest), "small requests have no share")
+		more.Release()
 
 		got := make(chan string, 3)
 		wait := func(client string, bytes int64) {
 			go func() {
 				m := b.Memory()
-				if err := m.Take(of(client), bytes); err != nil {
+				if err := m.Acquire(of(client), bytes); err != nil {
 					got <- err.Error()
 					return
 				}
-				m.GiveBack()
+				m.Release()
 				got <- client
 			}()
 			synctest.Wait()
@@ -75,52 +75,52 @@ func TestOneClientTakesHalfOfTheBudget(t *testing.T) {
 		wait("a", 2*SmallRequest)
 		wait("b", 2*SmallRequest)
 		require.Equal(t, "b", <-got)
-		time.Sleep(BudgetWait)
+		time.Sleep(AcquireTimeout)
 		require.Equal(t, "the requests of a take 262144 bytes of memory, and one client can have 262144: there is no room for 65536 more", <-got)
 		wait("a", 2*SmallRequest)
-		most.Keep(6 * SmallRequest)
+		most.ShrinkTo(6 * SmallRequest)
 		require.Equal(t, "a", <-got)
-		most.Keep(SmallRequest)
+		most.ShrinkTo(SmallRequest)
 		require.Empty(t, b.shares, "what it has left is small")
 		require.EqualValues(t, SmallRequest, b.Used())
-		require.True(t, most.Try(of("a"), 7*SmallRequest))
-		most.GiveBack()
+		require.True(t, most.TryAcquire(of("a"), 7*SmallRequest))
+		most.Release()
 		require.Zero(t, b.Used())
 		require.Empty(t, b.shares)
 	})
 }
 
-// A request that can never have what it needs learns it at once.
+// A request that can never have what it needs is refused at once.
 func TestARequestThatIsTooLargeDoesNotWait(t *testing.T) {
 	b, of := clients(t, 16*SmallRequest)
 	for client, most := range map[string]int64{"a": 8, "": 12} {
 		m := b.Memory()
-		require.Equal(t, problem.TooLarge, problem.CodeOf(m.Take(of(client), most*SmallRequest+1)))
-		require.NoError(t, m.Take(of(client), most*SmallRequest))
-		require.Equal(t, problem.TooLarge, problem.CodeOf(m.Take(of(client), 1)))
-		m.GiveBack()
+		require.Equal(t, problem.TooLarge, problem.CodeOf(m.Acquire(of(client), most*SmallRequest+1)))
+		require.NoError(t, m.Acquire(of(client), most*SmallRequest))
+		require.Equal(t, problem.TooLarge, problem.CodeOf(m.Acquire(of(client), 1)))
+		m.Release()
 	}
 	require.Zero(t, b.Used())
 }
 
-func TestTakeWaitsForRoom(t *testing.T) {
+func TestAcquireWaitsForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(4*SmallRequest, nil)
-		first, second := taken(t, b, 2*SmallRequest), b.Memory()
+		first, second := acquired(t, b, 2*SmallRequest), b.Memory()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		require.Equal(t, problem.Overloaded, problem.CodeOf(second.Take(ctx, 2*SmallRequest)))
+		require.Equal(t, problem.Overloaded, problem.CodeOf(second.Acquire(ctx, 2*SmallRequest)))
 		var all sync.WaitGroup
 		for range 10 {
 			all.Go(func() {
 				m := b.Memory()
-				require.NoError(t, m.Take(t.Context(), 2*SmallRequest))
+				require.NoError(t, m.Acquire(t.Context(), 2*SmallRequest))
 				time.Sleep(time.Millisecond)
-				m.GiveBack()
+				m.Release()
 			})
 		}
 		time.Sleep(time.Second)
-		first.GiveBack()
+		first.Release()
 		all.Wait()
 		require.Zero(t, b.Used())
 	})
@@ -131,13 +131,13 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const large = 2 * SmallRequest
 		b := NewBudget(16*SmallRequest, nil)
-		others := taken(t, b, 12*SmallRequest)
-		small := []*Memory{taken(t, b, SmallRequest), taken(t, b, SmallRequest), taken(t, b, SmallRequest), taken(t, b, SmallRequest)}
+		others := acquired(t, b, 12*SmallRequest)
+		small := []*Memory{acquired(t, b, SmallRequest), acquired(t, b, SmallRequest), acquired(t, b, SmallRequest), acquired(t, b, SmallRequest)}
 		served := make(chan int, 20)
 		wait := func(id int, n int64) {
 			go func() {
 				m := b.Memory()
-				if m.Take(t.Context(), n) == nil {
+				if m.Acquire(t.Context(), n) == nil {
 					served <- id
 				}
 			}()
@@ -146,22 +146,22 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { // it does not stay in the way of the others
 			m := b.Memory()
-			_ = m.Take(ctx, large)
+			_ = m.Acquire(ctx, large)
 		}()
 		for id := range 5 {
 			wait(id, large)
 		}
 		wait(10, SmallRequest)
 		cancel()
-		small[0].GiveBack()
+		small[0].Release()
 		require.Equal(t, 10, <-served)
 		for _, m := range small[1:] {
-			m.GiveBack()
+			m.Release()
 		}
 		synctest.Wait()
 		require.Empty(t, served)
 		for id := range 5 {
-			others.Keep(int64(9-2*id) * SmallRequest)
+			others.ShrinkTo(int64(9-2*id) * SmallRequest)
 			synctest.Wait()
 			require.Len(t, served, 1)
 			require.Equal(t, id, <-served)
@@ -173,20 +173,20 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 func TestWaiterThatGivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(16*SmallRequest, nil)
-		others := taken(t, b, 12*SmallRequest)
+		others := acquired(t, b, 12*SmallRequest)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { // there is never room
 			m := b.Memory()
-			_ = m.Take(ctx, 4*SmallRequest)
+			_ = m.Acquire(ctx, 4*SmallRequest)
 		}()
 		synctest.Wait()
 		served := make(chan error, 1)
 		go func() {
 			m := b.Memory()
-			served <- m.Take(t.Context(), 2*SmallRequest)
+			served <- m.Acquire(t.Context(), 2*SmallRequest)
 		}()
 		synctest.Wait()
-		others.Keep(10 * SmallRequest)
+		others.ShrinkTo(10 * SmallRequest)
 		synctest.Wait()
 		require.Empty(t, served)
 		cancel()
@@ -202,9 +202,9 @@ func BenchmarkWaiters(b *testing.B) {
 		all.Go(func() {
 			for range b.N {
 				m := budget.Memory()
-				_ = m.Take(context.Background(), 1<<20) // it has no end
+				_ = m.Acquire(context.Background(), 1<<20) // it has no end
 				runtime.Gosched()
-				m.GiveBack()
+				m.Release()
 			}
 		})
 	}
@@ -216,9 +216,9 @@ func TestDocumentedLimitsOfMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, of := clients(t, DefaultBudget)
 		first, second := b.Memory(), b.Memory()
-		require.NoError(t, first.Take(of("a"), 96<<20))
-		require.ErrorContains(t, first.Take(of("a"), 1), "100663296")
-		require.NoError(t, second.Take(of("b"), 48<<20))
-		require.ErrorContains(t, second.Take(of("b"), 1), "150994944")
+		require.NoError(t, first.Acquire(of("a"), 96<<20))
+		require.ErrorContains(t, first.Acquire(of("a"), 1), "100663296")
+		require.NoError(t, second.Acquire(of("b"), 48<<20))
+		require.ErrorContains(t, second.Acquire(of("b"), 1), "150994944")
 	})
 }
