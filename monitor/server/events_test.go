@@ -16,7 +16,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -88,7 +88,7 @@ func inNewsroom(t *testing.T, fn func(t *testing.T, n *newsroom)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		n.stop = cancel
 		go func() {
-			n.served <- daemon.Serve(ctx, ln, daemon.HTTPOptions{Handler: newAPI(n.fake), Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second})
+			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second})
 		}()
 		defer func() {
 			n.fake.now(func(n *news) { n.changed = nil })

@@ -1,3 +1,3 @@
-// Package daemon has the common parts of monitors and nodes: flags, logs, goroutines, network
-// access, and an HTTP server that stops gracefully.
+// Package daemon has the common parts of monitors and nodes: flags, logs, goroutines and network
+// access. Their HTTP server is package httpd.
 package daemon

@@ -15,6 +15,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -56,7 +57,7 @@ func TestRequestsHaveTheirPeer(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() {
-			ended <- Serve(ctx, ln, HTTPOptions{Log: zerolog.Nop(), Grace: time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			ended <- httpd.Serve(ctx, ln, httpd.Options{Log: zerolog.Nop(), Grace: time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.WriteString(w, access.PeerOf(r.Context()).Name)
 			})})
 		}()

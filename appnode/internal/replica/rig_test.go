@@ -19,6 +19,7 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/testkit/memdisk"
@@ -260,7 +261,7 @@ func (m *member) serve(host *memnet.Host, r *Replica) {
 	}
 	g := daemon.NewGroup(ctx, zerolog.Nop())
 	g.Go("http", func(ctx context.Context) error {
-		return daemon.Serve(ctx, ln, daemon.HTTPOptions{Handler: mux, Log: zerolog.Nop(), Grace: time.Second})
+		return httpd.Serve(ctx, ln, httpd.Options{Handler: mux, Log: zerolog.Nop(), Grace: time.Second})
 	})
 	g.Go("replica", r.Run)
 	m.cancel, m.group, m.ended = cancel, g, make(chan error, 1)

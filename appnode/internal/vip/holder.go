@@ -9,7 +9,7 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
@@ -39,7 +39,7 @@ type Node interface {
 type Holder struct {
 	address Address
 	machine Machine
-	conns   *daemon.VirtualConns
+	conns   *httpd.VirtualConns
 	log     zerolog.Logger
 	status  atomic.Pointer[wire.VirtualAddress] // only Run replaces it
 
@@ -56,7 +56,7 @@ type Holder struct {
 // New returns a holder that does nothing before [Holder.Run].
 func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	h := &Holder{
-		address: a, machine: m, conns: daemon.NewVirtualConns(a.IP), log: log.With().Stringer("virtual_address", a.IP).Logger(),
+		address: a, machine: m, conns: httpd.NewVirtualConns(a.IP), log: log.With().Stringer("virtual_address", a.IP).Logger(),
 		left: make(chan struct{}), news: wake.NewBell(), ask: wake.NewBell(),
 	}
 	h.leaving, h.leave = context.WithCancel(context.Background())

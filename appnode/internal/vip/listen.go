@@ -6,7 +6,7 @@ import (
 	"net"
 	"sync"
 
-	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpd"
 )
 
 // Listen opens a listener on the node's address. The result is that of [daemon.Network].
@@ -50,7 +50,7 @@ type arrival struct {
 	err  error
 }
 
-func join(conns *daemon.VirtualConns, all ...net.Listener) *joined {
+func join(conns *httpd.VirtualConns, all ...net.Listener) *joined {
 	j := &joined{all: all, arrived: make(chan arrival)}
 	j.ctx, j.cancel = context.WithCancel(context.Background())
 	for _, ln := range all {
@@ -59,7 +59,7 @@ func join(conns *daemon.VirtualConns, all ...net.Listener) *joined {
 	return j
 }
 
-func (j *joined) accept(ln net.Listener, conns *daemon.VirtualConns) {
+func (j *joined) accept(ln net.Listener, conns *httpd.VirtualConns) {
 	for j.ctx.Err() == nil {
 		conn, err := ln.Accept()
 		if err == nil {

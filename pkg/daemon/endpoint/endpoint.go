@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -134,7 +135,7 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 	g.Go("http", func(ctx context.Context) error {
 		defer carried()
 		defer context.AfterFunc(ctx, func() { e.Maps.Drain(); e.Clients.Drain(); e.end() })()
-		return daemon.Serve(ctx, ln, daemon.HTTPOptions{
+		return httpd.Serve(ctx, ln, httpd.Options{
 			Handler: e.etcd.Handler(e.Router), HTTP2: e.etcd, Names: e.opts.HostNames(), Users: e.opts.Users, Log: e.opts.Log, Grace: grace,
 		})
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/web"
@@ -34,7 +34,7 @@ func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchScene
 		ctx, stop := context.WithCancel(t.Context())
 		var serving sync.WaitGroup
 		serving.Go(func() {
-			if err := daemon.Serve(ctx, ln, daemon.HTTPOptions{Handler: s.api, Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second}); err != nil {
+			if err := httpd.Serve(ctx, ln, httpd.Options{Handler: s.api, Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second}); err != nil {
 				t.Error(err)
 			}
 		})

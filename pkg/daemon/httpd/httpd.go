@@ -1,4 +1,10 @@
-package daemon
+// Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and
+// leaves the answers to a handler.
+//
+// [Serve] runs the server. It keeps a part of the connections free for the cluster's members, so that
+// many clients cannot keep heartbeats and replication out. It passes connections that begin as HTTP/2
+// to an [HTTP2]. [VirtualConns] drains the connections to an address that moves to another machine.
+package httpd
 
 import (
 	"context"
@@ -23,8 +29,8 @@ const (
 	maxHeaderBytes = 16 << 10
 )
 
-// HTTPOptions are the settings of [Serve].
-type HTTPOptions struct {
+// Options are the settings of [Serve].
+type Options struct {
 	Handler http.Handler
 	HTTP2   HTTP2 // may be nil
 	// Names are the process's host names, with or without a port, besides its IP addresses.
@@ -40,7 +46,7 @@ type HTTPOptions struct {
 // to finish. It closes ln. It returns nil after a requested stop. Handlers must close hijacked
 // connections themselves. Serve checks each request by package access, and limits the
 // connections to half of the process's open files.
-func Serve(ctx context.Context, ln net.Listener, opts HTTPOptions) error {
+func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	// Requests may outlive ctx by the grace.
 	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()

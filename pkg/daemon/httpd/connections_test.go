@@ -1,4 +1,4 @@
-package daemon
+package httpd
 
 import (
 	"bufio"
@@ -17,6 +17,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
@@ -227,7 +228,7 @@ func TestAnUpgradedConnectionIsNotIdle(t *testing.T) {
 func TestStrangersKeepFewConnections(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
 	require.NoError(t, os.WriteFile(file, []byte(secure.NewLine()), 0o600))
-	network, _, err := Encryption{SecretFile: file}.Open(TCP(), access.Peer{Role: access.RoleMonitor, Name: "m1"}, nil, zerolog.Nop())
+	network, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.TCP(), access.Peer{Role: access.RoleMonitor, Name: "m1"}, nil, zerolog.Nop())
 	require.NoError(t, err)
 	ln, err := network.Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)

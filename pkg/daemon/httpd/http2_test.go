@@ -1,4 +1,4 @@
-package daemon
+package httpd
 
 import (
 	"bytes"
@@ -33,7 +33,7 @@ func (e echo) Shutdown(context.Context) { close(e.ended) }
 
 func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
 	two := echo{make(chan struct{})}
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Method) }),
 		HTTP2:   two, Grace: time.Second,
 	})

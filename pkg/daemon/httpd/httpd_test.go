@@ -1,4 +1,4 @@
-package daemon
+package httpd
 
 import (
 	"bufio"
@@ -16,12 +16,14 @@ import (
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon"
 )
 
 // serving runs Serve on loopback. stop ends its context and returns its error.
-func serving(t *testing.T, opts HTTPOptions) (address string, stop func() error) {
+func serving(t *testing.T, opts Options) (address string, stop func() error) {
 	t.Helper()
-	ln, err := TCP().Listen(t.Context(), "127.0.0.1:0")
+	ln, err := daemon.TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -54,7 +56,7 @@ func getAs(url, host string) (string, error) {
 }
 
 func TestServeAnswersAndStops(t *testing.T) {
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) }),
 		Names:   []string{"db.example.org:80"}, Grace: time.Second,
 	})
@@ -72,9 +74,9 @@ func TestServeAnswersAndStops(t *testing.T) {
 }
 
 func TestHeaderFieldsAreLimited(t *testing.T) {
-	address, _ := serving(t, HTTPOptions{Handler: http.NotFoundHandler(), Grace: time.Second})
+	address, _ := serving(t, Options{Handler: http.NotFoundHandler(), Grace: time.Second})
 	for size, status := range map[int]string{maxHeaderBytes: "404", maxHeaderBytes + 5<<10: "431"} {
-		conn, err := TCP().Dial(t.Context(), "tcp", address)
+		conn, err := daemon.TCP().Dial(t.Context(), "tcp", address)
 		require.NoError(t, err)
 		_, err = io.WriteString(conn, "GET /health HTTP/1.1\r\nHost: localhost\r\n"+strings.Repeat("x:\r\n", size/4)+"\r\n")
 		require.NoError(t, err)
@@ -87,7 +89,7 @@ func TestHeaderFieldsAreLimited(t *testing.T) {
 
 func TestServeLetsRequestsFinish(t *testing.T) {
 	started, release := make(chan struct{}), make(chan struct{})
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			close(started)
 			<-release
@@ -115,7 +117,7 @@ func TestServeLetsRequestsFinish(t *testing.T) {
 
 func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
 	started, gone := make(chan struct{}), make(chan struct{})
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			close(started)
 			<-r.Context().Done()
@@ -136,7 +138,7 @@ func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
 
 func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {
 	hijacked := make(chan net.Conn, 1)
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			c, _, err := http.NewResponseController(w).Hijack()
 			if err == nil {
@@ -145,7 +147,7 @@ func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {
 		}),
 		Grace: 10 * time.Second,
 	})
-	client, err := TCP().Dial(t.Context(), "tcp", address)
+	client, err := daemon.TCP().Dial(t.Context(), "tcp", address)
 	require.NoError(t, err)
 	defer client.Close()
 	_, err = io.WriteString(client, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -161,15 +163,15 @@ func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {
 }
 
 func TestServeReportsABrokenListener(t *testing.T) {
-	ln, err := TCP().Listen(t.Context(), "127.0.0.1:0")
+	ln, err := daemon.TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
-	require.ErrorContains(t, Serve(t.Context(), ln, HTTPOptions{Handler: http.NotFoundHandler()}), "use of closed")
+	require.ErrorContains(t, Serve(t.Context(), ln, Options{Handler: http.NotFoundHandler()}), "use of closed")
 }
 
 func TestServeLogsThroughZerolog(t *testing.T) {
 	var out bytes.Buffer // written by one connection's goroutine, read after Serve has returned
-	address, stop := serving(t, HTTPOptions{
+	address, stop := serving(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusNoContent)
 			w.WriteHeader(http.StatusNoContent)
@@ -189,7 +191,7 @@ func TestServeLogsThroughZerolog(t *testing.T) {
 func TestPanicInAHandlerEndsTheProcess(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
-		address, _ := serving(t, HTTPOptions{
+		address, _ := serving(t, Options{
 			Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("an invariant is broken") }),
 		})
 		_, _ = get("http://" + address)
