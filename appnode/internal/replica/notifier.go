@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
@@ -38,7 +37,7 @@ type notifier struct {
 	view     func() *store.View
 	dirty    wake.Bell // there is a new state
 	watchers atomic.Int32
-	shares   quota.Limit // for the watchers
+	limit    quota.Limit // bounds the watchers
 
 	// mu guards the fields below, and those of each waiter. Nothing waits under it.
 	mu      sync.Mutex
@@ -58,7 +57,7 @@ type waiter struct {
 func newNotifier(view func() *store.View) *notifier {
 	return &notifier{
 		view: view, dirty: wake.NewBell(), waiters: map[*waiter]struct{}{},
-		shares: quota.Limit{Name: "watchers", PerClient: maxWatchersOfOne},
+		limit: quota.Limit{Name: "watchers", Total: maxWatchers, PerClient: maxWatchersOfOne},
 	}
 }
 
@@ -158,9 +157,6 @@ func (n *notifier) join(key, end string, at kv.Revision) (*waiter, error) {
 	defer n.mu.Unlock()
 	if n.closed {
 		return nil, errClosed
-	}
-	if len(n.waiters) >= maxWatchers {
-		return nil, problem.RetryLater(problem.Overloaded, "%d watchers are connected already", len(n.waiters))
 	}
 	w := &waiter{key: key, end: end, at: at, wake: wake.NewBell()}
 	n.waiters[w] = struct{}{}

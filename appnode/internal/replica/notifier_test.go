@@ -130,20 +130,30 @@ func TestWatchersComeLate(t *testing.T) {
 }
 
 func TestWatchersAreBounded(t *testing.T) {
+	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+		watch := func() (kv.Watcher, error) { return a.replica.Watch(t.Context(), &kv.WatchRequest{Key: "a"}) }
+		for range maxWatchers - 1 {
+			w, err := watch()
+			require.NoError(t, err)
+			t.Cleanup(w.Close)
+		}
+		last, err := watch()
+		require.NoError(t, err)
+		_, err = watch()
+		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
+		require.ErrorContains(t, err, "there are 10000 watchers")
+		last.Close()
+		last, err = watch()
+		require.NoError(t, err)
+		last.Close()
+	})
+}
+
+func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
 	n := newChanging()
 	n.ring()
 	require.Empty(t, n.dirty, "there are no watchers to wake")
-	var last *waiter
-	for range maxWatchers {
-		w, err := n.join("a", "", kv.Empty)
-		require.NoError(t, err)
-		last = w
-	}
-	_, err := n.join("a", "", kv.Empty)
-	require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-	require.ErrorContains(t, err, "10000 watchers are connected already")
-	n.leave(last)
-	last, err = n.join("a", "", kv.Empty)
+	last, err := n.join("a", "", kv.Empty)
 	require.NoError(t, err)
 	n.ring()
 	require.Len(t, n.dirty, 1)

@@ -48,12 +48,12 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 		return nil, err
 	}
 	client := access.ClientOf(ctx)
-	if err := r.published.notifier.shares.Acquire(client); err != nil {
+	if err := r.published.notifier.limit.Acquire(client); err != nil {
 		return nil, err
 	}
 	waiter, err := r.published.notifier.join(w.Key, w.End, after)
 	if err != nil {
-		r.published.notifier.shares.Release(client)
+		r.published.notifier.limit.Release(client)
 		return nil, r.watchError(err)
 	}
 	timer := time.NewTimer(0)
@@ -74,7 +74,7 @@ func (r *Replica) watchError(err error) error {
 func (w *watcher) Close() {
 	w.timer.Stop()
 	w.r.published.notifier.leave(w.waiter)
-	w.r.published.notifier.shares.Release(w.client)
+	w.r.published.notifier.limit.Release(w.client)
 }
 
 // Next implements [kv.Watcher].

@@ -164,12 +164,12 @@ func TestACallWaitsThroughAnOutage(t *testing.T) {
 func TestWaitingCallsAreBounded(t *testing.T) {
 	queue(t, func(t *testing.T, q *queues) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		q.api.watches.Add(maxWatches - 1)
+		release := occupy(t, &q.api.watches, "", maxWatches-1)
 		last := q.lock(t.Context(), 2)
 		q.waits(last)
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-q.lock(t.Context(), 3))
 		require.Equal(t, 2, q.count("l/"))
-		q.api.watches.Add(1 - maxWatches)
+		release()
 		q.api.end()
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCStopped), <-last)
 		require.Equal(t, 1, q.count("l/"))

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 )
 
 // known are the errors that clients of etcd recognize by their text.
@@ -60,9 +61,12 @@ const maxSentence = 2 << 10
 
 func sentence(err error) string { return problem.Head(err.Error(), maxSentence) }
 
-// tooMany refuses a request for which a client has no place. etcd's own sentence would not say that
-// only this client has too many.
+// tooMany translates the refusal of a [quota.Limit]. At the total it returns etcd's own error, because
+// clients compare its text. That text would not say that only one client has too many.
 func tooMany(err error) error {
+	if quota.IsTotal(err) {
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
 	return status.Errorf(codes.ResourceExhausted, "%s: %v", rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), err)
 }
 

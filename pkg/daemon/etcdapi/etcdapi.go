@@ -10,10 +10,8 @@ import (
 	"context"
 	"hash/fnv"
 	"sync"
-	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
 	"understudy.example/pkg/kv"
@@ -52,21 +50,19 @@ type API struct {
 	server    *grpc.Server
 	conns     *conns
 	strangers strangers
-	calls     atomic.Int64
-	watches   atomic.Int64    // and calls that wait for a lock or an election
+	calls     quota.Limit
+	watches   quota.Limit     // and calls that wait for a lock or an election
 	sockets   sync.RWMutex    // each WebSocket and serveApart has it for reading, and the end of all for writing
 	ending    context.Context // ends every watch
 	end       context.CancelFunc
-
-	callShares, watchShares quota.Limit
 }
 
 // New returns the API. [API.Shutdown] must be called in the end.
 func New(o Options) *API {
 	a := &API{
 		opts: o, conns: newConns(),
-		callShares:  quota.Limit{Name: "calls under way", PerClient: maxCallsOfOne},
-		watchShares: quota.Limit{Name: "watches and waiting calls", PerClient: maxWatchesOfOne},
+		calls:   quota.Limit{Name: "calls under way", Total: maxCalls, PerClient: maxCallsOfOne},
+		watches: quota.Limit{Name: "watches and waiting calls", Total: maxWatches, PerClient: maxWatchesOfOne},
 	}
 	a.ending, a.end = context.WithCancel(context.Background())
 	a.server = a.newServer()
@@ -76,22 +72,16 @@ func New(o Options) *API {
 // enter lets a call in that reads or writes the map, until leave is called. The returned context
 // ends when its user loses that right.
 func (a *API) enter(ctx context.Context, write bool) (_ context.Context, leave func(), err error) {
-	if a.calls.Add(1) > maxCalls {
-		a.calls.Add(-1)
-		return ctx, nil, rpctypes.ErrGRPCRequestTooManyRequests
-	}
 	client := access.ClientOf(ctx)
-	if err := a.callShares.Acquire(client); err != nil {
-		a.calls.Add(-1)
+	if err := a.calls.Acquire(client); err != nil {
 		return ctx, nil, tooMany(err)
 	}
 	ctx, end, err := a.opts.Users.Enter(ctx, protocol.DefaultMap, write)
 	if err != nil {
-		a.callShares.Release(client)
-		a.calls.Add(-1)
+		a.calls.Release(client)
 		return ctx, nil, loginError(err)
 	}
-	return ctx, func() { end(); a.callShares.Release(client); a.calls.Add(-1) }, nil
+	return ctx, func() { end(); a.calls.Release(client) }, nil
 }
 
 // enterWaiting does the same as enter for a call that may wait for long, like a watch.
@@ -100,20 +90,14 @@ func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, fu
 	if err != nil {
 		return ctx, nil, err
 	}
-	if a.watches.Add(1) > maxWatches {
-		a.watches.Add(-1)
-		leave()
-		return ctx, nil, rpctypes.ErrGRPCRequestTooManyRequests
-	}
 	client := access.ClientOf(ctx)
-	if err := a.watchShares.Acquire(client); err != nil {
-		a.watches.Add(-1)
+	if err := a.watches.Acquire(client); err != nil {
 		leave()
 		return ctx, nil, tooMany(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.endingOf(ctx), cancel)
-	return ctx, func() { stop(); cancel(); a.watchShares.Release(client); a.watches.Add(-1); leave() }, nil
+	return ctx, func() { stop(); cancel(); a.watches.Release(client); leave() }, nil
 }
 
 // endingOf returns the context that ends a call if it waits for long.

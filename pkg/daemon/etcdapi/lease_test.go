@@ -188,16 +188,16 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		return err
 	}
 	for range maxCallsOfOne - 1 {
-		require.NoError(t, s.api.callShares.Acquire("user ann"))
+		require.NoError(t, s.api.calls.Acquire("user ann"))
 	}
 	require.NoError(t, read("ann"))
-	require.NoError(t, s.api.callShares.Acquire("user ann"))
+	require.NoError(t, s.api.calls.Acquire("user ann"))
 	err := read("ann")
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 	require.ErrorContains(t, err, "user ann has 5000 calls under way: that is the most for one client")
 	require.NoError(t, read("ben"))
 	for range maxCallsOfOne {
-		s.api.callShares.Release("user ann")
+		s.api.calls.Release("user ann")
 	}
 
 	watch := func(name string) string {
@@ -208,9 +208,8 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		require.NoError(t, err)
 		return res.CancelReason
 	}
-	for range maxWatchesOfOne - 1 {
-		require.NoError(t, s.api.watchShares.Acquire("user ann"))
-	}
+	release := occupy(t, &s.api.watches, "user ann", maxWatchesOfOne-1)
+	defer release()
 	require.Empty(t, watch("ann"))
 	require.Contains(t, watch("ann"), "user ann has 3000 watches and waiting calls: that is the most for one client")
 	require.Empty(t, watch("ben"))

@@ -69,8 +69,8 @@ func sceneOf(t *testing.T, p access.Peer, users *access.Users) *scene {
 		defer cancel()
 		s.api.Shutdown(ctx)
 		require.NoError(t, <-ended)
-		require.Zero(t, s.api.calls.Load())
-		require.Zero(t, s.api.watches.Load())
+		require.Zero(t, s.api.calls.Used())
+		require.Zero(t, s.api.watches.Used())
 		for i := 0; i < 1000 && s.api.opts.Budget.Used() > 0; i++ {
 			runtime.GC() // only this frees what was not sent
 		}

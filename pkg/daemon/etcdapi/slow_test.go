@@ -41,9 +41,9 @@ func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
 			require.NoError(t, err)
 		}
 		time.Sleep(sendTimeout - time.Second)
-		require.EqualValues(t, 1, s.api.watches.Load())
+		require.Equal(t, 1, s.api.watches.Used())
 		time.Sleep(2 * time.Second)
-		require.Zero(t, s.api.watches.Load())
+		require.Zero(t, s.api.watches.Used())
 	})
 }
 
@@ -92,9 +92,9 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 					require.NoError(t, err)
 				}
 				time.Sleep(sendTimeout - time.Second)
-				require.EqualValues(t, 1, s.api.watches.Load())
+				require.Equal(t, 1, s.api.watches.Used())
 				time.Sleep(sendTimeout)
-				require.Zero(t, s.api.watches.Load())
+				require.Zero(t, s.api.watches.Used())
 				require.NoError(t, end())
 			})
 		})
@@ -141,16 +141,16 @@ func TestAWebSocketOfAClientThatIsGone(t *testing.T) {
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		time.Sleep(2 * pingEvery)
-		require.Zero(t, s.api.watches.Load())
+		require.Zero(t, s.api.watches.Used())
 
 		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.port()})
 		require.NoError(t, err)
 		say(t, conn, `{"create_request": {"key": "YQ=="}}`)
 		hear(t, conn) // and nothing after that
 		time.Sleep(pingEvery)
-		require.EqualValues(t, 1, s.api.watches.Load())
+		require.Equal(t, 1, s.api.watches.Used())
 		time.Sleep(2 * pingTimeout)
-		require.Zero(t, s.api.watches.Load())
+		require.Zero(t, s.api.watches.Used())
 		_ = conn.CloseNow()
 	})
 }

@@ -52,7 +52,7 @@ func TestWatchesOverAWebSocket(t *testing.T) {
 	say(t, c, `{"cancel_request": {"watch_id": 1}}`)
 	require.Contains(t, hear(t, c), `"watch_id":"1","canceled":true}}`)
 	require.NoError(t, c.Close(websocket.StatusNormalClosure, ""))
-	require.Eventually(t, func() bool { return s.api.watches.Load() == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.api.watches.Used() == 0 }, 10*time.Second, time.Millisecond)
 }
 
 func TestTheEndOfAWebSocket(t *testing.T) {

@@ -117,9 +117,9 @@ func TestAWatchEndsWithItsConnection(t *testing.T) {
 		conn := s.talk(c.head, c.body)
 		_, err := conn.Read(make([]byte, 1))
 		require.NoError(t, err)
-		require.EqualValues(t, 1, s.api.watches.Load())
+		require.Equal(t, 1, s.api.watches.Used())
 		require.NoError(t, conn.Close())
-		require.Eventually(t, func() bool { return s.api.watches.Load() == 0 }, 10*time.Second, time.Millisecond, c.head)
+		require.Eventually(t, func() bool { return s.api.watches.Used() == 0 }, 10*time.Second, time.Millisecond, c.head)
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"understudy.example/pkg/sys/quota"
 )
 
 // Some clients open a stream for each watch, all on one connection.
@@ -16,7 +18,7 @@ func TestManyStreamsOfOneConnection(t *testing.T) {
 	for range streams {
 		s.watch().create(key("a"))
 	}
-	require.Eventually(t, func() bool { return s.api.watches.Load() == streams }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.api.watches.Used() == streams }, 20*time.Second, time.Millisecond)
 	s.put("b=1")
 }
 
@@ -24,14 +26,15 @@ func TestManyStreamsOfOneConnection(t *testing.T) {
 func TestLimitsOfCalls(t *testing.T) {
 	require.Greater(t, maxStreams, maxCalls, "a client that may begin no call waits without an error")
 	s := newScene(t)
-	s.api.calls.Add(maxCalls - 1)
+	release := occupy(t, &s.api.calls, "", maxCalls-1)
 	s.put("a=1")
-	s.api.calls.Add(1)
+	require.NoError(t, s.api.calls.Acquire(""))
 	_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	require.EqualError(t, err, rpctypes.ErrGRPCRequestTooManyRequests.Error())
-	s.api.calls.Add(-maxCalls)
+	s.api.calls.Release("")
+	release()
 
-	s.api.watches.Add(maxWatches - 1)
+	release = occupy(t, &s.api.watches, "", maxWatches-1)
 	w := s.watch()
 	w.create(key("a"))
 	require.Equal(t, "0@2 created", w.next())
@@ -40,7 +43,20 @@ func TestLimitsOfCalls(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, res.Canceled)
 	require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), res.CancelReason)
-	s.api.watches.Add(1 - maxWatches)
+	release()
 	w.create(key("a"))
 	require.Equal(t, "1@2 created", w.next(), "a refused watch takes no id")
+}
+
+// occupy acquires n of a limit for a client, until release is called.
+func occupy(t *testing.T, l *quota.Limit, client string, n int) (release func()) {
+	t.Helper()
+	for range n {
+		require.NoError(t, l.Acquire(client))
+	}
+	return func() {
+		for range n {
+			l.Release(client)
+		}
+	}
 }

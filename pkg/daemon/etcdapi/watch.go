@@ -138,15 +138,7 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 	w := newWatch(r, now)
 	w.ctx, w.end = context.WithCancel(s.ctx)
 	w.client = access.ClientOf(s.ctx)
-	full := s.api.watchShares.Acquire(w.client)
-	switch {
-	case s.api.watches.Add(1) > maxWatches:
-		err = rpctypes.ErrGRPCRequestTooManyRequests
-	case full != nil:
-		err = tooMany(full)
-	default:
-		w.events, err = s.open(w)
-	}
+	err = s.begin(w)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if w.id == 0 && (err == nil || problem.CodeOf(err) == problem.Compacted) { // the server chooses
@@ -157,10 +149,6 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 		s.nextID++
 	}
 	if err != nil {
-		s.api.watches.Add(-1)
-		if full == nil {
-			s.api.watchShares.Release(w.client)
-		}
 		w.end()
 		return s.refuse(w, now, err)
 	}
@@ -168,6 +156,19 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 	s.byID[w.id] = w
 	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now)
 	s.running.Go(func() { s.follow(w) })
+	return err
+}
+
+// begin counts a watch and opens its events. After a success, follow releases both.
+func (s *watches) begin(w *watch) error {
+	err := s.api.watches.Acquire(w.client)
+	if err != nil {
+		return tooMany(err)
+	}
+	w.events, err = s.open(w)
+	if err != nil {
+		s.api.watches.Release(w.client)
+	}
 	return err
 }
 

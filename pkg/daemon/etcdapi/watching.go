@@ -78,8 +78,7 @@ func firstKept(err error, after kv.Revision) kv.Revision {
 
 // follow sends the events of a watch until it ends.
 func (s *watches) follow(w *watch) {
-	defer s.api.watches.Add(-1)
-	defer s.api.watchShares.Release(w.client)
+	defer s.api.watches.Release(w.client)
 	defer w.events.Close()
 	defer func() { w.memory.Release() }()
 	w.memory = s.api.opts.Budget.Memory()

@@ -61,21 +61,24 @@ type Options struct {
 // API is an [http.Handler] for the paths of the API.
 type API struct {
 	Options
-	name    []string // value of the header that names this process
-	clients clients
-	state   atomic.Pointer[encoded]
-	ending  context.Context // ends every watch
-	end     context.CancelFunc
-	watches atomic.Int64
-	shares  quota.Limit // of the watches
+	name   []string // value of the header that names this process
+	state  atomic.Pointer[encoded]
+	ending context.Context // ends every watch
+	end    context.CancelFunc
+
+	requests quota.Limit // to maps that have a primary
+	waiting  quota.Limit // requests to maps that have none
+	watches  quota.Limit
 }
 
 // New returns the API.
 func New(o Options) *API {
-	a := &API{Options: o, name: []string{o.Name}}
-	a.clients.left = a.clients.leave
-	a.clients.shares = quota.Limit{Name: "requests under way", PerClient: maxShare}
-	a.shares = quota.Limit{Name: "watches", PerClient: maxWatchesOfOne}
+	a := &API{
+		Options: o, name: []string{o.Name},
+		requests: quota.Limit{Name: "requests under way", Total: maxRequests, PerClient: maxShare},
+		waiting:  quota.Limit{Name: "requests that wait for a primary", Total: maxRequests, PerClient: maxPerClient},
+		watches:  quota.Limit{Name: "watches", Total: maxWatches, PerClient: maxWatchesOfOne},
+	}
 	if o.Closed == nil {
 		a.Closed = func(protocol.MapID) bool { return false }
 	}
@@ -87,7 +90,7 @@ func New(o Options) *API {
 func (a *API) Drain() { a.end() }
 
 // Watches returns how many watches are open.
-func (a *API) Watches() int64 { return a.watches.Load() }
+func (a *API) Watches() int64 { return int64(a.watches.Used()) }
 
 // Patterns returns the paths of the API, as package chi writes them.
 func Patterns() []string {
@@ -210,14 +213,14 @@ func (x *exchange) admit() error {
 	if ctx != x.r.Context() {
 		x.r = x.r.WithContext(ctx)
 	}
-	leave, err := x.clients.enter(x.r, x.id, x.Closed(x.id))
-	if err != nil {
+	limit, client := x.limit()
+	if err := limit.Acquire(client); err != nil {
 		if x.Overloaded != nil {
 			x.Overloaded()
 		}
 		return err
 	}
-	defer leave() // also where an answer has to break off
+	defer limit.Release(client) // also where an answer has to break off
 	return x.serve()
 }
 

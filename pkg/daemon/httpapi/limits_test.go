@@ -3,12 +3,12 @@ package httpapi
 import (
 	"net/http"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 )
 
 // TestDocumentedLimits has the limits of docs/guarantees.md and docs/http.md for one request: the largest
@@ -84,20 +84,34 @@ func TestDocumentedLimits(t *testing.T) {
 // The places of a process, for all clients and for one.
 func TestDocumentedPlaces(t *testing.T) {
 	s := newScene(t)
-	require.Equal(t, []int{5000, 3000}, []int{s.api.clients.shares.PerClient, s.api.shares.PerClient})
+	require.Equal(t, []int{5000, 3000}, []int{s.api.requests.PerClient, s.api.watches.PerClient})
 	for target, c := range map[string]struct {
-		taken *atomic.Int64
-		most  int64
+		limit *quota.Limit
+		most  int
 		says  string
 	}{
-		"/v1/kv/a":           {&s.api.clients.requests, 10_000, "10000 requests are under way"},
-		"/v1/watch?since=99": {&s.api.watches, 5_000, "5000 watches are open"},
+		"/v1/kv/a":           {&s.api.requests, 10_000, "there are 10000 requests under way"},
+		"/v1/watch?since=99": {&s.api.watches, 5_000, "there are 5000 watches"},
 	} {
-		c.taken.Store(c.most - 1)
+		release := occupy(t, c.limit, c.most-1)
 		require.Less(t, s.do("GET", target, "").Code, 500, target)
-		c.taken.Store(c.most)
+		require.NoError(t, c.limit.Acquire(""))
 		refused(t, s.do("GET", target, ""), http.StatusServiceUnavailable, problem.Overloaded, c.says)
-		require.Equal(t, c.most, c.taken.Load())
-		c.taken.Store(0)
+		require.Equal(t, c.most, c.limit.Used())
+		c.limit.Release("")
+		release()
+	}
+}
+
+// occupy acquires n of a limit, until release is called.
+func occupy(t *testing.T, l *quota.Limit, n int) (release func()) {
+	t.Helper()
+	for range n {
+		require.NoError(t, l.Acquire(""))
+	}
+	return func() {
+		for range n {
+			l.Release("")
+		}
 	}
 }

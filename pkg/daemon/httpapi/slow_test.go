@@ -49,9 +49,9 @@ func TestASlowReaderMissesNothing(t *testing.T) {
 
 func TestTheNumberOfWatchesIsBounded(t *testing.T) {
 	s := newScene(t)
-	s.api.watches.Store(maxWatches)
+	occupy(t, &s.api.watches, maxWatches)
 	w := s.do("GET", "/v1/watch", "")
-	refused(t, w, http.StatusServiceUnavailable, problem.Overloaded, "5000 watches are open")
+	refused(t, w, http.StatusServiceUnavailable, problem.Overloaded, "there are 5000 watches")
 	require.Equal(t, "1", w.Header().Get("Retry-After"))
 	require.EqualValues(t, maxWatches, s.api.Watches())
 }
@@ -64,19 +64,19 @@ func TestTheShareOfAClientIsBounded(t *testing.T) {
 		defer cancel()
 		return s.send(httptest.NewRequestWithContext(ctx, "GET", path, nil))
 	}
-	for path, shares := range map[string]*quota.Limit{"/v1/watch": &s.api.shares, "/v1/state": &s.api.clients.shares} {
-		for range shares.PerClient - 1 {
-			require.NoError(t, shares.Acquire("192.0.2.1"))
+	for path, limit := range map[string]*quota.Limit{"/v1/watch": &s.api.watches, "/v1/state": &s.api.requests} {
+		for range limit.PerClient - 1 {
+			require.NoError(t, limit.Acquire("192.0.2.1"))
 		}
 		require.Equal(t, http.StatusOK, get("192.0.2.1:1", path).Code)
-		require.NoError(t, shares.Acquire("192.0.2.1"))
+		require.NoError(t, limit.Acquire("192.0.2.1"))
 		refused(t, get("192.0.2.1:2", path), http.StatusServiceUnavailable, problem.Overloaded, "that is the most for one client")
 		require.Equal(t, http.StatusOK, get("192.0.2.2:1", path).Code)
-		for range shares.PerClient {
-			shares.Release("192.0.2.1")
+		for range limit.PerClient {
+			limit.Release("192.0.2.1")
 		}
 	}
-	require.Zero(t, s.api.clients.requests.Load())
+	require.Zero(t, s.api.requests.Used())
 	require.Zero(t, s.api.Watches())
 }
 
@@ -111,13 +111,13 @@ func TestWaitingRequestsAreBounded(t *testing.T) {
 			synctest.Wait()
 		}
 		fill("192.0.2.1:1")
-		overloaded("192.0.2.1:2", "orders", "2500 requests of 192.0.2.1 wait for one already")
+		overloaded("192.0.2.1:2", "orders", "192.0.2.1 (map 7) has 2500 requests that wait for a primary")
 		serves("192.0.2.2:1", "orders")
 		serves("192.0.2.1:2", "users")
 		for _, other := range []string{"192.0.2.2:1", "192.0.2.3:1", "192.0.2.4:1"} {
 			fill(other)
 		}
-		overloaded("192.0.2.5:1", "users", "10000 requests wait for one already")
+		overloaded("192.0.2.5:1", "users", "there are 10000 requests that wait for a primary")
 		serves("192.0.2.1:2", "default")
 		closed[7] = false
 		serves("192.0.2.1:2", "orders")
@@ -125,9 +125,8 @@ func TestWaitingRequestsAreBounded(t *testing.T) {
 		synctest.Wait()
 		closed[7] = true
 		serves("192.0.2.1:2", "orders")
-		require.Empty(t, s.api.clients.waiting)
-		require.Zero(t, s.api.clients.held)
-		require.Zero(t, s.api.clients.requests.Load())
+		require.Zero(t, s.api.waiting.Used())
+		require.Zero(t, s.api.requests.Used())
 	})
 }
 

@@ -64,15 +64,11 @@ func (x *exchange) watch() error {
 	if err != nil {
 		return err
 	}
-	defer x.watches.Add(-1)
-	if x.watches.Add(1) > maxWatches {
-		return overloaded("%d watches are open", maxWatches)
-	}
 	client := access.ClientOf(x.r.Context())
-	if err := x.shares.Acquire(client); err != nil {
+	if err := x.watches.Acquire(client); err != nil {
 		return err
 	}
-	defer x.shares.Release(client)
+	defer x.watches.Release(client)
 	ctx, cancel := context.WithCancel(x.r.Context())
 	defer cancel()
 	defer context.AfterFunc(x.ending, cancel)()

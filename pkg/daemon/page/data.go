@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"sync/atomic"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
@@ -49,16 +47,18 @@ type Row struct {
 
 // DataReader answers [PathData].
 type DataReader struct {
-	maps   kv.Service
-	named  func(string) (protocol.MapID, error)
-	users  *access.Users
-	reads  atomic.Int64
-	shares quota.Limit
+	maps  kv.Service
+	named func(string) (protocol.MapID, error)
+	users *access.Users
+	reads quota.Limit
 }
 
 // NewDataReader returns a reader of the maps, whose ids named returns.
 func NewDataReader(maps kv.Service, named func(string) (protocol.MapID, error), users *access.Users) *DataReader {
-	return &DataReader{maps: maps, named: named, users: users, shares: quota.Limit{Name: "reads of the page under way", PerClient: maxReadsOfOne}}
+	return &DataReader{
+		maps: maps, named: named, users: users,
+		reads: quota.Limit{Name: "reads of the page under way", Total: maxReads, PerClient: maxReadsOfOne},
+	}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -70,14 +70,10 @@ func (d *DataReader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	client := access.ClientOf(r.Context())
-	if err := d.shares.Acquire(client); err != nil {
+	if err := d.reads.Acquire(client); err != nil {
 		return err
 	}
-	defer d.shares.Release(client)
-	defer d.reads.Add(-1)
-	if d.reads.Add(1) > maxReads {
-		return problem.RetryLater(problem.Overloaded, "%d reads of the page are under way", maxReads)
-	}
+	defer d.reads.Release(client)
 	data, err := d.read(r.Context(), r.URL.Query())
 	if err != nil {
 		return err
