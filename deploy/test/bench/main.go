@@ -1,7 +1,7 @@
 // Command bench measures a cluster: bench load tells throughput and latency,
 // bench failover what clients see when the primary is taken away, bench resync
-// what they see while an empty node is filled, bench topology what a chain of
-// standbys saves and costs.
+// what they see while an empty node is filled, bench maps how long the failover
+// of many maps takes.
 package main
 
 import (
@@ -20,10 +20,7 @@ const usage = `bench measures a cluster that it starts for the purpose:
   bench load      throughput, latency and CPU time of reads and writes, also against other stores
   bench failover  takes the primary away under load, in several ways, and judges what clients saw
   bench resync    fills an empty node under load, and tells what writers waited for it
-  bench topology  compares a star of standbys with a chain
-  bench idle      what a cluster costs that nobody asks anything
   bench maps      creates many maps, kills a node, and tells when all its maps have taken a write
-  bench heartbeats  what the heartbeats of many simulated nodes cost a monitor
 
 bench load -help and so on list the flags.
 `
@@ -47,7 +44,7 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%w: name what to measure: load, failover, resync, topology, idle, maps or heartbeats", errUsage)
+		return fmt.Errorf("%w: name what to measure: load, failover, resync or maps", errUsage)
 	}
 	switch args[0] {
 	case "load":
@@ -56,17 +53,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return runFailover(ctx, args[1:], stdout, stderr)
 	case "resync":
 		return runResync(ctx, args[1:], stdout, stderr)
-	case "topology":
-		return runTopology(ctx, args[1:], stdout, stderr)
-	case "idle":
-		return runIdle(ctx, args[1:], stdout, stderr)
 	case "maps":
 		return runMaps(ctx, args[1:], stdout, stderr)
-	case "heartbeats":
-		return runHeartbeats(ctx, args[1:], stdout, stderr)
 	case "-h", "-help", "--help":
 		_, err := io.WriteString(stdout, usage)
 		return err
 	}
-	return fmt.Errorf("%w: %q is not known: load, failover, resync, topology, idle, maps or heartbeats", errUsage, args[0])
+	return fmt.Errorf("%w: %q is not known: load, failover, resync or maps", errUsage, args[0])
 }

@@ -198,11 +198,11 @@ func (s subject) cpuWithout(ctx context.Context, name string) (map[string]float6
 		if p.Name == name {
 			continue
 		}
-		u, err := s.usageOf(ctx, p.URL)
+		seconds, err := scrape(ctx, s.client(), p.URL, "process_cpu_seconds_total")
 		if err != nil {
 			return nil, err
 		}
-		all[p.Name] = 1000 * u.cpu
+		all[p.Name] = 1000 * seconds
 	}
 	return all, nil
 }
@@ -218,4 +218,14 @@ func (r *mapsResult) show(w io.Writer) error {
 		"CPU time meanwhile: %s.\n",
 		r.Maps, r.Creation, r.Killed, r.Moved, r.First, r.Half, r.All, strings.Join(cpu, ", "))
 	return err
+}
+
+// pass waits for d, or until ctx ends.
+func pass(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

@@ -15,7 +15,6 @@ import (
 	"io"
 	"net"
 	"sync"
-	"sync/atomic"
 )
 
 // Cut says what of a kind of traffic is held. The zero Cut holds nothing.
@@ -39,7 +38,6 @@ type Forwarder struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	work     sync.WaitGroup
-	bucket   atomic.Pointer[Bucket]
 
 	mu      sync.Mutex // guards the fields below
 	cuts    map[string]Cut
@@ -174,7 +172,7 @@ func (f *Forwarder) carry(in net.Conn) {
 	var back sync.WaitGroup
 	back.Go(func() {
 		var carried int64
-		f.copy(p, in, limited{out, &f.bucket}, func(c Cut) bool { return !c.Answers && (c.AnswersAfter == 0 || carried < c.AnswersAfter) }, &carried)
+		f.copy(p, in, out, func(c Cut) bool { return !c.Answers && (c.AnswersAfter == 0 || carried < c.AnswersAfter) }, &carried)
 	})
 	f.copy(p, out, reader, func(c Cut) bool { return !c.Requests }, new(int64))
 	back.Wait()

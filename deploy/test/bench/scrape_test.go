@@ -14,14 +14,16 @@ func TestScrape(t *testing.T) {
 		_, _ = io.WriteString(w, "# HELP a one\na 1.5\nab 7\nb 2e3\nc{of=\"x\"} 3\nd much\n")
 	}))
 	defer server.Close()
-	values, err := scrape(t.Context(), server.Client(), server.URL, "b", "a")
-	require.NoError(t, err)
-	require.InDeltaSlice(t, []float64{2000, 1.5}, values, 0)
+	for name, want := range map[string]float64{"a": 1.5, "b": 2000} {
+		value, err := scrape(t.Context(), server.Client(), server.URL, name)
+		require.NoError(t, err)
+		require.InDelta(t, want, value, 0)
+	}
 	for _, name := range []string{"c", "d", "e"} {
-		_, err := scrape(t.Context(), server.Client(), server.URL, "a", name)
+		_, err := scrape(t.Context(), server.Client(), server.URL, name)
 		require.ErrorContains(t, err, "does not tell "+name)
 	}
 	server.Close()
-	_, err = scrape(t.Context(), server.Client(), server.URL, "a")
+	_, err := scrape(t.Context(), server.Client(), server.URL, "a")
 	require.Error(t, err)
 }
