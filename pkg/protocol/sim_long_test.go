@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Environment variables for the long simulation. The command deploy/test/soak sets them.
+// Environment variables for the long simulation. CONTRIBUTING.md has the command.
 const (
 	envFor  = "UNDERSTUDY_SIM_FOR"  // how long, such as 10m
 	envFrom = "UNDERSTUDY_SIM_FROM" // the first seed

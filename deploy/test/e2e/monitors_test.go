@@ -127,8 +127,7 @@ func TestTheLeaderAndThePrimaryDie(t *testing.T) {
 	}
 }
 
-// Three monitors that start at once soon have a leader. How soon is measured by
-// soak -starts; here the machine is busy.
+// Three monitors that start at once soon have a leader. How soon is not checked: the machine may be busy.
 func TestThreeMonitorsStartAtOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)

@@ -149,6 +149,13 @@ func (s *story) watchFromNowOn() {
 // all nodes are in sync: on a busy machine one may have been left out meanwhile.
 func (s *story) write() {
 	s.t.Helper()
+	s.startWriting()
+	s.awaitInSync(s.Nodes()...)
+}
+
+// startWriting is [story.write] without the wait for all nodes: spares are never in sync.
+func (s *story) startWriting() {
+	s.t.Helper()
 	require.Nil(s.t, s.stop)
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var writing sync.WaitGroup
@@ -164,7 +171,6 @@ func (s *story) write() {
 		}
 	})
 	s.moreAcknowledged(20)
-	s.awaitInSync(s.Nodes()...)
 }
 
 // moreAcknowledged waits until so many more writes have been acknowledged.

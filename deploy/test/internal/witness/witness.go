@@ -25,10 +25,11 @@ type Witness struct {
 	cluster    string
 	allMaps    map[protocol.MapID]mapID
 	replicas   map[replica]seen
-	boots      map[boot]protocol.Seq // the commit seq
+	boots      map[boot]committed
 	serving    map[leadership]protocol.ReplicaBoot
 	violations []string
 	looks      int
+	spares     bool // see ExpectSpares
 }
 
 type mapID struct {
@@ -51,6 +52,12 @@ type boot struct {
 	mapID protocol.MapID
 }
 
+// committed is a commit seq, and the version of the map's configuration in the last report.
+type committed struct {
+	seq     protocol.Seq
+	version protocol.Version
+}
+
 type leadership struct {
 	epoch protocol.Epoch
 	mapID protocol.MapID
@@ -61,8 +68,17 @@ func New(dial func(ctx context.Context, network, address string) (net.Conn, erro
 	return &Witness{
 		http:    &http.Client{Timeout: 500 * time.Millisecond, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}},
 		allMaps: map[protocol.MapID]mapID{}, replicas: map[replica]seen{},
-		boots: map[boot]protocol.Seq{}, serving: map[leadership]protocol.ReplicaBoot{},
+		boots: map[boot]committed{}, serving: map[leadership]protocol.ReplicaBoot{},
 	}
+}
+
+// ExpectSpares is for a cluster in which nodes become spares and then members again. Such a node deletes its copy
+// and fills a new one, so its commit seq begins anew within one boot. The witness may miss the time without a copy.
+// It therefore accepts a lower commit seq from a node that does not serve, if its configuration has changed.
+func (w *Witness) ExpectSpares() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.spares = true
 }
 
 // Watch looks at the monitor and the nodes, given by URL, every so often until
@@ -160,10 +176,14 @@ func (w *Witness) replica(hb wire.Heartbeat, g protocol.MapReport) {
 
 func (w *Witness) commit(hb wire.Heartbeat, g protocol.MapReport) {
 	id := boot{protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}, g.Map}
-	if before := w.boots[id]; g.Commit.Seq < before {
-		w.violate("the commit seq of %s went back from %d to %d in boot %s", hb.Name, before, g.Commit.Seq, hb.Boot)
+	before := w.boots[id]
+	if w.spares && !g.Serving && g.Version != before.version {
+		before.seq = 0 // This may be a new copy.
 	}
-	w.boots[id] = max(w.boots[id], g.Commit.Seq)
+	if g.Commit.Seq < before.seq {
+		w.violate("the commit seq of %s went back from %d to %d in boot %s", hb.Name, before.seq, g.Commit.Seq, hb.Boot)
+	}
+	w.boots[id] = committed{max(before.seq, g.Commit.Seq), g.Version}
 }
 
 func (w *Witness) leadership(hb wire.Heartbeat, g protocol.MapReport) {

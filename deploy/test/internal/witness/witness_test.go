@@ -76,6 +76,29 @@ func TestWhatMustNotHappen(t *testing.T) {
 	}
 }
 
+func TestOnlyANewCopyBeginsAnew(t *testing.T) {
+	for name, c := range map[string]struct {
+		spares, serving bool
+		version         protocol.Version
+		violations      int
+	}{
+		"a spare steps in":          {spares: true, version: 5},
+		"there are no spares":       {version: 5, violations: 1},
+		"in the same configuration": {spares: true, version: 3, violations: 1},
+		"at a primary":              {spares: true, serving: true, version: 5, violations: 1},
+	} {
+		w := New(new(net.Dialer).DialContext)
+		if c.spares {
+			w.ExpectSpares()
+		}
+		before, after := node("a", 1, 2, 7, false), node("a", 1, 2, 1, c.serving)
+		before.Maps[0].Version, after.Maps[0].Version = 3, c.version
+		w.Node(before)
+		w.Node(after)
+		require.Len(t, w.Violations(), c.violations, name)
+	}
+}
+
 func TestWatching(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
