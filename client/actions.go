@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/url"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/transport/secure"
 )
@@ -16,7 +17,7 @@ type action struct {
 	Process
 	in    *invocation
 	login *secure.Login
-	api   *Client
+	api   *admin.Client
 }
 
 // actions lists all actions, by their flags. An operand is the value of the flag. Those without a
@@ -36,12 +37,12 @@ var actions = []struct {
 	{"drop-map", "NAME", action.dropMap},
 	{"backup", "FILE", action.backup},
 	{"restore", "FILE", action.restore},
-	{"status", "", printed((*Client).Cluster, show.Status)},
+	{"status", "", printed((*admin.Client).Cluster, show.Status)},
 	{"watch", "", action.watch},
-	{"history", "", printed((*Client).History, show.History)},
+	{"history", "", printed((*admin.Client).History, show.History)},
 	{"events", "", action.events},
-	{"explain", "", printed((*Client).Explain, show.Explain)},
-	{"settings", "", printed((*Client).Settings, show.Settings)},
+	{"explain", "", printed((*admin.Client).Explain, show.Explain)},
+	{"settings", "", printed((*admin.Client).Settings, show.Settings)},
 	{"set", "NAME=VALUE[,...]", action.set},
 	{"switchover", "", action.changePrimary},
 	{"failover", "", action.changePrimary},
@@ -57,7 +58,7 @@ var actions = []struct {
 	{"pause", "", action.pause},
 	{"resume", "", action.pause},
 	{"add-user", "NAME", action.changeUser},
-	{"users", "", printed((*Client).Users, show.Users)},
+	{"users", "", printed((*admin.Client).Users, show.Users)},
 	{"remove-user", "NAME", action.changeUser},
 	{"new-password", "NAME", action.changeUser},
 	{"drop-old-password", "NAME", action.changeUser},
@@ -78,7 +79,7 @@ func (a action) run(ctx context.Context) error {
 }
 
 // printed returns an action that prints what read returns, as text or as JSON.
-func printed[T any](read func(*Client, context.Context) (T, error), text func(io.Writer, T) error) func(action, context.Context) error {
+func printed[T any](read func(*admin.Client, context.Context) (T, error), text func(io.Writer, T) error) func(action, context.Context) error {
 	return func(a action, ctx context.Context) error {
 		v, err := read(a.api, ctx)
 		switch {
@@ -96,7 +97,7 @@ func (a action) path(root string) string { return root + "/" + url.PathEscape(a.
 
 // give gives an order, and prints its answer: as the sentence that text returns, or as JSON.
 func give[T any](ctx context.Context, a action, method, path string, message any, text func(T) string) error {
-	answer, err := Order[T](ctx, a.api, method, path, message)
+	answer, err := admin.Order[T](ctx, a.api, method, path, message)
 	switch {
 	case err != nil:
 		return err

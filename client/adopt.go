@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
@@ -13,7 +14,7 @@ import (
 // adoption is refused.
 func (a action) adopt(ctx context.Context) error {
 	o := wire.AdoptOrder{Node: a.in.operand, Reason: a.in.order.Reason, Force: a.in.order.Force}
-	adopted, err := Order[wire.Adopted](ctx, a.api, http.MethodPost, wire.PathAdopt, o)
+	adopted, err := admin.Order[wire.Adopted](ctx, a.api, http.MethodPost, wire.PathAdopt, o)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
 		if heard, unheard := a.api.Witnesses(ctx); unheard == nil {

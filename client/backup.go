@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"understudy.example/client/backup"
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
@@ -45,7 +46,7 @@ func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (ba
 		Primary: c.Service, Progress: progress.Show,
 		Standby: rpc.ClientOptions{Dial: a.login.Dial, Authorization: a.login.Authorization},
 		Order: func(ctx context.Context, method, path string, message, answer any) error {
-			text, err := Order[json.RawMessage](ctx, a.api, method, path, message)
+			text, err := admin.Order[json.RawMessage](ctx, a.api, method, path, message)
 			if err != nil {
 				return err
 			}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -29,7 +30,7 @@ const (
 func (a action) kill(ctx context.Context) error { return a.killNode(ctx, a.in.operand) }
 
 func (a action) killNode(ctx context.Context, name string) error {
-	killed, err := Order[wire.Killed](ctx, a.api, http.MethodPost, pathNodes+"/"+url.PathEscape(name)+"/kill", nil)
+	killed, err := admin.Order[wire.Killed](ctx, a.api, http.MethodPost, pathNodes+"/"+url.PathEscape(name)+"/kill", nil)
 	if err == nil {
 		_, err = fmt.Fprintln(a.Stdout, "killed "+killed.Node)
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -18,8 +19,8 @@ import (
 
 // changePrimary is -switchover and -failover, which have the names of their paths.
 func (a action) changePrimary(ctx context.Context) error {
-	return printed(func(c *Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.action, a.in.order)
+	return printed(func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
+		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.action, a.in.order)
 		if to := a.in.order.To; a.in.action == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
 			// Monitors refuse a switchover to the primary. For a timer that repeats the order, it is the goal.
 			if m, unread := c.Map(ctx, a.in.mapName); unread == nil && m.Primary == to && m.Serving {

@@ -68,8 +68,6 @@ func (in *invocation) watchedNode() (name, address string, err error) {
 	return name, address, nil
 }
 
-func (a action) say(notice string) { fmt.Fprintln(a.Stderr, "client: "+notice) }
-
 func (a action) lock(ctx context.Context) error {
 	// Each of these signals ends the wait. Once the command runs, it gets them.
 	forwarded := program.Forwarded()
@@ -117,6 +115,6 @@ func (a action) onRole(ctx context.Context) error {
 	}
 	return role.Run(ctx, role.Options{
 		Node: node, Address: address, Map: cmp.Or(a.in.mapName, protocol.DefaultMapName), Monitors: a.in.monitors,
-		Limit: a.in.timeout, HTTP: a.api.http, Start: cmd.Start, Say: a.say,
+		Limit: a.in.timeout, HTTP: a.api.HTTP(), Start: cmd.Start, Say: a.say,
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/program"
 	"understudy.example/pkg/problem"
@@ -56,7 +57,9 @@ func (p Process) Run(ctx context.Context) int {
 	files, stop := context.WithCancel(ctx)
 	defer stop()
 	following.Go(func() { login.Run(files) })
-	c := newClient(in.monitors, in.timeout, login.Dial, login.Authorization, func(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) })
+	c := admin.New(admin.Options{
+		Monitors: in.monitors, Timeout: in.timeout, Dial: login.Dial, Authorization: login.Authorization, Notice: p.say,
+	})
 	defer c.Close()
 	err = action{Process: p, in: in, login: login, api: c}.run(ctx)
 	if err != nil && err.Error() != "" { // a command that has failed has said why
@@ -65,7 +68,9 @@ func (p Process) Run(ctx context.Context) int {
 	return exitCode(err)
 }
 
-func (p Process) complain(err error) { fmt.Fprintln(p.Stderr, "client: "+err.Error()) }
+func (p Process) say(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) }
+
+func (p Process) complain(err error) { p.say(err.Error()) }
 
 // warnings returns a log that prints only warnings and errors, in the form of the client's messages.
 func (p Process) warnings() zerolog.Logger {
@@ -82,7 +87,7 @@ func exitCode(err error) int {
 	if exit, ok := errors.AsType[*program.ExitError](err); ok {
 		return exit.Code
 	}
-	if _, ok := errors.AsType[*Unreachable](err); ok {
+	if _, ok := errors.AsType[*admin.Unreachable](err); ok {
 		return problem.ExitUnavailable
 	}
 	return problem.CodeOf(err).Meaning().Exit

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"time"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -25,7 +26,7 @@ const compareWithin = 2 * time.Second
 func (a action) getState(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.in.timeout)
 	defer cancel()
-	var answer *Answer
+	var answer *admin.Answer
 	var err error
 	switch a.in.operand {
 	case "primary":
@@ -38,7 +39,7 @@ func (a action) getState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	state, err := decode[map[string]any](answer)
+	state, err := admin.Decode[map[string]any](answer)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (a action) getState(ctx context.Context) error {
 }
 
 // readStandby waits for a standby that has applied every acknowledged write, and reads its copy.
-func (a action) readStandby(ctx context.Context) (*Answer, error) {
+func (a action) readStandby(ctx context.Context) (*admin.Answer, error) {
 	newest, err := a.newestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s", err, nameANode)
@@ -66,7 +67,7 @@ func (a action) readStandby(ctx context.Context) (*Answer, error) {
 const nameANode = "-get-state NAME shows a node's copy as it is"
 
 // readNode reads the copy of a node as it is. It warns if the copy is behind, or may be.
-func (a action) readNode(ctx context.Context) (*Answer, error) {
+func (a action) readNode(ctx context.Context) (*admin.Answer, error) {
 	comparing, cancel := context.WithTimeout(ctx, min(compareWithin, a.in.timeout/2))
 	defer cancel()
 	newest, unconfirmed := a.newestRevision(comparing)
@@ -94,17 +95,17 @@ func (a action) readNode(ctx context.Context) (*Answer, error) {
 
 // newestRevision returns a revision of the map that includes every write acknowledged before the call.
 func (a action) newestRevision(ctx context.Context) (kv.Revision, error) {
-	answer, err := a.api.Do(ctx, Request{Method: http.MethodGet, Path: a.dataPath("/kv?limit=1"), Awaits: "primary"})
+	answer, err := a.api.Do(ctx, admin.Request{Method: http.MethodGet, Path: a.dataPath("/kv?limit=1"), Awaits: "primary"})
 	if err != nil {
 		return 0, err
 	}
 	return revisionOf(answer)
 }
 
-// readCopy reads the whole map from the replica that the command names. awaits is as in a [Request].
-func (a action) readCopy(ctx context.Context, awaits string, header map[string]string) (*Answer, error) {
+// readCopy reads the whole map from the replica that the command names. awaits is as in a [admin.Request].
+func (a action) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Answer, error) {
 	path := a.dataPath("/state?from=" + url.QueryEscape(a.in.operand))
-	return a.api.Do(ctx, Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
+	return a.api.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
 }
 
 // dataPath returns a path below that of the command's map.
@@ -116,7 +117,7 @@ func (a action) dataPath(rest string) string {
 }
 
 // revisionOf returns the revision of the state that an answer shows.
-func revisionOf(answer *Answer) (kv.Revision, error) {
+func revisionOf(answer *admin.Answer) (kv.Revision, error) {
 	revision, err := kv.ParseRevision(answer.Header.Get(wire.HeaderRevision))
 	if err != nil {
 		return 0, fmt.Errorf("the answer has no revision (is this a monitor?): %w", err)

@@ -4,13 +4,17 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -43,6 +47,28 @@ func (r replicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set(wire.HeaderRevision, at.String())
 		_, _ = io.WriteString(w, `{"at":"`+at.String()+`"}`)
 	}
+}
+
+// client serves r on a network in memory, so that it works in virtual time, and returns a client of it.
+func (r replicas) client(t *testing.T, timeout time.Duration, notice func(string)) *admin.Client {
+	t.Helper()
+	const address = "m1:8080"
+	network := memnet.New(1)
+	ln, err := network.Host("m1").Listen(t.Context(), address)
+	require.NoError(t, err)
+	srv := &http.Server{Handler: r, ReadHeaderTimeout: time.Second}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = srv.Serve(ln) })
+	c := admin.New(admin.Options{
+		Monitors: []string{address}, Timeout: timeout, Dial: network.Host("client").Dial, Notice: notice,
+	})
+	t.Cleanup(func() {
+		c.Close()
+		_ = srv.Close()
+		serving.Wait()
+		time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
+	})
+	return c
 }
 
 func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
@@ -87,7 +113,7 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 	} {
 		for _, mapName := range []string{"", "orders"} {
 			t.Run(name+"/"+mapName, func(t *testing.T) {
-				inBubble(t, func(t *testing.T, b *bubble) {
+				synctest.Test(t, func(t *testing.T) {
 					began := time.Now()
 					monitor := replicas{primary: c.primary, copy: func() kv.Revision {
 						if time.Since(began) >= c.catchesUp {
@@ -99,9 +125,8 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 					a := action{
 						Process: Process{Stdout: &stdout, Stderr: &stderr},
 						in:      &invocation{operand: c.from, mapName: mapName, timeout: timeout},
-						api:     b.client(timeout, b.monitor("m1", monitor.ServeHTTP)),
+						api:     monitor.client(t, timeout, func(text string) { stderr.WriteString(text) }),
 					}
-					a.api.notice = func(text string) { stderr.WriteString(text) }
 					err := a.getState(t.Context())
 					require.LessOrEqual(t, time.Since(began), timeout)
 					if c.shows == "" {

@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -19,7 +20,7 @@ import (
 // events prints the primary and new events until it is interrupted.
 func (a action) events(ctx context.Context) error {
 	known := map[protocol.MapID]wire.PrimaryEvent{}
-	err := a.api.Events(ctx, func(e Event) error {
+	err := a.api.Events(ctx, func(e admin.Event) error {
 		if a.in.json {
 			return show.Line(a.Stdout, e)
 		}

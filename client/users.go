@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
@@ -48,7 +49,7 @@ func (a action) changeUser(ctx context.Context) error {
 	case "drop-old-password":
 		path, did = path+wire.PathPassword, "can log in only in the newer way now"
 	}
-	changed, err := Order[wire.UserChanged](ctx, a.api, method, path, message)
+	changed, err := admin.Order[wire.UserChanged](ctx, a.api, method, path, message)
 	if err != nil {
 		undo()
 		return err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
 )
@@ -62,7 +63,7 @@ func TestLargeIDsArePrintedAsStrings(t *testing.T) {
 	for _, id := range []string{`9007199254740991`, `"9007199254740992"`, `"18446744073709551614"`} {
 		require.Contains(t, out, `"map": `+id+",")
 	}
-	back, err := decode[[]wire.MapView](&Answer{Body: []byte(out)})
+	back, err := admin.Decode[[]wire.MapView](&admin.Answer{Body: []byte(out)})
 	require.NoError(t, err)
 	require.Equal(t, sent, back)
 }

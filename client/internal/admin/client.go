@@ -1,4 +1,11 @@
-package main
+// Package admin is the HTTP client of the monitors. It reads the cluster's status, follows its events,
+// and gives orders, such as a switchover. The client program reads and writes keys with package
+// understudy instead.
+//
+// A [Client] tries the monitors in turn until its timeout ends. It repeats reads freely. It never
+// repeats an order that may have been carried out, because orders have no id by which a monitor could
+// recognize them.
+package admin
 
 import (
 	"bytes"
@@ -42,23 +49,39 @@ type Client struct {
 	most     int // bytes of an answer: maxAnswer. Tests use less
 }
 
-// newClient returns a client of the monitors, each host:port. The timeout bounds each request with
-// all its attempts. dial makes the connections. authorization logs a user in, as
-// [access.Authorization] returns it. notice is called at most once per request, with the reason of
-// the delay.
-func newClient(monitors []string, timeout time.Duration, dial secure.Dial, authorization func() string, notice func(string)) *Client {
-	return &Client{monitors: monitors, timeout: timeout, notice: notice, most: maxAnswer, http: &http.Client{
-		Transport: access.UserTransport(&http.Transport{
-			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-				ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-				defer cancel()
-				return dial(ctx, network, address)
-			},
-			MaxIdleConnsPerHost: 4,
-			DisableCompression:  true,
-		}, authorization),
-	}}
+// Options configures a [Client].
+type Options struct {
+	// Monitors has the host:port of at least one monitor.
+	Monitors []string
+	// Timeout bounds each request with all its attempts.
+	Timeout time.Duration
+	// Dial makes the connections.
+	Dial secure.Dial
+	// Authorization logs a user in, as [access.Authorization] returns it. It may be nil.
+	Authorization func() string
+	// Notice is called at most once for each request, with the reason of its delay. It is required.
+	Notice func(string)
 }
+
+// New returns a client of the monitors. It connects with the first request.
+func New(o Options) *Client {
+	transport := access.UserTransport(&http.Transport{
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+			defer cancel()
+			return o.Dial(ctx, network, address)
+		},
+		MaxIdleConnsPerHost: 4,
+		DisableCompression:  true,
+	}, o.Authorization)
+	return &Client{
+		monitors: o.Monitors, timeout: o.Timeout, notice: o.Notice,
+		http: &http.Client{Transport: transport}, most: maxAnswer,
+	}
+}
+
+// HTTP returns the underlying HTTP client. It logs in, but has no timeout and tries no other monitor.
+func (c *Client) HTTP() *http.Client { return c.http }
 
 // Close closes the idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }

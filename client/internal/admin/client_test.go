@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"context"
@@ -54,7 +54,7 @@ func nobody(t *testing.T) string {
 
 func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 	t.Helper()
-	c := newClient(monitors, timeout, new(net.Dialer).DialContext, nil, func(string) {})
+	c := New(Options{Monitors: monitors, Timeout: timeout, Dial: new(net.Dialer).DialContext, Notice: func(string) {}})
 	t.Cleanup(c.Close)
 	return c
 }
@@ -116,8 +116,8 @@ func TestARefusalThatStaysIsReportedWithItsCode(t *testing.T) {
 func TestTheNextMonitorIsAsked(t *testing.T) {
 	var notices []string
 	live := monitor(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
-	c := newClient([]string{nobody(t), live}, ample, new(net.Dialer).DialContext, nil, func(s string) { notices = append(notices, s) })
-	defer c.Close()
+	c := client(t, ample, nobody(t), live)
+	c.notice = func(s string) { notices = append(notices, s) }
 	for _, req := range []Request{aRead, aWrite} {
 		_, err := c.Do(t.Context(), req)
 		require.NoError(t, err)

@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	}
 	for i := range c.monitors {
 		if answer, err := c.once(ctx, i, Request{Method: http.MethodGet, Path: pathCluster}); err == nil {
-			if other, err := decode[wire.Cluster](answer); err == nil && other.Leader != "" {
+			if other, err := Decode[wire.Cluster](answer); err == nil && other.Leader != "" {
 				return other, nil
 			}
 		}
@@ -87,7 +87,7 @@ func Order[T any](ctx context.Context, c *Client, method, path string, message a
 	if err != nil {
 		return answer, err
 	}
-	return decode[T](text)
+	return Decode[T](text)
 }
 
 func read[T any](ctx context.Context, c *Client, path string) (T, error) {
@@ -96,10 +96,11 @@ func read[T any](ctx context.Context, c *Client, path string) (T, error) {
 		var none T
 		return none, err
 	}
-	return decode[T](answer)
+	return Decode[T](answer)
 }
 
-func decode[T any](answer *Answer) (v T, err error) {
+// Decode returns the JSON value in the body of an answer.
+func Decode[T any](answer *Answer) (v T, err error) {
 	if err := json.Unmarshal(answer.Body, &v); err != nil {
 		return v, fmt.Errorf("the answer is not the expected JSON (is this a monitor of the same release?): %w", err)
 	}
