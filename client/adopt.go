@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 
 	"understudy.example/client/internal/admin"
@@ -9,6 +10,13 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
 )
+
+func confirmAdopt(in *invocation) error {
+	if in.order.Reason == "" {
+		return fmt.Errorf("-%s needs -reason TEXT, for the history", in.command.name)
+	}
+	return nil
+}
 
 // adopt rebuilds a lost registry from the nodes. It prints the nodes' reports too, even if the
 // adoption is refused.

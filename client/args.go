@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -11,8 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/lock"
-	"understudy.example/client/role"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
@@ -156,25 +155,26 @@ exit codes: 0 done, 1 failed, 2 usage, 3 unavailable, 4 refused
 
 // invocation is a parsed command line.
 type invocation struct {
-	action   string // the name of its flag
-	operand  string // the value of its flag
-	file     string
-	order    wire.ChangeOrder // of -switchover and -failover
-	freeze   time.Duration    // of -freeze
-	prefix   string           // of -watch, -list and -delete
-	byPrefix bool             // -prefix was given, maybe empty
-	mapName  string           // of data and of changes of the primary; empty: the default map
-	yes      string           // of -drop-map and -delete
-	from     string           // of -restore
-	replace  bool             // of -restore
-	key      string           // of writes
-	revision uint64           // of -get and -list; 0: the present one
-	ttl      time.Duration    // of -put, where 0 is for ever, and of -lock
-	monitors []string
-	timeout  time.Duration
-	json     bool
+	command    *command
+	operand    string // the value of the command's flag
+	file       string
+	order      wire.ChangeOrder // of -switchover and -failover
+	freeze     time.Duration    // of -freeze
+	prefix     string           // of -watch, -list and -delete
+	prefixText string           // the prefix as it was typed
+	byPrefix   bool             // -prefix was given, maybe empty
+	mapName    string           // of data and of changes of the primary; empty: the default map
+	yes        string           // of -drop-map and -delete
+	from       string           // of -restore
+	replace    bool             // of -restore
+	key        string           // of writes
+	revision   uint64           // of -get and -list; 0: the present one
+	ttl        time.Duration    // of -put, where 0 is for ever, and of -lock
+	monitors   []string
+	timeout    time.Duration
+	json       bool
 
-	command []string      // of -lock and -on-role
+	program []string      // of -lock and -on-role
 	noWait  bool          // of -lock
 	hold    time.Duration // of -lock
 
@@ -194,11 +194,11 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs := flag.NewFlagSet("client", flag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.Usage = func() { fmt.Fprint(help, usage) }
-	for _, a := range actions {
-		if a.operand == "" {
-			fs.Bool(a.name, false, "")
+	for _, c := range commands {
+		if c.operand == "" {
+			fs.Bool(c.name, false, "")
 		} else {
-			fs.String(a.name, "", "`"+a.operand+"`")
+			fs.String(c.name, "", "`"+c.operand+"`")
 		}
 	}
 	fs.String("get_state", "", "`primary|standby|NAME`") // another spelling of -get-state
@@ -212,7 +212,7 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs.StringVar(&in.order.Reason, "reason", "", "`TEXT`")
 	fs.BoolVar(&in.order.PrimaryIsStopped, "primary-is-stopped", false, "")
 	fs.DurationVar(&in.freeze, "for", defaultFreeze, "")
-	fs.StringVar(&in.prefix, "prefix", "", "`PREFIX`")
+	fs.StringVar(&in.prefixText, "prefix", "", "`PREFIX`")
 	fs.Uint64Var(&in.revision, "revision", 0, "`N`")
 	fs.DurationVar(&in.ttl, "ttl", 0, "")
 	fs.StringVar(&in.key, "idempotency-key", "", "`KEY`")
@@ -227,31 +227,17 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	fs.StringVar(&form, "o", "", "`json|table`")
 	fs.BoolVar(&in.noWait, "no-wait", false, "")
 	fs.DurationVar(&in.hold, "hold", 0, "")
-	args, in.command = splitCommand(fs, asFlags(fs, args))
+	args, in.program = splitProgram(fs, asFlags(fs, args))
 	if err := flags.Parse(fs, args, ""); err != nil {
 		return nil, err
 	}
-	given := map[string]bool{}
-	fs.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	if given["lock"] && !given["ttl"] {
-		in.ttl = lock.DefaultTTL
-	}
-	if err := in.chooseAction(fs); err != nil {
+	if err := in.chooseCommand(fs); err != nil {
 		return nil, err
 	}
-	if err := in.checkCompanions(fs); err != nil {
-		return nil, err
-	}
-	if err := in.checkPrefix(); err != nil {
+	if err := in.checkCommand(fs); err != nil {
 		return nil, err
 	}
 	in.order.Map = in.mapName
-	if !given["timeout"] && (in.action == "backup" || in.action == "restore") {
-		in.timeout = backupTimeout
-	}
-	if !given["timeout"] && in.action == "on-role" {
-		in.timeout = role.DefaultLimit
-	}
 	if err := in.chooseForm(form); err != nil {
 		return nil, err
 	}
@@ -265,19 +251,20 @@ func parseArgs(args []string, env func(string) string, help io.Writer) (*invocat
 	return &in, err
 }
 
-// chooseAction finds the action among the given flags.
-func (in *invocation) chooseAction(fs *flag.FlagSet) error {
+// chooseCommand finds the command among the given flags, and sets its operand and its defaults.
+func (in *invocation) chooseCommand(fs *flag.FlagSet) error {
 	var chosen []string
+	given := map[string]bool{}
 	fs.Visit(func(f *flag.Flag) {
-		name := strings.ReplaceAll(f.Name, "_", "-")
-		in.byPrefix = in.byPrefix || name == "prefix"
-		for _, a := range actions {
-			if a.name == name && (a.operand != "" || f.Value.String() != "false") {
-				chosen = append(chosen, name)
-				if a.operand != "" {
-					in.operand = f.Value.String()
-				}
-			}
+		given[f.Name] = true
+		c := commandNamed(f.Name)
+		if c == nil || (c.operand == "" && f.Value.String() == "false") {
+			return
+		}
+		chosen = append(chosen, c.name)
+		in.command = c
+		if c.operand != "" {
+			in.operand = f.Value.String()
 		}
 	})
 	switch {
@@ -287,118 +274,68 @@ func (in *invocation) chooseAction(fs *flag.FlagSet) error {
 		return errors.New("an action is missing: for example -status; -help lists all")
 	case len(chosen) > 1:
 		return fmt.Errorf("-%s are several actions: use one at a time", strings.Join(chosen, " and -"))
+	case in.command.name != "update" && in.file != "":
+		return fmt.Errorf("-file belongs to -update, and the action is -%s", in.command.name)
 	}
-	in.action = chosen[0]
-	return in.checkOperand()
-}
-
-func (in *invocation) checkOperand() error {
-	if in.action != "update" && in.file != "" {
-		return fmt.Errorf("-file belongs to -update, and the action is -%s", in.action)
+	in.byPrefix = given["prefix"]
+	if !given["ttl"] {
+		in.ttl = in.command.ttl
 	}
-	var err error
-	switch in.action {
-	case "update":
-		if in.file == "" {
-			return errors.New("-update needs a file of key=value lines: write -update -file FILE")
-		}
-	case "ca":
-		if in.secretFile == "" {
-			return errors.New("-ca needs the cluster's secret: write -ca -secret-file FILE")
-		}
-	case "add-monitor":
-		_, _, err = in.newMonitor()
-	case "remove-monitor":
-		if in.operand == "" {
-			return errors.New("-remove-monitor needs the name of a monitor; -status lists them")
-		}
-	case "add-user":
-		if no := protocol.CheckUser(in.operand, in.can, in.mapName != ""); no != nil {
-			err = no
-		}
-	case "remove-user", "new-password", "drop-old-password":
-		if in.operand == "" {
-			return fmt.Errorf("-%s needs the name of a user; -users lists them", in.action)
-		}
-	case "get-state", "kill", "freeze", "moved", "remove", "adopt":
-		if in.operand == "" {
-			return fmt.Errorf("-%s needs the name of a node; -status lists them", in.action)
-		}
-	case "create-map", "drop-map":
-		if no := protocol.CheckName("map", in.operand); no != nil {
-			err = no
-		}
-	case "lock", "on-role":
-		err = in.checkCommand()
-	case "backup", "restore":
-		err = in.checkBackup()
-	case "get", "delete":
-		if !in.byPrefix {
-			in.operand, err = kv.ParseKeyText(in.operand)
-		}
-	case "put":
-		_, _, err = splitPair(in.operand)
-	case "maintenance":
-		_, _, err = in.maintenance()
-	case "set":
-		_, err = parseSettings(in.operand)
-	}
-	if err != nil {
-		return fmt.Errorf("-%s: %w", in.action, err)
+	if !given["timeout"] {
+		in.timeout = cmp.Or(in.command.timeout, defaultTimeout)
 	}
 	return nil
 }
 
-// companions lists the options that need particular actions.
-var companions = map[string][]string{
-	"to":                 {"switchover", "failover"},
-	"map":                {"get", "put", "delete", "list", "update", "get-state", "watch", "switchover", "failover", "kill-primary", "add-user", "backup", "restore", "lock", "on-role"},
-	"from":               {"restore"},
-	"replace":            {"restore"},
-	"can":                {"add-user"},
-	"cert":               {"add-user", "new-password"},
-	"yes":                {"drop-map", "delete"},
-	"force":              {"failover", "maintenance", "set", "adopt", "adopt-all"},
-	"reason":             {"switchover", "failover", "adopt", "adopt-all"},
-	"primary-is-stopped": {"failover", "drop-map"},
-	"for":                {"freeze"},
-	"prefix":             {"watch", "list", "delete"},
-	"revision":           {"get", "list"},
-	"ttl":                {"put", "lock"},
-	"no-wait":            {"lock"},
-	"hold":               {"lock"},
-	"idempotency-key":    {"update", "put", "delete"},
+// checkCommand checks the command line against the row of its command.
+func (in *invocation) checkCommand(fs *flag.FlagSet) error {
+	c := in.command
+	if c.check != nil {
+		err := c.check(in)
+		if _, ok := errors.AsType[missing](err); ok {
+			return fmt.Errorf("-%s needs %w", c.name, err)
+		}
+		if err != nil {
+			return fmt.Errorf("-%s: %w", c.name, err)
+		}
+	}
+	if err := in.checkOptions(fs); err != nil {
+		return err
+	}
+	if c.confirm != nil {
+		return c.confirm(in)
+	}
+	return nil
 }
 
-// checkCompanions refuses an option that the action does not have: it might have been meant to
-// restrict the action.
-func (in *invocation) checkCompanions(fs *flag.FlagSet) (err error) {
+// checkOptions refuses an option that the command does not take: it might have been meant to restrict
+// the command. Then it checks the values of options, and parses the prefix.
+func (in *invocation) checkOptions(fs *flag.FlagSet) (err error) {
+	name := in.command.name
 	fs.Visit(func(f *flag.Flag) {
-		if f.Name == "map" && in.mapName == "" && in.action == "restore" {
+		if f.Name == "map" && in.mapName == "" && name == "restore" {
 			err = errors.New("-map is empty: name a map, or leave it out to restore the whole cluster")
 		}
-		if of := companions[f.Name]; of != nil && !slices.Contains(of, in.action) {
-			err = fmt.Errorf("-%s belongs to -%s, and the action is -%s", f.Name, strings.Join(of, " and -"), in.action)
+		if of := commandsWith(f.Name); of != nil && !slices.Contains(of, name) {
+			err = fmt.Errorf("-%s belongs to -%s, and the action is -%s", f.Name, strings.Join(of, " and -"), name)
 		}
 	})
-	o := in.order
-	no := protocol.CheckReason(o.Reason)
-	switch {
-	case err != nil:
-	case no != nil:
-		err = fmt.Errorf("-reason: %w", no)
-	case strings.HasPrefix(in.action, "adopt") && o.Reason == "":
-		err = fmt.Errorf("-%s needs -reason TEXT, for the history", in.action)
-	case in.action == "drop-map" && in.yes != in.operand:
-		err = fmt.Errorf("-drop-map deletes all data of map %s: repeat its name with -yes %s", in.operand, in.operand)
-	case in.action == "failover" && o.Force && (o.To == "" || o.Reason == ""):
-		err = errors.New("-failover -force may lose acknowledged writes: it needs -to NAME, and -reason TEXT for the history")
-	case in.action == "failover" && o.PrimaryIsStopped && !o.Force:
-		err = errors.New("-primary-is-stopped needs -failover -to NAME -force -reason TEXT")
-	case in.freeze <= 0:
-		err = fmt.Errorf("-for %s is not positive: use a duration such as 5s", in.freeze)
+	if err != nil {
+		return err
 	}
-	return err
+	if err := protocol.CheckReason(in.order.Reason); err != nil {
+		return fmt.Errorf("-reason: %w", err)
+	}
+	if in.freeze <= 0 {
+		return fmt.Errorf("-for %s is not positive: use a duration such as 5s", in.freeze)
+	}
+	if in.prefixText != "" {
+		in.prefix, err = kv.ParseKeyText(in.prefixText)
+		if err != nil {
+			return fmt.Errorf("-prefix: %w", err)
+		}
+	}
+	return nil
 }
 
 // newMonitor parses NAME=host:port.

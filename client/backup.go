@@ -20,7 +20,7 @@ import (
 )
 
 // checkBackup checks the flags of -backup and -restore.
-func (in *invocation) checkBackup() error {
+func checkBackup(in *invocation) error {
 	switch no := protocol.CheckName("map", in.mapName); {
 	case in.operand == "" || in.operand != "-" && in.operand[0] == '-':
 		return errors.New("the file is missing: name one, or - for standard input or output")

@@ -167,18 +167,17 @@ func TestHelp(t *testing.T) {
 	got := run(t, "", "-help")
 	require.Equal(t, problem.ExitDone, got.code)
 	require.Empty(t, got.errors)
-	for _, a := range actions {
-		require.Contains(t, got.out, "-"+a.name)
+	for _, c := range commands {
+		require.Contains(t, got.out, "-"+c.name)
 	}
 }
 
 // The completion of shells offers what is in the usage.
 func TestTheUsageHasAllFlags(t *testing.T) {
-	for _, a := range actions {
-		require.Regexp(t, "[ (]-"+a.name+"[ ,:]", usage)
-	}
-	for name := range companions {
-		require.Regexp(t, "[ (]-"+name+"[ ,:]", usage)
+	for _, c := range commands {
+		for _, name := range append(strings.Fields(c.options), c.name) {
+			require.Regexp(t, "[ (]-"+name+"[ ,:]", usage)
+		}
 	}
 }
 
@@ -296,7 +295,7 @@ func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
 	got := f.run(t, "-put", "b=1", "-timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Regexp(t, `to find out, repeat the command with -idempotency-key us1\.\S+`, got.errors)
-	require.Contains(t, f.run(t, "-status", "-idempotency-key", "x").errors, "-idempotency-key belongs to -update and -put and -delete")
+	require.Contains(t, f.run(t, "-status", "-idempotency-key", "x").errors, "-idempotency-key belongs to -put and -delete and -update")
 }
 
 func TestStatusAndHistory(t *testing.T) {

@@ -44,6 +44,13 @@ func (a action) key() understudy.Option {
 	return understudy.IdempotencyKey(a.in.key)
 }
 
+func checkUpdate(in *invocation) error {
+	if in.file == "" {
+		return missing("a file of key=value lines: write -update -file FILE")
+	}
+	return nil
+}
+
 // update sets the keys of a file. It reads the whole file before it sends anything.
 func (a action) update(ctx context.Context) error {
 	t, err := readUpdate(a.in.file, a.Stdin)
@@ -80,6 +87,14 @@ func readable(state map[string]string) map[string]any {
 	return out
 }
 
+// checkKey replaces the operand by the key's bytes, unless -prefix stands for the key.
+func checkKey(in *invocation) (err error) {
+	if !in.byPrefix {
+		in.operand, err = kv.ParseKeyText(in.operand)
+	}
+	return err
+}
+
 // get prints the value's exact bytes and a newline.
 func (a action) get(ctx context.Context) error {
 	return a.withMap(ctx, func(c *understudy.Client) error {
@@ -99,6 +114,11 @@ func (a action) get(ctx context.Context) error {
 		}
 		return show.JSON(a.Stdout, it)
 	})
+}
+
+func checkPair(in *invocation) error {
+	_, _, err := splitPair(in.operand)
+	return err
 }
 
 func (a action) put(ctx context.Context) error {

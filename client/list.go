@@ -12,18 +12,12 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// checkPrefix checks -prefix and the -yes of -delete, and replaces the prefix by its bytes.
-func (in *invocation) checkPrefix() (err error) {
-	text := in.prefix
-	if text != "" {
-		if in.prefix, err = kv.ParseKeyText(text); err != nil {
-			return fmt.Errorf("-prefix: %w", err)
-		}
-	}
+// confirmDelete requires -yes for a deletion by prefix.
+func confirmDelete(in *invocation) error {
+	text := in.prefixText
 	// An empty prefix is not confirmed by an empty -yes: a variable that a script did not set gives both.
 	name := cmp.Or(in.mapName, protocol.DefaultMapName)
 	switch {
-	case in.action != "delete":
 	case !in.byPrefix && in.yes != "":
 		return errors.New("-yes belongs to -delete -prefix: one key is deleted without it")
 	case !in.byPrefix:

@@ -52,7 +52,7 @@ func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
 		"-delete k -prefix a -yes a":                        "-delete takes a key or -prefix",
 		"-delete k -yes k":                                  "-yes belongs to -delete -prefix",
 		"-delete -prefix":                                   "-prefix needs a value",
-		"-get k -prefix a":                                  "-prefix belongs to -watch and -list and -delete",
+		"-get k -prefix a":                                  "-prefix belongs to -delete and -list and -watch",
 		"-list -prefix " + strings.Repeat("p", kv.MaxKey+1): "has 1025 bytes",
 	} {
 		_, err := parsed(line)

@@ -1,5 +1,5 @@
 // Command client reads, writes and controls an Understudy cluster through its monitors. client
-// -help lists its actions. A new action is a row of the table in actions.go, and a function.
+// -help lists its commands. A new command is a row of the table in commands.go, and a function.
 package main
 
 import (

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
 	"time"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -35,6 +37,13 @@ func (a action) maps(ctx context.Context) error {
 	return show.Maps(a.Stdout, before, now, time.Since(began))
 }
 
+func checkMapName(in *invocation) error {
+	if err := protocol.CheckName("map", in.operand); err != nil {
+		return err
+	}
+	return nil
+}
+
 func (a action) createMap(ctx context.Context) error {
 	return give(ctx, a, http.MethodPost, wire.PathMaps, wire.MapOrder{Name: a.in.operand}, func(created wire.MapChanged) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") + ", with " + created.Primary + " as primary"
@@ -43,6 +52,13 @@ func (a action) createMap(ctx context.Context) error {
 		}
 		return text
 	})
+}
+
+func confirmDropMap(in *invocation) error {
+	if in.yes != in.operand {
+		return fmt.Errorf("-drop-map deletes all data of map %s: repeat its name with -yes %s", in.operand, in.operand)
+	}
+	return nil
 }
 
 func (a action) dropMap(ctx context.Context) error {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -17,11 +18,21 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+func confirmFailover(in *invocation) error {
+	switch o := in.order; {
+	case o.Force && (o.To == "" || o.Reason == ""):
+		return errors.New("-failover -force may lose acknowledged writes: it needs -to NAME, and -reason TEXT for the history")
+	case o.PrimaryIsStopped && !o.Force:
+		return errors.New("-primary-is-stopped needs -failover -to NAME -force -reason TEXT")
+	}
+	return nil
+}
+
 // changePrimary is -switchover and -failover, which have the names of their paths.
 func (a action) changePrimary(ctx context.Context) error {
 	return printed(func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.action, a.in.order)
-		if to := a.in.order.To; a.in.action == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
+		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.command.name, a.in.order)
+		if to := a.in.order.To; a.in.command.name == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
 			// Monitors refuse a switchover to the primary. For a timer that repeats the order, it is the goal.
 			if m, unread := c.Map(ctx, a.in.mapName); unread == nil && m.Primary == to && m.Serving {
 				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
@@ -29,6 +40,11 @@ func (a action) changePrimary(ctx context.Context) error {
 		}
 		return changed, err
 	}, show.PrimaryChanged)(a, ctx)
+}
+
+func checkMaintenance(in *invocation) error {
+	_, _, err := in.maintenance()
+	return err
 }
 
 func (a action) maintenance(ctx context.Context) error {
@@ -61,6 +77,11 @@ func (a action) remove(ctx context.Context) error {
 	return give(ctx, a, http.MethodDelete, a.path(pathNodes), nil, func(r wire.Removed) string { return r.Node + " is removed: " + r.Why })
 }
 
+func checkNewMonitor(in *invocation) error {
+	_, _, err := in.newMonitor()
+	return err
+}
+
 func (a action) addMonitor(ctx context.Context) error {
 	name, address, err := a.in.newMonitor()
 	if err != nil {
@@ -83,12 +104,17 @@ func monitorNames(now wire.Monitors) string {
 
 // pause is -pause and -resume.
 func (a action) pause(ctx context.Context) error {
-	return give(ctx, a, http.MethodPatch, wire.PathConfig, map[string]any{"paused": a.in.action == "pause"}, func(s protocol.Settings) string {
+	return give(ctx, a, http.MethodPatch, wire.PathConfig, map[string]any{"paused": a.in.command.name == "pause"}, func(s protocol.Settings) string {
 		if s.Paused {
 			return "automatic failover is paused: if the primary fails, no node takes over until -resume"
 		}
 		return "automatic failover is on"
 	})
+}
+
+func checkSettings(in *invocation) error {
+	_, err := parseSettings(in.operand)
+	return err
 }
 
 // set changes settings: all that the command names, or none.

@@ -96,7 +96,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		why  string
 	}{
 		{[]string{"-status", "-to", "app2"}, "-to belongs to -switchover and -failover"},
-		{[]string{"-switchover", "-force"}, "-force belongs to -failover and -maintenance"},
+		{[]string{"-switchover", "-force"}, "-force belongs to -set and -failover and -maintenance"},
 		{[]string{"-failover", "-force", "-to", "app2"}, "-reason TEXT"},
 		{[]string{"-switchover", "-reason", strings.Repeat("a", 1001)}, "-reason: the reason has 1001 bytes, and at most 1000 are possible"},
 		{[]string{"-switchover", "-reason", "a\nb"}, "one line of text"},
@@ -109,7 +109,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		{[]string{"-create-map", "a b"}, `"a b" is no name for a map`},
 		{[]string{"-drop-map", "orders"}, "-drop-map deletes all data of map orders: repeat its name with -yes orders"},
 		{[]string{"-drop-map", "orders", "-yes", "order"}, "repeat its name with -yes orders"},
-		{[]string{"-create-map", "orders", "-yes", "orders"}, "-yes belongs to -drop-map"},
+		{[]string{"-create-map", "orders", "-yes", "orders"}, "-yes belongs to -delete and -drop-map"},
 		{[]string{"-status", "-map", "orders"}, "-map belongs to -get and"},
 		{[]string{"-maps", "-map", "orders"}, "-map belongs to -get and"},
 		{[]string{"-maintenance", "app2"}, "NAME=on or NAME=off"},

@@ -18,35 +18,40 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// splitCommand takes the command of -lock and -on-role from the arguments. Without "--" before it there is
+// splitProgram takes the program of -lock and -on-role from the arguments. Without "--" before it there is
 // none: its flags could be taken for those of the client.
-func splitCommand(fs *flag.FlagSet, args []string) (own, command []string) {
+func splitProgram(fs *flag.FlagSet, args []string) (own, rest []string) {
 	runs := false
 	for i := 0; i < len(args); i++ {
 		name, _, valued := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		c := commandNamed(name)
+		takesProgram := c != nil && c.runsProgram
 		switch f := fs.Lookup(name); {
 		case runs && args[i] == "--":
 			return args[:i], args[i+1:]
 		case runs && !strings.HasPrefix(args[i], "-"):
 			return args[:i], nil
-		case runsCommand(name) && i+1 < len(args) && args[i+1] == "--": // the name was left out
+		case takesProgram && i+1 < len(args) && args[i+1] == "--": // the name was left out
 		case f != nil && !valued && !isSwitch(f):
 			i++
 		}
-		runs = runs || runsCommand(name)
+		runs = runs || takesProgram
 	}
 	return args, nil
 }
 
-func runsCommand(action string) bool { return action == "lock" || action == "on-role" }
+var errNoProgram = errors.New("the command is missing: write it last, after --")
 
-// checkCommand checks the flags of -lock and -on-role.
-func (in *invocation) checkCommand() error {
-	if len(in.command) == 0 {
-		return errors.New("the command is missing: write it last, after --")
+func checkLock(in *invocation) error {
+	if len(in.program) == 0 {
+		return errNoProgram
 	}
-	if in.action == "lock" {
-		return in.lockOptions().Validate()
+	return in.lockOptions().Validate()
+}
+
+func checkOnRole(in *invocation) error {
+	if len(in.program) == 0 {
+		return errNoProgram
 	}
 	_, _, err := in.watchedNode()
 	return err
@@ -76,7 +81,7 @@ func (a action) lock(ctx context.Context) error {
 	defer signal.Stop(signals)
 	ctx, stop := signal.NotifyContext(ctx, forwarded...)
 	defer stop()
-	cmd := program.Command{Args: a.in.command, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: signals}
+	cmd := program.Command{Args: a.in.program, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: signals}
 	if err := cmd.Check(); err != nil {
 		return err
 	}
@@ -105,7 +110,7 @@ func (a action) lock(ctx context.Context) error {
 }
 
 func (a action) onRole(ctx context.Context) error {
-	cmd := program.Command{Args: a.in.command, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
+	cmd := program.Command{Args: a.in.program, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
 	if err := cmd.Check(); err != nil {
 		return err
 	}

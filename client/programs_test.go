@@ -17,7 +17,7 @@ func TestTheCommandIsLeftAsItIs(t *testing.T) {
 	for _, line := range []string{"-lock x", "lock x", "--lock=x -no-wait", "-map lock on-role x", "on-role x=a:1 -timeout 1m"} {
 		in, err := parsed(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
-		require.Equal(t, []string{"status", "-help", "--", "-lock"}, in.command, line)
+		require.Equal(t, []string{"status", "-help", "--", "-lock"}, in.program, line)
 	}
 	in, err := parsed("on-role x -- true")
 	require.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net/url"
 	"sync"
 
 	"github.com/rs/zerolog"
@@ -14,6 +15,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/client/program"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/secure"
 )
 
 // Process holds the arguments and streams of the client's process.
@@ -44,7 +46,7 @@ func (p Process) Run(ctx context.Context) int {
 			return problem.ExitFailed
 		}
 	}
-	if in.local() {
+	if in.command.do == nil {
 		return p.runLocal(in)
 	}
 	login, err := in.login(p.warnings())
@@ -61,7 +63,7 @@ func (p Process) Run(ctx context.Context) int {
 		Monitors: in.monitors, Timeout: in.timeout, Dial: login.Dial, Authorization: login.Authorization, Notice: p.say,
 	})
 	defer c.Close()
-	err = action{Process: p, in: in, login: login, api: c}.run(ctx)
+	err = in.command.do(action{Process: p, in: in, login: login, api: c}, ctx)
 	if err != nil && err.Error() != "" { // a command that has failed has said why
 		p.complain(err)
 	}
@@ -92,3 +94,45 @@ func exitCode(err error) int {
 	}
 	return problem.CodeOf(err).Meaning().Exit
 }
+
+// action is an invocation with its dependencies.
+type action struct {
+	Process
+	in    *invocation
+	login *secure.Login
+	api   *admin.Client
+}
+
+// printed returns an action that prints what read returns, as text or as JSON.
+func printed[T any](read func(*admin.Client, context.Context) (T, error), text func(io.Writer, T) error) func(action, context.Context) error {
+	return func(a action, ctx context.Context) error {
+		v, err := read(a.api, ctx)
+		switch {
+		case err != nil:
+			return err
+		case a.in.json:
+			return show.JSON(a.Stdout, v)
+		}
+		return text(a.Stdout, v)
+	}
+}
+
+// path returns the path of what the command names, below another one.
+func (a action) path(root string) string { return root + "/" + url.PathEscape(a.in.operand) }
+
+// give gives an order, and prints its answer: as the sentence that text returns, or as JSON.
+func give[T any](ctx context.Context, a action, method, path string, message any, text func(T) string) error {
+	answer, err := admin.Order[T](ctx, a.api, method, path, message)
+	switch {
+	case err != nil:
+		return err
+	case a.in.json:
+		return show.JSON(a.Stdout, answer)
+	}
+	_, err = fmt.Fprintln(a.Stdout, text(answer))
+	return err
+}
+
+const pathNodes = "/v1/nodes"
+
+var errNoMap = errors.New("there is no map yet: no node has joined")

@@ -19,12 +19,16 @@ func (in *invocation) login(log zerolog.Logger) (*secure.Login, error) {
 		dialer.TCP().Dial, log)
 }
 
-// local returns true for actions that need no cluster.
-func (in *invocation) local() bool { return in.action == "new-secret" || in.action == "ca" }
+func checkCA(in *invocation) error {
+	if in.secretFile == "" {
+		return missing("the cluster's secret: write -ca -secret-file FILE")
+	}
+	return nil
+}
 
 // makesSecret returns true for actions that print a secret, a password or a backup.
 func (in *invocation) makesSecret() bool {
-	return in.action == "new-secret" || in.action == "backup" && in.operand == "-" || in.certTo == "" && (in.action == "add-user" || in.action == "new-password")
+	return in.command.name == "new-secret" || in.command.name == "backup" && in.operand == "-" || in.certTo == "" && (in.command.name == "add-user" || in.command.name == "new-password")
 }
 
 // keepPrivate takes the rights of others away from the file to which stdout goes: the shell has
@@ -56,7 +60,7 @@ func (p Process) runLocal(in *invocation) int {
 // printSecret prints a new line for a secret file, or the certificates of the authorities of an
 // existing one.
 func (p Process) printSecret(in *invocation) error {
-	if in.action == "new-secret" {
+	if in.command.name == "new-secret" {
 		_, err := fmt.Fprintln(p.Stdout, secure.NewLine())
 		return err
 	}

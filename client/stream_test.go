@@ -192,5 +192,5 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 
 	got = f.run(t, "-get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "-prefix belongs to -watch and -list and -delete, and the action is -get")
+	require.Contains(t, got.errors, "-prefix belongs to -delete and -list and -watch, and the action is -get")
 }

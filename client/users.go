@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -31,6 +32,13 @@ func (a action) library() understudy.Options {
 	return understudy.Options{Monitors: a.in.monitors, Login: a.login}
 }
 
+func checkNewUser(in *invocation) error {
+	if err := protocol.CheckUser(in.operand, in.can, in.mapName != ""); err != nil {
+		return err
+	}
+	return nil
+}
+
 // changeUser changes a user. It prints a new password alone, so that it can be written to a file. The
 // rest are messages.
 func (a action) changeUser(ctx context.Context) error {
@@ -40,7 +48,7 @@ func (a action) changeUser(ctx context.Context) error {
 	}
 	method, path, did := http.MethodDelete, a.path(wire.PathUsers), "is removed"
 	var message any
-	switch a.in.action {
+	switch a.in.command.name {
 	case "add-user":
 		method, path, did = http.MethodPost, wire.PathUsers, "has the right "+string(a.in.can)+" now"
 		message = wire.NewUser{UserOrder: wire.UserOrder{Name: a.in.operand, Can: a.in.can, Map: a.in.mapName}, Login: login}

@@ -18,14 +18,15 @@ func asFlags(fs *flag.FlagSet, args []string) []string {
 	for i := 0; i < len(args) && args[i] != "--"; i++ {
 		name, _, valued := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		f := fs.Lookup(name)
+		isCommand := commandNamed(name) != nil
 		if !strings.HasPrefix(args[i], "-") {
 			// An unknown word gets its dash, too: the error then names the nearest flags.
-			if acts || name == "" || f != nil && !isAction(name) {
+			if acts || name == "" || (f != nil && !isCommand) {
 				break
 			}
 			args[i] = "-" + args[i]
 		}
-		acts = acts || isAction(name)
+		acts = acts || isCommand
 		switch {
 		case f == nil || valued || isSwitch(f):
 		case name == "delete" && prefixed && (i+1 == len(args) || strings.HasPrefix(args[i+1], "-")):
@@ -35,15 +36,6 @@ func asFlags(fs *flag.FlagSet, args []string) []string {
 		}
 	}
 	return args
-}
-
-func isAction(name string) bool {
-	for _, a := range actions {
-		if a.name == strings.ReplaceAll(name, "_", "-") {
-			return true
-		}
-	}
-	return false
 }
 
 func isSwitch(f *flag.Flag) bool {

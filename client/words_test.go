@@ -31,10 +31,10 @@ func TestTheActionNeedsNoDash(t *testing.T) {
 		require.Equal(t, wantErr, err, words)
 		require.Equal(t, want, got, words)
 	}
-	for _, a := range actions {
-		_, got := parsed(a.name)
-		_, want := parsed("-" + a.name)
-		require.Equal(t, want, got, a.name)
+	for _, c := range commands {
+		_, got := parsed(c.name)
+		_, want := parsed("-" + c.name)
+		require.Equal(t, want, got, c.name)
 	}
 	require.Equal(t, result{problem.ExitDone, usage, ""}, run(t, "", "help"))
 }
