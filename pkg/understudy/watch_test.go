@@ -182,9 +182,8 @@ func TestAWatchFromARevision(t *testing.T) {
 			require.Zero(t, r.resets)
 		})
 
-		s.data.mu.Lock()
-		s.data.oldest = s.data.revision
-		s.data.mu.Unlock()
+		_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: s.Revision()}}})
+		require.NoError(t, err)
 		s.follow(t.Context(), r, Since(at))
 		require.Equal(t, problem.Compacted, problem.CodeOf(r.err), "it ends with the refusal")
 	})
