@@ -380,8 +380,8 @@ func monitorList(fromFlag, fromEnv string) ([]string, error) {
 		if _, bad := strconv.ParseUint(port, 10, 16); err != nil || bad != nil || host == "" || strings.Contains(host, "/") {
 			return nil, fmt.Errorf("%s: %q is not of the form host:port, for example %s", origin, m, defaultMonitor)
 		}
-		if no := protocol.CheckAddress(m); no != nil {
-			return nil, fmt.Errorf("%s: %w", origin, no)
+		if err := protocol.CheckAddress(m); err != nil {
+			return nil, fmt.Errorf("%s: %w", origin, err)
 		}
 		monitors = append(monitors, m)
 	}

@@ -21,11 +21,11 @@ import (
 
 // checkBackup checks the flags of -backup and -restore.
 func checkBackup(in *invocation) error {
-	switch no := protocol.CheckName("map", in.mapName); {
+	switch err := protocol.CheckName("map", in.mapName); {
 	case in.operand == "" || in.operand != "-" && in.operand[0] == '-':
 		return errors.New("the file is missing: name one, or - for standard input or output")
-	case in.mapName != "" && no != nil:
-		return no
+	case in.mapName != "" && err != nil:
+		return err
 	case in.from != "" && in.mapName == "":
 		return errors.New("-from needs -map with the name that the map gets in the cluster")
 	}

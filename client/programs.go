@@ -64,8 +64,8 @@ func (in *invocation) lockOptions() lock.Options {
 // watchedNode parses NAME or NAME=host:port.
 func (in *invocation) watchedNode() (name, address string, err error) {
 	name, address, given := strings.Cut(in.operand, "=")
-	if no := protocol.CheckName("node", name); no != nil {
-		return "", "", no
+	if err := protocol.CheckName("node", name); err != nil {
+		return "", "", err
 	}
 	if host, port, bad := net.SplitHostPort(address); given && (bad != nil || host == "" || port == "" || protocol.CheckAddress(address) != nil) {
 		return "", "", fmt.Errorf("%q is not of the form NAME or NAME=host:port, for example app1=10.0.0.1:8080", in.operand)

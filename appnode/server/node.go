@@ -112,8 +112,8 @@ func (n *node) assign(a *wire.Assignment, decided bool) error {
 	if err := checkPossible(a, time.Now()); err != nil {
 		return err
 	}
-	if no := n.opts.Program.CheckLevel(n.opts.Name, a.Level); no != nil {
-		return no
+	if err := n.opts.Program.CheckLevel(n.opts.Name, a.Level); err != nil {
+		return err
 	}
 	switch have := n.dir.Cluster(); have {
 	case a.Cluster:
@@ -171,8 +171,8 @@ func (n *node) learn(a *wire.Assignment) bool {
 // forever.
 func checkPossible(a *wire.Assignment, now time.Time) error {
 	for _, rec := range a.Maps {
-		if no := rec.CheckPossible(now); no != nil {
-			return problem.Errorf(problem.BadRequest, "%s", no.Detail)
+		if err := rec.CheckPossible(now); err != nil {
+			return problem.Errorf(problem.BadRequest, "%s", err)
 		}
 	}
 	if s := a.Stamps.Newest().Count; !protocol.IsPossible(s, now) {

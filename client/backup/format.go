@@ -54,8 +54,8 @@ func (h *head) check() error {
 		}
 	}
 	if h.Cluster != nil {
-		if no := registry.CheckSaved(h.Cluster, h.has); no != nil {
-			return no
+		if err := registry.CheckSaved(h.Cluster, h.has); err != nil {
+			return err
 		}
 	}
 	return nil

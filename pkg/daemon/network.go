@@ -57,8 +57,8 @@ func CheckAddress(name, address string) error {
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Errorf("%s: port %q of %q is not a number from 1 to 65535", name, port, address)
 	}
-	if no := protocol.CheckAddress(address); no != nil {
-		return fmt.Errorf("%s: %w", name, no)
+	if err := protocol.CheckAddress(address); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil
 }

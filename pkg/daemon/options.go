@@ -86,17 +86,17 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *Ou
 
 // Validate checks the options, and the relations between them. kind is monitor or node.
 func (o Options) Validate(kind string) error {
-	switch no := protocol.CheckName(kind, o.Name); {
-	case no != nil:
-		return no
+	switch err := protocol.CheckName(kind, o.Name); {
+	case err != nil:
+		return err
 	case o.Data == "":
 		return fmt.Errorf("a %s needs a data directory: -data DIR", kind)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
 		return err
 	}
-	if no := protocol.CheckAddress(o.Address()); no != nil {
-		return no
+	if err := protocol.CheckAddress(o.Address()); err != nil {
+		return err
 	}
 	return o.Encryption.Check(o.Listen)
 }

@@ -26,7 +26,7 @@ func highest(now time.Time) uint64 {
 func IsPossible[N ~uint64](n N, now time.Time) bool { return uint64(n) <= highest(now) }
 
 // CheckPossible refuses a configuration whose epoch or version cannot be valid.
-func (r MapConfig) CheckPossible(now time.Time) *problem.Error {
+func (r MapConfig) CheckPossible(now time.Time) error {
 	if IsPossible(r.Epoch, now) && IsPossible(r.Version, now) {
 		return nil
 	}

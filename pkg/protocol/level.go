@@ -27,7 +27,7 @@ func (p Program) Bounded() Program {
 }
 
 // CheckLevel refuses the named process if its program is too old for a cluster of that level.
-func (p Program) CheckLevel(name string, cluster Level) *problem.Error {
+func (p Program) CheckLevel(name string, cluster Level) error {
 	if p.Level >= cluster {
 		return nil
 	}

@@ -18,8 +18,8 @@ const mutantSeeds = "5000"
 // mutants lists the safety rules of the core. The simulation and the exploration must
 // find each of them when it is removed.
 func mutants() []mutant.Mutant {
-	const versionOfChange = "func (g Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, *problem.Error) {\n\tr, no := g.checkVersion(c.Map, c.Version)"
-	const versionOfPromote = "func (c Promote) apply(g Registry, at time.Time) (Registry, *problem.Error) {\n\tr, no := g.checkVersion(c.Map, c.Version)"
+	const versionOfChange = "func (g Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tr, err := g.checkVersion(c.Map, c.Version)"
+	const versionOfPromote = "func (c Promote) apply(g Registry, at time.Time) (Registry, error) {\n\tr, err := g.checkVersion(c.Map, c.Version)"
 	const outside = "case !birth && !r.IsInSync(c.Primary.UUID):"
 	return []mutant.Mutant{
 		mutant.One("a removed standby counts until a configuration removes it", "replication/primary.go",

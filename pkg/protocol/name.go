@@ -11,7 +11,7 @@ const maxName = 63
 
 // CheckName refuses a name that nothing can have: no node, monitor, map or user. what is one of
 // these words.
-func CheckName(what, name string) *problem.Error {
+func CheckName(what, name string) error {
 	if !isName(name) {
 		return problem.Errorf(problem.BadRequest, "%.300q is no name for a %s: use 1 to %d letters, digits, '.', '_' or '-', and begin with a letter, a digit or '_'", name, what, maxName)
 	}

@@ -156,7 +156,7 @@ func (n NodeReport) JournalEpoch() Epoch {
 }
 
 // CheckPossible refuses a report whose epochs or versions cannot be valid.
-func (n NodeReport) CheckPossible(now time.Time) *problem.Error {
+func (n NodeReport) CheckPossible(now time.Time) error {
 	if !IsPossible(n.Stamp.Count, now) {
 		return problem.Errorf(problem.BadRequest, "%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again", n.Name, n.Stamp.Count)
 	}

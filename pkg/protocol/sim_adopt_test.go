@@ -105,9 +105,9 @@ func (w *world) adopt() {
 		if !w.monitor.well() || !w.unadopted() {
 			return
 		}
-		c, no := w.monitor.core.Adoption(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
-		if no != nil {
-			w.tell("%s is not adopted: %s", name, no.Detail)
+		c, err := w.monitor.core.Adoption(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
+		if err != nil {
+			w.tell("%s is not adopted: %s", name, err)
 			return
 		}
 		if _, ok := w.apply(registry.Command{Adopt: c}); ok {

@@ -206,9 +206,9 @@ func (w *world) confirmMoves() {
 			continue
 		}
 		w.monitor.event(func() {
-			c, no := w.monitor.core.Moved(n.name, "somebody", w.now)
-			if no != nil {
-				w.tell("%s is not taken for moved: %s", n.name, no.Detail)
+			c, err := w.monitor.core.Moved(n.name, "somebody", w.now)
+			if err != nil {
+				w.tell("%s is not taken for moved: %s", n.name, err)
 				return
 			}
 			w.apply(registry.Command{Move: c})

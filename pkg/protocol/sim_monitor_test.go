@@ -214,9 +214,9 @@ func (m *monitorProcess) probe(e failover.Effect) {
 // apply changes the registry, and sends changed configurations to the nodes.
 func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	c.At = w.now
-	next, no := w.reg.Apply(c)
-	if no != nil {
-		w.tell("registry refuses: %s", no.Detail)
+	next, err := w.reg.Apply(c)
+	if err != nil {
+		w.tell("registry refuses: %s", err)
 		return protocol.MapConfig{}, false
 	}
 	before, rec := w.reg.Maps[0], next.Maps[0]
@@ -288,8 +288,8 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 	w.send(p.n.address, m.name, func() {
 		m.event(func() {
 			r.Maps = reports()
-			if no := m.core.Heard(r, w.now); no != nil {
-				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Boot, no.Detail)
+			if err := m.core.Heard(r, w.now); err != nil {
+				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Boot, err)
 				return
 			}
 			known := m.known

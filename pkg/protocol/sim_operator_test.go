@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
@@ -39,9 +38,9 @@ func (m *monitorProcess) seal(e failover.Effect) {
 
 func (p *process) seal(e failover.Effect, answer func(protocol.Position, string)) {
 	before := p.core.Primary().Sealed()
-	if no := p.core.Primary().Seal(e.Epoch, e.To, p.w.now); no != nil {
-		p.w.tell("%s does not seal: %s", p.n.name, no.Detail)
-		answer(protocol.Position{}, no.Detail)
+	if err := p.core.Primary().Seal(e.Epoch, e.To, p.w.now); err != nil {
+		p.w.tell("%s does not seal: %s", p.n.name, err)
+		answer(protocol.Position{}, err.Error())
 		return
 	}
 	if !before { // the end of an earlier seal may not have been carried out yet
@@ -120,9 +119,9 @@ func (w *world) failOver() {
 	w.monitor.event(func() { w.ordered(w.monitor.core.FailOver(o, w.now)) })
 }
 
-func (w *world) ordered(order uint64, no *problem.Error) {
-	if no != nil {
-		w.tell("monitor refuses an order: %s", no.Detail)
+func (w *world) ordered(order uint64, err error) {
+	if err != nil {
+		w.tell("monitor refuses an order: %s", err)
 		return
 	}
 	w.tell("monitor takes order %d", order)
@@ -139,7 +138,7 @@ func (w *world) planRestores() {
 		if m := w.monitor; !w.calm && rng.IntN(10) == 0 {
 			least := w.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than an adoption skips
 			m.event(func() {
-				if c, no := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, w.now); no == nil {
+				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, w.now); err == nil {
 					w.tell("%s raises the epoch for a restore", m.name)
 					w.check.restores++
 					m.propose(registry.Command{RaiseEpoch: c})

@@ -14,8 +14,8 @@ func (w *world) removeNode() {
 	n := w.anyNode()
 	w.monitor.event(func() {
 		e := w.reg.Nodes[n.name]
-		if no := w.monitor.core.MayRemove(n.name, w.now); no != nil {
-			w.tell("monitor does not remove %s: %s", n.name, no.Detail)
+		if err := w.monitor.core.MayRemove(n.name, w.now); err != nil {
+			w.tell("monitor does not remove %s: %s", n.name, err)
 			return
 		}
 		if _, ok := w.apply(registry.Command{Remove: &registry.Remove{Node: n.name}}); ok {

@@ -27,7 +27,7 @@ const (
 )
 
 // CheckReason refuses a reason that is too long or not a single line. An empty one is allowed.
-func CheckReason(text string) *problem.Error {
+func CheckReason(text string) error {
 	if len(text) > MaxReason {
 		return problem.Errorf(problem.BadRequest, "the reason has %d bytes, and at most %d are possible: shorten it", len(text), MaxReason)
 	}
@@ -38,7 +38,7 @@ func CheckReason(text string) *problem.Error {
 }
 
 // CheckAddress refuses an address that no process can have, or that only one machine can use.
-func CheckAddress(address string) *problem.Error {
+func CheckAddress(address string) error {
 	if consistsOf(address, MaxAddress, "._-:[]%") && strings.Contains(address, "%") {
 		return problem.Errorf(problem.BadRequest, "%q has a zone, which names an interface of one machine: other machines cannot use it. Give the machine another address, for example fd00::1", address)
 	}
@@ -62,9 +62,9 @@ func isAddress(address string) bool {
 }
 
 // CheckNode refuses a node with an impossible name, directory, boot or address.
-func CheckNode(name string, u UUID, b Boot, address string) *problem.Error {
-	if no := CheckName("node", name); no != nil {
-		return no
+func CheckNode(name string, u UUID, b Boot, address string) error {
+	if err := CheckName("node", name); err != nil {
+		return err
 	}
 	if !isName(string(u)) || !isName(b.Nonce) {
 		return problem.Errorf(problem.BadRequest, "%s does not say which data directory it has, and which start this is: run the same release everywhere", name)

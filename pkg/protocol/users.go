@@ -56,9 +56,9 @@ func (l Users) Find(name string) (at int, there bool) {
 
 // CheckUser refuses a name that no user can have, and rights that make no sense. oneMap says that
 // they are for one map.
-func CheckUser(name string, can Right, oneMap bool) *problem.Error {
-	if no := CheckName("user", name); no != nil {
-		return no
+func CheckUser(name string, can Right, oneMap bool) error {
+	if err := CheckName("user", name); err != nil {
+		return err
 	}
 	switch {
 	case name == RootUser:

@@ -97,8 +97,8 @@ func Open(o Options) (*Client, error) {
 		if host, port, err := net.SplitHostPort(m); err != nil || host == "" || port == "" {
 			return nil, fmt.Errorf("%q is not the address of a monitor: it is of the form host:port, for example 127.0.0.1:8080", m)
 		}
-		if no := protocol.CheckAddress(m); no != nil {
-			return nil, no
+		if err := protocol.CheckAddress(m); err != nil {
+			return nil, err
 		}
 	}
 	if o.Hold < 0 {

@@ -72,7 +72,7 @@ func (c *Client) because(ctx context.Context, err error) error {
 	said := *e
 	trouble := c.views.trouble()
 	lost := trouble != nil && said.Code == problem.NoPrimary && c.ctx.Err() == nil
-	if refused := c.views.refusal(c.id); refused != nil && said.Code == problem.NoPrimary {
+	if refused, ok := errors.AsType[*problem.Error](c.views.refusal(c.id)); ok && said.Code == problem.NoPrimary {
 		lost, said = false, *refused
 	}
 	if lost {

@@ -45,14 +45,14 @@ func (v *views) of(id protocol.MapID) (reroute.View, <-chan struct{}) {
 	now := reroute.View{Primary: v.known[id], Monitors: v.monitors}
 	if now.Primary.Dropped {
 		now.Refused = "the map " + now.Primary.MapName + " was dropped"
-	} else if no := v.refuses(id); no != nil {
-		now.Refused = no.Detail
+	} else if err := v.refuses(id); err != nil {
+		now.Refused = err.Error()
 	}
 	return now, changed
 }
 
 // refusal returns why this client has no access to a map, or nil.
-func (v *views) refusal(id protocol.MapID) *problem.Error {
+func (v *views) refusal(id protocol.MapID) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.refuses(id)
@@ -60,7 +60,7 @@ func (v *views) refusal(id protocol.MapID) *problem.Error {
 
 // refuses is refusal with mu held. Monitors name the default map first, unless the user may not
 // see it. For the others, [Client.Map] has asked.
-func (v *views) refuses(id protocol.MapID) *problem.Error {
+func (v *views) refuses(id protocol.MapID) error {
 	switch {
 	case problem.CodeOf(v.missing) == problem.Unauthenticated:
 		return problem.Errorf(problem.Unauthenticated, "%s", v.missing)

@@ -37,13 +37,13 @@ func newDesk(r *rig) *desk {
 func (d *desk) apply(c registry.Command) {
 	d.rig.t.Helper()
 	d.mu.Lock()
-	next, refusal := d.reg.Apply(c)
-	if refusal == nil {
+	next, err := d.reg.Apply(c)
+	if err == nil {
 		d.reg = next
 	}
 	d.mu.Unlock()
-	if refusal != nil {
-		require.FailNow(d.rig.t, "the desk refuses its own command", refusal.Detail)
+	if err != nil {
+		require.FailNow(d.rig.t, "the desk refuses its own command", err.Error())
 	}
 	d.tellAll()
 }
@@ -110,7 +110,7 @@ func (d *desk) propose(from string, c protocol.ChangeInSync) {
 		d.mu.Unlock()
 		return
 	}
-	if next, refusal := d.reg.Apply(registry.Command{ChangeInSync: &c}); refusal == nil {
+	if next, err := d.reg.Apply(registry.Command{ChangeInSync: &c}); err == nil {
 		d.reg = next
 	}
 	d.mu.Unlock()

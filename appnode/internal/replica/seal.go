@@ -30,8 +30,8 @@ func (g *ownEpoch) trySeal(core *locked) (sealed bool) {
 		return core.Primary().Sealed()
 	}
 	q.asked = true
-	if no := core.Primary().Seal(q.epoch, q.to, time.Now()); no != nil {
-		g.endSeal(sealResult{err: no})
+	if err := core.Primary().Seal(q.epoch, q.to, time.Now()); err != nil {
+		g.endSeal(sealResult{err: err})
 	} else if g.opened == nil {
 		g.opened = make(chan struct{})
 	}

@@ -50,8 +50,8 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 		s.maps = strings.Split(*maps, ",")
 	}
 	for _, name := range s.maps {
-		if no := protocol.CheckName("map", name); no != nil {
-			return s, usageError{fmt.Errorf("-maps: %w", no)}
+		if err := protocol.CheckName("map", name); err != nil {
+			return s, usageError{fmt.Errorf("-maps: %w", err)}
 		}
 	}
 	switch {

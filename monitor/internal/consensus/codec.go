@@ -54,8 +54,8 @@ func decodeCommand(data []byte, by protocol.Program) (c registry.Command, err er
 	if err := decodeAll("the command", body, &c); err != nil {
 		return c, err
 	}
-	if no := by.CheckLevel("this monitor", c.RaiseLevel); no != nil {
-		return c, no
+	if err := by.CheckLevel("this monitor", c.RaiseLevel); err != nil {
+		return c, err
 	}
 	return c, nil
 }
@@ -87,8 +87,8 @@ func decodeSnapshot(r io.Reader, by protocol.Program) (registry.Registry, error)
 	if f.Format != format || f.Registry == nil {
 		return registry.Registry{}, fmt.Errorf("the registry snapshot is not valid: it must hold a registry of format %d", format)
 	}
-	if no := by.CheckLevel("this monitor", f.Registry.Level); no != nil {
-		return registry.Registry{}, no
+	if err := by.CheckLevel("this monitor", f.Registry.Level); err != nil {
+		return registry.Registry{}, err
 	}
 	return *f.Registry, nil
 }

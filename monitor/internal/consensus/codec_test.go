@@ -39,16 +39,16 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(good, []byte(`{"promote":{"map":0,"version":1,"primary":{"uuid":"u","boot":"1-a"}}}`))
 	f.Add([]byte{format}, []byte(`{"set_members":{"members":["u"]}}`))
 	f.Add([]byte("\x01\x00\x00\x00\x00{}"), good[entryHeader:])
-	founded, refusal := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
-	require.Nil(f, refusal)
+	founded, err := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, raw, body []byte) {
 		for _, data := range [][]byte{raw, entry(t, format, string(body))} {
 			c, err := decodeCommand(data, protocol.Program{})
 			if err != nil {
 				continue
 			}
-			next, refusal := founded.Apply(c)
-			require.True(t, refusal == nil || next.NextID == founded.NextID, "a refused command changes nothing")
+			next, err := founded.Apply(c)
+			require.True(t, err == nil || next.NextID == founded.NextID, "a refused command changes nothing")
 		}
 	})
 }

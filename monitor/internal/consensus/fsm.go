@@ -27,7 +27,7 @@ type machine struct {
 // outcome is the result of a command.
 type outcome struct {
 	state   registry.Registry // after the command's batch: see [registry.FirstBatch]
-	refusal *problem.Error
+	refusal error
 	err     error
 }
 
@@ -48,7 +48,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	next, changed := *m.state.Load(), false
 	outcomes := slices.Repeat([]any{outcome{state: next, err: m.err()}}, len(logs))
 	for done := 0; done < len(commands); {
-		var refusals []*problem.Error
+		var refusals []error
 		next, refusals = next.ApplyAll(registry.FirstBatch(commands[done:])...)
 		for _, refusal := range refusals {
 			outcomes[places[done]] = outcome{state: next, refusal: refusal}

@@ -35,7 +35,7 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 	first := got[0].(outcome)
 	require.Equal(t, outcome{state: first.state}, first)
 	require.Equal(t, state.History[:1], first.state.History)
-	require.Equal(t, problem.BadRequest, got[2].(outcome).refusal.Code)
+	require.Equal(t, problem.BadRequest, problem.CodeOf(got[2].(outcome).refusal))
 	require.Equal(t, outcome{state: state}, got[3])
 	require.ErrorContains(t, got[4].(outcome).err, "log entry 5")
 	require.ErrorContains(t, got[5].(outcome).err, "log entry 5")
@@ -62,7 +62,7 @@ func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
 	}
 	var versions []protocol.Version
 	for _, got := range newMachine(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
-		require.Nil(t, got.(outcome).refusal)
+		require.NoError(t, got.(outcome).refusal)
 		versions = append(versions, got.(outcome).state.Maps[7].Version)
 	}
 	require.Equal(t, []protocol.Version{0, 0, 1, 2, 3, 0}, versions)

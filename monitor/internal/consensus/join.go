@@ -103,8 +103,8 @@ func (p *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 	case now.Cluster != "" && now.Cluster != mine:
 		return problem.Errorf(problem.WrongCluster, "monitor %s belongs to cluster %s, and these to %s: give it an empty data directory", who.Name, now.Cluster, mine)
 	}
-	if no := now.Program.CheckLevel(who.Name, p.Store.State().Level); no != nil {
-		return no
+	if err := now.Program.CheckLevel(who.Name, p.Store.State().Level); err != nil {
+		return err
 	}
 	for _, m := range p.Store.members() {
 		if m.Name != who.Name || m.ID == who.ID || m.Address == who.Address {
@@ -127,11 +127,11 @@ func checkRoom(members []Member, name string) error {
 
 // checkMonitor refuses a name or an address that no monitor can have.
 func checkMonitor(name, address string) error {
-	if no := protocol.CheckName("monitor", name); no != nil {
-		return no
+	if err := protocol.CheckName("monitor", name); err != nil {
+		return err
 	}
-	if no := protocol.CheckAddress(address); no != nil {
-		return no
+	if err := protocol.CheckAddress(address); err != nil {
+		return err
 	}
 	return nil
 }

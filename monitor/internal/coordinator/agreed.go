@@ -22,14 +22,14 @@ const unsure = "this monitor does not know the cluster yet: ask again in a momen
 
 // MapNamed returns the id of a map.
 func (a agreed) MapNamed(name string) (protocol.MapID, error) {
-	if rec, refusal := a.registry.State().MapNamed(name); refusal == nil {
+	if rec, err := a.registry.State().MapNamed(name); err == nil {
 		return rec.Map, rec.CheckVisible()
 	}
 	if !a.caughtUp() {
 		return 0, problem.Errorf(problem.NoLeader, "%s", unsure)
 	}
-	rec, refusal := a.registry.State().MapNamed(name) // it may have caught up since
-	if refusal != nil {
+	rec, err := a.registry.State().MapNamed(name) // it may have caught up since
+	if err != nil {
 		return 0, protocol.NoMap(name)
 	}
 	return rec.Map, rec.CheckVisible()

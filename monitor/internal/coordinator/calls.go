@@ -20,7 +20,7 @@ func (c *Coordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment,
 	if hb.Cluster == "" { // only for nodes without a cluster: Views takes a lock
 		report.StrayMonitors = hb.Monitors - len(c.opts.Membership.Views(""))
 	}
-	var refusal *problem.Error
+	var refusal error
 	err := c.report(func(now time.Time) {
 		refusal = c.monitor.Heard(report, now)
 		if refusal == nil && conn != nil {

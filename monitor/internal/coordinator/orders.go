@@ -24,12 +24,12 @@ type result struct {
 
 // Change changes a primary. begin gives the order to the rules, as one event, and returns its number.
 // Change waits for its result, for up to 10 s.
-func (c *Coordinator) Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, *problem.Error)) (failover.Failover, error) {
+func (c *Coordinator) Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error) {
 	ctx, cancel := context.WithTimeout(ctx, orderDeadline)
 	defer cancel()
 	done := make(chan result, 1)
 	var order uint64
-	var refusal *problem.Error
+	var refusal error
 	err := c.do(func(now time.Time) {
 		if ctx.Err() != nil {
 			refusal = problem.Errorf(problem.NoLeader, "the order was read after its sender had given up, and is not carried out")

@@ -27,7 +27,7 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 			Dial:    func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
 			Applied: func(protocolregistry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
-		accepted := func(*failover.Monitor, time.Time) (uint64, *problem.Error) { return 1, nil }
+		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }
 		ctx, cancel := context.WithCancel(t.Context())
 		result := make(chan error, 1)
 		go func() { result <- c.Run(ctx) }()

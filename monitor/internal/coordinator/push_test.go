@@ -133,7 +133,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 				c.mu.Lock()
 				if tc.beats {
 					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
-					require.Nil(t, c.monitor.Heard(report, time.Now()))
+					require.NoError(t, c.monitor.Heard(report, time.Now()))
 				}
 				c.pushTo(node.Name)
 				c.mu.Unlock()

@@ -40,7 +40,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 
 // MapView returns the status of a map.
 func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
-	var refusal *problem.Error
+	var refusal error
 	err = c.do(func(now time.Time) {
 		var rec protocol.MapConfig
 		if rec, refusal = c.reg.MapNamed(name); refusal == nil {
@@ -137,8 +137,8 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 		Maintenance: n.Entry.Maintenance, Removed: n.Entry.Removed, Closed: n.Closed, HeartbeatAgeMS: -1, Maps: []wire.NodeMapView{}, Sees: map[string]string{},
 	}
 	if v.Follower = n.Entry.Follower || n.Report.Follower; v.Follower && !n.Entry.Follower {
-		if no := s.reg.MayFollow(n.Entry.Name); no != nil {
-			v.NotFollowing = no.Detail
+		if err := s.reg.MayFollow(n.Entry.Name); err != nil {
+			v.NotFollowing = err.Error()
 		}
 	}
 	if n.Down || n.Heard.IsZero() {

@@ -42,7 +42,7 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	c.reg = reg
 	c.monitor = failover.New(c.opts.Config, reg, now)
 	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
-		require.Nil(t, c.monitor.Heard(protocol.NodeReport{
+		require.NoError(t, c.monitor.Heard(protocol.NodeReport{
 			Cluster: "c", Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1",
 			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}, now))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
@@ -18,10 +17,10 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		var no *problem.Error
-		cmd, no = m.Adoption(failover.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
-		return registry.Command{Adopt: cmd}, no
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		var err error
+		cmd, err = m.Adoption(failover.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
+		return registry.Command{Adopt: cmd}, err
 	})
 	if err != nil {
 		return nil, err

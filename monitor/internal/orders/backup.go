@@ -17,12 +17,12 @@ import (
 // inventory lists what belongs into a backup. It is an order, so that the log shows who has read the
 // hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
-	var no *problem.Error
-	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { no = m.CheckCurrent(now) }); err != nil {
+	var refusal error
+	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) }); err != nil {
 		return nil, err
 	}
-	if no != nil {
-		return nil, no
+	if refusal != nil {
+		return nil, refusal
 	}
 	reg := o.Registry.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
@@ -56,9 +56,9 @@ func beginRestore(ctx context.Context, o *order, c wire.BeginRestore) (any, erro
 		}
 		return o.createMap(ctx, c.Name, max(c.Epoch, 1))
 	}
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		cmd, no := m.RaiseEpoch(c.Name, o.by, c.Epoch, now)
-		return registry.Command{RaiseEpoch: cmd}, no
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.RaiseEpoch(c.Name, o.by, c.Epoch, now)
+		return registry.Command{RaiseEpoch: cmd}, err
 	})
 	if err != nil {
 		return nil, err

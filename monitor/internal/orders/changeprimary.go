@@ -31,20 +31,20 @@ func failOver(ctx context.Context, o *order, c wire.ChangeOrder) (any, error) {
 		return o.changePrimary(ctx, c, (*failover.Monitor).FailOver)
 	}
 	var loss string
-	changed, err := o.changePrimary(ctx, c, func(m *failover.Monitor, to failover.Order, now time.Time) (n uint64, no *problem.Error) {
-		n, loss, no = m.Override(to, c.PrimaryIsStopped, now)
-		return n, no
+	changed, err := o.changePrimary(ctx, c, func(m *failover.Monitor, to failover.Order, now time.Time) (n uint64, err error) {
+		n, loss, err = m.Override(to, c.PrimaryIsStopped, now)
+		return n, err
 	})
 	changed.Loss = loss
 	return changed, err
 }
 
 // changePrimary gives the order to the rules, and waits until they have carried it out.
-func (o *order) changePrimary(ctx context.Context, c wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, *problem.Error)) (wire.PrimaryChanged, error) {
-	f, err := o.Coordinator.Change(ctx, func(m *failover.Monitor, now time.Time) (uint64, *problem.Error) {
-		rec, no := o.Registry.State().MapNamed(cmp.Or(c.Map, protocol.DefaultMapName))
-		if no != nil {
-			return 0, no
+func (o *order) changePrimary(ctx context.Context, c wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, error)) (wire.PrimaryChanged, error) {
+	f, err := o.Coordinator.Change(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		rec, err := o.Registry.State().MapNamed(cmp.Or(c.Map, protocol.DefaultMapName))
+		if err != nil {
+			return 0, err
 		}
 		return begin(m, failover.Order{Map: rec.Map, To: c.To, Reason: c.Reason, By: o.by}, now)
 	})

@@ -99,7 +99,7 @@ func (c *cluster) follow() {
 				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: rec.Name, Epoch: rec.Epoch, Version: rec.Version, Position: at, Serving: rec.Primary.UUID == n.UUID})
 			}
 		}
-		require.Nil(c.t, c.rules.Heard(report, c.now))
+		require.NoError(c.t, c.rules.Heard(report, c.now))
 	}
 }
 
@@ -126,12 +126,12 @@ func (c *cluster) State() registry.Registry { return c.reg }
 
 func (c *cluster) Apply(_ context.Context, cmd registry.Command) (registry.Registry, error) {
 	cmd.At = c.now
-	next, refusal := c.reg.Apply(cmd)
+	next, err := c.reg.Apply(cmd)
 	switch {
 	case c.err != nil:
 		return c.reg, c.err
-	case refusal != nil:
-		return c.reg, refusal
+	case err != nil:
+		return c.reg, err
 	}
 	c.reg = next
 	if c.rules != nil {
@@ -146,10 +146,10 @@ func (c *cluster) Event(fn func(*failover.Monitor, time.Time)) error {
 	return nil
 }
 
-func (c *cluster) Change(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, *problem.Error)) (failover.Failover, error) {
-	n, refusal := begin(c.rules, c.now)
-	if refusal != nil {
-		return failover.Failover{}, refusal
+func (c *cluster) Change(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, error)) (failover.Failover, error) {
+	n, err := begin(c.rules, c.now)
+	if err != nil {
+		return failover.Failover{}, err
 	}
 	done := c.settle()
 	require.Equal(c.t, n, done.Order)

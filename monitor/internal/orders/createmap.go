@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
@@ -21,12 +20,12 @@ func createMap(ctx context.Context, o *order, c wire.MapOrder) (any, error) {
 // createMap takes restore as [registry.CreateMap] does.
 func (o *order) createMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		cmd, no := m.CreateMap(name, o.by, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
-		if no == nil {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.CreateMap(name, o.by, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
+		if err == nil {
 			id, cmd.Restore = cmd.Map, restore
 		}
-		return registry.Command{CreateMap: cmd}, no
+		return registry.Command{CreateMap: cmd}, err
 	})
 	if err != nil {
 		return nil, err

@@ -19,12 +19,12 @@ func dropMap(ctx context.Context, o *order) (any, error) {
 	}
 	stopped, out := o.flag("primary_is_stopped"), wire.MapChanged{Name: o.name}
 	var primary protocol.UUID
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		cmd, no := m.DropMap(o.name, o.by, stopped, now)
-		if no == nil {
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.DropMap(o.name, o.by, stopped, now)
+		if err == nil {
 			out.Map, primary = cmd.Map, o.Registry.State().Maps[cmd.Map].Primary.UUID
 		}
-		return registry.Command{DropMap: cmd}, no
+		return registry.Command{DropMap: cmd}, err
 	})
 	if err != nil {
 		return nil, err

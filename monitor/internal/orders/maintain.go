@@ -13,8 +13,8 @@ import (
 // maintain begins or ends the maintenance of a node. When it begins, the answer waits until the
 // node's copy is no longer needed. With ?force=true it may stop all writes.
 func maintain(ctx context.Context, o *order, c wire.Maintenance) (any, error) {
-	if no := checkMinCopies(o.Registry.State(), o.name); no != nil && c.On && !o.flag("force") {
-		return nil, no
+	if err := checkMinCopies(o.Registry.State(), o.name); err != nil && c.On && !o.flag("force") {
+		return nil, err
 	}
 	if _, err := o.apply(ctx, registry.Command{SetMaintained: &registry.SetMaintenance{Node: o.name, On: c.On}}); err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func maintain(ctx context.Context, o *order, c wire.Maintenance) (any, error) {
 
 // checkMinCopies refuses a maintenance that would stop all writes. The only copy of a map stays in
 // sync, so its maintenance stops none.
-func checkMinCopies(reg registry.Registry, node string) *problem.Error {
+func checkMinCopies(reg registry.Registry, node string) error {
 	n, least := reg.Nodes[node], reg.Settings.MinCopies
 	for _, rec := range reg.Maps {
 		others := 0

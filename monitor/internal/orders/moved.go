@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
@@ -13,10 +12,10 @@ import (
 // moved records that the data directory of a replica in sync was moved to the node's current address.
 func moved(ctx context.Context, o *order) (any, error) {
 	out := wire.Moved{Node: o.name}
-	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
-		move, no := m.Moved(o.name, o.by, now)
-		if no != nil {
-			return registry.Command{}, no
+	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		move, err := m.Moved(o.name, o.by, now)
+		if err != nil {
+			return registry.Command{}, err
 		}
 		reg := o.Registry.State()
 		out.Address = reg.Nodes[o.name].Address

@@ -32,9 +32,9 @@ type order struct {
 func (o *order) flag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
 
 // propose lets the rules decide about a change of the registry, and applies it.
-func (o *order) propose(ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error)) (registry.Registry, error) {
+func (o *order) propose(ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error)) (registry.Registry, error) {
 	var cmd registry.Command
-	var refusal *problem.Error
+	var refusal error
 	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) }); err != nil {
 		return registry.Registry{}, err
 	}
@@ -85,6 +85,6 @@ func (o *order) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 	return false
 }
 
-func noNode(name string) *problem.Error {
+func noNode(name string) error {
 	return problem.Errorf(problem.NotFound, "no node is named %q", name)
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
@@ -95,7 +94,7 @@ type Coordinator interface {
 	// Event runs fn as one event of the rules. fn must not block.
 	Event(fn func(m *failover.Monitor, now time.Time)) error
 	// Change changes a primary. begin gives the order to the rules and returns its number.
-	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, *problem.Error)) (failover.Failover, error)
+	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error)
 	// Latest returns the primary of every map, and a channel that is closed at the next change. It is
 	// nil after the monitor has stopped.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})

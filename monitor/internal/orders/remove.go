@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
@@ -17,7 +16,7 @@ import (
 func remove(ctx context.Context, o *order) (any, error) {
 	var alone []string // maps without a spare for the node
 	member := false
-	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, *problem.Error) {
+	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		reg := o.Registry.State()
 		for id, rec := range reg.Maps {
 			if rec.IsMember(reg.Nodes[o.name].UUID) {

@@ -18,8 +18,8 @@ const usersTimeout = time.Second
 
 // setUser adds a user, or gives another one other rights.
 func setUser(ctx context.Context, o *order, c wire.NewUser) (any, error) {
-	if refusal := protocol.CheckUser(c.Name, c.Can, c.Map != ""); refusal != nil {
-		return nil, refusal
+	if err := protocol.CheckUser(c.Name, c.Can, c.Map != ""); err != nil {
+		return nil, err
 	}
 	reg := o.Registry.State()
 	if there := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == c.Name }); there && c.Key != nil {
@@ -27,9 +27,9 @@ func setUser(ctx context.Context, o *order, c wire.NewUser) (any, error) {
 	}
 	change := registry.ChangeUser{Do: registry.UserSet, Name: c.Name, Can: c.Can, Password: c.Key}
 	if c.Map != "" {
-		rec, refusal := reg.MapNamed(c.Map)
-		if refusal != nil {
-			return nil, refusal
+		rec, err := reg.MapNamed(c.Map)
+		if err != nil {
+			return nil, err
 		}
 		change.Map = &rec.Map
 	}

@@ -95,26 +95,26 @@ type adoption struct {
 
 // Adoption checks an order for an adoption. It returns the command that rebuilds the
 // registry, or a refusal.
-func (m *Monitor) Adoption(o AdoptOrder, now time.Time) (*registry.Adopt, *problem.Error) {
-	if no := m.whyNoOrder(now); no != nil {
-		return nil, no
+func (m *Monitor) Adoption(o AdoptOrder, now time.Time) (*registry.Adopt, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
 	}
 	if strings.TrimSpace(o.Reason) == "" {
 		return nil, problem.Errorf(problem.BadRequest, "an adoption needs a reason, for the history")
 	}
-	if no := protocol.CheckReason(o.Reason); no != nil {
-		return nil, no
+	if err := protocol.CheckReason(o.Reason); err != nil {
+		return nil, err
 	}
 	a := &adoption{m: m, chosen: map[protocol.MapID]Witness{}}
-	no := a.find(o.Node, m.Witnesses(now))
-	if no == nil {
-		no = a.needed()
+	err := a.find(o.Node, m.Witnesses(now))
+	if err == nil {
+		err = a.needed()
 	}
-	if no == nil {
-		no = a.fit()
+	if err == nil {
+		err = a.fit()
 	}
-	if no != nil {
-		return nil, no
+	if err != nil {
+		return nil, err
 	}
 	a.weigh()
 	if len(a.doubt) > 0 && !o.Force {
@@ -125,7 +125,7 @@ func (m *Monitor) Adoption(o AdoptOrder, now time.Time) (*registry.Adopt, *probl
 
 // find looks for the named node among the running ones, and chooses the primary of each
 // map.
-func (a *adoption) find(name string, heard []Witness) *problem.Error {
+func (a *adoption) find(name string, heard []Witness) error {
 	there := slices.DeleteFunc(slices.Clone(heard), func(w Witness) bool { return !w.There || name != "" && w.Name != name })
 	joined := slices.DeleteFunc(slices.Clone(there), func(w Witness) bool { return w.Cluster == "" })
 	switch {
@@ -235,7 +235,7 @@ func (a *adoption) names() string {
 }
 
 // needed refuses the adoption if the registry is in use and not outdated.
-func (a *adoption) needed() *problem.Error {
+func (a *adoption) needed() error {
 	reg := a.m.reg
 	if a.cluster != reg.Cluster {
 		for _, id := range sortedKeys(reg.Maps) {
@@ -260,7 +260,7 @@ func (a *adoption) needed() *problem.Error {
 
 // fit refuses the adoption if a chosen node cannot be a primary, or if two processes
 // conflict.
-func (a *adoption) fit() *problem.Error {
+func (a *adoption) fit() error {
 	there := map[string]Witness{}
 	for _, w := range a.all {
 		if !w.There {

@@ -46,21 +46,21 @@ func adoptA() AdoptOrder { return AdoptOrder{Node: "A", Reason: "disk lost", By:
 // adopts requires that an order is accepted, carries it out, and returns its command.
 func (d *desk) adopts(o AdoptOrder) registry.Adopt {
 	d.t.Helper()
-	c, no := d.m.Adoption(o, d.now)
-	require.Nil(d.t, no, "refused: %v", no)
-	require.Nil(d.t, d.applies(registry.Command{Adopt: c}))
+	c, err := d.m.Adoption(o, d.now)
+	require.NoError(d.t, err, "refused")
+	require.NoError(d.t, d.applies(registry.Command{Adopt: c}))
 	d.carryOut()
 	return *c
 }
 
 func (d *desk) refusesAdoption(o AdoptOrder, code problem.Code, why string) string {
 	d.t.Helper()
-	c, no := d.m.Adoption(o, d.now)
-	require.NotNil(d.t, no, "not refused")
+	c, err := d.m.Adoption(o, d.now)
+	require.Error(d.t, err, "not refused")
 	require.Nil(d.t, c)
-	require.Equal(d.t, code, no.Code, no.Detail)
-	require.Contains(d.t, no.Detail, why)
-	return no.Detail
+	require.Equal(d.t, code, problem.CodeOf(err), err.Error())
+	require.ErrorContains(d.t, err, why)
+	return err.Error()
 }
 
 // follow gives the registry's configuration to every node. Like a replica, a node
@@ -82,9 +82,9 @@ func (d *desk) follow() {
 func TestALostRegistryIsRebuilt(t *testing.T) {
 	d := lostRegistry(t, "A", "B", "C")
 	for _, n := range []string{"A", "B", "C"} {
-		no := d.m.Heard(*d.nodes[n], d.now)
-		require.Equal(t, problem.WrongCluster, no.Code)
-		require.Contains(t, no.Detail, "client -adopt")
+		err := d.m.Heard(*d.nodes[n], d.now)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
+		require.ErrorContains(t, err, "client -adopt")
 	}
 	require.Empty(t, d.reg.Nodes)
 	c := d.adopts(adoptA())
@@ -276,9 +276,9 @@ func TestARegistryInUseIsNotAdopted(t *testing.T) {
 	d.refusesAdoption(AdoptOrder{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
 	d.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Boot: boot(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
 	d.passes(200 * ms)
-	no := d.m.Heard(*d.nodes["S"], d.now)
-	require.Equal(t, problem.WrongCluster, no.Code)
-	require.NotContains(t, no.Detail, "-adopt", "it is a node of another cluster")
+	err := d.m.Heard(*d.nodes["S"], d.now)
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
+	require.NotContains(t, err.Error(), "-adopt", "it is a node of another cluster")
 	d.refusesAdoption(AdoptOrder{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
 	require.NotContains(t, d.rules, "birth-held")
 }
@@ -301,7 +301,7 @@ func oldCopy(t *testing.T) *desk {
 func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 	d := oldCopy(t)
 	d.refusesAdoption(adoptA(), problem.WouldLoseData, "B is the primary and serves")
-	require.Nil(t, d.applies(registrytest.Maintenance("C", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("C", true)))
 	c := d.adopts(AdoptOrder{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
 	r := d.reg.Maps[0]
@@ -326,7 +326,7 @@ func TestAnOldCopyLearnsOfWhoJoinedSince(t *testing.T) {
 		Maps: []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}},
 	}
 	d.passes(200 * ms)
-	require.Equal(t, problem.RegistryBehind, d.m.Heard(*d.nodes["D"], d.now).Code)
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(d.m.Heard(*d.nodes["D"], d.now)))
 	require.NotContains(t, d.reg.Nodes, "D")
 	d.adopts(AdoptOrder{Node: "B", Reason: "restored"})
 	require.Contains(t, d.reg.Nodes, "D")
@@ -354,7 +354,7 @@ func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 	d := unborn(t)
 	stray := late
 	stray.Cluster = "c-1"
-	require.Equal(t, problem.RegistryBehind, d.m.Heard(stray, d.now).Code, "the birth rule")
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(d.m.Heard(stray, d.now)), "the birth rule")
 	d.carryOut()
 	require.Empty(t, d.proposed)
 
@@ -366,10 +366,10 @@ func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 	require.Contains(t, d.reg.Nodes, "C")
 	alien := late
 	alien.Name, alien.UUID, alien.Cluster = "X", "X", "c-7"
-	require.Equal(t, problem.WrongCluster, d.m.Heard(alien, d.now).Code)
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(d.m.Heard(alien, d.now)))
 	newer := late
 	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: d.reg.Adopted, Position: protocol.Position{Epoch: d.reg.Adopted, Seq: 200}}}
-	require.Equal(t, problem.RegistryBehind, d.m.Heard(newer, d.now).Code, "the old registry does not know this node")
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(d.m.Heard(newer, d.now)), "the old registry does not know this node")
 }
 
 // The map of a new, empty cluster gets no primary while a node with a journal of
@@ -395,15 +395,15 @@ func TestABirthWaitsForALostRegistry(t *testing.T) {
 	d.joins("e")
 	d.joins("f")
 	d.passes(time.Second)
-	_, no := d.m.CreateMap(protocol.DefaultMapName, "ann", 1, d.now)
-	require.Equal(t, problem.StaleVersion, no.Code, "its data may be needed")
+	_, err := d.m.CreateMap(protocol.DefaultMapName, "ann", 1, d.now)
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(err), "its data may be needed")
 	d.silent["A"] = true
 	d.passes(time.Hour)
 	require.Zero(t, d.reg.Maps[0].Version, "it may return")
 	d.refusesBecause("A of cluster c-0 has data")
-	c, no := d.m.CreateMap(protocol.DefaultMapName, "ann", 1, d.now)
-	require.Nil(t, no)
-	require.Nil(t, d.applies(registry.Command{CreateMap: c}))
+	c, err := d.m.CreateMap(protocol.DefaultMapName, "ann", 1, d.now)
+	require.NoError(t, err)
+	require.NoError(t, d.applies(registry.Command{CreateMap: c}))
 	d.passes(time.Second)
 	require.Equal(t, protocol.Epoch(1), d.reg.Maps[0].Epoch, "an operator wants an empty map")
 }
@@ -444,11 +444,11 @@ func TestABirthWaitsForAnEmptyMemberToo(t *testing.T) {
 func TestABirthThatHasBegunWaitsForALostRegistry(t *testing.T) {
 	d := unborn(t)
 	for _, n := range []string{"e", "f"} {
-		require.Nil(t, d.applies(registry.Command{Register: &registry.Register{
+		require.NoError(t, d.applies(registry.Command{Register: &registry.Register{
 			Node: registry.NodeEntry{Name: n, UUID: protocol.UUID("u" + n), Boot: boot(1), Address: n + ":1"}, Empty: true,
 		}}))
 	}
-	require.Nil(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
+	require.NoError(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
 	d.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Boot: boot(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
 	d.passes(200 * ms)
 	d.joins("e")
@@ -463,15 +463,15 @@ func TestStrangersAreBounded(t *testing.T) {
 	for i := range 3 * MaxRefused {
 		d.now = d.now.Add(ms)
 		n := protocol.NodeReport{Cluster: "c-0", Name: fmt.Sprintf("n%03d", i), UUID: protocol.UUID(fmt.Sprintf("u%03d", i)), Boot: boot(2), Address: "x:1"}
-		require.NotNil(t, d.m.Heard(n, d.now))
+		require.Error(t, d.m.Heard(n, d.now))
 	}
 	require.Len(t, d.m.refused, MaxRefused)
 	require.Contains(t, d.m.refused, fmt.Sprintf("u%03d@x:1", 3*MaxRefused-1), "the newest")
 	old := protocol.NodeReport{Cluster: "c-0", Name: "old", UUID: protocol.UUID(fmt.Sprintf("u%03d", 3*MaxRefused-1)), Boot: boot(1), Address: "x:1"}
-	require.NotNil(t, d.m.Heard(old, d.now))
+	require.Error(t, d.m.Heard(old, d.now))
 	require.Equal(t, boot(2), d.m.refused[placeOf(old)].report.Boot, "a late word of an older boot")
 	d.now = d.now.Add(time.Hour)
-	require.NotNil(t, d.m.Heard(protocol.NodeReport{Cluster: "c-0", Name: "a", UUID: "fresh", Boot: boot(1), Address: "x:1"}, d.now))
+	require.Error(t, d.m.Heard(protocol.NodeReport{Cluster: "c-0", Name: "a", UUID: "fresh", Boot: boot(1), Address: "x:1"}, d.now))
 	require.Len(t, d.m.refused, 1, "the others were not heard for long")
 }
 
@@ -489,5 +489,5 @@ func TestANodeThatJoinedTheNewRegistryStays(t *testing.T) {
 	d.passes(2 * time.Second)
 	require.Contains(t, d.reg.Nodes, "B")
 	d.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Boot: boot(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
-	require.Equal(t, problem.WrongCluster, d.m.Heard(*d.nodes["C"], d.now).Code)
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(d.m.Heard(*d.nodes["C"], d.now)))
 }

@@ -79,8 +79,8 @@ func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	d.nodes["A"] = &protocol.NodeReport{Name: "A", UUID: "A", Boot: boot(1), Address: "A:1", StrayMonitors: 2}
 	d.passes(3 * time.Second)
 	require.Empty(t, d.proposed)
-	no := d.m.Heard(*d.nodes["A"], d.now)
-	require.Equal(t, problem.WrongCluster, no.Code)
+	err := d.m.Heard(*d.nodes["A"], d.now)
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	heard := d.m.Witnesses(d.now)
 	require.Len(t, heard, 1)
 	require.Contains(t, heard[0].Why, "start all monitors with the same -peers")

@@ -43,27 +43,27 @@ func TestOrderOfCandidates(t *testing.T) {
 		{"not who waits for its disk", func(d *desk) { d.nodes["B"].Disk.OldestUnsyncedMS = 2000 }, "C"},
 		{"not who has a full disk", func(d *desk) { d.nodes["B"].Disk.Full = true }, "C"},
 		{"who has a full disk, if all have", func(d *desk) { d.nodes["B"].Disk.Full, d.nodes["C"].Disk.Full = true, true }, "B"},
-		{"not who is in maintenance, and so leaves", func(d *desk) { require.Nil(d.t, d.applies(registrytest.Maintenance("B", true))) }, "C"},
+		{"not who is in maintenance, and so leaves", func(d *desk) { require.NoError(d.t, d.applies(registrytest.Maintenance("B", true))) }, "C"},
 		{"not who is leaving", func(d *desk) {
 			d.wants(2)
-			require.Nil(d.t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "A", "C")))
+			require.NoError(d.t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "A", "C")))
 		}, "C"},
 		{"who is in maintenance, if there is no other", func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Maintenance("B", true)))
+			require.NoError(d.t, d.applies(registrytest.Maintenance("B", true)))
 			d.silent["C"] = true
 		}, "B"},
 		{"who is in maintenance, if the other cannot", func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Maintenance("B", true)))
+			require.NoError(d.t, d.applies(registrytest.Maintenance("B", true)))
 			d.nodes["C"].Disk.Full = true
 		}, "B"},
 		{"not who is stopping", func(d *desk) { d.nodes["B"].Stopping, d.keep = true, true }, "C"},
 		{"who is stopping, before who is in maintenance", func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Maintenance("B", true)))
+			require.NoError(d.t, d.applies(registrytest.Maintenance("B", true)))
 			d.nodes["C"].Stopping, d.keep = true, true
 		}, "C"},
 		{"who is leaving, if there is no other", func(d *desk) {
 			d.wants(2)
-			require.Nil(d.t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "A", "C")))
+			require.NoError(d.t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "A", "C")))
 			d.silent["C"] = true
 		}, "B"},
 	} {
@@ -185,7 +185,7 @@ func TestAFailoverThatCannotHappenIsNotSaidToBePossible(t *testing.T) {
 		{"paused", func(d *desk) {
 			s := d.reg.Settings
 			s.Paused = true
-			require.Nil(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
 		}, "failover is paused: resume it with client -resume"},
 		{"the registry takes no change", func(d *desk) { d.m.RegistryStuck("m1 knows no leader") }, "m1 knows no leader"},
 		{"the monitor slept", func(d *desk) {

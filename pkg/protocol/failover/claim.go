@@ -32,21 +32,21 @@ const claimTimeout = time.Second
 
 // checkClaim registers a claim if its name is free. Otherwise it probes whether the old
 // process is gone.
-func (w *watchedNode) checkClaim(now time.Time) *problem.Error {
+func (w *watchedNode) checkClaim(now time.Time) error {
 	c := w.claim
-	if no := w.m.reg.RefuseRemoved(w.name, c.report.UUID); no != nil {
-		return no
+	if err := w.m.reg.RefuseRemoved(w.name, c.report.UUID); err != nil {
+		return err
 	}
-	if no := c.report.Program.CheckLevel(w.name, w.m.reg.Level); no != nil {
-		return no
+	if err := c.report.Program.CheckLevel(w.name, w.m.reg.Level); err != nil {
+		return err
 	}
 	switch {
 	case !w.m.reg.MayBring(registry.Register{Node: registry.NodeEntry{UUID: c.report.UUID}, Empty: c.report.IsEmpty(), Cluster: c.report.Cluster, Journal: c.report.JournalEpoch()}):
-		no := refuseUnknown(w.name)
+		err := refuseUnknown(w.name)
 		if c.report.Cluster == "" {
-			return no // it belongs to no cluster, so it has no data
+			return err // it belongs to no cluster, so it has no data
 		}
-		return w.m.refuseNode(c.report, no, now)
+		return w.m.refuseNode(c.report, err, now)
 	case w.entry.Name == "" || c.confirmed:
 		w.register(c.report, now)
 	case c.oldGone || w.down && c.report.UUID != w.entry.UUID:

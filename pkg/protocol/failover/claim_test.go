@@ -17,13 +17,13 @@ func TestNewBootIsBelievedWhenTheOldProcessIsGone(t *testing.T) {
 	d.refusing["B"] = true
 	newcomer := *d.nodes["B"]
 	newcomer.Boot, newcomer.Address = boot(2), "elsewhere:1"
-	require.Nil(t, d.m.Heard(newcomer, d.now))
+	require.NoError(t, d.m.Heard(newcomer, d.now))
 	d.carryOut() // the old process answers
 	require.Equal(t, []probed{{"B", d.now}, {"B", d.now}}, d.probed)
 	require.Equal(t, boot(1), d.reg.Nodes["B"].Boot, "the old address refused, and so did the new one")
 	d.elsewhere = &newcomer
 	d.now = d.now.Add(claimTimeout)
-	require.Nil(t, d.m.Heard(newcomer, d.now))
+	require.NoError(t, d.m.Heard(newcomer, d.now))
 	d.carryOut()
 	require.Equal(t, boot(2), d.reg.Nodes["B"].Boot, "the old address refused, and the new one answered")
 
@@ -42,18 +42,18 @@ func TestNewcomerBesideALivingProcessIsADuplicate(t *testing.T) {
 			if as.UUID != "B" {
 				newcomer.Maps = nil
 			}
-			require.Nil(t, d.m.Heard(newcomer, d.now), "not judged yet")
+			require.NoError(t, d.m.Heard(newcomer, d.now), "not judged yet")
 			d.carryOut() // the old one answers
-			no := d.m.Heard(newcomer, d.now.Add(10*ms))
-			require.NotNil(t, no)
-			require.Equal(t, problem.DuplicateNode, no.Code)
+			err := d.m.Heard(newcomer, d.now.Add(10*ms))
+			require.Error(t, err)
+			require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
 			d.passes(500 * ms)
 			require.Equal(t, protocol.UUID("B"), d.reg.Nodes["B"].UUID)
 			require.Equal(t, boot(1), d.reg.Nodes["B"].Boot)
 			require.False(t, d.down("B"))
 			d.probed = nil
 			d.passes(600 * ms)
-			require.Nil(t, d.m.Heard(newcomer, d.now), "it is probed again after a second")
+			require.NoError(t, d.m.Heard(newcomer, d.now), "it is probed again after a second")
 			d.carryOut()
 			require.Len(t, d.probed, 1)
 		})
@@ -66,13 +66,13 @@ func TestSilenceProvesNothingForANewcomer(t *testing.T) {
 	newcomer := *d.nodes["B"]
 	newcomer.Boot = boot(2)
 	for i := range 30 {
-		no := d.m.Heard(newcomer, d.now)
+		err := d.m.Heard(newcomer, d.now)
 		d.carryOut()
 		d.passes(100 * ms)
 		if i > 15 {
-			require.NotNil(t, no)
-			require.Equal(t, problem.DuplicateNode, no.Code)
-			require.Contains(t, no.Detail, "neither accepted nor refused")
+			require.Error(t, err)
+			require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
+			require.ErrorContains(t, err, "neither accepted nor refused")
 		}
 	}
 	require.Equal(t, boot(1), d.reg.Nodes["B"].Boot)
@@ -87,7 +87,7 @@ func TestEmptyDirectoryOfADownNodeIsTaken(t *testing.T) {
 	newcomer := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B2", Boot: boot(1), Address: "elsewhere:1", Priority: 50}
 	d.nodes["B"] = &newcomer
 	delete(d.silent, "B")
-	require.Nil(t, d.m.Heard(newcomer, d.now))
+	require.NoError(t, d.m.Heard(newcomer, d.now))
 	require.Equal(t, "elsewhere:1", d.m.out[len(d.m.out)-1].Address, "it answers for itself")
 	d.carryOut()
 	require.Equal(t, protocol.UUID("B2"), d.reg.Nodes["B"].UUID)
@@ -107,7 +107,7 @@ func TestLateWordOfAnUnregisteredDirectoryLocksNobodyOut(t *testing.T) {
 			d.passes(600 * ms)
 			require.True(t, d.down("B"))
 			late := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B0", Boot: boot(1), Address: "B:1", Priority: 50}
-			require.Nil(t, d.m.Heard(late, d.now))
+			require.NoError(t, d.m.Heard(late, d.now))
 			d.carryOut()
 			d.passes(time.Second)
 			delete(d.silent, "B")
@@ -125,9 +125,9 @@ func TestLateWordOfAReplacedBootIsRefused(t *testing.T) {
 	d.returns("A", of("A", 2))
 	d.passes(100 * ms)
 	d.forget()
-	no := d.m.Heard(old, d.now)
-	require.NotNil(t, no)
-	require.Equal(t, problem.DuplicateNode, no.Code)
+	err := d.m.Heard(old, d.now)
+	require.Error(t, err)
+	require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
 	d.carryOut()
 	require.Empty(t, d.proposed)
 	require.Equal(t, boot(2), d.m.Nodes()[0].Report.Boot)
@@ -135,11 +135,11 @@ func TestLateWordOfAReplacedBootIsRefused(t *testing.T) {
 
 func TestStrangersAreRefused(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	no := d.m.Heard(protocol.NodeReport{Cluster: "c-2", Name: "A", UUID: "A", Boot: boot(1)}, d.now)
-	require.Equal(t, problem.WrongCluster, no.Code)
-	no = d.m.Heard(protocol.NodeReport{Name: "D", UUID: "D", Boot: boot(1), Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 4}}}}, d.now)
-	require.Equal(t, problem.RegistryBehind, no.Code)
-	require.Nil(t, New(DefaultConfig(), registry.Registry{}, wall).Heard(protocol.NodeReport{Name: "A"}, wall), "no registry yet")
+	err := d.m.Heard(protocol.NodeReport{Cluster: "c-2", Name: "A", UUID: "A", Boot: boot(1)}, d.now)
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
+	err = d.m.Heard(protocol.NodeReport{Name: "D", UUID: "D", Boot: boot(1), Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 4}}}}, d.now)
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	require.NoError(t, New(DefaultConfig(), registry.Registry{}, wall).Heard(protocol.NodeReport{Name: "A"}, wall), "no registry yet")
 }
 
 // Another process answers at the dead primary's address. That must not count as a sign
@@ -167,7 +167,7 @@ func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
 	d.passes(time.Second)
 	require.True(t, d.down("A"))
 	n := protocol.NodeReport{Cluster: d.reg.Cluster, Name: "A", UUID: "A2", Boot: boot(1), Address: "A2:1"}
-	require.Nil(t, d.m.Heard(n, d.now))
+	require.NoError(t, d.m.Heard(n, d.now))
 	asked := d.m.Effects()
 	require.Equal(t, EffectProbe, asked[len(asked)-1].Kind)
 	d.m.ProbeDone("A", asked[len(asked)-1].Probe, ProbeAnswered, n, d.now)
@@ -176,11 +176,11 @@ func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
 	require.False(t, d.down("A"))
 	d.m.Lead(true, d.now)
 	d.forget()
-	require.Nil(t, d.m.Heard(n, d.now))
+	require.NoError(t, d.m.Heard(n, d.now))
 	d.carryOut()
 	require.Equal(t, []probed{{"A", d.now}}, d.probed, "is the old one there?")
 	require.Empty(t, d.proposed)
-	require.Equal(t, problem.DuplicateNode, d.m.Heard(n, d.now).Code)
+	require.Equal(t, problem.DuplicateNode, problem.CodeOf(d.m.Heard(n, d.now)))
 }
 
 // Two new processes claim a name in turn. The first has died. Its delayed registration
@@ -199,9 +199,9 @@ func TestLateRegistrationDoesNotReplaceALivingNode(t *testing.T) {
 	d.returns("B", of("B3", 1))
 	d.passes(100 * ms)
 	require.Equal(t, protocol.UUID("B3"), d.reg.Nodes["B"].UUID)
-	no := d.applies(late)
-	require.NotNil(t, no)
-	require.Equal(t, problem.StaleVersion, no.Code)
+	err := d.applies(late)
+	require.Error(t, err)
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
 	d.passes(time.Second)
 	require.Equal(t, protocol.UUID("B3"), d.reg.Nodes["B"].UUID)
 	require.False(t, d.down("B"))

@@ -168,7 +168,7 @@ func (p *pair) answers(e Effect) {
 
 func (p *pair) applies(c registry.Command) {
 	c.At = p.now
-	if next, no := p.reg.Apply(c); no == nil {
+	if next, err := p.reg.Apply(c); err == nil {
 		p.reg = next
 		p.tell(func(m *Monitor) { m.Registry(p.reg, p.now) })
 	}

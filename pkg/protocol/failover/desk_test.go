@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
@@ -117,14 +116,14 @@ func (d *desk) carryOut() {
 }
 
 // applies applies a command to the registry, and gives the monitor the new state.
-func (d *desk) applies(c registry.Command) *problem.Error {
+func (d *desk) applies(c registry.Command) error {
 	c.At = d.now
-	next, no := d.reg.Apply(c)
-	if no == nil {
+	next, err := d.reg.Apply(c)
+	if err == nil {
 		d.reg = next
 		d.m.Registry(d.reg, d.now)
 	}
-	return no
+	return err
 }
 
 func (d *desk) answer(e Effect) {

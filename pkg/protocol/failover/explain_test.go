@@ -51,7 +51,7 @@ func TestExplainSaysWhoIsAwaited(t *testing.T) {
 func TestExplainTellsWhatAilsOneOutOfSync(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B", "C").Reg)
 	rec := d.reg.Maps[0]
-	require.Nil(t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{
+	require.NoError(t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{
 		Version: rec.Version, Epoch: rec.Epoch, Primary: rec.Primary, InSync: []protocol.UUID{"A", "C"},
 	}}))
 	_, nodes := d.explains()
@@ -65,9 +65,9 @@ func TestExplainTellsWhatAilsOneOutOfSync(t *testing.T) {
 
 func TestExplainTellsOfMaintenance(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B", "C").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("B", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("B", true)))
 	rec := d.reg.Maps[0]
-	require.Nil(t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{
+	require.NoError(t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{
 		Version: rec.Version, Epoch: rec.Epoch, Primary: rec.Primary, InSync: []protocol.UUID{"A", "C"},
 	}}))
 	_, nodes := d.explains()

@@ -12,7 +12,7 @@ import (
 
 // Heard handles a heartbeat. It refuses nodes of other clusters, boots that were
 // replaced, a second process under a name in use, and impossible epochs or versions.
-func (m *Monitor) Heard(n protocol.NodeReport, now time.Time) *problem.Error {
+func (m *Monitor) Heard(n protocol.NodeReport, now time.Time) error {
 	if w := m.nodes[n.Name]; w != nil && w.matches(n) {
 		m.tickDue = m.tickDue || !now.Before(w.cutOffFrom()) // its heartbeats arrive again
 		w.lastHeartbeat = now
@@ -23,7 +23,7 @@ func (m *Monitor) Heard(n protocol.NodeReport, now time.Time) *problem.Error {
 // HeardAnswer handles a node's answer to a probe. It ignores answers to probes from
 // before the node's connection closed: such an answer may arrive late, after the
 // process has died.
-func (m *Monitor) HeardAnswer(n protocol.NodeReport, question uint64, now time.Time) *problem.Error {
+func (m *Monitor) HeardAnswer(n protocol.NodeReport, question uint64, now time.Time) error {
 	if w := m.nodes[n.Name]; w != nil && w.isOutdated(n, question) {
 		return nil
 	}
@@ -31,9 +31,9 @@ func (m *Monitor) HeardAnswer(n protocol.NodeReport, question uint64, now time.T
 }
 
 // hear handles a report from a heartbeat or from the answer to a probe.
-func (m *Monitor) hear(n protocol.NodeReport, now time.Time) *problem.Error {
-	if no := n.CheckPossible(now); no != nil {
-		return no
+func (m *Monitor) hear(n protocol.NodeReport, now time.Time) error {
+	if err := n.CheckPossible(now); err != nil {
+		return err
 	}
 	n.Maps = byMap(n.Maps)
 	switch {
@@ -64,11 +64,11 @@ func (m *Monitor) hear(n protocol.NodeReport, now time.Time) *problem.Error {
 		w.claim = &claim{}
 	}
 	w.claim.report, w.claim.heard, w.claim.why = n, now, ""
-	no := w.checkClaim(now)
-	if no != nil {
-		w.claim.why = no.Detail
+	err := w.checkClaim(now)
+	if err != nil {
+		w.claim.why = err.Error()
 	}
-	return no
+	return err
 }
 
 func (w *watchedNode) isOutdated(n protocol.NodeReport, question uint64) bool {

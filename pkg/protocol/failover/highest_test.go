@@ -23,9 +23,9 @@ func TestAMonitorBelievesNoImpossibleReport(t *testing.T) {
 			says := *d.nodes["B"]
 			says.Maps = []protocol.MapReport{says.Maps[0]}
 			spoil(&says.Maps[0])
-			no := d.m.Heard(says, d.now)
-			require.Equal(t, problem.BadRequest, no.Code)
-			require.Contains(t, no.Detail, "which no cluster reaches")
+			err := d.m.Heard(says, d.now)
+			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+			require.ErrorContains(t, err, "which no cluster reaches")
 			c := d.adopts(adoptA())
 			require.Equal(t, protocol.Epoch(3+1+adoptLeap), c.Maps[0].Epoch, "the adoption goes by what was true")
 		})
@@ -42,16 +42,16 @@ func TestAnAdoptionGoesAboveTheHighestNumber(t *testing.T) {
 	require.True(t, protocol.IsPossible(protocol.Epoch(top+1+adoptLeap), d.now.Add(2*time.Second)))
 	for _, n := range d.nodes {
 		n.Maps[0].Epoch, n.Maps[0].Version = protocol.Epoch(top), protocol.Version(top)
-		require.Equal(t, problem.WrongCluster, d.m.Heard(*n, d.now).Code)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(d.m.Heard(*n, d.now)))
 	}
-	c, no := d.m.Adoption(adoptA(), d.now)
-	require.Nil(t, no)
-	no = d.applies(registry.Command{Adopt: c})
-	require.Equal(t, problem.BadRequest, no.Code)
-	require.Contains(t, no.Detail, "give the order again in two seconds")
+	c, err := d.m.Adoption(adoptA(), d.now)
+	require.NoError(t, err)
+	err = d.applies(registry.Command{Adopt: c})
+	require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+	require.ErrorContains(t, err, "give the order again in two seconds")
 	d.passes(2 * time.Second)
 	require.Greater(t, d.adopts(adoptA()).Maps[0].Epoch, protocol.Epoch(top))
 	d.follow()
 	require.Equal(t, d.reg.Maps[0].Epoch, d.nodes["A"].Maps[0].Epoch)
-	require.Nil(t, d.reg.Maps[0].CheckPossible(d.now))
+	require.NoError(t, d.reg.Maps[0].CheckPossible(d.now))
 }

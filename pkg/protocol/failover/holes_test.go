@@ -38,11 +38,11 @@ func TestHoleLostRegistry(t *testing.T) {
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
 	d := deskOf(t, c.Reg)
 	for _, cluster := range []string{"", "c-1", "c-2"} {
-		no := d.m.Heard(protocol.NodeReport{
+		err := d.m.Heard(protocol.NodeReport{
 			Cluster: cluster, Name: "C", UUID: "C", Boot: boot(9), Address: "C:1",
 			Maps: []protocol.MapReport{{Epoch: 5, Position: protocol.Position{Epoch: 4, Seq: 7}}},
 		}, d.now)
-		require.NotNil(t, no)
+		require.Error(t, err)
 	}
 	d.passes(3 * time.Second)
 	for _, c := range d.proposed {

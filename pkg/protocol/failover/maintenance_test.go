@@ -32,13 +32,13 @@ func TestWhetherANodeInMaintenanceIsNeeded(t *testing.T) {
 			d.passes(200 * ms)
 		}, "B", "A cannot serve, and B may have to take over", false},
 		{"a standby that has left", []protocol.UUID{"A", "B"}, func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
+			require.NoError(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
 		}, "B", "", false},
 		{"a standby without which no write is taken", []protocol.UUID{"A", "B"}, func(d *desk) {
 			s := d.reg.Settings
 			s.MinCopies = 2
-			require.Nil(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
-			require.Nil(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
+			require.NoError(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
 		}, "B", "all writes are refused without it, since min_copies is 2", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestWhetherANodeInMaintenanceIsNeeded(t *testing.T) {
 			c.arrange(d)
 			why, _ := d.m.Needed(c.node, d.now)
 			require.Empty(t, why, "it is not in maintenance")
-			require.Nil(t, d.applies(registrytest.Maintenance(c.node, true)))
+			require.NoError(t, d.applies(registrytest.Maintenance(c.node, true)))
 			why, passing := d.m.Needed(c.node, d.now)
 			require.Equal(t, c.passing, passing)
 			if c.why == "" {

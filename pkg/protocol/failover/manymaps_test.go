@@ -122,8 +122,8 @@ func BenchmarkPromote(b *testing.B) {
 		reg, _ = reg.Apply(registry.Command{At: wall, Note: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
 	}
 	for b.Loop() {
-		_, no := reg.Apply(registry.Command{At: wall, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaBoot{UUID: "b", Boot: boot(1)}, Down: []protocol.UUID{"a"}}})
-		require.Nil(b, no)
+		_, err := reg.Apply(registry.Command{At: wall, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaBoot{UUID: "b", Boot: boot(1)}, Down: []protocol.UUID{"a"}}})
+		require.NoError(b, err)
 	}
 }
 
@@ -149,8 +149,8 @@ func BenchmarkTakeover(b *testing.B) {
 						case e.Kind == EffectProbe:
 							m.ProbeDone(e.Node, e.Probe, ProbeAnswered, nodes[e.Node[0]-'a'], now)
 						case e.Kind == EffectPropose && e.Command.Promote != nil:
-							next, no := reg.Apply(e.Command)
-							require.Nil(b, no)
+							next, err := reg.Apply(e.Command)
+							require.NoError(b, err)
 							reg = next
 							if applied++; applied%10 == 0 {
 								m.Registry(reg, now)

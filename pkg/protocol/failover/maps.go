@@ -10,17 +10,17 @@ import (
 
 // CreateMap checks an operator's order for a new map. It returns the command that creates
 // it on the nodes that are well, or a refusal. id is a random number.
-func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, *problem.Error) {
-	if no := m.whyNoOrder(now); no != nil {
-		return nil, no
+func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
 	}
-	if no := protocol.CheckName("map", name); no != nil {
-		return nil, no
+	if err := protocol.CheckName("map", name); err != nil {
+		return nil, err
 	}
 	if _, there := m.refused.withData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !there {
 		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
 	}
-	if _, no := m.reg.MapNamed(name); no == nil {
+	if _, err := m.reg.MapNamed(name); err == nil {
 		return nil, problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
 	}
 	for id, l := range m.upkeep.lost {
@@ -41,13 +41,13 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 // DropMap checks an operator's order to delete a map. It is refused while the map has no
 // primary and the old one may still answer clients, unless the operator has stopped it
 // (stopped): that one would go on acknowledging writes.
-func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, *problem.Error) {
-	if no := m.whyNoOrder(now); no != nil {
-		return nil, no
+func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
 	}
-	r, no := m.reg.MapNamed(name)
-	if no != nil {
-		return nil, no
+	r, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
 	}
 	s := m.facts(r.Map, now)
 	switch why := s.whyOldMayAnswer(stopped); {
@@ -61,7 +61,7 @@ func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*regist
 }
 
 // whyNoOrder returns why this monitor can take no order now, or nil.
-func (c *cluster) whyNoOrder(now time.Time) *problem.Error {
+func (c *cluster) whyNoOrder(now time.Time) error {
 	switch {
 	case !c.leader || c.reg.Cluster == "":
 		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")

@@ -28,9 +28,9 @@ func mapsOf(t *testing.T, maps int, nodes ...string) *desk {
 
 func (d *desk) creates(name string) protocol.MapID {
 	d.t.Helper()
-	c, no := d.m.CreateMap(name, "ann", protocol.MapID(len(d.reg.History)+1_000_000), d.now)
-	require.Nil(d.t, no, "%v", no)
-	require.Nil(d.t, d.applies(registry.Command{CreateMap: c}))
+	c, err := d.m.CreateMap(name, "ann", protocol.MapID(len(d.reg.History)+1_000_000), d.now)
+	require.NoError(d.t, err)
+	require.NoError(d.t, d.applies(registry.Command{CreateMap: c}))
 	return c.Map
 }
 
@@ -79,7 +79,7 @@ func (d *desk) leads(r protocol.MapConfig) {
 		}
 	}
 	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
-		require.Nil(d.t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
+		require.NoError(d.t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
 		d.carryOut()
 	}
 }
@@ -138,8 +138,8 @@ func TestAnOperatorsChoiceStays(t *testing.T) {
 	for _, id := range sortedKeys(d.reg.Maps) {
 		if d.reg.NameOf(d.reg.Maps[id].Primary.UUID) == "a" {
 			placed = append(placed, id)
-			_, no := d.m.Switchover(Order{Map: id, To: "b", By: "ann"}, d.now)
-			require.Nil(t, no, "%v", no)
+			_, err := d.m.Switchover(Order{Map: id, To: "b", By: "ann"}, d.now)
+			require.NoError(t, err)
 			d.live(time.Second)
 		}
 	}
@@ -153,19 +153,19 @@ func TestAnOperatorsChoiceStays(t *testing.T) {
 
 func TestMapsAreCreatedAndDropped(t *testing.T) {
 	d := mapsOf(t, 1, "a", "b")
-	_, no := d.m.CreateMap("m00", "", 7, d.now)
-	require.Contains(t, no.Detail, "there is a map m00 already")
+	_, err := d.m.CreateMap("m00", "", 7, d.now)
+	require.ErrorContains(t, err, "there is a map m00 already")
 	for _, name := range []string{"", "a b", "-x", "/", string(make([]byte, 65))} {
-		_, no = d.m.CreateMap(name, "", 7, d.now)
-		require.Equal(t, problem.BadRequest, no.Code, "%q", name)
+		_, err = d.m.CreateMap(name, "", 7, d.now)
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err), "%q", name)
 	}
 	first, _ := d.reg.MapNamed("m00")
-	drop := func(id protocol.MapID, name string) *problem.Error {
+	drop := func(id protocol.MapID, name string) error {
 		return d.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
 	}
-	require.Equal(t, problem.Forbidden, drop(protocol.DefaultMap, protocol.DefaultMapName).Code)
-	require.Equal(t, problem.NotFound, drop(7, "m01").Code)
-	require.Nil(t, drop(first.Map, "m00"))
+	require.Equal(t, problem.Forbidden, problem.CodeOf(drop(protocol.DefaultMap, protocol.DefaultMapName)))
+	require.Equal(t, problem.NotFound, problem.CodeOf(drop(7, "m01")))
+	require.NoError(t, drop(first.Map, "m00"))
 	d.live(time.Second)
 	require.Len(t, d.reg.Maps, 1)
 	require.Equal(t, []protocol.MapID{first.Map}, d.reg.Dropped)
@@ -175,8 +175,8 @@ func TestMapsAreCreatedAndDropped(t *testing.T) {
 	r := d.reg.Maps[again]
 	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
 	require.Equal(t, r.Epoch, r.OverrideEpoch, "so its revisions are new, too")
-	require.Equal(t, problem.NotFound, drop(first.Map, "m00").Code, "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, d.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}}).Code, "an id is never used again")
+	require.Equal(t, problem.NotFound, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(d.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}})), "an id is never used again")
 }
 
 // Each node holds the newest of another map. An adoption without a name takes each map from
@@ -250,14 +250,14 @@ func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
 			n.Dropped = append(n.Dropped, 1, 2) // not in this registry
 		}
 	})
-	old, no := d.reg.MapNamed("m00")
-	require.Nil(t, no)
+	old, err := d.reg.MapNamed("m00")
+	require.NoError(t, err)
 	d.nodes["b"].Dropped = append(d.nodes["b"].Dropped, old.Map)
 	d.passes(time.Second)
-	_, no = d.reg.MapNamed("m00")
-	require.NotNil(t, no)
-	_, no = d.reg.MapNamed("m01")
-	require.Nil(t, no)
+	_, err = d.reg.MapNamed("m00")
+	require.Error(t, err)
+	_, err = d.reg.MapNamed("m01")
+	require.NoError(t, err)
 }
 
 // The registry is from before a map was created. It must not be created anew, and an adoption
@@ -268,9 +268,9 @@ func TestAMapThatTheRegistryHasLost(t *testing.T) {
 	}
 	d := restored(t, 0, lost)
 	require.Equal(t, "registry-behind", d.reg.History[len(d.reg.History)-1].Kind)
-	_, no := d.m.CreateMap("orders", "", 78, d.now)
-	require.Equal(t, problem.RegistryBehind, no.Code)
-	require.Contains(t, no.Detail, "holds a map orders (77), which the registry does not know")
+	_, err := d.m.CreateMap("orders", "", 78, d.now)
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	require.ErrorContains(t, err, "holds a map orders (77), which the registry does not know")
 	d.creates("other")
 	c := d.adopts(AdoptOrder{Reason: "old copy"})
 	require.Empty(t, c.Loss)
@@ -300,16 +300,16 @@ func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
 	d.live(time.Second)
 	d.silent[primary] = true
 	d.passes(2 * time.Second)
-	_, no := d.m.DropMap("m00", "ann", false, d.now)
-	require.Equal(t, problem.WouldLoseData, no.Code)
-	require.Contains(t, no.Detail, primary+" was heard")
-	c, no := d.m.DropMap("m00", "ann", true, d.now)
-	require.Nil(t, no)
+	_, err := d.m.DropMap("m00", "ann", false, d.now)
+	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
+	require.ErrorContains(t, err, primary+" was heard")
+	c, err := d.m.DropMap("m00", "ann", true, d.now)
+	require.NoError(t, err)
 	require.Equal(t, r.Map, c.Map)
 	d.silent[primary] = false
 	d.live(time.Second)
-	_, no = d.m.DropMap("m00", "ann", false, d.now)
-	require.Nil(t, no)
+	_, err = d.m.DropMap("m00", "ann", false, d.now)
+	require.NoError(t, err)
 }
 
 func TestTheBalanceNeverMovesThePrimaryOfTheDefaultMap(t *testing.T) {
@@ -356,7 +356,7 @@ func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
 		r := d.reg.Maps[id]
 		if d.reg.NameOf(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
-			require.Nil(t, d.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
+			require.NoError(t, d.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
 			d.live(time.Second)
 		}
 	}
@@ -372,7 +372,7 @@ func TestNothingMovesWhilePaused(t *testing.T) {
 	d.live(time.Second)
 	settings := d.reg.Settings
 	settings.Paused = true
-	require.Nil(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
+	require.NoError(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
 	d.returns("a", of("ua", 2))
 	d.live(time.Minute)
 	require.Zero(t, d.spread()["a"].Primaries)
@@ -386,7 +386,7 @@ func TestASurplusMemberWithAFullDiskLeaves(t *testing.T) {
 	d.nodes["c"] = &n
 	d.passes(time.Second)
 	r := d.reg.Maps[0]
-	require.Nil(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
+	require.NoError(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
 	for range 600 { // the primary does not take it in
 		for _, name := range sortedKeys(d.nodes) {
 			d.obeys(d.nodes[name])

@@ -21,7 +21,7 @@ func wants(reg registry.Registry, n int) registry.Command {
 
 func (d *desk) wants(n int) {
 	d.t.Helper()
-	require.Nil(d.t, d.applies(wants(d.reg, n)))
+	require.NoError(d.t, d.applies(wants(d.reg, n)))
 	d.carryOut()
 }
 
@@ -45,7 +45,7 @@ func (d *desk) members() []protocol.UUID { return d.reg.Maps[0].Members }
 func (d *desk) sync(inSync ...protocol.UUID) {
 	d.t.Helper()
 	r := d.reg.Maps[0]
-	require.Nil(d.t, d.applies(registrytest.Change(r.Version, r.Epoch, r.Primary, inSync...)))
+	require.NoError(d.t, d.applies(registrytest.Change(r.Version, r.Epoch, r.Primary, inSync...)))
 	d.carryOut()
 }
 
@@ -77,12 +77,12 @@ func TestMissingMemberIsNotReplaced(t *testing.T) {
 		"there is no spare":          func(d *desk) { d.crashes("D"); d.crashes("E") },
 		"no spare is well":           func(d *desk) { d.nodes["D"].Disk.Full = true; d.damages("E") },
 		"every spare is stopping":    func(d *desk) { d.nodes["D"].Stopping, d.nodes["E"].Stopping = true, true },
-		"it is in maintenance":       func(d *desk) { require.Nil(d.t, d.applies(registrytest.Maintenance("B", true))) },
+		"it is in maintenance":       func(d *desk) { require.NoError(d.t, d.applies(registrytest.Maintenance("B", true))) },
 		"the primary does not serve": func(d *desk) { d.nodes["A"].Maps[0].Serving = false },
 		"no member must be replaced": func(d *desk) {
 			s := d.reg.Settings
 			s.ReplaceAfter = 0
-			require.Nil(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(d.t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -175,8 +175,8 @@ func TestSurplusMembersLeave(t *testing.T) {
 
 func TestRemovedStandbyIsReplacedFirst(t *testing.T) {
 	d := threeAndSpares(t, "A", "B", "C")
-	require.Nil(t, d.m.MayRemove("B", d.now))
-	require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	require.NoError(t, d.m.MayRemove("B", d.now))
+	require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	d.carryOut()
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, d.members(), "its copy counts until the spare's does")
 	d.sync("A", "B", "C", "uD")
@@ -197,7 +197,7 @@ func TestRemovedStandbyIsReplacedFirst(t *testing.T) {
 func TestRemovedStandbyLeavesBesideAMissingOne(t *testing.T) {
 	d := threeAndSpares(t, "A", "B")
 	d.crashes("C")
-	require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	d.passes(200 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, d.members())
 	d.sync("A", "B", "uD")
@@ -210,7 +210,7 @@ func TestRemovedStandbyLeavesBesideAMissingOne(t *testing.T) {
 
 func TestRemovedStandbyLeavesAtOnceWithoutSpares(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B", "C").Reg)
-	require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	d.carryOut()
 	require.Equal(t, []protocol.UUID{"A", "C"}, d.members())
 	require.Equal(t, []protocol.UUID{"B"}, d.reg.Maps[0].Leaving)
@@ -223,7 +223,7 @@ func TestRemovedStandbyLeavesAtOnceWithoutSpares(t *testing.T) {
 func TestRemovedNodeThatBecamePrimaryHandsOver(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
 	d.keep = true
-	require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	d.crashes("A")
 	d.keep = false
 	d.passes(100 * ms)
@@ -241,17 +241,17 @@ func TestRemovedNodeThatBecamePrimaryHandsOver(t *testing.T) {
 // joins like any other node.
 func TestRemovedNodeComesBack(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B", "C").Reg)
-	require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	d.carryOut()
 	d.sync("A", "C")
 	d.crashes("B")
 	d.passes(100 * ms)
 	require.NotContains(t, d.reg.Nodes, "B")
 	d.returns("B", of("B", 2))
-	no := d.m.Heard(*d.nodes["B"], d.now)
-	require.NotNil(t, no)
-	require.Equal(t, problem.Forbidden, no.Code)
-	require.Contains(t, no.Detail, "start it with an empty one")
+	err := d.m.Heard(*d.nodes["B"], d.now)
+	require.Error(t, err)
+	require.Equal(t, problem.Forbidden, problem.CodeOf(err))
+	require.ErrorContains(t, err, "start it with an empty one")
 	d.passes(time.Second)
 	require.NotContains(t, d.reg.Nodes, "B")
 	d.returns("B", of("B2", 1))
@@ -261,15 +261,15 @@ func TestRemovedNodeComesBack(t *testing.T) {
 
 func TestMayRemove(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.m.MayRemove("B", d.now))
-	require.Nil(t, d.m.MayRemove("C", d.now), "it is not in sync")
-	require.Nil(t, d.m.MayRemove("X", d.now), "the registry refuses it")
+	require.NoError(t, d.m.MayRemove("B", d.now))
+	require.NoError(t, d.m.MayRemove("C", d.now), "it is not in sync")
+	require.NoError(t, d.m.MayRemove("X", d.now), "the registry refuses it")
 	d.crashes("A")
 	d.passes(30 * ms)
-	no := d.m.MayRemove("B", d.now)
-	require.NotNil(t, no)
-	require.Equal(t, problem.WouldLoseData, no.Code)
-	require.Contains(t, no.Detail, "B is the only replica of map default in sync that is well")
+	err := d.m.MayRemove("B", d.now)
+	require.Error(t, err)
+	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
+	require.ErrorContains(t, err, "B is the only replica of map default in sync that is well")
 }
 
 func TestSpareIsAskedForOnce(t *testing.T) {

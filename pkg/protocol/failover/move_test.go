@@ -61,8 +61,8 @@ func TestAnOlderCopyMayBeForced(t *testing.T) {
 	d.returns("B", of("B", 2))
 	d.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
 	d.passes(time.Second)
-	_, _, no := d.m.Override(Order{To: "B", Reason: "A is lost"}, true, d.now)
-	require.Nil(t, no)
+	_, _, err := d.m.Override(Order{To: "B", Reason: "A is lost"}, true, d.now)
+	require.NoError(t, err)
 	d.carryOut()
 	require.Equal(t, of("B", 2), d.reg.Maps[0].Primary)
 	d.returns("B", of("B", 3)) // before it has written anything in the new epoch
@@ -79,7 +79,7 @@ func TestADeadStandbyIsNotPromotedWhenItsDirectoryRunsElsewhere(t *testing.T) {
 	d.passes(time.Second)
 	moved := *d.nodes["B"]
 	moved.Boot, moved.Address = boot(2), "elsewhere:1"
-	require.Nil(t, d.m.Heard(moved, d.now))
+	require.NoError(t, d.m.Heard(moved, d.now))
 	d.carryOut()
 	for range 13 { // the probe of the old address ends after 100 ms
 		d.passes(10 * ms)
@@ -100,9 +100,9 @@ func TestAMovedLastCopyNeedsAnOperator(t *testing.T) {
 	d.passes(2 * time.Second)
 	require.Equal(t, protocol.Epoch(1), d.reg.Maps[0].Epoch)
 	require.Contains(t, d.m.Prospect(0, d.now).Reason, "A runs at elsewhere:1, and its copy that was in sync at A:1: start it there; or,")
-	c, no := d.m.Moved("A", "ann", d.now)
-	require.Nil(t, no)
-	require.Nil(t, d.applies(registry.Command{Move: c}))
+	c, err := d.m.Moved("A", "ann", d.now)
+	require.NoError(t, err)
+	require.NoError(t, d.applies(registry.Command{Move: c}))
 	d.carryOut()
 	require.Equal(t, of("A", 2), d.reg.Maps[0].Primary)
 }
@@ -128,13 +128,13 @@ func TestANodeLeavesADeadMachineByOrder(t *testing.T) {
 				d.passes(100 * ms)
 			}
 			require.Equal(t, boot(1), d.reg.Nodes[test.name].Boot)
-			require.Contains(t, d.m.Heard(newcomer, d.now).Detail, "client -moved "+test.name)
+			require.ErrorContains(t, d.m.Heard(newcomer, d.now), "client -moved "+test.name)
 			if test.name == "A" {
 				require.Contains(t, d.m.Prospect(0, d.now).Reason, "client -moved A")
 			}
-			c, no := d.m.Moved(test.name, "ann", d.now)
-			require.Nil(t, no)
-			require.Nil(t, d.applies(registry.Command{Move: c}))
+			c, err := d.m.Moved(test.name, "ann", d.now)
+			require.NoError(t, err)
+			require.NoError(t, d.applies(registry.Command{Move: c}))
 			d.carryOut()
 			require.Equal(t, "elsewhere:1", d.reg.Nodes[test.name].Address)
 			require.Equal(t, test.primary, d.reg.Maps[0].Primary)
@@ -144,9 +144,9 @@ func TestANodeLeavesADeadMachineByOrder(t *testing.T) {
 
 func (d *desk) mayNotMove(name string) string {
 	d.t.Helper()
-	_, no := d.m.Moved(name, "ann", d.now)
-	require.NotNil(d.t, no)
-	return no.Detail
+	_, err := d.m.Moved(name, "ann", d.now)
+	require.Error(d.t, err)
+	return err.Error()
 }
 
 func TestWhatIsCommittedIsStoredEachMinute(t *testing.T) {

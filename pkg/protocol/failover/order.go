@@ -21,42 +21,42 @@ type Order struct {
 // Switchover orders a planned change of the primary, for which the present primary must
 // be up. It returns the number of the order. EffectOrderDone reports the outcome under
 // that number.
-func (m *Monitor) Switchover(o Order, now time.Time) (uint64, *problem.Error) {
+func (m *Monitor) Switchover(o Order, now time.Time) (uint64, error) {
 	s := &orderCheck{m.facts(o.Map, now), o}
-	if no := s.whyNot(); no != nil {
-		return 0, no
+	if err := s.whyNot(); err != nil {
+		return 0, err
 	}
 	if !s.isSettled() {
 		return 0, problem.Errorf(problem.StaleVersion, "%s does not serve at the moment, and a switchover needs the old primary: use -failover, which does not", s.reg.NameOf(s.rec.Primary.UUID))
 	}
-	to, no := s.orderedNode()
-	if no == nil && o.To != "" {
+	to, err := s.orderedNode()
+	if err == nil && o.To != "" {
 		if why := to.whyLastChoice(s.rec); why != "" {
-			no = problem.Errorf(problem.StaleVersion, "%s", why)
+			err = problem.Errorf(problem.StaleVersion, "%s", why)
 		}
-	} else if no == nil {
+	} else if err == nil {
 		var why string
 		if to, why = s.switchoverTarget(); to == nil {
-			no = problem.Errorf(problem.WouldLoseData, "%s", why)
+			err = problem.Errorf(problem.WouldLoseData, "%s", why)
 		}
 	}
-	if no != nil {
-		return 0, no
+	if err != nil {
+		return 0, err
 	}
 	return s.begin(m, plan{kind: registry.KindSwitchover}, to), nil
 }
 
 // FailOver orders a change of the primary without its help: a replica in sync is
 // promoted at once, also while failover is paused. No acknowledged write is lost.
-func (m *Monitor) FailOver(o Order, now time.Time) (uint64, *problem.Error) {
+func (m *Monitor) FailOver(o Order, now time.Time) (uint64, error) {
 	s := &orderCheck{m.facts(o.Map, now), o}
-	if no := s.whyNot(); no != nil {
-		return 0, no
+	if err := s.whyNot(); err != nil {
+		return 0, err
 	}
-	to, no := s.orderedNode()
+	to, err := s.orderedNode()
 	switch {
-	case no != nil:
-		return 0, no
+	case err != nil:
+		return 0, err
 	case to == nil && s.candidate == nil:
 		return 0, problem.Errorf(problem.WouldLoseData, "%s", s.whyNone)
 	case to == nil:
@@ -77,10 +77,10 @@ func (m *Monitor) FailOver(o Order, now time.Time) (uint64, *problem.Error) {
 // sentence about the expected loss. It is refused while a replica in sync can take
 // over. It is also refused while the old primary may still be running, unless the
 // operator has stopped it (stopped).
-func (m *Monitor) Override(o Order, stopped bool, now time.Time) (order uint64, loss string, no *problem.Error) {
+func (m *Monitor) Override(o Order, stopped bool, now time.Time) (order uint64, loss string, err error) {
 	s := &orderCheck{m.facts(o.Map, now), o}
-	if no = s.whyNot(); no != nil {
-		return 0, "", no
+	if err = s.whyNot(); err != nil {
+		return 0, "", err
 	}
 	to := s.registeredNode()
 	switch {
@@ -97,8 +97,8 @@ func (m *Monitor) Override(o Order, stopped bool, now time.Time) (order uint64, 
 	case to.whyLastChoice(s.rec) != "":
 		return 0, "", problem.Errorf(problem.StaleVersion, "%s", to.whyLastChoice(s.rec))
 	}
-	if no = s.mayOverride(stopped); no != nil {
-		return 0, "", no
+	if err = s.mayOverride(stopped); err != nil {
+		return 0, "", err
 	}
 	p := plan{kind: registry.KindOverride, loss: s.lossTo(to)}
 	p.lastHeard, _ = s.primaryHeard()
@@ -120,9 +120,9 @@ func (s *orderCheck) begin(m *Monitor, p plan, to *watchedNode) uint64 {
 }
 
 // whyNot returns why the order cannot be accepted, or nil.
-func (s *orderCheck) whyNot() *problem.Error {
-	if no := protocol.CheckReason(s.Reason); no != nil {
-		return no
+func (s *orderCheck) whyNot() error {
+	if err := protocol.CheckReason(s.Reason); err != nil {
+		return err
 	}
 	switch {
 	case !s.leader || s.reg.Cluster == "":
@@ -150,7 +150,7 @@ func (s *orderCheck) registeredNode() *watchedNode {
 
 // orderedNode returns the node that an order names, if it is in sync and healthy. It
 // returns nil if the order names none.
-func (s *orderCheck) orderedNode() (*watchedNode, *problem.Error) {
+func (s *orderCheck) orderedNode() (*watchedNode, error) {
 	name := s.To
 	if name == "" {
 		return nil, nil
@@ -171,7 +171,7 @@ func (s *orderCheck) orderedNode() (*watchedNode, *problem.Error) {
 
 // mayOverride refuses an override while the old primary may be running, or while a
 // replica in sync can take over. nil allows it.
-func (s *orderCheck) mayOverride(stopped bool) *problem.Error {
+func (s *orderCheck) mayOverride(stopped bool) error {
 	switch {
 	case s.cause == "":
 		return problem.Errorf(problem.WouldLoseData, "%s is the primary and not down: a switchover loses nothing", s.reg.NameOf(s.rec.Primary.UUID))
@@ -244,9 +244,9 @@ func (s *orderCheck) lossTo(to *watchedNode) string {
 // Moved checks an operator's statement that the data directory of a replica in sync was
 // moved to the node's present address, and that no other machine has it. It returns the
 // command that records the move.
-func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, *problem.Error) {
-	if no := m.whyNoOrder(now); no != nil {
-		return nil, no
+func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
 	}
 	w := m.nodes[node]
 	switch {

@@ -34,11 +34,11 @@ func TestOperatorsFailoverRefuses(t *testing.T) {
 	require.Contains(t, d.refusesOrder(problem.StaleVersion)(d.m.FailOver(Order{}, d.now)), "B has a full disk")
 
 	d = at(t, registrytest.Born(t, "A", "B", "C").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("B", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("B", true)))
 	require.Contains(t, d.refusesOrder(problem.StaleVersion)(d.m.FailOver(Order{To: "B"}, d.now)), "another replica holds every acknowledged write as well")
 
 	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("B", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("B", true)))
 	require.Contains(t, d.refusesOrder(problem.StaleVersion)(d.m.FailOver(Order{}, d.now)), "client -maintenance B=off", "A itself is there to stay")
 	d.silent["A"] = true
 	d.passes(time.Second)
@@ -51,10 +51,10 @@ func TestOrdersWithAnImpossibleReasonChangeNothing(t *testing.T) {
 	for _, bad := range []string{strings.Repeat("<", protocol.MaxReason+1), "zero\x00"} {
 		d.refusesOrder(problem.BadRequest)(d.m.Switchover(Order{Reason: bad}, d.now))
 		d.refusesOrder(problem.BadRequest)(d.m.FailOver(Order{Reason: bad}, d.now))
-		_, _, no := d.m.Override(Order{To: "B", Reason: bad}, true, d.now)
-		require.Equal(t, problem.BadRequest, no.Code)
-		_, no = d.m.Adoption(AdoptOrder{Reason: bad, Force: true}, d.now)
-		require.Equal(t, problem.BadRequest, no.Code)
+		_, _, err := d.m.Override(Order{To: "B", Reason: bad}, true, d.now)
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+		_, err = d.m.Adoption(AdoptOrder{Reason: bad, Force: true}, d.now)
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 	}
 	reason := strings.Repeat("<", protocol.MaxReason)
 	d.orders(d.m.FailOver(Order{Reason: reason}, d.now))
@@ -92,15 +92,15 @@ func TestOrderedFailoverKeepsItsStory(t *testing.T) {
 	d.beats("A")
 	d.passes(600 * ms)
 	d.keep = false
-	require.Nil(t, d.applies(d.proposed[len(d.proposed)-1]))
+	require.NoError(t, d.applies(d.proposed[len(d.proposed)-1]))
 	d.switches("A", "B")
 	require.Equal(t, "ann", d.ends(n).Report.By)
 }
 
 func (d *desk) overrides(o Order, stopped bool) (uint64, string) {
 	d.t.Helper()
-	n, loss, no := d.m.Override(o, stopped, d.now)
-	return d.orders(n, no), loss
+	n, loss, err := d.m.Override(o, stopped, d.now)
+	return d.orders(n, err), loss
 }
 
 func TestOverrideByAnOperator(t *testing.T) {
@@ -111,10 +111,10 @@ func TestOverrideByAnOperator(t *testing.T) {
 	d.crashes("B")
 	d.passes(time.Second)
 	d.refusesBecause("A is down", "B is down")
-	_, _, no := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
-	require.Equal(t, problem.WouldLoseData, no.Code)
-	require.Contains(t, no.Detail, "A was heard 1s ago, and may still answer clients")
-	require.Contains(t, no.Detail, "-primary-is-stopped")
+	_, _, err := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
+	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
+	require.ErrorContains(t, err, "A was heard 1s ago, and may still answer clients")
+	require.ErrorContains(t, err, "-primary-is-stopped")
 	n, loss := d.overrides(Order{To: "C", Reason: "burnt", By: "ann"}, true)
 	require.Equal(t, "C ends at 1.7, A was last heard at 1.10, B was last heard at 1.10: at least 3 records are lost, and whatever was acknowledged later", loss)
 	r := d.reg.Maps[0]
@@ -131,8 +131,8 @@ func TestOverrideAfterAMinuteNeedsNoWord(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A").Reg)
 	d.crashes("A")
 	d.passes(59 * time.Second)
-	_, _, no := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
-	require.NotNil(t, no)
+	_, _, err := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
+	require.Error(t, err)
 	d.passes(1100 * ms)
 	d.overrides(Order{To: "C", Reason: "burnt"}, false)
 	require.Equal(t, of("C", 1), d.reg.Maps[0].Primary)
@@ -176,8 +176,8 @@ func TestOverrideRefuses(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := c.arrange()
-			n, loss, no := d.m.Override(c.order, true, d.now)
-			require.Contains(t, d.refusesOrder(c.code)(n, no), c.why)
+			n, loss, err := d.m.Override(c.order, true, d.now)
+			require.Contains(t, d.refusesOrder(c.code)(n, err), c.why)
 			require.Empty(t, loss)
 			d.carryOut()
 			require.Zero(t, d.reg.Maps[0].OverrideEpoch)
@@ -190,9 +190,9 @@ func TestOverrideByAMonitorThatKnowsNothing(t *testing.T) {
 	d := deskOf(t, registrytest.Born(t, "A", "B").Reg)
 	d.refusing["A"], d.refusing["B"] = true, true
 	d.passes(2 * time.Minute)
-	_, _, no := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
-	require.NotNil(t, no)
-	require.Contains(t, no.Detail, "A has not been heard since this monitor started")
+	_, _, err := d.m.Override(Order{To: "C", Reason: "burnt"}, false, d.now)
+	require.Error(t, err)
+	require.ErrorContains(t, err, "A has not been heard since this monitor started")
 	_, loss := d.overrides(Order{To: "C", Reason: "burnt"}, true)
 	require.Contains(t, loss, "nothing is known of A, B")
 	require.Contains(t, d.reg.History[len(d.reg.History)-1].Detail, "never heard by the deciding monitor")

@@ -13,21 +13,21 @@ import (
 )
 
 // orders requires that an order was accepted, and carries it out.
-func (d *desk) orders(n uint64, no *problem.Error) uint64 {
+func (d *desk) orders(n uint64, err error) uint64 {
 	d.t.Helper()
-	require.Nil(d.t, no, "refused: %v", no)
+	require.NoError(d.t, err, "refused")
 	d.carryOut()
 	return n
 }
 
 // refusesOrder requires that an order is refused with code, and returns why.
-func (d *desk) refusesOrder(code problem.Code) func(uint64, *problem.Error) string {
-	return func(_ uint64, no *problem.Error) string {
+func (d *desk) refusesOrder(code problem.Code) func(uint64, error) string {
+	return func(_ uint64, err error) string {
 		d.t.Helper()
-		require.NotNil(d.t, no, "not refused")
-		require.Equal(d.t, code, no.Code, no.Detail)
-		require.NotEmpty(d.t, no.Detail)
-		return no.Detail
+		require.Error(d.t, err, "not refused")
+		require.Equal(d.t, code, problem.CodeOf(err), err.Error())
+		require.NotEmpty(d.t, err.Error())
+		return err.Error()
 	}
 }
 
@@ -119,10 +119,10 @@ func TestSwitchoverRefuses(t *testing.T) {
 		{"not in sync", func(*desk) {}, "C", problem.WouldLoseData, "C is not in the in-sync set"},
 		{"down", func(d *desk) { d.crashes("B"); d.passes(time.Second) }, "B", problem.StaleVersion, "B is down: start it again"},
 		{"full disk", func(d *desk) { d.nodes["B"].Disk.Full = true }, "B", problem.StaleVersion, "B has a full disk"},
-		{"in maintenance", func(d *desk) { require.Nil(d.t, d.applies(registrytest.Maintenance("B", true))) }, "B", problem.StaleVersion, "client -maintenance B=off"},
+		{"in maintenance", func(d *desk) { require.NoError(d.t, d.applies(registrytest.Maintenance("B", true))) }, "B", problem.StaleVersion, "client -maintenance B=off"},
 		{"stopping", func(d *desk) { d.stops("B") }, "B", problem.StaleVersion, "B is stopping"},
 		{"no node named, none healthy", func(d *desk) { d.nodes["B"].Disk.Full = true }, "", problem.WouldLoseData, "B has a full disk"},
-		{"no node named, the only one is leaving", func(d *desk) { require.Nil(d.t, d.applies(registrytest.Maintenance("B", true))) }, "", problem.WouldLoseData, "client -maintenance B=off"},
+		{"no node named, the only one is leaving", func(d *desk) { require.NoError(d.t, d.applies(registrytest.Maintenance("B", true))) }, "", problem.WouldLoseData, "client -maintenance B=off"},
 		{"not the leader", func(d *desk) { d.m.Lead(false, d.now) }, "B", problem.NoLeader, "ask the leader"},
 		{"learning", func(d *desk) { d.now = d.now.Add(time.Second); d.m.Tick(d.now) }, "B", problem.NoLeader, "ask again in a moment"},
 		{"registry behind", func(d *desk) { d.nodes["C"].Maps[0].Epoch = 9; d.passes(time.Second) }, "B", problem.RegistryBehind, "the registry is older"},
@@ -168,12 +168,14 @@ func TestSwitchoverIsGivenUp(t *testing.T) {
 		{"the successor's disk is full", func(d *desk) { d.nodes["B"].Disk.Full = true; d.beats("B") }, "B has a full disk"},
 		{"the successor restarts", func(d *desk) { d.returns("B", of("B", 2)); d.beats("B") }, "B has been started again"},
 		{"the successor leaves the set", func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "C")))
+			require.NoError(d.t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "C")))
 		}, "B has left the in-sync set"},
 		{"the successor stops", func(d *desk) { d.nodes["B"].Stopping = true; d.beats("B") }, "B is stopping"},
-		{"the successor is put in maintenance", func(d *desk) { require.Nil(d.t, d.applies(registrytest.Maintenance("B", true))) }, "B is in maintenance"},
+		{"the successor is put in maintenance", func(d *desk) { require.NoError(d.t, d.applies(registrytest.Maintenance("B", true))) }, "B is in maintenance"},
 		{"the leadership is lost", func(d *desk) { d.m.Lead(false, d.now) }, "does not lead any more"},
-		{"another is promoted", func(d *desk) { require.Nil(d.t, d.applies(registrytest.Promote(d.reg.Maps[0].Version, of("C", 1)))) }, "C has become the primary of epoch 2"},
+		{"another is promoted", func(d *desk) {
+			require.NoError(d.t, d.applies(registrytest.Promote(d.reg.Maps[0].Version, of("C", 1))))
+		}, "C has become the primary of epoch 2"},
 		{"the successor does not serve", func(d *desk) { d.answersSeal(""); d.passes(3 * time.Second) }, "B took over in epoch 2 and does not serve yet"},
 		{"the successor dies before it serves", func(d *desk) { d.answersSeal(""); d.crashes("B"); d.passes(100 * ms) }, "B took over in epoch 2 and cannot serve (primary-down)"},
 	} {
@@ -224,7 +226,7 @@ func TestPrimaryDiesAfterThePromotionWasAsked(t *testing.T) {
 	d.crashes("A")
 	d.passes(200 * ms)
 	require.Empty(t, d.ended)
-	require.Nil(t, d.applies(d.proposed[0]))
+	require.NoError(t, d.applies(d.proposed[0]))
 	d.keep = false
 	d.serves("B")
 	d.passes(100 * ms)
@@ -250,7 +252,7 @@ func TestSwitchoverOutlivesAnotherVersion(t *testing.T) {
 	d.orders(d.m.Switchover(Order{To: "B"}, d.now))
 	d.keep = true
 	d.answersSeal("")
-	require.Nil(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B", "C")))
+	require.NoError(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B", "C")))
 	d.keep = false
 	d.passes(20 * ms)
 	require.Len(t, d.promotions(), 2)
@@ -315,7 +317,7 @@ func TestPlannedChangesWorkWhilePaused(t *testing.T) {
 // attempt seals the primary.
 func TestAutomaticSwitchoverBacksOff(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("A", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("A", true)))
 	d.carryOut()
 	require.Len(t, d.seals, 1)
 	for i, pause := range []time.Duration{1, 2, 4, 8} {

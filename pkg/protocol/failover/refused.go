@@ -38,11 +38,11 @@ func placeOf(n protocol.NodeReport) string { return string(n.UUID) + "@" + n.Add
 type refusedNodes map[string]refusedNode
 
 // refuseNode refuses a node, and remembers its newest report.
-func (m *Monitor) refuseNode(n protocol.NodeReport, why *problem.Error, now time.Time) *problem.Error {
-	if isNew := m.refused.add(refusedNode{n, now, why.Detail}); isNew {
-		m.log(LogWarn, n.Name, "node refused", why.Detail)
+func (m *Monitor) refuseNode(n protocol.NodeReport, err error, now time.Time) error {
+	if isNew := m.refused.add(refusedNode{n, now, err.Error()}); isNew {
+		m.log(LogWarn, n.Name, "node refused", err.Error())
 	}
-	return why
+	return err
 }
 
 // add stores a node, and reports whether it was not known. It makes room for it.
@@ -64,7 +64,7 @@ func (r refusedNodes) add(n refusedNode) (isNew bool) {
 
 // refuseForeign returns the refusal of a node of another cluster. If this registry is
 // unused, it explains how to rebuild a lost one.
-func (c *cluster) refuseForeign(n protocol.NodeReport) *problem.Error {
+func (c *cluster) refuseForeign(n protocol.NodeReport) error {
 	text := "point it at its own monitors, or give it an empty data directory"
 	if !c.reg.InUse() {
 		text = "if this registry is new because the old one was lost, have it rebuilt from the nodes with client -adopt; else " + text
@@ -106,9 +106,9 @@ func (s *facts) whyBirthHeld() string {
 	case !there:
 		return s.reg.Held.Detail()
 	case n.Cluster == s.reg.Cluster:
-		return refuseUnknown(n.Name).Detail
+		return refuseUnknown(n.Name).Error()
 	}
-	return s.refuseForeign(n).Detail
+	return s.refuseForeign(n).Error()
 }
 
 func (s *decision) holdBirth() {
@@ -120,6 +120,6 @@ func (s *decision) holdBirth() {
 
 // refuseUnknown returns the refusal of a node whose journal was written under another
 // registry of the same cluster.
-func refuseUnknown(name string) *problem.Error {
+func refuseUnknown(name string) error {
 	return problem.Errorf(problem.RegistryBehind, "%s has a journal that this registry does not know: if the registry is an old copy, bring back the newest one, or have it rebuilt from the nodes with client -adopt", name)
 }

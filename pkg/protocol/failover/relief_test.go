@@ -218,7 +218,7 @@ func TestBalanceLeavesRelievedMapsAlone(t *testing.T) {
 	d := mapsOf(t, 2, "a", "b")
 	d.live(time.Minute)
 	for id, rec := range d.reg.Maps {
-		require.Nil(t, d.applies(registry.Command{Promote: &registry.Promote{Map: id, Version: rec.Version, Primary: of("ub", 1), Relieves: true, Reason: "closed"}}))
+		require.NoError(t, d.applies(registry.Command{Promote: &registry.Promote{Map: id, Version: rec.Version, Primary: of("ub", 1), Relieves: true, Reason: "closed"}}))
 	}
 	d.live(20 * time.Second)
 	d.forget()
@@ -276,7 +276,7 @@ func TestRareHeartbeatsCountForAndAgainstClosedNodes(t *testing.T) {
 	beat := func(name string, closed ...string) {
 		r := *d.nodes[name]
 		r.Closed = closed
-		require.Nil(t, d.m.Heard(r, d.now))
+		require.NoError(t, d.m.Heard(r, d.now))
 		d.carryOut()
 	}
 	asks := func(n int) {

@@ -11,7 +11,7 @@ import (
 // MayRemove refuses to remove a node if no other healthy replica in sync is heard. The
 // registry cannot check that: it does not know which nodes are up. nil means that the
 // monitor has no objection.
-func (m *Monitor) MayRemove(name string, now time.Time) *problem.Error {
+func (m *Monitor) MayRemove(name string, now time.Time) error {
 	n, ok := m.reg.Nodes[name]
 	if !ok {
 		return nil // Registry.remove refuses an unknown name

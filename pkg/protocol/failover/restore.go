@@ -9,9 +9,9 @@ import (
 )
 
 // CheckCurrent refuses a backup or a restore while the registry may lack maps or users.
-func (m *Monitor) CheckCurrent(now time.Time) *problem.Error {
-	if no := m.whyNoOrder(now); no != nil {
-		return no
+func (m *Monitor) CheckCurrent(now time.Time) error {
+	if err := m.whyNoOrder(now); err != nil {
+		return err
 	}
 	s := m.facts(protocol.DefaultMap, now)
 	switch why := s.whyBehind(); {
@@ -25,13 +25,13 @@ func (m *Monitor) CheckCurrent(now time.Time) *problem.Error {
 
 // RaiseEpoch returns the command that prepares a map for a restore. It is like a promotion of the
 // present primary, so that must serve, and no node may know more than the registry.
-func (m *Monitor) RaiseEpoch(name, by string, least protocol.Epoch, now time.Time) (*registry.RaiseEpoch, *problem.Error) {
-	if no := m.whyNoOrder(now); no != nil {
-		return nil, no
+func (m *Monitor) RaiseEpoch(name, by string, least protocol.Epoch, now time.Time) (*registry.RaiseEpoch, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
 	}
-	r, no := m.reg.MapNamed(name)
-	if no != nil {
-		return nil, no
+	r, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
 	}
 	if s := m.facts(r.Map, now); !s.isSettled() || s.g.plan != nil || s.outcomeAwaited() {
 		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary now, or is changing it: see client -status", name)

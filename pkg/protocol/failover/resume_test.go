@@ -18,7 +18,7 @@ func follows(t *testing.T) *desk {
 	d.crashes("A")
 	d.passes(300 * ms)
 	d.forget()
-	require.Nil(t, d.applies(registry.Command{Promote: &registry.Promote{
+	require.NoError(t, d.applies(registry.Command{Promote: &registry.Promote{
 		Version: d.reg.Maps[0].Version, Primary: of("B", 1), Down: []protocol.UUID{"A"}, Reason: "B took over from A (primary-down)",
 	}}))
 	return d
@@ -91,7 +91,7 @@ func TestTheStoryIsOfWhoWasPromoted(t *testing.T) {
 	require.Equal(t, protocol.UUID("C"), all[len(all)-1].Primary.UUID)
 	d.silent, d.keep = map[string]bool{}, false
 	d.passes(100 * ms)
-	require.Nil(t, d.applies(registry.Command{Promote: &first}))
+	require.NoError(t, d.applies(registry.Command{Promote: &first}))
 	d.serves("B")
 	d.passes(100 * ms)
 	require.Len(t, d.finished, 1)
@@ -102,7 +102,7 @@ func TestTheStoryIsOfWhoWasPromoted(t *testing.T) {
 func TestAnotherChangeEndsTheStoryOfAPlan(t *testing.T) {
 	for name, other := range map[string]func(d *desk){
 		"the next epoch": func(d *desk) {
-			require.Nil(d.t, d.applies(registrytest.Promote(d.reg.Maps[0].Version, of("C", 1))))
+			require.NoError(d.t, d.applies(registrytest.Promote(d.reg.Maps[0].Version, of("C", 1))))
 		},
 		"a later one": func(d *desk) {
 			for range 3 {

@@ -107,8 +107,8 @@ func TestRegistryBehindStopsEveryPromotion(t *testing.T) {
 // on the old version either.
 func TestANodeThatIsAheadForAMomentIsNoFault(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	next, no := d.reg.Apply(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A"))
-	require.Nil(t, no)
+	next, err := d.reg.Apply(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A"))
+	require.NoError(t, err)
 	for _, name := range []string{"A", "B"} {
 		d.nodes[name].Maps[0].Version = next.Maps[0].Version
 		d.beats(name)
@@ -165,7 +165,7 @@ func TestPausedFailover(t *testing.T) {
 	d.passes(time.Second)
 	d.refusesBecause("client -resume")
 	s.Paused = false
-	require.Nil(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+	require.NoError(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
 	d.carryOut()
 	d.promotes("B", "primary-down")
 }
@@ -280,7 +280,7 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A", "B"}, func(d *desk) {
 		s := protocol.DefaultSettings()
 		s.Paused = true
-		require.Nil(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+		require.NoError(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
 		d.crashes("A")
 	})
 	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { d.orders(d.m.Switchover(Order{}, d.now)); d.passes(time.Second); d.answersSeal("") })
@@ -289,20 +289,20 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A"}, func(d *desk) {
 		d.crashes("A")
 		d.passes(time.Second)
-		n, _, no := d.m.Override(Order{To: "B", Reason: "it burnt"}, true, d.now)
-		d.orders(n, no)
+		n, _, err := d.m.Override(Order{To: "B", Reason: "it burnt"}, true, d.now)
+		d.orders(n, err)
 	})
 	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { d.nodes["B"].Stopping = true })
 	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { d.nodes["A"].Stopping = true })
-	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { require.Nil(t, d.applies(registrytest.Maintenance("A", true))) })
-	scenario([]protocol.UUID{"A"}, func(d *desk) { require.Nil(t, d.applies(registrytest.Maintenance("A", true))) })
-	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { require.Nil(t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "B", "C"))) })
+	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { require.NoError(t, d.applies(registrytest.Maintenance("A", true))) })
+	scenario([]protocol.UUID{"A"}, func(d *desk) { require.NoError(t, d.applies(registrytest.Maintenance("A", true))) })
+	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { require.NoError(t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "B", "C"))) })
 	scenario([]protocol.UUID{"A", "B", "C"}, func(d *desk) {
 		d.joins("D")
 		d.passes(200 * ms)
-		require.Nil(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+		require.NoError(t, d.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 		d.passes(time.Second)
-		require.Nil(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B", "C", "uD")))
+		require.NoError(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B", "C", "uD")))
 	})
 	scenario([]protocol.UUID{"A", "B"}, func(d *desk) { d.silent["A"] = true; d.passes(320 * ms); d.m.PeerHears("m2", "A", 10*ms, d.now) })
 	maps := mapsOf(t, 5, "a", "b")

@@ -87,8 +87,8 @@ func TestAnOldCopyOfTheRegistryPromotesNothing(t *testing.T) {
 	require.True(t, d.rules["registry-behind"])
 	d.refusesBecause("B has followed a newer registry")
 	d.refusesBecause("client -adopt-all")
-	_, no := d.m.FailOver(Order{To: "B", Reason: "r"}, d.now)
-	require.Equal(t, problem.RegistryBehind, no.Code)
+	_, err := d.m.FailOver(Order{To: "B", Reason: "r"}, d.now)
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 }
 
 // The same without the minute: to the monitor, this is a power cut of all machines.
@@ -119,9 +119,9 @@ func TestAnOldCopyIsAdoptedByItsStamps(t *testing.T) {
 	require.Empty(t, d.promotions())
 	d.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this old copy of the registry")
 
-	c, no := d.m.Adoption(AdoptOrder{Reason: "r", Force: true}, d.now)
-	require.Nil(t, no)
-	require.Nil(t, d.applies(registry.Command{Adopt: c}))
+	c, err := d.m.Adoption(AdoptOrder{Reason: "r", Force: true}, d.now)
+	require.NoError(t, err)
+	require.NoError(t, d.applies(registry.Command{Adopt: c}))
 	require.Equal(t, protocol.UUID("A"), d.reg.Maps[0].Primary.UUID)
 	require.True(t, d.reg.Stamps.Knows(d.nodes["A"].Stamp))
 	require.True(t, d.reg.Stamps.Knows(protocol.Stamp{ID: "m1", Count: 1_000_000}), "of a node that was not heard")
@@ -165,5 +165,5 @@ func TestAnImpossibleStampIsRefused(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
 	n := *d.nodes["A"]
 	n.Stamp = protocol.Stamp{ID: "m1", Count: 1 << 60}
-	require.Equal(t, problem.BadRequest, d.m.Heard(n, d.now).Code)
+	require.Equal(t, problem.BadRequest, problem.CodeOf(d.m.Heard(n, d.now)))
 }

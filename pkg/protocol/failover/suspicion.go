@@ -177,8 +177,8 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	if outcome == ProbeAnswered {
 		// Only an answer of the registered boot ends the suspicion. An answer of
 		// another boot is a claim.
-		if no := m.HeardAnswer(answered, number, now); no != nil {
-			m.log(LogWarn, name, "probe answered by another process", no.Detail)
+		if err := m.HeardAnswer(answered, number, now); err != nil {
+			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
 	if s := w.suspicion; s != nil && slices.Contains(s.probes, number) {

@@ -112,11 +112,11 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
 	pushed := d.m.Ask()
 	d.crashes("A")
-	require.Nil(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
+	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
 	require.True(t, d.doubts("A"))
 	d.passes(40 * ms)
 	require.True(t, d.down("A"), "as if it had not come")
-	require.Nil(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
+	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
 	require.True(t, d.down("A"))
 
 	// The process is running, and answers the next probe.
@@ -124,9 +124,9 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	d.silent["A"] = true
 	d.m.ConnClosed("A", boot(1), d.now)
 	d.carryOut()
-	require.Nil(t, d.m.HeardAnswer(*d.nodes["A"], d.m.Ask(), d.now))
+	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], d.m.Ask(), d.now))
 	require.False(t, d.doubts("A"))
-	require.Nil(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now), "it is heard, and whatever it says counts again")
+	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now), "it is heard, and whatever it says counts again")
 }
 
 // The answer to a probe from before the close proves nothing, so another probe is sent.

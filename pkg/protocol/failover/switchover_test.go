@@ -82,7 +82,7 @@ func TestStoppingNodeIsNotTakenIn(t *testing.T) {
 
 func TestPrimaryInMaintenanceHandsOver(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("A", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("A", true)))
 	d.carryOut()
 	d.answersSeal("")
 	p := d.promotes("B", "primary-maintenance: A is in maintenance")
@@ -93,12 +93,12 @@ func TestPrimaryInMaintenanceHandsOver(t *testing.T) {
 
 func TestPrimaryInMaintenanceWaitsForAStandby(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("A", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("A", true)))
 	d.carryOut()
 	d.passes(time.Second)
 	require.Empty(t, d.seals)
 	require.Contains(t, d.m.Prospect(0, d.now).Planned, "A is in maintenance, and no standby can take over")
-	require.Nil(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B")))
+	require.NoError(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A", "B")))
 	d.carryOut()
 	require.Equal(t, protocol.UUID("B"), d.seals[0].To, "as soon as there is one")
 }
@@ -106,11 +106,11 @@ func TestPrimaryInMaintenanceWaitsForAStandby(t *testing.T) {
 // The reason why a failover had to wait must disappear when the primary returns.
 func TestAWaitingSwitchoverHasItsOwnReason(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
+	require.NoError(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 1, of("A", 1), "A")))
 	d.crashes("A")
 	d.passes(time.Second)
 	d.refusesBecause("A is down")
-	require.Nil(t, d.applies(registrytest.Maintenance("A", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("A", true)))
 	delete(d.refusing, "A")
 	d.passes(time.Second)
 	p := d.m.Prospect(0, d.now)
@@ -120,7 +120,7 @@ func TestAWaitingSwitchoverHasItsOwnReason(t *testing.T) {
 
 func TestPrimaryThatIsNoMemberHandsOver(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "B", "C")))
+	require.NoError(t, d.applies(registrytest.Members(d.reg.Maps[0].Version, "B", "C")))
 	d.carryOut()
 	d.answersSeal("")
 	d.promotes("B", "primary-leaving: A is not a member any more")
@@ -130,14 +130,14 @@ func TestPrimaryThatIsNoMemberHandsOver(t *testing.T) {
 // as soon as another replica is in sync.
 func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("B", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("B", true)))
 	d.crashes("A")
 	d.passes(100 * ms)
 	require.Equal(t, []protocol.UUID{"A"}, d.promotes("B", "primary-down").Down)
 	d.serves("B")
 	d.passes(100 * ms)
 	require.Contains(t, d.m.Prospect(0, d.now).Planned, "B is in maintenance, and no standby can take over")
-	require.Nil(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 2, of("B", 1), "B", "C")))
+	require.NoError(t, d.applies(registrytest.Change(d.reg.Maps[0].Version, 2, of("B", 1), "B", "C")))
 	d.carryOut()
 	d.forget()
 	d.passes(10 * ms)
@@ -149,7 +149,7 @@ func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
 // the registry would always refuse the one in maintenance.
 func TestMaintenanceWhileTheOtherCannot(t *testing.T) {
 	d := at(t, registrytest.Born(t, "A", "B", "C").Reg)
-	require.Nil(t, d.applies(registrytest.Maintenance("B", true)))
+	require.NoError(t, d.applies(registrytest.Maintenance("B", true)))
 	d.nodes["C"].Disk.Full = true
 	d.passes(100 * ms)
 	d.crashes("A")

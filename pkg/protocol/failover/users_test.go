@@ -14,7 +14,7 @@ import (
 // the registry.
 func TestTheNewestListOfUsersIsTaken(t *testing.T) {
 	d := mapsOf(t, 0, "a", "b")
-	require.Nil(t, d.applies(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "ann", Can: protocol.MayRead, Password: []byte("p")}}))
+	require.NoError(t, d.applies(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "ann", Can: protocol.MayRead, Password: []byte("p")}}))
 	d.nodes["a"].Users = &protocol.Users{Version: 1}
 	d.live(3 * time.Second)
 	require.Len(t, d.reg.Users.List, 1, "it is not newer")
@@ -27,8 +27,8 @@ func TestTheNewestListOfUsersIsTaken(t *testing.T) {
 	require.Equal(t, before+1, d.reg.NextID, "it is taken once")
 
 	for _, version := range []protocol.Version{3, 8, 1 << 63} { // after the last one, no list could be newer
-		next, no := d.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})
-		require.Nil(t, no)
+		next, err := d.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})
+		require.NoError(t, err)
 		require.Equal(t, protocol.Users{Version: 8}, next.Users)
 	}
 }

@@ -14,9 +14,9 @@ import (
 // apply rebuilds a lost or outdated registry from the reports of the nodes. It is
 // the only command that can change the cluster id, and the only one that skips epochs
 // and versions. Neither ever goes back.
-func (c Adopt) apply(g Registry, at time.Time) (Registry, *problem.Error) {
-	if no := c.check(g, at); no != nil {
-		return g, no
+func (c Adopt) apply(g Registry, at time.Time) (Registry, error) {
+	if err := c.check(g, at); err != nil {
+		return g, err
 	}
 	// Nodes that joined the new, empty cluster register again. The users come from the nodes, too.
 	if c.Cluster != g.Cluster {
@@ -48,7 +48,7 @@ func (c Adopt) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	}, at), nil
 }
 
-func (c Adopt) check(g Registry, at time.Time) *problem.Error {
+func (c Adopt) check(g Registry, at time.Time) error {
 	names, named := map[string]bool{}, map[protocol.MapID]bool{}
 	for _, a := range c.Maps {
 		r := g.Maps[a.Map]
@@ -72,8 +72,8 @@ func (c Adopt) check(g Registry, at time.Time) *problem.Error {
 		}
 	}
 	for _, n := range c.Nodes {
-		if no := n.Program.CheckLevel(n.Name, g.Level); no != nil {
-			return no
+		if err := n.Program.CheckLevel(n.Name, g.Level); err != nil {
+			return err
 		}
 	}
 	for id := range g.Maps {

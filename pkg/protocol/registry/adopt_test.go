@@ -48,8 +48,8 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	}
 	a := anAdoption()
 	seen := wall.Add(time.Hour)
-	reg, refusal := c.Reg.Apply(registry.Command{At: seen, Adopt: &a})
-	require.Nil(t, refusal)
+	reg, err := c.Reg.Apply(registry.Command{At: seen, Adopt: &a})
+	require.NoError(t, err)
 	c.Reg = reg
 	require.Equal(t, protocol.Epoch(4), c.Reg.Adopted)
 	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "above every id of the registry that was lost")
@@ -82,11 +82,11 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 	g := registry.Registry{Cluster: "c-1", Nodes: map[string]registry.NodeEntry{
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},
 	}}
-	g, no := g.Apply(registry.Command{Adopt: &registry.Adopt{
+	g, err := g.Apply(registry.Command{Adopt: &registry.Adopt{
 		Over: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
 		Maps: []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaBoot{UUID: "B"}, Members: []protocol.UUID{"B"}}},
 	}})
-	require.Nil(t, no)
+	require.NoError(t, err)
 	require.False(t, g.Nodes["b"].Maintenance)
 	require.True(t, g.Nodes["c"].Maintenance)
 }

@@ -29,12 +29,12 @@ func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
 					// It changes the default map, and is then refused.
 					c = registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{protocol.DefaultMap, 7}}}
 				}
-				next, refusal := single.Apply(c)
-				single, commands, want = next, append(commands, c), append(want, refusal)
+				next, err := single.Apply(c)
+				single, commands, want = next, append(commands, c), append(want, err)
 			}
 			batch, refusals := reg.ApplyAll(commands...)
-			for i, refusal := range refusals {
-				require.Equal(t, want[i], refusal)
+			for i, err := range refusals {
+				require.Equal(t, want[i], err)
 			}
 			require.Equal(t, single, batch)
 			require.Equal(t, before, toJSON(t, reg), "the older registry has changed")
@@ -54,7 +54,7 @@ func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
 	stale := slices.Repeat([]registry.Command{{At: wall, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
 	allocations := testing.AllocsPerRun(1, func() {
 		_, refusals := reg.ApplyAll(stale...)
-		require.NotNil(t, refusals[count-1])
+		require.Error(t, refusals[count-1])
 	})
 	require.Less(t, allocations, float64(count*count/2))
 }

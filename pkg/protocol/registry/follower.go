@@ -9,7 +9,7 @@ import (
 )
 
 // MayFollow returns why the named node cannot be registered as a follower now, or nil.
-func (g Registry) MayFollow(name string) *problem.Error {
+func (g Registry) MayFollow(name string) error {
 	if g.Level < protocol.FollowerLevel {
 		return problem.Errorf(problem.UnsupportedVersion, "%s does not follow yet: that needs feature level %d, which a cluster gets when it has a primary and no process runs an older version", name, protocol.FollowerLevel)
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
@@ -15,7 +14,7 @@ type Hold struct {
 	Cluster string `json:"cluster"`
 }
 
-func (c Hold) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Hold) apply(g Registry, at time.Time) (Registry, error) {
 	if g.InUse() || g.Held != nil {
 		return g, nil
 	}

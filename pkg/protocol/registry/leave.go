@@ -35,7 +35,7 @@ func (g Registry) maintained(r protocol.MapConfig) []protocol.UUID {
 	return out
 }
 
-func (c SetMaintenance) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c SetMaintenance) apply(g Registry, at time.Time) (Registry, error) {
 	n, ok := g.Nodes[c.Node]
 	switch {
 	case !ok:
@@ -81,7 +81,7 @@ func (g Registry) endLeaving(u protocol.UUID) Registry {
 	return g
 }
 
-func (c Leave) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Leave) apply(g Registry, at time.Time) (Registry, error) {
 	n, ok := g.Nodes[c.Node]
 	if !ok || n.UUID != c.UUID || n.Boot != c.Boot {
 		return g, problem.Errorf(problem.StaleVersion, "boot %s of %s is not the one that is registered: it has stopped already", c.Boot, c.Node)
@@ -103,10 +103,10 @@ func (c Leave) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 // apply promotes a replica that may lack acknowledged writes. It empties the old
 // in-sync set, because those replicas have another history and must not be promoted
 // later.
-func (c Override) apply(g Registry, at time.Time) (Registry, *problem.Error) {
-	r, no := g.checkVersion(c.Map, c.Version)
-	if no != nil {
-		return g, no
+func (c Override) apply(g Registry, at time.Time) (Registry, error) {
+	r, err := g.checkVersion(c.Map, c.Version)
+	if err != nil {
+		return g, err
 	}
 	u := c.Primary.UUID
 	node, ok := g.NodeOf(u)

@@ -23,7 +23,7 @@ func (g Registry) NextLevel(monitors protocol.Level) protocol.Level {
 }
 
 // raiseLevel checks the nodes again: an older one may have registered since the leader decided.
-func (g Registry) raiseLevel(to protocol.Level, at time.Time) (Registry, *problem.Error) {
+func (g Registry) raiseLevel(to protocol.Level, at time.Time) (Registry, error) {
 	if to == g.Level || g.NextLevel(to) != to {
 		return g, problem.Errorf(problem.StaleVersion, "the feature level cannot go from %d to %d: it only rises, to a level that all nodes know", g.Level, to)
 	}

@@ -36,7 +36,7 @@ func (g Registry) MapName(id protocol.MapID) string {
 }
 
 // MapNamed returns the map with a name. No two maps have the same.
-func (g Registry) MapNamed(name string) (protocol.MapConfig, *problem.Error) {
+func (g Registry) MapNamed(name string) (protocol.MapConfig, error) {
 	for _, r := range g.Maps {
 		if r.Name == name {
 			return r, nil
@@ -45,9 +45,9 @@ func (g Registry) MapNamed(name string) (protocol.MapConfig, *problem.Error) {
 	return protocol.MapConfig{}, protocol.NoMap(name)
 }
 
-func (c CreateMap) apply(g Registry, at time.Time) (Registry, *problem.Error) {
-	if no := protocol.CheckName("map", c.Name); no != nil {
-		return g, no
+func (c CreateMap) apply(g Registry, at time.Time) (Registry, error) {
+	if err := protocol.CheckName("map", c.Name); err != nil {
+		return g, err
 	}
 	_, used := g.Maps[c.Map]
 	_, unnamed := g.MapNamed(c.Name)
@@ -132,7 +132,7 @@ func (g Registry) neverPrimary(u protocol.UUID) int {
 	return 0
 }
 
-func (c DropMap) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c DropMap) apply(g Registry, at time.Time) (Registry, error) {
 	r, ok := g.Maps[c.Map]
 	switch {
 	case !ok:

@@ -26,13 +26,13 @@ func (n NodeEntry) Misplaced(r protocol.MapConfig) string {
 
 // apply stores the new address of a replica in sync, after an operator has confirmed
 // that its data directory was moved.
-func (c Move) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Move) apply(g Registry, at time.Time) (Registry, error) {
 	before, from := g, ""
 	if c.Register != nil {
 		from = g.Nodes[c.Node].Address
-		next, no := c.Register.apply(g, at)
-		if no != nil {
-			return before, no
+		next, err := c.Register.apply(g, at)
+		if err != nil {
+			return before, err
 		}
 		g = next
 	}

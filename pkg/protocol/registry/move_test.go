@@ -22,10 +22,10 @@ func TestAReplicaIsPromotedOnlyAtItsAddress(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "B:1"}, c.Record().Addresses)
 	c.Does(registerAt("B", 2, "elsewhere:1"))
-	no := c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B", 2)))
-	require.Contains(t, no, "elsewhere:1")
-	require.Contains(t, no, "B:1")
-	require.Contains(t, no, "client -moved B")
+	text := c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B", 2)))
+	require.Contains(t, text, "elsewhere:1")
+	require.Contains(t, text, "B:1")
+	require.Contains(t, text, "client -moved B")
 
 	move := registry.Command{Move: &registry.Move{Node: "B", UUID: "B", Boot: boot(2), By: "ann"}}
 	c.Refuses(problem.StaleVersion, registry.Command{Move: &registry.Move{Node: "B", UUID: "B", Boot: boot(1)}})

@@ -41,7 +41,7 @@ const (
 	MaxNodes    = 1000
 )
 
-func (c Register) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Register) apply(g Registry, at time.Time) (Registry, error) {
 	n := c.Node
 	if g.Cluster == "" {
 		return g, problem.Errorf(problem.WrongCluster, "the registry has not been founded yet")
@@ -92,17 +92,17 @@ func (c Register) apply(g Registry, at time.Time) (Registry, *problem.Error) {
 	return g, nil
 }
 
-func (c Register) check(g Registry, old NodeEntry, known bool) *problem.Error {
+func (c Register) check(g Registry, old NodeEntry, known bool) error {
 	n := c.Node
-	if no := protocol.CheckNode(n.Name, n.UUID, n.Boot, n.Address); no != nil {
-		return no
+	if err := protocol.CheckNode(n.Name, n.UUID, n.Boot, n.Address); err != nil {
+		return err
 	}
-	if no := n.Program.CheckLevel(n.Name, g.Level); no != nil {
-		return no
+	if err := n.Program.CheckLevel(n.Name, g.Level); err != nil {
+		return err
 	}
 	if n.Follower {
-		if no := g.MayFollow(n.Name); no != nil {
-			return no
+		if err := g.MayFollow(n.Name); err != nil {
+			return err
 		}
 	}
 	if !known && len(g.Nodes) >= MaxNodes {
@@ -113,8 +113,8 @@ func (c Register) check(g Registry, old NodeEntry, known bool) *problem.Error {
 			return problem.Errorf(problem.DuplicateNode, "data directory %s is already registered under the name %s: give %s a directory of its own", n.UUID, o.Name, n.Name)
 		}
 	}
-	if no := g.RefuseRemoved(n.Name, n.UUID); no != nil {
-		return no
+	if err := g.RefuseRemoved(n.Name, n.UUID); err != nil {
+		return err
 	}
 	if !g.MayBring(c) {
 		return problem.Errorf(problem.RegistryBehind, "%s has a journal that this registry does not know: it was written under another registry", n.Name)
@@ -138,7 +138,7 @@ func (n NodeEntry) HasReplaced(u protocol.UUID, b protocol.Boot) bool {
 }
 
 // RefuseReplaced returns the refusal of a boot that this entry has replaced.
-func (n NodeEntry) RefuseReplaced(b protocol.Boot) *problem.Error {
+func (n NodeEntry) RefuseReplaced(b protocol.Boot) error {
 	return problem.Errorf(problem.DuplicateNode, "boot %s of %s has been replaced by boot %s at %s: stop one of the two processes, and start the other one again", b, n.Name, n.Boot, n.Address)
 }
 

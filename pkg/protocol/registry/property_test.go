@@ -142,12 +142,12 @@ func TestRandomCommands(t *testing.T) {
 			var texts []string
 			for i := range 200 {
 				c := g.next(reg)
-				next, r := reg.Apply(c)
-				twinNext, twinR := twin.Apply(throughJSON(t, c))
-				require.Equal(t, r, twinR)
-				if r != nil {
-					refused[r.Code]++
-					require.Contains(t, problem.Codes(), r.Code)
+				next, err := reg.Apply(c)
+				twinNext, twinErr := twin.Apply(throughJSON(t, c))
+				require.Equal(t, err, twinErr)
+				if err != nil {
+					refused[problem.CodeOf(err)]++
+					require.Contains(t, problem.Codes(), problem.CodeOf(err))
 					require.True(t, reflect.DeepEqual(reg, next), "a refused command changed the registry")
 					continue
 				}
@@ -304,9 +304,9 @@ func FuzzApply(f *testing.F) {
 			return
 		}
 		reg := registrytest.Born(t, "A", "B").Reg
-		next, r := reg.Apply(c)
-		if r != nil {
-			require.Contains(t, problem.Codes(), r.Code)
+		next, err := reg.Apply(c)
+		if err != nil {
+			require.Contains(t, problem.Codes(), problem.CodeOf(err))
 			require.Equal(t, reg, next)
 			return
 		}

@@ -14,7 +14,7 @@ const MaxRemoved = 256
 
 // apply marks a node as removed. The monitor's rules then take it out of its maps, and
 // delete its entry once it has stopped.
-func (c Remove) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Remove) apply(g Registry, at time.Time) (Registry, error) {
 	n, ok := g.Nodes[c.Node]
 	switch {
 	case !ok:
@@ -57,7 +57,7 @@ func (g Registry) staysWithout(r protocol.MapConfig, u protocol.UUID) bool {
 
 // apply deletes the entry of a removed node that is in no map any more. It remembers
 // the data directories, so that they cannot register again.
-func (c Forget) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c Forget) apply(g Registry, at time.Time) (Registry, error) {
 	n, ok := g.Nodes[c.Node]
 	switch {
 	case !ok || n.UUID != c.UUID || n.Boot != c.Boot:
@@ -93,7 +93,7 @@ func (g Registry) IsUsed(u protocol.UUID) bool {
 
 // RefuseRemoved returns a refusal if the data directory was removed from the cluster,
 // or nil.
-func (g Registry) RefuseRemoved(name string, u protocol.UUID) *problem.Error {
+func (g Registry) RefuseRemoved(name string, u protocol.UUID) error {
 	if !slices.Contains(g.Removed, u) {
 		return nil
 	}

@@ -23,10 +23,10 @@ type RaiseEpoch struct {
 	By      string           `json:"by,omitempty"`
 }
 
-func (c RaiseEpoch) apply(g Registry, at time.Time) (Registry, *problem.Error) {
-	r, no := g.checkVersion(c.Map, c.Version)
+func (c RaiseEpoch) apply(g Registry, at time.Time) (Registry, error) {
+	r, err := g.checkVersion(c.Map, c.Version)
 	node, ok := g.NodeOf(r.Primary.UUID)
-	if no != nil || !ok || node.Boot != r.Primary.Boot {
+	if err != nil || !ok || node.Boot != r.Primary.Boot {
 		return g, problem.Errorf(problem.NoPrimary, "map %s is changing: try again in a moment", g.MapName(c.Map))
 	}
 	r = r.Clone()
@@ -48,7 +48,7 @@ type EndRestore struct {
 	By    string `json:"by,omitempty"`
 }
 
-func (c EndRestore) apply(before Registry, at time.Time) (Registry, *problem.Error) {
+func (c EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	g := before
 	for _, id := range c.Maps {
 		switch r, ok := g.Maps[id]; {
@@ -70,8 +70,8 @@ func (c EndRestore) apply(before Registry, at time.Time) (Registry, *problem.Err
 	for id, r := range g.Maps {
 		ids[r.Name] = &id
 	}
-	if no := CheckSaved(c.Saved, func(name string) bool { return ids[name] != nil }); no != nil {
-		return before, no
+	if err := CheckSaved(c.Saved, func(name string) bool { return ids[name] != nil }); err != nil {
+		return before, err
 	}
 	if len(g.Users.List) > 0 {
 		return before, problem.Errorf(problem.StaleVersion, "the cluster has got users during the restore: remove them first")
@@ -102,7 +102,7 @@ func SavedOf(g Registry) protocol.Saved {
 }
 
 // CheckSaved refuses users and settings that no registry can have.
-func CheckSaved(s *protocol.Saved, isMap func(name string) bool) *problem.Error {
+func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 	if err := s.Settings.Validate(); err != nil {
 		return problem.Errorf(problem.BadRequest, "%v", err)
 	}
@@ -111,9 +111,9 @@ func CheckSaved(s *protocol.Saved, isMap func(name string) bool) *problem.Error 
 	}
 	noHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 } // that of a public key has a mark
 	for i, u := range s.Users {
-		switch no := protocol.CheckUser(u.Name, u.Can, u.Map != ""); {
-		case no != nil:
-			return no
+		switch err := protocol.CheckUser(u.Name, u.Can, u.Map != ""); {
+		case err != nil:
+			return err
 		case i > 0 && u.Name <= s.Users[i-1].Name:
 			return problem.Errorf(problem.BadRequest, "user %s comes after user %s: they are listed by name", u.Name, s.Users[i-1].Name)
 		case u.Map != "" && !isMap(u.Map):

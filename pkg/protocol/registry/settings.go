@@ -9,15 +9,15 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func (c SetConfig) apply(g Registry, at time.Time) (Registry, *problem.Error) {
+func (c SetConfig) apply(g Registry, at time.Time) (Registry, error) {
 	if c.Over != nil && *c.Over != g.Settings {
 		return g, problem.Errorf(problem.StaleVersion, "the settings have changed meanwhile: check them, and repeat the request")
 	}
 	if err := c.Settings.Validate(); err != nil {
 		return g, problem.Errorf(problem.BadRequest, "%v", err)
 	}
-	if no := c.checkMinCopies(g); no != nil {
-		return g, no
+	if err := c.checkMinCopies(g); err != nil {
+		return g, err
 	}
 	changed := changes(c.Settings, g.Settings)
 	if changed == "" {
@@ -37,7 +37,7 @@ func changes(now, before protocol.Settings) string {
 }
 
 // checkMinCopies refuses a change that would stop all writes.
-func (c SetConfig) checkMinCopies(g Registry) *problem.Error {
+func (c SetConfig) checkMinCopies(g Registry) error {
 	least := c.Settings.MinCopies
 	for _, r := range g.Maps {
 		have := len(r.InSync) - len(r.Leaving)

@@ -26,8 +26,8 @@ func TestTextsOfTheHistoryAreBounded(t *testing.T) {
 		"a\xffb":                                       "a\uFFFDb",
 		strings.Repeat("\xff\x01", protocol.MaxDetail): strings.Repeat("\uFFFD ", protocol.MaxDetail/4-1) + "…",
 	} {
-		g, no := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: text}})
-		require.Nil(t, no)
+		g, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: text}})
+		require.NoError(t, err)
 		got := g.History[0].Detail
 		require.True(t, utf8.ValidString(got))
 		require.LessOrEqual(t, len(got), protocol.MaxDetail)
@@ -37,16 +37,16 @@ func TestTextsOfTheHistoryAreBounded(t *testing.T) {
 
 func TestNodesAreBoundedInNumber(t *testing.T) {
 	g := registry.Registry{Cluster: "c", Nodes: map[string]registry.NodeEntry{}}
-	add := func(i int) (no *problem.Error) {
+	add := func(i int) (err error) {
 		b := protocol.Boot{Count: 1, Nonce: "b"}
 		name := "app" + strconv.Itoa(i)
-		g, no = g.Apply(registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: b, Address: "a:1"}}})
-		return no
+		g, err = g.Apply(registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: b, Address: "a:1"}}})
+		return err
 	}
 	for i := range registry.MaxNodes {
-		require.Nil(t, add(i))
+		require.NoError(t, add(i))
 	}
-	require.Nil(t, add(0), "it is there already")
+	require.NoError(t, add(0), "it is there already")
 	before := g
 	require.ErrorContains(t, add(registry.MaxNodes), "there are 1000 nodes, and no more are possible")
 	require.Equal(t, before, g)

@@ -40,9 +40,9 @@ type ChangeUser struct {
 	Password []byte          `json:"password,omitempty"` // SHA-256 of a new one
 }
 
-func (c ChangeUser) apply(g Registry, at time.Time) (Registry, *problem.Error) {
-	if no := c.check(g); no != nil {
-		return g, no
+func (c ChangeUser) apply(g Registry, at time.Time) (Registry, error) {
+	if err := c.check(g); err != nil {
+		return g, err
 	}
 	list := slices.Clone(g.Users.List)
 	i, there := g.Users.Find(c.Name)
@@ -75,7 +75,7 @@ func (g Registry) mapsOf(u protocol.User) string {
 	return "map " + g.MapName(*u.Map)
 }
 
-func (c ChangeUser) check(g Registry) *problem.Error {
+func (c ChangeUser) check(g Registry) error {
 	i, there := g.Users.Find(c.Name)
 	passwords := 0
 	if there {
@@ -98,9 +98,9 @@ func (c ChangeUser) check(g Registry) *problem.Error {
 	return nil
 }
 
-func (c ChangeUser) checkSet(g Registry, there bool) *problem.Error {
-	if no := protocol.CheckUser(c.Name, c.Can, c.Map != nil); no != nil {
-		return no
+func (c ChangeUser) checkSet(g Registry, there bool) error {
+	if err := protocol.CheckUser(c.Name, c.Can, c.Map != nil); err != nil {
+		return err
 	}
 	if c.Map != nil {
 		if _, ok := g.Maps[*c.Map]; !ok {
@@ -114,7 +114,7 @@ func (c ChangeUser) checkSet(g Registry, there bool) *problem.Error {
 }
 
 // takeUsers stores a list that a node has, if it is newer.
-func (g Registry) takeUsers(l protocol.Users, at time.Time) (Registry, *problem.Error) {
+func (g Registry) takeUsers(l protocol.Users, at time.Time) (Registry, error) {
 	if l.Version <= g.Users.Version || !protocol.IsPossible(l.Version, at) {
 		return g, nil
 	}

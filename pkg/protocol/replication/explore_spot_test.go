@@ -196,8 +196,8 @@ func (s *spot) record() protocol.MapConfig { return s.reg.Maps[0] }
 // applies applies a command to the registry. A refused one changes nothing.
 func (s *spot) applies(c registry.Command) bool {
 	before := s.record()
-	reg, no := s.reg.Apply(c)
-	if no != nil {
+	reg, err := s.reg.Apply(c)
+	if err != nil {
 		return false
 	}
 	s.reg = reg

@@ -25,7 +25,7 @@ func (r *Replica) Committed() protocol.Position {
 // Thanks to the second case a standby can restart without a monitor.
 //
 // Outside the view, only the registered boot is accepted.
-func (g *Primary) locate(h Hello) (address string, no *HelloAnswer) {
+func (g *Primary) locate(h Hello) (address string, err *HelloAnswer) {
 	place := g.places[h.UUID]
 	named := place.Boot == h.Boot
 	home, counts := g.inSyncAddress(h.UUID)

@@ -209,9 +209,9 @@ func (g *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
 	case !g.record.WantsCopy(h.UUID):
 		return HelloAnswer{Refused: problem.NotPrimary}
 	}
-	address, no := g.locate(h)
-	if no != nil {
-		return *no
+	address, refusal := g.locate(h)
+	if refusal != nil {
+		return *refusal
 	}
 	p := g.peer(h.UUID)
 	if conn <= p.newestConn {

@@ -24,9 +24,9 @@ func (g *Primary) Sealed() bool { return g != nil && g.seal.to != "" }
 // were already evaluated go on. When all of them are committed, EffectSealed follows.
 // The caller must call Seal only when no write is between its evaluation and Appended.
 // A repeated call for the same standby reports again, but does not extend the seal.
-func (g *Primary) Seal(epoch protocol.Epoch, to protocol.UUID, now time.Time) *problem.Error {
-	if no := g.maySeal(epoch, to); no != nil {
-		return no
+func (g *Primary) Seal(epoch protocol.Epoch, to protocol.UUID, now time.Time) error {
+	if err := g.maySeal(epoch, to); err != nil {
+		return err
 	}
 	s := &g.seal
 	if s.to == "" {
@@ -39,7 +39,7 @@ func (g *Primary) Seal(epoch protocol.Epoch, to protocol.UUID, now time.Time) *p
 }
 
 // maySeal returns why a seal is refused, or nil.
-func (g *Primary) maySeal(epoch protocol.Epoch, to protocol.UUID) *problem.Error {
+func (g *Primary) maySeal(epoch protocol.Epoch, to protocol.UUID) error {
 	if g == nil || !g.serving || epoch != g.epoch {
 		return problem.Errorf(problem.NotPrimary, "this node does not serve as the primary of epoch %d: it cannot hand that over", epoch)
 	}

@@ -13,7 +13,7 @@ import (
 // seals requires that a seal is accepted.
 func (s *scene) seals(to protocol.UUID) {
 	s.t.Helper()
-	require.Nil(s.t, s.r.Primary().Seal(s.r.Accepted(), to, s.now))
+	require.NoError(s.t, s.r.Primary().Seal(s.r.Accepted(), to, s.now))
 	s.then()
 }
 
@@ -112,10 +112,10 @@ func TestSealRefuses(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := c.at(t)
 			sealed := s.r.Primary().Sealed()
-			no := s.r.Primary().Seal(c.epoch, c.to, s.now)
-			require.NotNil(t, no)
-			require.Equal(t, c.code, no.Code)
-			require.NotEmpty(t, no.Detail)
+			err := s.r.Primary().Seal(c.epoch, c.to, s.now)
+			require.Error(t, err)
+			require.Equal(t, c.code, problem.CodeOf(err))
+			require.NotEmpty(t, err.Error())
 			require.Equal(t, sealed, s.r.Primary().Sealed())
 		})
 	}

@@ -28,8 +28,8 @@ func (c *Cluster) standby() string { return nodes()[c.epoch%2] }
 // CreateMap adds an empty map, for [understudy.Client.Map]. It refuses what a cluster refuses: an
 // invalid name, one that is in use, and more than 1,000 maps.
 func (c *Cluster) CreateMap(name string) error {
-	if no := protocol.CheckName("map", name); no != nil {
-		return no
+	if err := protocol.CheckName("map", name); err != nil {
+		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

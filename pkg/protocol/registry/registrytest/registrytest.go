@@ -66,8 +66,8 @@ func (c *Cluster) Does(cmd registry.Command) {
 	c.T.Helper()
 	cmd.At = wall
 	before := toJSON(c.T, c.Reg)
-	next, r := c.Reg.Apply(cmd)
-	require.Nil(c.T, r, "refused: %v", r)
+	next, err := c.Reg.Apply(cmd)
+	require.NoError(c.T, err, "refused")
 	require.Equal(c.T, before, toJSON(c.T, c.Reg), "an older registry was changed")
 	c.Reg = next
 }
@@ -77,13 +77,13 @@ func (c *Cluster) Does(cmd registry.Command) {
 func (c *Cluster) Refuses(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
-	next, r := c.Reg.Apply(cmd)
-	require.NotNil(c.T, r, "not refused")
-	require.Equal(c.T, code, r.Code, r.Detail)
-	require.NotEmpty(c.T, r.Detail)
+	next, err := c.Reg.Apply(cmd)
+	require.Error(c.T, err, "not refused")
+	require.Equal(c.T, code, problem.CodeOf(err), err.Error())
+	require.NotEmpty(c.T, err.Error())
 	require.Equal(c.T, c.Reg, next)
 	require.Equal(c.T, before, toJSON(c.T, c.Reg))
-	return r.Error()
+	return err.Error()
 }
 
 // LastEvent returns the newest event of the history.

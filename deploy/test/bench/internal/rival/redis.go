@@ -300,8 +300,8 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Answer {
 	}
 	c.Close() // a refusal too may mean that this is the wrong server
 	a = call.Answer{Code: call.NoAnswer, Detail: err.Error(), Sent: true}
-	if no, ok := errors.AsType[refusal](err); ok {
-		code, _, _ := strings.Cut(string(no), " ")
+	if text, ok := errors.AsType[refusal](err); ok {
+		code, _, _ := strings.Cut(string(text), " ")
 		a.Code, a.Sent = strings.ToLower(code), false
 	}
 	return a
