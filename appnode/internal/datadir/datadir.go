@@ -42,6 +42,18 @@ const (
 // ErrOtherCluster means that the data directory belongs to another cluster.
 var ErrOtherCluster = errors.New("the data directory belongs to another cluster")
 
+// identity is the contents of identity.json.
+type identity struct {
+	seal
+	Cluster string        `json:"cluster,omitempty"`
+	UUID    protocol.UUID `json:"uuid"`
+	Boots   uint64        `json:"boots"`
+	// Maps has the names of the maps whose data was created here.
+	Maps map[protocol.MapID]string `json:"maps,omitempty"`
+	// Dropped lists dropped maps, newest last. No adoption may bring them back.
+	Dropped []protocol.MapID `json:"dropped,omitempty"`
+}
+
 // Dir is an open data directory. It is safe for concurrent use.
 type Dir struct {
 	files
@@ -60,16 +72,14 @@ type Dir struct {
 	named    map[protocol.MapID]string // maps for the next write of the identity
 }
 
-// identity is the contents of identity.json.
-type identity struct {
-	seal
-	Cluster string        `json:"cluster,omitempty"`
-	UUID    protocol.UUID `json:"uuid"`
-	Boots   uint64        `json:"boots"`
-	// Maps has the names of the maps whose data was created here.
-	Maps map[protocol.MapID]string `json:"maps,omitempty"`
-	// Dropped lists dropped maps, newest last. No adoption may bring them back.
-	Dropped []protocol.MapID `json:"dropped,omitempty"`
+// files reads and writes the locked directory, also on a full disk. It keeps nothing of what is in
+// the files, and does not change after Open, so it needs no mutex.
+type files struct {
+	fs      disk.FS
+	dir     string
+	lock    io.Closer
+	locked  fs.FileInfo // of the file lock
+	reserve *disk.Reserve
 }
 
 // Open opens and locks the data directory dir, and creates what is missing. It counts
@@ -166,14 +176,6 @@ func (d *Dir) hex(n int) (string, error) {
 	return hex.EncodeToString(b), nil
 }
 
-func (d *Dir) writeIdentity(i identity) error {
-	b, err := encode(&i)
-	if err != nil {
-		return fmt.Errorf("encode %s: %w", identityName, err)
-	}
-	return d.write(filepath.Join(d.dir, identityName), b)
-}
-
 // UUID returns the uuid of the replica in this directory.
 func (d *Dir) UUID() protocol.UUID {
 	d.mu.Lock()
@@ -210,12 +212,6 @@ func (d *Dir) SetCluster(id string) error {
 	return d.replaceIdentity(next)
 }
 
-// take acquires turn, and returns the function that releases it.
-func (d *Dir) take() func() {
-	d.turn <- struct{}{}
-	return func() { <-d.turn }
-}
-
 // replaceIdentity writes a new identity, and uses it after it is durable. The caller
 // holds turn.
 func (d *Dir) replaceIdentity(next identity) error {
@@ -227,3 +223,36 @@ func (d *Dir) replaceIdentity(next identity) error {
 	d.mu.Unlock()
 	return nil
 }
+
+func (d *Dir) writeIdentity(i identity) error {
+	b, err := encode(&i)
+	if err != nil {
+		return fmt.Errorf("encode %s: %w", identityName, err)
+	}
+	return d.write(filepath.Join(d.dir, identityName), b)
+}
+
+// take acquires turn, and returns the function that releases it.
+func (d *Dir) take() func() {
+	d.turn <- struct{}{}
+	return func() { <-d.turn }
+}
+
+// Reserve returns the disk space that is kept for necessary writes on a full disk.
+func (d *files) Reserve() *disk.Reserve { return d.reserve }
+
+// CheckPlace returns an error that wraps disk.ErrGone if this is no longer the directory that was
+// opened, or its identity was deleted. The next start would begin without the data.
+func (d *files) CheckPlace() error {
+	if err := disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked); err != nil {
+		return err
+	}
+	name := filepath.Join(d.dir, identityName)
+	if _, err := d.fs.Stat(op, name); errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", name, disk.ErrGone)
+	}
+	return nil
+}
+
+// Close releases the directory's lock.
+func (d *files) Close() error { return d.lock.Close() }

@@ -5,10 +5,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/iotest"
@@ -18,7 +20,9 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/transport/wire"
 )
 
 func open(t *testing.T, fs disk.FS) *datadir.Dir {
@@ -525,4 +529,84 @@ func TestAReleasedMapStaysForgotten(t *testing.T) {
 	require.NoError(t, d.Release(7, 3))
 	require.NoError(t, d.SetMap(8, "blog"))
 	require.Equal(t, map[protocol.MapID]string{8: "blog"}, d.Maps())
+}
+
+func TestAFieldOfALaterVersionIsNoDamage(t *testing.T) {
+	fs := memdisk.New()
+	d := open(t, fs)
+	require.NoError(t, d.SetMap(0, "default"))
+	require.NoError(t, d.Close())
+	const text = `{"format":1,"checksum":"%s","later":["a b"],"epochs":{"0":7}}`
+	sum := crc32.Checksum(fmt.Appendf(nil, text, ""), crc32.MakeTable(crc32.Castagnoli))
+	require.NoError(t, disk.WriteFile(fs, "write", "/node/accepted.json", fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum))))
+	require.EqualValues(t, 7, open(t, fs).AcceptedEpoch(0))
+}
+
+func TestANewerFormatIsRefusedBeforeAnythingIsWritten(t *testing.T) {
+	for _, name := range []string{"identity.json", "accepted.json", "monitors.json", "users.json", "stamp.json"} {
+		fs := memdisk.New()
+		require.NoError(t, open(t, fs).Close())
+		require.NoError(t, disk.WriteFile(fs, "write", "/node/"+name, []byte(`{"format":2,"uuid":[],"epochs":[]}`)))
+		before, err := disk.ReadFile(fs, "read", "/node/identity.json")
+		require.NoError(t, err)
+		_, err = datadir.Open(fs, "/node", rand.Reader)
+		require.EqualError(t, err, "data directory /node: read "+name+": it is of format 2, and this program reads format 1: use the program that wrote it")
+		after, err := disk.ReadFile(fs, "read", "/node/identity.json")
+		require.NoError(t, err)
+		require.Equal(t, before, after)
+	}
+}
+
+// One flipped bit turns format 1 into 0 or 3. The node can start without these files.
+func TestADamagedFormatIsNoLaterVersion(t *testing.T) {
+	const text = `{"format":%d,"checksum":"%s"}`
+	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 1, ""), crc32.MakeTable(crc32.Castagnoli)))
+	for _, name := range []string{"accepted.json", "monitors.json", "users.json", "stamp.json"} {
+		for _, flipped := range []int{0, 3} {
+			fs := memdisk.New()
+			require.NoError(t, open(t, fs).Close())
+			require.NoError(t, disk.WriteFile(fs, "write", "/node/"+name, fmt.Appendf(nil, text, flipped, sum)))
+			require.NoError(t, open(t, fs).Close())
+		}
+	}
+}
+
+// A file that the next start refuses would end the node for good.
+func TestTheLargestFilesAreReadAgain(t *testing.T) {
+	reg := largest.Registry(t)
+	fs := memdisk.New()
+	d := open(t, fs)
+	require.NoError(t, d.SetCluster(reg.Cluster))
+	names := map[protocol.MapID]string{}
+	var together sync.WaitGroup // one write of a file serves all that wait for it
+	failed := make(chan error, len(reg.Maps))
+	for id, r := range reg.Maps {
+		names[id] = r.Name
+		together.Go(func() { failed <- errors.Join(d.SetMap(id, r.Name), d.SetAcceptedEpoch(id, r.Epoch)) })
+	}
+	together.Wait()
+	for range reg.Maps {
+		require.NoError(t, <-failed)
+	}
+	require.NoError(t, d.SetDropped(reg.Dropped))
+	require.NoError(t, d.SetUsers(reg.Users))
+	var monitors []string
+	for i := range wire.MaxMonitors {
+		monitors = append(monitors, largest.Address(i))
+	}
+	require.NoError(t, d.SetMonitors(monitors))
+	require.NoError(t, d.Close())
+
+	d = open(t, fs)
+	require.Equal(t, names, d.Maps())
+	require.Equal(t, reg.Dropped, d.Dropped())
+	for id, r := range reg.Maps {
+		require.Equal(t, r.Epoch, d.AcceptedEpoch(id))
+	}
+	users, err := d.Users()
+	require.NoError(t, err)
+	require.Equal(t, reg.Users, users)
+	listed, err := d.Monitors()
+	require.NoError(t, err)
+	require.Equal(t, monitors, listed)
 }

@@ -1,35 +1,119 @@
 package datadir
 
 import (
+	"bytes"
+	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"hash/crc32"
 	"io/fs"
-	"os"
 	"path/filepath"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
 )
 
-// files reads and writes the locked directory, also on a full disk. It keeps nothing of what is in
-// the files, and does not change after Open, so it needs no mutex.
-type files struct {
-	fs      disk.FS
-	dir     string
-	lock    io.Closer
-	locked  fs.FileInfo // of the file lock
-	reserve *disk.Reserve
+const monitorsName = "monitors.json"
+
+const usersName = "users.json"
+
+const stampName = "stamp.json"
+
+const virtualName = "virtual-address.json"
+
+// monitorsFile is the contents of monitors.json.
+type monitorsFile struct {
+	seal
+	Monitors []string `json:"monitors"`
 }
 
-// write replaces a small file, using the reserve if the disk is full. If the directory is gone, it
-// writes nothing: no start will read it, and another directory may have taken the place. That is no
-// error. Otherwise a replica whose data is only in memory would end, and maybe the last copy with it.
-func (d *files) write(name string, b []byte) error {
-	if disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked) != nil {
-		return nil
+// Monitors returns the addresses that [Dir.SetMonitors] stored last, if any.
+func (d *Dir) Monitors() ([]string, error) {
+	var f monitorsFile
+	if err := d.readIfAny(monitorsName, &f); err != nil {
+		return nil, err // a part of it may have been read
 	}
-	return d.reserve.Do(func() error { return disk.WriteFile(d.fs, op, name, b) })
+	return f.Monitors, nil
+}
+
+// SetMonitors stores the addresses of the monitors, so that the node finds them after a
+// restart. It must not be called concurrently.
+func (d *Dir) SetMonitors(addresses []string) error {
+	return d.replace(monitorsName, &monitorsFile{Monitors: addresses})
+}
+
+// usersFile is the contents of users.json.
+type usersFile struct {
+	seal
+	Users protocol.Users `json:"users"`
+}
+
+// Users returns the list that [Dir.SetUsers] stored last, if any.
+func (d *Dir) Users() (protocol.Users, error) {
+	var f usersFile
+	if err := d.readIfAny(usersName, &f); err != nil {
+		return protocol.Users{}, err // a part of it may have been read
+	}
+	return f.Users, nil
+}
+
+// SetUsers stores the list of users. It must not be called concurrently.
+func (d *Dir) SetUsers(users protocol.Users) error {
+	return d.replace(usersName, &usersFile{Users: users})
+}
+
+// stampFile is the contents of stamp.json.
+type stampFile struct {
+	seal
+	Stamp protocol.Stamp `json:"stamp"`
+}
+
+// Stamp returns the stamp that [Dir.SetStamp] stored last, if any.
+func (d *Dir) Stamp() (protocol.Stamp, error) {
+	var f stampFile
+	if err := d.readIfAny(stampName, &f); err != nil {
+		return protocol.Stamp{}, err // a part of it may have been read
+	}
+	return f.Stamp, nil
+}
+
+// SetStamp stores the newest stamp of the registry. It must not be called concurrently.
+func (d *Dir) SetStamp(s protocol.Stamp) error {
+	return d.replace(stampName, &stampFile{Stamp: s})
+}
+
+// virtualFile is the contents of virtual-address.json.
+type virtualFile struct {
+	seal
+	Address string `json:"address"`
+}
+
+// VirtualAddress returns the address that [Dir.SetVirtualAddress] stored last, if any.
+func (d *Dir) VirtualAddress() (string, error) {
+	var f virtualFile
+	if err := d.readIfAny(virtualName, &f); err != nil {
+		return "", err // a part of it may have been read
+	}
+	return f.Address, nil
+}
+
+// SetVirtualAddress stores that no stranger was found to use an address. It must not be called
+// concurrently.
+func (d *Dir) SetVirtualAddress(address string) error {
+	return d.replace(virtualName, &virtualFile{Address: address})
+}
+
+// checkFormats refuses a directory with a small file of a newer format, before anything is written.
+// Other errors are left to the reader of each file.
+func (d *Dir) checkFormats() error {
+	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, virtualName} {
+		err := d.readIfAny(name, new(seal))
+		if errors.As(err, new(formatError)) {
+			return err
+		}
+	}
+	return nil
 }
 
 // readIfAny reads a small file into v, which stays empty if there is none.
@@ -59,6 +143,16 @@ func (d *files) replace(name string, v sealed) error {
 	return nil
 }
 
+// write replaces a small file, using the reserve if the disk is full. If the directory is gone, it
+// writes nothing: no start will read it, and another directory may have taken the place. That is no
+// error. Otherwise a replica whose data is only in memory would end, and maybe the last copy with it.
+func (d *files) write(name string, b []byte) error {
+	if disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked) != nil {
+		return nil
+	}
+	return d.reserve.Do(func() error { return disk.WriteFile(d.fs, op, name, b) })
+}
+
 // makeDir creates a directory, using the reserve if the disk is full.
 func (d *files) makeDir(name string) error {
 	return d.reserve.Do(func() error { return disk.MakeDir(d.fs, op, name) })
@@ -85,61 +179,60 @@ func (d *files) removeAll(dir string) error {
 	return d.fs.Remove(op, dir)
 }
 
-// MapDir returns the directory of a map's journal.
-func (d *files) MapDir(g protocol.MapID) string { return d.mapPath(g, "") }
-
-func (d *files) mapPath(g protocol.MapID, suffix string) string {
-	return filepath.Join(d.dir, mapsName, fmt.Sprintf("%d%s", g, suffix))
+// seal holds the format and the checksum that all JSON files of the directory have.
+// Without a checksum, a flipped bit could change a uuid or an epoch unnoticed.
+type seal struct {
+	Format   uint32 `json:"format"`
+	Checksum string `json:"checksum"` // CRC-32C of the file's compact JSON with this empty
 }
 
-// writeMark creates the file under its final name, and makes the name durable before
-// writing the reason. The existence of the file is the mark.
-func (d *files) writeMark(g protocol.MapID, why string) error {
-	f, err := d.fs.OpenFile(op, d.mapPath(g, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
+func (s *seal) self() *seal { return s }
+
+type sealed interface{ self() *seal }
+
+var errDamaged = errors.New("it is damaged: its checksum is wrong")
+
+// formatError means that a file has a version that this program cannot read.
+type formatError uint32
+
+func (e formatError) Error() string {
+	return fmt.Sprintf("it is of format %d, and this program reads format %d: use the program that wrote it", uint32(e), format)
+}
+
+func encode(v sealed) ([]byte, error) {
+	*v.self() = seal{Format: format}
+	b, err := json.Marshal(v)
 	if err != nil {
-		return err
+		return nil, fmt.Errorf("encode JSON: %w", err)
 	}
-	err = d.fs.SyncDir(op, filepath.Join(d.dir, mapsName))
-	_, werr := f.Write([]byte(why + "\n"))
-	return errors.Join(err, werr, f.Sync(op), f.Close())
+	v.self().Checksum = checksum(b)
+	b, err = json.MarshalIndent(v, "", "  ")
+	return append(b, '\n'), err
 }
 
-func (d *files) moveAside(g protocol.MapID) (to string, err error) {
-	aside := filepath.Join(d.dir, asideName)
-	if err := d.makeDir(aside); err != nil {
-		return "", err
+// decode ignores fields that a later version has added. So it computes the checksum from the file's
+// text: v lacks these fields.
+func decode(b []byte, v sealed) error {
+	var s seal
+	var text bytes.Buffer
+	if err := cmp.Or(json.Compact(&text, b), json.Unmarshal(b, &s)); err != nil {
+		return fmt.Errorf("it cannot be read: %w", err)
 	}
-	for i := 1; ; i++ {
-		to = filepath.Join(aside, fmt.Sprintf("map-%d-%d", g, i))
-		_, err := d.fs.Stat(op, to)
-		if err == nil {
-			continue
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			return "", err
-		}
-		if err := d.fs.Rename(op, d.MapDir(g), to); err != nil {
-			return "", err
-		}
-		return to, errors.Join(d.fs.SyncDir(op, aside), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
+	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+s.Checksum+`"`), []byte(`"checksum":""`), 1)
+	// If the checksum is right for this program's format, the number is damaged.
+	asOwn := bytes.Replace(summed, fmt.Appendf(nil, `"format":%d`, s.Format), fmt.Appendf(nil, `"format":%d`, format), 1)
+	switch own := checksum(asOwn) == s.Checksum; {
+	case s.Format > format && !own:
+		return formatError(s.Format)
+	case s.Format != format || !own:
+		return errDamaged
 	}
-}
-
-// Reserve returns the disk space that is kept for necessary writes on a full disk.
-func (d *files) Reserve() *disk.Reserve { return d.reserve }
-
-// CheckPlace returns an error that wraps disk.ErrGone if this is no longer the directory that was
-// opened, or its identity was deleted. The next start would begin without the data.
-func (d *files) CheckPlace() error {
-	if err := disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked); err != nil {
-		return err
-	}
-	name := filepath.Join(d.dir, identityName)
-	if _, err := d.fs.Stat(op, name); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s: %w", name, disk.ErrGone)
+	if err := json.Unmarshal(b, v); err != nil {
+		return fmt.Errorf("it cannot be read: %w", err)
 	}
 	return nil
 }
 
-// Close releases the directory's lock.
-func (d *files) Close() error { return d.lock.Close() }
+func checksum(b []byte) string {
+	return fmt.Sprintf("%08x", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
+}

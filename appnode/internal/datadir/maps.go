@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -88,43 +89,11 @@ func (d *Dir) loadAccepted() error {
 	return nil
 }
 
-// AcceptedEpoch returns the accepted epoch of a map, 0 if there is none.
-func (d *Dir) AcceptedEpoch(g protocol.MapID) protocol.Epoch {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.accepted[g]
-}
+// MapDir returns the directory of a map's journal.
+func (d *files) MapDir(g protocol.MapID) string { return d.mapPath(g, "") }
 
-// SetAcceptedEpoch stores the accepted epoch. It is durable when the call returns. A
-// lower epoch is refused. One write of the file serves all calls that wait for it, since
-// a failover changes the epochs of many maps at once.
-func (d *Dir) SetAcceptedEpoch(g protocol.MapID, e protocol.Epoch) error {
-	d.mu.Lock()
-	has := d.wanted[g]
-	d.wanted[g] = max(has, e)
-	d.mu.Unlock()
-	if e < has {
-		return fmt.Errorf("epoch %d of map %d has been accepted: epoch %d is over", has, g, e)
-	}
-	defer d.take()()
-	if d.AcceptedEpoch(g) >= e {
-		return nil
-	}
-	return d.writeAccepted(fmt.Sprintf("accept epoch %d of map %d", e, g))
-}
-
-// writeAccepted stores the wanted epochs. The caller holds turn.
-func (d *Dir) writeAccepted(what string) error {
-	d.mu.Lock()
-	next := maps.Clone(d.wanted)
-	d.mu.Unlock()
-	if err := d.replace(acceptedName, &acceptedFile{Epochs: next}); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	d.mu.Lock()
-	d.accepted = next
-	d.mu.Unlock()
-	return nil
+func (d *files) mapPath(g protocol.MapID, suffix string) string {
+	return filepath.Join(d.dir, mapsName, fmt.Sprintf("%d%s", g, suffix))
 }
 
 // Maps returns the maps whose data was created here, with their names. If their data is
@@ -173,6 +142,53 @@ func (d *Dir) SetMap(g protocol.MapID, name string) error {
 	return nil
 }
 
+// AcceptedEpoch returns the accepted epoch of a map, 0 if there is none.
+func (d *Dir) AcceptedEpoch(g protocol.MapID) protocol.Epoch {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.accepted[g]
+}
+
+// SetAcceptedEpoch stores the accepted epoch. It is durable when the call returns. A
+// lower epoch is refused. One write of the file serves all calls that wait for it, since
+// a failover changes the epochs of many maps at once.
+func (d *Dir) SetAcceptedEpoch(g protocol.MapID, e protocol.Epoch) error {
+	d.mu.Lock()
+	has := d.wanted[g]
+	d.wanted[g] = max(has, e)
+	d.mu.Unlock()
+	if e < has {
+		return fmt.Errorf("epoch %d of map %d has been accepted: epoch %d is over", has, g, e)
+	}
+	defer d.take()()
+	if d.AcceptedEpoch(g) >= e {
+		return nil
+	}
+	return d.writeAccepted(fmt.Sprintf("accept epoch %d of map %d", e, g))
+}
+
+// writeAccepted stores the wanted epochs. The caller holds turn.
+func (d *Dir) writeAccepted(what string) error {
+	d.mu.Lock()
+	next := maps.Clone(d.wanted)
+	d.mu.Unlock()
+	if err := d.replace(acceptedName, &acceptedFile{Epochs: next}); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	d.mu.Lock()
+	d.accepted = next
+	d.mu.Unlock()
+	return nil
+}
+
+// Failed returns why the map's data was marked as corrupt, if it was.
+func (d *Dir) Failed(g protocol.MapID) (why string, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	why, ok = d.failed[g]
+	return why, ok
+}
+
 // MarkFailed marks the map's data as corrupt, for this and every later start, until it
 // is set aside. The disk itself may be the reason. So the mark may fail too: then an
 // error says that it may not be durable.
@@ -192,6 +208,18 @@ func (d *Dir) markFailed(g protocol.MapID, why string) error {
 	return nil
 }
 
+// writeMark creates the file under its final name, and makes the name durable before
+// writing the reason. The existence of the file is the mark.
+func (d *files) writeMark(g protocol.MapID, why string) error {
+	f, err := d.fs.OpenFile(op, d.mapPath(g, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	err = d.fs.SyncDir(op, filepath.Join(d.dir, mapsName))
+	_, werr := f.Write([]byte(why + "\n"))
+	return errors.Join(err, werr, f.Sync(op), f.Close())
+}
+
 // reason returns the text of a mark. It may be empty after a crash.
 func reason(s string) string {
 	s = strings.Trim(s, "\x00\n ")
@@ -199,14 +227,6 @@ func reason(s string) string {
 		return "an earlier process gave the data up, and could not write down why"
 	}
 	return s[:min(len(s), maxReason)]
-}
-
-// Failed returns why the map's data was marked as corrupt, if it was.
-func (d *Dir) Failed(g protocol.MapID) (why string, ok bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	why, ok = d.failed[g]
-	return why, ok
 }
 
 // SetAside moves the data of a map to aside/, with the reason in a file. Afterwards the
@@ -255,6 +275,27 @@ func (d *Dir) setAside(g protocol.MapID, why string, epoch protocol.Epoch) (asid
 		return "", err
 	}
 	return aside, d.forget(g)
+}
+
+func (d *files) moveAside(g protocol.MapID) (to string, err error) {
+	aside := filepath.Join(d.dir, asideName)
+	if err := d.makeDir(aside); err != nil {
+		return "", err
+	}
+	for i := 1; ; i++ {
+		to = filepath.Join(aside, fmt.Sprintf("map-%d-%d", g, i))
+		_, err := d.fs.Stat(op, to)
+		if err == nil {
+			continue
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			return "", err
+		}
+		if err := d.fs.Rename(op, d.MapDir(g), to); err != nil {
+			return "", err
+		}
+		return to, errors.Join(d.fs.SyncDir(op, aside), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
+	}
 }
 
 // forget removes what is remembered of a map without data, except its accepted epoch.

@@ -1,8 +1,11 @@
 package journal
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,6 +16,8 @@ import (
 )
 
 const cutName = "cut"
+
+const asideDir = "aside"
 
 // Cut removes every record above after, durably. It first copies them to a file in the
 // directory aside. It refuses to cut below a snapshot. If the disk is full, it changes
@@ -77,21 +82,6 @@ func (j *Journal) cutAt(after protocol.Seq) (noted bool, err error) {
 	return true, nil
 }
 
-// forget removes the records above after from memory. Segment i becomes the last, and
-// its records end at byte end. It returns the segments that were removed.
-func (j *Journal) forget(after protocol.Seq, i int, end int64) (gone []*segment) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	epoch, _ := epochAt(j.boundaries, after)
-	gone = j.segments[i+1:]
-	j.segments = slices.Clone(j.segments[:i+1])
-	j.segments[i].shorten(after, end)
-	j.last = protocol.Position{Epoch: epoch, Seq: after}
-	j.boundaries = slices.DeleteFunc(slices.Clone(j.boundaries), func(b protocol.Boundary) bool { return b.First > after })
-	j.shape++
-	return gone
-}
-
 // find returns the batch that contains the record at seq. The returned mark describes
 // the part of the batch before the record.
 func (s *segment) find(seq protocol.Seq) (batch, error) {
@@ -122,6 +112,21 @@ func (s *segment) find(seq protocol.Seq) (batch, error) {
 	}
 }
 
+// forget removes the records above after from memory. Segment i becomes the last, and
+// its records end at byte end. It returns the segments that were removed.
+func (j *Journal) forget(after protocol.Seq, i int, end int64) (gone []*segment) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	epoch, _ := epochAt(j.boundaries, after)
+	gone = j.segments[i+1:]
+	j.segments = slices.Clone(j.segments[:i+1])
+	j.segments[i].shorten(after, end)
+	j.last = protocol.Position{Epoch: epoch, Seq: after}
+	j.boundaries = slices.DeleteFunc(slices.Clone(j.boundaries), func(b protocol.Boundary) bool { return b.First > after })
+	j.shape++
+	return gone
+}
+
 // shorten removes the records above after from the segment's state in memory. end is
 // where the remaining ones end.
 func (s *segment) shorten(after protocol.Seq, end int64) {
@@ -132,6 +137,21 @@ func (s *segment) shorten(after protocol.Seq, end int64) {
 	}
 }
 
+const (
+	intentSize  = 72
+	intentMagic = "UNDERCUT"
+)
+
+// cutIntent is the content of the file cut: the remaining work of a cut that has been
+// decided. It can be carried out any number of times with the same result.
+type cutIntent struct {
+	generation uint64
+	index      uint64 // the segment that becomes the last
+	offset     int64  // the segment is filled with zeros from here on
+	markAt     int64  // where a shortened batch gets its new mark; 0: none
+	mark       [MarkSize]byte
+}
+
 // keep changes the intent so that the part of the batch described by m stays, at byte
 // at.
 func (c *cutIntent) keep(m mark, seed uint32, at int64) {
@@ -140,27 +160,48 @@ func (c *cutIntent) keep(m mark, seed uint32, at int64) {
 	c.offset = at + MarkSize + int64(m.length)
 }
 
+// The layout: magic, format u32, checksum u32, generation u64, index u64, offset u64,
+// markAt u64, mark. The checksum is computed with zeros in its own place.
+func (c cutIntent) encode() []byte {
+	b := make([]byte, intentSize)
+	copy(b, intentMagic)
+	binary.LittleEndian.PutUint32(b[8:], format)
+	binary.LittleEndian.PutUint64(b[16:], c.generation)
+	binary.LittleEndian.PutUint64(b[24:], c.index)
+	binary.LittleEndian.PutUint64(b[32:], uint64(c.offset))
+	binary.LittleEndian.PutUint64(b[40:], uint64(c.markAt))
+	copy(b[48:], c.mark[:])
+	binary.LittleEndian.PutUint32(b[12:], crc32.Checksum(b, castagnoli))
+	return b
+}
+
+func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
+	if len(b) != intentSize || string(b[:8]) != intentMagic {
+		return c, corrupt("%s is not the note of a cut", name)
+	}
+	sum := binary.LittleEndian.Uint32(b[12:])
+	b = append([]byte(nil), b...)
+	binary.LittleEndian.PutUint32(b[12:], 0)
+	if crc32.Checksum(b, castagnoli) != sum {
+		return c, corrupt("%s is damaged", name)
+	}
+	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
+		return c, formatError(name, v)
+	}
+	c.generation = binary.LittleEndian.Uint64(b[16:])
+	c.index = binary.LittleEndian.Uint64(b[24:])
+	c.offset = int64(binary.LittleEndian.Uint64(b[32:]))
+	c.markAt = int64(binary.LittleEndian.Uint64(b[40:]))
+	copy(c.mark[:], b[48:])
+	return c, nil
+}
+
 // cut writes the file cut and carries it out.
 func (o *Options) cut(c cutIntent) error {
 	if err := o.note(c); err != nil {
 		return err
 	}
 	return o.carryOut(c)
-}
-
-// note writes the file cut durably. From then on the cut will happen, at the latest
-// when the journal is opened next. If the error satisfies disk.IsFull, the file was not
-// written.
-func (o *Options) note(c cutIntent) error {
-	err := o.Reserve.Do(func() error {
-		return disk.WriteFile(o.FS, "journal cut", filepath.Join(o.Dir, cutName), c.encode())
-	})
-	if disk.IsFull(err) {
-		if there := o.removeAll("journal cut", []string{cutName}); there != nil {
-			return fmt.Errorf("take back the note of a cut: %w", there)
-		}
-	}
-	return err
 }
 
 // finishCut finishes a cut that an earlier process had begun.
@@ -178,6 +219,21 @@ func (o *Options) finishCut() error {
 	}
 	o.Log.Info().Uint64("segment", c.index).Int64("offset", c.offset).Msg("finishing an interrupted cut of the journal")
 	return o.carryOut(c)
+}
+
+// note writes the file cut durably. From then on the cut will happen, at the latest
+// when the journal is opened next. If the error satisfies disk.IsFull, the file was not
+// written.
+func (o *Options) note(c cutIntent) error {
+	err := o.Reserve.Do(func() error {
+		return disk.WriteFile(o.FS, "journal cut", filepath.Join(o.Dir, cutName), c.encode())
+	})
+	if disk.IsFull(err) {
+		if there := o.removeAll("journal cut", []string{cutName}); there != nil {
+			return fmt.Errorf("take back the note of a cut: %w", there)
+		}
+	}
+	return err
 }
 
 func (o *Options) carryOut(c cutIntent) error {
@@ -249,10 +305,74 @@ func wipeFrom(f disk.File, at, size int64) error {
 	return nil
 }
 
-func closeAll(segments []*segment) error {
-	var errs []error
-	for _, s := range segments {
-		errs = append(errs, s.file.Close())
+// Aside describes data that was copied to the directory aside. The zero value means
+// none.
+type Aside struct {
+	File    string // the file's name in that directory
+	Bytes   int64
+	Records int // whole records in it; not counted for an incomplete batch
+}
+
+// asideRecords copies records to a new file in the directory aside, durably.
+func (j *Journal) asideRecords(from, to protocol.Seq) (Aside, error) {
+	epoch, _ := j.EpochAt(from - 1)
+	after := protocol.Position{Epoch: epoch, Seq: from - 1}
+	a := Aside{Records: int(to - from + 1)}
+	err := j.o.writeAside(&a, fmt.Sprintf("cut-after-%s", after), j.BytesAfter(from-1), func(w io.Writer) error {
+		var buf []byte
+		for seq := from; seq <= to; {
+			b, last, err := j.Read(seq, buf, 1<<20)
+			if err != nil {
+				return err
+			}
+			if _, err := w.Write(b); err != nil {
+				return err
+			}
+			buf, seq = b, last+1
+		}
+		return nil
+	})
+	return a, err
+}
+
+// writeAside writes a file of about size bytes to the directory aside, under an unused
+// name, and stores the name in a. Existing files are never replaced or removed.
+func (o *Options) writeAside(a *Aside, name string, size int64, fill func(io.Writer) error) error {
+	return o.Reserve.Keep(size, func() error { return o.tryAside(a, name, fill) })
+}
+
+func (o *Options) tryAside(a *Aside, name string, fill func(io.Writer) error) error {
+	dir := filepath.Join(o.Dir, asideDir)
+	if err := disk.MakeDir(o.FS, "journal aside", dir); err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	for number := 1; ; number++ {
+		a.File = filepath.Join(dir, fmt.Sprintf("%s-%d", name, number))
+		_, err := o.FS.Stat("journal aside", a.File)
+		if errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		if err != nil {
+			return err
+		}
+	}
+	count := &counter{}
+	err := disk.Replace(o.FS, "journal aside", a.File, func(w io.Writer) error {
+		count.w = w
+		return fill(count)
+	})
+	a.Bytes = count.n
+	return err
+}
+
+// counter counts the bytes that pass through it.
+type counter struct {
+	w io.Writer
+	n int64
+}
+
+func (c *counter) Write(p []byte) (int, error) {
+	n, err := c.w.Write(p)
+	c.n += int64(n)
+	return n, err
 }

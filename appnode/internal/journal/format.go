@@ -24,12 +24,27 @@ func corrupt(format string, args ...any) error {
 	return &corruption{fmt.Sprintf(format, args...)}
 }
 
+// reasonOf returns the reason of an error that is a corruption.
+func reasonOf(err error) (string, bool) {
+	c, ok := errors.AsType[*corruption](err)
+	if !ok {
+		return "", false
+	}
+	return c.reason, true
+}
+
 // formatError is the error for a valid file of another format version. It is not a
 // corruption: another program version can read the file, so the data must not be given
 // up.
 func formatError(name string, has uint32) error {
 	return fmt.Errorf("%s is of format %d, and this program reads format %d: use the program that wrote it", name, has, format)
 }
+
+const (
+	saltSize          = 16
+	segmentHeaderSize = 64
+	segmentMagic      = "UNDERSEG"
+)
 
 // segmentHeader is at the start of every segment file.
 type segmentHeader struct {
@@ -38,12 +53,6 @@ type segmentHeader struct {
 	index      uint64
 	salt       [saltSize]byte
 }
-
-const (
-	saltSize          = 16
-	segmentHeaderSize = 64
-	segmentMagic      = "UNDERSEG"
-)
 
 // The layout: magic, format u32, map u64, generation u64, index u64, salt, zeros, and a
 // checksum u32 of everything before it.
@@ -122,64 +131,4 @@ func markSum(b []byte, seed uint32, at int64) uint32 {
 	var place [8]byte
 	binary.LittleEndian.PutUint64(place[:], uint64(at))
 	return crc32.Update(crc32.Update(seed, castagnoli, place[:]), castagnoli, b[8:MarkSize])
-}
-
-// cutIntent is the content of the file cut: the remaining work of a cut that has been
-// decided. It can be carried out any number of times with the same result.
-type cutIntent struct {
-	generation uint64
-	index      uint64 // the segment that becomes the last
-	offset     int64  // the segment is filled with zeros from here on
-	markAt     int64  // where a shortened batch gets its new mark; 0: none
-	mark       [MarkSize]byte
-}
-
-const (
-	intentSize  = 72
-	intentMagic = "UNDERCUT"
-)
-
-// The layout: magic, format u32, checksum u32, generation u64, index u64, offset u64,
-// markAt u64, mark. The checksum is computed with zeros in its own place.
-func (c cutIntent) encode() []byte {
-	b := make([]byte, intentSize)
-	copy(b, intentMagic)
-	binary.LittleEndian.PutUint32(b[8:], format)
-	binary.LittleEndian.PutUint64(b[16:], c.generation)
-	binary.LittleEndian.PutUint64(b[24:], c.index)
-	binary.LittleEndian.PutUint64(b[32:], uint64(c.offset))
-	binary.LittleEndian.PutUint64(b[40:], uint64(c.markAt))
-	copy(b[48:], c.mark[:])
-	binary.LittleEndian.PutUint32(b[12:], crc32.Checksum(b, castagnoli))
-	return b
-}
-
-func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
-	if len(b) != intentSize || string(b[:8]) != intentMagic {
-		return c, corrupt("%s is not the note of a cut", name)
-	}
-	sum := binary.LittleEndian.Uint32(b[12:])
-	b = append([]byte(nil), b...)
-	binary.LittleEndian.PutUint32(b[12:], 0)
-	if crc32.Checksum(b, castagnoli) != sum {
-		return c, corrupt("%s is damaged", name)
-	}
-	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
-		return c, formatError(name, v)
-	}
-	c.generation = binary.LittleEndian.Uint64(b[16:])
-	c.index = binary.LittleEndian.Uint64(b[24:])
-	c.offset = int64(binary.LittleEndian.Uint64(b[32:]))
-	c.markAt = int64(binary.LittleEndian.Uint64(b[40:]))
-	copy(c.mark[:], b[48:])
-	return c, nil
-}
-
-// reasonOf returns the reason of an error that is a corruption.
-func reasonOf(err error) (string, bool) {
-	c, ok := errors.AsType[*corruption](err)
-	if !ok {
-		return "", false
-	}
-	return c.reason, true
 }

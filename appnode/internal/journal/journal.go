@@ -20,6 +20,8 @@ package journal
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -79,25 +81,25 @@ type Options struct {
 	Log    zerolog.Logger
 }
 
-// Opened is the result of Open.
-type Opened struct {
-	// Corrupt, if not empty, says why the journal cannot be used. Open then returns no
-	// Journal. The files are unchanged, except that a cut that had begun may have been
-	// finished.
-	Corrupt string
-	// Torn describes a batch that an interrupted write left incomplete.
-	Torn Aside
-	// Commit is the highest commit seq in any record or in the snapshot.
-	Commit protocol.Seq
+func (o *Options) complete() error {
+	if o.SegmentBytes == 0 {
+		o.SegmentBytes = DefaultSegmentBytes
+	}
+	if o.FS == nil || o.Dir == "" {
+		return errors.New("a journal needs a file system and a directory")
+	}
+	if o.SegmentBytes < minSegmentBytes || o.SegmentBytes > 1<<30 {
+		return fmt.Errorf("segments of %d bytes are out of range: %d to %d", o.SegmentBytes, minSegmentBytes, 1<<30)
+	}
+	return nil
 }
 
-// Aside describes data that was copied to the directory aside. The zero value means
-// none.
-type Aside struct {
-	File    string // the file's name in that directory
-	Bytes   int64
-	Records int // whole records in it; not counted for an incomplete batch
-}
+// firstSize returns the size of the first segment.
+func (o *Options) firstSize() int64 { return min(firstSegmentBytes, o.SegmentBytes) }
+
+// startRoom returns how many bytes of each segment are kept free for epoch-start
+// records. Without them, a node with a full disk could not take over as primary.
+func (o *Options) startRoom() int64 { return min(4<<10, o.SegmentBytes/16) }
 
 // Journal is the open log of one map. It is safe for concurrent use. Calls that change
 // it wait for each other. Reads never wait for writes.
@@ -129,17 +131,40 @@ type Journal struct {
 	failed     error
 }
 
-func (o *Options) complete() error {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = DefaultSegmentBytes
+// Opened is the result of Open.
+type Opened struct {
+	// Corrupt, if not empty, says why the journal cannot be used. Open then returns no
+	// Journal. The files are unchanged, except that a cut that had begun may have been
+	// finished.
+	Corrupt string
+	// Torn describes a batch that an interrupted write left incomplete.
+	Torn Aside
+	// Commit is the highest commit seq in any record or in the snapshot.
+	Commit protocol.Seq
+}
+
+// Open opens the journal in a directory, or creates an empty one. It finishes a cut
+// that had begun, and removes an incomplete batch after copying it to the directory
+// aside. It syncs everything that it found, because the earlier process may have died
+// between a write and its sync.
+//
+// If the files are damaged, Open returns no journal and no error, and Opened.Corrupt
+// says why. An error means that the files could not be read or repaired.
+func Open(o Options) (*Journal, Opened, error) {
+	if err := o.complete(); err != nil {
+		return nil, Opened{}, err
 	}
-	if o.FS == nil || o.Dir == "" {
-		return errors.New("a journal needs a file system and a directory")
+	if o.Failed != "" {
+		return nil, Opened{Corrupt: o.Failed}, nil
 	}
-	if o.SegmentBytes < minSegmentBytes || o.SegmentBytes > 1<<30 {
-		return fmt.Errorf("segments of %d bytes are out of range: %d to %d", o.SegmentBytes, minSegmentBytes, 1<<30)
+	j, opened, err := o.open()
+	if reason, ok := reasonOf(err); ok {
+		return nil, Opened{Corrupt: reason}, nil
 	}
-	return nil
+	if err != nil {
+		return nil, Opened{}, fmt.Errorf("open journal %s: %w", o.Dir, err)
+	}
+	return j, opened, nil
 }
 
 // Last returns the position of the newest durable record. If there is none since the
@@ -157,9 +182,6 @@ func (j *Journal) First() protocol.Seq {
 	defer j.mu.RUnlock()
 	return j.first()
 }
-
-// current returns the segment that is written to. Only the holder of turn replaces it.
-func (j *Journal) current() *segment { return j.segments[len(j.segments)-1] }
 
 // first is First for callers that hold mu.
 func (j *Journal) first() protocol.Seq {
@@ -199,6 +221,25 @@ func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, 
 	return 0, false
 }
 
+// BytesAfter estimates the bytes of the records after seq. If the journal no longer has
+// the records from seq on, it returns the size of all records. The error is at most the
+// stride of the index. It never waits for the disk.
+func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
+	j.mu.RLock()
+	defer j.mu.RUnlock()
+	var n int64
+	for _, s := range j.segments {
+		switch {
+		case s.first == 0 || s.last <= seq:
+		case s.first > seq:
+			n += s.end - segmentHeaderSize
+		default:
+			n += s.end - s.seek(seq+1)
+		}
+	}
+	return n
+}
+
 // Unsynced returns how long the present write has been waiting for the disk, 0 if there
 // is none. It never blocks.
 func (j *Journal) Unsynced(now time.Time) time.Duration {
@@ -208,6 +249,30 @@ func (j *Journal) Unsynced(now time.Time) time.Duration {
 	}
 	return max(0, now.Sub(j.opened)-time.Duration(began-1))
 }
+
+// CheckPlace returns an error that wraps disk.ErrGone if the file to which records are written has
+// lost its name. The next start would not find them. It waits for no other call.
+func (j *Journal) CheckPlace() error {
+	s := j.writtenTo()
+	info, err := s.file.Stat()
+	if err == nil {
+		err = disk.CheckPlace(j.o.FS, "journal place", filepath.Join(j.o.Dir, segmentName(s.header.generation, s.header.index)), info)
+	}
+	if j.isStopped() || s != j.writtenTo() { // the journal has removed it itself
+		return nil
+	}
+	return err
+}
+
+// writtenTo returns the present segment for callers that do not hold turn.
+func (j *Journal) writtenTo() *segment {
+	j.mu.RLock()
+	defer j.mu.RUnlock()
+	return j.current()
+}
+
+// current returns the segment that is written to. Only the holder of turn replaces it.
+func (j *Journal) current() *segment { return j.segments[len(j.segments)-1] }
 
 // Err returns the error that made the journal unusable, or nil. After a failed write or
 // sync the journal accepts no more writes. It is unknown what reached the disk, and a
@@ -258,4 +323,19 @@ func (j *Journal) isStopped() bool {
 	default:
 		return false
 	}
+}
+
+// removeAll removes files of the journal's directory, durably, in the given order.
+func (o *Options) removeAll(op string, names []string) error {
+	for _, name := range names {
+		err := o.FS.Remove(op, filepath.Join(o.Dir, name))
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("remove %s: %w", name, err)
+		}
+		o.Log.Debug().Str("file", name).Msg("journal file removed")
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return o.FS.SyncDir(op, o.Dir)
 }

@@ -9,34 +9,6 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Kind is the kind of a record. It determines the meaning of the payload.
-type Kind uint8
-
-// The kinds of records.
-const (
-	EpochStart Kind = 1 // the first record of an epoch
-	Profile    Kind = 2 // the map's profile
-	Txn        Kind = 3 // a transaction
-	LargeTxn   Kind = 4 // one that changes many keys: it takes long to apply
-
-	lastKind = LargeTxn
-)
-
-// String returns the kind as the documentation writes it.
-func (k Kind) String() string {
-	switch k {
-	case EpochStart:
-		return "epoch-start"
-	case Profile:
-		return "profile"
-	case Txn:
-		return "txn"
-	case LargeTxn:
-		return "large txn"
-	}
-	return fmt.Sprintf("kind(%d)", uint8(k))
-}
-
 // Limits and sizes, in bytes.
 const (
 	RecordHeader = 44
@@ -65,18 +37,33 @@ var ErrShort = errors.New("record is cut short")
 // ErrCorrupt is wrapped by ParseRecord's errors for bytes that are not a valid record.
 var ErrCorrupt = errors.New("record is damaged")
 
-// foreignRecord is the error for a record of another version. Its checksum is right, so it is no
-// interrupted write, and must not be cut off.
-type foreignRecord struct {
-	format, kind uint8
-	flags        uint16
-}
+// Kind is the kind of a record. It determines the meaning of the payload.
+type Kind uint8
 
-func (e foreignRecord) Error() string {
-	return fmt.Sprintf("a record is of format %d, kind %d, with flags %d, and this program reads format %d up to kind %d without flags: use the program that wrote it", e.format, e.kind, e.flags, recordVersion, lastKind)
-}
+// The kinds of records.
+const (
+	EpochStart Kind = 1 // the first record of an epoch
+	Profile    Kind = 2 // the map's profile
+	Txn        Kind = 3 // a transaction
+	LargeTxn   Kind = 4 // one that changes many keys: it takes long to apply
 
-func (foreignRecord) Unwrap() error { return ErrCorrupt }
+	lastKind = LargeTxn
+)
+
+// String returns the kind as the documentation writes it.
+func (k Kind) String() string {
+	switch k {
+	case EpochStart:
+		return "epoch-start"
+	case Profile:
+		return "profile"
+	case Txn:
+		return "txn"
+	case LargeTxn:
+		return "large txn"
+	}
+	return fmt.Sprintf("kind(%d)", uint8(k))
+}
 
 // Record is one record of a map's journal. It has the same format on disk and on connections: the
 // primary encodes it once, with its checksum. Journals and replication streams then copy the
@@ -96,6 +83,20 @@ type Record struct {
 // Position returns the record's position.
 func (r *Record) Position() protocol.Position {
 	return protocol.Position{Epoch: r.Epoch, Seq: r.Seq}
+}
+
+func (r *Record) check() error {
+	switch {
+	case r.Kind < EpochStart || r.Kind > lastKind:
+		return fmt.Errorf("kind %d is not known", r.Kind)
+	case r.Epoch == 0 || r.Seq == 0:
+		return fmt.Errorf("position %s is no record's: epochs and seqs begin at 1", r.Position())
+	case r.Commit >= r.Seq:
+		return fmt.Errorf("commit seq %d must be below the record's own seq %d", r.Commit, r.Seq)
+	case len(r.Payload) > MaxPayload:
+		return fmt.Errorf("a payload of %d bytes is too long: at most %d", len(r.Payload), MaxPayload)
+	}
+	return nil
 }
 
 // AppendRecord appends the encoding of r to dst. It panics if r exceeds a limit, because such
@@ -163,6 +164,22 @@ func PeekRecord(b []byte) (int, error) {
 	return RecordHeader + int(length), nil
 }
 
+// EachRecord calls fn for every record in b, with its encoded bytes. It stops at the first
+// error of fn, or at an invalid record with an error as from ParseRecord.
+func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
+	for at := 0; at < len(b); {
+		r, n, err := ParseRecord(b[at:])
+		if err != nil {
+			return fmt.Errorf("record at byte %d: %w", at, err)
+		}
+		if err := fn(r, b[at:at+n:at+n]); err != nil {
+			return err
+		}
+		at += n
+	}
+	return nil
+}
+
 // Span returns the first and the last seq of the records in b, 0 if there are none. It
 // reads only their headers, and checks only the limits and that the seqs have no gaps.
 // The journal that stores the records checks everything else. The errors are those of
@@ -189,32 +206,15 @@ func Span(b []byte) (first, last protocol.Seq, err error) {
 	return first, last, nil
 }
 
-// EachRecord calls fn for every record in b, with its encoded bytes. It stops at the first
-// error of fn, or at an invalid record with an error as from ParseRecord.
-func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
-	for at := 0; at < len(b); {
-		r, n, err := ParseRecord(b[at:])
-		if err != nil {
-			return fmt.Errorf("record at byte %d: %w", at, err)
-		}
-		if err := fn(r, b[at:at+n:at+n]); err != nil {
-			return err
-		}
-		at += n
-	}
-	return nil
+// foreignRecord is the error for a record of another version. Its checksum is right, so it is no
+// interrupted write, and must not be cut off.
+type foreignRecord struct {
+	format, kind uint8
+	flags        uint16
 }
 
-func (r *Record) check() error {
-	switch {
-	case r.Kind < EpochStart || r.Kind > lastKind:
-		return fmt.Errorf("kind %d is not known", r.Kind)
-	case r.Epoch == 0 || r.Seq == 0:
-		return fmt.Errorf("position %s is no record's: epochs and seqs begin at 1", r.Position())
-	case r.Commit >= r.Seq:
-		return fmt.Errorf("commit seq %d must be below the record's own seq %d", r.Commit, r.Seq)
-	case len(r.Payload) > MaxPayload:
-		return fmt.Errorf("a payload of %d bytes is too long: at most %d", len(r.Payload), MaxPayload)
-	}
-	return nil
+func (e foreignRecord) Error() string {
+	return fmt.Sprintf("a record is of format %d, kind %d, with flags %d, and this program reads format %d up to kind %d without flags: use the program that wrote it", e.format, e.kind, e.flags, recordVersion, lastKind)
 }
+
+func (foreignRecord) Unwrap() error { return ErrCorrupt }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
@@ -61,6 +62,20 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 	return nil
 }
 
+// complete returns m with the boundaries up to m.Position.
+func (j *Journal) complete(m Meta) (Meta, error) {
+	if m.Map != j.o.Map {
+		return m, fmt.Errorf("a snapshot of map %d does not belong to the journal of map %d", m.Map, j.o.Map)
+	}
+	all := j.Boundaries()
+	n := slices.IndexFunc(all, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
+	if n < 0 {
+		n = len(all)
+	}
+	m.Boundaries = all[:n:n]
+	return m, nil
+}
+
 // beginSnapshot prevents Cut from removing records up to p while their snapshot is
 // written.
 func (j *Journal) beginSnapshot(p protocol.Position) error {
@@ -81,33 +96,44 @@ func (j *Journal) endSnapshot() {
 	j.writingAt = 0
 }
 
-// complete returns m with the boundaries up to m.Position.
-func (j *Journal) complete(m Meta) (Meta, error) {
-	if m.Map != j.o.Map {
-		return m, fmt.Errorf("a snapshot of map %d does not belong to the journal of map %d", m.Map, j.o.Map)
+// Trim removes the oldest segments if all of their records are below keep and included
+// in the snapshot. It never removes a part of a segment, nor the one that is written
+// to. Writes do not wait for it. After an error the journal remains usable, and the
+// next Open removes the rest.
+func (j *Journal) Trim(keep protocol.Seq) error {
+	j.snapshots <- struct{}{}
+	defer func() { <-j.snapshots }()
+	old, err := j.forgetBelow(keep)
+	if err != nil || len(old) == 0 {
+		return err
 	}
-	all := j.Boundaries()
-	n := slices.IndexFunc(all, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
-	if n < 0 {
-		n = len(all)
-	}
-	m.Boundaries = all[:n:n]
-	return m, nil
-}
-
-// StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads,
-// without creating a file. write writes the map's state at m.Position, which must be a
-// record of this journal or the position of its snapshot. The journal sets
-// m.Boundaries. The first skip bytes are left out: the reader has them already.
-func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
-	m, err := j.complete(m)
-	if err == nil {
-		err = encodeSnapshot(&skipper{w: w, skip: skip}, 0, m, write)
-	}
-	if err != nil {
-		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)
+	j.o.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("journal trimmed")
+	if err := j.o.discard("journal trim", old); err != nil {
+		return fmt.Errorf("trim below record %d: %w", keep, err)
 	}
 	return nil
+}
+
+// forgetBelow removes the segments for Trim from memory and returns them.
+func (j *Journal) forgetBelow(keep protocol.Seq) ([]*segment, error) {
+	j.turn <- struct{}{}
+	defer func() { <-j.turn }()
+	if err := j.Err(); err != nil {
+		return nil, err
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	keep = min(keep, j.snapshot.Seq+1)
+	n := 0
+	for n < len(j.segments)-1 && j.segments[n].last < keep {
+		n++ // a segment without records has last 0, and is removed with its neighbours
+	}
+	old := j.segments[:n]
+	j.segments = slices.Clone(j.segments[n:])
+	if n > 0 {
+		j.shape++
+	}
+	return old, nil
 }
 
 // OpenSnapshot opens the newest snapshot, or returns ErrNoSnapshot. The reader returns
@@ -126,8 +152,6 @@ type snapshotFile struct {
 	decoder
 	file disk.File
 }
-
-func (f *snapshotFile) Close() error { return f.file.Close() }
 
 func openSnapshotFile(o *Options, op string) (*snapshotFile, error) {
 	file, err := o.FS.OpenFile(op, filepath.Join(o.Dir, snapshotName), os.O_RDONLY, 0)
@@ -151,6 +175,134 @@ func openSnapshotFile(o *Options, op string) (*snapshotFile, error) {
 	return f, nil
 }
 
+func (f *snapshotFile) Close() error { return f.file.Close() }
+
+// StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads,
+// without creating a file. write writes the map's state at m.Position, which must be a
+// record of this journal or the position of its snapshot. The journal sets
+// m.Boundaries. The first skip bytes are left out: the reader has them already.
+func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
+	m, err := j.complete(m)
+	if err == nil {
+		err = encodeSnapshot(&skipper{w: w, skip: skip}, 0, m, write)
+	}
+	if err != nil {
+		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)
+	}
+	return nil
+}
+
+// skipper drops the first bytes that are written to it, and passes on the rest.
+type skipper struct {
+	w    io.Writer
+	skip uint64
+}
+
+func (s *skipper) Write(p []byte) (int, error) {
+	drop := int(min(s.skip, uint64(len(p))))
+	s.skip -= uint64(drop)
+	if drop == len(p) {
+		return len(p), nil
+	}
+	n, err := s.w.Write(p[drop:])
+	return drop + n, err
+}
+
+// InstallSnapshot reads a snapshot from r, in the form that StreamSnapshot writes, and
+// replaces the whole journal by it. Afterwards Last is the snapshot's position, and the
+// journal has no records. It reads no byte beyond the snapshot. read gets the meta part and the map's
+// state. It can refuse the snapshot, and need not read all of the state.
+//
+// The old data stays until read has accepted the new snapshot, and it is complete, verified and durable. After a
+// crash the journal has either the old data or the new. After an error it is unchanged,
+// unless Err says that it failed.
+func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error) (Meta, error) {
+	j.hurry.Store(true)
+	j.snapshots <- struct{}{}
+	j.hurry.Store(false)
+	defer func() { <-j.snapshots }()
+	if err := j.Err(); err != nil {
+		return Meta{}, err
+	}
+	generation := j.generation + 1
+	temp := filepath.Join(j.o.Dir, snapshotName) + disk.TempSuffix
+	m, err := j.o.copySnapshot(temp, generation, r, read)
+	if err == nil {
+		err = j.replace(temp, generation, m)
+	}
+	if err != nil {
+		_ = j.o.FS.Remove("journal install", temp) // if this fails, the next Open removes it
+		return Meta{}, fmt.Errorf("install snapshot: %w", err)
+	}
+	return m, nil
+}
+
+// copySnapshot copies a snapshot to a file, durably, and verifies it.
+func (o *Options) copySnapshot(temp string, generation uint64, r io.Reader, read func(Meta, io.Reader) error) (m Meta, err error) {
+	err = o.writeTemp("journal install", temp, nil, func(w io.Writer) error {
+		if _, err := w.Write(encodeHead(generation)); err != nil {
+			return err
+		}
+		d := &decoder{r: io.TeeReader(r, &skipper{w: w, skip: headSize})}
+		if err := d.begin(); err != nil {
+			return err
+		}
+		m = d.meta
+		if m.Map != o.Map {
+			return fmt.Errorf("it is of map %d, and the journal of map %d", m.Map, o.Map)
+		}
+		if err := read(m, d); err != nil {
+			return err
+		}
+		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, d, make([]byte, chunkSize))
+		return err
+	})
+	return m, err
+}
+
+// replace makes the snapshot in the file temp the journal's only content. The rename
+// does that atomically: the snapshot names the generation of segments that is valid
+// from then on.
+func (j *Journal) replace(temp string, generation uint64, m Meta) error {
+	j.turn <- struct{}{}
+	defer func() { <-j.turn }()
+	if err := j.Err(); err != nil {
+		return err
+	}
+	s, err := j.o.makeSegment("journal install", generation, 0, j.o.firstSize(), j.stop)
+	if err != nil {
+		return err
+	}
+	err = j.o.FS.Rename("journal install", temp, filepath.Join(j.o.Dir, snapshotName))
+	if disk.IsFull(err) {
+		return errors.Join(err, s.file.Close())
+	}
+	if err == nil {
+		err = j.o.FS.SyncDir("journal install", j.o.Dir)
+	}
+	if err != nil {
+		// It is unknown whether the rename took effect, and so which segments are
+		// valid. The next Open finds out.
+		return errors.Join(j.fail(fmt.Errorf("rename the snapshot: %w", err)), s.file.Close())
+	}
+	if err := j.preparer.dropNext(); err != nil {
+		j.o.Log.Warn().Err(err).Msg("a prepared segment could not be removed")
+	}
+	j.mu.Lock()
+	old := j.segments
+	j.segments = []*segment{s}
+	j.generation = generation
+	j.last, j.snapshot = m.Position, m.Position
+	j.boundaries = append([]protocol.Boundary(nil), m.Boundaries...)
+	j.shape++
+	j.mu.Unlock()
+	j.preparer.prepare(j.current(), 0)
+	if err := j.o.discard("journal install", old); err != nil {
+		j.o.Log.Warn().Err(err).Msg("replaced segments could not be removed")
+	}
+	return nil
+}
+
 // writeTemp writes and syncs a temporary file that will be renamed. It writes gently
 // until hurry is set, and at full speed if hurry is nil.
 func (o *Options) writeTemp(op, temp string, hurry *atomic.Bool, fill func(io.Writer) error) (err error) {
@@ -163,4 +315,45 @@ func (o *Options) writeTemp(op, temp string, hurry *atomic.Bool, fill func(io.Wr
 		return err
 	}
 	return f.Sync(op)
+}
+
+const (
+	// dripBytes is how much of a snapshot file is written between two syncs. A sync of
+	// records waits for at most that much.
+	dripBytes = 1 << 20
+	// dripEvery is the least time for one part of a gentle file, which limits it to 128
+	// MiB a second.
+	dripEvery = 8 * time.Millisecond
+	// dripRest bounds the pause after a part.
+	dripRest = 100 * time.Millisecond
+)
+
+// drip writes a long file without blocking the syncs of records for long. It writes in
+// parts, and syncs each before the next. In gentle mode it also pauses after each part
+// for as long as the part took, at most dripRest. So the disk has at least half of its
+// time for other writes, unless it is overloaded.
+type drip struct {
+	file  disk.File
+	op    string
+	hurry *atomic.Bool // nil: not gentle; otherwise gentle until it is set
+	waits int          // bytes that are not synced yet
+	began time.Time    // when the present part began
+}
+
+func (d *drip) Write(p []byte) (int, error) {
+	if d.waits == 0 {
+		d.began = time.Now()
+	}
+	n, err := d.file.Write(p)
+	if d.waits += n; err != nil || d.waits < dripBytes {
+		return n, err
+	}
+	d.waits = 0
+	if err := d.file.Datasync(d.op); err != nil {
+		return n, fmt.Errorf("sync a part: %w", err)
+	}
+	if d.hurry != nil && !d.hurry.Load() {
+		time.Sleep(min(max(time.Since(d.began), dripEvery), dripRest))
+	}
+	return n, nil
 }

@@ -10,55 +10,6 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// startRoom returns how many bytes of each segment are kept free for epoch-start
-// records. Without them, a node with a full disk could not take over as primary.
-func (o *Options) startRoom() int64 { return min(4<<10, o.SegmentBytes/16) }
-
-// Reserve ensures that there is room for a batch of n bytes of records, and after it
-// for epoch-start records. It is cheap if the present segment has room. On a
-// copy-on-write file system the disk can still be full when the batch is written. If
-// the error satisfies disk.IsFull, the journal remains usable. Any other error makes it
-// unusable.
-func (j *Journal) Reserve(n int) error {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
-	if err := j.Err(); err != nil {
-		return err
-	}
-	defer j.begin()()
-	if err := j.retry(n); err != nil {
-		return err
-	}
-	return j.reserve(int64(n)+j.o.startRoom(), false)
-}
-
-// begin records that a write waits for the disk, until end is called. The caller holds
-// turn.
-func (j *Journal) begin() (end func()) {
-	j.writing.Store(int64(time.Since(j.opened)) + 1)
-	return func() { j.writing.Store(0) }
-}
-
-// reserve ensures that there is a segment with room for n bytes of records. For
-// epoch-start records (start) a small segment is enough.
-func (j *Journal) reserve(n int64, start bool) error {
-	if j.current().room() >= n {
-		return nil
-	}
-	err := j.preparer.needNext(j.current(), n)
-	if start && disk.IsFull(err) {
-		err = j.preparer.needSmall(j.current())
-	}
-	if err == nil {
-		return nil
-	}
-	err = fmt.Errorf("prepare a segment: %w", err)
-	if disk.IsFull(err) {
-		return err
-	}
-	return j.fail(err)
-}
-
 // Write appends a batch and makes it durable, with one write and one sync. The first
 // MarkSize bytes of batch are for the journal's own use. Records follow, with seqs that
 // continue from Last. If Write returns nil, the whole batch is durable.
@@ -150,6 +101,13 @@ func follows(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	return nil
 }
 
+// begin records that a write waits for the disk, until end is called. The caller holds
+// turn.
+func (j *Journal) begin() (end func()) {
+	j.writing.Store(int64(time.Since(j.opened)) + 1)
+	return func() { j.writing.Store(0) }
+}
+
 // rollOver makes the prepared segment the present one.
 func (j *Journal) rollOver() {
 	s := j.preparer.next.segment
@@ -157,6 +115,48 @@ func (j *Journal) rollOver() {
 	j.segments = append(j.segments, s)
 	j.mu.Unlock()
 	j.preparer.prepare(j.current(), 0)
+}
+
+// put writes b after the records of the present segment, without a sync. If the disk is
+// full, nothing of b stays and the journal remains usable. Any other error makes it
+// unusable. An epoch-start may use the disk's reserve. The caller holds turn.
+//
+// Only copy-on-write file systems can be full here, because the segment was
+// preallocated. On those, the preallocated zeros take up room but do not reserve it for
+// the records. So put frees the zeros and tries again.
+func (j *Journal) put(b []byte, start bool) error {
+	s := j.current()
+	write := func() error {
+		_, err := s.file.WriteAt(b, s.end)
+		return err
+	}
+	err := write()
+	if disk.IsFull(err) {
+		if j.preparer.next != nil {
+			<-j.preparer.next.done // its creation may have taken the last room; on a full disk it is removed again
+		}
+		if err := s.hollow(j.o.Reserve); err != nil {
+			return j.fail(err)
+		}
+		err = write()
+	}
+	if disk.IsFull(err) && start {
+		err = j.o.Reserve.Do(write)
+	}
+	switch {
+	case err == nil:
+		if !start {
+			j.lack = nil
+		}
+		return nil
+	case !disk.IsFull(err):
+		return j.fail(err)
+	}
+	if err := s.hollow(j.o.Reserve); err != nil {
+		return j.fail(err)
+	}
+	j.lack, j.lacked = err, time.Now()
+	return err
 }
 
 // sync makes a written batch durable.
@@ -179,4 +179,54 @@ func (j *Journal) sync(c candidate) error {
 		j.boundaries = append(slices.Clip(j.boundaries), c.boundaries...)
 	}
 	return nil
+}
+
+// Reserve ensures that there is room for a batch of n bytes of records, and after it
+// for epoch-start records. It is cheap if the present segment has room. On a
+// copy-on-write file system the disk can still be full when the batch is written. If
+// the error satisfies disk.IsFull, the journal remains usable. Any other error makes it
+// unusable.
+func (j *Journal) Reserve(n int) error {
+	j.turn <- struct{}{}
+	defer func() { <-j.turn }()
+	if err := j.Err(); err != nil {
+		return err
+	}
+	defer j.begin()()
+	if err := j.retry(n); err != nil {
+		return err
+	}
+	return j.reserve(int64(n)+j.o.startRoom(), false)
+}
+
+// retry checks whether a disk that was full has room again, by writing n zeros in the
+// place of the next batch. The caller holds turn.
+func (j *Journal) retry(n int) error {
+	switch {
+	case j.lack == nil:
+		return nil
+	case time.Since(j.lacked) < fullPause:
+		return j.lack
+	}
+	return j.put(make([]byte, min(int64(MarkSize+n), j.current().room()+MarkSize)), false)
+}
+
+// reserve ensures that there is a segment with room for n bytes of records. For
+// epoch-start records (start) a small segment is enough.
+func (j *Journal) reserve(n int64, start bool) error {
+	if j.current().room() >= n {
+		return nil
+	}
+	err := j.preparer.needNext(j.current(), n)
+	if start && disk.IsFull(err) {
+		err = j.preparer.needSmall(j.current())
+	}
+	if err == nil {
+		return nil
+	}
+	err = fmt.Errorf("prepare a segment: %w", err)
+	if disk.IsFull(err) {
+		return err
+	}
+	return j.fail(err)
 }

@@ -14,6 +14,16 @@ import (
 	"syscall"
 )
 
+// TempSuffix is the suffix of unfinished files. They are ignored and may be removed.
+const TempSuffix = ".tmp"
+
+// ErrLocked means that a lock is held.
+var ErrLocked = errors.New("another process uses it")
+
+// ErrGone means that an open file has lost its name: it was deleted, renamed or replaced, or so
+// was a directory above it. Writes to it still succeed, but nothing of them can be found again.
+var ErrGone = errors.New("it was deleted, renamed or replaced while this process used it")
+
 // FS is a file system. Names are paths as in package os. Errors are those of package
 // os, so errors.Is with fs.ErrNotExist works. All methods may be called concurrently.
 type FS interface {
@@ -53,16 +63,28 @@ type File interface {
 	Stat() (fs.FileInfo, error)
 }
 
-// ErrLocked means that a lock is held.
-var ErrLocked = errors.New("another process uses it")
-
 // IsFull reports whether err means that the file system or a quota is full.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// TempSuffix is the suffix of unfinished files. They are ignored and may be removed.
-const TempSuffix = ".tmp"
+// ReadFile returns the contents of a file.
+func ReadFile(fsys FS, op, name string) (data []byte, err error) {
+	f, err := fsys.OpenFile(op, name, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	size, err := f.Size()
+	if err != nil {
+		return nil, err
+	}
+	data = make([]byte, size)
+	if _, err := io.ReadFull(f, data); err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	return data, nil
+}
 
 // WriteFile replaces the contents of a file durably and atomically: after a crash the
 // file has either the old contents or the new.
@@ -115,24 +137,6 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// ReadFile returns the contents of a file.
-func ReadFile(fsys FS, op, name string) (data []byte, err error) {
-	f, err := fsys.OpenFile(op, name, os.O_RDONLY, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	size, err := f.Size()
-	if err != nil {
-		return nil, err
-	}
-	data = make([]byte, size)
-	if _, err := io.ReadFull(f, data); err != nil {
-		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	return data, nil
-}
-
 // MakeDir creates a directory and its missing parents durably. It succeeds if the
 // directory exists.
 func MakeDir(fsys FS, op, name string) error {
@@ -162,4 +166,22 @@ func MakeDir(fsys FS, op, name string) error {
 		return fmt.Errorf("sync directory of %s: %w", name, err)
 	}
 	return nil
+}
+
+// CheckPlace returns an error that wraps ErrGone if name no longer names the file that info
+// describes. Other faults of the disk are no reason: writes show them.
+func CheckPlace(fsys FS, op, name string, info fs.FileInfo) error {
+	now, err := fsys.Stat(op, name)
+	switch {
+	case err == nil && !same(info, now):
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.ESTALE):
+	default:
+		return nil
+	}
+	return fmt.Errorf("%s: %w", name, ErrGone)
+}
+
+// same is [os.SameFile], and for file systems in memory.
+func same(a, b fs.FileInfo) bool {
+	return os.SameFile(a, b) || a.Sys() != nil && a.Sys() == b.Sys()
 }

@@ -3,11 +3,14 @@
 package flags
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"iter"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +18,12 @@ import (
 
 	"understudy.example/pkg/sys/version"
 )
+
+// notDefined begins the flag package's error for an unknown flag.
+const notDefined = "flag provided but not defined: -"
+
+// maxNearest bounds the number of suggested flags.
+const maxNearest = 3
 
 // Parse parses args into fs. With an envPrefix, a flag that is not on the command line is read
 // from the environment: UNDERSTUDY_HEARTBEAT_EXPIRY sets -heartbeat-expiry if the prefix is
@@ -65,8 +74,15 @@ func printUsage(fs *flag.FlagSet) {
 	fs.PrintDefaults()
 }
 
-// notDefined begins the flag package's error for an unknown flag.
-const notDefined = "flag provided but not defined: -"
+func unexpectedArgument(fs *flag.FlagSet, arg string) error {
+	if arg == "true" || arg == "false" {
+		return fmt.Errorf("unexpected argument %q: to turn a switch off, write -name=false", arg)
+	}
+	if name, _, _ := strings.Cut(arg, "="); fs.Lookup(name) != nil {
+		return fmt.Errorf("unexpected argument %q: did you mean -%s?", arg, arg)
+	}
+	return fmt.Errorf("unexpected argument %q: write every setting as -name value", arg)
+}
 
 // explain rewrites an error of the flag package, which has no error types.
 func explain(fs *flag.FlagSet, err error) error {
@@ -86,6 +102,13 @@ func explain(fs *flag.FlagSet, err error) error {
 		}
 	}
 	return err
+}
+
+// all yields every flag of fs by name.
+func all(fs *flag.FlagSet) iter.Seq[*flag.Flag] {
+	var known []*flag.Flag
+	fs.VisitAll(func(f *flag.Flag) { known = append(known, f) })
+	return slices.Values(known)
 }
 
 // wanted describes the values of f.
@@ -120,12 +143,61 @@ func placeholder(f *flag.Flag) string {
 	return "a value"
 }
 
-func unexpectedArgument(fs *flag.FlagSet, arg string) error {
-	if arg == "true" || arg == "false" {
-		return fmt.Errorf("unexpected argument %q: to turn a switch off, write -name=false", arg)
+// suggestion suggests the flags that are similar to an unknown name.
+func suggestion(fs *flag.FlagSet, name string) string {
+	near := nearest(fs, name)
+	if len(near) == 0 {
+		return "-help lists all flags"
 	}
-	if name, _, _ := strings.Cut(arg, "="); fs.Lookup(name) != nil {
-		return fmt.Errorf("unexpected argument %q: did you mean -%s?", arg, arg)
+	return "did you mean -" + strings.Join(near, " or -") + "? (-help lists all)"
+}
+
+func nearest(fs *flag.FlagSet, name string) []string {
+	type candidate struct {
+		name     string
+		distance int
 	}
-	return fmt.Errorf("unexpected argument %q: write every setting as -name value", arg)
+	var found []candidate
+	for f := range all(fs) {
+		d := distance(normal(name), normal(f.Name))
+		part := len(name) >= 3 && strings.Contains(normal(f.Name), normal(name))
+		if d <= max(1, len(name)/3) || part {
+			found = append(found, candidate{f.Name, d})
+		}
+	}
+	slices.SortStableFunc(found, func(a, b candidate) int { return cmp.Compare(a.distance, b.distance) })
+	var names []string
+	for _, c := range found {
+		twin := slices.ContainsFunc(names, func(n string) bool { return normal(n) == normal(c.name) })
+		if !twin && len(names) < maxNearest {
+			names = append(names, c.name)
+		}
+	}
+	return names
+}
+
+// normal removes differences in case and between '-' and '_'.
+func normal(name string) string {
+	return strings.ReplaceAll(strings.ToLower(name), "_", "-")
+}
+
+// distance is the Levenshtein distance of a and b in bytes.
+func distance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0] = i + 1
+		for j := range len(b) {
+			change := diagonal
+			if a[i] != b[j] {
+				change++
+			}
+			diagonal = row[j+1]
+			row[j+1] = min(change, row[j]+1, row[j+1]+1)
+		}
+	}
+	return row[len(b)]
 }

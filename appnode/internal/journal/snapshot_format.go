@@ -11,6 +11,18 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
+// A snapshot consists of a head, a meta part, the state in chunks, and a trailer. It
+// has the same form in a file and on a connection, and marks its own end. The
+// generation in the head is valid only on the disk where it was written; on a
+// connection it is 0. The checksum in the trailer covers everything after the head.
+const (
+	snapshotMagic = "UNDERSNP"
+	headSize      = 24 // magic, format u32, generation u64, checksum u32
+	trailerSize   = 12 // bytes of state u64, checksum u32
+	chunkSize     = 64 << 10
+	maxMeta       = 16 << 20
+)
+
 // Meta describes a snapshot.
 type Meta struct {
 	Cluster  string            `json:"cluster"`
@@ -39,18 +51,6 @@ func (m *Meta) check() error {
 	}
 	return nil
 }
-
-// A snapshot consists of a head, a meta part, the state in chunks, and a trailer. It
-// has the same form in a file and on a connection, and marks its own end. The
-// generation in the head is valid only on the disk where it was written; on a
-// connection it is 0. The checksum in the trailer covers everything after the head.
-const (
-	snapshotMagic = "UNDERSNP"
-	headSize      = 24 // magic, format u32, generation u64, checksum u32
-	trailerSize   = 12 // bytes of state u64, checksum u32
-	chunkSize     = 64 << 10
-	maxMeta       = 16 << 20
-)
 
 func encodeHead(generation uint64) []byte {
 	b := make([]byte, headSize)
@@ -193,22 +193,6 @@ func (d *decoder) begin() error {
 	return nil
 }
 
-// fill reads len(b) bytes and adds them to the checksum.
-func (d *decoder) fill(b []byte) error {
-	if _, err := io.ReadFull(d.r, b); err != nil {
-		return cutShort(err)
-	}
-	d.sum = crc32.Update(d.sum, castagnoli, b)
-	return nil
-}
-
-func cutShort(err error) error {
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return corrupt("the snapshot is cut short")
-	}
-	return err
-}
-
 // Read implements io.Reader. It returns io.EOF only if the snapshot was complete and
 // valid.
 func (d *decoder) Read(p []byte) (int, error) {
@@ -257,4 +241,20 @@ func (d *decoder) nextChunk() error {
 		return corrupt("the checksum of the snapshot is wrong")
 	}
 	return io.EOF
+}
+
+// fill reads len(b) bytes and adds them to the checksum.
+func (d *decoder) fill(b []byte) error {
+	if _, err := io.ReadFull(d.r, b); err != nil {
+		return cutShort(err)
+	}
+	d.sum = crc32.Update(d.sum, castagnoli, b)
+	return nil
+}
+
+func cutShort(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return corrupt("the snapshot is cut short")
+	}
+	return err
 }
