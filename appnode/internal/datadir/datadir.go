@@ -1,19 +1,22 @@
-// Package datadir manages a node's data directory: its lock, its identity, and the
-// small files that must survive a restart.
+// Package datadir manages a node's data directory: its lock, its identity, and the small files that must survive a
+// restart. [Open] returns a [Dir], which has all operations.
 //
-//	identity.json   cluster, uuid, boot count, maps; replaced as a whole
-//	accepted.json   the accepted epoch of each map
-//	monitors.json   addresses of the monitors
-//	users.json      users with their rights, and the SHA-256 of their passwords
-//	stamp.json      the newest stamp of the monitors' registry
-//	lock            locked while a process uses the directory
-//	reserve         disk space for the small files here when the disk is full
-//	maps/ID/        the journal of a map
-//	maps/ID.failed  why the data of a map must not be used
-//	aside/          damaged and replaced data; never removed, for the operator
+//	identity.json          cluster, uuid, boot count, maps with data here, dropped maps
+//	accepted.json          the accepted epoch of each map
+//	monitors.json          addresses of the monitors
+//	users.json             users with their rights, and the SHA-256 of their passwords
+//	stamp.json             the newest stamp of the monitors' registry
+//	virtual-address.json   the virtual address that was found to be free
+//	lock                   locked while a process uses the directory
+//	reserve                disk space for necessary writes when the disk is full
+//	maps/ID/               the journal of a map, which package journal manages
+//	maps/ID.failed         why the data of a map must not be used
+//	aside/                 damaged and replaced data, kept for the operator
 //
-// The operation name of every file access is "datadir", except for the reserve, which
-// has the name that package disk gives it.
+// Read datadir.go first, for the identity. maps.go has what is stored about each map, and files.go the other small
+// files and their common format.
+//
+// For package disk, the operation name of every file access is "datadir", except for those of the reserve.
 package datadir
 
 import (
@@ -42,70 +45,94 @@ const (
 // ErrOtherCluster means that the data directory belongs to another cluster.
 var ErrOtherCluster = errors.New("the data directory belongs to another cluster")
 
-// identity is the contents of identity.json.
+// identity is the content of identity.json. It says which replicas this directory holds.
+//
+// The monitors know a replica by the uuid of its directory, and not by the node's name or address. A uuid in the
+// in-sync set is a promise that this directory has every acknowledged write. A node that restarts on an empty disk
+// has the same name, but it gets a new uuid, and so cannot be promoted in place of the old replica.
+//
+// The invariant is that a uuid never outlives its data unnoticed, and data never gets a new uuid. The obvious
+// start, which creates whatever is missing, would break both halves:
+//
+//   - If identity.json is damaged, or is missing beside other data, Open fails. A new uuid would present old data
+//     as a new replica.
+//   - Maps lists each map whose data was created here. If that data is missing later, it counts as lost. It would
+//     otherwise pass for an empty replica that is in sync.
+//   - Boots is raised durably at each Open, so a restarted primary does not continue its old epoch. Copies of one
+//     directory have the same uuid and count, so a boot also has a random nonce, which is not stored.
+//   - Cluster cannot change once there is data, so one cluster's data is never offered to another.
+//
+// The file is replaced as a whole, under Dir.writeLock. After Open, the copy in memory changes only when the new
+// file is durable. Its map and slice are replaced and never modified, because callers keep them. See sections 3 and
+// 7 of pkg/protocol/DESIGN.md.
 type identity struct {
-	seal
+	fileHeader
 	Cluster string        `json:"cluster,omitempty"`
 	UUID    protocol.UUID `json:"uuid"`
 	Boots   uint64        `json:"boots"`
 	// Maps has the names of the maps whose data was created here.
 	Maps map[protocol.MapID]string `json:"maps,omitempty"`
-	// Dropped lists dropped maps, newest last. No adoption may bring them back.
+	// Dropped lists the dropped maps, newest last, so that a rebuilt registry does not adopt them again.
 	Dropped []protocol.MapID `json:"dropped,omitempty"`
 }
 
-// Dir is an open data directory. It is safe for concurrent use.
+// Dir is an open and locked data directory. It is safe for concurrent use, except where a method says otherwise.
+// Queries of the identity and of the maps are answered from memory, and never wait for the disk.
 type Dir struct {
-	files
-	random io.Reader
-	nonce  string
+	// These fields do not change after Open.
+	fs       disk.FS
+	dir      string
+	lock     io.Closer   // releases the lock on the file "lock"
+	lockInfo fs.FileInfo // describes that file, to notice when the directory is replaced
+	reserve  *disk.Reserve
+	random   io.Reader
+	nonce    string // the random part of this boot
 
-	// turn is held while files change. It is a channel and not a mutex, because it is
-	// held during disk operations, which may block.
-	turn chan struct{}
+	// writeLock is held while identity.json, accepted.json or the files under maps/ change. It is acquired before
+	// mu. It is a channel, because tests stall the disk in virtual time, which does not advance while a goroutine
+	// waits for a mutex.
+	writeLock chan struct{}
 
-	mu       sync.Mutex // guards the fields below; never held during I/O. Only the holder of turn changes them
+	// mu guards the fields below, and is never held during I/O. A change of the first three also needs writeLock,
+	// so its holder may read them without mu.
+	mu       sync.Mutex
 	identity identity
-	accepted map[protocol.MapID]protocol.Epoch // on the disk; replaced, never changed
-	wanted   map[protocol.MapID]protocol.Epoch // to be on the disk after the next write
-	failed   map[protocol.MapID]string
-	named    map[protocol.MapID]string // maps for the next write of the identity
+	accepted map[protocol.MapID]protocol.Epoch // the content of accepted.json
+	failed   map[protocol.MapID]string         // the reason for each map that is marked as failed
+	// Callers enter their changes here before they wait for writeLock. One write of a file then stores the changes
+	// of all waiting callers.
+	pendingEpochs map[protocol.MapID]protocol.Epoch // the next content of accepted.json
+	pendingNames  map[protocol.MapID]string         // maps to add to identity.Maps
 }
 
-// files reads and writes the locked directory, also on a full disk. It keeps nothing of what is in
-// the files, and does not change after Open, so it needs no mutex.
-type files struct {
-	fs      disk.FS
-	dir     string
-	lock    io.Closer
-	locked  fs.FileInfo // of the file lock
-	reserve *disk.Reserve
-}
-
-// Open opens and locks the data directory dir, and creates what is missing. It counts
-// one more boot, durably. random provides the uuid of a new directory, and the random
-// part of the boot. If another process uses the directory, the error is disk.ErrLocked.
-// If identity.json is damaged, Open fails and does not create a new identity.
+// Open opens and locks the data directory dir, and creates it if it is new. It durably counts one more boot. random
+// provides the uuid of a new directory, and the random part of the boot.
+//
+// If another process uses the directory, the error wraps disk.ErrLocked. If identity.json is damaged, or is missing
+// beside other data, Open fails and creates no new identity.
 func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 	if err := disk.MakeDir(fsys, op, dir); err != nil {
 		return nil, fmt.Errorf("make data directory: %w", err)
 	}
 	lock, err := fsys.Lock(op, filepath.Join(dir, lockName))
 	if errors.Is(err, disk.ErrLocked) {
-		return nil, fmt.Errorf("data directory %s: %w: stop that process or give this node a directory of its own", dir, err)
+		return nil, fmt.Errorf("data directory %s: %w: stop that process or give this node a directory of its own",
+			dir, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
-	d := &Dir{files: files{fs: fsys, dir: dir, lock: lock}, random: random, turn: make(chan struct{}, 1)}
-	if err := d.start(); err != nil {
+	d := &Dir{fs: fsys, dir: dir, lock: lock, random: random, writeLock: make(chan struct{}, 1)}
+	if err := d.load(); err != nil {
 		return nil, errors.Join(fmt.Errorf("data directory %s: %w", dir, err), lock.Close())
 	}
 	return d, nil
 }
 
-func (d *Dir) start() (err error) {
-	if d.locked, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
+// load reads the locked directory, counts the boot, and finishes interrupted drops. The Dir is not shared yet, so
+// load uses its fields without locks.
+func (d *Dir) load() (err error) {
+	if d.lockInfo, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
 		return err
 	}
 	if err := d.checkFormats(); err != nil {
@@ -121,7 +148,7 @@ func (d *Dir) start() (err error) {
 	if err := d.writeIdentity(d.identity); err != nil {
 		return err
 	}
-	nonce, err := d.hex(4)
+	nonce, err := d.randomHex(4)
 	if err != nil {
 		return err
 	}
@@ -129,19 +156,20 @@ func (d *Dir) start() (err error) {
 	if err := d.loadMaps(); err != nil {
 		return err
 	}
-	if err := d.dropLeft(); err != nil {
+	if err := d.finishDrops(); err != nil {
 		return err
 	}
 	if err := d.reserve.Fill(); !disk.IsFull(err) {
 		return err
 	}
-	return nil // the disk is full: the present size must do
+	return nil // the node must start on a full disk, even with an incomplete reserve
 }
 
+// readIdentity sets d.identity from identity.json, or to a new identity if there is no such file.
 func (d *Dir) readIdentity() error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, identityName))
 	if errors.Is(err, fs.ErrNotExist) {
-		return d.makeIdentity()
+		return d.newIdentity()
 	}
 	if err != nil {
 		return err
@@ -152,23 +180,26 @@ func (d *Dir) readIdentity() error {
 	return nil
 }
 
-func (d *Dir) makeIdentity() error {
+// newIdentity sets d.identity to a new one with a random uuid. It refuses a directory that shows signs of earlier
+// use.
+func (d *Dir) newIdentity() error {
 	names, err := d.fs.ReadDir(op, d.dir)
 	if err != nil {
 		return err
 	}
 	for _, n := range names {
 		if n.Name() == mapsName || n.Name() == acceptedName || n.Name() == asideName {
-			return fmt.Errorf("%s is missing, and %s shows that there was one: restore it, or start the node on an empty directory", identityName, n.Name())
+			return fmt.Errorf("%s is missing, and %s shows that there was one: "+
+				"restore it, or start the node on an empty directory", identityName, n.Name())
 		}
 	}
-	uuid, err := d.hex(16)
+	uuid, err := d.randomHex(16)
 	d.identity = identity{UUID: protocol.UUID(uuid)}
 	return err
 }
 
-// hex returns n random bytes as hexadecimal digits.
-func (d *Dir) hex(n int) (string, error) {
+// randomHex returns n random bytes as hexadecimal digits.
+func (d *Dir) randomHex(n int) (string, error) {
 	b := make([]byte, n)
 	if _, err := io.ReadFull(d.random, b); err != nil {
 		return "", fmt.Errorf("read random bytes: %w", err)
@@ -176,14 +207,14 @@ func (d *Dir) hex(n int) (string, error) {
 	return hex.EncodeToString(b), nil
 }
 
-// UUID returns the uuid of the replica in this directory.
+// UUID returns the directory's uuid, which names its replicas. It never changes.
 func (d *Dir) UUID() protocol.UUID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.UUID
 }
 
-// Boot returns this start of the node.
+// Boot returns the identifier of this start of the node.
 func (d *Dir) Boot() protocol.Boot {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -197,14 +228,14 @@ func (d *Dir) Cluster() string {
 	return d.identity.Cluster
 }
 
-// SetCluster stores the cluster's id, durably. It cannot be changed once there is data: if
-// the directory belongs to another cluster, the error wraps ErrOtherCluster.
+// SetCluster durably stores the cluster's id. If the directory belongs to another cluster and has the data of a
+// map, the error wraps ErrOtherCluster.
 func (d *Dir) SetCluster(id string) error {
-	defer d.take()()
-	switch has := d.identity.Cluster; {
-	case has == id:
+	defer d.lockWrites()()
+	switch stored := d.identity.Cluster; {
+	case stored == id:
 		return nil
-	case has != "" && len(d.identity.Maps) > 0:
+	case stored != "" && len(d.identity.Maps) > 0:
 		return fmt.Errorf("%w: to %s, not to %s", ErrOtherCluster, d.identity.Cluster, id)
 	}
 	next := d.identity
@@ -212,8 +243,7 @@ func (d *Dir) SetCluster(id string) error {
 	return d.replaceIdentity(next)
 }
 
-// replaceIdentity writes a new identity, and uses it after it is durable. The caller
-// holds turn.
+// replaceIdentity writes a new identity, and uses it once it is durable. The caller holds writeLock.
 func (d *Dir) replaceIdentity(next identity) error {
 	if err := d.writeIdentity(next); err != nil {
 		return err
@@ -229,22 +259,22 @@ func (d *Dir) writeIdentity(i identity) error {
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", identityName, err)
 	}
-	return d.write(filepath.Join(d.dir, identityName), b)
+	return d.writeFile(filepath.Join(d.dir, identityName), b)
 }
 
-// take acquires turn, and returns the function that releases it.
-func (d *Dir) take() func() {
-	d.turn <- struct{}{}
-	return func() { <-d.turn }
+// lockWrites acquires writeLock, and returns the function that releases it.
+func (d *Dir) lockWrites() (unlock func()) {
+	d.writeLock <- struct{}{}
+	return func() { <-d.writeLock }
 }
 
 // Reserve returns the disk space that is kept for necessary writes on a full disk.
-func (d *files) Reserve() *disk.Reserve { return d.reserve }
+func (d *Dir) Reserve() *disk.Reserve { return d.reserve }
 
-// CheckPlace returns an error that wraps disk.ErrGone if this is no longer the directory that was
-// opened, or its identity was deleted. The next start would begin without the data.
-func (d *files) CheckPlace() error {
-	if err := disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked); err != nil {
+// CheckPlace returns an error that wraps disk.ErrGone if the directory was deleted, renamed or replaced since Open,
+// or if its identity was deleted. The next start would not find the data.
+func (d *Dir) CheckPlace() error {
+	if err := disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo); err != nil {
 		return err
 	}
 	name := filepath.Join(d.dir, identityName)
@@ -255,4 +285,4 @@ func (d *files) CheckPlace() error {
 }
 
 // Close releases the directory's lock.
-func (d *files) Close() error { return d.lock.Close() }
+func (d *Dir) Close() error { return d.lock.Close() }

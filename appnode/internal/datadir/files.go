@@ -22,17 +22,17 @@ const stampName = "stamp.json"
 
 const virtualName = "virtual-address.json"
 
-// monitorsFile is the contents of monitors.json.
+// monitorsFile is the content of monitors.json.
 type monitorsFile struct {
-	seal
+	fileHeader
 	Monitors []string `json:"monitors"`
 }
 
-// Monitors returns the addresses that [Dir.SetMonitors] stored last, if any.
+// Monitors reads the addresses that [Dir.SetMonitors] stored last. It returns nil if there are none.
 func (d *Dir) Monitors() ([]string, error) {
 	var f monitorsFile
-	if err := d.readIfAny(monitorsName, &f); err != nil {
-		return nil, err // a part of it may have been read
+	if err := d.readOptional(monitorsName, &f); err != nil {
+		return nil, err
 	}
 	return f.Monitors, nil
 }
@@ -40,75 +40,75 @@ func (d *Dir) Monitors() ([]string, error) {
 // SetMonitors stores the addresses of the monitors, so that the node finds them after a
 // restart. It must not be called concurrently.
 func (d *Dir) SetMonitors(addresses []string) error {
-	return d.replace(monitorsName, &monitorsFile{Monitors: addresses})
+	return d.writeJSON(monitorsName, &monitorsFile{Monitors: addresses})
 }
 
-// usersFile is the contents of users.json.
+// usersFile is the content of users.json.
 type usersFile struct {
-	seal
+	fileHeader
 	Users protocol.Users `json:"users"`
 }
 
-// Users returns the list that [Dir.SetUsers] stored last, if any.
+// Users reads the list that [Dir.SetUsers] stored last. It returns the zero value if there is none.
 func (d *Dir) Users() (protocol.Users, error) {
 	var f usersFile
-	if err := d.readIfAny(usersName, &f); err != nil {
-		return protocol.Users{}, err // a part of it may have been read
+	if err := d.readOptional(usersName, &f); err != nil {
+		return protocol.Users{}, err
 	}
 	return f.Users, nil
 }
 
 // SetUsers stores the list of users. It must not be called concurrently.
 func (d *Dir) SetUsers(users protocol.Users) error {
-	return d.replace(usersName, &usersFile{Users: users})
+	return d.writeJSON(usersName, &usersFile{Users: users})
 }
 
-// stampFile is the contents of stamp.json.
+// stampFile is the content of stamp.json.
 type stampFile struct {
-	seal
+	fileHeader
 	Stamp protocol.Stamp `json:"stamp"`
 }
 
-// Stamp returns the stamp that [Dir.SetStamp] stored last, if any.
+// Stamp reads the stamp that [Dir.SetStamp] stored last. It returns the zero value if there is none.
 func (d *Dir) Stamp() (protocol.Stamp, error) {
 	var f stampFile
-	if err := d.readIfAny(stampName, &f); err != nil {
-		return protocol.Stamp{}, err // a part of it may have been read
+	if err := d.readOptional(stampName, &f); err != nil {
+		return protocol.Stamp{}, err
 	}
 	return f.Stamp, nil
 }
 
 // SetStamp stores the newest stamp of the registry. It must not be called concurrently.
 func (d *Dir) SetStamp(s protocol.Stamp) error {
-	return d.replace(stampName, &stampFile{Stamp: s})
+	return d.writeJSON(stampName, &stampFile{Stamp: s})
 }
 
-// virtualFile is the contents of virtual-address.json.
+// virtualFile is the content of virtual-address.json.
 type virtualFile struct {
-	seal
+	fileHeader
 	Address string `json:"address"`
 }
 
-// VirtualAddress returns the address that [Dir.SetVirtualAddress] stored last, if any.
+// VirtualAddress reads the address that [Dir.SetVirtualAddress] stored last. It returns "" if there is none.
 func (d *Dir) VirtualAddress() (string, error) {
 	var f virtualFile
-	if err := d.readIfAny(virtualName, &f); err != nil {
-		return "", err // a part of it may have been read
+	if err := d.readOptional(virtualName, &f); err != nil {
+		return "", err
 	}
 	return f.Address, nil
 }
 
-// SetVirtualAddress stores that no stranger was found to use an address. It must not be called
-// concurrently.
+// SetVirtualAddress stores that no other machine was found to use a virtual address, so that the next
+// start need not check it again. It must not be called concurrently.
 func (d *Dir) SetVirtualAddress(address string) error {
-	return d.replace(virtualName, &virtualFile{Address: address})
+	return d.writeJSON(virtualName, &virtualFile{Address: address})
 }
 
-// checkFormats refuses a directory with a small file of a newer format, before anything is written.
-// Other errors are left to the reader of each file.
+// checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
+// older program leaves such a directory as it is. Other errors are left to the code that reads each file.
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, virtualName} {
-		err := d.readIfAny(name, new(seal))
+		err := d.readOptional(name, new(fileHeader))
 		if errors.As(err, new(formatError)) {
 			return err
 		}
@@ -116,8 +116,9 @@ func (d *Dir) checkFormats() error {
 	return nil
 }
 
-// readIfAny reads a small file into v, which stays empty if there is none.
-func (d *files) readIfAny(name string, v sealed) error {
+// readOptional reads the small file name into v. If the file does not exist, v stays unchanged. After an error, v
+// may be filled in part.
+func (d *Dir) readOptional(name string, v jsonFile) error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -131,11 +132,11 @@ func (d *files) readIfAny(name string, v sealed) error {
 	return nil
 }
 
-// replace writes v in place of a small file.
-func (d *files) replace(name string, v sealed) error {
+// writeJSON replaces the small file name by the encoding of v.
+func (d *Dir) writeJSON(name string, v jsonFile) error {
 	b, err := encode(v)
 	if err == nil {
-		err = d.write(filepath.Join(d.dir, name), b)
+		err = d.writeFile(filepath.Join(d.dir, name), b)
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
@@ -143,23 +144,25 @@ func (d *files) replace(name string, v sealed) error {
 	return nil
 }
 
-// write replaces a small file, using the reserve if the disk is full. If the directory is gone, it
-// writes nothing: no start will read it, and another directory may have taken the place. That is no
-// error. Otherwise a replica whose data is only in memory would end, and maybe the last copy with it.
-func (d *files) write(name string, b []byte) error {
-	if disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.locked) != nil {
+// writeFile replaces the file at the path name atomically and durably. It uses the reserve if the disk is full.
+//
+// If the data directory was deleted or replaced, it writes nothing: no start would read the file, and the path may
+// belong to another directory now. It still returns nil. An error would stop a replica whose data is now only in
+// memory, and that may be the last copy. [Dir.CheckPlace] reports the condition instead.
+func (d *Dir) writeFile(name string, b []byte) error {
+	if disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo) != nil {
 		return nil
 	}
 	return d.reserve.Do(func() error { return disk.WriteFile(d.fs, op, name, b) })
 }
 
 // makeDir creates a directory, using the reserve if the disk is full.
-func (d *files) makeDir(name string) error {
+func (d *Dir) makeDir(name string) error {
 	return d.reserve.Do(func() error { return disk.MakeDir(d.fs, op, name) })
 }
 
 // removeAll removes a directory with everything in it.
-func (d *files) removeAll(dir string) error {
+func (d *Dir) removeAll(dir string) error {
 	names, err := d.fs.ReadDir(op, dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -179,52 +182,59 @@ func (d *files) removeAll(dir string) error {
 	return d.fs.Remove(op, dir)
 }
 
-// seal holds the format and the checksum that all JSON files of the directory have.
-// Without a checksum, a flipped bit could change a uuid or an epoch unnoticed.
-type seal struct {
+// fileHeader is embedded in the content of every JSON file of the directory. Without its checksum, a flipped bit
+// could change a uuid or an epoch unnoticed.
+type fileHeader struct {
 	Format   uint32 `json:"format"`
-	Checksum string `json:"checksum"` // CRC-32C of the file's compact JSON with this empty
+	Checksum string `json:"checksum"` // CRC-32C of the file as compact JSON, with this field empty
 }
 
-func (s *seal) self() *seal { return s }
+func (f *fileHeader) header() *fileHeader { return f }
 
-type sealed interface{ self() *seal }
+// jsonFile is a pointer to a struct that embeds fileHeader.
+type jsonFile interface{ header() *fileHeader }
 
 var errDamaged = errors.New("it is damaged: its checksum is wrong")
 
-// formatError means that a file has a version that this program cannot read.
+// formatError is the error for a file of a newer format. Its value is that format.
 type formatError uint32
 
 func (e formatError) Error() string {
-	return fmt.Sprintf("it is of format %d, and this program reads format %d: use the program that wrote it", uint32(e), format)
+	return fmt.Sprintf("it is of format %d, and this program reads format %d: use the program that wrote it",
+		uint32(e), format)
 }
 
-func encode(v sealed) ([]byte, error) {
-	*v.self() = seal{Format: format}
+// encode fills in the header of v, and returns v as indented JSON.
+func encode(v jsonFile) ([]byte, error) {
+	*v.header() = fileHeader{Format: format}
 	b, err := json.Marshal(v)
 	if err != nil {
 		return nil, fmt.Errorf("encode JSON: %w", err)
 	}
-	v.self().Checksum = checksum(b)
+	v.header().Checksum = checksum(b)
 	b, err = json.MarshalIndent(v, "", "  ")
 	return append(b, '\n'), err
 }
 
-// decode ignores fields that a later version has added. So it computes the checksum from the file's
-// text: v lacks these fields.
-func decode(b []byte, v sealed) error {
-	var s seal
+// decode verifies the format and the checksum of the file b, and decodes it into v. It ignores fields that a later
+// version has added. The checksum covers those fields too, so it is computed from the file's text and not from v.
+func decode(b []byte, v jsonFile) error {
+	var header fileHeader
 	var text bytes.Buffer
-	if err := cmp.Or(json.Compact(&text, b), json.Unmarshal(b, &s)); err != nil {
+	if err := cmp.Or(json.Compact(&text, b), json.Unmarshal(b, &header)); err != nil {
 		return fmt.Errorf("it cannot be read: %w", err)
 	}
-	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+s.Checksum+`"`), []byte(`"checksum":""`), 1)
-	// If the checksum is right for this program's format, the number is damaged.
-	asOwn := bytes.Replace(summed, fmt.Appendf(nil, `"format":%d`, s.Format), fmt.Appendf(nil, `"format":%d`, format), 1)
-	switch own := checksum(asOwn) == s.Checksum; {
-	case s.Format > format && !own:
-		return formatError(s.Format)
-	case s.Format != format || !own:
+	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
+	// A flipped bit can make the format look newer. So the checksum is computed with this program's format in its
+	// place. If it then matches, a different number is damage and not a newer version.
+	storedFormat := fmt.Appendf(nil, `"format":%d`, header.Format)
+	ourFormat := fmt.Appendf(nil, `"format":%d`, format)
+	summed = bytes.Replace(summed, storedFormat, ourFormat, 1)
+	matches := checksum(summed) == header.Checksum
+	switch {
+	case header.Format > format && !matches:
+		return formatError(header.Format)
+	case header.Format != format || !matches:
 		return errDamaged
 	}
 	if err := json.Unmarshal(b, v); err != nil {
@@ -233,6 +243,7 @@ func decode(b []byte, v sealed) error {
 	return nil
 }
 
+// checksum returns the CRC-32C of b as eight hexadecimal digits.
 func checksum(b []byte) string {
 	return fmt.Sprintf("%08x", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }

@@ -21,18 +21,22 @@ const (
 	maxReason    = 4 << 10
 )
 
-// maxDropped bounds the dropped maps that a node remembers.
+// maxDropped is how many dropped maps a node remembers.
 const maxDropped = protocol.MaxDropped
 
-// acceptedFile is the contents of accepted.json.
+// acceptedFile is the content of accepted.json. The accepted epoch of a map is the newest one in which this replica
+// was primary or standby. The replica refuses older primaries, so the epoch must never go back.
 type acceptedFile struct {
-	seal
+	fileHeader
 	Epochs map[protocol.MapID]protocol.Epoch `json:"epochs"`
 }
 
-// loadMaps reads the accepted epochs and the marks of failed maps.
+// loadMaps reads the marks of failed maps and the accepted epochs.
 func (d *Dir) loadMaps() error {
-	d.accepted, d.wanted, d.failed, d.named = map[protocol.MapID]protocol.Epoch{}, map[protocol.MapID]protocol.Epoch{}, map[protocol.MapID]string{}, map[protocol.MapID]string{}
+	d.accepted = map[protocol.MapID]protocol.Epoch{}
+	d.failed = map[protocol.MapID]string{}
+	d.pendingEpochs = map[protocol.MapID]protocol.Epoch{}
+	d.pendingNames = map[protocol.MapID]string{}
 	dir := filepath.Join(d.dir, mapsName)
 	if err := d.makeDir(dir); err != nil {
 		return err
@@ -48,82 +52,87 @@ func (d *Dir) loadMaps() error {
 		return err
 	}
 	for _, n := range names {
-		var g protocol.MapID
-		if _, err := fmt.Sscanf(n.Name(), "%d", &g); err != nil || n.Name() != fmt.Sprintf("%d%s", g, failedSuffix) {
+		var id protocol.MapID
+		_, err := fmt.Sscanf(n.Name(), "%d", &id)
+		if err != nil || n.Name() != fmt.Sprintf("%d%s", id, failedSuffix) {
 			continue
 		}
-		b, err := disk.ReadFile(d.fs, op, d.mapPath(g, failedSuffix))
+		b, err := disk.ReadFile(d.fs, op, d.mapPath(id, failedSuffix))
 		if err != nil {
 			return err
 		}
-		d.failed[g] = reason(string(b))
+		d.failed[id] = cleanReason(string(b))
 	}
 	return d.loadAccepted()
 }
 
+// loadAccepted reads accepted.json. If the file is lost or cannot be read, it marks all maps as failed.
 func (d *Dir) loadAccepted() error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, acceptedName))
 	if errors.Is(err, fs.ErrNotExist) && len(d.identity.Maps) == 0 {
 		return nil
 	}
-	var a acceptedFile
+	var file acceptedFile
 	if err == nil {
-		err = decode(b, &a)
+		err = decode(b, &file)
 	}
 	if newer, ok := errors.AsType[formatError](err); ok {
 		return fmt.Errorf("%s: %w", acceptedName, newer)
 	}
 	if err != nil {
 		// Without the accepted epoch, a replica could acknowledge records of a replaced
-		// primary. So none may be used until it has been set aside.
-		for g := range d.identity.Maps {
-			if err := d.markFailed(g, fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)); err != nil {
+		// primary. So no replica may be used until it has been set aside.
+		why := fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)
+		for id := range d.identity.Maps {
+			if err := d.markFailed(id, why); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	if a.Epochs != nil {
-		d.accepted, d.wanted = a.Epochs, maps.Clone(a.Epochs)
+	if file.Epochs != nil {
+		d.accepted, d.pendingEpochs = file.Epochs, maps.Clone(file.Epochs)
 	}
 	return nil
 }
 
 // MapDir returns the directory of a map's journal.
-func (d *files) MapDir(g protocol.MapID) string { return d.mapPath(g, "") }
+func (d *Dir) MapDir(id protocol.MapID) string { return d.mapPath(id, "") }
 
-func (d *files) mapPath(g protocol.MapID, suffix string) string {
-	return filepath.Join(d.dir, mapsName, fmt.Sprintf("%d%s", g, suffix))
+// mapPath returns the path maps/ID, with suffix appended.
+func (d *Dir) mapPath(id protocol.MapID, suffix string) string {
+	return filepath.Join(d.dir, mapsName, fmt.Sprintf("%d%s", id, suffix))
 }
 
-// Maps returns the maps whose data was created here, with their names. If their data is
-// missing, it was lost: the replica must not pass for a new one.
+// Maps returns the maps whose data was created here, with their names. If the data of such a map is missing, it was
+// lost, and the replica must not pass for a new one. The caller must not modify the result.
 func (d *Dir) Maps() map[protocol.MapID]string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.Maps
 }
 
-// SetMap records durably that the data of a map was created. One write of the file serves all
-// calls that wait for it.
-func (d *Dir) SetMap(g protocol.MapID, name string) error {
+// SetMap durably stores that the data of a map was created. It refuses a dropped map. Concurrent calls share one
+// write of the file.
+func (d *Dir) SetMap(id protocol.MapID, name string) error {
 	d.mu.Lock()
-	d.named[g] = name
+	d.pendingNames[id] = name
 	d.mu.Unlock()
-	defer d.take()()
+	defer d.lockWrites()()
 	defer func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		delete(d.named, g)
+		delete(d.pendingNames, id)
 	}()
-	if has, ok := d.Maps()[g]; ok && has == name {
+	if stored, ok := d.Maps()[id]; ok && stored == name {
 		return nil
 	}
-	if slices.Contains(d.identity.Dropped, g) {
-		return fmt.Errorf("map %s (%d) was dropped", name, g)
+	if slices.Contains(d.identity.Dropped, id) {
+		return fmt.Errorf("map %s (%d) was dropped", name, id)
 	}
 	if len(d.Maps()) == 0 {
-		// From now on, a missing file means that the epochs were lost.
+		// Create accepted.json before the first map is listed. From then on, a missing file means that the epochs
+		// were lost.
 		if err := d.writeAccepted("begin " + acceptedName); err != nil {
 			return err
 		}
@@ -134,7 +143,7 @@ func (d *Dir) SetMap(g protocol.MapID, name string) error {
 		next.Maps = map[protocol.MapID]string{}
 	}
 	d.mu.Lock()
-	maps.Copy(next.Maps, d.named)
+	maps.Copy(next.Maps, d.pendingNames)
 	d.mu.Unlock()
 	if err := d.replaceIdentity(next); err != nil {
 		return fmt.Errorf("remember map %s: %w", name, err)
@@ -143,36 +152,35 @@ func (d *Dir) SetMap(g protocol.MapID, name string) error {
 }
 
 // AcceptedEpoch returns the accepted epoch of a map, 0 if there is none.
-func (d *Dir) AcceptedEpoch(g protocol.MapID) protocol.Epoch {
+func (d *Dir) AcceptedEpoch(id protocol.MapID) protocol.Epoch {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.accepted[g]
+	return d.accepted[id]
 }
 
-// SetAcceptedEpoch stores the accepted epoch. It is durable when the call returns. A
-// lower epoch is refused. One write of the file serves all calls that wait for it, since
-// a failover changes the epochs of many maps at once.
-func (d *Dir) SetAcceptedEpoch(g protocol.MapID, e protocol.Epoch) error {
+// SetAcceptedEpoch durably stores the accepted epoch of a map. It refuses an epoch below one that was passed
+// before. Concurrent calls share one write of the file, since a failover changes the epochs of many maps at once.
+func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 	d.mu.Lock()
-	has := d.wanted[g]
-	d.wanted[g] = max(has, e)
+	highest := d.pendingEpochs[id]
+	d.pendingEpochs[id] = max(highest, epoch)
 	d.mu.Unlock()
-	if e < has {
-		return fmt.Errorf("epoch %d of map %d has been accepted: epoch %d is over", has, g, e)
+	if epoch < highest {
+		return fmt.Errorf("epoch %d of map %d has been accepted: epoch %d is over", highest, id, epoch)
 	}
-	defer d.take()()
-	if d.AcceptedEpoch(g) >= e {
-		return nil
+	defer d.lockWrites()()
+	if d.AcceptedEpoch(id) >= epoch {
+		return nil // an earlier write has stored it
 	}
-	return d.writeAccepted(fmt.Sprintf("accept epoch %d of map %d", e, g))
+	return d.writeAccepted(fmt.Sprintf("accept epoch %d of map %d", epoch, id))
 }
 
-// writeAccepted stores the wanted epochs. The caller holds turn.
+// writeAccepted stores the pending epochs of all maps. An error begins with what. The caller holds writeLock.
 func (d *Dir) writeAccepted(what string) error {
 	d.mu.Lock()
-	next := maps.Clone(d.wanted)
+	next := maps.Clone(d.pendingEpochs)
 	d.mu.Unlock()
-	if err := d.replace(acceptedName, &acceptedFile{Epochs: next}); err != nil {
+	if err := d.writeJSON(acceptedName, &acceptedFile{Epochs: next}); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	d.mu.Lock()
@@ -181,37 +189,39 @@ func (d *Dir) writeAccepted(what string) error {
 	return nil
 }
 
-// Failed returns why the map's data was marked as corrupt, if it was.
-func (d *Dir) Failed(g protocol.MapID) (why string, ok bool) {
+// Failed returns why the map's data was marked as failed, and false if it was not.
+func (d *Dir) Failed(id protocol.MapID) (why string, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	why, ok = d.failed[g]
+	why, ok = d.failed[id]
 	return why, ok
 }
 
-// MarkFailed marks the map's data as corrupt, for this and every later start, until it
-// is set aside. The disk itself may be the reason. So the mark may fail too: then an
-// error says that it may not be durable.
-func (d *Dir) MarkFailed(g protocol.MapID, why string) error {
-	defer d.take()()
-	return d.markFailed(g, why)
+// MarkFailed marks the map's data as unusable, for this and every later start, until it is set aside. A broken disk
+// may be the reason, so writing the mark can fail too. After an error the mark holds for this process, but may not
+// be durable.
+func (d *Dir) MarkFailed(id protocol.MapID, why string) error {
+	defer d.lockWrites()()
+	return d.markFailed(id, why)
 }
 
-func (d *Dir) markFailed(g protocol.MapID, why string) error {
-	why = reason(why)
+// markFailed is MarkFailed for callers that hold writeLock.
+func (d *Dir) markFailed(id protocol.MapID, why string) error {
+	why = cleanReason(why)
 	d.mu.Lock()
-	d.failed[g] = why
+	d.failed[id] = why
 	d.mu.Unlock()
-	if err := d.reserve.Do(func() error { return d.writeMark(g, why) }); err != nil {
-		return fmt.Errorf("mark map %d as failed: %w", g, err)
+	if err := d.reserve.Do(func() error { return d.writeFailedMark(id, why) }); err != nil {
+		return fmt.Errorf("mark map %d as failed: %w", id, err)
 	}
 	return nil
 }
 
-// writeMark creates the file under its final name, and makes the name durable before
-// writing the reason. The existence of the file is the mark.
-func (d *files) writeMark(g protocol.MapID, why string) error {
-	f, err := d.fs.OpenFile(op, d.mapPath(g, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
+// writeFailedMark creates the file maps/ID.failed. The existence of the file is the mark, and its text is only an
+// explanation. So it uses no temporary file, and makes the name durable first: a failing disk may still manage that
+// much.
+func (d *Dir) writeFailedMark(id protocol.MapID, why string) error {
+	f, err := d.fs.OpenFile(op, d.mapPath(id, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -220,8 +230,9 @@ func (d *files) writeMark(g protocol.MapID, why string) error {
 	return errors.Join(err, werr, f.Sync(op), f.Close())
 }
 
-// reason returns the text of a mark. It may be empty after a crash.
-func reason(s string) string {
+// cleanReason trims the reason of a failure and limits its length. It never returns an empty text, although a crash
+// can leave the file of a mark empty.
+func cleanReason(s string) string {
 	s = strings.Trim(s, "\x00\n ")
 	if s == "" {
 		return "an earlier process gave the data up, and could not write down why"
@@ -229,61 +240,64 @@ func reason(s string) string {
 	return s[:min(len(s), maxReason)]
 }
 
-// SetAside moves the data of a map to aside/, with the reason in a file. Afterwards the
-// replica is empty, and has accepted at least the given epoch: that of the configuration
-// which shows that this replica does not count as in sync. Without it, a replica whose
-// accepted epoch was lost could follow a replaced primary. The caller has closed the map's
+// SetAside moves the data of a map to aside/, together with a file that says why. The caller has closed the map's
 // files.
 //
-// After a crash or an error the map is still marked as failed, or its data is gone: then it
-// must be set aside again.
-func (d *Dir) SetAside(g protocol.MapID, why string, epoch protocol.Epoch) error {
-	defer d.take()()
-	_, err := d.setAside(g, why, epoch)
+// Afterwards the replica is empty, and its accepted epoch is at least epoch. Pass the epoch of the configuration
+// which shows that this replica is not in sync. Otherwise a replica whose accepted epoch was lost could follow a
+// replaced primary.
+//
+// After a crash or an error the map may still be marked as failed, or be listed without its data. It must then be
+// set aside again.
+func (d *Dir) SetAside(id protocol.MapID, why string, epoch protocol.Epoch) error {
+	defer d.lockWrites()()
+	_, err := d.setAside(id, why, epoch)
 	return err
 }
 
-// Release deletes the data of a map that other nodes hold now. Like SetAside it keeps the
-// accepted epoch.
-func (d *Dir) Release(g protocol.MapID, epoch protocol.Epoch) error {
-	defer d.take()()
-	aside, err := d.setAside(g, "other nodes hold the map now", epoch)
+// Release deletes the data of a map that other nodes hold now. It treats the accepted epoch as SetAside does. The
+// caller has closed the map's files.
+func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
+	defer d.lockWrites()()
+	aside, err := d.setAside(id, "other nodes hold the map now", epoch)
 	if err != nil || aside == "" {
 		return err
 	}
 	return d.removeAll(aside)
 }
 
-// setAside returns where the data is now, "" if there was none.
-func (d *Dir) setAside(g protocol.MapID, why string, epoch protocol.Epoch) (aside string, err error) {
-	if err := d.markFailed(g, why); err != nil {
+// setAside does the work of SetAside, and returns the new path of the data, or "" if there was none. The map is
+// marked as failed first and unmarked last, so no start uses a state in between. The caller holds writeLock.
+func (d *Dir) setAside(id protocol.MapID, why string, epoch protocol.Epoch) (aside string, err error) {
+	if err := d.markFailed(id, why); err != nil {
 		return "", err
 	}
-	if _, err := d.fs.Stat(op, d.MapDir(g)); err == nil {
-		err = d.write(filepath.Join(d.MapDir(g), "reason"), []byte(why+"\n"))
+	if _, err := d.fs.Stat(op, d.MapDir(id)); err == nil {
+		err = d.writeFile(filepath.Join(d.MapDir(id), "reason"), []byte(why+"\n"))
 		if err == nil {
-			aside, err = d.moveAside(g)
+			aside, err = d.moveAside(id)
 		}
 		if err != nil {
-			return "", fmt.Errorf("set map %d aside: %w", g, err)
+			return "", fmt.Errorf("set map %d aside: %w", id, err)
 		}
 	}
 	d.mu.Lock()
-	d.wanted[g] = max(d.wanted[g], epoch)
+	d.pendingEpochs[id] = max(d.pendingEpochs[id], epoch)
 	d.mu.Unlock()
-	if err := d.writeAccepted(fmt.Sprintf("set map %d aside", g)); err != nil {
+	if err := d.writeAccepted(fmt.Sprintf("set map %d aside", id)); err != nil {
 		return "", err
 	}
-	return aside, d.forget(g)
+	return aside, d.forget(id)
 }
 
-func (d *files) moveAside(g protocol.MapID) (to string, err error) {
+// moveAside durably renames the map's directory to an unused name under aside/, and returns the new path.
+func (d *Dir) moveAside(id protocol.MapID) (to string, err error) {
 	aside := filepath.Join(d.dir, asideName)
 	if err := d.makeDir(aside); err != nil {
 		return "", err
 	}
 	for i := 1; ; i++ {
-		to = filepath.Join(aside, fmt.Sprintf("map-%d-%d", g, i))
+		to = filepath.Join(aside, fmt.Sprintf("map-%d-%d", id, i))
 		_, err := d.fs.Stat(op, to)
 		if err == nil {
 			continue
@@ -291,44 +305,46 @@ func (d *files) moveAside(g protocol.MapID) (to string, err error) {
 		if !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
-		if err := d.fs.Rename(op, d.MapDir(g), to); err != nil {
+		if err := d.fs.Rename(op, d.MapDir(id), to); err != nil {
 			return "", err
 		}
 		return to, errors.Join(d.fs.SyncDir(op, aside), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
 	}
 }
 
-// forget removes what is remembered of a map without data, except its accepted epoch.
-func (d *Dir) forget(g protocol.MapID) error {
+// forget removes a map without data from the identity, and deletes its mark of failure. The accepted epoch stays.
+// The caller holds writeLock.
+func (d *Dir) forget(id protocol.MapID) error {
 	next := d.identity
 	next.Maps = maps.Clone(next.Maps)
-	delete(next.Maps, g)
+	delete(next.Maps, id)
 	if err := d.replaceIdentity(next); err != nil {
-		return fmt.Errorf("forget map %d: %w", g, err)
+		return fmt.Errorf("forget map %d: %w", id, err)
 	}
-	if err := d.fs.Remove(op, d.mapPath(g, failedSuffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("forget map %d: %w", g, err)
+	if err := d.fs.Remove(op, d.mapPath(id, failedSuffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("forget map %d: %w", id, err)
 	}
 	d.mu.Lock()
-	delete(d.failed, g)
+	delete(d.failed, id)
 	d.mu.Unlock()
 	return d.fs.SyncDir(op, filepath.Join(d.dir, mapsName))
 }
 
-// Dropped returns the maps that were dropped, as far as this node knows.
+// Dropped returns the dropped maps that this node knows of, newest last. The caller must not modify the result.
 func (d *Dir) Dropped() []protocol.MapID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.Dropped
 }
 
-// SetDropped remembers that maps were dropped, newest last. [Dir.Drop] deletes their data.
+// SetDropped durably adds maps to the list of dropped ones, newest last. Only the newest protocol.MaxDropped are
+// kept. [Dir.Drop] deletes their data.
 func (d *Dir) SetDropped(dropped []protocol.MapID) error {
-	defer d.take()()
+	defer d.lockWrites()()
 	next := d.identity
-	for _, g := range dropped {
-		if !slices.Contains(next.Dropped, g) {
-			next.Dropped = append(slices.Clip(next.Dropped), g)
+	for _, id := range dropped {
+		if !slices.Contains(next.Dropped, id) {
+			next.Dropped = append(slices.Clip(next.Dropped), id)
 		}
 	}
 	if len(next.Dropped) == len(d.identity.Dropped) {
@@ -341,30 +357,30 @@ func (d *Dir) SetDropped(dropped []protocol.MapID) error {
 	return nil
 }
 
-// Drop deletes the data of a dropped map. The caller has closed the map's files. After a
-// crash, the next Open deletes what is left.
-func (d *Dir) Drop(g protocol.MapID) error {
-	defer d.take()()
-	if err := d.removeAll(d.MapDir(g)); err != nil {
-		return fmt.Errorf("drop map %d: %w", g, err)
+// Drop deletes the data and the accepted epoch of a map. The caller has closed the map's files, and has passed the
+// map to SetDropped. After a crash, the next Open then deletes what is left.
+func (d *Dir) Drop(id protocol.MapID) error {
+	defer d.lockWrites()()
+	if err := d.removeAll(d.MapDir(id)); err != nil {
+		return fmt.Errorf("drop map %d: %w", id, err)
 	}
-	if err := d.forget(g); err != nil {
+	if err := d.forget(id); err != nil {
 		return err
 	}
 	d.mu.Lock()
-	delete(d.wanted, g)
+	delete(d.pendingEpochs, id)
 	d.mu.Unlock()
-	return d.writeAccepted(fmt.Sprintf("drop map %d", g))
+	return d.writeAccepted(fmt.Sprintf("drop map %d", id))
 }
 
-// dropLeft finishes every Drop that crashed.
-func (d *Dir) dropLeft() error {
-	for _, g := range d.identity.Dropped {
-		delete(d.accepted, g)
-		delete(d.wanted, g)
-		_, there := d.identity.Maps[g]
-		if _, err := d.fs.Stat(op, d.MapDir(g)); err == nil || there {
-			if err := d.Drop(g); err != nil {
+// finishDrops deletes what is left of dropped maps, in case a crash interrupted or prevented Drop.
+func (d *Dir) finishDrops() error {
+	for _, id := range d.identity.Dropped {
+		delete(d.accepted, id)
+		delete(d.pendingEpochs, id)
+		_, listed := d.identity.Maps[id]
+		if _, err := d.fs.Stat(op, d.MapDir(id)); err == nil || listed {
+			if err := d.Drop(id); err != nil {
 				return err
 			}
 		}

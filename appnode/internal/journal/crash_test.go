@@ -280,7 +280,8 @@ func TestWhatWasFoundAtOpeningIsDurable(t *testing.T) {
 		state := expected{}
 		done := true
 		for _, s := range steps {
-			if done = s.do(j, state) == nil; !done {
+			done = s.do(j, state) == nil
+			if !done {
 				break
 			}
 			state = s.after(state)

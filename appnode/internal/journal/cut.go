@@ -15,17 +15,53 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
+// This file removes the newest records of a journal, which is called a cut. A standby cuts when it has records that
+// the new primary does not have. Recovery cuts off a torn batch.
+//
+// Segment files have a fixed size. They hold batches of records, and then only zeros. Each batch begins with a
+// mark, which gives its length. So a cut is not one file operation. It may shorten a batch, which then needs a new
+// mark. It turns the rest of that segment into zeros, and deletes all later segments.
+//
+// Doing just that is not safe, because a power cut can persist any subset of these writes. Recovery would then find
+// zeros with valid batches behind them, and report a healthy journal as damaged. Truncating the file does not help.
+// It covers neither the mark nor the other segments, and every later sync would have to write the file's new size.
+//
+// So the cut is first written down as a cutIntent, in the file "cut":
+//
+//  1. Copy the records to the directory aside, for the operator.
+//  2. Write the file "cut", atomically and durably. This decides the cut.
+//  3. Remove the records from the state in memory, so that no reader is sent to them.
+//  4. Write the new mark and the zeros, sync them, and delete the later segments.
+//  5. Delete the file "cut", durably.
+//
+// The invariant: while "cut" exists, the records count as removed, and no batch is written. After a crash before
+// step 2, all records are still there. After a later crash, Open repeats steps 4 and 5 before it reads any segment;
+// step 4 has the same result however often it runs. Step 5 must be durable before the next batch is written, or the
+// next Open would erase that batch.
+//
+// Cut holds the Journal's writeLock through all steps, which keeps batches out. It takes mu only for moments, to
+// read the state and for step 3. Readers do not wait: one that overlaps a cut sees that Journal.removals has
+// changed, and reads again. Cut does not take snapshotLock, so it does not wait for a snapshot that is being
+// written. Instead it refuses to go below Journal.pendingSnapshot. During Open no Journal exists yet, and no lock
+// is needed.
+//
+// See "Cutting off records" and "Why not simpler" in DESIGN.md.
+
+// cutName is the name of the file that holds a cutIntent.
 const cutName = "cut"
 
+// asideDir is the name of the subdirectory for copies of removed records.
 const asideDir = "aside"
 
-// Cut removes every record above after, durably. It first copies them to a file in the
-// directory aside. It refuses to cut below a snapshot. If the disk is full, it changes
-// nothing, and the error satisfies disk.IsFull. After any other error the journal may
-// be unusable; see Err.
+// Cut durably removes every record with a seq above after. It first copies these records to a file in the directory
+// aside, which the result describes. It refuses to remove records that a snapshot includes, even one that is still
+// being written.
+//
+// If the disk is too full to begin the cut, the records stay, and the error satisfies disk.IsFull. After any other
+// error the journal may be unusable; see Err.
 func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
 		return Aside{}, err
 	}
@@ -34,19 +70,20 @@ func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
 		return Aside{}, nil
 	}
 	j.mu.RLock()
-	floor := max(j.snapshot.Seq, j.writingAt)
+	floor := max(j.snapshot.Seq, j.pendingSnapshot)
 	j.mu.RUnlock()
 	if after < floor || after+1 < j.First() {
-		return Aside{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d", after, floor)
+		return Aside{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d",
+			after, floor)
 	}
-	aside, err := j.asideRecords(after+1, last.Seq)
+	aside, err := j.copyRecordsAside(after+1, last.Seq)
 	if err != nil {
 		return Aside{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
 	}
-	noted, err := j.cutAt(after)
-	if !noted && disk.IsFull(err) {
-		// The caller will repeat the cut, which copies the same records again.
-		return Aside{}, errors.Join(err, j.o.FS.Remove("journal aside", aside.File))
+	decided, err := j.cutAt(after)
+	if !decided && disk.IsFull(err) {
+		// Remove the copy: the caller will repeat the cut, which copies the same records again.
+		return Aside{}, errors.Join(err, j.opts.FS.Remove("journal aside", aside.File))
 	}
 	if err != nil {
 		return aside, j.fail(fmt.Errorf("cut after record %d: %w", after, err))
@@ -54,44 +91,44 @@ func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
 	return aside, nil
 }
 
-// cutAt writes the file cut, then removes the records from the journal's state in
-// memory, and then wipes the files. In this order, no reader is directed to data that
-// is being wiped.
-func (j *Journal) cutAt(after protocol.Seq) (noted bool, err error) {
+// cutAt performs steps 2 to 5 of a cut. decided reports whether step 2 succeeded: the records then count as
+// removed, even if there is an error. The caller holds writeLock.
+func (j *Journal) cutAt(after protocol.Seq) (decided bool, err error) {
 	i := slices.IndexFunc(j.segments, func(s *segment) bool { return s.first > 0 && after < s.last })
 	s := j.segments[i]
-	b, err := s.find(after + 1)
+	prefix, err := s.batchBefore(after + 1)
 	if err != nil {
 		return false, err
 	}
-	c := cutIntent{generation: j.generation, index: s.header.index, offset: b.at}
-	if b.mark.count > 0 {
-		c.keep(b.mark, s.seed, b.at)
+	intent := cutIntent{generation: j.generation, index: s.header.index, offset: prefix.at}
+	if prefix.mark.count > 0 {
+		intent.keepPrefix(prefix.mark, s.seed, prefix.at)
 	}
-	if err := j.preparer.dropNext(); err != nil { // also makes room for the file cut
+	// The prepared segment is deleted like all later ones. Doing that first frees space for the intent.
+	if err := j.preparer.dropNext(); err != nil {
 		return false, err
 	}
-	if err := j.o.note(c); err != nil {
+	if err := j.dir.writeCutIntent(intent); err != nil {
 		return false, err
 	}
-	gone := j.forget(after, i, c.offset)
-	if err := errors.Join(j.o.carryOut(c), closeAll(gone)); err != nil {
+	detached := j.detachAfter(after, i, intent.offset)
+	if err := errors.Join(j.dir.applyCut(intent), closeSegments(detached)); err != nil {
 		return true, err
 	}
-	j.preparer.prepare(j.current(), 0)
+	j.preparer.start(j.active(), 0)
 	return true, nil
 }
 
-// find returns the batch that contains the record at seq. The returned mark describes
-// the part of the batch before the record.
-func (s *segment) find(seq protocol.Seq) (batch, error) {
-	at := s.seek(seq)
-	b := make([]byte, s.end-at)
-	if _, err := s.file.ReadAt(b, at); err != nil {
+// batchBefore finds the batch that contains the record at seq, and returns the part of it before that record. The
+// count of the returned mark is 0 if the record is the first of its batch.
+func (s *segment) batchBefore(seq protocol.Seq) (batch, error) {
+	base := s.seek(seq) // the offset of b in the file
+	b := make([]byte, s.end-base)
+	if _, err := s.file.ReadAt(b, base); err != nil {
 		return batch{}, err
 	}
-	for from := at; ; {
-		m, ok := parseMark(b[at-from:], s.seed, at)
+	for at := base; ; {
+		m, ok := parseMark(b[at-base:], s.seed, at)
 		if !ok {
 			return batch{}, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at)
 		}
@@ -101,7 +138,7 @@ func (s *segment) find(seq protocol.Seq) (batch, error) {
 			continue
 		}
 		kept := mark{first: m.first}
-		err := EachRecord(b[at-from+MarkSize:next-from], func(r Record, raw []byte) error {
+		err := EachRecord(b[at-base+MarkSize:next-base], func(r Record, raw []byte) error {
 			if r.Seq < seq {
 				kept.count++
 				kept.length += uint32(len(raw))
@@ -112,26 +149,28 @@ func (s *segment) find(seq protocol.Seq) (batch, error) {
 	}
 }
 
-// forget removes the records above after from memory. Segment i becomes the last, and
-// its records end at byte end. It returns the segments that were removed.
-func (j *Journal) forget(after protocol.Seq, i int, end int64) (gone []*segment) {
+// detachAfter removes the records above after from the state in memory. Segment i becomes the active one, and its
+// batches end at offset end. It returns the later segments, which the caller must close.
+func (j *Journal) detachAfter(after protocol.Seq, i int, end int64) (detached []*segment) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	epoch, _ := epochAt(j.boundaries, after)
-	gone = j.segments[i+1:]
+	detached = j.segments[i+1:]
 	j.segments = slices.Clone(j.segments[:i+1])
-	j.segments[i].shorten(after, end)
+	j.segments[i].dropAfter(after, end)
 	j.last = protocol.Position{Epoch: epoch, Seq: after}
-	j.boundaries = slices.DeleteFunc(slices.Clone(j.boundaries), func(b protocol.Boundary) bool { return b.First > after })
-	j.shape++
-	return gone
+	j.boundaries = slices.DeleteFunc(slices.Clone(j.boundaries), func(b protocol.Boundary) bool {
+		return b.First > after
+	})
+	j.removals++
+	return detached
 }
 
-// shorten removes the records above after from the segment's state in memory. end is
-// where the remaining ones end.
-func (s *segment) shorten(after protocol.Seq, end int64) {
+// dropAfter removes the records above after from the segment's state in memory. The remaining batches end at offset
+// end.
+func (s *segment) dropAfter(after protocol.Seq, end int64) {
 	s.end, s.last = end, after
-	s.index = slices.DeleteFunc(s.index, func(e entry) bool { return e.first > after })
+	s.index = slices.DeleteFunc(s.index, func(e indexEntry) bool { return e.first > after })
 	if s.first > after {
 		s.first, s.last = 0, 0
 	}
@@ -142,25 +181,25 @@ const (
 	intentMagic = "UNDERCUT"
 )
 
-// cutIntent is the content of the file cut: the remaining work of a cut that has been
-// decided. It can be carried out any number of times with the same result.
+// cutIntent is the content of the file "cut". It names bytes and not records, so it can be applied without reading
+// the segments, in whatever state a crash left them.
 type cutIntent struct {
 	generation uint64
-	index      uint64 // the segment that becomes the last
-	offset     int64  // the segment is filled with zeros from here on
-	markAt     int64  // where a shortened batch gets its new mark; 0: none
-	mark       [MarkSize]byte
+	index      uint64         // the segment that becomes the last
+	offset     int64          // the segment is filled with zeros from here on
+	markAt     int64          // the offset of the shortened batch; 0 if the cut lies between batches
+	mark       [MarkSize]byte // the new mark of the shortened batch
 }
 
-// keep changes the intent so that the part of the batch described by m stays, at byte
-// at.
-func (c *cutIntent) keep(m mark, seed uint32, at int64) {
-	m.put(c.mark[:], seed, at)
+// keepPrefix makes the cut keep the first records of the batch at offset at. m describes these records, and becomes
+// the batch's new mark.
+func (c *cutIntent) keepPrefix(m mark, seed uint32, at int64) {
+	m.encode(c.mark[:], seed, at)
 	c.markAt = at
 	c.offset = at + MarkSize + int64(m.length)
 }
 
-// The layout: magic, format u32, checksum u32, generation u64, index u64, offset u64,
+// encode returns the content of the file: magic, format u32, checksum u32, generation u64, index u64, offset u64,
 // markAt u64, mark. The checksum is computed with zeros in its own place.
 func (c cutIntent) encode() []byte {
 	b := make([]byte, intentSize)
@@ -175,6 +214,7 @@ func (c cutIntent) encode() []byte {
 	return b
 }
 
+// parseCutIntent is the inverse of encode. name is the file's name, for errors.
 func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
 	if len(b) != intentSize || string(b[:8]) != intentMagic {
 		return c, corrupt("%s is not the note of a cut", name)
@@ -196,73 +236,75 @@ func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
 	return c, nil
 }
 
-// cut writes the file cut and carries it out.
-func (o *Options) cut(c cutIntent) error {
-	if err := o.note(c); err != nil {
+// cut performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
+func (d directory) cut(intent cutIntent) error {
+	if err := d.writeCutIntent(intent); err != nil {
 		return err
 	}
-	return o.carryOut(c)
+	return d.applyCut(intent)
 }
 
-// finishCut finishes a cut that an earlier process had begun.
-func (o *Options) finishCut() error {
-	b, err := disk.ReadFile(o.FS, "journal open", filepath.Join(o.Dir, cutName))
+// finishCut finishes the cut that an earlier process has decided, if there is one.
+func (d directory) finishCut() error {
+	b, err := disk.ReadFile(d.FS, "journal open", d.path(cutName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	c, err := parseCutIntent(cutName, b)
+	intent, err := parseCutIntent(cutName, b)
 	if err != nil {
 		return err
 	}
-	o.Log.Info().Uint64("segment", c.index).Int64("offset", c.offset).Msg("finishing an interrupted cut of the journal")
-	return o.carryOut(c)
+	d.Log.Info().Uint64("segment", intent.index).Int64("offset", intent.offset).
+		Msg("finishing an interrupted cut of the journal")
+	return d.applyCut(intent)
 }
 
-// note writes the file cut durably. From then on the cut will happen, at the latest
-// when the journal is opened next. If the error satisfies disk.IsFull, the file was not
-// written.
-func (o *Options) note(c cutIntent) error {
-	err := o.Reserve.Do(func() error {
-		return disk.WriteFile(o.FS, "journal cut", filepath.Join(o.Dir, cutName), c.encode())
+// writeCutIntent writes the file "cut" durably. From then on the cut will happen, at the latest in the next Open.
+// If the error satisfies disk.IsFull, the file does not exist.
+func (d directory) writeCutIntent(intent cutIntent) error {
+	err := d.Reserve.Do(func() error {
+		return disk.WriteFile(d.FS, "journal cut", d.path(cutName), intent.encode())
 	})
 	if disk.IsFull(err) {
-		if there := o.removeAll("journal cut", []string{cutName}); there != nil {
-			return fmt.Errorf("take back the note of a cut: %w", there)
+		// The error may have come after the rename, so the file may exist.
+		if removeErr := d.removeFiles("journal cut", []string{cutName}); removeErr != nil {
+			return fmt.Errorf("take back the note of a cut: %w", removeErr)
 		}
 	}
 	return err
 }
 
-func (o *Options) carryOut(c cutIntent) error {
-	if err := o.Reserve.Do(func() error { return o.wipe(c) }); err != nil {
+// applyCut performs steps 4 and 5 of a cut. It can be repeated after a crash at any point.
+func (d directory) applyCut(intent cutIntent) error {
+	if err := d.Reserve.Do(func() error { return d.zeroAfterCut(intent) }); err != nil {
 		return err
 	}
-	names, err := o.FS.ReadDir("journal cut", o.Dir)
+	files, err := d.FS.ReadDir("journal cut", d.Dir)
 	if err != nil {
 		return err
 	}
 	var later []string
-	for _, n := range slices.Backward(names) {
-		if g, i, ok := parseSegmentName(n.Name()); ok && g == c.generation && i > c.index {
-			later = append(later, n.Name())
+	for _, file := range slices.Backward(files) {
+		generation, index, ok := parseSegmentName(file.Name())
+		if ok && generation == intent.generation && index > intent.index {
+			later = append(later, file.Name())
 		}
 	}
-	if err := o.removeAll("journal cut", later); err != nil {
+	if err := d.removeFiles("journal cut", later); err != nil {
 		return err
 	}
-	// The file must be removed durably before new records are written. Otherwise the
-	// next start would cut them off.
-	return o.removeAll("journal cut", []string{cutName})
+	// The intent is removed last, and durably. Otherwise the next Open would cut off new records.
+	return d.removeFiles("journal cut", []string{cutName})
 }
 
-// wipe writes the new mark of the shortened batch, and overwrites everything after the
-// cut with zeros.
-func (o *Options) wipe(c cutIntent) (err error) {
-	name := segmentName(c.generation, c.index)
-	f, err := o.FS.OpenFile("journal cut", filepath.Join(o.Dir, name), os.O_RDWR, 0)
+// zeroAfterCut durably changes the segment in which the cut lies. It writes the new mark of a shortened batch, and
+// turns everything after the cut into zeros.
+func (d directory) zeroAfterCut(intent cutIntent) (err error) {
+	name := segmentName(intent.generation, intent.index)
+	f, err := d.FS.OpenFile("journal cut", d.path(name), os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return corrupt("%s is missing, which was being cut", name)
 	}
@@ -274,18 +316,20 @@ func (o *Options) wipe(c cutIntent) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.markAt > 0 {
-		if _, err := f.WriteAt(c.mark[:], c.markAt); err != nil {
+	if intent.markAt > 0 {
+		if _, err := f.WriteAt(intent.mark[:], intent.markAt); err != nil {
 			return err
 		}
 	}
-	if err := wipeFrom(f, c.offset, size); err != nil {
+	if err := zeroFrom(f, intent.offset, size); err != nil {
 		return err
 	}
 	return f.Sync("journal cut")
 }
 
-func wipeFrom(f disk.File, at, size int64) error {
+// zeroFrom makes f read as zeros from offset at up to size. It writes only the pieces that are not zero yet. If the
+// disk is too full to overwrite them, it makes a hole instead.
+func zeroFrom(f disk.File, at, size int64) error {
 	b := make([]byte, 64<<10)
 	for at < size {
 		b = b[:min(int64(len(b)), size-at)]
@@ -294,9 +338,11 @@ func wipeFrom(f disk.File, at, size int64) error {
 		}
 		if !isZero(b) {
 			clear(b)
-			if _, err := f.WriteAt(b, at); disk.IsFull(err) {
-				return hollow(f, at, size)
-			} else if err != nil {
+			_, err := f.WriteAt(b, at)
+			if disk.IsFull(err) {
+				return punchHole(f, at, size)
+			}
+			if err != nil {
 				return err
 			}
 		}
@@ -305,20 +351,21 @@ func wipeFrom(f disk.File, at, size int64) error {
 	return nil
 }
 
-// Aside describes data that was copied to the directory aside. The zero value means
-// none.
+// Aside describes data that was copied to the directory aside before its removal. The zero value means that nothing
+// was copied.
 type Aside struct {
-	File    string // the file's name in that directory
+	File    string // the path of the copy
 	Bytes   int64
-	Records int // whole records in it; not counted for an incomplete batch
+	Records int // the number of records in the copy; 0 for a torn batch
 }
 
-// asideRecords copies records to a new file in the directory aside, durably.
-func (j *Journal) asideRecords(from, to protocol.Seq) (Aside, error) {
+// copyRecordsAside durably copies the records with seqs in [from, to] to a new file in the directory aside.
+func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Aside, error) {
 	epoch, _ := j.EpochAt(from - 1)
 	after := protocol.Position{Epoch: epoch, Seq: from - 1}
 	a := Aside{Records: int(to - from + 1)}
-	err := j.o.writeAside(&a, fmt.Sprintf("cut-after-%s", after), j.BytesAfter(from-1), func(w io.Writer) error {
+	name := fmt.Sprintf("cut-after-%s", after)
+	err := j.dir.writeAside(&a, name, j.BytesAfter(from-1), func(w io.Writer) error {
 		var buf []byte
 		for seq := from; seq <= to; {
 			b, last, err := j.Read(seq, buf, 1<<20)
@@ -335,20 +382,22 @@ func (j *Journal) asideRecords(from, to protocol.Seq) (Aside, error) {
 	return a, err
 }
 
-// writeAside writes a file of about size bytes to the directory aside, under an unused
-// name, and stores the name in a. Existing files are never replaced or removed.
-func (o *Options) writeAside(a *Aside, name string, size int64, fill func(io.Writer) error) error {
-	return o.Reserve.Keep(size, func() error { return o.tryAside(a, name, fill) })
+// writeAside creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
+// size estimates the content's length. The copy stays for good, so it may use only a part of the disk's reserve.
+func (d directory) writeAside(a *Aside, name string, size int64, fill func(io.Writer) error) error {
+	return d.Reserve.DoPermanent(size, func() error { return d.createAsideFile(a, name, fill) })
 }
 
-func (o *Options) tryAside(a *Aside, name string, fill func(io.Writer) error) error {
-	dir := filepath.Join(o.Dir, asideDir)
-	if err := disk.MakeDir(o.FS, "journal aside", dir); err != nil {
+// createAsideFile is one attempt of writeAside. It appends the first unused number to name, so an earlier copy is
+// never replaced.
+func (d directory) createAsideFile(a *Aside, name string, fill func(io.Writer) error) error {
+	dir := d.path(asideDir)
+	if err := disk.MakeDir(d.FS, "journal aside", dir); err != nil {
 		return err
 	}
 	for number := 1; ; number++ {
 		a.File = filepath.Join(dir, fmt.Sprintf("%s-%d", name, number))
-		_, err := o.FS.Stat("journal aside", a.File)
+		_, err := d.FS.Stat("journal aside", a.File)
 		if errors.Is(err, fs.ErrNotExist) {
 			break
 		}
@@ -356,8 +405,8 @@ func (o *Options) tryAside(a *Aside, name string, fill func(io.Writer) error) er
 			return err
 		}
 	}
-	count := &counter{}
-	err := disk.Replace(o.FS, "journal aside", a.File, func(w io.Writer) error {
+	count := &countingWriter{}
+	err := disk.Replace(d.FS, "journal aside", a.File, func(w io.Writer) error {
 		count.w = w
 		return fill(count)
 	})
@@ -365,13 +414,13 @@ func (o *Options) tryAside(a *Aside, name string, fill func(io.Writer) error) er
 	return err
 }
 
-// counter counts the bytes that pass through it.
-type counter struct {
+// countingWriter counts the bytes that are written to w.
+type countingWriter struct {
 	w io.Writer
 	n int64
 }
 
-func (c *counter) Write(p []byte) (int, error) {
+func (c *countingWriter) Write(p []byte) (int, error) {
 	n, err := c.w.Write(p)
 	c.n += int64(n)
 	return n, err

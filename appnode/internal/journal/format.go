@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// format is the version of all files of a journal.
+// format is the version of the layout of all files of a journal. Numbers in them are little-endian.
 const format = 2
 
 // castagnoli is the checksum table for the files' headers and the records.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// corruption is the error for a journal whose files are damaged.
+// corruption is the error for a journal whose files are damaged. Open reports it as Opened.Corrupt.
 type corruption struct{ reason string }
 
 func (c *corruption) Error() string { return c.reason }
@@ -24,8 +24,8 @@ func corrupt(format string, args ...any) error {
 	return &corruption{fmt.Sprintf(format, args...)}
 }
 
-// reasonOf returns the reason of an error that is a corruption.
-func reasonOf(err error) (string, bool) {
+// corruptionReason returns the reason if err wraps a *corruption, and false otherwise.
+func corruptionReason(err error) (string, bool) {
 	c, ok := errors.AsType[*corruption](err)
 	if !ok {
 		return "", false
@@ -33,11 +33,11 @@ func reasonOf(err error) (string, bool) {
 	return c.reason, true
 }
 
-// formatError is the error for a valid file of another format version. It is not a
-// corruption: another program version can read the file, so the data must not be given
-// up.
+// formatError returns the error for an intact file of another format version. It is not a corruption: another
+// version of the program can read the file, so the data must not be given up.
 func formatError(name string, has uint32) error {
-	return fmt.Errorf("%s is of format %d, and this program reads format %d: use the program that wrote it", name, has, format)
+	return fmt.Errorf("%s is of format %d, and this program reads format %d: use the program that wrote it",
+		name, has, format)
 }
 
 const (
@@ -54,7 +54,7 @@ type segmentHeader struct {
 	salt       [saltSize]byte
 }
 
-// The layout: magic, format u32, map u64, generation u64, index u64, salt, zeros, and a
+// encode returns the header's bytes: magic, format u32, map u64, generation u64, index u64, salt, zeros, and a
 // checksum u32 of everything before it.
 func (h segmentHeader) encode() []byte {
 	b := make([]byte, segmentHeaderSize)
@@ -68,6 +68,7 @@ func (h segmentHeader) encode() []byte {
 	return b
 }
 
+// parseSegmentHeader decodes the header at the start of b. name is the file's name, for errors.
 func parseSegmentHeader(name string, b []byte) (h segmentHeader, err error) {
 	if len(b) < segmentHeaderSize || string(b[:8]) != segmentMagic {
 		return h, corrupt("%s does not begin as a segment does", name)
@@ -85,7 +86,11 @@ func parseSegmentHeader(name string, b []byte) (h segmentHeader, err error) {
 	return h, nil
 }
 
-// seed includes the segment's salt in the checksums of its marks.
+// fileName returns the name of the segment's file.
+func (h segmentHeader) fileName() string { return segmentName(h.generation, h.index) }
+
+// seed returns the initial value for the checksums of the segment's marks. It depends on the random salt, so a mark
+// is valid in only one segment.
 func (h segmentHeader) seed() uint32 { return crc32.Checksum(h.salt[:], castagnoli) }
 
 // MarkSize is the number of bytes that the caller of Write leaves free before the
@@ -94,22 +99,23 @@ const MarkSize = 24
 
 const markMagic = 0x4b524d55 // "UMRK"
 
-// mark begins every batch on disk. Its checksum covers the segment's random salt and
-// the mark's own offset. So neither a value that a client stored nor an old copy of a
-// batch can pass for a mark.
+// mark begins every batch on disk. Recovery takes a valid mark as proof that everything before it was synced; see
+// recovery.go. Its checksum covers the segment's random salt and the mark's own offset. So neither a value that a
+// client stored nor an old copy of a batch can pass for a mark.
 type mark struct {
-	first  protocol.Seq
-	length uint32 // bytes of the records after it
-	count  uint32 // number of records
+	first  protocol.Seq // of the first record
+	length uint32       // bytes of the records after it
+	count  uint32       // number of records
 }
 
-// The layout: magic u32, checksum u32, first u64, length u32, count u32.
-func (m mark) put(b []byte, seed uint32, at int64) {
+// encode writes the mark to the start of b, for offset at of the segment with this seed. The layout is magic u32,
+// checksum u32, first u64, length u32, count u32.
+func (m mark) encode(b []byte, seed uint32, at int64) {
 	binary.LittleEndian.PutUint32(b, markMagic)
 	binary.LittleEndian.PutUint64(b[8:], uint64(m.first))
 	binary.LittleEndian.PutUint32(b[16:], m.length)
 	binary.LittleEndian.PutUint32(b[20:], m.count)
-	binary.LittleEndian.PutUint32(b[4:], markSum(b, seed, at))
+	binary.LittleEndian.PutUint32(b[4:], markChecksum(b, seed, at))
 }
 
 // parseMark returns the mark at the start of b, if there is a valid one. at is the
@@ -118,7 +124,7 @@ func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
 	if len(b) < MarkSize || binary.LittleEndian.Uint32(b) != markMagic {
 		return m, false
 	}
-	if binary.LittleEndian.Uint32(b[4:]) != markSum(b, seed, at) {
+	if binary.LittleEndian.Uint32(b[4:]) != markChecksum(b, seed, at) {
 		return m, false
 	}
 	m.first = protocol.Seq(binary.LittleEndian.Uint64(b[8:]))
@@ -127,8 +133,10 @@ func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
 	return m, m.first > 0 && m.count > 0
 }
 
-func markSum(b []byte, seed uint32, at int64) uint32 {
-	var place [8]byte
-	binary.LittleEndian.PutUint64(place[:], uint64(at))
-	return crc32.Update(crc32.Update(seed, castagnoli, place[:]), castagnoli, b[8:MarkSize])
+// markChecksum returns the checksum of the encoded mark in b. It covers the seed, the offset at, and the mark's
+// fields.
+func markChecksum(b []byte, seed uint32, at int64) uint32 {
+	var offset [8]byte
+	binary.LittleEndian.PutUint64(offset[:], uint64(at))
+	return crc32.Update(crc32.Update(seed, castagnoli, offset[:]), castagnoli, b[8:MarkSize])
 }

@@ -73,7 +73,7 @@ func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
 
 			fs.SetRoom(0)
 			require.True(t, disk.IsFull(j.Reserve(900)), "the disk is not tried again at once")
-			time.Sleep(fullPause)
+			time.Sleep(fullRetryDelay)
 			require.NoError(t, j.Reserve(900))
 			write(t, j, 1, 1, 1, 20)
 			require.Len(t, epochs(t, j, 1000), n+22)
@@ -97,7 +97,7 @@ func TestAFullDiskIsNotTriedWithEachBatch(t *testing.T) {
 		fs.SetRoom(0)
 		require.True(t, disk.IsFull(j.Reserve(10)))
 		require.Equal(t, tried, faulty.Calls("journal segment write"))
-		time.Sleep(fullPause)
+		time.Sleep(fullRetryDelay)
 		require.NoError(t, j.Reserve(10))
 		write(t, j, 1, 1)
 	})
@@ -134,7 +134,7 @@ func TestAnEmptyJournalOnAFullDisk(t *testing.T) {
 			require.True(t, disk.IsFull(j.Reserve(1)))
 			write(t, j, starts, 1)
 			fs.SetRoom(0)
-			time.Sleep(fullPause)
+			time.Sleep(fullRetryDelay)
 			require.NoError(t, j.Reserve(100))
 			write(t, j, starts+1, 5)
 			require.NoError(t, j.Close())
@@ -154,7 +154,7 @@ func TestALargeTornTailOnAFullDisk(t *testing.T) {
 			require.Greater(t, len(batch), 20<<10)
 			require.NoError(t, j.Write(batch, nil))
 			synctest.Wait()
-			name := filepath.Join(testDir, segmentName(1, j.current().header.index))
+			name := filepath.Join(testDir, segmentName(1, j.active().header.index))
 			require.NoError(t, j.Close())
 			f, err := fs.OpenFile("test", name, os.O_RDWR, 0)
 			require.NoError(t, err)
@@ -183,19 +183,19 @@ func TestTheReserveComesBeforeClients(t *testing.T) {
 		require.NoError(t, err)
 		synctest.Wait()
 		fs.SetRoom(fs.Used())
-		require.NoError(t, j.o.Reserve.Do(func() error {
+		require.NoError(t, j.opts.Reserve.Do(func() error {
 			return disk.WriteFile(fs, "test", "/others", make([]byte, 10<<10))
 		}))
 		fs.SetRoom(fs.Used() + 8*testSegment)
 		require.True(t, disk.IsFull(j.Reserve(testSegment)))
 		fs.SetRoom(fs.Used() + 12*testSegment)
-		time.Sleep(fullPause)
+		time.Sleep(fullRetryDelay)
 		require.NoError(t, j.Reserve(testSegment))
 		require.NoError(t, j.Close())
 	})
 }
 
-// If taken returns an error, the batch must not remain in the journal.
+// If the callback of Write returns an error, the batch must not remain in the journal.
 func TestABatchThatIsNotTakenIsDropped(t *testing.T) {
 	oops := errors.New("oops")
 	fs := memdisk.New()
@@ -302,11 +302,12 @@ func TestACrashOnAFullDisk(t *testing.T) {
 							at++
 						} else if !fs.Off() {
 							require.True(t, disk.IsFull(err), "%s: %v", steps[at].name, err)
-							time.Sleep(fullPause)
+							time.Sleep(fullRetryDelay)
 						}
 					}
 					_ = j.Close()
-					if over = at == len(steps); over {
+					over = at == len(steps)
+					if over {
 						return
 					}
 					for range 3 {

@@ -1,20 +1,29 @@
-// Package journal is the durable write-ahead log of one map, with a snapshot that
-// replaces the oldest records.
+// Package journal is the durable write-ahead log of one replica of a map, with a snapshot that replaces the oldest
+// records.
 //
-// A journal is a directory:
+// [Open] returns a [Journal]. Its items are of type [Record], and are numbered without gaps. On disk a journal is a
+// directory:
 //
-//	segment-G-N   records; preallocated with zeros; N counts up within generation G
-//	snapshot      the newest snapshot; it names its generation
-//	cut           a removal of records that has begun; finished at the next opening
+//	segment-G-N   records; filled with zeros in advance; N counts up within generation G
+//	snapshot      the newest snapshot; it names the generation whose segments are valid
+//	cut           a removal of records that has begun; the next Open finishes it
 //	aside/        removed records, for the operator; the journal never reads them
 //
-// DESIGN.md beside this file says why a crash at any point leaves either the old state
-// or the new.
+// Read journal.go first, then the file for your question:
 //
-// The operation names for package disk are "journal write" (the records, at "journal
-// segment write"), "journal sync", "journal segment", "journal prepare", "journal cut",
-// "journal aside", "journal snapshot", "journal install", "journal trim" and "journal
-// open".
+//	write.go      how a batch becomes durable, and what happens on a full disk
+//	recovery.go   what Open does after a crash: a torn last batch, or a damaged journal?
+//	cut.go        how the newest records are removed
+//	snapshot.go   how snapshots are written, sent and installed
+//	segment.go    segment files, and their creation in the background
+//	read.go       how records are read while the journal changes
+//
+// The layouts in bytes are in record.go, format.go and snapshot_format.go. DESIGN.md lists the guarantees and their
+// tests.
+//
+// Tests inject faults by the operation names of package disk. This package uses "journal segment" (writes of
+// records count as "journal segment write"), "journal sync", "journal prepare", "journal cut", "journal aside",
+// "journal snapshot", "journal install", "journal trim", "journal place" and "journal open".
 package journal
 
 import (
@@ -36,15 +45,16 @@ import (
 // DefaultSegmentBytes is the largest size of a segment file if Options does not set one.
 const DefaultSegmentBytes = 16 << 20
 
-// firstSegmentBytes is the size of the first segment. Each one is four times as large as the one
-// before, so that a small map takes little space.
+// firstSegmentBytes is the size of the first segment. Each later segment is four times as large as the one before,
+// up to Options.SegmentBytes. So a small map takes little space.
 const firstSegmentBytes = 64 << 10
 
-// minSegmentBytes is the least size of a segment: its header and a few records.
+// minSegmentBytes is the lowest valid Options.SegmentBytes. It holds a header and a few records.
 const minSegmentBytes = 1 << 10
 
-// ErrAtRisk means that a sync of records failed. It is unknown what reached the disk.
-// So a later start must not treat the records that it finds as durable.
+// ErrAtRisk means that a sync of records failed, so it is unknown what reached the disk. A later start could still
+// read the records from the file cache, and must not treat them as durable. The caller therefore stores the
+// failure, and passes it to the next Open in Options.Failed.
 var ErrAtRisk = errors.New("the disk may have lost records")
 
 // ErrClosed is returned by calls on a closed journal.
@@ -74,14 +84,15 @@ type Options struct {
 	// journal as corrupt.
 	Failed string
 	// Reserve, if set, provides disk space for necessary writes on a full disk: for
-	// epoch-start records, and for opening the journal.
+	// epoch-start records, for cuts, and for opening the journal.
 	Reserve *disk.Reserve
 	// OnSync, if set, receives the duration of each sync of a batch.
 	OnSync func(time.Duration)
 	Log    zerolog.Logger
 }
 
-func (o *Options) complete() error {
+// validate fills in the defaults, and returns an error for options that cannot be used.
+func (o *Options) validate() error {
 	if o.SegmentBytes == 0 {
 		o.SegmentBytes = DefaultSegmentBytes
 	}
@@ -94,71 +105,96 @@ func (o *Options) complete() error {
 	return nil
 }
 
-// firstSize returns the size of the first segment.
-func (o *Options) firstSize() int64 { return min(firstSegmentBytes, o.SegmentBytes) }
+// firstSegmentSize returns the size in bytes of the first segment of a generation.
+func (o *Options) firstSegmentSize() int64 { return min(firstSegmentBytes, o.SegmentBytes) }
 
-// startRoom returns how many bytes of each segment are kept free for epoch-start
-// records. Without them, a node with a full disk could not take over as primary.
-func (o *Options) startRoom() int64 { return min(4<<10, o.SegmentBytes/16) }
+// epochStartBytes returns how much space [Journal.Reserve] keeps free for epoch-start records. Without that space,
+// a node with a full disk could not take over as primary.
+func (o *Options) epochStartBytes() int64 { return min(4<<10, o.SegmentBytes/16) }
 
-// Journal is the open log of one map. It is safe for concurrent use. Calls that change
-// it wait for each other. Reads never wait for writes.
+// Journal is the open log of one replica. It is safe for concurrent use.
+//
+// Three kinds of work overlap: a writer appends batches, readers fetch records, and a snapshot is written, which
+// takes long. One mutex for all would make every read wait for a sync, and every write for a snapshot. So there are
+// three locks, which are acquired in this order:
+//
+//  1. snapshotLock serializes the calls that replace the snapshot or rely on it: WriteSnapshot, InstallSnapshot and
+//     Trim. It is held for the whole call.
+//  2. writeLock serializes the calls that change records or the list of segments: Write, [Journal.Reserve] and Cut.
+//     It is held during their disk operations. The three calls above take it only for one step each, so writes go
+//     on while a snapshot is written.
+//  3. mu guards the description of the journal in memory. It is not held while a file is read, written or synced.
+//     Read, Last and the other queries take only mu, so they never wait for a write.
+//
+// The invariant is that the state under mu describes only durable records (unless Options.NoSync is set). A batch
+// is added to it after its sync. Records are removed from it before their bytes are overwritten or deleted.
+//
+// Close takes all three locks. The journal's only goroutine creates the next segment file, and takes none of them;
+// see preparer.
+//
+// The first two locks are channels of capacity one. Tests stall the disk in virtual time, and testing/synctest
+// advances its clock while a goroutine waits for a channel, but not while it waits for a mutex.
 type Journal struct {
-	o       Options
-	opened  time.Time    // writing counts from here
-	writing atomic.Int64 // when the present write began, in ns since opened, plus 1; 0: none
+	opts     Options
+	dir      directory
+	openedAt time.Time
+	stop     chan struct{} // closed by Close
 
-	// turn is held while files of records change. snapshots is held while a snapshot is
-	// written or installed, and is acquired first. They are channels and not mutexes,
-	// because they are held during disk operations, which may block.
-	turn, snapshots chan struct{}
-	hurry           atomic.Bool // a caller waits for the end of the present snapshot
-	preparer        preparer
-	lack            error         // why the disk had no room for records in the present segment, or nil; only the holder of turn uses it
-	lacked          time.Time     // when that was
-	stop            chan struct{} // closed by Close
+	// writeBegan is when the running write began, in nanoseconds since openedAt, plus 1. It is 0 if there is none.
+	writeBegan atomic.Int64
+	// snapshotAwaited is set while Close or InstallSnapshot waits for snapshotLock. WriteSnapshot then stops
+	// pausing.
+	snapshotAwaited atomic.Bool
 
-	mu sync.RWMutex // guards the fields below, and the ends and indexes of segments
-	// generation is part of the segments' names. Each installed snapshot begins the
-	// next one.
-	generation uint64
-	segments   []*segment // oldest first, never empty; the last one is written to
-	last       protocol.Position
-	boundaries []protocol.Boundary // replaced, never modified
-	snapshot   protocol.Position   // position of the newest snapshot; zero: none
-	writingAt  protocol.Seq        // position of the snapshot that is being written
-	shape      uint64              // rises when records are removed by Trim, Cut or an installed snapshot
-	failed     error
+	snapshotLock chan struct{}
+
+	writeLock chan struct{} // guards the three fields below
+	preparer  preparer
+	fullErr   error     // why the disk refused a write into the active segment; nil again after it has taken one
+	fullAt    time.Time // when fullErr was set
+
+	// mu guards the fields below, and first, last, end and index of each segment. A change of generation, segments,
+	// last or boundaries also needs writeLock, so the holder of writeLock may read them without mu.
+	mu sync.RWMutex
+	// generation is part of the segments' names. Each installed snapshot begins the next one. It changes only under
+	// all three locks.
+	generation      uint64
+	segments        []*segment          // oldest first, never empty; the last one is the active segment
+	last            protocol.Position   // of the newest durable record, or else of the snapshot
+	boundaries      []protocol.Boundary // replaced, never modified, because callers keep the slice
+	snapshot        protocol.Position   // of the newest snapshot; zero if there is none
+	pendingSnapshot protocol.Seq        // of the snapshot that is being written; 0 if there is none
+	removals        uint64              // counts how often records were removed; see Read
+	err             error               // see Err
 }
 
-// Opened is the result of Open.
+// Opened describes what Open found in the directory.
 type Opened struct {
 	// Corrupt, if not empty, says why the journal cannot be used. Open then returns no
 	// Journal. The files are unchanged, except that a cut that had begun may have been
 	// finished.
 	Corrupt string
-	// Torn describes a batch that an interrupted write left incomplete.
+	// Torn describes the copy of a batch that an interrupted write left incomplete.
 	Torn Aside
 	// Commit is the highest commit seq in any record or in the snapshot.
 	Commit protocol.Seq
 }
 
-// Open opens the journal in a directory, or creates an empty one. It finishes a cut
-// that had begun, and removes an incomplete batch after copying it to the directory
-// aside. It syncs everything that it found, because the earlier process may have died
-// between a write and its sync.
+// Open opens the journal in a directory, or creates an empty one. It repairs what a crash left behind: it finishes
+// an interrupted cut, and cuts off the torn part of the last batch after copying it to the directory aside. All
+// records of the returned journal are durable. recovery.go has the details.
 //
-// If the files are damaged, Open returns no journal and no error, and Opened.Corrupt
-// says why. An error means that the files could not be read or repaired.
+// If the files are damaged, Open returns no journal and no error, and Opened.Corrupt says why. An error means that
+// the files could not be read or repaired, or that they belong to another map or another version of the format.
 func Open(o Options) (*Journal, Opened, error) {
-	if err := o.complete(); err != nil {
+	if err := o.validate(); err != nil {
 		return nil, Opened{}, err
 	}
 	if o.Failed != "" {
 		return nil, Opened{Corrupt: o.Failed}, nil
 	}
-	j, opened, err := o.open()
-	if reason, ok := reasonOf(err); ok {
+	j, opened, err := directory{&o}.recoverJournal()
+	if reason, ok := corruptionReason(err); ok {
 		return nil, Opened{Corrupt: reason}, nil
 	}
 	if err != nil {
@@ -180,11 +216,11 @@ func (j *Journal) Last() protocol.Position {
 func (j *Journal) First() protocol.Seq {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
-	return j.first()
+	return j.firstLocked()
 }
 
-// first is First for callers that hold mu.
-func (j *Journal) first() protocol.Seq {
+// firstLocked is First for callers that hold mu.
+func (j *Journal) firstLocked() protocol.Seq {
 	for _, s := range j.segments {
 		if s.first > 0 {
 			return s.first
@@ -201,8 +237,8 @@ func (j *Journal) Boundaries() []protocol.Boundary {
 	return j.boundaries
 }
 
-// EpochAt returns the epoch of the record at seq, even if the snapshot has replaced the
-// record. It returns false if seq is beyond the end.
+// EpochAt returns the epoch of the record at seq, even if the snapshot has replaced the record. It returns false if
+// seq is 0 or beyond the end.
 func (j *Journal) EpochAt(seq protocol.Seq) (protocol.Epoch, bool) {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
@@ -212,6 +248,7 @@ func (j *Journal) EpochAt(seq protocol.Seq) (protocol.Epoch, bool) {
 	return epochAt(j.boundaries, seq)
 }
 
+// epochAt returns the epoch of the last boundary at or before seq, and false if there is none.
 func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, bool) {
 	for _, b := range slices.Backward(boundaries) {
 		if b.First <= seq {
@@ -221,16 +258,16 @@ func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, 
 	return 0, false
 }
 
-// BytesAfter estimates the bytes of the records after seq. If the journal no longer has
-// the records from seq on, it returns the size of all records. The error is at most the
-// stride of the index. It never waits for the disk.
+// BytesAfter estimates how many bytes the records after seq take on disk. If some of them have been trimmed, it
+// returns the size of all records. The estimate can be too high by 16 KiB plus one batch. It never waits for the
+// disk.
 func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	var n int64
 	for _, s := range j.segments {
 		switch {
-		case s.first == 0 || s.last <= seq:
+		case s.first == 0 || s.last <= seq: // the segment has no record after seq
 		case s.first > seq:
 			n += s.end - segmentHeaderSize
 		default:
@@ -240,69 +277,70 @@ func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	return n
 }
 
-// Unsynced returns how long the present write has been waiting for the disk, 0 if there
-// is none. It never blocks.
+// Unsynced returns how long the running Write or [Journal.Reserve] has been waiting for the disk, or 0 if none is
+// running. It takes no lock, so it can report a disk that hangs.
 func (j *Journal) Unsynced(now time.Time) time.Duration {
-	began := j.writing.Load()
+	began := j.writeBegan.Load()
 	if began == 0 {
 		return 0
 	}
-	return max(0, now.Sub(j.opened)-time.Duration(began-1))
+	return max(0, now.Sub(j.openedAt)-time.Duration(began-1))
 }
 
-// CheckPlace returns an error that wraps disk.ErrGone if the file to which records are written has
-// lost its name. The next start would not find them. It waits for no other call.
+// CheckPlace returns an error that wraps disk.ErrGone if the active segment's file was deleted, renamed or replaced
+// from outside. Writes would still succeed, but the next start would not find them. It does not wait for running
+// writes.
 func (j *Journal) CheckPlace() error {
-	s := j.writtenTo()
+	s := j.loadActive()
 	info, err := s.file.Stat()
 	if err == nil {
-		err = disk.CheckPlace(j.o.FS, "journal place", filepath.Join(j.o.Dir, segmentName(s.header.generation, s.header.index)), info)
+		err = disk.CheckPlace(j.opts.FS, "journal place", j.dir.path(s.header.fileName()), info)
 	}
-	if j.isStopped() || s != j.writtenTo() { // the journal has removed it itself
+	if j.isClosed() || s != j.loadActive() {
+		// The file is no longer in use, so it may have been removed on purpose.
 		return nil
 	}
 	return err
 }
 
-// writtenTo returns the present segment for callers that do not hold turn.
-func (j *Journal) writtenTo() *segment {
+// loadActive is active for callers that hold no lock.
+func (j *Journal) loadActive() *segment {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
-	return j.current()
+	return j.active()
 }
 
-// current returns the segment that is written to. Only the holder of turn replaces it.
-func (j *Journal) current() *segment { return j.segments[len(j.segments)-1] }
+// active returns the segment to which batches are appended. The caller holds writeLock or mu.
+func (j *Journal) active() *segment { return j.segments[len(j.segments)-1] }
 
-// Err returns the error that made the journal unusable, or nil. After a failed write or
-// sync the journal accepts no more writes. It is unknown what reached the disk, and a
-// repeated sync could wrongly succeed.
+// Err returns the error that made the journal unusable, or nil. After a failed write or sync the journal accepts no
+// more changes: it is unknown what reached the disk, and a repeated sync could wrongly succeed.
 func (j *Journal) Err() error {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
-	return j.failed
+	return j.err
 }
 
 // fail makes the journal unusable, and returns the first error that did so.
 func (j *Journal) fail(err error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.failed == nil {
-		j.failed = err
+	if j.err == nil {
+		j.err = err
 	}
-	return j.failed
+	return j.err
 }
 
-// Close stops background work and closes the files. It waits for calls under way, and
-// so for the disk, or for the source of a snapshot that is being installed. It does not
-// sync anything.
+// Close stops the background work and closes the files. It syncs nothing. It waits for running calls that change
+// the journal, and so for the disk, or for the source of a snapshot that is being installed. It may be called more
+// than once.
 func (j *Journal) Close() error {
-	j.hurry.Store(true)
-	j.snapshots <- struct{}{}
-	defer func() { <-j.snapshots }()
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
-	if j.isStopped() {
+	j.snapshotAwaited.Store(true)
+	j.snapshotLock <- struct{}{}
+	defer func() { <-j.snapshotLock }()
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
+	if j.isClosed() {
 		return nil
 	}
 	close(j.stop)
@@ -316,7 +354,7 @@ func (j *Journal) Close() error {
 	return errors.Join(errs...)
 }
 
-func (j *Journal) isStopped() bool {
+func (j *Journal) isClosed() bool {
 	select {
 	case <-j.stop:
 		return true
@@ -325,17 +363,24 @@ func (j *Journal) isStopped() bool {
 	}
 }
 
-// removeAll removes files of the journal's directory, durably, in the given order.
-func (o *Options) removeAll(op string, names []string) error {
+// directory performs the file operations in a journal's directory. It has no state but the options, so recovery can
+// use it before a Journal exists. Its other methods are in the files of the features that need them.
+type directory struct{ *Options }
+
+// path returns the path of a file in the directory.
+func (d directory) path(name string) string { return filepath.Join(d.Dir, name) }
+
+// removeFiles removes files in the given order, and then syncs the directory. A missing file is no error.
+func (d directory) removeFiles(op string, names []string) error {
 	for _, name := range names {
-		err := o.FS.Remove(op, filepath.Join(o.Dir, name))
+		err := d.FS.Remove(op, d.path(name))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove %s: %w", name, err)
 		}
-		o.Log.Debug().Str("file", name).Msg("journal file removed")
+		d.Log.Debug().Str("file", name).Msg("journal file removed")
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	return o.FS.SyncDir(op, o.Dir)
+	return d.FS.SyncDir(op, d.Dir)
 }

@@ -361,7 +361,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		aside, err := j.Cut(7)
 		require.NoError(t, err)
 		require.Equal(t, 23, aside.Records)
-		time.Sleep(fullPause)
+		time.Sleep(fullRetryDelay)
 		write(t, j, 3, 2)
 		require.Len(t, epochs(t, j, 1000), 9)
 		j, _ = reopen(t, fs.Kill())
@@ -410,7 +410,7 @@ func TestBytesAfter(t *testing.T) {
 		data, end, err := j.Read(seq+1, nil, int(all))
 		require.NoError(t, err)
 		if end == last {
-			require.InDelta(t, len(data), n, stride+50*200, "after %d", seq)
+			require.InDelta(t, len(data), n, indexStride+50*200, "after %d", seq)
 		}
 		before = n
 	}
@@ -460,7 +460,7 @@ func TestAJournalWhoseFileIsGone(t *testing.T) {
 	close(stop)
 	require.NoError(t, <-checked)
 
-	s := j.writtenTo()
+	s := j.loadActive()
 	require.NoError(t, fs.Remove("", filepath.Join(testDir, segmentName(s.header.generation, s.header.index))))
 	require.ErrorIs(t, j.CheckPlace(), disk.ErrGone)
 	require.NoError(t, j.Close())

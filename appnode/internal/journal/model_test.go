@@ -133,7 +133,7 @@ func TestARecordThatRotsAfterItWasWrittenIsNotReturned(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 3)
-	s := j.current()
+	s := j.active()
 	for _, at := range []int64{segmentHeaderSize + 2, segmentHeaderSize + MarkSize + RecordHeader + 1, segmentHeaderSize + MarkSize + 6} {
 		b := []byte{0}
 		_, err := s.file.ReadAt(b, at)

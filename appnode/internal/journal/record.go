@@ -9,22 +9,25 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits and sizes, in bytes.
+// These are the sizes in bytes of a record's header, of the largest payload, and of the largest encoded record.
 const (
 	RecordHeader = 44
 	MaxPayload   = 9 << 20
 	MaxRecord    = RecordHeader + MaxPayload
 )
 
+// recordVersion is the version of a record's layout. It is separate from the files' format, because records also
+// travel on connections.
 const recordVersion = 3
 
-// The header, little-endian. The checksum covers all that comes after itself.
+// These are the offsets of the fields in a record's header. Numbers are little-endian. The checksum covers the rest
+// of the header and the payload.
 const (
 	offCRC     = 0
 	offLength  = 4 // of the payload
 	offVersion = 8
 	offKind    = 9
-	offZero    = 10
+	offZero    = 10 // two bytes for flags, of which none is defined
 	offMap     = 12
 	offEpoch   = 20
 	offSeq     = 28
@@ -45,7 +48,7 @@ const (
 	EpochStart Kind = 1 // the first record of an epoch
 	Profile    Kind = 2 // the map's profile
 	Txn        Kind = 3 // a transaction
-	LargeTxn   Kind = 4 // one that changes many keys: it takes long to apply
+	LargeTxn   Kind = 4 // a transaction that changes many keys, and so takes long to apply
 
 	lastKind = LargeTxn
 )
@@ -85,6 +88,7 @@ func (r *Record) Position() protocol.Position {
 	return protocol.Position{Epoch: r.Epoch, Seq: r.Seq}
 }
 
+// check returns an error if r has values that no primary writes.
 func (r *Record) check() error {
 	switch {
 	case r.Kind < EpochStart || r.Kind > lastKind:
@@ -135,7 +139,7 @@ func ParseRecord(b []byte) (Record, int, error) {
 		return Record{}, 0, fmt.Errorf("%w: the checksum is wrong", ErrCorrupt)
 	}
 	if b[offVersion] != recordVersion || b[offZero] != 0 || b[offZero+1] != 0 || Kind(b[offKind]) > lastKind {
-		return Record{}, 0, foreignRecord{b[offVersion], b[offKind], binary.LittleEndian.Uint16(b[offZero:])}
+		return Record{}, 0, recordVersionError{b[offVersion], b[offKind], binary.LittleEndian.Uint16(b[offZero:])}
 	}
 	r := Record{
 		Map:     protocol.MapID(binary.LittleEndian.Uint64(b[offMap:])),
@@ -151,8 +155,8 @@ func ParseRecord(b []byte) (Record, int, error) {
 	return r, size, nil
 }
 
-// PeekRecord returns the length of the record at the start of b, according to its header. It
-// checks only the limits. The errors are those of ParseRecord.
+// PeekRecord returns the length of the record at the start of b, according to its header. b need only hold the
+// header. It checks the limit of the length, but not the checksum. The errors are those of ParseRecord.
 func PeekRecord(b []byte) (int, error) {
 	if len(b) < RecordHeader {
 		return 0, ErrShort
@@ -180,10 +184,9 @@ func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
 	return nil
 }
 
-// Span returns the first and the last seq of the records in b, 0 if there are none. It
-// reads only their headers, and checks only the limits and that the seqs have no gaps.
-// The journal that stores the records checks everything else. The errors are those of
-// ParseRecord.
+// Span returns the first and the last seq of the records in b, or zeros if b is empty. It reads only their headers,
+// and checks only the lengths and that the seqs have no gaps. The journal that stores the records checks everything
+// else. The errors are those of ParseRecord.
 func Span(b []byte) (first, last protocol.Seq, err error) {
 	for at := 0; at < len(b); {
 		n, err := PeekRecord(b[at:])
@@ -197,7 +200,7 @@ func Span(b []byte) (first, last protocol.Seq, err error) {
 		if first == 0 {
 			first = seq
 		}
-		if seq == 0 || at > 0 && seq != last+1 {
+		if seq == 0 || (at > 0 && seq != last+1) {
 			return 0, 0, fmt.Errorf("%w: seq %d at byte %d comes after %d", ErrCorrupt, seq, at, last)
 		}
 		last = seq
@@ -206,15 +209,17 @@ func Span(b []byte) (first, last protocol.Seq, err error) {
 	return first, last, nil
 }
 
-// foreignRecord is the error for a record of another version. Its checksum is right, so it is no
-// interrupted write, and must not be cut off.
-type foreignRecord struct {
+// recordVersionError is the error for a record with an unknown version, kind or flag. Its checksum is right, so
+// another version of the program wrote it. It is not a torn write, and recovery must not cut it off.
+type recordVersionError struct {
 	format, kind uint8
 	flags        uint16
 }
 
-func (e foreignRecord) Error() string {
-	return fmt.Sprintf("a record is of format %d, kind %d, with flags %d, and this program reads format %d up to kind %d without flags: use the program that wrote it", e.format, e.kind, e.flags, recordVersion, lastKind)
+func (r recordVersionError) Error() string {
+	return fmt.Sprintf("a record is of format %d, kind %d, with flags %d, "+
+		"and this program reads format %d up to kind %d without flags: use the program that wrote it",
+		r.format, r.kind, r.flags, recordVersion, lastKind)
 }
 
-func (foreignRecord) Unwrap() error { return ErrCorrupt }
+func (recordVersionError) Unwrap() error { return ErrCorrupt }

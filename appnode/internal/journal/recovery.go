@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -15,81 +14,114 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-func (o *Options) open() (*Journal, Opened, error) {
-	if err := o.Reserve.Do(func() error { return disk.MakeDir(o.FS, "journal open", o.Dir) }); err != nil {
+// This file recovers a journal at Open. Its main question is whether bad bytes are a torn last batch or a damaged
+// journal.
+//
+// A crash during a write can leave any subset of the batch's bytes on disk. Such a torn batch was never synced, so
+// this replica never acknowledged it, and its bad part can be cut off. Damage, such as a flipped bit, looks the
+// same: a checksum is wrong. But cutting there would silently drop acknowledged records, and the replica would
+// still count as in sync. So the obvious rule, "the log ends at the first bad record", is not safe.
+//
+// The two are told apart by what follows the bad bytes. Each batch begins with a mark, and a batch is written only
+// after the one before it has been synced. So a valid mark proves that everything before it was once durable.
+// Batches are read in order until one is incomplete or missing, and then the rest of all segments is searched:
+//
+//   - Only zeros follow. This is the clean end of the journal.
+//   - Other bytes follow, but no further valid mark. The last write was torn. Its records before the first bad one
+//     stay. The batch is copied to the directory aside, and the rest of it is cut off (scan.repair).
+//   - A further valid mark follows. The journal is damaged. Open repairs nothing, and reports Opened.Corrupt
+//     (scan.readSegments).
+//
+// A client's value cannot pass for a mark, because a mark's checksum covers its offset and the segment's random
+// salt. A valid record behind the bad one proves nothing by itself, because the disk may write the parts of one
+// batch in any order.
+//
+// The journal is also damaged if it lacks a record that is known to be committed (scan.verify). Apart from that,
+// damage within the very last batch cannot be told from a torn write, and is cut off.
+//
+// Recovery runs in the goroutine that calls Open, before the Journal is shared, and takes no locks. It may itself
+// crash at any point: scanning changes nothing, and the repair is an ordinary cut (cut.go). See "Opening: the end,
+// or damage?" in DESIGN.md.
+
+// recoverJournal does the work of Open. If the files are damaged, the error is a *corruption.
+func (d directory) recoverJournal() (*Journal, Opened, error) {
+	if err := d.Reserve.Do(func() error { return disk.MakeDir(d.FS, "journal open", d.Dir) }); err != nil {
 		return nil, Opened{}, err
 	}
 	// Names that an earlier process created may not be durable yet. Sync them before
 	// anything depends on them.
-	if err := o.FS.SyncDir("journal open", o.Dir); err != nil {
+	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
 		return nil, Opened{}, err
 	}
-	if err := o.finishCut(); err != nil {
+	if err := d.finishCut(); err != nil {
 		return nil, Opened{}, err
 	}
-	s, err := scanDir(o)
+	s, err := scanDir(d)
 	if err != nil {
 		return nil, Opened{}, err
 	}
 	opened := Opened{Commit: s.history.commit}
 	if s.torn {
-		if opened.Torn, s, err = s.repair(); err != nil {
+		opened.Torn, s, err = s.repair()
+		if err != nil {
 			return nil, Opened{}, err
 		}
 	}
-	j, err := s.journal()
+	j, err := s.newJournal()
 	return j, opened, err
 }
 
-// scan is the result of reading a journal's files. It changes nothing on disk.
+// scan is the result of reading all files of a journal.
 type scan struct {
-	o          *Options
-	generation uint64
-	snapshot   *Meta
-	files      []scanned // the valid segments, oldest first
-	leftovers  []string  // names of files that are not valid any more
+	dir        directory
+	generation uint64           // the snapshot's, or 1 if there is no snapshot
+	snapshot   *Meta            // nil if there is none
+	segments   []scannedSegment // the valid segments, oldest first
+	lastUsed   int              // the index in segments of the last one with a batch; 0 if none has one
+	leftovers  []string         // the names of files that are no longer valid
 	history    history
-	end        int // index in files of the segment where the records end
-	torn       bool
+	torn       bool // bytes other than zeros follow the last whole batch
 }
 
-type scanned struct {
-	header segmentHeader
-	name   string
-	size   int64
-	found  found
+// scannedSegment is a segment file that has been read.
+type scannedSegment struct {
+	header  segmentHeader
+	name    string
+	size    int64
+	content segmentContent
 }
 
-// scanDir reads the journal's directory. If the files are damaged, the error is a
-// *corruption.
-func scanDir(o *Options) (*scan, error) {
-	s := &scan{o: o, generation: 1}
-	meta, generation, err := o.checkSnapshot()
+// scanDir reads and verifies the snapshot and the segments. It changes nothing on disk. If the files are damaged,
+// the error is a *corruption.
+func scanDir(d directory) (*scan, error) {
+	s := &scan{dir: d, generation: 1}
+	meta, generation, err := d.verifySnapshot()
 	switch {
 	case err == nil:
 		s.snapshot, s.generation = &meta, generation
 	case !errors.Is(err, ErrNoSnapshot):
 		return nil, err
 	}
-	indexes, err := s.list()
+	indexes, err := s.listSegments()
 	if err != nil {
 		return nil, err
 	}
-	s.history = history{mapID: o.Map}
+	s.history = history{mapID: d.Map}
 	if s.snapshot != nil {
-		s.history.known = meta.Position
+		s.history.snapshot = meta.Position
 		s.history.boundaries = meta.Boundaries
 		s.history.commit = meta.Position.Seq
 	}
-	if err := s.walkAll(indexes); err != nil {
+	if err := s.readSegments(indexes); err != nil {
 		return nil, err
 	}
-	return s, s.judge()
+	return s, s.verify()
 }
 
-// checkSnapshot reads the whole snapshot and verifies its checksum.
-func (o *Options) checkSnapshot() (Meta, uint64, error) {
-	f, err := openSnapshotFile(o, "journal open")
+// verifySnapshot reads the whole snapshot to verify its checksum. It returns the snapshot's description and
+// generation, or ErrNoSnapshot.
+func (d directory) verifySnapshot() (Meta, uint64, error) {
+	f, err := openSnapshotFile(d, "journal open")
 	if err != nil {
 		return Meta{}, 0, err
 	}
@@ -100,33 +132,34 @@ func (o *Options) checkSnapshot() (Meta, uint64, error) {
 	return f.meta, f.generation, err
 }
 
-// list returns the indexes of the valid segments: those of the snapshot's generation,
-// back from the newest one to the first gap. All other files were left over by
-// interrupted operations.
-func (s *scan) list() (indexes []uint64, err error) {
-	names, err := s.o.FS.ReadDir("journal open", s.o.Dir)
+// listSegments returns the indexes of the valid segments, in order. These are the segments of the snapshot's
+// generation, from the newest one back to the first gap. Other segments and temporary files were left by
+// interrupted operations, and are added to s.leftovers.
+func (s *scan) listSegments() (indexes []uint64, err error) {
+	files, err := s.dir.FS.ReadDir("journal open", s.dir.Dir)
 	if err != nil {
 		return nil, err
 	}
-	others := false
-	for _, n := range names {
-		g, i, ok := parseSegmentName(n.Name())
+	otherGeneration := false
+	for _, file := range files {
+		generation, i, ok := parseSegmentName(file.Name())
 		switch {
-		case ok && g == s.generation:
+		case ok && generation == s.generation:
 			indexes = append(indexes, i)
-		case ok || strings.HasSuffix(n.Name(), disk.TempSuffix):
-			others = others || ok
-			s.leftovers = append(s.leftovers, n.Name())
+		case ok || strings.HasSuffix(file.Name(), disk.TempSuffix):
+			otherGeneration = otherGeneration || ok
+			s.leftovers = append(s.leftovers, file.Name())
 		}
 	}
-	if len(indexes) == 0 && s.o.Existing && s.snapshot == nil {
+	if len(indexes) == 0 && s.dir.Existing && s.snapshot == nil {
 		return nil, corrupt("its files are gone: it was made here, and no segment is left of it")
 	}
-	if len(indexes) == 0 && (others || s.snapshot != nil) {
+	if len(indexes) == 0 && (otherGeneration || s.snapshot != nil) {
 		return nil, corrupt("no segment of generation %d is there, to which the snapshot belongs", s.generation)
 	}
 	slices.Sort(indexes)
-	// If a crash interrupted the removal of old segments, any of them may still exist.
+	// If a crash interrupted Trim, any of the old segments may still exist. If the gap has another cause, verify
+	// notices that records are missing.
 	for i := len(indexes) - 1; i > 0; i-- {
 		if indexes[i-1] != indexes[i]-1 {
 			for _, old := range indexes[:i] {
@@ -138,131 +171,140 @@ func (s *scan) list() (indexes []uint64, err error) {
 	return indexes, nil
 }
 
-// walkAll reads the segments in order, up to the end of the records.
-func (s *scan) walkAll(indexes []uint64) error {
-	ended := false
+// readSegments reads the segments in order, and adds their records to s.history. It returns a *corruption if a
+// valid mark follows bad bytes, in the same segment or in a later one.
+func (s *scan) readSegments(indexes []uint64) error {
+	tailSeen := false // an earlier segment has bad bytes after its last whole batch
 	for _, index := range indexes {
-		f := scanned{name: segmentName(s.generation, index)}
-		b, err := disk.ReadFile(s.o.FS, "journal open", filepath.Join(s.o.Dir, f.name))
+		seg := scannedSegment{name: segmentName(s.generation, index)}
+		b, err := disk.ReadFile(s.dir.FS, "journal open", s.dir.path(seg.name))
 		if err != nil {
 			return err
 		}
-		if f.header, err = parseSegmentHeader(f.name, b); err != nil {
+		if seg.header, err = parseSegmentHeader(seg.name, b); err != nil {
 			return err
 		}
-		if f.header.generation != s.generation || f.header.index != index {
-			return corrupt("%s says that it is %s", f.name, segmentName(f.header.generation, f.header.index))
+		if seg.header.generation != s.generation || seg.header.index != index {
+			return corrupt("%s says that it is %s", seg.name, seg.header.fileName())
 		}
-		if f.header.mapID != s.o.Map {
-			return fmt.Errorf("%s belongs to map %d, not to map %d", f.name, f.header.mapID, s.o.Map)
+		if seg.header.mapID != s.dir.Map {
+			return fmt.Errorf("%s belongs to map %d, not to map %d", seg.name, seg.header.mapID, s.dir.Map)
 		}
-		f.size = int64(len(b))
+		seg.size = int64(len(b))
 		before := s.history.last
-		f.found = walk(b, f.header.seed(), &s.history)
-		if f.found.foreign != nil {
-			return fmt.Errorf("%s, after %s: %w", f.name, s.history.last, f.found.foreign)
+		seg.content = parseSegment(b, seg.header.seed(), &s.history)
+		if seg.content.versionErr != nil {
+			return fmt.Errorf("%s, after %s: %w", seg.name, s.history.last, seg.content.versionErr)
 		}
-		if ended && f.found.any() {
-			return corrupt("records after %s are damaged, and %s was written later", before, f.name)
+		if tailSeen && seg.content.hasBatch() {
+			return corrupt("records after %s are damaged, and %s was written later", before, seg.name)
 		}
-		if f.found.later {
-			return corrupt("records after %s are damaged, and later ones in %s are not", s.history.last, f.name)
+		if seg.content.hasLaterMark {
+			return corrupt("records after %s are damaged, and later ones in %s are not", s.history.last, seg.name)
 		}
-		s.files = append(s.files, f)
-		if f.found.any() {
-			s.end = len(s.files) - 1
+		s.segments = append(s.segments, seg)
+		if seg.content.hasBatch() {
+			s.lastUsed = len(s.segments) - 1
 		}
-		ended = ended || f.found.tail
+		tailSeen = tailSeen || seg.content.hasTail
 	}
 	return nil
 }
 
-// judge returns a *corruption if the records cannot be trusted.
-func (s *scan) judge() error {
-	var begin, beyond protocol.Seq
-	for _, f := range s.files {
-		s.torn = s.torn || f.found.tail
-		beyond = max(beyond, f.found.beyond)
-		if begin == 0 {
-			begin = f.found.first()
+// verify returns a *corruption if records are missing that must exist: between the snapshot and the first record,
+// or up to a seq that is known to be committed. It also sets s.torn, and lets a journal without records end at its
+// snapshot.
+func (s *scan) verify() error {
+	var first protocol.Seq // of the oldest record; 0 if there is none
+	var tornCommit protocol.Seq
+	for _, seg := range s.segments {
+		s.torn = s.torn || seg.content.hasTail
+		tornCommit = max(tornCommit, seg.content.tornCommit)
+		if first == 0 {
+			first = seg.content.first()
 		}
 	}
-	known, last := s.history.known.Seq, s.history.last.Seq
-	if begin == 0 {
-		last = known
+	snapshot, last := s.history.snapshot.Seq, s.history.last.Seq
+	if first == 0 {
+		last = snapshot
 	}
 	switch {
-	case begin > known+1:
-		return corrupt("the journal begins at record %d, and nothing is left of those from %d on", begin, known+1)
-	case last < known:
-		return corrupt("the journal ends at record %d, and the snapshot shows that %d was committed", last, known)
-	case last < beyond:
-		return corrupt("the journal ends at record %d, and a later one shows that %d was committed", last, beyond)
+	case first > snapshot+1:
+		return corrupt("the journal begins at record %d, and nothing is left of those from %d on",
+			first, snapshot+1)
+	case last < snapshot:
+		return corrupt("the journal ends at record %d, and the snapshot shows that %d was committed", last, snapshot)
+	case last < tornCommit:
+		return corrupt("the journal ends at record %d, and a later one shows that %d was committed", last, tornCommit)
 	}
-	if begin == 0 {
-		s.history.last = s.history.known
+	if first == 0 {
+		s.history.last = s.history.snapshot
 	}
 	return nil
 }
 
-// found is the result of reading one segment.
-type found struct {
-	batches []batch
-	end     int64 // after the last whole batch
-	// tail means that bytes other than zeros follow the last whole batch.
-	tail bool
-	// kept, if not zero, describes the valid records of an incomplete batch at end.
+// segmentContent describes what parseSegment found in one segment.
+type segmentContent struct {
+	batches []batch // the whole batches
+	end     int64   // the offset after the last whole batch
+	// hasTail means that bytes other than zeros follow the last whole batch.
+	hasTail bool
+	// hasLaterMark means that a valid mark follows the point where reading stopped. That mark was written after
+	// everything before it had been synced. So the tail is damage, and not a torn write.
+	hasLaterMark bool
+	// kept describes the records before the first bad one, if the tail begins with the valid mark of an incomplete
+	// batch. Otherwise it is zero.
 	kept mark
-	// beyond is the highest commit seq in the records of an incomplete batch.
-	beyond protocol.Seq
-	// later means that a valid mark follows the place where reading stopped. It was
-	// written only after everything before it was synced. So the bad data before it is
-	// damage, not an interrupted write.
-	later bool
-	// foreign is set if reading stopped at a record of another version.
-	foreign error
+	// tornCommit is the highest commit seq in the records behind the first bad one of that batch.
+	tornCommit protocol.Seq
+	// versionErr is set if reading stopped at an intact record that this program does not understand.
+	versionErr error
 }
 
-// any reports whether the segment has a valid mark.
-func (f *found) any() bool { return f.first() > 0 || f.later }
+// hasBatch reports whether the segment has a valid mark, even that of an incomplete batch.
+func (s *segmentContent) hasBatch() bool { return s.first() > 0 || s.hasLaterMark }
 
-// first returns the first seq of the segment's first batch, 0 if it has none.
-func (f *found) first() protocol.Seq {
-	if len(f.batches) > 0 {
-		return f.batches[0].mark.first
+// first returns the first seq of the segment's first batch, or 0 if it has none.
+func (s *segmentContent) first() protocol.Seq {
+	if len(s.batches) > 0 {
+		return s.batches[0].mark.first
 	}
-	return f.kept.first
+	return s.kept.first
 }
 
-// walk reads the batches of a segment as long as they continue h, and updates h.
-func walk(b []byte, seed uint32, h *history) found {
-	f := found{end: segmentHeaderSize}
+// parseSegment reads the batches of the segment b as long as they are whole and continue h, and adds their records
+// to h. Then it examines the bytes that remain.
+func parseSegment(b []byte, seed uint32, h *history) segmentContent {
+	content := segmentContent{end: segmentHeaderSize}
 	for {
-		m, ok := parseMark(b[f.end:], seed, f.end)
+		m, ok := parseMark(b[content.end:], seed, content.end)
 		if !ok || !h.expects(m.first) {
-			f.tail = !isZero(b[f.end:])
-			f.later = hasMark(b, seed, f.end)
-			return f
+			// No batch continues here. A valid mark with the wrong seq counts as a later mark.
+			content.hasTail = !isZero(b[content.end:])
+			content.hasLaterMark = hasMark(b, seed, content.end)
+			return content
 		}
-		start := f.end + MarkSize
+		start := content.end + MarkSize
 		stop := min(start+int64(m.length), int64(len(b)))
-		kept, whole := h.take(b[start:stop], m)
+		kept, whole := h.addBatch(b[start:stop], m)
 		if !whole {
-			f.tail, f.kept = true, kept
+			// The mark is valid, but a record is not. The search for a later mark begins behind this one.
+			content.hasTail, content.kept = true, kept
 			rest := b[start+int64(kept.length) : stop]
-			if _, _, err := ParseRecord(rest); errors.As(err, new(foreignRecord)) {
-				f.foreign = err
+			if _, _, err := ParseRecord(rest); errors.As(err, new(recordVersionError)) {
+				content.versionErr = err
 			}
-			f.beyond = commitAfter(rest, h)
-			f.later = hasMark(b, seed, f.end+1)
-			return f
+			content.tornCommit = highestCommitIn(rest, h)
+			content.hasLaterMark = hasMark(b, seed, content.end+1)
+			return content
 		}
-		f.batches = append(f.batches, batch{m, f.end})
-		f.end = stop
+		content.batches = append(content.batches, batch{m, content.end})
+		content.end = stop
 	}
 }
 
-// hasMark reports whether there is a valid mark at or after offset from.
+// hasMark reports whether the segment b has a valid mark at or after offset from. It tries every offset, because
+// lengths cannot be trusted behind bad bytes.
 func hasMark(b []byte, seed uint32, from int64) bool {
 	magic := binary.LittleEndian.AppendUint32(nil, markMagic)
 	for from < int64(len(b)) {
@@ -279,10 +321,10 @@ func hasMark(b []byte, seed uint32, from int64) bool {
 	return false
 }
 
-// commitAfter returns the highest commit seq in the records after a bad one. It finds
-// them by the length in the bad record's header. Their seqs must continue, so other
-// data cannot pass for them.
-func commitAfter(b []byte, h *history) protocol.Seq {
+// highestCommitIn returns the highest commit seq in the valid records of b, which is the rest of a batch from its
+// first bad record on. It skips a bad record by the length in its header. That length may be wrong, so it stops at
+// a record that does not have the expected map and seq.
+func highestCommitIn(b []byte, h *history) protocol.Seq {
 	var commit protocol.Seq
 	for seq := h.last.Seq + 1; ; seq++ {
 		r, n, err := ParseRecord(b)
@@ -301,7 +343,7 @@ func commitAfter(b []byte, h *history) protocol.Seq {
 	}
 }
 
-// zeroChunk is compared with the unwritten parts of a segment.
+// zeroChunk lets isZero use bytes.Equal, which is much faster than a loop over bytes. It is never written.
 var zeroChunk [4096]byte
 
 func isZero(b []byte) bool {
@@ -314,15 +356,15 @@ func isZero(b []byte) bool {
 	return bytes.Equal(b, zeroChunk[:len(b)])
 }
 
-// history is what has been learned from the records that were read so far.
+// history sums up the snapshot and the records that have been read so far.
 type history struct {
 	mapID      protocol.MapID
-	last       protocol.Position // zero before the first known record
+	last       protocol.Position // of the last record that was read; zero before the first
 	boundaries []protocol.Boundary
-	commit     protocol.Seq // highest commit seq in the records
-	// known is the position of the snapshot, followed by its boundaries. Records up to
-	// it must agree with them.
-	known protocol.Position
+	commit     protocol.Seq // the highest commit seq in the snapshot and the records
+	// snapshot is the snapshot's position, or zero. The boundaries up to it come from the snapshot, and the records
+	// up to it must agree with them.
+	snapshot protocol.Position
 }
 
 // expects reports whether a batch that begins at seq can come next.
@@ -330,16 +372,16 @@ func (h *history) expects(seq protocol.Seq) bool {
 	return h.last == protocol.Position{} || seq == h.last.Seq+1
 }
 
-// take adds the records of a batch to h. It returns a mark for the valid ones, and
-// whether all are valid.
-func (h *history) take(b []byte, m mark) (kept mark, whole bool) {
+// addBatch adds the records in b, which follow the mark m, up to the first bad one. It returns a mark for the added
+// records, and whether they are the whole batch.
+func (h *history) addBatch(b []byte, m mark) (kept mark, whole bool) {
 	if h.last == (protocol.Position{}) {
-		h.begin(m.first)
+		h.startAt(m.first)
 	}
 	kept.first = m.first
 	for kept.count < m.count {
 		r, n, err := ParseRecord(b[kept.length:])
-		if err != nil || !h.append(&r) {
+		if err != nil || !h.addRecord(&r) {
 			return kept, false
 		}
 		kept.length += uint32(n)
@@ -348,18 +390,18 @@ func (h *history) take(b []byte, m mark) (kept mark, whole bool) {
 	return kept, kept.length == m.length
 }
 
-// begin sets h to the state before the first record in the journal.
-func (h *history) begin(first protocol.Seq) {
+// startAt sets h to the state before the oldest record in the segments, whose seq is first.
+func (h *history) startAt(first protocol.Seq) {
 	h.last.Seq = first - 1
 	h.last.Epoch, _ = epochAt(h.boundaries, first-1)
 }
 
-// append adds one record, if it can come next.
-func (h *history) append(r *Record) bool {
-	if follows(r, h.mapID, h.last) != nil {
+// addRecord adds r if it can come next, and reports whether it did.
+func (h *history) addRecord(r *Record) bool {
+	if checkFollows(r, h.mapID, h.last) != nil {
 		return false
 	}
-	if r.Seq <= h.known.Seq {
+	if r.Seq <= h.snapshot.Seq {
 		if e, _ := epochAt(h.boundaries, r.Seq); e != r.Epoch {
 			return false
 		}
@@ -378,57 +420,60 @@ func (h *history) lastEpoch() protocol.Epoch {
 	return h.boundaries[len(h.boundaries)-1].Epoch
 }
 
-// repair copies an incomplete batch to the directory aside, cuts it off, and scans
-// again.
+// repair copies the torn batch to the directory aside, and cuts it off behind its last valid record. It returns the
+// copy's description, and a new scan of the repaired files.
 func (s *scan) repair() (Aside, *scan, error) {
-	aside, err := s.asideTorn()
+	aside, err := s.copyTornAside()
 	if disk.IsFull(err) {
-		// An incomplete batch was never synced, so it was never acknowledged. If it is
-		// a damaged one instead, other replicas have its records. So it may be dropped
-		// when the disk has no room for the copy: the node must be able to start.
-		s.o.Log.Error().Err(err).Stringer("after", s.history.last).Msg("an unfinished batch is dropped, there is no room to set it aside")
+		// The node must be able to start on a full disk, so the batch is dropped without a copy. A torn batch was
+		// never acknowledged. If it is a damaged one instead, other replicas have its records.
+		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
+			Msg("an unfinished batch is dropped, there is no room to set it aside")
 		aside, err = Aside{}, nil
 	}
 	if err != nil {
 		return aside, nil, err
 	}
-	f := s.files[s.end]
-	c := cutIntent{generation: s.generation, index: f.header.index, offset: f.found.end}
-	if kept := f.found.kept; kept.count > 0 {
-		c.keep(kept, f.header.seed(), f.found.end)
+	seg := s.segments[s.lastUsed]
+	intent := cutIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
+	if kept := seg.content.kept; kept.count > 0 {
+		intent.keepPrefix(kept, seg.header.seed(), seg.content.end)
 	}
-	if err := s.o.cut(c); err != nil {
+	if err := s.dir.cut(intent); err != nil {
 		return aside, nil, err
 	}
-	again, err := scanDir(s.o)
+	rescan, err := scanDir(s.dir)
 	if err != nil {
 		return aside, nil, err
 	}
-	if again.torn || again.history.last != s.history.last {
-		return aside, nil, fmt.Errorf("%s cannot be repaired: what was written to it is not what it reads", f.name)
+	if rescan.torn || rescan.history.last != s.history.last {
+		return aside, nil, fmt.Errorf("%s cannot be repaired: what was written to it is not what it reads",
+			seg.name)
 	}
-	return aside, again, nil
+	return aside, rescan, nil
 }
 
-// asideTorn copies the data after the last whole batch to a new file in the directory
-// aside: from each segment the bytes up to the last one that is not zero.
-func (s *scan) asideTorn() (Aside, error) {
+// copyTornAside copies the bytes after the last whole batch to a new file in the directory aside. It leaves out the
+// zeros at the end of each segment.
+func (s *scan) copyTornAside() (Aside, error) {
 	var a Aside
 	var tail []byte
-	for _, f := range s.files[s.end:] {
-		b, err := disk.ReadFile(s.o.FS, "journal open", filepath.Join(s.o.Dir, f.name))
+	for _, seg := range s.segments[s.lastUsed:] {
+		b, err := disk.ReadFile(s.dir.FS, "journal open", s.dir.path(seg.name))
 		if err != nil {
 			return a, err
 		}
-		tail = append(tail, trimZeros(b[f.found.end:])...)
+		tail = append(tail, trimZeros(b[seg.content.end:])...)
 	}
-	err := s.o.writeAside(&a, fmt.Sprintf("torn-after-%s", s.history.last), int64(len(tail)), func(w io.Writer) error {
+	name := fmt.Sprintf("torn-after-%s", s.history.last)
+	err := s.dir.writeAside(&a, name, int64(len(tail)), func(w io.Writer) error {
 		_, err := w.Write(tail)
 		return err
 	})
 	return a, err
 }
 
+// trimZeros returns b without its trailing zeros.
 func trimZeros(b []byte) []byte {
 	n := len(b)
 	for n > 0 && b[n-1] == 0 {
@@ -437,63 +482,73 @@ func trimZeros(b []byte) []byte {
 	return b[:n]
 }
 
-// journal opens the valid files, and removes the others.
-func (s *scan) journal() (*Journal, error) {
+// newJournal returns the Journal for a scan that found no torn batch.
+func (s *scan) newJournal() (*Journal, error) {
 	j := &Journal{
-		o: *s.o, opened: time.Now(),
-		turn: make(chan struct{}, 1), snapshots: make(chan struct{}, 1), stop: make(chan struct{}),
-		generation: s.generation, last: s.history.last, boundaries: s.history.boundaries,
+		opts:         *s.dir.Options,
+		openedAt:     time.Now(),
+		stop:         make(chan struct{}),
+		snapshotLock: make(chan struct{}, 1),
+		writeLock:    make(chan struct{}, 1),
+		generation:   s.generation,
+		last:         s.history.last,
+		boundaries:   s.history.boundaries,
 	}
-	j.preparer = preparer{o: &j.o, stop: j.stop}
+	j.dir = directory{&j.opts}
+	j.preparer = preparer{dir: j.dir, stop: j.stop}
 	if s.snapshot != nil {
 		j.snapshot = s.snapshot.Position
 	}
 	if err := s.openSegments(j); err != nil {
-		for _, g := range j.segments {
-			err = errors.Join(err, g.file.Close())
+		for _, seg := range j.segments {
+			err = errors.Join(err, seg.file.Close())
 		}
 		return nil, errors.Join(err, j.preparer.close())
 	}
 	if j.preparer.next == nil {
-		j.preparer.prepare(j.current(), 0)
+		j.preparer.start(j.active(), 0)
 	}
 	return j, nil
 }
 
+// openSegments opens the segments for j, and removes the leftovers. The first empty segment after the records
+// becomes the prepared one. A new journal gets its first segment here.
 func (s *scan) openSegments(j *Journal) error {
-	for i, f := range s.files {
-		if i > s.end+1 {
-			s.leftovers = append(s.leftovers, f.name)
+	for i, scanned := range s.segments {
+		if i > s.lastUsed+1 {
+			s.leftovers = append(s.leftovers, scanned.name)
 			continue
 		}
-		g, err := j.o.openSegment(f.header, f.size)
+		seg, err := j.dir.openSegment(scanned.header, scanned.size)
 		if err != nil {
 			return err
 		}
-		if i > s.end {
-			j.preparer.next = ready(g)
+		if i > s.lastUsed {
+			j.preparer.next = preparedAlready(seg)
 			continue
 		}
-		j.segments = append(j.segments, g)
-		for _, b := range f.found.batches {
-			g.note(b.mark, b.at)
+		j.segments = append(j.segments, seg)
+		for _, b := range scanned.content.batches {
+			seg.addBatch(b.mark, b.at)
 		}
-		if err := g.file.Sync("journal open"); err != nil {
-			return fmt.Errorf("sync %s: %w", f.name, err)
+		// The earlier process may have died between a write and its sync. Its records would then be only in the
+		// file cache, and this process is about to report them as durable.
+		if err := seg.file.Sync("journal open"); err != nil {
+			return fmt.Errorf("sync %s: %w", scanned.name, err)
 		}
 	}
-	if err := s.o.removeAll("journal open", s.leftovers); err != nil {
+	if err := s.dir.removeFiles("journal open", s.leftovers); err != nil {
 		return err
 	}
 	if len(j.segments) > 0 {
 		return nil
 	}
-	g, err := j.o.makeSegment("journal segment", j.generation, 0, j.o.firstSize(), nil)
+	seg, err := j.dir.createSegment("journal segment", j.generation, 0, j.opts.firstSegmentSize(), nil)
 	if disk.IsFull(err) {
-		g, err = j.o.makeSmall("journal segment", j.generation, 0)
+		seg, err = j.dir.createSmallSegment("journal segment", j.generation, 0)
 	}
 	if err == nil {
-		j.segments = append(j.segments, g)
+		j.segments = append(j.segments, seg)
 	}
 	return err
 }

@@ -178,7 +178,7 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
-	s := j.current()
+	s := j.active()
 	// These are marks for the next seqs. They are valid except for the secret salt, or
 	// valid at another place of the segment.
 	var payload []byte
@@ -186,10 +186,10 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 		b := make([]byte, MarkSize)
 		for _, seed := range []uint32{0, segmentHeader{}.seed(), s.seed + 1} {
 			here := s.end + MarkSize + RecordHeader + int64(len(payload))
-			mark{first: seq, length: 50, count: 1}.put(b, seed, here)
+			mark{first: seq, length: 50, count: 1}.encode(b, seed, here)
 			payload = append(payload, b...)
 		}
-		mark{first: seq, length: 50, count: 1}.put(b, s.seed, 7)
+		mark{first: seq, length: 50, count: 1}.encode(b, s.seed, 7)
 		payload = append(payload, b...)
 	}
 	at := s.end
@@ -206,7 +206,7 @@ func TestATornBatchThatHadBeenCommittedIsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
-	at := j.current().end + MarkSize
+	at := j.active().end + MarkSize
 	// A standby that catches up receives records whose commit seq is within their own
 	// batch.
 	b := make([]byte, MarkSize)
@@ -229,7 +229,7 @@ func TestAJournalThatEndsBeforeItsSnapshotIsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
-	end := j.current().end
+	end := j.active().end
 	write(t, j, 1, 5)
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	<-j.preparer.next.done
@@ -245,7 +245,7 @@ func TestATornBatchKeepsItsWholeRecords(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1, 5)
-	end := j.current().end
+	end := j.active().end
 	require.NoError(t, j.Close())
 	all := files(t, fs)
 	all[segmentName(1, 0)][end-1] ^= 1
@@ -283,7 +283,7 @@ func FuzzWalk(f *testing.F) {
 			return
 		}
 		hist := history{}
-		found := walk(b, h.seed(), &hist)
+		found := parseSegment(b, h.seed(), &hist)
 		require.LessOrEqual(t, found.end, int64(len(b)))
 		var count protocol.Seq
 		for _, f := range found.batches {

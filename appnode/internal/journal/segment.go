@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -16,42 +15,61 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// stride is the distance in bytes between two entries of a segment's index. It is
-// larger only within longer batches.
-const stride = 16 << 10
+// indexStride is the least distance in bytes between two entries of a segment's index. Entries point to the starts
+// of batches, so long batches make the distance larger.
+const indexStride = 16 << 10
 
-// zeroPiece is how many zeros are written at once. Linux caches a file in units as large as its
-// writes were, and each later write and sync of a batch goes through the whole unit.
-const zeroPiece = 16 << 10
+// zeroWriteBytes is how many zeros are written at once into a new segment. Linux caches a file in units as large as
+// the writes that filled it. Each later write and sync of a batch goes through a whole unit, so large units make
+// every batch slower.
+const zeroWriteBytes = 16 << 10
 
-// fullPause is how long to wait after a full disk before the next attempt. Each attempt
-// fills the disk completely for a moment, which disturbs other processes.
-const fullPause = time.Second
+// fullRetryDelay is how long a full disk is not tried again. Each attempt fills the disk completely for a moment,
+// which disturbs other processes.
+const fullRetryDelay = time.Second
 
-// segment is an open segment file. The journal's mu guards first, last, end and index.
-// A batch after end is not durable yet.
+// segment is an open segment file:
+//
+//	header | mark, records | mark, records | ... | zeros
+//	                                               ^ end ^ size
+//
+// The obvious log appends to a growing file. Then every sync must also write the file's new size, which costs a
+// commit of the file system's own journal. Space from fallocate has a similar cost at its first write. So a segment
+// is filled with real zeros before its first use, and batches overwrite them. A sync then writes only data, and on
+// most file systems a full disk cannot refuse the write.
+//
+// The price is that the file's size does not say where the records end. Instead, only zeros follow the last batch,
+// and recovery reports any other byte there as a torn write or as damage. That is why removed bytes are turned into
+// zeros again, and why an old segment file is never reused. See "Files" and "Why not simpler" in DESIGN.md.
+//
+// header, file, seed and size never change. The other fields describe the durable batches. They change only under
+// both writeLock and mu of the Journal, so either lock is enough to read them. Only the holder of writeLock writes
+// to the file, while readers may read below end.
 type segment struct {
 	header segmentHeader
 	file   disk.File
-	seed   uint32
-	size   int64        // of the file, in bytes
-	first  protocol.Seq // 0: no records
-	last   protocol.Seq
-	end    int64 // where the next batch begins
-	index  []entry
+	seed   uint32 // for the checksums of marks; see segmentHeader.seed
+	size   int64  // of the file, in bytes
+
+	first protocol.Seq // of the first record; 0 if there is none
+	last  protocol.Seq // of the last record; 0 if there is none
+	end   int64        // the offset at which the next batch begins
+	index []indexEntry // some of the batches, in order; see indexStride
 }
 
-// entry is the place of a batch.
-type entry struct {
+// indexEntry gives the first seq of a batch, and the offset of its mark.
+type indexEntry struct {
 	first protocol.Seq
 	at    int64
 }
 
+// batch is a batch in a segment: its mark, and the offset of that mark.
 type batch struct {
 	mark mark
 	at   int64
 }
 
+// segmentName returns the file name of a segment. The names sort by generation, then by index.
 func segmentName(generation, index uint64) string {
 	return fmt.Sprintf("segment-%08x-%08x", generation, index)
 }
@@ -62,30 +80,33 @@ func parseSegmentName(name string) (generation, index uint64, ok bool) {
 	return generation, index, err == nil && n == 2 && segmentName(generation, index) == name
 }
 
-// makeSegment creates a segment file. It fills the file with zeros, so that later syncs
-// have no metadata to write, and makes its name durable. Closing halt stops it early.
-func (o *Options) makeSegment(op string, generation, index uint64, size int64, halt <-chan struct{}) (*segment, error) {
-	h := segmentHeader{mapID: o.Map, generation: generation, index: index}
-	// The error is always nil.
-	_, _ = rand.Read(h.salt[:])
-	name := filepath.Join(o.Dir, segmentName(generation, index))
-	err := disk.Replace(o.FS, op, name, func(w io.Writer) error {
+// createSegment creates and opens a segment file of size bytes, filled with zeros. The file gets its name only when
+// it is complete and durable, so a crash leaves no partial segment. If stop is closed meanwhile, the error wraps
+// ErrClosed.
+func (d directory) createSegment(
+	op string, generation, index uint64, size int64, stop <-chan struct{},
+) (*segment, error) {
+	h := segmentHeader{mapID: d.Map, generation: generation, index: index}
+	_, _ = rand.Read(h.salt[:]) // its error is always nil
+	name := d.path(h.fileName())
+	err := disk.Replace(d.FS, op, name, func(w io.Writer) error {
 		if _, err := w.Write(h.encode()); err != nil {
 			return err
 		}
-		return writeZeros(w, size-segmentHeaderSize, halt)
+		return writeZeros(w, size-segmentHeaderSize, stop)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return o.openSegment(h, size)
+	return d.openSegment(h, size)
 }
 
-func writeZeros(w io.Writer, n int64, halt <-chan struct{}) error {
-	zeros := make([]byte, min(n, zeroPiece))
+// writeZeros writes n zeros to w. It returns ErrClosed as soon as stop is closed.
+func writeZeros(w io.Writer, n int64, stop <-chan struct{}) error {
+	zeros := make([]byte, min(n, zeroWriteBytes))
 	for n > 0 {
 		select {
-		case <-halt:
+		case <-stop:
 			return ErrClosed
 		default:
 		}
@@ -98,43 +119,43 @@ func writeZeros(w io.Writer, n int64, halt <-chan struct{}) error {
 	return nil
 }
 
-// makeSmall creates a segment with room only for epoch-start records, using the disk's
-// reserve.
-func (o *Options) makeSmall(op string, generation, index uint64) (s *segment, err error) {
-	err = o.Reserve.Do(func() error {
-		s, err = o.makeSegment(op, generation, index, segmentHeaderSize+MarkSize+o.startRoom(), nil)
+// createSmallSegment creates a segment with space only for epoch-start records. It may use the disk's reserve.
+func (d directory) createSmallSegment(op string, generation, index uint64) (s *segment, err error) {
+	err = d.Reserve.Do(func() error {
+		s, err = d.createSegment(op, generation, index, segmentHeaderSize+MarkSize+d.epochStartBytes(), nil)
 		return err
 	})
 	return s, err
 }
 
-func (o *Options) openSegment(h segmentHeader, size int64) (*segment, error) {
-	name := filepath.Join(o.Dir, segmentName(h.generation, h.index))
-	f, err := o.FS.OpenFile("journal segment", name, os.O_RDWR, 0)
+// openSegment opens an existing segment file. The result describes no batches yet; see addBatch.
+func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
+	name := d.path(h.fileName())
+	f, err := d.FS.OpenFile("journal segment", name, os.O_RDWR, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open segment: %w", err)
 	}
 	return &segment{header: h, file: f, seed: h.seed(), size: size, end: segmentHeaderSize}, nil
 }
 
-// room returns how many bytes of records fit into another batch.
-func (s *segment) room() int64 { return s.size - s.end - MarkSize }
+// free returns how many bytes of records fit into one more batch. It is negative if not even a mark fits.
+func (s *segment) free() int64 { return s.size - s.end - MarkSize }
 
-// note adds a durable batch to the segment's state in memory.
-func (s *segment) note(m mark, at int64) {
+// addBatch adds the durable batch at offset at to the segment's state in memory.
+func (s *segment) addBatch(m mark, at int64) {
 	if s.first == 0 {
 		s.first = m.first
 	}
 	s.last = m.first + protocol.Seq(m.count) - 1
 	s.end = at + MarkSize + int64(m.length)
-	if n := len(s.index); n == 0 || at-s.index[n-1].at >= stride {
-		s.index = append(s.index, entry{m.first, at})
+	if n := len(s.index); n == 0 || at-s.index[n-1].at >= indexStride {
+		s.index = append(s.index, indexEntry{m.first, at})
 	}
 }
 
 // seek returns the offset of a batch at or before the one that contains seq.
 func (s *segment) seek(seq protocol.Seq) int64 {
-	i, found := slices.BinarySearchFunc(s.index, seq, func(e entry, seq protocol.Seq) int {
+	i, found := slices.BinarySearchFunc(s.index, seq, func(e indexEntry, seq protocol.Seq) int {
 		return cmp.Compare(e.first, seq)
 	})
 	if !found {
@@ -146,54 +167,56 @@ func (s *segment) seek(seq protocol.Seq) int64 {
 	return s.index[i].at
 }
 
-// takeBack overwrites n bytes after the records with zeros, durably. Otherwise the next
-// opening could find parts of a refused batch. After an error the segment is unusable.
-func (s *segment) takeBack(n int, reserve *disk.Reserve) error {
-	if _, err := s.file.WriteAt(make([]byte, n), s.end); disk.IsFull(err) {
-		return s.hollow(reserve)
-	} else if err != nil {
+// eraseBatch durably overwrites the n bytes of a refused batch at s.end with zeros. Otherwise the next Open could
+// find the batch. After an error the segment is unusable.
+func (s *segment) eraseBatch(n int, reserve *disk.Reserve) error {
+	_, err := s.file.WriteAt(make([]byte, n), s.end)
+	if disk.IsFull(err) {
+		return s.releaseTail(reserve)
+	}
+	if err != nil {
 		return fmt.Errorf("take records back: %w", err)
 	}
-	return s.settle()
+	return s.syncTail()
 }
 
-// hollow frees the room after the records, durably. The file then has a hole there,
-// which reads as zeros. After an error the segment is unusable.
-func (s *segment) hollow(reserve *disk.Reserve) error {
-	if err := reserve.Do(func() error { return hollow(s.file, s.end, s.size) }); err != nil {
+// releaseTail durably gives the space after s.end back to the file system. The file then has a hole there, which
+// reads as zeros. After an error the segment is unusable.
+func (s *segment) releaseTail(reserve *disk.Reserve) error {
+	if err := reserve.Do(func() error { return punchHole(s.file, s.end, s.size) }); err != nil {
 		return fmt.Errorf("free the end of the segment: %w", err)
 	}
-	return s.settle()
+	return s.syncTail()
 }
 
-// settle syncs a segment before the next one is written to, so that only zeros follow
-// its records.
-func (s *segment) settle() error {
+// syncTail makes the zeros after s.end durable. That cannot be left to the sync of the next batch, which may go to
+// another segment.
+func (s *segment) syncTail() error {
 	if err := s.file.Datasync("journal sync"); err != nil {
 		return fmt.Errorf("sync the end of the segment: %w: %w", ErrAtRisk, err)
 	}
 	return nil
 }
 
-// hollow replaces everything from offset at on by a hole. The file keeps its size.
-func hollow(f disk.File, at, size int64) error {
+// punchHole replaces everything from offset at on by a hole. Afterwards the file has size bytes again.
+func punchHole(f disk.File, at, size int64) error {
 	if err := f.Truncate(at); err != nil {
 		return err
 	}
 	return f.Truncate(size)
 }
 
-// discard closes and removes segments that are no longer valid, in order.
-func (o *Options) discard(op string, old []*segment) error {
-	errs := []error{closeAll(old)}
+// removeSegments closes the segments and removes their files, in the given order.
+func (d directory) removeSegments(op string, old []*segment) error {
+	errs := []error{closeSegments(old)}
 	var names []string
 	for _, s := range old {
-		names = append(names, segmentName(s.header.generation, s.header.index))
+		names = append(names, s.header.fileName())
 	}
-	return errors.Join(append(errs, o.removeAll(op, names))...)
+	return errors.Join(append(errs, d.removeFiles(op, names))...)
 }
 
-func closeAll(segments []*segment) error {
+func closeSegments(segments []*segment) error {
 	var errs []error
 	for _, s := range segments {
 		errs = append(errs, s.file.Close())
@@ -201,107 +224,110 @@ func closeAll(segments []*segment) error {
 	return errors.Join(errs...)
 }
 
-// preparer creates the next segment before it is needed, so that no write waits for a new file. Only
-// the holder of the journal's turn uses it.
+// preparer creates the next segment in the background. Filling 16 MiB with zeros takes much longer than a batch,
+// and a write should not wait for it.
+//
+// The Journal's writeLock guards the preparer. At most one goroutine runs at a time. It takes no lock of the
+// Journal and writes only to its own preparation, so the holder of writeLock can wait for it.
 type preparer struct {
-	o       *Options
-	stop    <-chan struct{} // ends a preparation early
+	dir     directory
+	stop    <-chan struct{} // closing it ends a preparation early
 	running sync.WaitGroup
-	next    *preparation
+	next    *preparation // running or finished; nil if there is none
 }
 
-// preparation is the creation of the next segment in the background. Its fields, except
-// done, may be read after done is closed.
+// preparation is one attempt to create the next segment. Its other fields may be read after done is closed.
 type preparation struct {
 	done    chan struct{}
 	segment *segment
 	err     error
-	ended   time.Time
+	endedAt time.Time
 }
 
-// ready returns the finished preparation of a segment that already exists.
-func ready(s *segment) *preparation {
+// preparedAlready returns a finished preparation for a segment that exists.
+func preparedAlready(s *segment) *preparation {
 	p := &preparation{done: make(chan struct{}), segment: s}
 	close(p.done)
 	return p
 }
 
-// prepare begins to create the segment after last, with room for at least n bytes of
-// records.
-func (r *preparer) prepare(last *segment, n int64) {
-	p := &preparation{done: make(chan struct{})}
-	r.next = p
-	size := max(min(4*last.size, r.o.SegmentBytes), segmentHeaderSize+MarkSize+n)
-	index := last.header.index + 1
-	r.running.Go(func() {
-		defer close(p.done)
-		// First restore the reserve for necessary writes. It is more important than
-		// room for more records of clients.
-		if p.err = r.o.Reserve.Fill(); p.err == nil {
-			p.segment, p.err = r.o.makeSegment("journal prepare", last.header.generation, index, size, r.stop)
+// start begins to create the segment after last, with space for at least n bytes of records.
+func (p *preparer) start(last *segment, n int64) {
+	next := &preparation{done: make(chan struct{})}
+	p.next = next
+	size := max(min(4*last.size, p.dir.SegmentBytes), segmentHeaderSize+MarkSize+n)
+	generation, index := last.header.generation, last.header.index+1
+	p.running.Go(func() {
+		defer close(next.done)
+		// The reserve is filled first: necessary writes matter more than space for clients' records.
+		next.err = p.dir.Reserve.Fill()
+		if next.err == nil {
+			next.segment, next.err = p.dir.createSegment("journal prepare", generation, index, size, p.stop)
 		}
-		p.ended = time.Now()
+		next.endedAt = time.Now()
 	})
 }
 
-// needNext waits until the next segment exists and has room for a batch of n bytes. If
-// its creation in the background failed, it is tried again, and only the new result
-// counts.
-func (r *preparer) needNext(last *segment, n int64) error {
-	if r.next != nil {
-		<-r.next.done
-		switch p := r.next; {
-		case p.err == nil && p.segment.size-segmentHeaderSize-MarkSize >= n:
+// awaitNext waits until the segment after last exists and has space for n bytes of records. A prepared segment that
+// is too small is replaced. A failed preparation is repeated, since its error may be old. But a full disk is not
+// tried again within fullRetryDelay.
+func (p *preparer) awaitNext(last *segment, n int64) error {
+	if p.next != nil {
+		next := p.next
+		<-next.done
+		switch {
+		case next.err == nil && next.segment.size-segmentHeaderSize-MarkSize >= n:
 			return nil
-		case disk.IsFull(p.err) && time.Since(p.ended) < fullPause:
-			return p.err
+		case disk.IsFull(next.err) && time.Since(next.endedAt) < fullRetryDelay:
+			return next.err
 		}
-		if err := r.dropNext(); err != nil {
+		if err := p.dropNext(); err != nil {
 			return err
 		}
 	}
-	r.prepare(last, n)
-	<-r.next.done
-	return r.next.err
+	p.start(last, n)
+	<-p.next.done
+	return p.next.err
 }
 
-// needSmall creates a small segment for epoch-start records if a full disk has no room
-// for a normal one.
-func (r *preparer) needSmall(last *segment) error {
-	if err := r.dropNext(); err != nil {
+// createSmallNext makes the next segment a small one, for epoch-start records. It is the fallback if the disk has
+// no space for a normal segment.
+func (p *preparer) createSmallNext(last *segment) error {
+	if err := p.dropNext(); err != nil {
 		return err
 	}
-	s, err := r.o.makeSmall("journal prepare", last.header.generation, last.header.index+1)
+	s, err := p.dir.createSmallSegment("journal prepare", last.header.generation, last.header.index+1)
 	if err != nil {
 		return err
 	}
-	r.next = ready(s)
+	p.next = preparedAlready(s)
 	return nil
 }
 
-// dropNext stops the creation of the next segment and removes its file.
-func (r *preparer) dropNext() error {
-	p := r.next
-	if p == nil {
+// dropNext waits for the preparation, if there is one, and removes its segment.
+func (p *preparer) dropNext() error {
+	next := p.next
+	if next == nil {
 		return nil
 	}
-	<-p.done
-	r.next = nil
-	if p.segment == nil {
+	<-next.done
+	p.next = nil
+	if next.segment == nil {
 		return nil
 	}
-	h := p.segment.header
-	return errors.Join(p.close(), r.o.FS.Remove("journal prepare", filepath.Join(r.o.Dir, segmentName(h.generation, h.index))))
+	name := p.dir.path(next.segment.header.fileName())
+	return errors.Join(next.close(), p.dir.FS.Remove("journal prepare", name))
 }
 
-// close waits for the preparation, and closes its file.
-func (r *preparer) close() error {
-	r.running.Wait()
-	p := r.next
-	r.next = nil
-	return p.close()
+// close waits for the preparation and closes its file. The file stays on disk for the next Open.
+func (p *preparer) close() error {
+	p.running.Wait()
+	next := p.next
+	p.next = nil
+	return next.close()
 }
 
+// close closes the prepared segment, if there is one. p may be nil.
 func (p *preparation) close() error {
 	if p == nil || p.segment == nil {
 		return nil

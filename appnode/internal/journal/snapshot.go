@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -15,26 +14,44 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
+// This file handles snapshots. A snapshot holds the map's state at one position, and makes the records up to that
+// position unnecessary. The journal has at most one. A new one is written to a temporary file, synced, and renamed
+// over the old one, so a crash leaves one of the two. The invariant is that the snapshot and the segments together
+// have no gap.
+//
+// WriteSnapshot stores the replica's own state. The segments stay valid, and Trim deletes the old ones later, when
+// the snapshot is durable. Batches are written meanwhile. Writing the whole file and syncing it once would stall
+// their syncs behind all of its data, so the file is written in small synced pieces; see pacedWriter.
+//
+// InstallSnapshot stores a snapshot from another replica, which sends it with StreamSnapshot. All existing records
+// become invalid. Deleting them first would lose the data in a crash. Deleting them afterwards could leave a
+// snapshot with records of another history. So the snapshot file names a generation, and only segments of that
+// generation count. The first segment of the next generation is created beforehand, and the one rename then
+// replaces snapshot and records together.
+//
+// WriteSnapshot, InstallSnapshot and Trim hold snapshotLock throughout. They take writeLock only to announce the
+// snapshot's position, to switch the generation, and to detach old segments. OpenSnapshot and StreamSnapshot take
+// neither lock. See "Files" and "Snapshots do not stop writers" in DESIGN.md.
+
+// snapshotName is the name of the file that holds the newest snapshot.
 const snapshotName = "snapshot"
 
-// WriteSnapshot replaces the snapshot by a newer one, durably. After a crash the
-// journal has either the old snapshot or the new. write writes the map's state at
-// m.Position, which must be a record of this journal and not older than the present
-// snapshot. The journal sets m.Boundaries.
+// WriteSnapshot durably replaces the snapshot by a newer one. After a crash the journal has either the old snapshot
+// or the new. write must write the map's state at m.Position. That position must be a record of this journal, and
+// not older than the present snapshot. The journal sets m.Boundaries.
 //
-// It may run concurrently with Write, Read and Cut; Cut refuses to cut below it. It
-// leaves them half of the disk's time, unless the disk is very slow or a caller waits
-// for the end of the snapshot.
+// It may run concurrently with Write, Read and Cut; Cut refuses to cut below it. It pauses so that they have half
+// of the disk's time, unless the disk is very slow, or Close or InstallSnapshot is waiting.
 //
-// After an error the old snapshot and the journal are unchanged. But if the sync of the
-// directory failed, the journal is unusable.
+// After an error the old snapshot and the journal are unchanged. But if the sync of the directory failed, the
+// journal is unusable.
 func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
-	j.snapshots <- struct{}{}
-	defer func() { <-j.snapshots }()
+	j.snapshotLock <- struct{}{}
+	defer func() { <-j.snapshotLock }()
 	if err := j.Err(); err != nil {
 		return err
 	}
-	m, err := j.complete(m)
+	m, err := j.withBoundaries(m)
 	if err != nil {
 		return err
 	}
@@ -42,18 +59,18 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 		return err
 	}
 	defer j.endSnapshot()
-	temp := filepath.Join(j.o.Dir, snapshotName) + disk.TempSuffix
-	err = j.o.writeTemp("journal snapshot", temp, &j.hurry, func(w io.Writer) error {
+	temp := j.dir.path(snapshotName) + disk.TempSuffix
+	err = j.dir.writeTemp("journal snapshot", temp, &j.snapshotAwaited, func(w io.Writer) error {
 		return encodeSnapshot(w, j.generation, m, write)
 	})
 	if err == nil {
-		err = j.o.FS.Rename("journal snapshot", temp, filepath.Join(j.o.Dir, snapshotName))
+		err = j.opts.FS.Rename("journal snapshot", temp, j.dir.path(snapshotName))
 	}
 	if err != nil {
-		_ = j.o.FS.Remove("journal snapshot", temp) // if this fails, the next Open removes it
+		_ = j.opts.FS.Remove("journal snapshot", temp) // if this fails, the next Open removes it
 		return fmt.Errorf("write snapshot at %s: %w", m.Position, err)
 	}
-	if err := j.o.FS.SyncDir("journal snapshot", j.o.Dir); err != nil {
+	if err := j.opts.FS.SyncDir("journal snapshot", j.opts.Dir); err != nil {
 		return j.fail(fmt.Errorf("sync the directory of the snapshot at %s: %w", m.Position, err))
 	}
 	j.mu.Lock()
@@ -62,10 +79,10 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 	return nil
 }
 
-// complete returns m with the boundaries up to m.Position.
-func (j *Journal) complete(m Meta) (Meta, error) {
-	if m.Map != j.o.Map {
-		return m, fmt.Errorf("a snapshot of map %d does not belong to the journal of map %d", m.Map, j.o.Map)
+// withBoundaries returns m with the boundaries up to m.Position. It refuses the description of another map.
+func (j *Journal) withBoundaries(m Meta) (Meta, error) {
+	if m.Map != j.opts.Map {
+		return m, fmt.Errorf("a snapshot of map %d does not belong to the journal of map %d", m.Map, j.opts.Map)
 	}
 	all := j.Boundaries()
 	n := slices.IndexFunc(all, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
@@ -76,48 +93,49 @@ func (j *Journal) complete(m Meta) (Meta, error) {
 	return m, nil
 }
 
-// beginSnapshot prevents Cut from removing records up to p while their snapshot is
-// written.
+// beginSnapshot checks that p is a record of the journal, and keeps Cut from removing it until endSnapshot. It
+// takes writeLock to wait for a Cut that is already running.
 func (j *Journal) beginSnapshot(p protocol.Position) error {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if e, ok := epochAt(j.boundaries, p.Seq); !ok || e != p.Epoch || p.Seq > j.last.Seq || p.Seq < j.snapshot.Seq {
-		return fmt.Errorf("a snapshot at %s does not fit the journal, whose snapshot is at %s and whose end at %s", p, j.snapshot, j.last)
+	epoch, ok := epochAt(j.boundaries, p.Seq)
+	if !ok || epoch != p.Epoch || p.Seq > j.last.Seq || p.Seq < j.snapshot.Seq {
+		return fmt.Errorf("a snapshot at %s does not fit the journal, whose snapshot is at %s and whose end at %s",
+			p, j.snapshot, j.last)
 	}
-	j.writingAt = p.Seq
+	j.pendingSnapshot = p.Seq
 	return nil
 }
 
 func (j *Journal) endSnapshot() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.writingAt = 0
+	j.pendingSnapshot = 0
 }
 
-// Trim removes the oldest segments if all of their records are below keep and included
-// in the snapshot. It never removes a part of a segment, nor the one that is written
-// to. Writes do not wait for it. After an error the journal remains usable, and the
-// next Open removes the rest.
+// Trim removes the oldest segments, as far as all of their records are below keep and included in the snapshot. It
+// never removes a part of a segment, nor the active segment. Writes do not wait while the files are deleted. After
+// an error the journal remains usable, and files that it could not delete stay at least until the next Open.
 func (j *Journal) Trim(keep protocol.Seq) error {
-	j.snapshots <- struct{}{}
-	defer func() { <-j.snapshots }()
-	old, err := j.forgetBelow(keep)
+	j.snapshotLock <- struct{}{}
+	defer func() { <-j.snapshotLock }()
+	old, err := j.detachBelow(keep)
 	if err != nil || len(old) == 0 {
 		return err
 	}
-	j.o.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("journal trimmed")
-	if err := j.o.discard("journal trim", old); err != nil {
+	j.opts.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("journal trimmed")
+	if err := j.dir.removeSegments("journal trim", old); err != nil {
 		return fmt.Errorf("trim below record %d: %w", keep, err)
 	}
 	return nil
 }
 
-// forgetBelow removes the segments for Trim from memory and returns them.
-func (j *Journal) forgetBelow(keep protocol.Seq) ([]*segment, error) {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+// detachBelow removes the segments that Trim may delete from the state in memory, and returns them.
+func (j *Journal) detachBelow(keep protocol.Seq) ([]*segment, error) {
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
 		return nil, err
 	}
@@ -131,16 +149,16 @@ func (j *Journal) forgetBelow(keep protocol.Seq) ([]*segment, error) {
 	old := j.segments[:n]
 	j.segments = slices.Clone(j.segments[n:])
 	if n > 0 {
-		j.shape++
+		j.removals++
 	}
 	return old, nil
 }
 
-// OpenSnapshot opens the newest snapshot, or returns ErrNoSnapshot. The reader returns
-// the map's state, and io.EOF only if all of it was valid. It stays usable when a newer
-// snapshot replaces this one.
+// OpenSnapshot opens the newest snapshot, or returns ErrNoSnapshot. The reader returns the map's state. The
+// checksum is at the end, so the state is known to be valid only when the reader returns io.EOF. The reader stays
+// usable when a newer snapshot replaces this one. The caller must close it.
 func (j *Journal) OpenSnapshot() (Meta, io.ReadCloser, error) {
-	f, err := openSnapshotFile(&j.o, "journal snapshot")
+	f, err := openSnapshotFile(j.dir, "journal snapshot")
 	if err != nil {
 		return Meta{}, nil, err
 	}
@@ -153,8 +171,9 @@ type snapshotFile struct {
 	file disk.File
 }
 
-func openSnapshotFile(o *Options, op string) (*snapshotFile, error) {
-	file, err := o.FS.OpenFile(op, filepath.Join(o.Dir, snapshotName), os.O_RDONLY, 0)
+// openSnapshotFile opens the snapshot and reads its description, or returns ErrNoSnapshot.
+func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
+	file, err := d.FS.OpenFile(op, d.path(snapshotName), os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoSnapshot
 	}
@@ -162,11 +181,12 @@ func openSnapshotFile(o *Options, op string) (*snapshotFile, error) {
 		return nil, fmt.Errorf("open snapshot: %w", err)
 	}
 	f := &snapshotFile{decoder: decoder{r: file}, file: file}
-	err = f.begin()
-	if err == nil && f.meta.Map != o.Map {
-		// The checksum is at the end of the file, so all of it must be read.
-		if _, err = io.Copy(io.Discard, f); err == nil {
-			err = fmt.Errorf("the snapshot belongs to map %d, not to map %d", f.meta.Map, o.Map)
+	err = f.readHead()
+	if err == nil && f.meta.Map != d.Map {
+		// The file is either damaged or of another map. Only the checksum at its end tells which.
+		_, err = io.Copy(io.Discard, f)
+		if err == nil {
+			err = fmt.Errorf("the snapshot belongs to map %d, not to map %d", f.meta.Map, d.Map)
 		}
 	}
 	if err != nil {
@@ -177,14 +197,13 @@ func openSnapshotFile(o *Options, op string) (*snapshotFile, error) {
 
 func (f *snapshotFile) Close() error { return f.file.Close() }
 
-// StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads,
-// without creating a file. write writes the map's state at m.Position, which must be a
-// record of this journal or the position of its snapshot. The journal sets
-// m.Boundaries. The first skip bytes are left out: the reader has them already.
+// StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads, without creating a file. write
+// must write the map's state at m.Position, which must be a record of this journal or the position of its snapshot.
+// The journal sets m.Boundaries. The first skip bytes are left out, so that an interrupted transfer can resume.
 func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
-	m, err := j.complete(m)
+	m, err := j.withBoundaries(m)
 	if err == nil {
-		err = encodeSnapshot(&skipper{w: w, skip: skip}, 0, m, write)
+		err = encodeSnapshot(&skipWriter{w: w, skip: skip}, 0, m, write)
 	}
 	if err != nil {
 		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)
@@ -192,13 +211,13 @@ func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io
 	return nil
 }
 
-// skipper drops the first bytes that are written to it, and passes on the rest.
-type skipper struct {
+// skipWriter drops the first skip bytes that are written to it, and passes the rest on to w.
+type skipWriter struct {
 	w    io.Writer
 	skip uint64
 }
 
-func (s *skipper) Write(p []byte) (int, error) {
+func (s *skipWriter) Write(p []byte) (int, error) {
 	drop := int(min(s.skip, uint64(len(p))))
 	s.skip -= uint64(drop)
 	if drop == len(p) {
@@ -208,77 +227,84 @@ func (s *skipper) Write(p []byte) (int, error) {
 	return drop + n, err
 }
 
-// InstallSnapshot reads a snapshot from r, in the form that StreamSnapshot writes, and
-// replaces the whole journal by it. Afterwards Last is the snapshot's position, and the
-// journal has no records. It reads no byte beyond the snapshot. read gets the meta part and the map's
-// state. It can refuse the snapshot, and need not read all of the state.
+// InstallSnapshot reads a snapshot from r, in the form that StreamSnapshot writes, and replaces the whole journal
+// by it. Afterwards Last is the snapshot's position, and the journal has no records. It reads no byte of r beyond
+// the snapshot.
 //
-// The old data stays until read has accepted the new snapshot, and it is complete, verified and durable. After a
-// crash the journal has either the old data or the new. After an error it is unchanged,
-// unless Err says that it failed.
+// read receives the snapshot's description and the map's state. It can refuse the snapshot with an error, and need
+// not read all of the state.
+//
+// The old data stays until read has accepted the new snapshot, and that is complete, verified and durable. After a
+// crash the journal has either the old data or the new. After an error it is unchanged, unless Err returns an error
+// too.
 func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error) (Meta, error) {
-	j.hurry.Store(true)
-	j.snapshots <- struct{}{}
-	j.hurry.Store(false)
-	defer func() { <-j.snapshots }()
+	j.snapshotAwaited.Store(true)
+	j.snapshotLock <- struct{}{}
+	j.snapshotAwaited.Store(false)
+	defer func() { <-j.snapshotLock }()
 	if err := j.Err(); err != nil {
 		return Meta{}, err
 	}
 	generation := j.generation + 1
-	temp := filepath.Join(j.o.Dir, snapshotName) + disk.TempSuffix
-	m, err := j.o.copySnapshot(temp, generation, r, read)
+	temp := j.dir.path(snapshotName) + disk.TempSuffix
+	m, err := j.dir.receiveSnapshot(temp, generation, r, read)
 	if err == nil {
-		err = j.replace(temp, generation, m)
+		err = j.switchGeneration(temp, generation, m)
 	}
 	if err != nil {
-		_ = j.o.FS.Remove("journal install", temp) // if this fails, the next Open removes it
+		_ = j.opts.FS.Remove("journal install", temp) // if this fails, the next Open removes it
 		return Meta{}, fmt.Errorf("install snapshot: %w", err)
 	}
 	return m, nil
 }
 
-// copySnapshot copies a snapshot to a file, durably, and verifies it.
-func (o *Options) copySnapshot(temp string, generation uint64, r io.Reader, read func(Meta, io.Reader) error) (m Meta, err error) {
-	err = o.writeTemp("journal install", temp, nil, func(w io.Writer) error {
+// receiveSnapshot copies the snapshot from r to the file temp, verifies it, and syncs the file. The copy gets a new
+// head, which names generation. read sees the state while it is copied.
+func (d directory) receiveSnapshot(
+	temp string, generation uint64, r io.Reader, read func(Meta, io.Reader) error,
+) (m Meta, err error) {
+	err = d.writeTemp("journal install", temp, nil, func(w io.Writer) error {
 		if _, err := w.Write(encodeHead(generation)); err != nil {
 			return err
 		}
-		d := &decoder{r: io.TeeReader(r, &skipper{w: w, skip: headSize})}
-		if err := d.begin(); err != nil {
+		dec := &decoder{r: io.TeeReader(r, &skipWriter{w: w, skip: headSize})}
+		if err := dec.readHead(); err != nil {
 			return err
 		}
-		m = d.meta
-		if m.Map != o.Map {
-			return fmt.Errorf("it is of map %d, and the journal of map %d", m.Map, o.Map)
+		m = dec.meta
+		if m.Map != d.Map {
+			return fmt.Errorf("it is of map %d, and the journal of map %d", m.Map, d.Map)
 		}
-		if err := read(m, d); err != nil {
+		if err := read(m, dec); err != nil {
 			return err
 		}
-		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, d, make([]byte, chunkSize))
+		// Copy and verify what read has left. The struct hides ReadFrom of io.Discard, which would use a smaller
+		// buffer.
+		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, dec, make([]byte, chunkSize))
 		return err
 	})
 	return m, err
 }
 
-// replace makes the snapshot in the file temp the journal's only content. The rename
-// does that atomically: the snapshot names the generation of segments that is valid
-// from then on.
-func (j *Journal) replace(temp string, generation uint64, m Meta) error {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+// switchGeneration makes the snapshot in the file temp the journal's only content. The rename does that atomically,
+// because the snapshot names the generation whose segments are valid. The caller holds snapshotLock.
+func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error {
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
 		return err
 	}
-	s, err := j.o.makeSegment("journal install", generation, 0, j.o.firstSize(), j.stop)
+	s, err := j.dir.createSegment("journal install", generation, 0, j.opts.firstSegmentSize(), j.stop)
 	if err != nil {
 		return err
 	}
-	err = j.o.FS.Rename("journal install", temp, filepath.Join(j.o.Dir, snapshotName))
+	err = j.opts.FS.Rename("journal install", temp, j.dir.path(snapshotName))
 	if disk.IsFull(err) {
+		// The rename did not happen, so the old generation is still valid.
 		return errors.Join(err, s.file.Close())
 	}
 	if err == nil {
-		err = j.o.FS.SyncDir("journal install", j.o.Dir)
+		err = j.opts.FS.SyncDir("journal install", j.opts.Dir)
 	}
 	if err != nil {
 		// It is unknown whether the rename took effect, and so which segments are
@@ -286,7 +312,7 @@ func (j *Journal) replace(temp string, generation uint64, m Meta) error {
 		return errors.Join(j.fail(fmt.Errorf("rename the snapshot: %w", err)), s.file.Close())
 	}
 	if err := j.preparer.dropNext(); err != nil {
-		j.o.Log.Warn().Err(err).Msg("a prepared segment could not be removed")
+		j.opts.Log.Warn().Err(err).Msg("a prepared segment could not be removed")
 	}
 	j.mu.Lock()
 	old := j.segments
@@ -294,66 +320,65 @@ func (j *Journal) replace(temp string, generation uint64, m Meta) error {
 	j.generation = generation
 	j.last, j.snapshot = m.Position, m.Position
 	j.boundaries = append([]protocol.Boundary(nil), m.Boundaries...)
-	j.shape++
+	j.removals++
 	j.mu.Unlock()
-	j.preparer.prepare(j.current(), 0)
-	if err := j.o.discard("journal install", old); err != nil {
-		j.o.Log.Warn().Err(err).Msg("replaced segments could not be removed")
+	j.preparer.start(j.active(), 0)
+	if err := j.dir.removeSegments("journal install", old); err != nil {
+		j.opts.Log.Warn().Err(err).Msg("replaced segments could not be removed")
 	}
 	return nil
 }
 
-// writeTemp writes and syncs a temporary file that will be renamed. It writes gently
-// until hurry is set, and at full speed if hurry is nil.
-func (o *Options) writeTemp(op, temp string, hurry *atomic.Bool, fill func(io.Writer) error) (err error) {
-	f, err := o.FS.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+// writeTemp writes and syncs the temporary file of a snapshot, through a pacedWriter. It pauses between pieces
+// until awaited is set. If awaited is nil, it never pauses.
+func (d directory) writeTemp(op, temp string, awaited *atomic.Bool, fill func(io.Writer) error) (err error) {
+	f, err := d.FS.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := fill(&drip{file: f, op: op, hurry: hurry}); err != nil {
+	if err := fill(&pacedWriter{file: f, op: op, awaited: awaited}); err != nil {
 		return err
 	}
 	return f.Sync(op)
 }
 
 const (
-	// dripBytes is how much of a snapshot file is written between two syncs. A sync of
-	// records waits for at most that much.
-	dripBytes = 1 << 20
-	// dripEvery is the least time for one part of a gentle file, which limits it to 128
-	// MiB a second.
-	dripEvery = 8 * time.Millisecond
-	// dripRest bounds the pause after a part.
-	dripRest = 100 * time.Millisecond
+	// pieceBytes is how much of a snapshot file is written between two syncs. The sync of a batch waits for about
+	// that much at most.
+	pieceBytes = 1 << 20
+	// minPiecePause is the shortest pause after a piece. It limits a snapshot to 125 MiB a second.
+	minPiecePause = 8 * time.Millisecond
+	// maxPiecePause is the longest pause after a piece, so that a snapshot also ends on a slow disk.
+	maxPiecePause = 100 * time.Millisecond
 )
 
-// drip writes a long file without blocking the syncs of records for long. It writes in
-// parts, and syncs each before the next. In gentle mode it also pauses after each part
-// for as long as the part took, at most dripRest. So the disk has at least half of its
-// time for other writes, unless it is overloaded.
-type drip struct {
-	file  disk.File
-	op    string
-	hurry *atomic.Bool // nil: not gentle; otherwise gentle until it is set
-	waits int          // bytes that are not synced yet
-	began time.Time    // when the present part began
+// pacedWriter writes a long file without delaying the syncs of batches for long. It syncs each piece before it
+// writes the next. It can also pause after each piece for as long as the piece took, within minPiecePause and
+// maxPiecePause. Other writes then have at least half of the disk's time, unless the disk is overloaded.
+type pacedWriter struct {
+	file     disk.File
+	op       string
+	awaited  *atomic.Bool // the writer pauses only if this is not nil and not set
+	unsynced int          // bytes that are not synced yet
+	began    time.Time    // when the present piece began
 }
 
-func (d *drip) Write(p []byte) (int, error) {
-	if d.waits == 0 {
-		d.began = time.Now()
+func (p *pacedWriter) Write(b []byte) (int, error) {
+	if p.unsynced == 0 {
+		p.began = time.Now()
 	}
-	n, err := d.file.Write(p)
-	if d.waits += n; err != nil || d.waits < dripBytes {
+	n, err := p.file.Write(b)
+	p.unsynced += n
+	if err != nil || p.unsynced < pieceBytes {
 		return n, err
 	}
-	d.waits = 0
-	if err := d.file.Datasync(d.op); err != nil {
+	p.unsynced = 0
+	if err := p.file.Datasync(p.op); err != nil {
 		return n, fmt.Errorf("sync a part: %w", err)
 	}
-	if d.hurry != nil && !d.hurry.Load() {
-		time.Sleep(min(max(time.Since(d.began), dripEvery), dripRest))
+	if p.awaited != nil && !p.awaited.Load() {
+		time.Sleep(min(max(time.Since(p.began), minPiecePause), maxPiecePause))
 	}
 	return n, nil
 }

@@ -11,14 +11,19 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A snapshot consists of a head, a meta part, the state in chunks, and a trailer. It
-// has the same form in a file and on a connection, and marks its own end. The
-// generation in the head is valid only on the disk where it was written; on a
-// connection it is 0. The checksum in the trailer covers everything after the head.
+// A snapshot has the same form in a file and on a connection, and marks its own end. All numbers are little-endian:
+//
+//	head      magic, format u32, generation u64, checksum u32 of the head
+//	meta      length u32, then a Meta as JSON
+//	state     chunks, each a length u32 and that many bytes; an empty chunk is the last
+//	trailer   length of the state u64, checksum u32 of everything after the head
+//
+// The generation has a meaning only on the disk where it was written; on a connection it is 0. The trailer's
+// checksum leaves out the head, so a receiver can replace the head and copy the rest unchanged.
 const (
 	snapshotMagic = "UNDERSNP"
-	headSize      = 24 // magic, format u32, generation u64, checksum u32
-	trailerSize   = 12 // bytes of state u64, checksum u32
+	headSize      = 24
+	trailerSize   = 12
 	chunkSize     = 64 << 10
 	maxMeta       = 16 << 20
 )
@@ -34,7 +39,7 @@ type Meta struct {
 	Boundaries []protocol.Boundary `json:"boundaries"`
 }
 
-// check returns an error if no snapshot can have this description.
+// check returns an error unless the boundaries begin at record 1, ascend, and end in the epoch of the position.
 func (m *Meta) check() error {
 	if len(m.Boundaries) == 0 || m.Boundaries[0].First != 1 {
 		return fmt.Errorf("the epochs of the snapshot at %s do not begin at record 1", m.Position)
@@ -42,12 +47,14 @@ func (m *Meta) check() error {
 	var before protocol.Boundary
 	for _, b := range m.Boundaries {
 		if b.Epoch <= before.Epoch || b.First <= before.First {
-			return fmt.Errorf("epoch %d of the snapshot at %s does not follow epoch %d", b.Epoch, m.Position, before.Epoch)
+			return fmt.Errorf("epoch %d of the snapshot at %s does not follow epoch %d",
+				b.Epoch, m.Position, before.Epoch)
 		}
 		before = b
 	}
 	if before.Epoch != m.Position.Epoch || before.First > m.Position.Seq {
-		return fmt.Errorf("the snapshot is at %s, and its last epoch %d begins at record %d", m.Position, before.Epoch, before.First)
+		return fmt.Errorf("the snapshot is at %s, and its last epoch %d begins at record %d",
+			m.Position, before.Epoch, before.First)
 	}
 	return nil
 }
@@ -62,7 +69,8 @@ func encodeHead(generation uint64) []byte {
 }
 
 func parseHead(b []byte) (generation uint64, err error) {
-	if string(b[:8]) != snapshotMagic || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]) {
+	sum := binary.LittleEndian.Uint32(b[20:])
+	if string(b[:8]) != snapshotMagic || crc32.Checksum(b[:20], castagnoli) != sum {
 		return 0, corrupt("the head of the snapshot is damaged")
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
@@ -81,12 +89,13 @@ func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer
 		return fmt.Errorf("encode snapshot meta: %w", err)
 	}
 	if len(meta) > maxMeta {
-		return fmt.Errorf("the meta part of the snapshot would have %d bytes, and at most %d can be read: too many epochs", len(meta), maxMeta)
+		return fmt.Errorf("the meta part of the snapshot would have %d bytes, "+
+			"and at most %d can be read: too many epochs", len(meta), maxMeta)
 	}
 	if _, err := w.Write(encodeHead(generation)); err != nil {
 		return err
 	}
-	c := &chunker{w: w, buf: make([]byte, 4, 4+chunkSize)}
+	c := &chunkWriter{w: w, buf: make([]byte, 4, 4+chunkSize)}
 	if err := c.emit(append(binary.LittleEndian.AppendUint32(nil, uint32(len(meta))), meta...)); err != nil {
 		return err
 	}
@@ -96,23 +105,23 @@ func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer
 	return c.finish()
 }
 
-// chunker divides what is written to it into chunks: the length as u32, then the bytes.
-// An empty chunk ends the state.
-type chunker struct {
+// chunkWriter writes the chunks and the trailer of a snapshot. Chunks let the state be written without knowing its
+// length in advance.
+type chunkWriter struct {
 	w     io.Writer
 	buf   []byte // four bytes for the length, then the present chunk
-	sum   uint32
-	total uint64
+	sum   uint32 // the checksum so far
+	total uint64 // bytes of state so far
 }
 
-func (c *chunker) Write(p []byte) (int, error) {
+func (c *chunkWriter) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
 		part := min(len(p), cap(c.buf)-len(c.buf))
 		c.buf = append(c.buf, p[:part]...)
 		p = p[part:]
 		if len(c.buf) == cap(c.buf) {
-			if err := c.flush(); err != nil { // the empty chunk
+			if err := c.flush(); err != nil {
 				return 0, err
 			}
 		}
@@ -121,26 +130,29 @@ func (c *chunker) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-func (c *chunker) flush() error {
+// flush writes the buffered chunk, even if it is empty.
+func (c *chunkWriter) flush() error {
 	binary.LittleEndian.PutUint32(c.buf, uint32(len(c.buf)-4))
 	err := c.emit(c.buf)
 	c.buf = c.buf[:4]
 	return err
 }
 
-func (c *chunker) emit(b []byte) error {
+// emit writes b and adds it to the checksum.
+func (c *chunkWriter) emit(b []byte) error {
 	c.sum = crc32.Update(c.sum, castagnoli, b)
 	_, err := c.w.Write(b)
 	return err
 }
 
-func (c *chunker) finish() error {
+// finish writes the rest of the state, the empty chunk and the trailer.
+func (c *chunkWriter) finish() error {
 	if len(c.buf) > 4 {
 		if err := c.flush(); err != nil {
 			return err
 		}
 	}
-	if err := c.flush(); err != nil { // the chunk without bytes
+	if err := c.flush(); err != nil { // the empty chunk
 		return err
 	}
 	if err := c.emit(binary.LittleEndian.AppendUint64(nil, c.total)); err != nil {
@@ -150,30 +162,30 @@ func (c *chunker) finish() error {
 	return err
 }
 
-// decoder reads the state of a snapshot, and checks the checksum at its end. It reads
-// no byte beyond the trailer. begin must be called before the first Read: it reads the
-// head and the meta part.
+// decoder reads the state of a snapshot, and verifies the checksum at its end. It reads no byte beyond the trailer.
+// readHead must be called before the first Read.
 type decoder struct {
 	r          io.Reader
 	generation uint64
 	meta       Meta
-	sum        uint32
-	total      uint64
-	left       int // bytes left in the present chunk
-	end        error
+	sum        uint32 // the checksum so far
+	total      uint64 // bytes of state so far
+	left       int    // bytes left in the present chunk
+	err        error  // what every further Read returns; io.EOF after a valid trailer
 }
 
-func (d *decoder) begin() error {
+// readHead reads the head and the meta part, and sets d.generation and d.meta.
+func (d *decoder) readHead() error {
 	head := make([]byte, headSize)
 	if _, err := io.ReadFull(d.r, head); err != nil {
-		return cutShort(err)
+		return eofAsCorruption(err)
 	}
 	var err error
 	if d.generation, err = parseHead(head); err != nil {
 		return err
 	}
 	var size [4]byte
-	if err := d.fill(size[:]); err != nil {
+	if err := d.readFull(size[:]); err != nil {
 		return err
 	}
 	n := binary.LittleEndian.Uint32(size[:])
@@ -181,7 +193,7 @@ func (d *decoder) begin() error {
 		return corrupt("the meta part of the snapshot claims %d bytes, and at most %d are written", n, maxMeta)
 	}
 	meta := make([]byte, n)
-	if err := d.fill(meta); err != nil {
+	if err := d.readFull(meta); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(meta, &d.meta); err != nil {
@@ -196,19 +208,19 @@ func (d *decoder) begin() error {
 // Read implements io.Reader. It returns io.EOF only if the snapshot was complete and
 // valid.
 func (d *decoder) Read(p []byte) (int, error) {
-	if d.left == 0 && d.end == nil {
-		d.end = d.nextChunk()
+	if d.left == 0 && d.err == nil {
+		d.err = d.nextChunk()
 	}
-	if d.end != nil {
-		return 0, d.end
+	if d.err != nil {
+		return 0, d.err
 	}
 	n, err := d.r.Read(p[:min(len(p), d.left)])
 	d.sum = crc32.Update(d.sum, castagnoli, p[:n])
 	d.total += uint64(n)
 	d.left -= n
 	if err != nil && (n == 0 || !errors.Is(err, io.EOF)) {
-		d.end = cutShort(err)
-		return n, d.end
+		d.err = eofAsCorruption(err)
+		return n, d.err
 	}
 	return n, nil
 }
@@ -217,7 +229,7 @@ func (d *decoder) Read(p []byte) (int, error) {
 // io.EOF if the checksum is correct.
 func (d *decoder) nextChunk() error {
 	var size [4]byte
-	if err := d.fill(size[:]); err != nil {
+	if err := d.readFull(size[:]); err != nil {
 		return err
 	}
 	n := binary.LittleEndian.Uint32(size[:])
@@ -229,12 +241,12 @@ func (d *decoder) nextChunk() error {
 		return nil
 	}
 	var total [8]byte
-	if err := d.fill(total[:]); err != nil {
+	if err := d.readFull(total[:]); err != nil {
 		return err
 	}
 	want := d.sum
 	var sum [4]byte
-	if err := d.fill(sum[:]); err != nil {
+	if err := d.readFull(sum[:]); err != nil {
 		return err
 	}
 	if binary.LittleEndian.Uint32(sum[:]) != want || binary.LittleEndian.Uint64(total[:]) != d.total {
@@ -243,16 +255,18 @@ func (d *decoder) nextChunk() error {
 	return io.EOF
 }
 
-// fill reads len(b) bytes and adds them to the checksum.
-func (d *decoder) fill(b []byte) error {
+// readFull reads len(b) bytes and adds them to the checksum.
+func (d *decoder) readFull(b []byte) error {
 	if _, err := io.ReadFull(d.r, b); err != nil {
-		return cutShort(err)
+		return eofAsCorruption(err)
 	}
 	d.sum = crc32.Update(d.sum, castagnoli, b)
 	return nil
 }
 
-func cutShort(err error) error {
+// eofAsCorruption turns the end of the input into a *corruption, since a whole snapshot marks its own end. It
+// returns other errors unchanged.
+func eofAsCorruption(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return corrupt("the snapshot is cut short")
 	}

@@ -278,7 +278,7 @@ func TestALargeStateGoesThrough(t *testing.T) {
 		return nil
 	}))
 	d := &decoder{r: iotest.HalfReader(&b)}
-	require.NoError(t, d.begin())
+	require.NoError(t, d.readHead())
 	require.EqualValues(t, 3, d.generation)
 	got, err := io.ReadAll(d)
 	require.NoError(t, err)
@@ -292,7 +292,7 @@ func FuzzDecoder(f *testing.F) {
 	f.Add(encodeHead(0))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := &decoder{r: bytes.NewReader(b)}
-		if err := d.begin(); err != nil {
+		if err := d.readHead(); err != nil {
 			return
 		}
 		if n, err := io.Copy(io.Discard, d); err == nil {
@@ -306,10 +306,10 @@ func FuzzDecoder(f *testing.F) {
 // waited for a sync at most. Each sync takes a while.
 type slowDisk struct {
 	disk.FS
-	takes  time.Duration
-	waits  int
-	most   int
-	pieces int
+	takes       time.Duration
+	unsynced    int
+	maxUnsynced int
+	pieces      int
 }
 
 func (d *slowDisk) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.File, error) {
@@ -326,14 +326,14 @@ type slowFile struct {
 }
 
 func (f *slowFile) Write(p []byte) (int, error) {
-	f.d.waits += len(p)
-	f.d.most = max(f.d.most, f.d.waits)
+	f.d.unsynced += len(p)
+	f.d.maxUnsynced = max(f.d.maxUnsynced, f.d.unsynced)
 	return len(p), nil
 }
 
 func (f *slowFile) Datasync(string) error {
 	time.Sleep(f.d.takes)
-	f.d.waits = 0
+	f.d.unsynced = 0
 	f.d.pieces++
 	return nil
 }
@@ -371,12 +371,12 @@ func TestLittleOfASnapshotWaitsForTheDiskOrIsInMemory(t *testing.T) {
 		"written":   func() error { return j.WriteSnapshot(meta(p), pour(8<<20)) },
 		"installed": install,
 	} {
-		d.waits, d.most, d.pieces = 0, 0, 0
+		d.unsynced, d.maxUnsynced, d.pieces = 0, 0, 0
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		require.NoError(t, does(), name)
 		runtime.ReadMemStats(&after)
-		require.LessOrEqual(t, d.most, dripBytes+slack, name)
+		require.LessOrEqual(t, d.maxUnsynced, pieceBytes+slack, name)
 		require.GreaterOrEqual(t, d.pieces, 7, name)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20), "%s: it goes through in pieces", name)
 	}
@@ -396,7 +396,7 @@ func TestASnapshotLeavesTheDiskToOthersHalfTheTime(t *testing.T) {
 		d.takes = 10 * time.Second
 		began = time.Now()
 		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
-		require.LessOrEqual(t, time.Since(began), pieces*(d.takes+dripRest), "a pause is bounded")
+		require.LessOrEqual(t, time.Since(began), pieces*(d.takes+maxPiecePause), "a pause is bounded")
 	})
 }
 
@@ -418,11 +418,11 @@ func TestASnapshotIsWrittenFastWhileSomebodyWaitsForIt(t *testing.T) {
 				p := j.Last()
 				written := make(chan error, 1)
 				go func() { written <- j.WriteSnapshot(meta(p), pour(pieces<<20)) }()
-				time.Sleep(pieces / 4 * dripEvery)
+				time.Sleep(pieces / 4 * minPiecePause)
 				began := time.Now()
 				require.NoError(t, waits(j))
 				require.NoError(t, <-written)
-				require.LessOrEqual(t, time.Since(began), 2*dripEvery)
+				require.LessOrEqual(t, time.Since(began), 2*minPiecePause)
 			})
 		})
 	}

@@ -10,88 +10,112 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// Write appends a batch and makes it durable, with one write and one sync. The first
-// MarkSize bytes of batch are for the journal's own use. Records follow, with seqs that
-// continue from Last. If Write returns nil, the whole batch is durable.
+// This file appends batches. A batch is a mark (see format.go) followed by records. It costs one write into the
+// zeros of the active segment and one fdatasync. No other file says where the journal ends, because that would cost
+// a second write and sync.
 //
-// taken, if set, is called between the write and the sync. From then on the disk cannot
-// be too full for the batch. If taken returns an error, the batch is dropped, and Write
-// returns that error.
+// Recovery relies on two invariants. A batch is written only after the batch before it has been synced. And between
+// calls, only zeros follow the last batch. So a batch that is refused after some of its bytes were written is
+// erased durably before Write returns. Otherwise the next start could find records that the caller believes were
+// never stored.
 //
-// An invalid batch is refused and changes nothing. The same holds if the disk is full;
-// the error then satisfies disk.IsFull. If Err returns an error afterwards, the journal
-// is unusable, and it is unknown whether the batch is on disk.
-func (j *Journal) Write(batch []byte, taken func() error) error {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+// A full disk is the one disk error that leaves the journal usable. It can show in two places:
+//
+//   - The next segment cannot be created. [Journal.Reserve] reports that before the caller builds a batch. It also
+//     keeps a little space for epoch-start records, so that a failover works on a full disk.
+//   - A write into an existing segment fails. That happens on copy-on-write file systems such as btrfs, where
+//     overwriting needs new blocks. See writeAtEnd.
+//
+// Any other error makes the journal unusable, because the state of the file is then unknown.
+//
+// Write and [Journal.Reserve] hold writeLock throughout, and all other methods here run under it. See "Writing a
+// batch" and "A full disk" in DESIGN.md.
+
+// Write appends a batch and makes it durable. The first MarkSize bytes of batch are overwritten with its mark.
+// Records follow, with seqs that continue from Last. If Write returns nil, the whole batch is durable.
+//
+// written, if not nil, is called between the write and the sync. From then on a full disk cannot refuse the batch,
+// so a primary can send it to the standbys while its own disk syncs. If written returns an error, the batch is
+// erased, and Write returns that error. written must not call methods that change the journal.
+//
+// An invalid batch is refused and changes nothing. The same holds if the disk is full; the error then satisfies
+// disk.IsFull. If Err returns an error afterwards, the journal is unusable, and it is unknown whether the batch is
+// on disk.
+func (j *Journal) Write(batch []byte, written func() error) error {
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
 		return err
 	}
 	if len(batch) <= MarkSize {
 		return fmt.Errorf("a batch of %d bytes holds no record: %d are for the mark", len(batch), MarkSize)
 	}
-	c, err := j.examine(batch[MarkSize:])
+	checked, err := j.checkBatch(batch[MarkSize:])
 	if err != nil {
 		return err
 	}
-	defer j.begin()()
-	if err := j.reserve(int64(c.mark.length), c.start); err != nil {
+	defer j.trackWrite()()
+	if err := j.ensureSegment(int64(checked.mark.length), checked.epochStart); err != nil {
 		return err
 	}
-	if j.current().room() < int64(c.mark.length) {
+	if j.active().free() < int64(checked.mark.length) {
 		j.rollOver()
 	}
-	s := j.current()
-	c.mark.put(batch, s.seed, s.end)
-	if err := j.put(batch, c.start); err != nil {
-		return fmt.Errorf("write records from %d: %w", c.mark.first, err)
+	s := j.active()
+	checked.mark.encode(batch, s.seed, s.end)
+	if err := j.writeAtEnd(batch, checked.epochStart); err != nil {
+		return fmt.Errorf("write records from %d: %w", checked.mark.first, err)
 	}
-	if taken != nil {
-		if err := taken(); err != nil {
-			if failed := s.takeBack(len(batch), j.o.Reserve); failed != nil {
-				return errors.Join(err, j.fail(failed))
+	if written != nil {
+		if err := written(); err != nil {
+			if undoErr := s.eraseBatch(len(batch), j.opts.Reserve); undoErr != nil {
+				return errors.Join(err, j.fail(undoErr))
 			}
 			return err
 		}
 	}
-	return j.sync(c)
+	return j.syncBatch(checked)
 }
 
-// candidate is a valid batch that is not written yet.
-type candidate struct {
+// checkedBatch describes a valid batch that is not durable yet.
+type checkedBatch struct {
 	mark       mark
 	last       protocol.Position
-	boundaries []protocol.Boundary // the boundaries that it adds
-	start      bool                // it has only epoch-start records
+	boundaries []protocol.Boundary // of the epochs that begin in the batch
+	epochStart bool                // all records of the batch are epoch-start records
 }
 
-// examine checks that the records continue the journal. It parses them again, so that
-// nothing is written that could not be read back.
-func (j *Journal) examine(records []byte) (candidate, error) {
+// checkBatch checks that the records continue the journal. It parses each of them, so that nothing is written that
+// could not be read back.
+func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	j.mu.RLock()
 	last := j.last
 	j.mu.RUnlock()
-	c := candidate{mark: mark{first: last.Seq + 1, length: uint32(len(records))}, last: last, start: true}
+	checked := checkedBatch{
+		mark:       mark{first: last.Seq + 1, length: uint32(len(records))},
+		last:       last,
+		epochStart: true,
+	}
 	err := EachRecord(records, func(r Record, _ []byte) error {
-		if err := follows(&r, j.o.Map, c.last); err != nil {
+		if err := checkFollows(&r, j.opts.Map, checked.last); err != nil {
 			return err
 		}
-		if r.Epoch > c.last.Epoch {
-			c.boundaries = append(c.boundaries, protocol.Boundary{Epoch: r.Epoch, First: r.Seq})
+		if r.Epoch > checked.last.Epoch {
+			checked.boundaries = append(checked.boundaries, protocol.Boundary{Epoch: r.Epoch, First: r.Seq})
 		}
-		c.last = r.Position()
-		c.mark.count++
-		c.start = c.start && r.Kind == EpochStart
+		checked.last = r.Position()
+		checked.mark.count++
+		checked.epochStart = checked.epochStart && r.Kind == EpochStart
 		return nil
 	})
 	if err != nil {
-		return candidate{}, fmt.Errorf("batch after %s: %w", last, err)
+		return checkedBatch{}, fmt.Errorf("batch after %s: %w", last, err)
 	}
-	return c, nil
+	return checked, nil
 }
 
-// follows returns an error if r cannot come after the record at last.
-func follows(r *Record, mapID protocol.MapID, last protocol.Position) error {
+// checkFollows returns an error if r cannot come after the record at last in the journal of mapID.
+func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	switch {
 	case r.Map != mapID:
 		return fmt.Errorf("record %s is of map %d, and the journal of map %d", r.Position(), r.Map, mapID)
@@ -101,31 +125,30 @@ func follows(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	return nil
 }
 
-// begin records that a write waits for the disk, until end is called. The caller holds
-// turn.
-func (j *Journal) begin() (end func()) {
-	j.writing.Store(int64(time.Since(j.opened)) + 1)
-	return func() { j.writing.Store(0) }
+// trackWrite makes Unsynced count from now, until end is called.
+func (j *Journal) trackWrite() (end func()) {
+	j.writeBegan.Store(int64(time.Since(j.openedAt)) + 1)
+	return func() { j.writeBegan.Store(0) }
 }
 
-// rollOver makes the prepared segment the present one.
+// rollOver makes the prepared segment the active one, and starts to prepare the next. ensureSegment must have
+// succeeded before.
 func (j *Journal) rollOver() {
 	s := j.preparer.next.segment
 	j.mu.Lock()
 	j.segments = append(j.segments, s)
 	j.mu.Unlock()
-	j.preparer.prepare(j.current(), 0)
+	j.preparer.start(j.active(), 0)
 }
 
-// put writes b after the records of the present segment, without a sync. If the disk is
-// full, nothing of b stays and the journal remains usable. Any other error makes it
-// unusable. An epoch-start may use the disk's reserve. The caller holds turn.
+// writeAtEnd writes b after the last batch of the active segment, without a sync. If the disk is full, nothing of b
+// stays and the journal remains usable. Any other error makes it unusable. If epochStart is set, the write may use
+// the disk's reserve.
 //
-// Only copy-on-write file systems can be full here, because the segment was
-// preallocated. On those, the preallocated zeros take up room but do not reserve it for
-// the records. So put frees the zeros and tries again.
-func (j *Journal) put(b []byte, start bool) error {
-	s := j.current()
+// Only a copy-on-write file system can be full here, because the segment was filled with zeros in advance. There
+// the zeros occupy space, but overwriting them needs more. So writeAtEnd releases the zeros and tries again.
+func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
+	s := j.active()
 	write := func() error {
 		_, err := s.file.WriteAt(b, s.end)
 		return err
@@ -133,93 +156,96 @@ func (j *Journal) put(b []byte, start bool) error {
 	err := write()
 	if disk.IsFull(err) {
 		if j.preparer.next != nil {
-			<-j.preparer.next.done // its creation may have taken the last room; on a full disk it is removed again
+			// The creation of the next segment may have taken the last space. If it fails, it frees that space.
+			<-j.preparer.next.done
 		}
-		if err := s.hollow(j.o.Reserve); err != nil {
+		if err := s.releaseTail(j.opts.Reserve); err != nil {
 			return j.fail(err)
 		}
 		err = write()
 	}
-	if disk.IsFull(err) && start {
-		err = j.o.Reserve.Do(write)
+	if disk.IsFull(err) && epochStart {
+		err = j.opts.Reserve.Do(write)
 	}
 	switch {
 	case err == nil:
-		if !start {
-			j.lack = nil
+		if !epochStart {
+			j.fullErr = nil
 		}
 		return nil
 	case !disk.IsFull(err):
 		return j.fail(err)
 	}
-	if err := s.hollow(j.o.Reserve); err != nil {
+	// The disk is still full. Remove the part of b that may have been written.
+	if err := s.releaseTail(j.opts.Reserve); err != nil {
 		return j.fail(err)
 	}
-	j.lack, j.lacked = err, time.Now()
+	j.fullErr, j.fullAt = err, time.Now()
 	return err
 }
 
-// sync makes a written batch durable.
-func (j *Journal) sync(c candidate) error {
-	s := j.current()
-	if !j.o.NoSync {
-		wrote := time.Now()
+// syncBatch makes a written batch durable, and then visible to readers.
+func (j *Journal) syncBatch(checked checkedBatch) error {
+	s := j.active()
+	if !j.opts.NoSync {
+		began := time.Now()
 		if err := s.file.Datasync("journal sync"); err != nil {
-			return j.fail(fmt.Errorf("sync records from %d: %w: %w", c.mark.first, ErrAtRisk, err))
+			return j.fail(fmt.Errorf("sync records from %d: %w: %w", checked.mark.first, ErrAtRisk, err))
 		}
-		if j.o.OnSync != nil {
-			j.o.OnSync(time.Since(wrote))
+		if j.opts.OnSync != nil {
+			j.opts.OnSync(time.Since(began))
 		}
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	s.note(c.mark, s.end)
-	j.last = c.last
-	if len(c.boundaries) > 0 {
-		j.boundaries = append(slices.Clip(j.boundaries), c.boundaries...)
+	s.addBatch(checked.mark, s.end)
+	j.last = checked.last
+	if len(checked.boundaries) > 0 {
+		j.boundaries = append(slices.Clip(j.boundaries), checked.boundaries...)
 	}
 	return nil
 }
 
-// Reserve ensures that there is room for a batch of n bytes of records, and after it
-// for epoch-start records. It is cheap if the present segment has room. On a
-// copy-on-write file system the disk can still be full when the batch is written. If
-// the error satisfies disk.IsFull, the journal remains usable. Any other error makes it
-// unusable.
+// Reserve ensures that there is space for a batch with n bytes of records, and after it for epoch-start records. It
+// is cheap if the active segment has that space. On a copy-on-write file system the disk can still be full when the
+// batch is written.
+//
+// If the error satisfies disk.IsFull, the journal remains usable. Any other error makes it unusable.
 func (j *Journal) Reserve(n int) error {
-	j.turn <- struct{}{}
-	defer func() { <-j.turn }()
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
 		return err
 	}
-	defer j.begin()()
-	if err := j.retry(n); err != nil {
+	defer j.trackWrite()()
+	if err := j.probeFullDisk(n); err != nil {
 		return err
 	}
-	return j.reserve(int64(n)+j.o.startRoom(), false)
+	return j.ensureSegment(int64(n)+j.opts.epochStartBytes(), false)
 }
 
-// retry checks whether a disk that was full has room again, by writing n zeros in the
-// place of the next batch. The caller holds turn.
-func (j *Journal) retry(n int) error {
+// probeFullDisk returns an error if the disk has refused a write into the active segment and is still full. At most
+// once in fullRetryDelay it finds out, by writing zeros where a batch with n bytes of records would go.
+func (j *Journal) probeFullDisk(n int) error {
 	switch {
-	case j.lack == nil:
+	case j.fullErr == nil:
 		return nil
-	case time.Since(j.lacked) < fullPause:
-		return j.lack
+	case time.Since(j.fullAt) < fullRetryDelay:
+		return j.fullErr
 	}
-	return j.put(make([]byte, min(int64(MarkSize+n), j.current().room()+MarkSize)), false)
+	zeros := make([]byte, MarkSize+min(int64(n), j.active().free()))
+	return j.writeAtEnd(zeros, false)
 }
 
-// reserve ensures that there is a segment with room for n bytes of records. For
-// epoch-start records (start) a small segment is enough.
-func (j *Journal) reserve(n int64, start bool) error {
-	if j.current().room() >= n {
+// ensureSegment ensures that the active segment or the prepared one has space for n bytes of records. If they are
+// epoch-start records and the disk is full, it falls back to a small segment.
+func (j *Journal) ensureSegment(n int64, epochStart bool) error {
+	if j.active().free() >= n {
 		return nil
 	}
-	err := j.preparer.needNext(j.current(), n)
-	if start && disk.IsFull(err) {
-		err = j.preparer.needSmall(j.current())
+	err := j.preparer.awaitNext(j.active(), n)
+	if epochStart && disk.IsFull(err) {
+		err = j.preparer.createSmallNext(j.active())
 	}
 	if err == nil {
 		return nil

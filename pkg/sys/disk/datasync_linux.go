@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// datasync repeats the call only if a signal interrupted it. After any other error a
+// datasync calls fdatasync. It repeats the call only if a signal interrupted it. After any other error a
 // repetition could wrongly succeed.
 func datasync(f *os.File) error {
 	conn, err := f.SyscallConn()
@@ -18,7 +18,8 @@ func datasync(f *os.File) error {
 	var syncErr error
 	err = conn.Control(func(fd uintptr) {
 		for {
-			if syncErr = unix.Fdatasync(int(fd)); !errors.Is(syncErr, unix.EINTR) {
+			syncErr = unix.Fdatasync(int(fd))
+			if !errors.Is(syncErr, unix.EINTR) {
 				return
 			}
 		}

@@ -1,7 +1,11 @@
-// Package disk is the interface between a node and its files. Every call has an
-// operation name, so that a test can make exactly one operation fail or wait, or cut
-// the power at it. OS is the operating system's file system. The ones for tests are in
-// package memdisk.
+// Package disk is the interface between a process and its files.
+//
+// [FS] and [File] are the file system, and [OS] is the real one. Calls carry an operation name, op, which the real
+// file system ignores. With those of package memdisk, a test can make exactly one operation fail or wait, or cut
+// the power at it.
+//
+// Read disk.go first. It also has [WriteFile] and [MakeDir], whose results survive a power cut. [Reserve] keeps
+// space for necessary writes on a full disk, and [Probe] notices a disk that hangs.
 package disk
 
 import (
@@ -17,11 +21,11 @@ import (
 // TempSuffix is the suffix of unfinished files. They are ignored and may be removed.
 const TempSuffix = ".tmp"
 
-// ErrLocked means that a lock is held.
+// ErrLocked means that FS.Lock found the file locked already.
 var ErrLocked = errors.New("another process uses it")
 
-// ErrGone means that an open file has lost its name: it was deleted, renamed or replaced, or so
-// was a directory above it. Writes to it still succeed, but nothing of them can be found again.
+// ErrGone means that an open file, or a directory above it, was deleted, renamed or replaced. Writes to the file
+// still succeed, but the next start will not find them.
 var ErrGone = errors.New("it was deleted, renamed or replaced while this process used it")
 
 // FS is a file system. Names are paths as in package os. Errors are those of package
@@ -56,6 +60,7 @@ type File interface {
 	// them. If it fails, it must not be repeated: the kernel may have dropped the data
 	// and would then report success.
 	Datasync(op string) error
+	// Sync is Datasync for the contents and all metadata.
 	Sync(op string) error
 	Truncate(size int64) error
 	Size() (int64, error)
@@ -95,8 +100,9 @@ func WriteFile(fsys FS, op, name string, data []byte) error {
 	})
 }
 
-// Replace is WriteFile for contents that fill writes in parts. If fill fails, the old
-// file stays.
+// Replace is WriteFile for contents that fill writes in parts. If fill fails, the old file stays. If only the last
+// step fails, the sync of the directory, the new file is in place but may not be durable. Calls for one name must
+// not be concurrent, because they share a temporary file.
 func Replace(fsys FS, op, name string, fill func(io.Writer) error) error {
 	temp := name + TempSuffix
 	if err := writeTemp(fsys, op, temp, fill); err != nil {
@@ -111,6 +117,7 @@ func Replace(fsys FS, op, name string, fill func(io.Writer) error) error {
 	return nil
 }
 
+// writeTemp creates the file temp with the contents that fill writes, and syncs it.
 func writeTemp(fsys FS, op, temp string, fill func(io.Writer) error) (err error) {
 	f, err := fsys.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -168,20 +175,19 @@ func MakeDir(fsys FS, op, name string) error {
 	return nil
 }
 
-// CheckPlace returns an error that wraps ErrGone if name no longer names the file that info
-// describes. Other faults of the disk are no reason: writes show them.
+// CheckPlace returns an error that wraps ErrGone if the path name no longer leads to the file that info describes.
+// It returns nil for other faults of the disk, because writes report those.
 func CheckPlace(fsys FS, op, name string, info fs.FileInfo) error {
-	now, err := fsys.Stat(op, name)
-	switch {
-	case err == nil && !same(info, now):
-	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.ESTALE):
-	default:
-		return nil
+	current, err := fsys.Stat(op, name)
+	replaced := err == nil && !sameFile(info, current)
+	missing := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.ESTALE)
+	if replaced || missing {
+		return fmt.Errorf("%s: %w", name, ErrGone)
 	}
-	return fmt.Errorf("%s: %w", name, ErrGone)
+	return nil
 }
 
-// same is [os.SameFile], and for file systems in memory.
-func same(a, b fs.FileInfo) bool {
-	return os.SameFile(a, b) || a.Sys() != nil && a.Sys() == b.Sys()
+// sameFile is like [os.SameFile], but also works for file systems in memory, which identify a file by Sys.
+func sameFile(a, b fs.FileInfo) bool {
+	return os.SameFile(a, b) || (a.Sys() != nil && a.Sys() == b.Sys())
 }

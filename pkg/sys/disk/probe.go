@@ -7,18 +7,20 @@ import (
 	"time"
 )
 
-// Probe writes a file from time to time. So a disk that does not answer is noticed before the process
-// has to write. Its methods may be called concurrently, but Write must not run twice.
+// Probe measures how long the disk takes for a small write. An idle process calls Write regularly, and so notices a
+// disk that hangs before it has real data to write. Waiting may be called at any time, but calls of Write must not
+// overlap.
 type Probe struct {
 	fs    FS
 	file  string
-	began atomic.Pointer[time.Time] // of the present Write; nil: there is none
+	began atomic.Pointer[time.Time] // when the running Write began; nil if none is running
 }
 
-// NewProbe returns a probe that writes a file.
+// NewProbe returns a probe that writes to the given file.
 func NewProbe(fsys FS, file string) *Probe { return &Probe{fs: fsys, file: file} }
 
-// Write writes data to the file and syncs it, if ready returns no error. ready may ask the disk, too.
+// Write calls ready, then writes data to the start of the file and syncs it. If ready returns an error, Write
+// returns that error and writes nothing. Time spent in ready counts for Waiting, so ready may use the disk too.
 func (p *Probe) Write(data []byte, ready func() error) (err error) {
 	const op = "disk probe"
 	began := time.Now()
@@ -38,7 +40,7 @@ func (p *Probe) Write(data []byte, ready func() error) (err error) {
 	return f.Datasync(op)
 }
 
-// Waiting returns how long the present Write has been waiting for the disk.
+// Waiting returns how long the running Write has been waiting for the disk, or 0 if none is running.
 func (p *Probe) Waiting() time.Duration {
 	if began := p.began.Load(); began != nil {
 		return time.Since(*began)

@@ -65,7 +65,7 @@ func TestWhatStaysLeavesHalfOfTheReserve(t *testing.T) {
 		for err := error(nil); err == nil; kept++ {
 			require.Less(t, kept, 100)
 			name += "x"
-			err = r.Keep(50<<10, func() error { return disk.WriteFile(m, "keep", name, make([]byte, 50<<10)) })
+			err = r.DoPermanent(50<<10, func() error { return disk.WriteFile(m, "keep", name, make([]byte, 50<<10)) })
 		}
 		require.Greater(t, kept, 5)
 		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(wholeReserve/2))
@@ -126,5 +126,5 @@ func TestTheReserveIsForFullDisksAlone(t *testing.T) {
 	var none *disk.Reserve
 	require.NoError(t, none.Fill())
 	require.ErrorIs(t, none.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
-	require.ErrorIs(t, none.Keep(1, func() error { return os.ErrExist }), os.ErrExist)
+	require.ErrorIs(t, none.DoPermanent(1, func() error { return os.ErrExist }), os.ErrExist)
 }

@@ -1,5 +1,5 @@
-// Package flags parses a command line and its environment variables. Each error says how to
-// correct the mistake.
+// Package flags parses a command line and its environment variables into a [flag.FlagSet]. [Parse] replaces the
+// errors of package flag by ones that say how to correct the mistake.
 package flags
 
 import (
@@ -22,8 +22,8 @@ import (
 // notDefined begins the flag package's error for an unknown flag.
 const notDefined = "flag provided but not defined: -"
 
-// maxNearest bounds the number of suggested flags.
-const maxNearest = 3
+// maxSuggestions is how many flags are suggested at most for an unknown one.
+const maxSuggestions = 3
 
 // Parse parses args into fs. With an envPrefix, a flag that is not on the command line is read
 // from the environment: UNDERSTUDY_HEARTBEAT_EXPIRY sets -heartbeat-expiry if the prefix is
@@ -37,7 +37,8 @@ func Parse(fs *flag.FlagSet, args []string, envPrefix string) error {
 	case errors.Is(err, flag.ErrHelp):
 		printUsage(fs)
 		return flag.ErrHelp
-	case err != nil && strings.HasSuffix(err.Error(), notDefined+"version"): // so no variable of the environment sets it
+	case err != nil && strings.HasSuffix(err.Error(), notDefined+"version"):
+		// -version is not defined as a flag, because an environment variable could then set it.
 		fmt.Fprintln(os.Stdout, version.Text())
 		return flag.ErrHelp
 	case err != nil:
@@ -65,6 +66,7 @@ func parseQuietly(fs *flag.FlagSet, args []string, envPrefix string) error {
 	return ff.Parse(fs, args, ff.WithEnvVarPrefix(envPrefix))
 }
 
+// printUsage prints what package flag would print for -help.
 func printUsage(fs *flag.FlagSet) {
 	if fs.Usage != nil {
 		fs.Usage()
@@ -74,6 +76,7 @@ func printUsage(fs *flag.FlagSet) {
 	fs.PrintDefaults()
 }
 
+// unexpectedArgument returns the error for an argument that is not a flag, with a guess at what was meant.
 func unexpectedArgument(fs *flag.FlagSet, arg string) error {
 	if arg == "true" || arg == "false" {
 		return fmt.Errorf("unexpected argument %q: to turn a switch off, write -name=false", arg)
@@ -84,35 +87,36 @@ func unexpectedArgument(fs *flag.FlagSet, arg string) error {
 	return fmt.Errorf("unexpected argument %q: write every setting as -name value", arg)
 }
 
-// explain rewrites an error of the flag package, which has no error types.
+// explain rewrites an error of package flag or ff so that it says what would be right. It has to match the text,
+// because these errors have no types. An unknown error is returned unchanged.
 func explain(fs *flag.FlagSet, err error) error {
 	text := err.Error()
 	if _, name, ok := strings.Cut(text, notDefined); ok {
 		return fmt.Errorf("unknown flag -%s: %s", name, suggestion(fs, name))
 	}
 	if _, name, ok := strings.Cut(text, "flag needs an argument: -"); ok {
-		return fmt.Errorf("-%s needs a value: %s", name, wanted(fs.Lookup(name)))
+		return fmt.Errorf("-%s needs a value: %s", name, expectedValue(fs.Lookup(name)))
 	}
-	for f := range all(fs) {
+	for f := range allFlags(fs) {
 		if strings.Contains(text, " flag -"+f.Name+": ") || strings.Contains(text, " for -"+f.Name+": ") {
-			return fmt.Errorf("the value of -%s is not valid: it takes %s (%w)", f.Name, wanted(f), err)
+			return fmt.Errorf("the value of -%s is not valid: it takes %s (%w)", f.Name, expectedValue(f), err)
 		}
 		if strings.Contains(text, fmt.Sprintf("error setting flag %q from", f.Name)) {
-			return fmt.Errorf("the environment's value for -%s is not valid: it takes %s (%w)", f.Name, wanted(f), err)
+			return fmt.Errorf("the environment's value for -%s is not valid: it takes %s (%w)", f.Name, expectedValue(f), err)
 		}
 	}
 	return err
 }
 
-// all yields every flag of fs by name.
-func all(fs *flag.FlagSet) iter.Seq[*flag.Flag] {
+// allFlags yields the flags of fs, sorted by name.
+func allFlags(fs *flag.FlagSet) iter.Seq[*flag.Flag] {
 	var known []*flag.Flag
 	fs.VisitAll(func(f *flag.Flag) { known = append(known, f) })
 	return slices.Values(known)
 }
 
-// wanted describes the values of f.
-func wanted(f *flag.Flag) string {
+// expectedValue describes the values that f accepts, such as "a whole number". f may be nil.
+func expectedValue(f *flag.Flag) string {
 	if f == nil {
 		return "a value"
 	}
@@ -135,7 +139,7 @@ func wanted(f *flag.Flag) string {
 	return placeholder(f)
 }
 
-// placeholder returns the part of f's usage that is in backquotes.
+// placeholder returns the part of f's usage that is in backquotes, or "a value" if there is none.
 func placeholder(f *flag.Flag) string {
 	if name, _ := flag.UnquoteUsage(f); name != "value" && name != "string" {
 		return name
@@ -143,41 +147,43 @@ func placeholder(f *flag.Flag) string {
 	return "a value"
 }
 
-// suggestion suggests the flags that are similar to an unknown name.
+// suggestion returns the advice for an unknown flag: the similar flags, if there are any, and -help.
 func suggestion(fs *flag.FlagSet, name string) string {
-	near := nearest(fs, name)
-	if len(near) == 0 {
+	similar := similarFlags(fs, name)
+	if len(similar) == 0 {
 		return "-help lists all flags"
 	}
-	return "did you mean -" + strings.Join(near, " or -") + "? (-help lists all)"
+	return "did you mean -" + strings.Join(similar, " or -") + "? (-help lists all)"
 }
 
-func nearest(fs *flag.FlagSet, name string) []string {
+// similarFlags returns the flags that name may be a misspelling or a part of, the most similar first. Of flags that
+// differ only in spelling, it returns one.
+func similarFlags(fs *flag.FlagSet, name string) []string {
 	type candidate struct {
 		name     string
 		distance int
 	}
 	var found []candidate
-	for f := range all(fs) {
-		d := distance(normal(name), normal(f.Name))
-		part := len(name) >= 3 && strings.Contains(normal(f.Name), normal(name))
-		if d <= max(1, len(name)/3) || part {
+	for f := range allFlags(fs) {
+		d := distance(normalize(name), normalize(f.Name))
+		isPart := len(name) >= 3 && strings.Contains(normalize(f.Name), normalize(name))
+		if d <= max(1, len(name)/3) || isPart {
 			found = append(found, candidate{f.Name, d})
 		}
 	}
 	slices.SortStableFunc(found, func(a, b candidate) int { return cmp.Compare(a.distance, b.distance) })
 	var names []string
 	for _, c := range found {
-		twin := slices.ContainsFunc(names, func(n string) bool { return normal(n) == normal(c.name) })
-		if !twin && len(names) < maxNearest {
+		duplicate := slices.ContainsFunc(names, func(n string) bool { return normalize(n) == normalize(c.name) })
+		if !duplicate && len(names) < maxSuggestions {
 			names = append(names, c.name)
 		}
 	}
 	return names
 }
 
-// normal removes differences in case and between '-' and '_'.
-func normal(name string) string {
+// normalize removes differences in case and between '-' and '_'.
+func normalize(name string) string {
 	return strings.ReplaceAll(strings.ToLower(name), "_", "-")
 }
 

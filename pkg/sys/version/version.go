@@ -1,4 +1,4 @@
-// Package version tells from which source a program was built: for -version, and for the metric
+// Package version reports from which source a program was built, for -version and for the metric
 // understudy_build_info.
 package version
 
@@ -8,7 +8,8 @@ import (
 	"runtime/debug"
 )
 
-// release is the version of a package. deploy/package sets it when it links the programs.
+// release is the version number of a released program. deploy/package sets it with the linker. It is empty in other
+// builds.
 var release string
 
 // Info returns the version and the source revision of this program, or "unknown". The revision
@@ -18,10 +19,11 @@ func Info() (version, revision string) {
 	if !ok {
 		info = new(debug.BuildInfo)
 	}
-	return read(info, release)
+	return fromBuildInfo(info, release)
 }
 
-func read(info *debug.BuildInfo, release string) (version, revision string) {
+// fromBuildInfo is Info for the given build information. A release that is not empty replaces the module's version.
+func fromBuildInfo(info *debug.BuildInfo, release string) (version, revision string) {
 	version, revision = "unknown", "unknown"
 	if info.Main.Version != "" {
 		version = info.Main.Version
@@ -41,7 +43,7 @@ func read(info *debug.BuildInfo, release string) (version, revision string) {
 	return version, revision + dirty
 }
 
-// Text returns one line for people.
+// Text returns the line that -version prints.
 func Text() string {
 	version, revision := Info()
 	return fmt.Sprintf("understudy %s, revision %s, %s", version, revision, runtime.Version())

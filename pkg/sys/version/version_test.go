@@ -21,7 +21,7 @@ func TestRead(t *testing.T) {
 		"without the history": {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}}, "0.1.0", "0.1.0", "unknown"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			version, revision := read(&c.info, c.release)
+			version, revision := fromBuildInfo(&c.info, c.release)
 			require.Equal(t, []string{c.version, c.revision}, []string{version, revision})
 		})
 	}

@@ -1,4 +1,6 @@
-// Package wake has the ways in which goroutines wait: for each other, and for a time.
+// Package wake has the ways in which goroutines wait for each other and for a time. A [Bell] wakes one worker, and
+// a [Signal] wakes all waiters. [Sleep] waits with a context. [Until] and [Within] align timers, so that an idle
+// process wakes up less often.
 package wake
 
 import (
@@ -7,30 +9,30 @@ import (
 	"time"
 )
 
-// Bell wakes one goroutine, which receives from it. A ring before the goroutine waits is kept, and several are one: so
-// it looks at all that there is to do each time.
+// Bell wakes the one goroutine that receives from it. A ring is kept until the goroutine receives it, and several
+// rings merge into one. So after each ring the goroutine must check for all pending work.
 type Bell chan struct{}
 
-// NewBell returns a bell.
+// NewBell returns a Bell that has not been rung. The zero value of Bell is not usable.
 func NewBell() Bell { return make(Bell, 1) }
 
-// Ring wakes the goroutine. It never blocks.
+// Ring wakes the goroutine, now or when it next waits. It never blocks, and may be called concurrently.
 func (b Bell) Ring() {
 	select {
 	case b <- struct{}{}:
-	default: // it has not looked since the last ring
+	default: // an earlier ring is still pending
 	}
 }
 
-// Signal wakes all goroutines that wait for it. Its zero value is ready for use, and its methods may be
-// called at the same time.
+// Signal wakes all goroutines that wait for it, like a [sync.Cond] that can be used in a select. Its zero value is
+// ready for use, and its methods may be called concurrently.
 type Signal struct {
 	mu   sync.Mutex // guards next
 	next chan struct{}
 }
 
-// Next returns a channel that the next call of Send closes. Call it before you read what the signal is
-// about, so that no change is missed.
+// Next returns a channel that the next call of Send closes. Call it before you read the state whose changes the
+// signal announces. Otherwise a change between the two is missed.
 func (s *Signal) Next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,7 +42,7 @@ func (s *Signal) Next() <-chan struct{} {
 	return s.next
 }
 
-// Send wakes all goroutines that wait.
+// Send wakes all goroutines that wait. Unlike the ring of a Bell, it is not kept for later ones.
 func (s *Signal) Send() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,7 +52,7 @@ func (s *Signal) Send() {
 	}
 }
 
-// Sleep waits for d, or until ctx ends, whose error it then returns.
+// Sleep waits for d and returns nil. If ctx ends first, it returns the error of ctx.
 func Sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -65,21 +67,21 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// The timers of all processes fire at the same moments: at the multiples of an interval on the wall
-// clock. Waking up is the main cost of an idle process, so it pays to do several things at one moment.
+// Until returns the time until the wall clock reaches the next multiple of every. The result is positive, and at
+// most every.
 //
-// Correctness does not depend on the clock: if it jumps or differs between machines, only the
-// moments change, and no wait becomes longer.
-
-// Until returns the time until the next multiple of every. It is positive, and at most every.
+// Waking up is the main cost of an idle process. Timers that are set with Until fire at the same moments, in all
+// processes, so one wake-up serves several tasks. Correctness does not depend on the clock. If it jumps or differs
+// between machines, only the moments change, and no wait becomes longer than every.
 func Until(every time.Duration) time.Duration { return until(time.Now(), every) }
 
 func until(now time.Time, every time.Duration) time.Duration {
 	return every - time.Duration(now.UnixNano()%int64(every))
 }
 
-// Within returns an aligned wait for a task that is due after wait and may run earlier. It is
-// the last multiple of every before wait+slack, or wait if there is none.
+// Within aligns the timer of a task that should run after wait, but may run earlier, or up to slack later. It
+// returns the time until the last multiple of every on the wall clock within wait+slack. If there is none, it
+// returns wait, or 0 if wait is negative.
 func Within(wait, every, slack time.Duration) time.Duration {
 	return within(time.Now(), wait, every, slack)
 }
