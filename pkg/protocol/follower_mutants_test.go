@@ -17,7 +17,7 @@ func followerMutants() []mutant.Mutant {
 		mutant.One("a map keeps its last member", "registry/follower.go", "len(members) == 0", "false"),
 		mutant.One("a follower in sync is leaving", "registry/follower.go", "r.IsInSync(u) && !r.IsLeaving(u)", "false"),
 		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Follower", ""),
-		mutant.One("no write waits for a follower", "types.go", "return r.IsMember(u) && !r.IsLeaving(u)", "return r.WantsCopy(u) && !r.IsLeaving(u)"),
+		mutant.One("no write waits for a follower", "mapconfig.go", "return r.IsMember(u) && !r.IsLeaving(u)", "return r.WantsCopy(u) && !r.IsLeaving(u)"),
 		mutant.One("a follower is no spare", "failover/cluster.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
 		mutant.One("a follower does not show that the monitor hears nodes", "failover/cluster.go", "if !w.isFollower() {", "if true {"),
 		mutant.One("nor does it make the monitor wait for them", "failover/heard.go", "silence > 0 && !n.Follower", "silence > 0"),

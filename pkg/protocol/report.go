@@ -8,6 +8,16 @@ import (
 	"understudy.example/pkg/problem"
 )
 
+// DefaultPriority is the priority of a node for promotions if its flags do not set one.
+const DefaultPriority = 50
+
+// ClosedAfter is how many questions on new connections a node must leave without an answer,
+// in a row, until it counts as closed to whoever asks.
+const ClosedAfter = 3
+
+// MaxTrouble bounds the text of a MapReport's trouble, in bytes.
+const MaxTrouble = 200
+
 // NodeReport is a node's report about itself, in a heartbeat or in the answer to a
 // probe. Its JSON is the heartbeat's, so whole milliseconds are the unit of all durations.
 type NodeReport struct {
@@ -45,6 +55,83 @@ type NodeReport struct {
 	Users        *Users  `json:"users,omitempty"`
 	// Stamp is the newest stamp of the registry that the node has stored.
 	Stamp Stamp `json:"stamp"`
+}
+
+// Map returns the report about a map; it is empty if the node has no replica of it. The reports
+// must be in the order of their maps.
+func (n *NodeReport) Map(id MapID) MapReport {
+	i := sort.Search(len(n.Maps), func(i int) bool { return n.Maps[i].Map >= id })
+	if i < len(n.Maps) && n.Maps[i].Map == id {
+		return n.Maps[i]
+	}
+	return MapReport{Map: id}
+}
+
+// Holds reports whether the node has a replica of a map.
+func (n NodeReport) Holds(id MapID) bool {
+	return slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Map == id })
+}
+
+// Epoch returns the highest epoch that the node has accepted for any map.
+func (n NodeReport) Epoch() Epoch {
+	var e Epoch
+	for _, g := range n.Maps {
+		e = max(e, g.Epoch)
+	}
+	return e
+}
+
+// JournalEpoch returns the epoch of the newest record in the node's journals.
+func (n NodeReport) JournalEpoch() Epoch {
+	var e Epoch
+	for _, g := range n.Maps {
+		e = max(e, g.Position.Epoch)
+	}
+	return e
+}
+
+// Version returns the highest version of a record that the node has taken in this
+// boot.
+func (n NodeReport) Version() Version {
+	var v Version
+	for _, g := range n.Maps {
+		v = max(v, g.Version)
+	}
+	return v
+}
+
+// IsEmpty reports whether the node's journals have no records. The accepted epoch does
+// not matter: nodes accept one before they register.
+func (n NodeReport) IsEmpty() bool {
+	return !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Position.Seq > 0 })
+}
+
+// IsUnusable reports whether the node has journals, and none of them can be used.
+func (n NodeReport) IsUnusable() bool {
+	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return !g.IsCorrupt() })
+}
+
+// LongestBusy returns how long the node has been busy with one write or batch of any map.
+func (n NodeReport) LongestBusy() time.Duration {
+	d := n.Disk.Unsynced()
+	for _, g := range n.Maps {
+		d = max(d, g.Busy())
+	}
+	return d
+}
+
+// CheckPossible refuses a report whose epochs or versions cannot be valid.
+func (n NodeReport) CheckPossible(now time.Time) error {
+	if !IsPossible(n.Stamp.Count, now) {
+		return problem.Errorf(problem.BadRequest, "%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again", n.Name, n.Stamp.Count)
+	}
+	for _, g := range n.Maps {
+		if !IsPossible(g.Epoch, now) || !IsPossible(g.Version, now) || !IsPossible(g.Position.Epoch, now) || !IsPossible(g.Commit.Epoch, now) {
+			return problem.Errorf(problem.BadRequest, "%s reports epoch %d, version %d and position %s of map %d, which no cluster reaches: start it again, and if that does not help, with an empty data directory",
+				n.Name, g.Epoch, g.Version, g.Position, g.Map)
+		}
+	}
+	return nil
 }
 
 // Disk is the condition of a node's disk.
@@ -88,8 +175,11 @@ type MapReport struct {
 	Peers []PeerReport `json:"peers,omitempty"`
 }
 
-// MaxTrouble bounds the text of a MapReport's trouble, in bytes.
-const MaxTrouble = 200
+// IsCorrupt reports whether the journal cannot be used.
+func (g MapReport) IsCorrupt() bool { return g.State == StateCorrupt }
+
+// Busy returns BusyMS.
+func (g MapReport) Busy() time.Duration { return time.Duration(g.BusyMS) * time.Millisecond }
 
 // PeerReport is a standby as its primary sees it.
 type PeerReport struct {
@@ -98,100 +188,4 @@ type PeerReport struct {
 	InView    bool  `json:"in_view"`
 	Durable   Seq   `json:"durable"`
 	BehindMS  int64 `json:"behind_ms"` // age of the oldest unacknowledged record
-}
-
-// IsCorrupt reports whether the journal cannot be used.
-func (g MapReport) IsCorrupt() bool { return g.State == StateCorrupt }
-
-// Busy returns BusyMS.
-func (g MapReport) Busy() time.Duration { return time.Duration(g.BusyMS) * time.Millisecond }
-
-// Map returns the report about a map; it is empty if the node has no replica of it. The reports
-// must be in the order of their maps.
-func (n *NodeReport) Map(id MapID) MapReport {
-	i := sort.Search(len(n.Maps), func(i int) bool { return n.Maps[i].Map >= id })
-	if i < len(n.Maps) && n.Maps[i].Map == id {
-		return n.Maps[i]
-	}
-	return MapReport{Map: id}
-}
-
-// Epoch returns the highest epoch that the node has accepted for any map.
-func (n NodeReport) Epoch() Epoch {
-	var e Epoch
-	for _, g := range n.Maps {
-		e = max(e, g.Epoch)
-	}
-	return e
-}
-
-// IsUnusable reports whether the node has journals, and none of them can be used.
-func (n NodeReport) IsUnusable() bool {
-	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return !g.IsCorrupt() })
-}
-
-// IsEmpty reports whether the node's journals have no records. The accepted epoch does
-// not matter: nodes accept one before they register.
-func (n NodeReport) IsEmpty() bool {
-	return !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Position.Seq > 0 })
-}
-
-// Version returns the highest version of a record that the node has taken in this
-// boot.
-func (n NodeReport) Version() Version {
-	var v Version
-	for _, g := range n.Maps {
-		v = max(v, g.Version)
-	}
-	return v
-}
-
-// JournalEpoch returns the epoch of the newest record in the node's journals.
-func (n NodeReport) JournalEpoch() Epoch {
-	var e Epoch
-	for _, g := range n.Maps {
-		e = max(e, g.Position.Epoch)
-	}
-	return e
-}
-
-// CheckPossible refuses a report whose epochs or versions cannot be valid.
-func (n NodeReport) CheckPossible(now time.Time) error {
-	if !IsPossible(n.Stamp.Count, now) {
-		return problem.Errorf(problem.BadRequest, "%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again", n.Name, n.Stamp.Count)
-	}
-	for _, g := range n.Maps {
-		if !IsPossible(g.Epoch, now) || !IsPossible(g.Version, now) || !IsPossible(g.Position.Epoch, now) || !IsPossible(g.Commit.Epoch, now) {
-			return problem.Errorf(problem.BadRequest, "%s reports epoch %d, version %d and position %s of map %d, which no cluster reaches: start it again, and if that does not help, with an empty data directory",
-				n.Name, g.Epoch, g.Version, g.Position, g.Map)
-		}
-	}
-	return nil
-}
-
-// Holds reports whether the node has a replica of a map.
-func (n NodeReport) Holds(id MapID) bool {
-	return slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Map == id })
-}
-
-// DefaultPriority is the priority of a node for promotions if its flags do not set one.
-const DefaultPriority = 50
-
-// ClosedAfter is how many questions on new connections a node must leave without an answer,
-// in a row, until it counts as closed to whoever asks.
-const ClosedAfter = 3
-
-// LongestBusy returns how long the node has been busy with one write or batch of any map.
-func (n NodeReport) LongestBusy() time.Duration {
-	d := n.Disk.Unsynced()
-	for _, g := range n.Maps {
-		d = max(d, g.Busy())
-	}
-	return d
-}
-
-// Stamp is a moment in the history of a registry.
-type Stamp struct {
-	ID    string `json:"id"`    // random, one for each start of a monitor
-	Count uint64 `json:"count"` // rises with every stamp, whatever its id
 }

@@ -7,6 +7,31 @@ import (
 	"time"
 )
 
+// MinHeartbeatInterval is the shortest time between two heartbeats of a node.
+const MinHeartbeatInterval = 10 * time.Millisecond
+
+// Without these bounds, sums of the times could overflow, and a silent node would never be noticed.
+const (
+	maxExpiry       = time.Hour
+	maxReplaceAfter = 365 * 24 * time.Hour
+)
+
+// The values of [Settings].Reads: which replicas answer the reads that come through a
+// monitor.
+const (
+	ReadsPrimary = "primary" // the primary
+	ReadsSpread  = "spread"  // every replica of the in-sync set, in turn
+)
+
+// The topologies of replication.
+const (
+	// With Star, the primary sends its records to every standby.
+	Star = "star"
+	// With Chain, the primary sends them only to the first standby in sync, and each of
+	// these forwards them to the next.
+	Chain = "chain"
+)
+
 // Settings are the cluster's settings. The first monitor takes them from its flags.
 // Afterwards the registry's values hold, and the flags are ignored.
 type Settings struct {
@@ -29,22 +54,6 @@ type Settings struct {
 	// older registries, means Star.
 	Topology string `json:"topology,omitempty"`
 }
-
-// MinHeartbeatInterval is the shortest time between two heartbeats of a node.
-const MinHeartbeatInterval = 10 * time.Millisecond
-
-// Without these bounds, sums of the times could overflow, and a silent node would never be noticed.
-const (
-	maxExpiry       = time.Hour
-	maxReplaceAfter = 365 * 24 * time.Hour
-)
-
-// The values of [Settings].Reads: which replicas answer the reads that come through a
-// monitor.
-const (
-	ReadsPrimary = "primary" // the primary
-	ReadsSpread  = "spread"  // every replica of the in-sync set, in turn
-)
 
 // DefaultSettings returns the settings for which the documented failover times hold.
 func DefaultSettings() Settings {

@@ -26,15 +26,38 @@ const (
 	MaxAddress = maxHost + 6
 )
 
-// CheckReason refuses a reason that is too long or not a single line. An empty one is allowed.
-func CheckReason(text string) error {
-	if len(text) > MaxReason {
-		return problem.Errorf(problem.BadRequest, "the reason has %d bytes, and at most %d are possible: shorten it", len(text), MaxReason)
+// maxName bounds a name, in bytes.
+const maxName = 63
+
+// CheckNode refuses a node with an impossible name, directory, boot or address.
+func CheckNode(name string, u UUID, b Boot, address string) error {
+	if err := CheckName("node", name); err != nil {
+		return err
 	}
-	if i := strings.IndexFunc(text, breaksLine); i >= 0 || !utf8.ValidString(text) {
-		return problem.Errorf(problem.BadRequest, "the reason %q is not one line of text: leave out line breaks and control characters", text)
+	if !isName(string(u)) || !isName(b.Nonce) {
+		return problem.Errorf(problem.BadRequest, "%s does not say which data directory it has, and which start this is: run the same release everywhere", name)
+	}
+	return CheckAddress(address)
+}
+
+// CheckName refuses a name that nothing can have: no node, monitor, map or user. what is one of
+// these words.
+func CheckName(what, name string) error {
+	if !isName(name) {
+		return problem.Errorf(problem.BadRequest, "%.300q is no name for a %s: use 1 to %d letters, digits, '.', '_' or '-', and begin with a letter, a digit or '_'", name, what, maxName)
 	}
 	return nil
+}
+
+// isName reports whether a text can be a name. A name is a segment of URLs and a value on command
+// lines, so it cannot be ".." or begin with "-".
+func isName(text string) bool {
+	return consistsOf(text, maxName, "._-") && text[0] != '.' && text[0] != '-'
+}
+
+// NoMap refuses a name that no map has.
+func NoMap(name string) *problem.Error {
+	return problem.Errorf(problem.NotFound, "there is no map %q: create it with client -create-map %s, or list the maps with client -maps", name, name)
 }
 
 // CheckAddress refuses an address that no process can have, or that only one machine can use.
@@ -61,15 +84,27 @@ func isAddress(address string) bool {
 	return err == nil && n > 0 && consistsOf(host, maxHost, "._-")
 }
 
-// CheckNode refuses a node with an impossible name, directory, boot or address.
-func CheckNode(name string, u UUID, b Boot, address string) error {
-	if err := CheckName("node", name); err != nil {
-		return err
+// consistsOf reports whether a text has 1 to most letters, digits and characters of also. Every
+// heartbeat is checked with it, so it is no regular expression.
+func consistsOf(text string, most int, also string) bool {
+	for i := range min(len(text), most+1) {
+		c := text[i]
+		if (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && strings.IndexByte(also, c) < 0 {
+			return false
+		}
 	}
-	if !isName(string(u)) || !isName(b.Nonce) {
-		return problem.Errorf(problem.BadRequest, "%s does not say which data directory it has, and which start this is: run the same release everywhere", name)
+	return text != "" && len(text) <= most
+}
+
+// CheckReason refuses a reason that is too long or not a single line. An empty one is allowed.
+func CheckReason(text string) error {
+	if len(text) > MaxReason {
+		return problem.Errorf(problem.BadRequest, "the reason has %d bytes, and at most %d are possible: shorten it", len(text), MaxReason)
 	}
-	return CheckAddress(address)
+	if i := strings.IndexFunc(text, breaksLine); i >= 0 || !utf8.ValidString(text) {
+		return problem.Errorf(problem.BadRequest, "the reason %q is not one line of text: leave out line breaks and control characters", text)
+	}
+	return nil
 }
 
 // Line returns text as one line of at most limit bytes.

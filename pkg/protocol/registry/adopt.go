@@ -2,6 +2,7 @@ package registry
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -10,6 +11,35 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
+
+// Adopt rebuilds a registry from its nodes. The next primary of each map is alone in its
+// in-sync set.
+type Adopt struct {
+	Over    string      `json:"over"`    // the registry's cluster id when this was decided
+	Cluster string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
+	Nodes   []NodeEntry `json:"nodes"`   // the nodes that were heard
+	// Maps has every map of the cluster, by id, and Dropped the maps that were dropped.
+	Maps    []AdoptMap       `json:"maps"`
+	Dropped []protocol.MapID `json:"dropped,omitempty"`
+	Stamps  uint64           `json:"stamps"` // no stamp up to this count means any more that the registry is old
+	Reason  string           `json:"reason"`
+	By      string           `json:"by,omitempty"`
+	Heard   string           `json:"heard"` // the report of each node, for the history
+	// Loss says why acknowledged writes may be lost; empty if none can be.
+	Loss string `json:"loss,omitempty"`
+}
+
+// AdoptMap is the new configuration of a map. Over is the version on which the adoption
+// was decided.
+type AdoptMap struct {
+	Map     protocol.MapID       `json:"map"`
+	Name    string               `json:"name"`
+	Over    protocol.Version     `json:"over"`
+	Epoch   protocol.Epoch       `json:"epoch"`
+	Version protocol.Version     `json:"version"`
+	Primary protocol.ReplicaBoot `json:"primary"`
+	Members []protocol.UUID      `json:"members"`
+}
 
 // apply rebuilds a lost or outdated registry from the reports of the nodes. It is
 // the only command that can change the cluster id, and the only one that skips epochs
@@ -111,6 +141,16 @@ func (g Registry) withAdopted(nodes []NodeEntry) Registry {
 	return g
 }
 
+// countFrom raises the next event id to the time in milliseconds. So after an adoption
+// the ids are above those of the lost registry, and clients that resume from an old id
+// miss no event.
+func (g Registry) countFrom(at time.Time) Registry {
+	if ms := at.UnixMilli(); ms > 0 {
+		g.NextID = max(g.NextID, uint64(ms))
+	}
+	return g
+}
+
 // describe returns the text of an adoption for the history.
 func (c Adopt) describe(name string) string {
 	text := "the registry was rebuilt from the nodes by " + cmp.Or(c.By, "an operator") + ", with " + name + " as primary (" + c.Reason + "); heard: " + c.Heard
@@ -120,39 +160,23 @@ func (c Adopt) describe(name string) string {
 	return text + "; nothing acknowledged is lost"
 }
 
-// MayBring reports whether a data directory may be registered with the journal that it
-// has. It may if the journal is empty, if the directory is known, or if the journal was
-// written before an adoption that did not hear of this node. So an empty registry
-// accepts only empty directories: a journal means that the old registry was lost.
-func (g Registry) MayBring(c Register) bool {
-	return c.Empty || g.Knows(c.Node.UUID) || c.Cluster == g.Cluster && c.Journal > 0 && c.Journal < g.Adopted
+// Hold names a refused node that has taken part in an epoch. The registry of its map may have
+// been lost. Without a hold, clients could find an empty map as soon as that node is down.
+type Hold struct {
+	Node    string `json:"node"`
+	Cluster string `json:"cluster"`
 }
 
-// Adopt rebuilds a registry from its nodes. The next primary of each map is alone in its
-// in-sync set.
-type Adopt struct {
-	Over    string      `json:"over"`    // the registry's cluster id when this was decided
-	Cluster string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
-	Nodes   []NodeEntry `json:"nodes"`   // the nodes that were heard
-	// Maps has every map of the cluster, by id, and Dropped the maps that were dropped.
-	Maps    []AdoptMap       `json:"maps"`
-	Dropped []protocol.MapID `json:"dropped,omitempty"`
-	Stamps  uint64           `json:"stamps"` // no stamp up to this count means any more that the registry is old
-	Reason  string           `json:"reason"`
-	By      string           `json:"by,omitempty"`
-	Heard   string           `json:"heard"` // the report of each node, for the history
-	// Loss says why acknowledged writes may be lost; empty if none can be.
-	Loss string `json:"loss,omitempty"`
+func (c Hold) apply(g Registry, at time.Time) (Registry, error) {
+	if g.InUse() || g.Held != nil {
+		return g, nil
+	}
+	g.Held = &c
+	return g.note(HistoryEvent{Kind: "birth-held", Node: c.Node, Detail: c.Detail()}, at), nil
 }
 
-// AdoptMap is the new configuration of a map. Over is the version on which the adoption
-// was decided.
-type AdoptMap struct {
-	Map     protocol.MapID       `json:"map"`
-	Name    string               `json:"name"`
-	Over    protocol.Version     `json:"over"`
-	Epoch   protocol.Epoch       `json:"epoch"`
-	Version protocol.Version     `json:"version"`
-	Primary protocol.ReplicaBoot `json:"primary"`
-	Members []protocol.UUID      `json:"members"`
+// Detail says what the operator can do.
+func (c Hold) Detail() string {
+	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with client -adopt, or begin with an empty map with client -create-map %s",
+		c.Node, c.Cluster, protocol.DefaultMapName)
 }

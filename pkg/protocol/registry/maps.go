@@ -11,25 +11,6 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// CreateMap adds a map. The registry chooses its members among Nodes: those with the
-// fewest copies. The first primary is the member with the fewest primaries.
-type CreateMap struct {
-	Map  protocol.MapID `json:"map"` // random
-	Name string         `json:"name"`
-	// Nodes are the nodes that can hold a copy.
-	Nodes []protocol.ReplicaBoot `json:"nodes"`
-	By    string                 `json:"by,omitempty"` // the operator, for the history
-	// Restore is the lowest first epoch of a hidden map for a restore; 0: it is an ordinary map.
-	Restore protocol.Epoch `json:"restore,omitempty"`
-}
-
-// DropMap deletes a map and all its data.
-type DropMap struct {
-	Map  protocol.MapID `json:"map"`
-	Name string         `json:"name"`
-	By   string         `json:"by,omitempty"`
-}
-
 // MapName returns the name of a map, or its number if it has none here.
 func (g Registry) MapName(id protocol.MapID) string {
 	return cmp.Or(g.Maps[id].Name, fmt.Sprint(uint64(id)))
@@ -43,6 +24,39 @@ func (g Registry) MapNamed(name string) (protocol.MapConfig, error) {
 		}
 	}
 	return protocol.MapConfig{}, protocol.NoMap(name)
+}
+
+// NodeLoad is how many maps a node holds, and of how many it is the primary.
+type NodeLoad struct{ Copies, Primaries int }
+
+// Load returns the load of every replica that is in a map.
+func (g Registry) Load() map[protocol.UUID]NodeLoad {
+	out := map[protocol.UUID]NodeLoad{}
+	for _, r := range g.Maps {
+		for _, u := range r.Members {
+			l := out[u]
+			l.Copies++
+			out[u] = l
+		}
+		if u := r.Primary.UUID; u != "" {
+			l := out[u]
+			l.Primaries++
+			out[u] = l
+		}
+	}
+	return out
+}
+
+// CreateMap adds a map. The registry chooses its members among Nodes: those with the
+// fewest copies. The first primary is the member with the fewest primaries.
+type CreateMap struct {
+	Map  protocol.MapID `json:"map"` // random
+	Name string         `json:"name"`
+	// Nodes are the nodes that can hold a copy.
+	Nodes []protocol.ReplicaBoot `json:"nodes"`
+	By    string                 `json:"by,omitempty"` // the operator, for the history
+	// Restore is the lowest first epoch of a hidden map for a restore; 0: it is an ordinary map.
+	Restore protocol.Epoch `json:"restore,omitempty"`
 }
 
 func (c CreateMap) apply(g Registry, at time.Time) (Registry, error) {
@@ -86,13 +100,6 @@ func (c CreateMap) apply(g Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-func byOperator(by string) string {
-	if by == "" {
-		return ""
-	}
-	return ", by " + by
-}
-
 // place returns the configuration of a new map on some of the nodes. The primary is the
 // one with the fewest primaries. Its standbys have the fewest copies, and differ from those
 // of its other maps: so if it fails, its maps are spread over the others.
@@ -132,6 +139,13 @@ func (g Registry) neverPrimary(u protocol.UUID) int {
 	return 0
 }
 
+// DropMap deletes a map and all its data.
+type DropMap struct {
+	Map  protocol.MapID `json:"map"`
+	Name string         `json:"name"`
+	By   string         `json:"by,omitempty"`
+}
+
 func (c DropMap) apply(g Registry, at time.Time) (Registry, error) {
 	r, ok := g.Maps[c.Map]
 	switch {
@@ -149,25 +163,4 @@ func (c DropMap) apply(g Registry, at time.Time) (Registry, error) {
 		g.Dropped = slices.Clone(g.Dropped[1:])
 	}
 	return g.note(HistoryEvent{Kind: "map-dropped", Map: c.Map, MapName: c.Name, Epoch: r.Epoch, Detail: "map " + c.Name + " was dropped" + byOperator(c.By)}, at), nil
-}
-
-// NodeLoad is how many maps a node holds, and of how many it is the primary.
-type NodeLoad struct{ Copies, Primaries int }
-
-// Load returns the load of every replica that is in a map.
-func (g Registry) Load() map[protocol.UUID]NodeLoad {
-	out := map[protocol.UUID]NodeLoad{}
-	for _, r := range g.Maps {
-		for _, u := range r.Members {
-			l := out[u]
-			l.Copies++
-			out[u] = l
-		}
-		if u := r.Primary.UUID; u != "" {
-			l := out[u]
-			l.Primaries++
-			out[u] = l
-		}
-	}
-	return out
 }

@@ -2,9 +2,13 @@ package registry_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 
@@ -68,112 +72,6 @@ func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
 }
 
-func TestRegister(t *testing.T) {
-	c := registrytest.Founded(t)
-	require.Equal(t, "joined", c.Reg.History[1].Kind)
-	again := registrytest.Register("A", 1)
-	again.Register.Node.Address = "elsewhere:1"
-	again.Register.Node.Priority = 7
-	version, events := c.Version(), len(c.Reg.History)
-	c.Does(again)
-	require.Equal(t, "elsewhere:1", c.Reg.Nodes["A"].Address)
-	require.Equal(t, 7, c.Reg.Nodes["A"].Priority)
-	require.Empty(t, c.Reg.Nodes["A"].Replaced)
-	require.Len(t, c.Reg.History, events, "a new address is no event")
-	require.Equal(t, version, c.Version())
-
-	c.Does(registrytest.Register("A", 2))
-	require.Equal(t, []protocol.ReplicaBoot{of("A", 1)}, c.Reg.Nodes["A"].Replaced)
-	require.Equal(t, "restarted", c.LastEvent().Kind)
-}
-
-func TestRegisterRefuses(t *testing.T) {
-	c := registrytest.Founded(t)
-	c.Does(registrytest.Register("A", 5))
-	stranger := registrytest.RegisterAs("new", "X", 1)
-	stranger.Register.Empty = false
-	blank := func(f func(*registry.NodeEntry)) registry.Command {
-		cmd := registrytest.RegisterAs("new", "X", 1)
-		f(&cmd.Register.Node)
-		return cmd
-	}
-	for name, x := range map[string]struct {
-		code problem.Code
-		cmd  registry.Command
-	}{
-		"earlier boot":         {problem.DuplicateNode, registrytest.Register("A", 1)},
-		"directory of another": {problem.DuplicateNode, registrytest.RegisterAs("new", "B", 9)},
-		"unknown journal":      {problem.RegistryBehind, stranger},
-		"no name":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Name = "" })},
-		"no uuid":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.UUID = "" })},
-		"no boot":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Boot = protocol.Boot{} })},
-		"no address":           {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Address = "" })},
-	} {
-		t.Run(name, func(t *testing.T) {
-			(&registrytest.Cluster{T: t, Reg: c.Reg}).Refuses(x.code, x.cmd)
-		})
-	}
-	require.True(t, c.Reg.Knows("A") && !c.Reg.Knows("X"))
-}
-
-func TestReplacedBootsAreBounded(t *testing.T) {
-	c := registrytest.Founded(t)
-	const last = registry.MaxReplaced + 3
-	for n := uint64(2); n <= last; n++ {
-		c.Does(registrytest.Register("A", n))
-	}
-	replaced := c.Reg.Nodes["A"].Replaced
-	require.Len(t, replaced, registry.MaxReplaced)
-	require.Equal(t, of("A", last-1), replaced[registry.MaxReplaced-1], "newest last")
-
-	c.Does(registrytest.RegisterAs("A", "A2", 1))
-	c.Refuses(problem.DuplicateNode, registrytest.Register("A", last))
-	c.Does(registrytest.Register("A", last+1)) // the old directory is put back
-	require.Equal(t, protocol.UUID("A"), c.Reg.Nodes["A"].UUID)
-}
-
-func TestSetMembers(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version()))
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Members)
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync, "only the primary removes")
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
-	c.Does(registrytest.Members(c.Version(), "A", "B", "C"))
-	require.Empty(t, c.Record().Leaving, "back before it left")
-}
-
-func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(leave("B", 1))
-	c.Does(leave("C", 1))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().Leaving)
-	v := c.Version()
-	c.Does(registrytest.Register("C", 2))
-	require.Empty(t, c.Record().Leaving)
-	require.Greater(t, c.Version(), v)
-}
-
-func TestNewBootOfAFormerMemberStaysLeaving(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	c.Does(registrytest.Register("B", 2))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
-}
-
-func TestDownGoesWithTheRemoval(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
-	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Down)
-	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().Down)
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
-	require.Empty(t, c.Record().Down, "each promotion replaces the marks")
-}
-
 func TestHistory(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
@@ -207,19 +105,119 @@ func TestHistoryIsNotShared(t *testing.T) {
 	}
 }
 
-func TestNamesOfDirectories(t *testing.T) {
-	c := registrytest.Founded(t)
-	require.Equal(t, "A", c.Reg.NameOf("A"))
-	require.Equal(t, "nobody", c.Reg.NameOf("nobody"))
-	c.Does(registrytest.RegisterAs("A", "A2", 1))
-	require.Equal(t, "A (a replaced data directory)", c.Reg.NameOf("A"))
-
-	// A directory was moved between nodes and replaced at both. NameOf must return the
-	// same name at every monitor, whatever the iteration order.
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	c.Does(registrytest.RegisterAs("B", "A", 5))
-	c.Does(registrytest.RegisterAs("B", "B3", 1))
-	for range 50 {
-		require.Equal(t, "A (a replaced data directory)", c.Reg.NameOf("A"))
+// Each monitor cuts the log into batches of its own. All must get the same registry.
+func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
+	for seed := range uint64(6) {
+		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
+		found := &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}
+		reg, _ := registry.Registry{}.Apply(registry.Command{At: wall, Found: found})
+		for range 20 {
+			reg.History = slices.Grow(reg.History, 100) // an append without a copy would use this room
+			room := reg.History[len(reg.History):cap(reg.History)]
+			before, single := toJSON(t, reg), reg
+			var commands []registry.Command
+			var want []any
+			for range 1 + g.rng.IntN(20) {
+				c := g.next(single)
+				if g.rng.IntN(8) == 0 {
+					// It changes the default map, and is then refused.
+					c = registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{protocol.DefaultMap, 7}}}
+				}
+				next, err := single.Apply(c)
+				single, commands, want = next, append(commands, c), append(want, err)
+			}
+			batch, refusals := reg.ApplyAll(commands...)
+			for i, err := range refusals {
+				require.Equal(t, want[i], err)
+			}
+			require.Equal(t, single, batch)
+			require.Equal(t, before, toJSON(t, reg), "the older registry has changed")
+			require.Zero(t, room[0], "the older registry's history was written to")
+			reg = batch
+		}
 	}
+}
+
+// Primaries repeat their proposals while the monitor is busy. A copy of all maps for each kept it busy.
+func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
+	const count = 100
+	reg := registry.Registry{Cluster: "c-1", Maps: map[protocol.MapID]protocol.MapConfig{}}
+	for id := range protocol.MapID(count) {
+		reg.Maps[id] = protocol.MapConfig{Map: id, Version: 2}
+	}
+	stale := slices.Repeat([]registry.Command{{At: wall, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
+	allocations := testing.AllocsPerRun(1, func() {
+		_, refusals := reg.ApplyAll(stale...)
+		require.Error(t, refusals[count-1])
+	})
+	require.Less(t, allocations, float64(count*count/2))
+}
+
+func TestHistoryTellsWhichSettingsChanged(t *testing.T) {
+	before, now := protocol.DefaultSettings(), protocol.DefaultSettings()
+	before.Reads, before.Topology = "", "" // as in older registries
+	reg := registry.Registry{Settings: before}
+	same, err := reg.Apply(registry.Command{SetConfig: &registry.SetConfig{Settings: now}})
+	require.NoError(t, err)
+	require.Empty(t, same.History, "nothing is other than before")
+	now.Paused, now.ReplaceAfter = true, 0
+	reg, err = reg.Apply(registry.Command{SetConfig: &registry.SetConfig{Settings: now}})
+	require.NoError(t, err)
+	require.Equal(t, now, reg.Settings)
+	require.Len(t, reg.History, 1)
+	require.Equal(t, "settings changed: replace-after is 0s (was 30s), paused is true (was false)", reg.History[0].Detail)
+}
+
+// Whatever a history event is made of, its text is one line that every reader takes.
+func TestTextsOfTheHistoryAreBounded(t *testing.T) {
+	for text, want := range map[string]string{
+		"": "",
+		strings.Repeat("a", protocol.MaxDetail-1):      strings.Repeat("a", protocol.MaxDetail-1),
+		strings.Repeat("a", protocol.MaxDetail):        strings.Repeat("a", protocol.MaxDetail),
+		strings.Repeat("a", protocol.MaxDetail+1):      strings.Repeat("a", protocol.MaxDetail-3) + "…",
+		strings.Repeat("ä", protocol.MaxDetail):        strings.Repeat("ä", protocol.MaxDetail/2-2) + "…",
+		"one\ntwo\x00three\x1b":                        "one two three ",
+		"a\xffb":                                       "a\uFFFDb",
+		strings.Repeat("\xff\x01", protocol.MaxDetail): strings.Repeat("\uFFFD ", protocol.MaxDetail/4-1) + "…",
+	} {
+		g, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: text}})
+		require.NoError(t, err)
+		got := g.History[0].Detail
+		require.True(t, utf8.ValidString(got))
+		require.LessOrEqual(t, len(got), protocol.MaxDetail)
+		require.Equal(t, want, got)
+	}
+}
+
+func TestMapsAreBoundedInNumber(t *testing.T) {
+	c := registrytest.Founded(t)
+	create := func(i int) registry.Command {
+		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaBoot{{UUID: "A", Boot: c.Reg.Nodes["A"].Boot}}}}
+	}
+	drop := func(i int) registry.Command {
+		return registry.Command{DropMap: &registry.DropMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i)}}
+	}
+	c.Does(create(1))
+	for i := 2; i < protocol.MaxMaps-1; i++ { // a command for each would take long
+		r := c.Reg.Maps[1]
+		r.Map, r.Name = protocol.MapID(i), "m"+strconv.Itoa(i)
+		c.Reg.Maps[r.Map] = r
+	}
+	c.Does(create(protocol.MaxMaps - 1))
+	require.Len(t, c.Reg.Maps, 1000, "with the map default")
+	require.Contains(t, c.Refuses(problem.StaleVersion, create(protocol.MaxMaps)), "there are 1000 maps, and no more are possible: drop one first")
+	c.Does(drop(7))
+	c.Does(create(protocol.MaxMaps))
+
+	// The newest dropped maps are remembered.
+	for i := 1; i < protocol.MaxDropped-1; i++ {
+		c.Reg.Dropped = append(c.Reg.Dropped, protocol.MapID(protocol.MaxMaps+i))
+	}
+	c.Does(drop(8))
+	require.Len(t, c.Reg.Dropped, 1000)
+	require.Contains(t, c.Reg.Dropped, protocol.MapID(7))
+	c.Does(drop(9))
+	require.Len(t, c.Reg.Dropped, 1000)
+	require.NotContains(t, c.Reg.Dropped, protocol.MapID(7))
+	require.Contains(t, c.Reg.Dropped, protocol.MapID(9))
 }

@@ -10,9 +10,6 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// KindRestore is the kind of the history events of restores.
-const KindRestore = "restore"
-
 // RaiseEpoch gives the primary of a map a new epoch, at least Epoch. A restore takes its revisions
 // from that epoch. So a later override goes on above them, also on a replica that has missed the
 // restore.

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"maps"
 	"slices"
 
 	"understudy.example/pkg/protocol"
@@ -67,4 +68,33 @@ func (l Stamps) with(id string) Stamps {
 	}
 	l.List = append(slices.Clip(l.List), next)
 	return l
+}
+
+// Observe stores the highest position of each map that is known to be committed, and
+// stamps the registry. Stamp is the id of the proposing monitor's start.
+type Observe struct {
+	Committed map[protocol.MapID]protocol.Position `json:"committed"`
+	Stamp     string                               `json:"stamp"`
+}
+
+// apply stores what is known to be committed, with a new stamp. It does not change the
+// version of any map, so it does not make other requests stale.
+func (c Observe) apply(g Registry) Registry {
+	g.Committed = HigherOf(g.Committed, c.Committed)
+	g.Stamps = g.Stamps.with(c.Stamp)
+	return g
+}
+
+// HigherOf returns the higher position of each map.
+func HigherOf(a, b map[protocol.MapID]protocol.Position) map[protocol.MapID]protocol.Position {
+	out := maps.Clone(a)
+	for id, p := range b {
+		if p.Compare(out[id]) > 0 {
+			if out == nil {
+				out = map[protocol.MapID]protocol.Position{}
+			}
+			out[id] = p
+		}
+	}
+	return out
 }

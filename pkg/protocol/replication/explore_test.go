@@ -3,7 +3,9 @@ package replication
 import (
 	"fmt"
 	"hash/maphash"
+	"maps"
 	"os"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"strconv"
@@ -14,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -194,5 +197,374 @@ func TestRootsAreQuiet(t *testing.T) {
 		for _, w := range joined.wires {
 			require.Empty(t, append(w.up, w.down...))
 		}
+	}
+}
+
+// bornAt returns this state: A is the primary of epoch 1, alone and serving. The others
+// have just started.
+func bornAt(b *bounds) *spot {
+	s := &spot{b: b, last: ^protocol.Version(0)}
+	coarse := *b
+	coarse.fine = false
+	s.b = &coarse
+	s.applies(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	var all []protocol.UUID
+	for i := range maxNodes {
+		s.machines[i], s.own[i] = &machine{lives: 1}, true
+		if i < b.nodes {
+			s.starts(i)
+			all = append(all, uuidOf(i, 1))
+		}
+	}
+	s.applies(registry.Command{SetMembers: &registry.SetMembers{Members: all}})
+	s.applies(registry.Command{Promote: &registry.Promote{Version: s.record().Version, Primary: s.machines[0].me}})
+	s.does(move{kind: moveRecord, a: 0, b: uint8(len(s.records) - 1)})
+	return s.asRoot(b)
+}
+
+// joinedAt returns a state in which all nodes are in sync and nothing is pending.
+func joinedAt(b *bounds) *spot {
+	s := bornAt(b)
+	return s.inCoarseSteps(b, func() { s.joins(b.nodes) })
+}
+
+// behindAt returns a state of three nodes. A and B are in sync, and C has only the
+// first record. A has acknowledged a second record, and B does not know yet that it is
+// committed.
+func behindAt(b *bounds) *spot {
+	s := bornAt(b)
+	return s.inCoarseSteps(b, func() {
+		s.does(move{kind: moveRecord, a: 2, b: uint8(len(s.records) - 1)})
+		s.does(move{kind: moveDial, a: 2})
+		s.delivers(s.current(2), true)
+		s.does(move{kind: moveBreak, a: uint8(s.current(2))})
+		s.does(move{kind: moveGone})
+		s.sweeps()
+		s.joins(2)
+		s.does(move{kind: moveWrite})
+		s.delivers(s.current(1), true)
+		s.delivers(s.current(1), false)
+		w := s.wire(s.current(1))
+		w.down, w.broken, w.deaf = nil, true, true
+		s.sweeps()
+	})
+}
+
+func (s *spot) inCoarseSteps(b *bounds, do func()) *spot {
+	coarse := *b
+	coarse.fine = false
+	s.b, s.last = &coarse, ^protocol.Version(0)
+	do()
+	return s.asRoot(b)
+}
+
+// joins adds the first n nodes to the in-sync set.
+func (s *spot) joins(n int) {
+	for range 40 {
+		for i := range n {
+			s.does(move{kind: moveRecord, a: uint8(i), b: uint8(len(s.records) - 1)})
+			if i > 0 && s.current(i) < 0 {
+				s.does(move{kind: moveDial, a: uint8(i)})
+			}
+		}
+		for k := range s.wires {
+			s.delivers(k, true)
+			s.delivers(k, false)
+		}
+		for _, c := range s.bag {
+			if s.applies(registry.Command{ChangeInSync: &c}) {
+				break
+			}
+		}
+	}
+}
+
+// asRoot removes the history of the state, so that an exploration can begin there.
+func (s *spot) asRoot(b *bounds) *spot {
+	s.b = b
+	s.forget(1)
+	s.bag = nil
+	s.own = [maxNodes]bool{}
+	s.last = s.record().Version + b.versions
+	s.always()
+	return s
+}
+
+type scope struct {
+	name   string
+	bounds bounds
+	roots  []root
+}
+
+// root is where an exploration begins.
+type root struct {
+	name string
+	of   func(*bounds) *spot
+}
+
+func scopes() []scope {
+	both := []root{{"born", bornAt}, {"joined", joinedAt}}
+	return []scope{
+		{"two nodes, every step", bounds{nodes: 2, fine: true, epochs: 2, writes: 1, crashes: 1, versions: 3, late: 2, wires: 1}, both},
+		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, wires: 1}, both},
+		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, late: 3, wires: 2}, both},
+		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, wires: 1}, both},
+		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, wires: 1}, both},
+		{"two nodes, slow cuts", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, wires: 1, cuts: true}, both[1:]},
+		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, wires: 1}, []root{{"behind", behindAt}}},
+		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, late: 2, wires: 1}, both},
+	}
+}
+
+// printer computes fingerprints of states. Equal fingerprints mean that two states
+// differ in nothing that matters later. So times, connection numbers, the order of
+// sets, and texts are left out. With three nodes, B and C are interchangeable.
+type printer struct {
+	seed maphash.Seed
+	buf  []byte
+	swap bool // exchange B and C
+}
+
+func (p *printer) fingerprint(s *spot) uint64 {
+	p.swap = false
+	sum := p.sum(s)
+	if s.b.nodes == 3 {
+		p.swap = true
+		sum = min(sum, p.sum(s))
+	}
+	return sum
+}
+
+func (p *printer) sum(s *spot) uint64 {
+	p.buf = p.buf[:0]
+	p.put(s.writes, s.reads, s.crashes, s.losses, s.breaks)
+	for i := range s.b.nodes {
+		i = p.index(i)
+		n := s.reg.Nodes[nameOf(i)]
+		p.boot(protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
+	}
+	for _, r := range s.records {
+		p.put(int(r.Version), int(r.Epoch), p.set(r.InSync), p.set(r.Members), p.set(r.Down))
+		p.boot(r.Primary)
+	}
+	p.list(len(s.bag), func(i int) {
+		c := s.bag[i]
+		p.put(int(c.Version), int(c.Epoch), p.set(c.InSync))
+		p.boot(c.Primary)
+		for life := 1; life <= 2; life++ {
+			for i := range maxNodes {
+				for _, b := range c.Added {
+					if b.UUID == uuidOf(p.index(i), life) {
+						p.boot(b)
+					}
+				}
+			}
+		}
+	})
+	for i := range s.b.nodes {
+		p.machine(s.machines[p.index(i)])
+	}
+	p.list(len(s.wires), func(i int) { p.wire(s, s.wires[i]) })
+	p.ledger(&s.ledger)
+	return maphash.Bytes(p.seed, p.buf)
+}
+
+// index returns the number of a node after the exchange.
+func (p *printer) index(i int) int {
+	if p.swap && i > 0 {
+		return 3 - i
+	}
+	return i
+}
+
+func (p *printer) put(values ...int) {
+	for _, v := range values {
+		p.buf = append(p.buf, byte(v))
+	}
+}
+
+func (p *printer) flag(flags ...bool) {
+	for _, f := range flags {
+		if f {
+			p.buf = append(p.buf, 1)
+		} else {
+			p.buf = append(p.buf, 0)
+		}
+	}
+}
+
+// uuid is 0 for none.
+func (p *printer) uuid(u protocol.UUID) int {
+	if u == "" {
+		return 0
+	}
+	i, life := nodeOf(u)
+	return p.index(i)*2 + life
+}
+
+func (p *printer) set(us []protocol.UUID) int {
+	bits := 0
+	for _, u := range us {
+		bits |= 1 << p.uuid(u)
+	}
+	return bits
+}
+
+func (p *printer) boot(b protocol.ReplicaBoot) { p.put(p.uuid(b.UUID), int(b.Boot.Count)) }
+
+func (p *printer) at(at protocol.Position) { p.put(int(at.Epoch), int(at.Seq)) }
+
+// list writes the elements of a set in an order that does not depend on the set's own
+// order.
+func (p *printer) list(n int, put func(i int)) {
+	p.put(n)
+	if n < 2 {
+		if n == 1 {
+			put(0)
+		}
+		return
+	}
+	start := len(p.buf)
+	parts := make([]string, 0, n)
+	for i := range n {
+		from := len(p.buf)
+		put(i)
+		parts = append(parts, string(p.buf[from:]))
+	}
+	slices.Sort(parts)
+	p.buf = p.buf[:start]
+	for _, s := range parts {
+		p.buf = append(p.buf, s...)
+		p.buf = append(p.buf, 0xff)
+	}
+}
+
+func (p *printer) written(rs []written) {
+	p.put(len(rs))
+	for _, r := range rs {
+		p.at(r.at)
+		p.put(int(r.commit))
+	}
+}
+
+func (p *printer) machine(m *machine) {
+	p.boot(m.me)
+	p.put(int(m.accepted), m.durable, int(m.lead), int(m.told), int(m.seen), len(m.work), len(m.reading))
+	p.written(m.journal)
+	p.flag(m.cut != nil)
+	if m.cut != nil {
+		p.put(int(*m.cut))
+	}
+	for _, e := range m.work {
+		p.put(int(e.Kind), int(e.Epoch))
+	}
+	for _, r := range m.reading {
+		p.put(int(r.floor), int(r.shows), int(r.round))
+	}
+	r := m.core
+	p.put(int(r.accepted), int(r.record.Version), int(r.record.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
+	p.put(p.set(r.record.InSync), len(r.boundaries))
+	p.flag(r.follow.conn != 0, r.follow.welcomed, r.primary != nil, r.lastTick.IsZero())
+	p.put(int(r.follow.matched), int(r.follow.primaryCommit))
+	g := r.primary
+	if g == nil {
+		return
+	}
+	p.flag(g.serving, g.rounds.nextWanted)
+	p.put(int(g.epoch), int(g.start), int(g.confirm), int(g.rounds.inFlight))
+	p.put(int(g.request.version), p.set(g.request.set), p.set(slices.Sorted(maps.Keys(g.request.added))))
+	for life := 1; life <= 2; life++ {
+		for i := range maxNodes {
+			if q := g.peers[uuidOf(p.index(i), life)]; q != nil {
+				p.put(i*2+life, int(q.durable), int(q.confirmed), int(q.boot.Count))
+				p.flag(q.conn != 0, q.everConnected, q.trouble != "", q.entering, q.hasLess)
+			}
+		}
+	}
+}
+
+// wire writes which ends of a connection are still open.
+func (p *printer) wire(s *spot, w *wire) {
+	from, to := s.machines[w.from], s.machines[w.to]
+	known := false
+	if g := to.core.primary; g != nil && w.pid != 0 && !w.deaf {
+		known = g.byConn(w.pid) != nil
+	}
+	p.put(p.index(w.from), p.index(w.to))
+	p.flag(w.broken, w.deaf, w.sid != 0 && w.sid == from.core.follow.conn, w.pid != 0, known)
+	p.put(int(w.epoch), int(w.next), int(w.committed), int(w.confirm), len(w.up))
+	for _, q := range [2][]parcel{w.up, w.down} {
+		p.put(len(q))
+		for _, c := range q {
+			p.flag(c.hello != nil, c.welcome, c.ack)
+			p.put(int(c.part), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
+			p.written(c.records)
+			if c.hello != nil {
+				p.boot(protocol.ReplicaBoot{UUID: c.hello.UUID, Boot: c.hello.Boot})
+				p.put(int(c.hello.Epoch), int(c.hello.Last), len(c.hello.Boundaries))
+				for _, b := range c.hello.Boundaries {
+					p.put(int(b.Epoch), int(b.First))
+				}
+			}
+		}
+	}
+}
+
+func (p *printer) ledger(l *ledger) {
+	for _, g := range l.leads {
+		p.boot(g.by)
+		p.at(g.before)
+		p.put(int(g.first), int(g.last), int(g.told))
+	}
+	p.put(len(l.settled), int(l.led), int(l.readTop))
+	for _, at := range l.settled {
+		p.at(at)
+	}
+	p.at(l.top)
+}
+
+// copyForExploring returns a copy of r that can be changed independently.
+func (r *Replica) copyForExploring() *Replica {
+	c := *r
+	c.boundaries = slices.Clone(r.boundaries)
+	c.out = slices.Clone(r.out)
+	if g := r.primary; g != nil {
+		h := *g
+		h.state = &c.state
+		h.peers = make(map[protocol.UUID]*peer, len(g.peers))
+		for u, p := range g.peers {
+			q := *p
+			h.peers[u] = &q
+		}
+		h.request.set = slices.Clone(g.request.set)
+		h.request.added = maps.Clone(g.request.added)
+		h.appends.entries = slices.Clone(g.appends.entries)
+		c.primary = &h
+	}
+	return &c
+}
+
+// This test fails when one of these types gets a new field. Then check that
+// copyForExploring copies it if it is shared, and that the fingerprint includes it if
+// it changes the behaviour.
+func TestExplorationKnowsEveryField(t *testing.T) {
+	for _, c := range []struct {
+		of     any
+		fields int
+	}{
+		{Replica{}, 5},
+		{state{}, 12},
+		{Primary{}, 14},
+		{peer{}, 20},
+		{changeRequest{}, 4},
+		{follow{}, 4},
+		{rounds{}, 2},
+		{appendTimes{}, 1},
+		{slowness{}, 5},
+		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
+		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
+		{registry.Registry{}, 16},  // those from Adopted on stay empty here
+	} {
+		require.Equal(t, c.fields, reflect.TypeOf(c.of).NumField(), "%T has other fields than the exploration knows", c.of)
 	}
 }

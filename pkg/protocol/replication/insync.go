@@ -2,11 +2,20 @@ package replication
 
 import (
 	"slices"
-	"sort"
 	"time"
 
 	"understudy.example/pkg/protocol"
 )
+
+// changeRequest is the primary's outstanding request for another in-sync set. Its
+// outcome is known only from a configuration with a higher version. Until one arrives,
+// every replica that any request on this version would add may be in the set.
+type changeRequest struct {
+	version protocol.Version // 0: no request is outstanding
+	set     []protocol.UUID
+	added   map[protocol.UUID]string // the replicas to add, with their addresses
+	at      time.Time
+}
 
 // decide checks every standby: whether it enters the view, and whether to request its
 // addition or removal. After a suspension the first event may come before the first
@@ -40,16 +49,47 @@ func (g *Primary) decide(now time.Time) {
 	g.requestSet(want, now)
 }
 
-// pendingAdd reports whether the addition of u was requested on the present version, so
-// that u may already be in the set.
-func (g *Primary) pendingAdd(u protocol.UUID) bool {
-	_, added := g.request.added[u]
-	return added && g.request.version == g.record.Version
+// mayEnter puts a standby into the view if it is close enough to the end of the
+// journal, and reports whether it did. No standby enters while the primary is sealed,
+// because the new configuration would end the seal. Nor does one with an overdue
+// answer: a frozen process keeps its connection open, and writes would wait for it
+// again.
+func (p *peer) mayEnter(g *Primary, now time.Time) bool {
+	if !g.serving || p.conn == 0 || p.trouble != "" || p.durable == 0 || p.behind > g.cfg.EnterBytes ||
+		g.Sealed() || !p.isRegistered(g) || !g.record.MayAdd(p.uuid) || g.pendingAdd(p.uuid) || now.Before(p.keepOutUntil) ||
+		!p.confirmSince.IsZero() && now.Sub(later(p.confirmSince, g.awake)) >= g.cfg.AckTimeout {
+		return false
+	}
+	p.entering, p.enteredAt = true, now
+	return true
+}
+
+// isReadyToAdd reports whether the addition of an entering standby can be requested: it
+// has every committed record and the epoch-start of this epoch. If that takes too long,
+// the standby leaves the view again, so that the commit seq can rise.
+func (p *peer) isReadyToAdd(g *Primary, now time.Time) bool {
+	if p.durable >= g.commit && p.durable >= g.start && p.isRegistered(g) {
+		return true
+	}
+	within := g.cfg.EnterWithin
+	if g.isFar() {
+		within = g.cfg.AckTimeout
+	}
+	if now.Sub(p.enteredAt) >= within {
+		p.entering = false
+		p.backOff(g, now)
+		g.advance(now)
+	}
+	return false
 }
 
 // isRegistered reports whether a standby's connection belongs to its registered boot,
 // as far as it is known here. Only such a standby can be added.
 func (p *peer) isRegistered(g *Primary) bool { return g.places[p.uuid].Boot == p.boot }
+
+// isFar reports whether this primary is a follower. All its standbys are far away then. It bears
+// their slow answers, because it can hand over only to one that is in sync.
+func (g *Primary) isFar() bool { return g.record.IsFollower(g.me.UUID) }
 
 // Why a standby must leave the in-sync set, unless the standby itself has reported trouble.
 const (
@@ -106,49 +146,33 @@ func (p *peer) whyRemove(g *Primary, now time.Time) string {
 	return ""
 }
 
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
+// awaited returns how long the oldest missing acknowledgement or confirm of p is
+// overdue.
+func (p *peer) awaited(g *Primary, now time.Time) time.Duration {
+	since := now
+	if at, ok := g.appends.oldestAfter(p.durable); ok {
+		since = at
 	}
-	return b
+	if !p.confirmSince.IsZero() && p.confirmSince.Before(since) {
+		since = p.confirmSince
+	}
+	if g.awake.After(since) {
+		since = g.awake
+	}
+	return now.Sub(since)
 }
 
-// mayEnter puts a standby into the view if it is close enough to the end of the
-// journal, and reports whether it did. No standby enters while the primary is sealed,
-// because the new configuration would end the seal. Nor does one with an overdue
-// answer: a frozen process keeps its connection open, and writes would wait for it
-// again.
-func (p *peer) mayEnter(g *Primary, now time.Time) bool {
-	if !g.serving || p.conn == 0 || p.trouble != "" || p.durable == 0 || p.behind > g.cfg.EnterBytes ||
-		g.Sealed() || !p.isRegistered(g) || !g.record.MayAdd(p.uuid) || g.pendingAdd(p.uuid) || now.Before(p.keepOutUntil) ||
-		!p.confirmSince.IsZero() && now.Sub(later(p.confirmSince, g.awake)) >= g.cfg.AckTimeout {
-		return false
+// countSlow adds the time for which p has been awaited since the last call, beyond
+// SlowAfter. It runs with every tick, and before an answer ends a wait. Time in which
+// the process may have been suspended does not count.
+func (p *peer) countSlow(g *Primary, now time.Time) {
+	s := &p.slow
+	if awaited := p.awaited(g, now); awaited > g.cfg.SlowAfter && g.InView(p.uuid) && !g.isFar() && now.Sub(g.lastTick) <= g.cfg.SleptAfter {
+		if since := later(s.counted, now.Add(g.cfg.SlowAfter-awaited)); now.After(since) {
+			s.add(now, now.Sub(since), g.cfg.SlowWindow)
+		}
 	}
-	p.entering, p.enteredAt = true, now
-	return true
-}
-
-// isFar reports whether this primary is a follower. All its standbys are far away then. It bears
-// their slow answers, because it can hand over only to one that is in sync.
-func (g *Primary) isFar() bool { return g.record.IsFollower(g.me.UUID) }
-
-// isReadyToAdd reports whether the addition of an entering standby can be requested: it
-// has every committed record and the epoch-start of this epoch. If that takes too long,
-// the standby leaves the view again, so that the commit seq can rise.
-func (p *peer) isReadyToAdd(g *Primary, now time.Time) bool {
-	if p.durable >= g.commit && p.durable >= g.start && p.isRegistered(g) {
-		return true
-	}
-	within := g.cfg.EnterWithin
-	if g.isFar() {
-		within = g.cfg.AckTimeout
-	}
-	if now.Sub(p.enteredAt) >= within {
-		p.entering = false
-		p.backOff(g, now)
-		g.advance(now)
-	}
-	return false
+	s.counted = later(s.counted, now)
 }
 
 // requestSet requests the wanted in-sync set, unless the registry has it or the same
@@ -199,6 +223,64 @@ func (g *Primary) reason(want []protocol.UUID, now time.Time) string {
 	return "an earlier request is given up"
 }
 
+// pendingAdd reports whether the addition of u was requested on the present version, so
+// that u may already be in the set.
+func (g *Primary) pendingAdd(u protocol.UUID) bool {
+	_, added := g.request.added[u]
+	return added && g.request.version == g.record.Version
+}
+
+// reconfigured handles a newer configuration with the same primary and epoch.
+func (g *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
+	if g.request.version < g.record.Version {
+		g.request = changeRequest{}
+	}
+	for _, u := range g.record.InSync {
+		if u == g.me.UUID {
+			continue
+		}
+		p := g.peer(u)
+		p.entering = false
+		if p.address != g.record.Addresses[u] && (p.conn != 0 || p.durable > 0) {
+			p.disconnect(g, now) // an operator has confirmed that the directory was moved
+			p.durable = 0
+		}
+		if !before.IsInSync(u) {
+			p.inSyncSince = now
+			g.log(u, "standby is in sync")
+		}
+	}
+	for _, u := range before.InSync {
+		if !g.record.IsInSync(u) {
+			g.peer(u).keepOut(g, now)
+		}
+	}
+	for u, p := range g.peers {
+		p.entering = p.entering && g.record.MayAdd(u)
+		p.hasLess = p.hasLess && g.record.IsInSync(u)
+	}
+	g.reopen("the map's record has changed")
+	g.advance(now)
+	g.decide(now)
+}
+
+// keepOut begins the time for which a removed standby stays out of the view.
+func (p *peer) keepOut(g *Primary, now time.Time) {
+	if !p.inSyncSince.IsZero() && now.Sub(p.inSyncSince) >= g.cfg.QuietAfter {
+		p.keepOutFor = 0
+	}
+	p.inSyncSince = time.Time{}
+	p.slow = slowness{}
+	p.backOff(g, now)
+	g.log(p.uuid, "standby is out of the in-sync set")
+}
+
+// backOff keeps a standby out of the view, longer each time.
+func (p *peer) backOff(g *Primary, now time.Time) {
+	p.keepOutFor = min(max(2*p.keepOutFor, g.cfg.OutMin), g.cfg.OutMax)
+	p.keepOutUntil = now.Add(p.keepOutFor)
+}
+
 func sameSet(a, b []protocol.UUID) bool {
 	if len(a) != len(b) {
 		return false
@@ -211,105 +293,9 @@ func sameSet(a, b []protocol.UUID) bool {
 	return true
 }
 
-// appendTimes holds when the records that some standby has not acknowledged were
-// appended. It has one entry for each batch, ordered by seq.
-type appendTimes struct {
-	entries []appendTime
-}
-
-type appendTime struct {
-	seq protocol.Seq
-	at  time.Time
-}
-
-// maxAppendTimes bounds the memory. Beyond it, new records are merged into the last
-// entry, so they look older than they are.
-const maxAppendTimes = 8192
-
-func (a *appendTimes) add(seq protocol.Seq, at time.Time) {
-	if n := len(a.entries); n >= maxAppendTimes {
-		a.entries[n-1].seq = seq
-		return
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
 	}
-	a.entries = append(a.entries, appendTime{seq, at})
-}
-
-// oldestAfter returns when the first record above seq was appended.
-func (a *appendTimes) oldestAfter(seq protocol.Seq) (time.Time, bool) {
-	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > seq })
-	if i == len(a.entries) {
-		return time.Time{}, false
-	}
-	return a.entries[i].at, true
-}
-
-func (a *appendTimes) forget(upTo protocol.Seq) {
-	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > upTo })
-	if i > 0 {
-		a.entries = a.entries[:copy(a.entries, a.entries[i:])]
-	}
-}
-
-// slowness adds up the time spent waiting for a standby, in ten buckets that together
-// cover the window.
-type slowness struct {
-	buckets [10]time.Duration
-	newest  int64     // number of the newest bucket since origin
-	origin  time.Time // first use; elapsed time since then does not depend on the wall clock
-	counted time.Time // the time up to which waits are counted
-	acked   time.Time // the last acknowledgement
-}
-
-// forgive takes back the newest of the added time, up to d.
-func (s *slowness) forgive(d time.Duration) {
-	for i := range int64(len(s.buckets)) {
-		if d <= 0 {
-			return
-		}
-		b := &s.buckets[(s.newest-i+10)%10]
-		part := min(*b, d)
-		*b -= part
-		d -= part
-	}
-}
-
-func (s *slowness) roll(now time.Time, window time.Duration) {
-	if s.origin.IsZero() {
-		s.origin = now
-	}
-	n := int64(now.Sub(s.origin) / (window / 10))
-	for ; s.newest < n; s.newest++ {
-		if n-s.newest > int64(len(s.buckets)) {
-			s.buckets = [10]time.Duration{}
-			s.newest = n - 1
-		}
-		s.buckets[(s.newest+1)%10] = 0
-	}
-}
-
-func (s *slowness) add(now time.Time, d, window time.Duration) {
-	s.roll(now, window)
-	s.buckets[s.newest%10] += d
-}
-
-func (s *slowness) sum(now time.Time, window time.Duration) time.Duration {
-	s.roll(now, window)
-	var total time.Duration
-	for _, b := range s.buckets {
-		total += b
-	}
-	return total
-}
-
-// usualPeers is the room for the peers of a usual map. A constant capacity keeps a slice on the stack.
-const usualPeers = 8
-
-// peerIDs appends the ids of all peers to an empty slice, in order. Each tick and each report of each map
-// needs them, so it allocates nothing if they fit.
-func (g *Primary) peerIDs(ids []protocol.UUID) []protocol.UUID {
-	for u := range g.peers {
-		ids = append(ids, u)
-	}
-	slices.Sort(ids)
-	return ids
+	return b
 }

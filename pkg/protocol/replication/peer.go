@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"sort"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -36,58 +37,92 @@ type peer struct {
 	inSyncSince  time.Time
 }
 
-// keepOut begins the time for which a removed standby stays out of the view.
-func (p *peer) keepOut(g *Primary, now time.Time) {
-	if !p.inSyncSince.IsZero() && now.Sub(p.inSyncSince) >= g.cfg.QuietAfter {
-		p.keepOutFor = 0
+// maxAppendTimes bounds the memory. Beyond it, new records are merged into the last
+// entry, so they look older than they are.
+const maxAppendTimes = 8192
+
+// appendTimes holds when the records that some standby has not acknowledged were
+// appended. It has one entry for each batch, ordered by seq.
+type appendTimes struct {
+	entries []appendTime
+}
+
+type appendTime struct {
+	seq protocol.Seq
+	at  time.Time
+}
+
+func (a *appendTimes) add(seq protocol.Seq, at time.Time) {
+	if n := len(a.entries); n >= maxAppendTimes {
+		a.entries[n-1].seq = seq
+		return
 	}
-	p.inSyncSince = time.Time{}
-	p.slow = slowness{}
-	p.backOff(g, now)
-	g.log(p.uuid, "standby is out of the in-sync set")
+	a.entries = append(a.entries, appendTime{seq, at})
 }
 
-// backOff keeps a standby out of the view, longer each time.
-func (p *peer) backOff(g *Primary, now time.Time) {
-	p.keepOutFor = min(max(2*p.keepOutFor, g.cfg.OutMin), g.cfg.OutMax)
-	p.keepOutUntil = now.Add(p.keepOutFor)
+// oldestAfter returns when the first record above seq was appended.
+func (a *appendTimes) oldestAfter(seq protocol.Seq) (time.Time, bool) {
+	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > seq })
+	if i == len(a.entries) {
+		return time.Time{}, false
+	}
+	return a.entries[i].at, true
 }
 
-// countSlow adds the time for which p has been awaited since the last call, beyond
-// SlowAfter. It runs with every tick, and before an answer ends a wait. Time in which
-// the process may have been suspended does not count.
-func (p *peer) countSlow(g *Primary, now time.Time) {
-	s := &p.slow
-	if awaited := p.awaited(g, now); awaited > g.cfg.SlowAfter && g.InView(p.uuid) && !g.isFar() && now.Sub(g.lastTick) <= g.cfg.SleptAfter {
-		if since := later(s.counted, now.Add(g.cfg.SlowAfter-awaited)); now.After(since) {
-			s.add(now, now.Sub(since), g.cfg.SlowWindow)
+func (a *appendTimes) forget(upTo protocol.Seq) {
+	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > upTo })
+	if i > 0 {
+		a.entries = a.entries[:copy(a.entries, a.entries[i:])]
+	}
+}
+
+// slowness adds up the time spent waiting for a standby, in ten buckets that together
+// cover the window.
+type slowness struct {
+	buckets [10]time.Duration
+	newest  int64     // number of the newest bucket since origin
+	origin  time.Time // first use; elapsed time since then does not depend on the wall clock
+	counted time.Time // the time up to which waits are counted
+	acked   time.Time // the last acknowledgement
+}
+
+func (s *slowness) add(now time.Time, d, window time.Duration) {
+	s.roll(now, window)
+	s.buckets[s.newest%10] += d
+}
+
+func (s *slowness) sum(now time.Time, window time.Duration) time.Duration {
+	s.roll(now, window)
+	var total time.Duration
+	for _, b := range s.buckets {
+		total += b
+	}
+	return total
+}
+
+// forgive takes back the newest of the added time, up to d.
+func (s *slowness) forgive(d time.Duration) {
+	for i := range int64(len(s.buckets)) {
+		if d <= 0 {
+			return
 		}
+		b := &s.buckets[(s.newest-i+10)%10]
+		part := min(*b, d)
+		*b -= part
+		d -= part
 	}
-	s.counted = later(s.counted, now)
 }
 
-// awaited returns how long the oldest missing acknowledgement or confirm of p is
-// overdue.
-func (p *peer) awaited(g *Primary, now time.Time) time.Duration {
-	since := now
-	if at, ok := g.appends.oldestAfter(p.durable); ok {
-		since = at
+func (s *slowness) roll(now time.Time, window time.Duration) {
+	if s.origin.IsZero() {
+		s.origin = now
 	}
-	if !p.confirmSince.IsZero() && p.confirmSince.Before(since) {
-		since = p.confirmSince
+	n := int64(now.Sub(s.origin) / (window / 10))
+	for ; s.newest < n; s.newest++ {
+		if n-s.newest > int64(len(s.buckets)) {
+			s.buckets = [10]time.Duration{}
+			s.newest = n - 1
+		}
+		s.buckets[(s.newest+1)%10] = 0
 	}
-	if g.awake.After(since) {
-		since = g.awake
-	}
-	return now.Sub(since)
-}
-
-// disconnect drops a connection. What was acknowledged on it still counts until the next
-// handshake, because the records are on that disk. A standby that was entering leaves
-// the view: its addition was not requested yet.
-func (p *peer) disconnect(g *Primary, now time.Time) {
-	g.emit(Effect{Kind: EffectDropPeer, Conn: p.conn, Peer: p.uuid})
-	p.conn, p.closedAt = 0, now
-	p.entering = false
-	p.confirmSince = time.Time{}
 }

@@ -2,7 +2,7 @@
 // reads, follow a primary, take its place.
 //
 // [Replica] changes the role (replica.go) and follows a primary (standby.go). [Primary] commits a
-// write when the whole view has it on disk (primary.go), confirms reads (confirm.go), and adds and
+// write when the whole view has it on disk and confirms reads (primary.go), and adds and
 // removes standbys (insync.go).
 package replication
 
@@ -169,87 +169,6 @@ func New(cfg Config, mapID protocol.MapID, me protocol.ReplicaBoot, s Saved) *Re
 	}}
 }
 
-// Primary returns the role of the primary, or nil in another role. The caller must not keep it:
-// [Replica.Record] can end the role.
-func (r *Replica) Primary() *Primary { return r.primary }
-
-// Effects returns the pending actions in order, and clears them. The slice is valid
-// until the next event.
-func (r *Replica) Effects() []Effect {
-	out := r.out
-	r.out = r.out[:0]
-	return out
-}
-
-// Pending reports whether [Replica.Effects] would return anything.
-func (r *Replica) Pending() bool { return len(r.out) > 0 }
-
-func (s *state) emit(e Effect) { s.out = append(s.out, e) }
-
-func (s *state) log(u protocol.UUID, text string) {
-	s.emit(Effect{Kind: EffectLog, Peer: u, Text: text})
-}
-
-// Commit returns the commit seq. It never goes back.
-func (r *Replica) Commit() protocol.Seq { return r.commit }
-
-// Last returns the end of the journal, including records that are not on disk yet.
-func (r *Replica) Last() protocol.Position { return r.last }
-
-// Durable returns the highest seq on this replica's disk.
-func (r *Replica) Durable() protocol.Seq { return r.durable }
-
-// Accepted returns the accepted epoch.
-func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
-
-// MapConfig returns the newest configuration that the replica has taken.
-func (r *Replica) MapConfig() protocol.MapConfig { return r.record }
-
-// Boundaries returns where each epoch begins in the journal.
-func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }
-
-// Serving reports whether this is a primary whose epoch-start is committed.
-func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
-
-// Role returns the present role.
-func (r *Replica) Role() protocol.Role {
-	switch r.phase {
-	case phasePrimary:
-		return protocol.RolePrimary
-	case phaseStandby:
-		return protocol.RoleStandby
-	case phaseIdle, phaseChanging:
-	}
-	return protocol.RoleNone
-}
-
-// State returns the replica's condition, as the APIs show it.
-func (r *Replica) State() protocol.State {
-	switch {
-	case r.primary != nil && !r.primary.serving:
-		return protocol.StateStarting
-	case r.primary.Sealed():
-		return protocol.StateDraining
-	case r.primary != nil && len(r.record.InSync) == 1:
-		return protocol.StatePrimaryAlone
-	case r.primary != nil:
-		return protocol.StatePrimary
-	case r.deposed && r.belongs():
-		return protocol.StateFenced
-	case r.record.Version == 0 || r.record.Primary.UUID == r.me.UUID:
-		return protocol.StateStarting
-	case r.record.IsFollower(r.me.UUID) && !r.record.IsInSync(r.me.UUID):
-		return protocol.StateFollower
-	case r.record.IsHeldOut(r.me.UUID):
-		return protocol.StateMaintenance
-	case r.record.IsInSync(r.me.UUID):
-		return protocol.StateStandby
-	case r.record.IsMember(r.me.UUID):
-		return protocol.StateCatchingUp
-	}
-	return protocol.StateSpare
-}
-
 // Record handles a configuration, from a monitor or another node. It is taken only if
 // its version is higher than the last one's and its epoch is not below the accepted
 // epoch. So a late copy of an older configuration changes nothing. Impossible epochs
@@ -314,6 +233,10 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	}
 }
 
+// Registered sets the address of each replica's registered boot. The caller must not
+// change the map afterwards.
+func (r *Replica) Registered(places map[protocol.UUID]protocol.Place) { r.places = places }
+
 // Appended reports that a record was written to the journal. It need not be on disk
 // yet.
 func (r *Replica) Appended(p protocol.Position, now time.Time) {
@@ -328,16 +251,6 @@ func (r *Replica) Appended(p protocol.Position, now time.Time) {
 	}
 }
 
-// grow moves the end of the journal. A standby may append only where its journal equals
-// the primary's.
-func (r *Replica) grow(p protocol.Position) {
-	if r.phase == phaseStandby {
-		assert(r.last.Seq == r.follow.matched, "appended %s where the histories part after %d", p, r.follow.matched)
-		r.follow.matched = p.Seq
-	}
-	r.last = p
-}
-
 // AppendedTo is [Replica.Appended] for several records of one epoch, the last one at p.
 func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 	if p.Seq > r.last.Seq+1 {
@@ -347,6 +260,16 @@ func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 		r.grow(protocol.Position{Epoch: p.Epoch, Seq: p.Seq - 1})
 	}
 	r.Appended(p, now)
+}
+
+// grow moves the end of the journal. A standby may append only where its journal equals
+// the primary's.
+func (r *Replica) grow(p protocol.Position) {
+	if r.phase == phaseStandby {
+		assert(r.last.Seq == r.follow.matched, "appended %s where the histories part after %d", p, r.follow.matched)
+		r.follow.matched = p.Seq
+	}
+	r.last = p
 }
 
 // Synced reports that the journal is on disk up to seq.
@@ -368,54 +291,120 @@ func (r *Replica) Tick(now time.Time) {
 	r.lastTick = now
 }
 
-// EpochAt returns the epoch of the record at seq in a journal with these boundaries, 0
-// for seq 0.
-func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
-	var e protocol.Epoch
-	for _, b := range boundaries {
-		if b.First <= seq {
-			e = b.Epoch
+// tickPause is the pause between two ticks of a primary that waits for a standby.
+const tickPause = 10 * time.Millisecond
+
+// NextTick returns when [Replica.Tick] must be called next if no effect is pending. A
+// primary that has waited for a standby for longer than usual ticks every 10 ms.
+// Otherwise the next tick is due with the next confirm. A shorter pause would change
+// nothing: all limits for waits that begin unnoticed are longer than ConfirmEvery.
+func (r *Replica) NextTick() time.Time {
+	switch g := r.primary; {
+	case g == nil:
+		return r.lastTick.Add(restFor)
+	case g.isWaiting():
+		return r.lastTick.Add(tickPause)
+	case g.isResting(r.lastTick) && g.isAnswered():
+		return r.lastTick.Add(restFor)
+	default:
+		next := r.lastTick.Add(r.cfg.SleptAfter / 2)
+		if confirm := g.confirmAt.Add(r.cfg.ConfirmEvery); confirm.After(r.lastTick) && confirm.Before(next) {
+			return confirm
 		}
+		return next
 	}
-	return e
 }
 
-// CheckBoundaries validates the boundaries that a peer sent, of a journal that ends at
-// last. Epochs and seqs must rise, from seq 1.
-func CheckBoundaries(boundaries []protocol.Boundary, last protocol.Seq) error {
-	var before protocol.Boundary
-	for i, b := range boundaries {
-		if b.Epoch <= before.Epoch || b.First <= before.First || b.First > last || i == 0 && b.First != 1 {
-			return fmt.Errorf("boundary %d of epoch %d after %d of epoch %d, in a history of %d records", b.First, b.Epoch, before.First, before.Epoch, last)
-		}
-		before = b
-	}
-	if last > 0 && len(boundaries) == 0 {
-		return fmt.Errorf("a history of %d records without boundaries", last)
-	}
-	return nil
+// Effects returns the pending actions in order, and clears them. The slice is valid
+// until the next event.
+func (r *Replica) Effects() []Effect {
+	out := r.out
+	r.out = r.out[:0]
+	return out
 }
 
-// CommonEnd returns the last seq up to which two journals are equal. Journals that have
-// a record at the same position are equal up to it. So it is the end of the shorter one
-// in the newest epoch that both have.
-func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {
-	end := func(bs []protocol.Boundary, i int, last protocol.Seq) protocol.Seq {
-		if i+1 < len(bs) {
-			return bs[i+1].First - 1
-		}
-		return last
+// Pending reports whether [Replica.Effects] would return anything.
+func (r *Replica) Pending() bool { return len(r.out) > 0 }
+
+func (s *state) emit(e Effect) { s.out = append(s.out, e) }
+
+func (s *state) log(u protocol.UUID, text string) {
+	s.emit(Effect{Kind: EffectLog, Peer: u, Text: text})
+}
+
+// Primary returns the role of the primary, or nil in another role. The caller must not keep it:
+// [Replica.Record] can end the role.
+func (r *Replica) Primary() *Primary { return r.primary }
+
+// Commit returns the commit seq. It never goes back.
+func (r *Replica) Commit() protocol.Seq { return r.commit }
+
+// Committed returns the position of the newest record that is known to be committed.
+func (r *Replica) Committed() protocol.Position {
+	return protocol.Position{Epoch: EpochAt(r.boundaries, r.commit), Seq: r.commit}
+}
+
+// Last returns the end of the journal, including records that are not on disk yet.
+func (r *Replica) Last() protocol.Position { return r.last }
+
+// Durable returns the highest seq on this replica's disk.
+func (r *Replica) Durable() protocol.Seq { return r.durable }
+
+// Accepted returns the accepted epoch.
+func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
+
+// MapConfig returns the newest configuration that the replica has taken.
+func (r *Replica) MapConfig() protocol.MapConfig { return r.record }
+
+// Boundaries returns where each epoch begins in the journal.
+func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }
+
+// Serving reports whether this is a primary whose epoch-start is committed.
+func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
+
+// Role returns the present role.
+func (r *Replica) Role() protocol.Role {
+	switch r.phase {
+	case phasePrimary:
+		return protocol.RolePrimary
+	case phaseStandby:
+		return protocol.RoleStandby
+	case phaseIdle, phaseChanging:
 	}
-	for i, x := range slices.Backward(a) {
-		j := slices.IndexFunc(b, func(y protocol.Boundary) bool { return y.Epoch == x.Epoch })
-		if j < 0 {
-			continue
-		}
-		if part := min(end(a, i, aLast), end(b, j, bLast)); part >= max(x.First, b[j].First) {
-			return part
-		}
+	return protocol.RoleNone
+}
+
+// State returns the replica's condition, as the APIs show it.
+func (r *Replica) State() protocol.State {
+	switch {
+	case r.primary != nil && !r.primary.serving:
+		return protocol.StateStarting
+	case r.primary.Sealed():
+		return protocol.StateDraining
+	case r.primary != nil && len(r.record.InSync) == 1:
+		return protocol.StatePrimaryAlone
+	case r.primary != nil:
+		return protocol.StatePrimary
+	case r.deposed && r.belongs():
+		return protocol.StateFenced
+	case r.record.Version == 0 || r.record.Primary.UUID == r.me.UUID:
+		return protocol.StateStarting
+	case r.record.IsFollower(r.me.UUID) && !r.record.IsInSync(r.me.UUID):
+		return protocol.StateFollower
+	case r.record.IsHeldOut(r.me.UUID):
+		return protocol.StateMaintenance
+	case r.record.IsInSync(r.me.UUID):
+		return protocol.StateStandby
+	case r.record.IsMember(r.me.UUID):
+		return protocol.StateCatchingUp
 	}
-	return 0
+	return protocol.StateSpare
+}
+
+// MayExit reports whether a stopping node has no role left to hand over. That is so if
+// it is not in the in-sync set, if no other replica is, or if it never joined.
+func (r *Replica) MayExit() bool {
+	return !r.record.IsInSync(r.me.UUID) || len(r.record.InSync) == 1
 }
 
 // assert stops the process if an invariant is broken, because going on could lose data.

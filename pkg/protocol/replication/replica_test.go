@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -171,35 +172,6 @@ func TestAppendedToIsAppendedOneByOne(t *testing.T) {
 	}
 }
 
-func TestPart(t *testing.T) {
-	type history []protocol.Boundary
-	for _, c := range []struct {
-		name  string
-		a     history
-		aLast protocol.Seq
-		b     history
-		bLast protocol.Seq
-		part  protocol.Seq
-	}{
-		{"both empty", nil, 0, nil, 0, 0},
-		{"one empty", history{{Epoch: 1, First: 1}}, 9, nil, 0, 0},
-		{"equal", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 9, 9},
-		{"one is shorter", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
-		{"one went on in another epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
-		{"both went on from 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
-		{"one kept more of epoch 1", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 8, 4},
-		{"the same epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 8, 8},
-		{"an epoch that one has not", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
-		{"nothing in common", history{{Epoch: 2, First: 1}}, 5, history{{Epoch: 1, First: 1}}, 5, 0},
-		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			require.Equal(t, c.part, CommonEnd(c.a, c.aLast, c.b, c.bLast))
-			require.Equal(t, c.part, CommonEnd(c.b, c.bLast, c.a, c.aLast))
-		})
-	}
-}
-
 func TestSavedStateIsTheStart(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 7}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}}})
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
@@ -211,4 +183,146 @@ func TestSavedStateIsTheStart(t *testing.T) {
 	require.Nil(t, s.r.Primary().Peers(wall))
 	s.r.Tick(wall.Add(time.Hour))
 	require.False(t, s.r.Pending())
+}
+
+func TestAReplicaTakesNoImpossibleRecord(t *testing.T) {
+	s := replicaOf(t, of("B", 1), Saved{Accepted: 3})
+	s.takes(rec(5, 3, of("A", 1), "A", "B"))
+	s.ignores(rec(math.MaxUint64, 4, of("B", 1), "A", "B"))
+	s.ignores(rec(6, math.MaxUint64, of("B", 1), "A", "B"))
+	s.takes(rec(6, 4, of("A", 2), "A", "B")) // the map can still change
+}
+
+func TestFormerPrimaryThatIsNoMemberIsASpare(t *testing.T) {
+	s := primary(t, "A", "B")
+	r := rec(9, 2, of("B", 1), "B")
+	s.takes(r)
+	require.Equal(t, protocol.StateFenced, s.r.State())
+	s = primary(t, "A", "B")
+	r.Members = []protocol.UUID{"B", "C"}
+	s.takes(r)
+	require.Equal(t, protocol.StateSpare, s.r.State(), "it follows no primary, so it is not fenced")
+}
+
+// A replica must reach every role that the monitor can assign, from every other role,
+// also when the configuration arrives during another change.
+func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
+	type place struct {
+		name string
+		at   func(t *testing.T) *scene // replica A on version 10, epoch 3
+	}
+	settled := func(primary protocol.ReplicaBoot, inSync ...protocol.UUID) func(*testing.T) *scene {
+		return func(t *testing.T) *scene {
+			t.Helper()
+			s := replicaOf(t, of("A", 1), Saved{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
+			s.takes(rec(10, 3, primary, inSync...))
+			return s
+		}
+	}
+	places := []place{
+		{"just started", func(t *testing.T) *scene {
+			t.Helper()
+			return replicaOf(t, of("A", 1), Saved{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
+		}},
+		{"serving primary", func(t *testing.T) *scene {
+			t.Helper()
+			s := settled(of("A", 1), "A")(t)
+			s.writes(1)
+			require.True(t, s.r.Serving())
+			return s
+		}},
+		{"sealed primary", func(t *testing.T) *scene {
+			t.Helper()
+			s := settled(of("A", 1), "A", "B")(t)
+			s.writes(1)
+			s.connects(1, "B")
+			s.acks(1, s.r.Last().Seq)
+			s.seals("B")
+			return s
+		}},
+		{"standby in maintenance", func(t *testing.T) *scene {
+			t.Helper()
+			s := settled(of("B", 1), "B")(t)
+			r := rec(11, 3, of("B", 1), "B")
+			r.HeldOut = []protocol.UUID{"A"}
+			s.takes(r)
+			return s
+		}},
+		{"primary that does not serve yet", settled(of("A", 1), "A", "B")},
+		{"standby in sync", settled(of("B", 1), "A", "B")},
+		{"standby that catches up", settled(of("B", 1), "B")},
+		{"waiting for its own next epoch", settled(of("A", 0), "A")},
+		{"spare", func(t *testing.T) *scene {
+			t.Helper()
+			s := settled(of("B", 1), "B")(t)
+			r := rec(11, 3, of("B", 1), "B")
+			r.Members = []protocol.UUID{"B", "C"}
+			s.takes(r)
+			return s
+		}},
+		{"in the middle of a change", func(t *testing.T) *scene {
+			t.Helper()
+			s := settled(of("B", 1), "A", "B")(t)
+			s.held = true
+			s.takes(rec(12, 3, of("A", 1), "A", "B"))
+			s.held = false
+			return s
+		}},
+	}
+	assigned := []struct {
+		name  string
+		rec   func() protocol.MapConfig
+		role  protocol.Role
+		state protocol.State
+	}{
+		{"primary", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A", "B") }, protocol.RolePrimary, protocol.StateStarting},
+		{"primary alone", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A") }, protocol.RolePrimary, protocol.StateStarting},
+		{"standby", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "A", "C") }, protocol.RoleStandby, protocol.StateStandby},
+		{"catching-up", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "C") }, protocol.RoleStandby, protocol.StateCatchingUp},
+		{"out of the map", func() protocol.MapConfig {
+			r := rec(20, 4, of("C", 1), "C")
+			r.Members = []protocol.UUID{"B", "C"}
+			return r
+		}, protocol.RoleNone, protocol.StateSpare},
+		{"maintenance", func() protocol.MapConfig {
+			r := rec(20, 4, of("C", 1), "C")
+			r.HeldOut = []protocol.UUID{"A"}
+			return r
+		}, protocol.RoleStandby, protocol.StateMaintenance},
+		{"its own older boot", func() protocol.MapConfig { return rec(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
+	}
+	for _, from := range places {
+		for _, to := range assigned {
+			t.Run(from.name+" to "+to.name, func(t *testing.T) {
+				s := from.at(t)
+				s.takes(to.rec())
+				require.Equal(t, to.role, s.r.Role())
+				require.Equal(t, protocol.Epoch(4), s.r.Accepted(), "the epoch was persisted")
+				require.Equal(t, protocol.Epoch(4), s.accepted)
+				if s.r.State() == protocol.StateFenced {
+					// A former primary shows the state fenced until its new primary has
+					// accepted it.
+					require.NotEqual(t, protocol.RolePrimary, to.role)
+					return
+				}
+				require.Equal(t, to.state, s.r.State())
+				if to.role == protocol.RolePrimary {
+					s.writes(1) // its epoch-start
+					require.Equal(t, len(to.rec().InSync) == 1, s.r.Serving())
+				}
+			})
+		}
+	}
+}
+
+func TestMayExit(t *testing.T) {
+	s := replicaOf(t, of("A", 1), Saved{})
+	require.True(t, s.r.MayExit(), "it never joined")
+	s = primary(t, "A", "B")
+	require.False(t, s.r.MayExit())
+	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	require.False(t, s.r.MayExit(), "its primary waits for its acknowledgements")
+	s.takes(rec(3, 2, of("B", 1), "B"))
+	require.True(t, s.r.MayExit())
+	require.True(t, primary(t, "A").r.MayExit(), "there is no replica to hand over to")
 }

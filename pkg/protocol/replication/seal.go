@@ -16,10 +16,6 @@ type seal struct {
 	reported bool // EffectSealed was emitted
 }
 
-// Sealed reports whether a serving primary is sealed. New writes and reads must wait
-// then, until a configuration, EffectReopen, or the end of the role.
-func (g *Primary) Sealed() bool { return g != nil && g.seal.to != "" }
-
 // Seal seals the primary of an epoch, so that standby to can take over. Writes that
 // were already evaluated go on. When all of them are committed, EffectSealed follows.
 // The caller must call Seal only when no write is between its evaluation and Appended.
@@ -61,6 +57,10 @@ func (g *Primary) maySeal(epoch protocol.Epoch, to protocol.UUID) error {
 	return nil
 }
 
+// Sealed reports whether a serving primary is sealed. New writes and reads must wait
+// then, until a configuration, EffectReopen, or the end of the role.
+func (g *Primary) Sealed() bool { return g != nil && g.seal.to != "" }
+
 // checkSealed reports once that a sealed primary has committed everything.
 func (g *Primary) checkSealed() {
 	s := &g.seal
@@ -86,10 +86,4 @@ func (g *Primary) reopen(why string) {
 	g.seal = seal{}
 	g.log(to, "reopened: "+why)
 	g.emit(Effect{Kind: EffectReopen, Epoch: g.epoch, Peer: to, Text: why})
-}
-
-// MayExit reports whether a stopping node has no role left to hand over. That is so if
-// it is not in the in-sync set, if no other replica is, or if it never joined.
-func (r *Replica) MayExit() bool {
-	return !r.record.IsInSync(r.me.UUID) || len(r.record.InSync) == 1
 }

@@ -193,15 +193,3 @@ func TestSealedPrimaryRemovesWhoDoesNotAnswer(t *testing.T) {
 	s.passes(60 * ms)
 	s.asksFor("A", "B")
 }
-
-func TestMayExit(t *testing.T) {
-	s := replicaOf(t, of("A", 1), Saved{})
-	require.True(t, s.r.MayExit(), "it never joined")
-	s = primary(t, "A", "B")
-	require.False(t, s.r.MayExit())
-	s.takes(rec(2, 2, of("B", 1), "A", "B"))
-	require.False(t, s.r.MayExit(), "its primary waits for its acknowledgements")
-	s.takes(rec(3, 2, of("B", 1), "B"))
-	require.True(t, s.r.MayExit())
-	require.True(t, primary(t, "A").r.MayExit(), "there is no replica to hand over to")
-}

@@ -138,3 +138,72 @@ func TestCheckBoundaries(t *testing.T) {
 		require.Error(t, CheckBoundaries(bad, 5), "%v", bad)
 	}
 }
+
+func TestPart(t *testing.T) {
+	type history []protocol.Boundary
+	for _, c := range []struct {
+		name  string
+		a     history
+		aLast protocol.Seq
+		b     history
+		bLast protocol.Seq
+		part  protocol.Seq
+	}{
+		{"both empty", nil, 0, nil, 0, 0},
+		{"one empty", history{{Epoch: 1, First: 1}}, 9, nil, 0, 0},
+		{"equal", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 9, 9},
+		{"one is shorter", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
+		{"one went on in another epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
+		{"both went on from 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
+		{"one kept more of epoch 1", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 8, 4},
+		{"the same epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 8, 8},
+		{"an epoch that one has not", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
+		{"nothing in common", history{{Epoch: 2, First: 1}}, 5, history{{Epoch: 1, First: 1}}, 5, 0},
+		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			require.Equal(t, c.part, CommonEnd(c.a, c.aLast, c.b, c.bLast))
+			require.Equal(t, c.part, CommonEnd(c.b, c.bLast, c.a, c.aLast))
+		})
+	}
+}
+
+// An override promoted B, which lacks records that A had committed.
+func TestHistoryLostByAnOverride(t *testing.T) {
+	returns := func(change func(r *protocol.MapConfig)) error {
+		s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+		r := rec(7, 3, of("B", 1), "B")
+		r.OverrideEpoch = 2
+		change(&r)
+		s.takes(r)
+		_, err := s.r.Dialled(1)
+		require.NoError(t, err)
+		err = s.r.Welcomed(1, 3, 3)
+		require.Equal(t, protocol.Seq(4), s.r.Commit(), "nothing is cut")
+		require.Equal(t, protocol.Position{Epoch: 1, Seq: 5}, s.r.Last())
+		require.ErrorIs(t, s.r.Accepts(1, 3), ErrOldConnection)
+		return err
+	}
+	require.ErrorIs(t, returns(func(*protocol.MapConfig) {}), ErrHistoryLost)
+	for name, change := range map[string]func(r *protocol.MapConfig){
+		"without an override":          func(r *protocol.MapConfig) { r.OverrideEpoch = 0 },
+		"an override of its own past":  func(r *protocol.MapConfig) { r.OverrideEpoch = 1 },
+		"a replica of the in-sync set": func(r *protocol.MapConfig) { r.InSync = []protocol.UUID{"A", "B"} },
+	} {
+		err := returns(change)
+		require.ErrorIs(t, err, ErrWouldUndo, name)
+		require.NotErrorIs(t, err, ErrHistoryLost, name)
+	}
+}
+
+// After the override, A has only records that it does not know to be committed. They
+// are cut off as usual, after a copy was saved.
+func TestOverrideThatUndoesNothingKnown(t *testing.T) {
+	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	r := rec(7, 2, of("B", 1), "B")
+	r.OverrideEpoch = 2
+	s.takes(r)
+	_, err := s.r.Dialled(1)
+	require.NoError(t, err)
+	require.NoError(t, s.r.Welcomed(1, 2, 3))
+}

@@ -55,3 +55,14 @@ func TestUpstreamsMakeARow(t *testing.T) {
 		}
 	}
 }
+
+func TestGroupRecordSets(t *testing.T) {
+	r := MapConfig{InSync: []UUID{"a"}, Members: []UUID{"a", "b"}, Leaving: []UUID{"c"}, Down: []UUID{"d"}}
+	require.True(t, r.IsInSync("a") && r.IsMember("b") && r.IsLeaving("c") && r.IsDown("d"))
+	require.False(t, r.IsInSync("b") || r.IsMember("c") || r.IsLeaving("d") || r.IsDown("a"))
+
+	c := r.Clone()
+	require.Equal(t, r, c)
+	c.InSync[0], c.Members[0], c.Leaving[0], c.Down[0] = "x", "x", "x", "x"
+	require.True(t, r.IsInSync("a") && r.IsMember("a") && r.IsLeaving("c") && r.IsDown("d"), "a clone shares nothing")
+}

@@ -2,8 +2,10 @@ package protocol
 
 import (
 	"encoding/json"
+	"math"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -82,20 +84,23 @@ func FuzzBoot(f *testing.F) {
 	})
 }
 
-func TestGroupRecordSets(t *testing.T) {
-	r := MapConfig{InSync: []UUID{"a"}, Members: []UUID{"a", "b"}, Leaving: []UUID{"c"}, Down: []UUID{"d"}}
-	require.True(t, r.IsInSync("a") && r.IsMember("b") && r.IsLeaving("c") && r.IsDown("d"))
-	require.False(t, r.IsInSync("b") || r.IsMember("c") || r.IsLeaving("d") || r.IsDown("a"))
-
-	c := r.Clone()
-	require.Equal(t, r, c)
-	c.InSync[0], c.Members[0], c.Leaving[0], c.Down[0] = "x", "x", "x", "x"
-	require.True(t, r.IsInSync("a") && r.IsMember("a") && r.IsLeaving("c") && r.IsDown("d"), "a clone shares nothing")
-}
-
 func TestStatesAreListedOnce(t *testing.T) {
 	states := States()
 	require.Len(t, states, 12)
 	slices.Sort(states)
 	require.Len(t, slices.Compact(states), 12)
 }
+
+func TestWhatIsPossible(t *testing.T) {
+	for _, now := range []time.Time{{}, time.Unix(0, 0), wall, time.Unix(math.MaxInt32, 0)} {
+		require.True(t, IsPossible(Epoch(0), now))
+		require.True(t, IsPossible(Version(reachable), now), "a clock that is wrong locks out no cluster")
+		require.False(t, IsPossible(Epoch(math.MaxUint64), now))
+		require.False(t, IsPossible(Epoch(1<<43), now))
+		top := Epoch(highest(now))
+		require.True(t, IsPossible(top, now))
+		require.False(t, IsPossible(top+1, now))
+	}
+}
+
+var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)

@@ -1,6 +1,7 @@
 package registry_test
 
 import (
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,122 @@ import (
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
+
+func TestRegister(t *testing.T) {
+	c := registrytest.Founded(t)
+	require.Equal(t, "joined", c.Reg.History[1].Kind)
+	again := registrytest.Register("A", 1)
+	again.Register.Node.Address = "elsewhere:1"
+	again.Register.Node.Priority = 7
+	version, events := c.Version(), len(c.Reg.History)
+	c.Does(again)
+	require.Equal(t, "elsewhere:1", c.Reg.Nodes["A"].Address)
+	require.Equal(t, 7, c.Reg.Nodes["A"].Priority)
+	require.Empty(t, c.Reg.Nodes["A"].Replaced)
+	require.Len(t, c.Reg.History, events, "a new address is no event")
+	require.Equal(t, version, c.Version())
+
+	c.Does(registrytest.Register("A", 2))
+	require.Equal(t, []protocol.ReplicaBoot{of("A", 1)}, c.Reg.Nodes["A"].Replaced)
+	require.Equal(t, "restarted", c.LastEvent().Kind)
+}
+
+func TestRegisterRefuses(t *testing.T) {
+	c := registrytest.Founded(t)
+	c.Does(registrytest.Register("A", 5))
+	stranger := registrytest.RegisterAs("new", "X", 1)
+	stranger.Register.Empty = false
+	blank := func(f func(*registry.NodeEntry)) registry.Command {
+		cmd := registrytest.RegisterAs("new", "X", 1)
+		f(&cmd.Register.Node)
+		return cmd
+	}
+	for name, x := range map[string]struct {
+		code problem.Code
+		cmd  registry.Command
+	}{
+		"earlier boot":         {problem.DuplicateNode, registrytest.Register("A", 1)},
+		"directory of another": {problem.DuplicateNode, registrytest.RegisterAs("new", "B", 9)},
+		"unknown journal":      {problem.RegistryBehind, stranger},
+		"no name":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Name = "" })},
+		"no uuid":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.UUID = "" })},
+		"no boot":              {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Boot = protocol.Boot{} })},
+		"no address":           {problem.BadRequest, blank(func(n *registry.NodeEntry) { n.Address = "" })},
+	} {
+		t.Run(name, func(t *testing.T) {
+			(&registrytest.Cluster{T: t, Reg: c.Reg}).Refuses(x.code, x.cmd)
+		})
+	}
+	require.True(t, c.Reg.Knows("A") && !c.Reg.Knows("X"))
+}
+
+func TestReplacedBootsAreBounded(t *testing.T) {
+	c := registrytest.Founded(t)
+	const last = registry.MaxReplaced + 3
+	for n := uint64(2); n <= last; n++ {
+		c.Does(registrytest.Register("A", n))
+	}
+	replaced := c.Reg.Nodes["A"].Replaced
+	require.Len(t, replaced, registry.MaxReplaced)
+	require.Equal(t, of("A", last-1), replaced[registry.MaxReplaced-1], "newest last")
+
+	c.Does(registrytest.RegisterAs("A", "A2", 1))
+	c.Refuses(problem.DuplicateNode, registrytest.Register("A", last))
+	c.Does(registrytest.Register("A", last+1)) // the old directory is put back
+	require.Equal(t, protocol.UUID("A"), c.Reg.Nodes["A"].UUID)
+}
+
+func TestNamesOfDirectories(t *testing.T) {
+	c := registrytest.Founded(t)
+	require.Equal(t, "A", c.Reg.NameOf("A"))
+	require.Equal(t, "nobody", c.Reg.NameOf("nobody"))
+	c.Does(registrytest.RegisterAs("A", "A2", 1))
+	require.Equal(t, "A (a replaced data directory)", c.Reg.NameOf("A"))
+
+	// A directory was moved between nodes and replaced at both. NameOf must return the
+	// same name at every monitor, whatever the iteration order.
+	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c.Does(registrytest.RegisterAs("B", "A", 5))
+	c.Does(registrytest.RegisterAs("B", "B3", 1))
+	for range 50 {
+		require.Equal(t, "A (a replaced data directory)", c.Reg.NameOf("A"))
+	}
+}
+
+func TestNodesAreBoundedInNumber(t *testing.T) {
+	g := registry.Registry{Cluster: "c", Nodes: map[string]registry.NodeEntry{}}
+	add := func(i int) (err error) {
+		b := protocol.Boot{Count: 1, Nonce: "b"}
+		name := "app" + strconv.Itoa(i)
+		g, err = g.Apply(registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: b, Address: "a:1"}}})
+		return err
+	}
+	for i := range registry.MaxNodes {
+		require.NoError(t, add(i))
+	}
+	require.NoError(t, add(0), "it is there already")
+	before := g
+	require.ErrorContains(t, add(registry.MaxNodes), "there are 1000 nodes, and no more are possible")
+	require.Equal(t, before, g)
+}
+
+// registerAt returns the registration of a boot of a known directory at an address.
+func registerAt(u protocol.UUID, n uint64, address string) registry.Command {
+	c := registrytest.Register(u, n)
+	c.Register.Empty, c.Register.Node.Address = false, address
+	return c
+}
+
+// What one boot must have, the next boot must have too, regardless of which monitor
+// registers it.
+func TestWhatARegistrationBringsIsKept(t *testing.T) {
+	c := registrytest.Born(t, "A", "B")
+	restarted := registerAt("B", 2, "B:1")
+	restarted.Register.Committed = map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 50}}
+	c.Does(restarted)
+	c.Does(registerAt("B", 3, "B:1"))
+	require.Equal(t, map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 50}}, c.Reg.Nodes["B"].Committed)
+}
 
 // If all members were removed before the map has a primary, the map could never get
 // one.

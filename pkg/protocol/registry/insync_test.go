@@ -120,43 +120,57 @@ func TestLeave(t *testing.T) {
 	c.Refuses(problem.StaleVersion, leave("B", 1))
 }
 
-func TestLeavingReplicaIsPromotedOnlyWhereNobodyElseIsLeft(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(leave("B", 1))
-	c.Refuses(problem.StaleVersion, registrytest.Promote(c.Version(), of("B", 1), "A"))
-	unfit := registrytest.Promote(c.Version(), of("B", 1), "A")
-	unfit.Promote.Unfit = []protocol.UUID{"C"}
-	c.Does(unfit)
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().Down, "who is unfit is not down")
+func TestSetMembers(t *testing.T) {
+	c := registrytest.Born(t, "A", "B")
+	c.Refuses(problem.BadRequest, registrytest.Members(c.Version()))
+	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
+	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
+	c.Does(registrytest.Members(c.Version(), "A", "C"))
+	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Members)
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync, "only the primary removes")
+	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	c.Does(registrytest.Members(c.Version(), "A", "B", "C"))
+	require.Empty(t, c.Record().Leaving, "back before it left")
 }
 
-func TestOverride(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
+	c := registrytest.Born(t, "A", "B", "C")
 	c.Does(leave("B", 1))
-	noReason := override(c.Version(), of("C", 1))
-	noReason.Override.Reason = " "
-	c.Refuses(problem.BadRequest, noReason)
-	c.Refuses(problem.StaleVersion, override(c.Version()-1, of("C", 1)))
-	c.Refuses(problem.DuplicateNode, override(c.Version(), of("C", 2)))
-	c.Refuses(problem.DuplicateNode, override(c.Version(), of("nobody", 1)))
-	c.Does(override(c.Version(), of("C", 1)))
-	r := c.Record()
-	require.Equal(t, protocol.Epoch(2), r.Epoch)
-	require.Equal(t, protocol.Epoch(2), r.OverrideEpoch)
-	require.Equal(t, []protocol.UUID{"C"}, r.InSync)
-	require.Empty(t, r.Leaving)
-	e := c.LastEvent()
-	require.Equal(t, "override", e.Kind)
-	for _, part := range []string{"by ann", "the room burnt", "5 records", "last heard at 2026-03-14T15:09:26Z"} {
-		require.Contains(t, e.Detail, part)
-	}
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
-	c.Does(registrytest.Promote(c.Version(), of("C", 1)))
-	require.Equal(t, protocol.Epoch(2), c.Record().OverrideEpoch, "it is remembered")
+	c.Does(leave("C", 1))
+	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	require.Equal(t, []protocol.UUID{"C"}, c.Record().Leaving)
+	v := c.Version()
+	c.Does(registrytest.Register("C", 2))
+	require.Empty(t, c.Record().Leaving)
+	require.Greater(t, c.Version(), v)
+}
 
-	c = registrytest.Born(t, "A")
-	c.Does(registrytest.Members(c.Version(), "A", "B"))
-	c.Does(override(c.Version(), of("C", 1)))
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Record().Members, "it becomes a member")
-	registrytest.Founded(t).Refuses(problem.BadRequest, override(registrytest.Founded(t).Version(), of("C", 1)))
+func TestNewBootOfAFormerMemberStaysLeaving(t *testing.T) {
+	c := registrytest.Born(t, "A", "B")
+	c.Does(registrytest.Members(c.Version(), "A", "C"))
+	c.Does(registrytest.Register("B", 2))
+	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+}
+
+func TestDownGoesWithTheRemoval(t *testing.T) {
+	c := registrytest.Born(t, "A", "B", "C")
+	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
+	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Down)
+	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
+	require.Equal(t, []protocol.UUID{"C"}, c.Record().Down)
+	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	require.Empty(t, c.Record().Down, "each promotion replaces the marks")
+}
+
+func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
+	c := registrytest.Born(t, "A")
+	c.Does(registerAt("B", 2, "elsewhere:1"))
+	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
+	add.ChangeInSync.Added = []protocol.ReplicaBoot{of("B", 1)}
+	c.Refuses(problem.StaleVersion, add)
+	add.ChangeInSync.Added = []protocol.ReplicaBoot{of("B", 2)}
+	c.Does(add)
+	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Record().Addresses)
+	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Record().Addresses)
 }

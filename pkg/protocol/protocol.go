@@ -1,0 +1,228 @@
+// Package protocol has the words of replication and failover: positions, configurations
+// of maps, settings, reports and refusals. The decisions are in three packages below it:
+//
+//   - replica: may this replica acknowledge a write, serve, follow?
+//   - registry: what have the monitors agreed on?
+//   - monitor: when does another replica become primary, and which?
+//
+// None of them does any I/O. The time and all identities are arguments, and each decision
+// is returned as a value that the caller carries out. The messages between processes are in
+// package wire.
+//
+// DESIGN.md beside this file describes the whole protocol, with the reason for each
+// step. Read it first.
+package protocol
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Epoch numbers the promotions of a map, like Raft's term. Zero means that the map
+// never had a primary.
+type Epoch uint64
+
+// Seq numbers the records of a map's journal from 1, without gaps. Zero is the position
+// before the first record.
+type Seq uint64
+
+// Version numbers the configurations of a map. It only rises.
+type Version uint64
+
+// Epochs and versions never go back. So a wrong number, from a defect or a damaged
+// file, would block a map for good: no valid change could exceed it. Numbers that no
+// cluster can reach are therefore refused, wherever they come from.
+
+// reachable is above every epoch or version that a cluster can reach by itself: a
+// thousand changes a second would take 70 years.
+const reachable = 1 << 41
+
+// IsPossible reports whether an epoch, a version or an event id can be valid.
+func IsPossible[N ~uint64](n N, now time.Time) bool { return uint64(n) <= highest(now) }
+
+// highest returns the highest epoch, version or event id that is accepted. It rises by
+// 1000 a second. An adoption skips 1000 numbers, so after at most two seconds it
+// can exceed every number that was accepted before. The result is far below an
+// overflow. Below reachable, the clock has no influence.
+func highest(now time.Time) uint64 {
+	return reachable + uint64(max(0, now.UnixMilli()))
+}
+
+// MapID identifies a map: DefaultMap, or a random number.
+type MapID uint64
+
+// Every cluster has the map DefaultMap, with the name DefaultMapName. Operators create
+// and drop the others. Their ids are random and never used again.
+const (
+	DefaultMap     MapID = 0
+	DefaultMapName       = "default"
+	// NoMapID stands for a map that does not exist.
+	NoMapID MapID = math.MaxUint64
+)
+
+// MaxMaps bounds the maps of a cluster, and MaxDropped the dropped maps that the registry
+// remembers.
+const (
+	MaxMaps    = 1000
+	MaxDropped = 1000
+)
+
+// MaxExact is the largest whole number that every reader of JSON tells from its neighbours: JavaScript
+// and jq round larger ones. The id of a new map is not above it. Maps that version 0.1.0 created have
+// larger ids, and between processes and on disk these stay numbers, because 0.1.0 reads nothing else.
+const MaxExact = 1<<53 - 1
+
+// UnmarshalJSON reads a number, or a string with one, as the client prints ids above [MaxExact].
+func (id *MapID) UnmarshalJSON(text []byte) error {
+	return json.Unmarshal(bytes.Trim(text, `"`), (*uint64)(id))
+}
+
+// SortMaps sorts a list in the order in which maps are shown: the default map, then the others by name.
+func SortMaps[T any](list []T, name func(T) string) {
+	key := func(of T) string {
+		if n := name(of); n != DefaultMapName {
+			return n
+		}
+		return ""
+	}
+	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(key(a), key(b)) })
+}
+
+// UUID identifies a replica by its data directory: 32 lower-case hexadecimal digits.
+type UUID string
+
+// Position is the place of a record in a map's history, written "epoch.seq".
+type Position struct {
+	Epoch Epoch
+	Seq   Seq
+}
+
+// ParsePosition reads "epoch.seq".
+func ParsePosition(s string) (Position, error) {
+	e, q, ok := strings.Cut(s, ".")
+	if ok {
+		epoch, err1 := strconv.ParseUint(e, 10, 64)
+		seq, err2 := strconv.ParseUint(q, 10, 64)
+		if err1 == nil && err2 == nil {
+			return Position{Epoch(epoch), Seq(seq)}, nil
+		}
+	}
+	return Position{}, fmt.Errorf("position %q is not of the form epoch.seq, for example 3.1042", s)
+}
+
+// String returns the position as "epoch.seq".
+func (p Position) String() string {
+	return strconv.FormatUint(uint64(p.Epoch), 10) + "." + strconv.FormatUint(uint64(p.Seq), 10)
+}
+
+// Compare orders positions by epoch, then by seq.
+func (p Position) Compare(q Position) int {
+	return cmp.Or(cmp.Compare(p.Epoch, q.Epoch), cmp.Compare(p.Seq, q.Seq))
+}
+
+// MarshalText implements [encoding.TextMarshaler].
+func (p Position) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (p *Position) UnmarshalText(b []byte) (err error) {
+	*p, err = ParsePosition(string(b))
+	return err
+}
+
+// Boundary is the seq at which the records of an epoch begin in a journal.
+type Boundary struct {
+	Epoch Epoch `json:"epoch"`
+	First Seq   `json:"first"`
+}
+
+// Boot identifies one start of a node: the count of starts from its data directory, and
+// a random part. The random part tells apart two processes that run on copies of one
+// directory.
+type Boot struct {
+	Count uint64
+	Nonce string
+}
+
+// String returns the boot as "count-nonce".
+func (b Boot) String() string { return strconv.FormatUint(b.Count, 10) + "-" + b.Nonce }
+
+// MarshalText implements [encoding.TextMarshaler]. The zero boot is empty text.
+func (b Boot) MarshalText() ([]byte, error) {
+	if b == (Boot{}) {
+		return nil, nil
+	}
+	return []byte(b.String()), nil
+}
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (b *Boot) UnmarshalText(t []byte) error {
+	if len(t) == 0 {
+		*b = Boot{}
+		return nil
+	}
+	c, n, ok := strings.Cut(string(t), "-")
+	count, err := strconv.ParseUint(c, 10, 64)
+	if !ok || err != nil || n == "" {
+		return fmt.Errorf("boot %q is not of the form count-nonce, for example 4-91c2f07a", t)
+	}
+	*b = Boot{count, n}
+	return nil
+}
+
+// ReplicaBoot is one boot of one replica. An epoch belongs to its primary's
+// ReplicaBoot: after a restart the process is not the primary any more.
+type ReplicaBoot struct {
+	UUID UUID `json:"uuid"`
+	Boot Boot `json:"boot"`
+}
+
+// Place is the address at which a boot of a replica runs.
+type Place struct {
+	Boot    Boot
+	Address string
+}
+
+// State is the condition of a node, as the APIs and the command line show it.
+type State string
+
+// The states of a node.
+const (
+	StateStarting     State = "starting"
+	StateStandby      State = "standby"
+	StateCatchingUp   State = "catching-up"
+	StatePrimary      State = "primary"
+	StatePrimaryAlone State = "primary-alone"
+	StateDraining     State = "draining"
+	StateFenced       State = "fenced"
+	StateSpare        State = "spare"
+	StateMaintenance  State = "maintenance"
+	StateFollower     State = "follower"
+	StateCorrupt      State = "corrupt"
+	StateUnreachable  State = "unreachable"
+)
+
+// States lists every state, in the order of the documentation.
+func States() []State {
+	return []State{
+		StateStarting, StateStandby, StateCatchingUp, StatePrimary, StatePrimaryAlone,
+		StateDraining, StateFenced, StateSpare, StateMaintenance, StateFollower, StateCorrupt, StateUnreachable,
+	}
+}
+
+// Role is what a replica does in its map, by the newest configuration that it has
+// taken.
+type Role string
+
+// The roles of a replica.
+const (
+	RoleNone    Role = "none"    // no configuration yet, or not a member
+	RoleStandby Role = "standby" // follows the primary of its configuration
+	RolePrimary Role = "primary" // the configuration names this boot as the primary
+)

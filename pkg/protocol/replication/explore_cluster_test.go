@@ -1,0 +1,950 @@
+package replication
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// bounds limits an exploration. Within them, every order of events is tried.
+type bounds struct {
+	nodes int
+	// fine separates all steps. Without it, steps whose order cannot matter are
+	// combined: see TestExploration.
+	fine bool
+
+	epochs                                 protocol.Epoch
+	writes, reads, crashes, losses, breaks int
+	versions                               protocol.Version // new versions of the configuration
+	// late is how many old versions may still be on their way, as a configuration or as
+	// the basis of a request.
+	late int
+	// wires is how many connections of one standby may still deliver messages.
+	wires int
+	// cuts separates the cutting of a journal from the handshake that requires it.
+	cuts bool
+}
+
+const (
+	maxEpochs = 4
+	maxNodes  = 3
+)
+
+// spot is one state of a whole cluster: real replicas and a real registry, with
+// simulated disks and network, and without time. A state that was reached is immutable:
+// a step copies what it changes.
+type spot struct {
+	b        *bounds // limits, counted from the root
+	reg      registry.Registry
+	records  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
+	bag      []protocol.ChangeInSync // all requests of primaries: each may be applied at any time
+	machines [maxNodes]*machine
+	wires    []*wire
+	own      [maxNodes]bool // machines that were copied for the present step
+	ledger   ledger
+
+	writes, reads, crashes, losses, breaks int // events so far
+	last                                   protocol.Version
+}
+
+// machine is a node: its directory and its process. A process that dies restarts at
+// once, but does nothing before it receives a configuration.
+type machine struct {
+	lives    int // directories so far
+	accepted protocol.Epoch
+	journal  []written
+	durable  int           // journal[:durable] is synced
+	cut      *protocol.Seq // the journal is being cut after this seq
+
+	me    protocol.ReplicaBoot
+	core  *Replica
+	work  []Effect // effects of a role change that are not carried out yet
+	conns ConnID
+	seen  protocol.Seq // the commit seq at the last check
+
+	lead    protocol.Epoch // the epoch that this process leads; 0: none
+	told    protocol.Seq   // acknowledged up to here in its leadership
+	reading []reading
+}
+
+type written struct {
+	at     protocol.Position
+	commit protocol.Seq // the commit seq when it was appended
+}
+
+// reading is a linearizable read that waits at a primary. Its answer must include all
+// records up to floor.
+type reading struct {
+	floor, shows protocol.Seq
+	round        uint64
+}
+
+// wire is a connection between a standby and a primary: one queue in each direction.
+// After it breaks, nothing more is sent, messages under way may still arrive, and each
+// end notices the break at any later time.
+type wire struct {
+	from, to int    // the standby and the primary
+	sid, pid ConnID // its number at each end
+	broken   bool
+	deaf     bool // the primary's end is closed
+
+	epoch     protocol.Epoch // of the accepted handshake
+	next      protocol.Seq   // the next record to send
+	committed protocol.Seq
+	confirm   uint64
+
+	up, down []parcel
+}
+
+// parcel is a message. The fields that are set determine its kind.
+type parcel struct {
+	hello   *Hello
+	welcome bool
+	part    protocol.Seq
+
+	epoch   protocol.Epoch
+	records []written
+	commit  protocol.Seq
+	confirm uint64
+	ack     bool
+	durable protocol.Seq
+}
+
+func (m *machine) last() protocol.Position {
+	if len(m.journal) == 0 {
+		return protocol.Position{}
+	}
+	return m.journal[len(m.journal)-1].at
+}
+
+func (m *machine) saved() Saved {
+	s := Saved{Accepted: m.accepted, Last: m.last()}
+	for _, r := range m.journal {
+		s.Commit = max(s.Commit, r.commit)
+		if n := len(s.Boundaries); n == 0 || s.Boundaries[n-1].Epoch != r.at.Epoch {
+			s.Boundaries = append(s.Boundaries, protocol.Boundary{Epoch: r.at.Epoch, First: r.at.Seq})
+		}
+	}
+	return s
+}
+
+// uuidOf names the directories of a node: A1, A2.
+func uuidOf(i, life int) protocol.UUID {
+	const all = "A1A2B1B2C1C2"
+	return protocol.UUID(all[4*i+2*life-2:][:2])
+}
+
+// nodeOf is the inverse of uuidOf.
+func nodeOf(u protocol.UUID) (i, life int) { return int(u[0] - 'A'), int(u[1] - '0') }
+
+func nameOf(i int) string { return "ABC"[i:][:1] }
+
+func addressOf(i int) string { return nameOf(i) + ":1" }
+
+// copy returns a state that may be changed. Machines and connections are still shared
+// until machine or wire copies them.
+func (s *spot) copy() *spot {
+	c := *s
+	c.records = slices.Clip(s.records)
+	c.bag = slices.Clip(s.bag)
+	c.wires = slices.Clone(s.wires)
+	c.ledger.settled = slices.Clip(s.ledger.settled)
+	c.own = [maxNodes]bool{}
+	return &c
+}
+
+// machine returns a node that may be changed.
+func (s *spot) machine(i int) *machine {
+	if !s.own[i] {
+		m := *s.machines[i]
+		m.journal = slices.Clip(m.journal)
+		m.work = slices.Clone(m.work)
+		m.reading = slices.Clone(m.reading)
+		m.core = m.core.copyForExploring()
+		s.machines[i], s.own[i] = &m, true
+	}
+	return s.machines[i]
+}
+
+// wire returns a connection that may be changed.
+func (s *spot) wire(i int) *wire {
+	w := *s.wires[i]
+	w.up, w.down = slices.Clip(w.up), slices.Clip(w.down)
+	s.wires[i] = &w
+	return &w
+}
+
+// directory returns the node whose present directory is u, or nil.
+func (s *spot) directory(u protocol.UUID) *machine {
+	i, life := nodeOf(u)
+	if m := s.machines[i]; m.lives == life {
+		return m
+	}
+	return nil
+}
+
+// current returns the newest connection of node i, unless it is broken.
+func (s *spot) current(i int) int {
+	return slices.IndexFunc(s.wires, func(w *wire) bool {
+		return w.from == i && !w.broken && w.sid == s.machines[i].core.follow.conn
+	})
+}
+
+func (s *spot) record() protocol.MapConfig { return s.reg.Maps[0] }
+
+// applies applies a command to the registry. A refused one changes nothing.
+func (s *spot) applies(c registry.Command) bool {
+	before := s.record()
+	reg, err := s.reg.Apply(c)
+	if err != nil {
+		return false
+	}
+	s.reg = reg
+	s.reg.History, s.reg.NextID = nil, 0
+	now := s.record()
+	s.ledger.registry(before, now)
+	if c.Register == nil || now.Version != before.Version {
+		s.records = append(s.records, now)
+		s.forget(s.b.late)
+	}
+	return true
+}
+
+// forget drops configurations and requests that are more than late versions old.
+func (s *spot) forget(late int) {
+	if n := len(s.records); n > late {
+		s.records = s.records[n-late:]
+	}
+	oldest := s.records[0].Version
+	if slices.ContainsFunc(s.bag, func(c protocol.ChangeInSync) bool { return c.Version < oldest }) {
+		s.bag = slices.DeleteFunc(slices.Clone(s.bag), func(c protocol.ChangeInSync) bool { return c.Version < oldest })
+	}
+}
+
+// asks stores a primary's request.
+func (s *spot) asks(c protocol.ChangeInSync) {
+	c.Reason = ""
+	c.InSync = slices.Sorted(slices.Values(c.InSync))
+	if !slices.ContainsFunc(s.bag, func(o protocol.ChangeInSync) bool {
+		return o.Version == c.Version && o.Epoch == c.Epoch && o.Primary == c.Primary && slices.Equal(o.InSync, c.InSync) && slices.Equal(o.Added, c.Added)
+	}) {
+		s.bag = append(s.bag, c)
+	}
+}
+
+// move is one possible event: its kind, and up to three numbers.
+type move struct{ kind, a, b, c uint8 }
+
+const (
+	moveDown    uint8 = iota // the standby receives a message of a connection
+	moveUp                   // the primary receives one
+	moveDial                 // a standby connects
+	moveRecord               // a node receives a configuration
+	moveApply                // the registry receives a primary's request
+	movePromote              // the registry receives a promotion
+	moveWrite                // a client writes
+	moveRead                 // a client reads
+	moveSync                 // a sync completes
+	moveWork                 // the next effect of a role change is carried out
+	moveTick                 // a primary checks its standbys
+	moveEnter                // a node registers
+	moveBreak                // a connection breaks
+	moveGone                 // the primary notices that it is broken
+	moveTrouble              // a standby reports that it cannot store records
+	moveCrash                // a node crashes and restarts
+	moveLose                 // a node loses its disk
+)
+
+// Which replicas a promotion marks as down.
+const (
+	downNobody uint8 = iota
+	downOld          // the old primary
+	downOthers       // all others
+	downChoices
+)
+
+// moves lists the possible next events. Some of them change nothing.
+func (s *spot) moves(out []move) []move {
+	b := s.b
+	add := func(can bool, kind uint8, abc ...int) {
+		if can {
+			m := move{kind: kind}
+			for i, v := range abc {
+				*[]*uint8{&m.a, &m.b, &m.c}[i] = uint8(v)
+			}
+			out = append(out, m)
+		}
+	}
+	for k, w := range s.wires {
+		add(len(w.down) > 0, moveDown, k)
+		add(len(w.up) > 0 && !w.deaf, moveUp, k)
+		add(!w.broken && s.breaks < b.breaks, moveBreak, k)
+		add(w.broken && !w.deaf && w.pid != 0, moveGone, k)
+		add(b.fine && !w.broken && !w.deaf && w.pid != 0 && s.breaks < b.breaks, moveTrouble, k)
+	}
+	rec := s.record()
+	for i, m := range s.machines[:b.nodes] {
+		add(m.core.phase == phaseStandby && len(m.work) == 0 && m.durable == len(m.journal) && m.cut == nil && s.current(i) < 0 &&
+			s.directory(m.core.record.Primary.UUID) != nil, moveDial, i)
+		for k, r := range s.records {
+			add(r.Version != m.core.record.Version, moveRecord, i, k)
+		}
+		leads := m.lead != 0 && m.core.primary != nil && len(m.work) == 0
+		add(leads && m.core.Serving() && s.writes < b.writes, moveWrite, i)
+		add(leads && m.core.Serving() && s.reads < b.reads, moveRead, i)
+		add(b.fine && m.durable < len(m.journal) || m.cut != nil, moveSync, i)
+		add(len(m.work) > 0, moveWork, i)
+		add(b.fine && m.core.primary != nil, moveTick, i)
+		add(b.fine, moveEnter, i)
+		add(s.crashes < b.crashes, moveCrash, i, 1)
+		add(s.crashes < b.crashes && m.durable < len(m.journal), moveCrash, i, 0)
+		add(s.losses < b.losses && m.lives == 1 && len(m.journal) > 0 && s.survives(i), moveLose, i)
+		for k := range s.records {
+			for down := range int(downChoices) {
+				add(rec.Epoch < b.epochs && rec.Version < s.last, movePromote, i, k, down)
+			}
+		}
+	}
+	for k := range s.bag {
+		add(rec.Version < s.last, moveApply, k)
+	}
+	return out
+}
+
+// survives reports whether an in-sync replica has its data if node i loses its disk.
+// Without one, losses are expected.
+func (s *spot) survives(i int) bool {
+	return slices.ContainsFunc(s.record().InSync, func(u protocol.UUID) bool {
+		n, _ := nodeOf(u)
+		return n != i && s.directory(u) != nil
+	})
+}
+
+// step returns the state after a move, or nil if the move changes nothing. A panic,
+// such as a failed assertion, is a finding.
+func (s *spot) step(mv move) (next *spot) {
+	n := s.copy()
+	defer func() {
+		if p := recover(); p != nil {
+			n.ledger.fail("panic: %v", p)
+			next = n
+		}
+	}()
+	if !n.does(mv) {
+		return nil
+	}
+	n.sweeps()
+	n.always()
+	return n
+}
+
+func (s *spot) does(mv move) bool {
+	a := int(mv.a)
+	switch mv.kind {
+	case moveDown, moveUp:
+		s.delivers(a, mv.kind == moveDown)
+	case moveDial:
+		s.dials(a)
+		s.then(a)
+	case moveRecord:
+		if !s.machine(a).core.Record(s.records[mv.b], wall) {
+			return false
+		}
+		s.then(a)
+	case moveApply:
+		c := s.bag[a]
+		return s.applies(registry.Command{ChangeInSync: &c})
+	case movePromote:
+		return s.promotes(a, s.records[mv.b], mv.c)
+	case moveWrite:
+		s.writes++
+		s.appends(a)
+		s.then(a)
+	case moveRead:
+		s.reads++
+		s.reads1(a)
+		s.then(a)
+	case moveSync:
+		s.syncs(a)
+		s.then(a)
+	case moveWork:
+		s.works(a)
+		s.then(a)
+	case moveTick:
+		s.machine(a).core.Tick(wall)
+		s.then(a)
+	case moveEnter:
+		return s.registers(a)
+	case moveBreak:
+		s.breaks++
+		s.wire(a).broken = true
+	case moveGone:
+		w := s.wire(a)
+		w.deaf, w.up = true, nil
+		s.machine(w.to).core.Primary().PeerGone(w.pid, wall)
+		s.then(w.to)
+	case moveTrouble:
+		w := s.wires[a]
+		s.breaks++
+		s.machine(w.to).core.Primary().Trouble(w.pid, w.epoch, "disk_full", wall)
+		s.then(w.to)
+	case moveCrash, moveLose:
+		s.crashes++
+		s.dies(a, mv.b == 1)
+		if m := s.machine(a); mv.kind == moveLose {
+			s.crashes--
+			s.losses++
+			m.lives, m.accepted, m.journal, m.durable = m.lives+1, 0, nil, 0
+		}
+		s.starts(a)
+	}
+	return true
+}
+
+// promotes proposes a promotion that was decided on a given configuration, with the
+// registered boot. The registry may refuse it.
+func (s *spot) promotes(i int, on protocol.MapConfig, down uint8) bool {
+	e := s.reg.Nodes[nameOf(i)]
+	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaBoot{UUID: e.UUID, Boot: e.Boot}}
+	for _, u := range on.InSync {
+		if u != e.UUID && (down == downOthers || down == downOld && u == on.Primary.UUID) {
+			p.Down = append(p.Down, u)
+		}
+	}
+	if down != downNobody && len(p.Down) == 0 || down == downOld && len(p.Down) == len(on.InSync)-1 {
+		return false // the same as another choice
+	}
+	return s.applies(registry.Command{Promote: &p})
+}
+
+// reads1 begins a read at a primary.
+func (s *spot) reads1(i int) {
+	m := s.machine(i)
+	r := reading{floor: s.ledger.shown(), shows: m.core.Commit()}
+	if m.core.Primary().Alone() {
+		s.ledger.answered(m, r)
+		return
+	}
+	r.round = m.core.Primary().JoinRound(wall)
+	m.reading = append(m.reading, r)
+}
+
+// describe returns the text of a move for a trace.
+func (s *spot) describe(mv move) string {
+	who := func() string { return nameOf(int(mv.a)) }
+	wire := func() string {
+		w := s.wires[mv.a]
+		return fmt.Sprintf("%s-%s", nameOf(w.from), nameOf(w.to))
+	}
+	switch mv.kind {
+	case moveDown, moveUp:
+		w := s.wires[mv.a]
+		to, queue := nameOf(w.to), w.up
+		if mv.kind == moveDown {
+			to, queue = nameOf(w.from), w.down
+		}
+		if s.b.fine {
+			queue = queue[:1]
+		}
+		return fmt.Sprintf("%s gets, on its connection with %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), tellParcels(queue))
+	case moveDial:
+		return who() + " dials " + string(s.machines[mv.a].core.record.Primary.UUID)
+	case moveRecord:
+		return who() + " gets " + tellRecord(s.records[mv.b])
+	case moveApply:
+		c := s.bag[mv.a]
+		return fmt.Sprintf("the registry gets, of %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
+	case movePromote:
+		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", who(), s.records[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
+	case moveCrash:
+		return fmt.Sprintf("%s crashes and starts again, the unsynced tail is %s", who(), [...]string{"lost", "kept"}[mv.b])
+	case moveBreak:
+		return "the connection " + wire() + " breaks"
+	case moveGone:
+		return "the primary learns that " + wire() + " is broken"
+	case moveTrouble:
+		return "the standby of " + wire() + " says that its disk is full"
+	}
+	return who() + map[uint8]string{
+		moveWrite: " writes", moveRead: " gets a read", moveSync: " has its disk's answer", moveWork: " goes on changing its role",
+		moveTick: " looks at its standbys", moveEnter: " registers", moveLose: " loses its disk and starts empty",
+	}[mv.kind]
+}
+
+func tellRecord(r protocol.MapConfig) string {
+	return fmt.Sprintf("v%d: epoch %d of %s, in sync %v, down %v", r.Version, r.Epoch, r.Primary, r.InSync, r.Down)
+}
+
+func tellParcels(ps []parcel) string {
+	var out []string
+	for _, p := range ps {
+		switch {
+		case p.hello != nil:
+			out = append(out, fmt.Sprintf("hello, epoch %d, %d records", p.hello.Epoch, p.hello.Last))
+		case p.welcome:
+			out = append(out, fmt.Sprintf("welcome to epoch %d after %d", p.epoch, p.part))
+		}
+		for _, r := range p.records {
+			out = append(out, "record "+r.at.String())
+		}
+		if p.ack {
+			out = append(out, fmt.Sprintf("ack %d", p.durable))
+		}
+		if p.commit > 0 {
+			out = append(out, fmt.Sprintf("commit %d", p.commit))
+		}
+		if p.confirm > 0 {
+			out = append(out, fmt.Sprintf("confirm %d", p.confirm))
+		}
+	}
+	return strings.Join(out, ", ")
+}
+
+// summary describes a state in one line.
+func (s *spot) summary() string {
+	out := fmt.Sprintf("registry %s", tellRecord(s.record()))
+	for i, m := range s.machines[:s.b.nodes] {
+		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
+		if m.core.Role() == protocol.RolePrimary {
+			out += fmt.Sprintf(" of %d view %v", m.core.Accepted(), m.core.Primary().View())
+		}
+		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.record.Version, m.last(), m.durable, m.core.Commit())
+	}
+	return out
+}
+
+// stillConfig has time limits that never expire, and no pauses. The exploration has no
+// clock. Instead, broken connections and reported trouble are possible at any time.
+func stillConfig() Config {
+	const never = 10000 * time.Hour
+	c := DefaultConfig()
+	c.AckTimeout, c.EnterWithin, c.SlowAfter, c.QuietAfter = never, never, never, never
+	c.AskAgain, c.SleptAfter, c.ConfirmEvery = never, never, never
+	c.ReturnGrace, c.OutMin, c.OutMax = 0, 0, 0
+	c.EnterBytes = 1 << 40
+	return c
+}
+
+// starts starts a process with the data of its directory.
+func (s *spot) starts(i int) {
+	m := s.machine(i)
+	count := m.me.Boot.Count + 1
+	if m.me.UUID != uuidOf(i, m.lives) {
+		count = 1
+	}
+	m.me = protocol.ReplicaBoot{UUID: uuidOf(i, m.lives), Boot: protocol.Boot{Count: count, Nonce: "n"}}
+	m.durable = len(m.journal)
+	m.core = New(stillConfig(), 0, m.me, m.saved())
+	m.work, m.lead, m.told, m.reading, m.conns, m.cut = nil, 0, 0, nil, 0, nil
+	m.seen = m.core.Commit()
+	if !s.b.fine {
+		s.registers(i)
+	}
+}
+
+// registers registers the present boot of a node.
+func (s *spot) registers(i int) bool {
+	m := s.machines[i]
+	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Boot == m.me.Boot {
+		return false
+	}
+	return s.applies(registry.Command{Register: &registry.Register{
+		Node:  registry.NodeEntry{Name: nameOf(i), UUID: m.me.UUID, Boot: m.me.Boot, Address: addressOf(i), Priority: protocol.DefaultPriority},
+		Epoch: m.accepted, Empty: len(m.journal) == 0,
+	}})
+}
+
+// dies ends a process. Records that were not synced are kept if keep is true, otherwise
+// lost.
+func (s *spot) dies(i int, keep bool) {
+	m := s.machine(i)
+	if !keep {
+		m.journal = slices.Clip(m.journal[:m.durable])
+	}
+	for k, w := range s.wires {
+		if w.from == i {
+			w = s.wire(k)
+			w.broken, w.down, w.sid = true, nil, 0
+		}
+		if w.to == i {
+			w = s.wire(k)
+			w.broken, w.deaf, w.up = true, true, nil
+		}
+	}
+}
+
+// then carries out what an event at node i has made possible.
+func (s *spot) then(i int) {
+	m := s.machine(i)
+	if !s.b.fine && m.core.primary != nil {
+		m.core.Tick(wall)
+	}
+	for again := true; again; {
+		s.look(i)
+		again = m.core.Pending()
+		for _, e := range slices.Clone(m.core.Effects()) {
+			s.notes(i, e)
+		}
+		for !s.b.fine && len(m.work) > 0 {
+			s.works(i)
+			again = true
+		}
+	}
+	s.feeds(i)
+}
+
+// look checks what the replica has newly committed or confirmed.
+func (s *spot) look(i int) {
+	m := s.machine(i)
+	if c := m.core.Commit(); c != m.seen {
+		s.ledger.committed(m, m.seen, c)
+		m.seen = c
+	}
+	if m.lead == 0 || m.core.primary == nil {
+		return
+	}
+	if done := min(m.seen, m.last().Seq); done > m.told && s.ledger.broken == "" {
+		m.told = done
+		s.ledger.acknowledged(m.journal[done-1].at)
+	}
+	done := m.core.Primary().EndRound(wall)
+	m.reading = slices.DeleteFunc(m.reading, func(r reading) bool {
+		if !m.core.Serving() || r.round > done {
+			return false
+		}
+		s.ledger.answered(m, r)
+		return true
+	})
+}
+
+// notes postpones the effects of a role change, and carries out all others at once.
+func (s *spot) notes(i int, e Effect) {
+	switch e.Kind {
+	case EffectPropose:
+		s.asks(e.Change)
+	case EffectDropPeer:
+		for k, w := range s.wires {
+			if w.to == i && w.pid == e.Conn && !w.deaf {
+				w = s.wire(k)
+				w.broken, w.deaf, w.up = true, true, nil
+			}
+		}
+	case EffectLog, EffectServe, EffectSealed, EffectReopen:
+	case EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary, EffectBeginStandby:
+		s.machine(i).work = append(s.machine(i).work, e)
+	}
+}
+
+// works carries out one effect of a role change.
+func (s *spot) works(i int) {
+	m := s.machine(i)
+	e := m.work[0]
+	m.work = m.work[1:]
+	switch e.Kind {
+	case EffectEndRole:
+		s.ends(i)
+	case EffectPersistEpoch:
+		if e.Epoch < m.accepted {
+			s.ledger.fail("%s accepts epoch %d after %d", m.me, e.Epoch, m.accepted)
+		}
+		m.accepted = e.Epoch
+	case EffectSettle:
+		m.core.Settled(m.accepted, wall)
+	case EffectBeginPrimary:
+		m.lead, m.told = e.Epoch, m.last().Seq
+		s.ledger.begins(m)
+		s.appends(i)
+	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectSealed, EffectReopen:
+	}
+}
+
+// ends ends a role: it closes the connections and waits for the disk.
+func (s *spot) ends(i int) {
+	m := s.machine(i)
+	m.lead, m.told, m.reading = 0, 0, nil
+	for k, w := range s.wires {
+		switch {
+		case w.to == i && !w.deaf:
+			w = s.wire(k)
+			w.broken, w.deaf, w.up = true, true, nil
+		case w.from == i && !w.broken:
+			s.wire(k).broken = true
+		}
+	}
+	s.syncs(i)
+}
+
+// appends appends a record at a primary.
+func (s *spot) appends(i int) {
+	m := s.machine(i)
+	at := protocol.Position{Epoch: m.lead, Seq: m.last().Seq + 1}
+	s.ledger.makes(m, at)
+	m.journal = append(m.journal, written{at, m.core.Commit()})
+	m.core.Appended(at, wall)
+	if !s.b.fine {
+		s.syncs(i)
+	}
+}
+
+// syncs syncs a journal, and acknowledges that if there is a stream.
+func (s *spot) syncs(i int) {
+	m := s.machine(i)
+	if m.cut != nil {
+		s.cuts(i)
+		return
+	}
+	if m.durable == len(m.journal) {
+		return
+	}
+	before := m.durable
+	m.durable = len(m.journal)
+	m.core.Synced(protocol.Seq(m.durable), wall)
+	k := s.current(i)
+	if k < 0 || m.core.Role() != protocol.RoleStandby {
+		return
+	}
+	var commit protocol.Seq
+	for _, r := range m.journal[before:] {
+		commit = max(commit, r.commit)
+	}
+	w := s.wires[k]
+	_ = m.core.LearnCommit(w.sid, w.epoch, commit) // refused in another epoch
+	s.acks(k)
+}
+
+// dials opens a connection to the primary. If there are too many, the oldest is
+// dropped.
+func (s *spot) dials(i int) {
+	m := s.machine(i)
+	to, _ := nodeOf(m.core.record.Primary.UUID)
+	m.conns++
+	h, err := m.core.Dialled(m.conns)
+	if err != nil {
+		m.conns--
+		return
+	}
+	mine := 0
+	for k, v := range slices.Backward(s.wires) {
+		if v.from != i {
+			continue
+		}
+		if mine++; mine >= s.b.wires {
+			w := s.wire(k)
+			w.broken, w.up, w.down = true, nil, nil
+		}
+	}
+	s.wires = append(s.wires, &wire{from: i, to: to, sid: m.conns, up: []parcel{{hello: &h}}})
+	if !s.b.fine {
+		s.delivers(len(s.wires)-1, false)
+	}
+}
+
+// puts sends a message. In scopes with combined steps it is merged with messages that
+// already wait.
+func (s *spot) puts(queue []parcel, p parcel) []parcel {
+	n := len(queue)
+	if s.b.fine || n == 0 || queue[n-1].hello != nil || queue[n-1].welcome || queue[n-1].epoch != p.epoch || p.welcome {
+		return append(queue, p)
+	}
+	q := queue[n-1]
+	q.records = append(slices.Clip(q.records), p.records...)
+	q.commit, q.confirm = max(q.commit, p.commit), max(q.confirm, p.confirm)
+	q.ack, q.durable = q.ack || p.ack, max(q.durable, p.durable)
+	return append(slices.Clone(queue[:n-1]), q)
+}
+
+// feeds sends each standby of a primary what is new for it.
+func (s *spot) feeds(i int) {
+	m := s.machines[i]
+	if m.lead == 0 || m.core.primary == nil {
+		return
+	}
+	for k, w := range s.wires {
+		if w.to != i || w.broken || w.deaf || w.pid == 0 || w.epoch != m.lead {
+			continue
+		}
+		for w.next <= m.last().Seq {
+			w = s.wire(k)
+			w.down = s.puts(w.down, parcel{epoch: w.epoch, records: []written{m.journal[w.next-1]}})
+			w.next++
+		}
+		if c := m.core.Commit(); c > w.committed {
+			w = s.wire(k)
+			w.committed = c
+			w.down = s.puts(w.down, parcel{epoch: w.epoch, commit: c})
+		}
+		if n := m.core.Primary().ConfirmNumber(); n > w.confirm {
+			w = s.wire(k)
+			w.confirm = n
+			w.down = s.puts(w.down, parcel{epoch: w.epoch, confirm: n})
+		}
+	}
+}
+
+// delivers delivers the next message of one direction, or all of them in scopes with
+// combined steps. The answer to a handshake is always delivered separately, because its
+// acknowledgement may be the last message that arrives.
+func (s *spot) delivers(k int, down bool) {
+	for {
+		w := s.wire(k)
+		queue := &w.up
+		if down {
+			queue = &w.down
+		}
+		if len(*queue) == 0 || s.ledger.broken != "" {
+			return
+		}
+		p := (*queue)[0]
+		if down && s.machines[w.from].cut != nil && p.commit+protocol.Seq(p.confirm) == 0 && !p.welcome {
+			return // the disk is busy
+		}
+		*queue = (*queue)[1:]
+		switch {
+		case p.hello != nil:
+			s.handshakes(k, p)
+		case p.welcome:
+			s.welcomed(k, p)
+		case down:
+			s.receives(k, p)
+		default:
+			s.hears(k, p)
+		}
+		if down {
+			s.then(w.from)
+		} else {
+			s.then(w.to)
+		}
+		if s.b.fine || p.welcome {
+			return
+		}
+	}
+}
+
+// handshakes delivers a standby's handshake to the primary.
+func (s *spot) handshakes(k int, p parcel) {
+	w := s.wire(k)
+	m := s.machine(w.to)
+	m.conns++
+	// Every process runs at its node's address: there are no copies of directories
+	// here.
+	places := maps.Clone(m.core.places)
+	if places == nil {
+		places = map[protocol.UUID]protocol.Place{}
+	}
+	places[p.hello.UUID] = protocol.Place{Boot: p.hello.Boot, Address: addressOf(w.from)}
+	m.core.places = places
+	a := m.core.Primary().Hello(m.conns, *p.hello, wall)
+	if a.Refused != "" {
+		w.broken, w.deaf = true, true
+		return
+	}
+	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.Part+1
+	if !w.broken {
+		w.down = s.puts(w.down, parcel{welcome: true, epoch: a.Epoch, part: a.Part})
+	}
+}
+
+// welcomed cuts the journal to where it equals the primary's, and acknowledges that.
+func (s *spot) welcomed(k int, p parcel) {
+	w := s.wires[k]
+	m := s.machine(w.from)
+	err := m.core.Welcomed(w.sid, p.epoch, p.part)
+	switch {
+	case errors.Is(err, ErrWouldUndo):
+		s.ledger.fail("%s: %v", m.me, err)
+		return
+	case err != nil:
+		return
+	}
+	if int(p.part) == len(m.journal) {
+		s.acks(k)
+		return
+	}
+	m.cut = &p.part
+	if !s.b.cuts {
+		s.cuts(w.from)
+	}
+}
+
+// cuts removes the records that the primary does not have, and acknowledges the rest.
+func (s *spot) cuts(i int) {
+	m := s.machine(i)
+	m.journal = slices.Clip(m.journal[:*m.cut])
+	m.durable = len(m.journal)
+	m.core.CutTo(*m.cut)
+	m.cut = nil
+	if k := s.current(i); k >= 0 {
+		s.acks(k)
+	}
+}
+
+func (s *spot) acks(k int) {
+	w := s.wire(k)
+	m := s.machines[w.from]
+	if m.core.Accepts(w.sid, w.epoch) == nil && !w.broken && !w.deaf {
+		w.up = s.puts(w.up, parcel{epoch: w.epoch, ack: true, durable: m.core.Durable()})
+	}
+}
+
+// receives handles a message of the primary after the handshake.
+func (s *spot) receives(k int, p parcel) {
+	w := s.wire(k)
+	m := s.machine(w.from)
+	if m.core.Accepts(w.sid, p.epoch) != nil {
+		return
+	}
+	if m.cut != nil { // only records wait for the disk
+		w.down = append([]parcel{{epoch: p.epoch, records: p.records}}, w.down...)
+		p.records = nil
+	}
+	for _, r := range p.records {
+		if r.at.Seq != m.last().Seq+1 || r.at.Epoch < m.last().Epoch {
+			s.ledger.fail("%s: record %s comes after %s", m.me, r.at, m.last())
+			return
+		}
+		s.ledger.copies(m, r.at)
+		m.journal = append(m.journal, r)
+		m.core.AppendedTo(r.at, wall)
+	}
+	if p.commit > 0 {
+		_ = m.core.LearnCommit(w.sid, p.epoch, p.commit)
+	}
+	if p.confirm > 0 && !w.broken && !w.deaf && m.core.Accepts(w.sid, p.epoch) == nil {
+		w.up = s.puts(w.up, parcel{epoch: p.epoch, confirm: p.confirm})
+	}
+	if !s.b.fine {
+		s.syncs(w.from)
+	}
+}
+
+// hears handles a message of a standby.
+func (s *spot) hears(k int, p parcel) {
+	w := s.wires[k]
+	m := s.machine(w.to)
+	if w.deaf {
+		return
+	}
+	if p.ack {
+		if p.durable >= w.next {
+			s.ledger.fail("%s acknowledges %d before it was sent", nameOf(w.from), p.durable)
+			return
+		}
+		m.core.Primary().Acked(w.pid, p.epoch, Ack{Seq: p.durable, Behind: int64(m.last().Seq - p.durable)}, wall)
+	}
+	if p.confirm > 0 {
+		m.core.Primary().Confirmed(w.pid, p.epoch, p.confirm, wall)
+	}
+}
+
+// sweeps drops the connections that can deliver nothing more.
+func (s *spot) sweeps() {
+	s.wires = slices.DeleteFunc(s.wires, func(w *wire) bool {
+		return w.broken && len(w.up)+len(w.down) == 0 && (w.deaf || w.pid == 0)
+	})
+}
