@@ -8,34 +8,38 @@ import (
 // ChangesLevel is the feature level from which heartbeats and their answers carry only changes.
 const ChangesLevel Level = 1
 
-// maxListed bounds the list of a [Mirror]. A node may hold more than MaxMaps replicas: also those of
+// maxListed bounds the list of a [Mirror]. A node may hold more than MaxMaps replicas, because it also has those of
 // maps that were dropped, or that the registry has lost.
 const maxListed = 4 * MaxMaps
 
-// Listed is an element of a list that has one for each map, in the order of their ids.
+// Listed is a pointer to an element of a [Mirror]'s list. Such a list has at most one element for each map, and is
+// ordered by the ids of the maps.
 type Listed[T any] interface {
 	*T
 	id() MapID
 	equal(*T) bool
 }
 
-// Changes turns one list into the next.
+// Changes is the difference between one list of a [Mirror] and the next. Set and Gone are ordered by id.
 type Changes[T any] struct {
 	After uint64  `json:"after"`          // the number of earlier Changes on the connection
 	Set   []T     `json:"set,omitempty"`  // the elements that are new or different
 	Gone  []MapID `json:"gone,omitempty"` // the maps that the list no longer has
 }
 
-// Mirror is the list that one direction of a connection has carried last. Each end has one: the sender
-// calls Diff, and the receiver Merge. The zero value has an empty list, so the first Changes of a
-// connection have all elements.
+// Mirror lets a connection carry only the changes of a list. With many maps, whole lists would make each heartbeat
+// and each answer large, although few elements change.
 //
-// A Mirror ends with its connection. So no process relies on what another one knew before a restart or
-// a lost message. Elements are compared by content and not by version, because a rebuilt or restored
-// registry can give the same version to another configuration. See DESIGN.md, section 12.
+// Each end has a Mirror for each direction, which holds the list that was carried last. The sender calls Diff, and
+// the receiver calls Merge. The zero value has an empty list, so the first Changes of a connection have all
+// elements. A Mirror is not safe for concurrent use.
+//
+// A Mirror ends with its connection. So no process relies on what another one knew before a restart or a lost
+// message. Elements are compared by content and not by version, because a rebuilt or restored registry can give the
+// same version to another configuration. See DESIGN.md, section 12.
 type Mirror[T any, P Listed[T]] struct {
 	list  []T
-	count uint64 // of the Changes so far
+	count uint64 // the number of Changes so far
 }
 
 // ReportMirror mirrors a node's reports of its maps.
@@ -44,18 +48,18 @@ type ReportMirror = Mirror[MapReport, *MapReport]
 // ConfigMirror mirrors the registry's configurations of the maps.
 type ConfigMirror = Mirror[MapConfig, *MapConfig]
 
-// Diff returns what turns the last list into now. It keeps now, which must not be modified afterwards.
-func (m *Mirror[T, P]) Diff(now []T) Changes[T] {
+// Diff returns the changes from the last list to next. It keeps next, which must not be modified afterwards.
+func (m *Mirror[T, P]) Diff(next []T) Changes[T] {
 	c, before := Changes[T]{After: m.count}, m.list
-	for i := range now {
-		element := P(&now[i])
+	for i := range next {
+		element := P(&next[i])
 		for len(before) > 0 && P(&before[0]).id() < element.id() {
 			c.Gone = append(c.Gone, P(&before[0]).id())
 			before = before[1:]
 		}
 		known := len(before) > 0 && P(&before[0]).id() == element.id()
 		if !known || !element.equal(&before[0]) {
-			c.Set = append(c.Set, now[i])
+			c.Set = append(c.Set, next[i])
 		}
 		if known {
 			before = before[1:]
@@ -64,13 +68,13 @@ func (m *Mirror[T, P]) Diff(now []T) Changes[T] {
 	for i := range before {
 		c.Gone = append(c.Gone, P(&before[i]).id())
 	}
-	m.list = now
+	m.list = next
 	m.count++
 	return c
 }
 
-// Merge returns the sender's whole list, which must not be modified. Earlier lists stay as they are.
-// It returns false if c was not made from the last list. The connection must be closed then.
+// Merge applies c, and returns the sender's whole list, which must not be modified. Earlier lists stay as they are.
+// It returns false if c was not made from the last list, or is malformed. The caller must then close the connection.
 func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
 	if c.After != m.count {
 		return nil, false
@@ -79,11 +83,13 @@ func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
 	for i := range m.list {
 		id := P(&m.list[i]).id()
 		for len(set) > 0 && P(&set[0]).id() < id {
-			list, set = append(list, set[0]), set[1:]
+			list = append(list, set[0])
+			set = set[1:]
 		}
 		switch {
 		case len(set) > 0 && P(&set[0]).id() == id:
-			list, set = append(list, set[0]), set[1:]
+			list = append(list, set[0])
+			set = set[1:]
 		case len(gone) > 0 && gone[0] == id:
 			gone = gone[1:]
 		default:
@@ -114,22 +120,25 @@ func (n *NodeReport) HasSameMaps(o *NodeReport) bool {
 		slices.EqualFunc(n.Maps, o.Maps, func(a, b MapReport) bool { return a.equal(&b) })
 }
 
-func (g *MapReport) id() MapID { return g.Map }
+func (r *MapReport) id() MapID { return r.Map }
 
-func (g *MapReport) equal(o *MapReport) bool {
-	return g.Map == o.Map && g.Name == o.Name && g.Role == o.Role && g.State == o.State &&
-		g.Epoch == o.Epoch && g.Version == o.Version && g.Serving == o.Serving &&
-		g.Position == o.Position && g.Durable == o.Durable && g.Commit == o.Commit &&
-		g.Keys == o.Keys && g.Bytes == o.Bytes && g.Written == o.Written && g.BusyMS == o.BusyMS &&
-		g.Upstream == o.Upstream && g.Trouble == o.Trouble && slices.Equal(g.Peers, o.Peers)
+// equal compares every field. A change of a field that is missing here would never be sent, so a test checks that.
+func (r *MapReport) equal(o *MapReport) bool {
+	return r.Map == o.Map && r.Name == o.Name && r.Role == o.Role && r.State == o.State &&
+		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving &&
+		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
+		r.Keys == o.Keys && r.Bytes == o.Bytes && r.Written == o.Written && r.BusyMS == o.BusyMS &&
+		r.Upstream == o.Upstream && r.Trouble == o.Trouble && slices.Equal(r.Peers, o.Peers)
 }
 
-func (r *MapConfig) id() MapID { return r.Map }
+func (c *MapConfig) id() MapID { return c.Map }
 
-func (r *MapConfig) equal(o *MapConfig) bool {
-	return r.Map == o.Map && r.Name == o.Name && r.Version == o.Version && r.Epoch == o.Epoch &&
-		r.Primary == o.Primary && slices.Equal(r.InSync, o.InSync) && maps.Equal(r.Addresses, o.Addresses) &&
-		slices.Equal(r.Leaving, o.Leaving) && slices.Equal(r.Down, o.Down) && slices.Equal(r.HeldOut, o.HeldOut) &&
-		slices.Equal(r.Members, o.Members) && slices.Equal(r.Followers, o.Followers) &&
-		r.OverrideEpoch == o.OverrideEpoch && r.Hidden == o.Hidden && r.Placed == o.Placed && r.Relieved.Equal(o.Relieved)
+// equal compares every field, like [MapReport.equal].
+func (c *MapConfig) equal(o *MapConfig) bool {
+	return c.Map == o.Map && c.Name == o.Name && c.Version == o.Version && c.Epoch == o.Epoch &&
+		c.Primary == o.Primary && slices.Equal(c.InSync, o.InSync) && maps.Equal(c.Addresses, o.Addresses) &&
+		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.HeldOut, o.HeldOut) &&
+		slices.Equal(c.Members, o.Members) && slices.Equal(c.Followers, o.Followers) &&
+		c.OverrideEpoch == o.OverrideEpoch && c.Hidden == o.Hidden && c.Placed == o.Placed &&
+		c.Relieved.Equal(o.Relieved)
 }

@@ -11,8 +11,8 @@ import (
 func mirrorMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("changes apply only to the list that they were made from", "changes.go", "c.After != m.count", "false"),
-		mutant.One("changes are made from the last list", "changes.go", "\tm.list = now\n", "\tif m.count == 0 {\n\t\tm.list = now\n\t}\n"),
-		mutant.One("a report changes without a new version", "changes.go", "g.Position == o.Position && ", ""),
+		mutant.One("changes are made from the last list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
+		mutant.One("a report changes without a new version", "changes.go", "r.Position == o.Position && ", ""),
 	}
 }
 
@@ -21,7 +21,7 @@ func changesMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("changes name the last maps that are gone", "changes.go", "c.Gone = append(c.Gone, P(&before[i]).id())", "_ = i"),
 		mutant.One("changes keep the maps in order", "changes.go", " || !isInOrder[T, P](list)", ""),
-		mutant.One("changes do not go by the version", "changes.go", "r.Primary == o.Primary && ", ""),
+		mutant.One("changes do not go by the version", "changes.go", "c.Primary == o.Primary && ", ""),
 	}
 }
 
@@ -30,7 +30,7 @@ func batchMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a refused command leaves nothing in a batch", "registry/registry.go", "!copied || !c.refusesBeforeWriting()", "!copied"),
 		mutant.One("a batch has no copy after a refusal", "registry/registry.go", "if refusals[i] == nil {", "if copied = true; refusals[i] == nil {"),
-		mutant.One("a batch copies the history", "registry/registry.go", "slices.Clip(g.History)", "g.History"),
+		mutant.One("a batch copies the history", "registry/registry.go", "slices.Clip(r.History)", "r.History"),
 	}
 }
 

@@ -10,14 +10,14 @@ import (
 // followerMutants lists the rules for followers.
 func followerMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("followers need their level", "registry/follower.go", "g.Level < protocol.FollowerLevel", "false"),
+		mutant.One("followers need their level", "registry/follower.go", "r.Level < protocol.FollowerLevel", "false"),
 		mutant.One("followers are limited", "registry/follower.go", "len(others) >= protocol.MaxFollowers", "len(others) > protocol.MaxFollowers"),
 		mutant.One("a removed node does not follow", "registry/follower.go", "n.Follower && !n.Removed", "n.Follower"),
-		mutant.One("followers are no members", "registry/follower.go", "r.Members = members", "_ = members"),
+		mutant.One("followers are no members", "registry/follower.go", "config.Members = members", "_ = members"),
 		mutant.One("a map keeps its last member", "registry/follower.go", "len(members) == 0", "false"),
-		mutant.One("a follower in sync is leaving", "registry/follower.go", "r.IsInSync(u) && !r.IsLeaving(u)", "false"),
+		mutant.One("a follower in sync is leaving", "registry/follower.go", "config.IsInSync(u) && !config.IsLeaving(u)", "false"),
 		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Follower", ""),
-		mutant.One("no write waits for a follower", "mapconfig.go", "return r.IsMember(u) && !r.IsLeaving(u)", "return r.WantsCopy(u) && !r.IsLeaving(u)"),
+		mutant.One("no write waits for a follower", "mapconfig.go", "return c.IsMember(u) && !c.IsLeaving(u)", "return c.WantsCopy(u) && !c.IsLeaving(u)"),
 		mutant.One("a follower is no spare", "failover/cluster.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
 		mutant.One("a follower does not show that the monitor hears nodes", "failover/cluster.go", "if !w.isFollower() {", "if true {"),
 		mutant.One("nor does it make the monitor wait for them", "failover/heard.go", "silence > 0 && !n.Follower", "silence > 0"),

@@ -2,25 +2,25 @@ package protocol
 
 import "understudy.example/pkg/problem"
 
-// Level is a feature level. Each one adds what programs of lower levels cannot read: a kind of
-// record, a command of the registry, a frame. A process writes these only once the cluster has that
-// level, and the cluster gets it only once all its monitors and nodes know it.
+// Level is a feature level. Each one adds something that programs of lower levels cannot read, such as a kind of
+// record, a command of the registry, or a frame. A process writes these only once the cluster has that level. The
+// cluster gets a level only once all its monitors and nodes know it. See "Formats are stable" in CONTRIBUTING.md.
 type Level uint32
 
-// KnownLevel is the highest level of this source. Level 0 has all features of version 0.1.0, and
-// level 1 adds followers, and heartbeats that carry only changes.
+// KnownLevel is the highest level that this program knows. Level 0 has all features of version 0.1.0. Level 1 adds
+// followers, and heartbeats that carry only changes.
 const KnownLevel Level = 1
 
-// MaxRelease bounds the version of a program, in bytes.
+// MaxRelease bounds [Program.Release], in bytes.
 const MaxRelease = 64
 
 // Program is what a monitor or node runs. The zero value means that it is not known.
 type Program struct {
-	Release string `json:"version"` // for people: no decision depends on it
-	Level   Level  `json:"level"`   // the highest one that it knows
+	Release string `json:"version"` // only for display: no decision depends on it
+	Level   Level  `json:"level"`   // the highest level that the program knows
 }
 
-// Bounded returns p with a version that the registry can keep and a terminal can show.
+// Bounded returns p with its Release cut to one short line, which the registry can keep and a terminal can show.
 func (p Program) Bounded() Program {
 	p.Release = Line(p.Release, MaxRelease)
 	return p
@@ -31,5 +31,7 @@ func (p Program) CheckLevel(name string, cluster Level) error {
 	if p.Level >= cluster {
 		return nil
 	}
-	return problem.Errorf(problem.UnsupportedVersion, "the cluster uses feature level %d, and %s runs version %s, which knows level %d: install the newer version there", cluster, name, p.Bounded().Release, p.Level)
+	return problem.Errorf(problem.UnsupportedVersion,
+		"the cluster uses feature level %d, and %s runs version %s, which knows level %d: install the newer version there",
+		cluster, name, p.Bounded().Release, p.Level)
 }

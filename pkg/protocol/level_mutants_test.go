@@ -11,7 +11,7 @@ import (
 func levelMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("all nodes know the level", "registry/level.go", "known = min(known, n.Program.Level)", "_ = n"),
-		mutant.One("the level never falls", "registry/level.go", "max(g.Level, known)", "known"),
+		mutant.One("the level never falls", "registry/level.go", "max(r.Level, known)", "known"),
 		mutant.One("an older program is refused", "level.go", "p.Level >= cluster", "true"),
 	}
 }

@@ -18,67 +18,67 @@ const mutantSeeds = "5000"
 // mutants lists the safety rules of the core. The simulation and the exploration must
 // find each of them when it is removed.
 func mutants() []mutant.Mutant {
-	const versionOfChange = "func (g Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tr, err := g.checkVersion(c.Map, c.Version)"
-	const versionOfPromote = "func (c Promote) apply(g Registry, at time.Time) (Registry, error) {\n\tr, err := g.checkVersion(c.Map, c.Version)"
-	const outside = "case !birth && !r.IsInSync(c.Primary.UUID):"
+	const versionOfChange = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
+	const versionOfPromote = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
+	const outside = "case !birth && !config.IsInSync(p.Primary.UUID):"
 	return []mutant.Mutant{
 		mutant.One("a removed standby counts until a configuration removes it", "replication/primary.go",
-			"if g.record.IsInSync(u) {\n\t\treturn true\n\t}",
-			"if g.record.IsInSync(u) && (g.request.version != g.record.Version || slices.Contains(g.request.set, u)) {\n\t\treturn true\n\t}"),
+			"if p.config.IsInSync(u) {\n\t\treturn true\n\t}",
+			"if p.config.IsInSync(u) && (p.request.version != p.config.Version || slices.Contains(p.request.set, u)) {\n\t\treturn true\n\t}"),
 		mutant.One("the view counts a standby before the registry is asked to add it", "replication/insync.go",
-			"g.request.added[u] = p.address", "_ = u"),
+			"p.request.added[u] = standby.address", "_ = u"),
 		mutant.One("a pending addition stays in the view", "replication/primary.go",
-			"return g.pendingAdd(u)", "return false"),
+			"return p.isAddRequested(u)", "return false"),
 		mutant.One("an addition that was given up stays in the view until a newer record", "replication/insync.go",
-			"\tif !outstanding {\n\t\tg.request = changeRequest{version: g.record.Version, added: map[protocol.UUID]string{}}\n\t}", "\tg.request = changeRequest{version: g.record.Version, added: map[protocol.UUID]string{}}"),
+			"\tif !outstanding {\n\t\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}\n\t}", "\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}"),
 		mutant.One("ChangeInSync names the version it was decided on", "registry/insync.go", versionOfChange,
-			strings.Replace(versionOfChange, "g.checkVersion(c.Map, c.Version)", "g.checkVersion(c.Map, g.Maps[c.Map].Version)", 1)),
+			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
 		{Rule: "Promote takes only a replica of the in-sync set", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: outside, New: "case !birth && !r.IsMember(c.Primary.UUID):"},
+			{File: "registry/promote.go", Old: outside, New: "case !birth && !config.IsMember(p.Primary.UUID):"},
 			{File: "failover/candidate.go", Old: "for _, u := range s.rec.InSync {", New: "for _, u := range s.rec.Members {"},
 		}},
 		{Rule: "Promote is judged on the set that it is applied to", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "g.checkVersion(c.Map, c.Version)", "g.checkVersion(c.Map, g.Maps[c.Map].Version)", 1)},
+			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
 			{File: "registry/promote.go", Old: outside, New: "case false:"},
 		}},
 		mutant.One("Promote leaves the in-sync set as it is", "registry/promote.go",
-			"\tr.Primary = c.Primary\n\tr.Down", "\tr.InSync = slices.DeleteFunc(r.InSync, func(u protocol.UUID) bool { return u == r.Primary.UUID && u != c.Primary.UUID })\n\tr.Primary = c.Primary\n\tr.Down"),
+			"\tconfig.Primary = p.Primary\n\tconfig.Down", "\tconfig.InSync = slices.DeleteFunc(config.InSync, func(u protocol.UUID) bool { return u == config.Primary.UUID && u != p.Primary.UUID })\n\tconfig.Primary = p.Primary\n\tconfig.Down"),
 		mutant.One("nothing is answered before the epoch-start is committed", "replication/primary.go",
-			"if !g.serving && g.commit >= g.start {", "if !g.serving {"),
+			"if !p.serving && p.commit >= p.epochStart {", "if !p.serving {"),
 		mutant.One("only what is acknowledged after the handshake of this epoch counts", "replication/primary.go",
-			"p.conn, p.durable, p.everConnected, p.trouble = conn, 0, true, \"\"", "p.conn, p.durable, p.everConnected, p.trouble = conn, min(h.Last, g.last.Seq), true, \"\""),
-		mutant.One("an older record is not taken", "replication/replica.go", "rec.Version <= r.record.Version || rec.Epoch < r.accepted", "rec.Version == r.record.Version"),
+			"standby.durable = 0", "standby.durable = min(h.Last, p.last.Seq)"),
+		mutant.One("an older record is not taken", "replication/replica.go", "config.Version <= r.config.Version || config.Epoch < r.accepted", "config.Version == r.config.Version"),
 		mutant.One("an epoch belongs to one boot", "replication/replica.go",
-			"case r.record.Primary == r.me && r.last.Epoch < r.record.Epoch:", "case r.record.Primary.UUID == r.me.UUID:"),
+			"case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:", "case r.config.Primary.UUID == r.me.UUID:"),
 		mutant.One("a replica is a data directory, not a name", "registry/node.go",
-			"\t\t\tr.Members[i] = now\n\t\t}\n", "\t\t\tr.Members[i] = now\n\t\t}\n\t\tif j := slices.Index(r.InSync, old); i >= 0 && j >= 0 {\n\t\t\tr.InSync[j] = now\n\t\t}\n"),
+			"\t\t\tconfig.Members[i] = replacement\n\t\t}\n", "\t\t\tconfig.Members[i] = replacement\n\t\t}\n\t\tif j := slices.Index(config.InSync, old); i >= 0 && j >= 0 {\n\t\t\tconfig.InSync[j] = replacement\n\t\t}\n"),
 		mutant.One("the answer to a handshake belongs to its connection", "replication/standby.go",
-			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, part protocol.Seq) error {\n\tif err := r.current(conn, epoch); err != nil {",
-			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, part protocol.Seq) error {\n\tif err := r.current(conn, epoch); err != nil && r.phase != phaseStandby {"),
+			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
+			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil && r.phase != phaseStandby {"),
 		mutant.One("journals are compared by epochs", "replication/standby.go",
 			"func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {", "func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {\n\tif len(a) > 0 {\n\t\treturn min(aLast, bLast)\n\t}"),
 		mutant.One("a standby holds everything committed before it is added", "replication/insync.go",
-			"if p.durable >= g.commit && p.durable >= g.start && ", "if p.durable >= g.start && "),
+			"return standby.durable >= p.commit && standby.durable >= p.epochStart && ", "return standby.durable >= p.epochStart && "),
 		{Rule: "a standby is added only once it holds the epoch-start", Edits: []mutant.Edit{
-			{File: "replication/insync.go", Old: "if p.durable >= g.commit && p.durable >= g.start && ", New: "if p.durable >= g.commit && "},
-			{File: "replication/insync.go", Old: "if !g.serving || p.conn == 0", New: "if p.conn == 0"},
+			{File: "replication/insync.go", Old: "return standby.durable >= p.commit && standby.durable >= p.epochStart && ", New: "return standby.durable >= p.commit && "},
+			{File: "replication/insync.go", Old: "case !p.serving:", New: "case false:"},
 		}},
-		mutant.One("the commit seq is the lowest of the whole view", "replication/primary.go", "\t\t\tlow = min(low, p.durable)\n\t\t}\n\t}\n\tfor _, u", "\t\t\tlow = max(low, p.durable)\n\t\t}\n\t}\n\tfor _, u"),
+		mutant.One("the commit seq is the lowest of the whole view", "replication/primary.go", "\t\t\tlowest = min(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u", "\t\t\tlowest = max(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u"),
 		mutant.One("a standby commits only what equals the primary's history", "replication/standby.go",
-			"min(r.follow.primaryCommit, r.durable, r.follow.matched)", "min(r.follow.primaryCommit, r.durable)"),
+			"min(r.standby.primaryCommit, r.durable, r.standby.matched)", "min(r.standby.primaryCommit, r.durable)"),
 		mutant.One("a standby commits only what its disk holds", "replication/standby.go",
-			"min(r.follow.primaryCommit, r.durable, r.follow.matched)", "min(r.follow.primaryCommit, r.last.Seq)"),
+			"min(r.standby.primaryCommit, r.durable, r.standby.matched)", "min(r.standby.primaryCommit, r.last.Seq)"),
 		mutant.One("a read waits for a confirm that is sent after it arrived", "replication/primary.go",
-			"g.rounds.nextWanted = true\n\treturn g.confirm + 1", "return g.rounds.inFlight"),
+			"p.rounds.nextWanted = true\n\treturn p.newestRound + 1", "return p.rounds.inFlight"),
 		mutant.One("a read at a primary with standbys waits for a confirm", "replication/primary.go",
-			"if g.rounds.inFlight == 0 {", "if g.rounds.inFlight == 0 {\n\t\treturn 0"),
-		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if g.InView(u) {\n\t\t\tlow = min(low, p.confirmed)", "if g.record.IsInSync(u) {\n\t\t\tlow = min(low, p.confirmed)"),
-		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "g.Copies() == 1", "len(g.record.InSync) == 1"),
+			"if p.rounds.inFlight == 0 {", "if p.rounds.inFlight == 0 {\n\t\treturn 0"),
+		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if p.InView(u) {\n\t\t\tlowest = min(lowest, standby.answeredRound)", "if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.answeredRound)"),
+		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.Copies() == 1", "len(p.config.InSync) == 1"),
 		mutant.One("a confirm is answered by the epoch that the node accepts", "replication/standby.go",
-			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.current(conn, epoch); err != nil {",
-			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.current(conn, epoch); err != nil {"),
+			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
+			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
 		mutant.One("every change of a record raises its version", "registry/registry.go",
-			"r.Version = g.Maps[id].Version + 1", "r.Version = max(1, g.Maps[id].Version)"),
+			"config.Version = r.Maps[id].Version + 1", "config.Version = max(1, r.Maps[id].Version)"),
 	}
 }
 
@@ -87,10 +87,10 @@ func mutants() []mutant.Mutant {
 // exploration has no copies, so only the simulation runs them.
 func copyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case named && (!counts || place.Address == home):", "case named:"),
-		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case counts && h.Found != \"\" && h.Found == home:", "case counts && !named:"),
+		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
+		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.Found != \"\" && h.Found == required:", "case promotable && !isRegistered:"),
 		{Rule: "a replica is promoted only at its address", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: "case !birth && r.Addresses[c.Primary.UUID] != node.Address:", New: "case false:"},
+			{File: "registry/promote.go", Old: "case !birth && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if rec.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
 		mutant.One("an old copy of the registry promotes nothing", "failover/cluster.go", " || !c.reg.Stamps.Knows(w.report.Stamp)", ""),

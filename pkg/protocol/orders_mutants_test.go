@@ -22,31 +22,31 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("no planned change to a full disk", "failover/node.go", "\treturn w.whyDiskFull()\n}", "\treturn \"\"\n}"),
 		mutant.One("a primary that is well keeps its place before a full disk", "failover/order.go", "why != \"\" && s.cause == \"\"", "why != \"\" && false"),
 		// The seal.
-		mutant.One("a seal ends in time", "replication/seal.go", "now.Sub(g.seal.since) >= g.cfg.SealFor", "false"),
-		mutant.One("a newer record ends a seal", "replication/insync.go", "\tg.reopen(\"the map's record has changed\")\n", ""),
-		mutant.One("a primary is sealed only when everything is committed", "replication/seal.go", "!s.reported && g.last.Seq == g.commit", "!s.reported"),
-		mutant.One("no standby is added during a seal", "replication/insync.go", "g.Sealed() || !p.isRegistered(g)", "!p.isRegistered(g)"),
+		mutant.One("a seal ends in time", "replication/seal.go", "now.Sub(p.seal.since) >= p.limits.SealTimeout", "false"),
+		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map's record has changed\")\n", ""),
+		mutant.One("a primary is sealed only when everything is committed", "replication/seal.go", "!p.seal.reported && p.last.Seq == p.commit", "!p.seal.reported"),
+		mutant.One("no standby is added during a seal", "replication/insync.go", "case p.Sealed():", "case false:"),
 		// Copies of a directory.
 		mutant.One("what is committed is stored when a node goes", "failover/upkeep.go", "!stamp && !u.storeDue ||", "!stamp ||"),
 		{Rule: "only the registered process is added", Edits: []mutant.Edit{
 			{File: "registry/insync.go", Old: "if !ok || !slices.Contains(c.Added, protocol.ReplicaBoot{UUID: u, Boot: node.Boot}) {", New: "if !ok {"},
-			{File: "replication/insync.go", Old: "return g.places[p.uuid].Boot == p.boot", New: "return true"},
+			{File: "replication/insync.go", Old: "return p.registered[standby.uuid].Boot == standby.boot", New: "return true"},
 		}},
 		// Leaving.
-		mutant.One("a held-out replica is not added", "mapconfig.go", "!r.IsLeaving(u) && !r.IsHeldOut(u)", "!r.IsLeaving(u)"),
-		mutant.One("a held-out replica leaves the set", "registry/insync.go", "if r.IsInSync(u) && !slices.Contains(leaving, u) {", "if false {"),
-		mutant.One("a held-out replica leaves the view", "replication/insync.go", "p.entering = p.entering && g.record.MayAdd(u)", "_, _ = u, p"),
-		mutant.One("a leaving replica is removed", "replication/insync.go", "\tcase g.record.IsLeaving(p.uuid):\n\t\treturn whyLeaving\n", ""),
-		mutant.One("an unfit replica does not block a leaving candidate", "registry/promote.go", " && !slices.Contains(c.Unfit, u)", ""),
-		mutant.One("a node exits when another copy counts", "replication/replica.go", "|| len(r.record.InSync) == 1", "|| len(r.record.InSync) >= 1"),
-		mutant.One("a leave request applies to one boot", "registry/insync.go", "n.UUID != c.UUID || n.Boot != c.Boot", "n.UUID != c.UUID"),
-		mutant.One("a primary hands over before it leaves", "registry/insync.go", "r.IsInSync(c.UUID) && r.Primary.UUID != c.UUID &&", "r.IsInSync(c.UUID) &&"),
+		mutant.One("a held-out replica is not added", "mapconfig.go", "!c.IsLeaving(u) && !c.IsHeldOut(u)", "!c.IsLeaving(u)"),
+		mutant.One("a held-out replica leaves the set", "registry/insync.go", "if config.IsInSync(u) && !slices.Contains(leaving, u) {", "if false {"),
+		mutant.One("a held-out replica leaves the view", "replication/insync.go", "standby.entering = standby.entering && p.config.MayAdd(u)", "_, _ = u, standby"),
+		mutant.One("a leaving replica is removed", "replication/insync.go", "\tcase p.config.IsLeaving(standby.uuid):\n\t\treturn whyLeaving\n", ""),
+		mutant.One("an unfit replica does not block a leaving candidate", "registry/promote.go", " && !slices.Contains(p.Unfit, u)", ""),
+		mutant.One("a node exits when another copy counts", "replication/replica.go", "|| len(r.config.InSync) == 1", "|| len(r.config.InSync) >= 1"),
+		mutant.One("a leave request applies to one boot", "registry/insync.go", "n.UUID != l.UUID || n.Boot != l.Boot", "n.UUID != l.UUID"),
+		mutant.One("a primary hands over before it leaves", "registry/insync.go", "config.IsInSync(l.UUID) && config.Primary.UUID != l.UUID &&", "config.IsInSync(l.UUID) &&"),
 		// Overrides.
-		mutant.One("an override leaves one copy that counts", "registry/promote.go", "c.Primary, []protocol.UUID{u}, nil, nil", "c.Primary, append(r.InSync, u), nil, nil"),
+		mutant.One("an override leaves one copy that counts", "registry/promote.go", "config.InSync = []protocol.UUID{u}", "config.InSync = append(config.InSync, u)"),
 		mutant.One("an override waits until the old primary is silent", "failover/order.go", "known && ago >= s.cfg.OverrideGuard", "true"),
 		mutant.One("an override requires that no replica in sync can take over", "failover/order.go", "case s.candidate != nil:\n\t\treturn problem.Errorf(problem.WouldLoseData", "case false:\n\t\treturn problem.Errorf(problem.WouldLoseData"),
-		mutant.One("history is given up only after an override", "replication/standby.go", "r.record.OverrideEpoch > r.last.Epoch && ", ""),
-		mutant.One("records that an override gave up are not cut off silently", "replication/standby.go", "if part < r.commit && r.overridden() {", "if part < r.commit && r.overridden() {\n\t\tr.commit = part\n\t}\n\tif false {"),
+		mutant.One("history is given up only after an override", "replication/standby.go", "r.config.OverrideEpoch > r.last.Epoch && ", ""),
+		mutant.One("records that an override gave up are not cut off silently", "replication/standby.go", "if commonEnd < r.commit && r.mayBeOverridden() {", "if commonEnd < r.commit && r.mayBeOverridden() {\n\t\tr.commit = commonEnd\n\t}\n\tif false {"),
 	}
 }
 

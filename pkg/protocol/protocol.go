@@ -1,16 +1,20 @@
-// Package protocol has the words of replication and failover: positions, configurations
-// of maps, settings, reports and refusals. The decisions are in three packages below it:
+// Package protocol has the terms of replication and failover that all processes share:
+//   - protocol.go: epochs, positions, and the identities of maps, replicas and boots.
+//   - mapconfig.go: [MapConfig], what the registry says about a map.
+//   - report.go: [NodeReport], what a node says about itself. changes.go sends only the changes of both.
+//   - settings.go, users.go and level.go: the cluster's [Settings], its [Users], and its feature [Level].
+//   - text.go: the checks of names, addresses and other texts.
 //
-//   - replica: may this replica acknowledge a write, serve, follow?
+// The decisions are in three packages below it:
+//   - replication: may this replica acknowledge a write, answer a read, or follow a primary?
 //   - registry: what have the monitors agreed on?
-//   - monitor: when does another replica become primary, and which?
+//   - failover: when does another replica become the primary, and which one?
 //
-// None of them does any I/O. The time and all identities are arguments, and each decision
-// is returned as a value that the caller carries out. The messages between processes are in
-// package wire.
+// None of them does any I/O. The time and all identities are arguments, and each decision is returned as a value
+// that the caller carries out. So the tests of this package can simulate whole clusters (sim_test.go). The messages
+// between processes are in package wire.
 //
-// DESIGN.md beside this file describes the whole protocol, with the reason for each
-// step. Read it first.
+// DESIGN.md beside this file describes the whole protocol, with the reason for each step. Read it first.
 package protocol
 
 import (
@@ -25,41 +29,37 @@ import (
 	"time"
 )
 
-// Epoch numbers the promotions of a map, like Raft's term. Zero means that the map
-// never had a primary.
+// Epoch numbers the promotions of a map, like Raft's term. Zero means that the map never had a primary.
 type Epoch uint64
 
-// Seq numbers the records of a map's journal from 1, without gaps. Zero is the position
-// before the first record.
+// Seq numbers the records of a map's journal from 1, without gaps. Zero is the place before the first record.
 type Seq uint64
 
-// Version numbers the configurations of a map. It only rises.
+// Version numbers the configurations of a map, or the lists of users. It only rises.
 type Version uint64
 
-// Epochs and versions never go back. So a wrong number, from a defect or a damaged
-// file, would block a map for good: no valid change could exceed it. Numbers that no
-// cluster can reach are therefore refused, wherever they come from.
-
-// reachable is above every epoch or version that a cluster can reach by itself: a
-// thousand changes a second would take 70 years.
-const reachable = 1 << 41
-
 // IsPossible reports whether an epoch, a version or an event id can be valid.
-func IsPossible[N ~uint64](n N, now time.Time) bool { return uint64(n) <= highest(now) }
+//
+// These numbers never go back. So a huge one, from a defect or a damaged file, would block a map for good: no valid
+// change could exceed it. Numbers that no cluster can reach are therefore refused, wherever they come from.
+//
+// A fixed bound would not help, because a wrong number could be just below it. So the bound rises by 1000 a second.
+// An adoption skips 1000 numbers, so after at most two seconds it can exceed every number that was accepted before.
+func IsPossible[N ~uint64](n N, now time.Time) bool { return uint64(n) <= highestPossible(now) }
 
-// highest returns the highest epoch, version or event id that is accepted. It rises by
-// 1000 a second. An adoption skips 1000 numbers, so after at most two seconds it
-// can exceed every number that was accepted before. The result is far below an
-// overflow. Below reachable, the clock has no influence.
-func highest(now time.Time) uint64 {
-	return reachable + uint64(max(0, now.UnixMilli()))
+// unreachableNumber is above every epoch or version that a cluster can reach by itself: a thousand changes a second
+// would take 70 years. All numbers up to it are possible, so a wrong clock does no harm to an ordinary cluster.
+const unreachableNumber = 1 << 41
+
+// highestPossible returns the bound of IsPossible. It is far below an overflow.
+func highestPossible(now time.Time) uint64 {
+	return unreachableNumber + uint64(max(0, now.UnixMilli()))
 }
 
-// MapID identifies a map: DefaultMap, or a random number.
+// MapID identifies a map. It is [DefaultMap] or a random number, and is never used for another map.
 type MapID uint64
 
-// Every cluster has the map DefaultMap, with the name DefaultMapName. Operators create
-// and drop the others. Their ids are random and never used again.
+// Every cluster has the map DefaultMap, with the name DefaultMapName. Operators create and drop the others.
 const (
 	DefaultMap     MapID = 0
 	DefaultMapName       = "default"
@@ -67,27 +67,27 @@ const (
 	NoMapID MapID = math.MaxUint64
 )
 
-// MaxMaps bounds the maps of a cluster, and MaxDropped the dropped maps that the registry
-// remembers.
 const (
-	MaxMaps    = 1000
+	// MaxMaps bounds the maps of a cluster.
+	MaxMaps = 1000
+	// MaxDropped bounds the dropped maps that the registry remembers.
 	MaxDropped = 1000
 )
 
-// MaxExact is the largest whole number that every reader of JSON tells from its neighbours: JavaScript
-// and jq round larger ones. The id of a new map is not above it. Maps that version 0.1.0 created have
-// larger ids, and between processes and on disk these stay numbers, because 0.1.0 reads nothing else.
+// MaxExact is the largest whole number that every reader of JSON keeps exact: JavaScript and jq round larger ones.
+// The id of a new map is not above it. Maps that version 0.1.0 created have larger ids. Between processes and on
+// disk these are still written as numbers, because 0.1.0 reads nothing else.
 const MaxExact = 1<<53 - 1
 
-// UnmarshalJSON reads a number, or a string with one, as the client prints ids above [MaxExact].
-func (id *MapID) UnmarshalJSON(text []byte) error {
-	return json.Unmarshal(bytes.Trim(text, `"`), (*uint64)(id))
+// UnmarshalJSON reads a number, or a string that holds one. The client prints ids above [MaxExact] as strings.
+func (m *MapID) UnmarshalJSON(text []byte) error {
+	return json.Unmarshal(bytes.Trim(text, `"`), (*uint64)(m))
 }
 
 // SortMaps sorts a list in the order in which maps are shown: the default map, then the others by name.
 func SortMaps[T any](list []T, name func(T) string) {
-	key := func(of T) string {
-		if n := name(of); n != DefaultMapName {
+	key := func(element T) string {
+		if n := name(element); n != DefaultMapName {
 			return n
 		}
 		return ""
@@ -104,12 +104,12 @@ type Position struct {
 	Seq   Seq
 }
 
-// ParsePosition reads "epoch.seq".
+// ParsePosition reads a position of the form "epoch.seq".
 func ParsePosition(s string) (Position, error) {
-	e, q, ok := strings.Cut(s, ".")
+	epochText, seqText, ok := strings.Cut(s, ".")
 	if ok {
-		epoch, err1 := strconv.ParseUint(e, 10, 64)
-		seq, err2 := strconv.ParseUint(q, 10, 64)
+		epoch, err1 := strconv.ParseUint(epochText, 10, 64)
+		seq, err2 := strconv.ParseUint(seqText, 10, 64)
 		if err1 == nil && err2 == nil {
 			return Position{Epoch(epoch), Seq(seq)}, nil
 		}
@@ -142,12 +142,10 @@ type Boundary struct {
 	First Seq   `json:"first"`
 }
 
-// Boot identifies one start of a node: the count of starts from its data directory, and
-// a random part. The random part tells apart two processes that run on copies of one
-// directory.
+// Boot identifies one start of a node.
 type Boot struct {
-	Count uint64
-	Nonce string
+	Count uint64 // the number of starts from this data directory
+	Nonce string // random; it tells apart two processes that run on copies of one directory
 }
 
 // String returns the boot as "count-nonce".
@@ -162,34 +160,34 @@ func (b Boot) MarshalText() ([]byte, error) {
 }
 
 // UnmarshalText implements [encoding.TextUnmarshaler].
-func (b *Boot) UnmarshalText(t []byte) error {
-	if len(t) == 0 {
+func (b *Boot) UnmarshalText(text []byte) error {
+	if len(text) == 0 {
 		*b = Boot{}
 		return nil
 	}
-	c, n, ok := strings.Cut(string(t), "-")
-	count, err := strconv.ParseUint(c, 10, 64)
-	if !ok || err != nil || n == "" {
-		return fmt.Errorf("boot %q is not of the form count-nonce, for example 4-91c2f07a", t)
+	countText, nonce, ok := strings.Cut(string(text), "-")
+	count, err := strconv.ParseUint(countText, 10, 64)
+	if !ok || err != nil || nonce == "" {
+		return fmt.Errorf("boot %q is not of the form count-nonce, for example 4-91c2f07a", text)
 	}
-	*b = Boot{count, n}
+	*b = Boot{count, nonce}
 	return nil
 }
 
-// ReplicaBoot is one boot of one replica. An epoch belongs to its primary's
-// ReplicaBoot: after a restart the process is not the primary any more.
+// ReplicaBoot is one boot of one replica. An epoch belongs to the ReplicaBoot of its primary, so a primary that
+// restarts is not the primary any more.
 type ReplicaBoot struct {
 	UUID UUID `json:"uuid"`
 	Boot Boot `json:"boot"`
 }
 
-// Place is the address at which a boot of a replica runs.
+// Place is a boot of a replica, and the address at which it runs.
 type Place struct {
 	Boot    Boot
 	Address string
 }
 
-// State is the condition of a node, as the APIs and the command line show it.
+// State is the condition of a node or of one of its replicas, as the APIs and the command line show it.
 type State string
 
 // The states of a node.
@@ -216,13 +214,12 @@ func States() []State {
 	}
 }
 
-// Role is what a replica does in its map, by the newest configuration that it has
-// taken.
+// Role is what a replica does in its map, by the newest configuration that it has taken.
 type Role string
 
 // The roles of a replica.
 const (
-	RoleNone    Role = "none"    // no configuration yet, or not a member
+	RoleNone    Role = "none"    // neither of the others, or changing between them
 	RoleStandby Role = "standby" // follows the primary of its configuration
 	RolePrimary Role = "primary" // the configuration names this boot as the primary
 )

@@ -94,10 +94,10 @@ func TestStatesAreListedOnce(t *testing.T) {
 func TestWhatIsPossible(t *testing.T) {
 	for _, now := range []time.Time{{}, time.Unix(0, 0), wall, time.Unix(math.MaxInt32, 0)} {
 		require.True(t, IsPossible(Epoch(0), now))
-		require.True(t, IsPossible(Version(reachable), now), "a clock that is wrong locks out no cluster")
+		require.True(t, IsPossible(Version(unreachableNumber), now), "a clock that is wrong locks out no cluster")
 		require.False(t, IsPossible(Epoch(math.MaxUint64), now))
 		require.False(t, IsPossible(Epoch(1<<43), now))
-		top := Epoch(highest(now))
+		top := Epoch(highestPossible(now))
 		require.True(t, IsPossible(top, now))
 		require.False(t, IsPossible(top+1, now))
 	}

@@ -11,54 +11,53 @@ import (
 // DefaultPriority is the priority of a node for promotions if its flags do not set one.
 const DefaultPriority = 50
 
-// ClosedAfter is how many questions on new connections a node must leave without an answer,
-// in a row, until it counts as closed to whoever asks.
+// ClosedAfter is how many probes on new connections a node must leave unanswered in a row. Then the monitor or
+// node that sent them counts it as closed. See "A primary that is up, and of no use" in DESIGN.md.
 const ClosedAfter = 3
 
-// MaxTrouble bounds the text of a MapReport's trouble, in bytes.
+// MaxTrouble bounds [MapReport.Trouble] and similar texts in a heartbeat, in bytes.
 const MaxTrouble = 200
 
-// NodeReport is a node's report about itself, in a heartbeat or in the answer to a
-// probe. Its JSON is the heartbeat's, so whole milliseconds are the unit of all durations.
+// NodeReport is a node's report about itself, in a heartbeat or in the answer to a probe. It is sent as JSON, with
+// all durations in whole milliseconds.
 type NodeReport struct {
-	Cluster  string `json:"cluster"` // empty before the node has joined one
+	Cluster  string `json:"cluster"` // the cluster's id; empty before the node has joined one
 	Name     string `json:"name"`
 	UUID     UUID   `json:"uuid"`
 	Boot     Boot   `json:"boot"`
 	Address  string `json:"address"`
-	Priority int    `json:"priority"`
+	Priority int    `json:"priority"` // a failover prefers higher ones, and never chooses 0
 	State    State  `json:"state"`
-	Stopping bool   `json:"stopping,omitempty"` // it hands over its roles, then exits
-	Follower bool   `json:"follower,omitempty"` // it was started as one; its priority is then 0
+	Stopping bool   `json:"stopping,omitempty"` // the node hands over its roles, and then exits
+	Follower bool   `json:"follower,omitempty"` // the node was started as a follower; its priority is then 0
 	Disk     Disk   `json:"disk"`
-	// Program does not change within a boot.
+	// Program is what the node runs. It does not change within a boot.
 	Program Program `json:"program,omitzero"`
-	// Maps has the replicas here, in the order of their maps.
+	// Maps has a report for each replica of the node, ordered by the ids of the maps.
 	Maps    []MapReport `json:"maps"`
-	Dropped []MapID     `json:"dropped,omitempty"` // maps that the node knows to be dropped
-	// Closed names the nodes that did not answer this one's last ClosedAfter questions on
-	// new connections.
+	Dropped []MapID     `json:"dropped,omitempty"` // the maps that the node knows to be dropped
+	// Closed names the nodes that have not answered this node's last [ClosedAfter] probes on new connections.
 	Closed []string `json:"closed,omitempty"`
 	// SeenMS has, for each node that this one has heard, how long ago that was.
 	SeenMS map[string]int64 `json:"seen_ms,omitempty"`
-	// Knows has the data directories of the other nodes, by node name, as the registry
-	// last named them to this node.
+	// Knows has the data directories of the other nodes by name, as this node last received them from the
+	// registry. An adoption learns from it which nodes a lost registry had.
 	Knows map[string]UUID `json:"knows,omitempty"`
 	// Monitors is the number of monitors in the node's flag -monitors.
 	Monitors int `json:"monitors"`
-	// StrayMonitors counts those of them that do not belong to this registry. The monitor that
-	// receives the report adds it, and only before the node has joined a cluster.
+	// StrayMonitors counts those of them that do not belong to this registry. The monitor that receives the
+	// report sets it, and only before the node has joined a cluster.
 	StrayMonitors int `json:"-"`
-	// UsersVersion is the version of the node's list of users. Users is that list, if it is newer than
-	// the registry's.
+	// UsersVersion is the version of the node's list of users. Users is that list, if it is newer than the
+	// registry's.
 	UsersVersion Version `json:"users_version,omitempty"`
 	Users        *Users  `json:"users,omitempty"`
 	// Stamp is the newest stamp of the registry that the node has stored.
 	Stamp Stamp `json:"stamp"`
 }
 
-// Map returns the report about a map; it is empty if the node has no replica of it. The reports
-// must be in the order of their maps.
+// Map returns the report about a map. If the node has no replica of the map, only the id is set. It is a binary
+// search, so n.Maps must be in order.
 func (n *NodeReport) Map(id MapID) MapReport {
 	i := sort.Search(len(n.Maps), func(i int) bool { return n.Maps[i].Map >= id })
 	if i < len(n.Maps) && n.Maps[i].Map == id {
@@ -69,14 +68,14 @@ func (n *NodeReport) Map(id MapID) MapReport {
 
 // Holds reports whether the node has a replica of a map.
 func (n NodeReport) Holds(id MapID) bool {
-	return slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Map == id })
+	return slices.ContainsFunc(n.Maps, func(r MapReport) bool { return r.Map == id })
 }
 
 // Epoch returns the highest epoch that the node has accepted for any map.
 func (n NodeReport) Epoch() Epoch {
 	var e Epoch
-	for _, g := range n.Maps {
-		e = max(e, g.Epoch)
+	for _, replica := range n.Maps {
+		e = max(e, replica.Epoch)
 	}
 	return e
 }
@@ -84,51 +83,54 @@ func (n NodeReport) Epoch() Epoch {
 // JournalEpoch returns the epoch of the newest record in the node's journals.
 func (n NodeReport) JournalEpoch() Epoch {
 	var e Epoch
-	for _, g := range n.Maps {
-		e = max(e, g.Position.Epoch)
+	for _, replica := range n.Maps {
+		e = max(e, replica.Position.Epoch)
 	}
 	return e
 }
 
-// Version returns the highest version of a record that the node has taken in this
-// boot.
+// Version returns the highest version of any configuration that the node has taken in this boot.
 func (n NodeReport) Version() Version {
 	var v Version
-	for _, g := range n.Maps {
-		v = max(v, g.Version)
+	for _, replica := range n.Maps {
+		v = max(v, replica.Version)
 	}
 	return v
 }
 
-// IsEmpty reports whether the node's journals have no records. The accepted epoch does
-// not matter: nodes accept one before they register.
+// IsEmpty reports whether the node's journals have no records. It ignores the accepted epoch, because nodes accept
+// one before they register.
 func (n NodeReport) IsEmpty() bool {
-	return !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return g.Position.Seq > 0 })
+	return !slices.ContainsFunc(n.Maps, func(r MapReport) bool { return r.Position.Seq > 0 })
 }
 
 // IsUnusable reports whether the node has journals, and none of them can be used.
 func (n NodeReport) IsUnusable() bool {
-	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(g MapReport) bool { return !g.IsCorrupt() })
+	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(r MapReport) bool { return !r.IsCorrupt() })
 }
 
 // LongestBusy returns how long the node has been busy with one write or batch of any map.
 func (n NodeReport) LongestBusy() time.Duration {
 	d := n.Disk.Unsynced()
-	for _, g := range n.Maps {
-		d = max(d, g.Busy())
+	for _, replica := range n.Maps {
+		d = max(d, replica.Busy())
 	}
 	return d
 }
 
-// CheckPossible refuses a report whose epochs or versions cannot be valid.
+// CheckPossible refuses a report whose stamp, epochs or versions cannot be valid. See [IsPossible].
 func (n NodeReport) CheckPossible(now time.Time) error {
 	if !IsPossible(n.Stamp.Count, now) {
-		return problem.Errorf(problem.BadRequest, "%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again", n.Name, n.Stamp.Count)
+		return problem.Errorf(problem.BadRequest,
+			"%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again",
+			n.Name, n.Stamp.Count)
 	}
-	for _, g := range n.Maps {
-		if !IsPossible(g.Epoch, now) || !IsPossible(g.Version, now) || !IsPossible(g.Position.Epoch, now) || !IsPossible(g.Commit.Epoch, now) {
-			return problem.Errorf(problem.BadRequest, "%s reports epoch %d, version %d and position %s of map %d, which no cluster reaches: start it again, and if that does not help, with an empty data directory",
-				n.Name, g.Epoch, g.Version, g.Position, g.Map)
+	for _, replica := range n.Maps {
+		if !IsPossible(replica.Epoch, now) || !IsPossible(replica.Version, now) ||
+			!IsPossible(replica.Position.Epoch, now) || !IsPossible(replica.Commit.Epoch, now) {
+			return problem.Errorf(problem.BadRequest,
+				"%s reports epoch %d, version %d and position %s of map %d, which no cluster reaches: start it again, and if that does not help, with an empty data directory",
+				n.Name, replica.Epoch, replica.Version, replica.Position, replica.Map)
 		}
 	}
 	return nil
@@ -139,47 +141,47 @@ type Disk struct {
 	// OldestUnsyncedMS is the age of the oldest write or probe that the disk has not completed.
 	OldestUnsyncedMS int64 `json:"oldest_unsynced_ms"`
 	Full             bool  `json:"full,omitempty"`
-	// Gone means that the data directory was deleted, renamed or replaced while the node runs. Full is
-	// true, too.
+	// Gone means that the data directory was deleted, renamed or replaced while the node runs. Full is then
+	// true as well.
 	Gone bool `json:"gone,omitempty"`
 }
 
-// Unsynced returns OldestUnsyncedMS.
+// Unsynced returns OldestUnsyncedMS as a duration.
 func (d Disk) Unsynced() time.Duration { return time.Duration(d.OldestUnsyncedMS) * time.Millisecond }
 
 // MapReport is a replica's report about itself.
 type MapReport struct {
 	Map      MapID    `json:"map"`
-	Name     string   `json:"name"` // of the map, as far as the node knows
+	Name     string   `json:"name"` // the map's name, as far as the node knows it
 	Role     Role     `json:"role"`
 	State    State    `json:"state"`
 	Epoch    Epoch    `json:"epoch"`    // the accepted epoch
-	Version  Version  `json:"version"`  // of the newest configuration taken in this boot
-	Position Position `json:"position"` // end of the journal
-	Durable  Seq      `json:"durable"`
+	Version  Version  `json:"version"`  // the version of the newest configuration taken in this boot
+	Position Position `json:"position"` // the end of the journal
+	Durable  Seq      `json:"durable"`  // the journal is on disk up to here
 	// Commit is the highest position that the replica knows to be committed.
 	Commit  Position `json:"commit"`
 	Serving bool     `json:"serving"` // true at a primary whose epoch-start is committed
 	Keys    int      `json:"keys"`
-	Bytes   int64    `json:"bytes"` // of memory, as -max-bytes counts them
+	Bytes   int64    `json:"bytes"` // the map's memory, as -max-bytes counts it
 	// Written counts the bytes of a primary's journal. Only differences within one boot have a meaning.
 	Written int64 `json:"written,omitempty"`
-	// BusyMS is how long a primary has been at work on one batch, without waits for others.
+	// BusyMS is how long a primary has been at work on one batch. Waits for other processes do not count.
 	BusyMS int64 `json:"busy_ms,omitempty"`
-	// Upstream is the replica from which a standby gets its records: the primary, or in a chain
-	// another standby. It is empty without a stream.
+	// Upstream is the replica from which a standby gets its records: the primary, or in a chain another standby.
+	// It is empty while the standby has no stream.
 	Upstream UUID `json:"upstream,omitempty"`
-	// Trouble is why a standby without a stream has none, in about [MaxTrouble] bytes at most.
+	// Trouble says why a standby has no stream, in about [MaxTrouble] bytes at most.
 	Trouble string `json:"trouble,omitempty"`
-	// Peers is a primary's view of its standbys.
+	// Peers is what a primary knows about its standbys.
 	Peers []PeerReport `json:"peers,omitempty"`
 }
 
 // IsCorrupt reports whether the journal cannot be used.
-func (g MapReport) IsCorrupt() bool { return g.State == StateCorrupt }
+func (r MapReport) IsCorrupt() bool { return r.State == StateCorrupt }
 
-// Busy returns BusyMS.
-func (g MapReport) Busy() time.Duration { return time.Duration(g.BusyMS) * time.Millisecond }
+// Busy returns BusyMS as a duration.
+func (r MapReport) Busy() time.Duration { return time.Duration(r.BusyMS) * time.Millisecond }
 
 // PeerReport is a standby as its primary sees it.
 type PeerReport struct {
@@ -187,5 +189,5 @@ type PeerReport struct {
 	Connected bool  `json:"connected"`
 	InView    bool  `json:"in_view"`
 	Durable   Seq   `json:"durable"`
-	BehindMS  int64 `json:"behind_ms"` // age of the oldest unacknowledged record
+	BehindMS  int64 `json:"behind_ms"` // the age of the oldest record that it has not acknowledged
 }

@@ -10,20 +10,20 @@ import (
 // MinHeartbeatInterval is the shortest time between two heartbeats of a node.
 const MinHeartbeatInterval = 10 * time.Millisecond
 
-// Without these bounds, sums of the times could overflow, and a silent node would never be noticed.
+// These are the upper bounds of two settings. Without them, sums of times could overflow, and a silent node would
+// never be noticed.
 const (
 	maxExpiry       = time.Hour
 	maxReplaceAfter = 365 * 24 * time.Hour
 )
 
-// The values of [Settings].Reads: which replicas answer the reads that come through a
-// monitor.
+// These values of [Settings.Reads] select the replicas that answer the reads that come through a monitor.
 const (
 	ReadsPrimary = "primary" // the primary
 	ReadsSpread  = "spread"  // every replica of the in-sync set, in turn
 )
 
-// The topologies of replication.
+// These are the values of [Settings.Topology].
 const (
 	// With Star, the primary sends its records to every standby.
 	Star = "star"
@@ -32,8 +32,8 @@ const (
 	Chain = "chain"
 )
 
-// Settings are the cluster's settings. The first monitor takes them from its flags.
-// Afterwards the registry's values hold, and the flags are ignored.
+// Settings are the cluster's settings. The first monitor takes them from its flags. Afterwards the registry's values
+// hold, and the flags are ignored. [Settings.List] explains each one, and [Settings.Validate] has their limits.
 type Settings struct {
 	HeartbeatInterval Duration `json:"heartbeat_interval"`
 	HeartbeatExpiry   Duration `json:"heartbeat_expiry"`
@@ -42,16 +42,14 @@ type Settings struct {
 	WantCopies        int      `json:"want_copies"`
 	MinCopies         int      `json:"min_copies"`
 	Hold              Duration `json:"hold"`
-	// Reads selects the replicas that answer the linearizable reads that come through a
-	// monitor: ReadsPrimary or ReadsSpread. Empty, as in older registries, means
-	// ReadsPrimary.
+	// Reads selects the replicas that answer the linearizable reads that come through a monitor: ReadsPrimary or
+	// ReadsSpread. Older registries leave it empty, which means ReadsPrimary.
 	Reads string `json:"reads,omitempty"`
-	// ReplaceAfter is how long a member may be silent before a spare replaces it; 0
-	// means never.
+	// ReplaceAfter is how long a member may be silent before a spare replaces it. Zero means never.
 	ReplaceAfter Duration `json:"replace_after"`
 	Paused       bool     `json:"paused,omitempty"` // no automatic failover
-	// Topology selects how records reach the standbys: Star or Chain. Empty, as in
-	// older registries, means Star.
+	// Topology selects how records reach the standbys: Star or Chain. Older registries leave it empty, which
+	// means Star.
 	Topology string `json:"topology,omitempty"`
 }
 
@@ -77,7 +75,8 @@ func (s Settings) Validate() error {
 	case s.HeartbeatInterval < Duration(MinHeartbeatInterval):
 		return fmt.Errorf("heartbeat-interval %s is too short: at least %s", s.HeartbeatInterval, MinHeartbeatInterval)
 	case s.HeartbeatInterval > s.HeartbeatExpiry/2:
-		return fmt.Errorf("heartbeat-expiry %s must be at least twice the heartbeat-interval %s, or one late heartbeat raises a suspicion", s.HeartbeatExpiry, s.HeartbeatInterval)
+		return fmt.Errorf("heartbeat-expiry %s must be at least twice the heartbeat-interval %s, or one late heartbeat raises a suspicion",
+			s.HeartbeatExpiry, s.HeartbeatInterval)
 	case s.HeartbeatExpiry > Duration(maxExpiry):
 		return fmt.Errorf("heartbeat-expiry %s is too long: at most 1h", s.HeartbeatExpiry)
 	case s.Retries < 1 || s.Retries > 100:
@@ -90,8 +89,10 @@ func (s Settings) Validate() error {
 		return fmt.Errorf("min-copies %d is out of range: 1 to want-copies (%d)", s.MinCopies, s.WantCopies)
 	case s.Hold < Duration(100*time.Millisecond) || s.Hold > Duration(5*time.Minute):
 		return fmt.Errorf("hold %s is out of range: 100ms to 5m", s.Hold)
-	case s.ReplaceAfter < 0 || s.ReplaceAfter > 0 && (s.ReplaceAfter < Duration(time.Second) || s.ReplaceAfter/2 < s.HeartbeatExpiry):
-		return fmt.Errorf("replace-after %s is too short: at least 1s and twice the heartbeat-expiry (%s), or 0s for never", s.ReplaceAfter, s.HeartbeatExpiry)
+	case s.ReplaceAfter < 0,
+		s.ReplaceAfter > 0 && (s.ReplaceAfter < Duration(time.Second) || s.ReplaceAfter/2 < s.HeartbeatExpiry):
+		return fmt.Errorf("replace-after %s is too short: at least 1s and twice the heartbeat-expiry (%s), or 0s for never",
+			s.ReplaceAfter, s.HeartbeatExpiry)
 	case s.ReplaceAfter > Duration(maxReplaceAfter):
 		return fmt.Errorf("replace-after %s is too long: at most 8760h, or 0s for never", s.ReplaceAfter)
 	case s.Reads != "" && s.Reads != ReadsPrimary && s.Reads != ReadsSpread:
@@ -102,14 +103,14 @@ func (s Settings) Validate() error {
 	return nil
 }
 
-// Setting is one of the settings, as people read it.
+// Setting is one of the settings, as text for display.
 type Setting struct {
-	Name    string `json:"name"` // as the flag of the monitor; JSON has an underscore for each dash
+	Name    string `json:"name"` // the monitor's flag; the JSON of Settings has an underscore for each dash
 	Value   string `json:"value"`
 	Meaning string `json:"meaning"`
 }
 
-// List returns all settings.
+// List returns all settings, each with its value and its meaning.
 func (s Settings) List() []Setting {
 	return []Setting{
 		{"want-copies", strconv.Itoa(s.WantCopies), "wanted copies of a map"},
@@ -126,8 +127,8 @@ func (s Settings) List() []Setting {
 	}
 }
 
-// Differences lists the settings that differ in other: the name, the value in s, and
-// the value in other.
+// Differences lists the settings that differ in other. Each element has the name, the value in s, and the value
+// in other.
 func (s Settings) Differences(other Settings) (out [][3]string) {
 	theirs := other.List()
 	for i, ours := range s.List() {

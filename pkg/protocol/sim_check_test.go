@@ -102,7 +102,7 @@ func (c *checker) topBefore(e protocol.Epoch) (top protocol.Position) {
 
 // holds reports whether the first n records of a journal include the position.
 func holds(d *directory, at protocol.Position, n int) bool {
-	return at.Seq == 0 || int(at.Seq) <= n && d.records[at.Seq-1].at == at
+	return at.Seq == 0 || (int(at.Seq) <= n && d.records[at.Seq-1].at == at)
 }
 
 // committed checks that all replicas commit the same records.

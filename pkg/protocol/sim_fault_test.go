@@ -51,7 +51,8 @@ func (w *world) harm() {
 			return
 		}
 		kind := w.faults.kinds[w.rng.IntN(len(w.faults.kinds))]
-		if w.harms++; !slices.Contains(w.skip, w.harms) {
+		w.harms++
+		if !slices.Contains(w.skip, w.harms) {
 			kind(w)
 		}
 		w.harm()
@@ -396,7 +397,7 @@ func (w *world) restores(n *node, backup *directory) bool {
 // another replica.
 func (w *world) acknowledgesFor(primary *process, u protocol.UUID) bool {
 	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerView) bool {
-		return p.UUID == u && (p.Connected || p.InView && p.Durable > w.check.top.Seq)
+		return p.UUID == u && (p.Connected || (p.InView && p.Durable > w.check.top.Seq))
 	})
 }
 
@@ -480,7 +481,8 @@ func (w *world) ask() {
 				if p.unanswered == nil {
 					p.unanswered = map[string]int{}
 				}
-				if p.unanswered[n.name]++; w.answers(o.address, n) {
+				p.unanswered[n.name]++
+				if w.answers(o.address, n) {
 					p.unanswered[n.name] = 0
 				}
 			}
@@ -523,7 +525,8 @@ func (w *world) ail() {
 	if w.ails.IntN(3) > 0 {
 		return
 	}
-	if w.runUntil(w.now.Add(3 * time.Second)); w.check.broken != "" || w.whole() != "" {
+	w.runUntil(w.now.Add(3 * time.Second))
+	if w.check.broken != "" || w.whole() != "" {
 		return
 	}
 	before, all, kind := w.reg.Maps[0], w.ails.IntN(3) == 0, w.drawAilment(w.ails)
@@ -559,7 +562,8 @@ func (w *world) handBack(kind ailment, moved bool) {
 	w.runUntil(w.now.Add(5 * time.Second))
 	epoch := w.reg.Maps[0].Epoch
 	for _, n := range w.nodes {
-		if n.ails = (ailment{}); n.is(w.reg.Maps[0].Primary.UUID) {
+		n.ails = ailment{}
+		if n.is(w.reg.Maps[0].Primary.UUID) {
 			n.ails = kind
 		}
 	}

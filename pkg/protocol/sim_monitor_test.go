@@ -154,7 +154,7 @@ func (m *monitorProcess) carryOut() {
 // propose sends a command to the registry, which accepts it only from the leader. It
 // may be applied late, when another monitor leads.
 func (m *monitorProcess) propose(c registry.Command) {
-	if m != m.w.monitor || m.w.faults.lossy && m.w.chance(20) {
+	if m != m.w.monitor || (m.w.faults.lossy && m.w.chance(20)) {
 		return
 	}
 	registry := m.w.loss.lives
@@ -469,7 +469,7 @@ func (c *checker) sealedFor(w *world, p *process) {
 	if !p.core.Primary().Sealed() {
 		return
 	}
-	if s := p.sealing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().SealFor {
+	if s := p.sealing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().SealTimeout {
 		c.fail(w, "%s has been sealed since %s", p.n.name, s.since.Sub(w.start))
 	}
 	if at := p.sealing.at; at.Seq > 0 && at != p.dir.last() {

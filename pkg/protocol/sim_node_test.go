@@ -91,7 +91,7 @@ func (w *world) startProcess(n *node) {
 
 func simConfig() replication.Config {
 	c := replication.DefaultConfig()
-	c.OutMax = 4 * time.Second // so that standbys can return before the end of the run
+	c.MaxBackoff = 4 * time.Second // so that standbys can return before the end of the run
 	c.EnterBytes = 8 * entryBytes
 	return c
 }

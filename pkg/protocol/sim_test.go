@@ -226,7 +226,8 @@ func TestLongSimulation(t *testing.T) {
 		t.Skipf("set %s=10m to simulate for ten minutes", envFor)
 	}
 	l := &long{began: time.Now()}
-	if l.next, err = strconv.ParseUint(os.Getenv(envFrom), 10, 64); err != nil {
+	l.next, err = strconv.ParseUint(os.Getenv(envFrom), 10, 64)
+	if err != nil {
 		l.next = uint64(l.began.UnixNano())
 	}
 	var workers sync.WaitGroup
@@ -405,25 +406,25 @@ type event struct {
 
 type events []event
 
-func (q events) Len() int { return len(q) }
+func (e events) Len() int { return len(e) }
 
-func (q events) Less(i, j int) bool {
-	if q[i].at.Equal(q[j].at) {
-		return q[i].serial < q[j].serial
+func (e events) Less(i, j int) bool {
+	if e[i].at.Equal(e[j].at) {
+		return e[i].serial < e[j].serial
 	}
-	return q[i].at.Before(q[j].at)
+	return e[i].at.Before(e[j].at)
 }
 
-func (q events) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
+func (e events) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
 
-func (q *events) Push(x any) { *q = append(*q, x.(event)) }
+func (e *events) Push(x any) { *e = append(*e, x.(event)) }
 
-func (q *events) Pop() any {
-	old := *q
-	e := old[len(old)-1]
+func (e *events) Pop() any {
+	old := *e
+	last := old[len(old)-1]
 	old[len(old)-1] = event{}
-	*q = old[:len(old)-1]
-	return e
+	*e = old[:len(old)-1]
+	return last
 }
 
 // after schedules an event.
@@ -494,7 +495,7 @@ func (w *world) isCut(from, to string) bool { return w.now.Before(w.cuts[[2]stri
 // send transports a message that is not part of a stream. It may be lost, be late, or
 // arrive a second time much later.
 func (w *world) send(from, to string, arrive func()) {
-	if w.isCut(from, to) || w.faults.lossy && w.chance(15) {
+	if w.isCut(from, to) || (w.faults.lossy && w.chance(15)) {
 		return
 	}
 	w.after(w.delay(), func() {

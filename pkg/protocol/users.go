@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// RootUser is the name of those who have the cluster's secret. They may do everything. The name
-// is in no list: the secret works without a registry.
+// RootUser is the user name of clients that log in with the cluster's secret. They may do everything. The name is
+// in no list of users, so the secret works without a registry.
 const RootUser = "root"
 
 // Right is what a user may do.
@@ -21,41 +21,44 @@ const (
 	MayAdmin Right = "admin" // orders, and everything else
 )
 
-// rights lists them in order.
+// rights lists the rights from the least to the greatest.
 var rights = []Right{MayRead, MayWrite, MayAdmin}
 
-// User is a program or a person with a password.
+// User is an account with which a program or a person logs in.
 type User struct {
 	Name string `json:"name"`
 	Can  Right  `json:"can"`
-	// Map is the only map that the user may use; nil: all maps. It is no name: a new map with the
-	// name of a dropped one is another map.
+	// Map is the only map that the user may use, or nil for all maps. It is an id and not a name, so that the right
+	// does not pass to a new map with the name of a dropped one.
 	Map *MapID `json:"map,omitempty"`
-	// Passwords has the SHA-256 of each password that is valid, newest last. Passwords are
-	// random, so that nobody can guess one from it.
+	// Passwords has the SHA-256 of each valid password, newest last. Passwords are random, so they cannot be
+	// guessed from a fast hash.
 	Passwords [][]byte `json:"passwords"`
 }
 
-// May reports whether the user has a right for a map, or with nil for all maps.
-func (u User) May(do Right, on *MapID) bool {
-	need := slices.Index(rights, do)
-	return need >= 0 && slices.Index(rights, u.Can) >= need && (u.Map == nil || on != nil && *on == *u.Map)
+// May reports whether the user has a right on a map. If on is nil, the user must have it on all maps.
+func (u User) May(right Right, on *MapID) bool {
+	need := slices.Index(rights, right)
+	hasRight := need >= 0 && slices.Index(rights, u.Can) >= need
+	return hasRight && (u.Map == nil || (on != nil && *on == *u.Map))
 }
 
-// Users is the list of users, by name. The version rises with each change, so of two lists the
-// newer one is known. Lists are replaced, never modified.
+// Users is the list of users, ordered by name. The version rises with each change, so it shows which of two lists is
+// newer. A list is replaced, never modified.
 type Users struct {
 	Version Version `json:"version"`
 	List    []User  `json:"list"`
 }
 
-// Find returns the place of a user in the list, or the place where it would be.
-func (l Users) Find(name string) (at int, there bool) {
-	return slices.BinarySearchFunc(l.List, name, func(u User, name string) int { return strings.Compare(u.Name, name) })
+// Find returns the index of a user in the list, or the index at which that user would be inserted.
+func (u Users) Find(name string) (index int, found bool) {
+	return slices.BinarySearchFunc(u.List, name, func(user User, name string) int {
+		return strings.Compare(user.Name, name)
+	})
 }
 
-// CheckUser refuses a name that no user can have, and rights that make no sense. oneMap says that
-// they are for one map.
+// CheckUser refuses an invalid name of a user, and a right that a user cannot have. The argument oneMap says whether
+// the right is limited to one map.
 func CheckUser(name string, can Right, oneMap bool) error {
 	if err := CheckName("user", name); err != nil {
 		return err
@@ -66,21 +69,22 @@ func CheckUser(name string, can Right, oneMap bool) error {
 	case !slices.Contains(rights, can):
 		return problem.Errorf(problem.BadRequest, "%q is no right: use read, write or admin", can)
 	case can == MayAdmin && oneMap:
-		return problem.Errorf(problem.BadRequest, "the right admin is for the whole cluster: leave out the map, or use write")
+		return problem.Errorf(problem.BadRequest,
+			"the right admin is for the whole cluster: leave out the map, or use write")
 	}
 	return nil
 }
 
-// Saved is what a backup has of a cluster besides its maps.
+// Saved is what a backup holds of a cluster besides its maps.
 type Saved struct {
 	Settings Settings    `json:"settings"`
-	Users    []SavedUser `json:"users"` // by name
+	Users    []SavedUser `json:"users"` // ordered by name
 }
 
-// SavedUser is a [User] with the name of its map: a restored map has another id.
+// SavedUser is a [User] in a backup. It has the name of its map, because a restored map gets another id.
 type SavedUser struct {
 	Name      string   `json:"name"`
 	Can       Right    `json:"can"`
-	Map       string   `json:"map,omitempty"` // empty: all maps
+	Map       string   `json:"map,omitempty"` // empty for all maps
 	Passwords [][]byte `json:"passwords"`
 }

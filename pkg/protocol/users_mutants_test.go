@@ -14,9 +14,9 @@ func userMutants() []mutant.Mutant {
 		mutant.One("a right for one map is for no other", "users.go", "*on == *u.Map", "true"),
 		mutant.One("a right for one map is not for all", "users.go", "on != nil && *on", "on == nil || *on"),
 		mutant.One("the secret's user is in no list", "users.go", "case name == RootUser:", "case false:"),
-		mutant.One("an older list does not replace a newer one", "registry/users.go", "l.Version <= g.Users.Version ||", ""),
-		mutant.One("no list is newer than all later ones", "registry/users.go", "|| !protocol.IsPossible(l.Version, at)", ""),
-		mutant.One("a new registry has the users of the nodes", "registry/adopt.go", "g.Users = protocol.Users{}", "_ = g.Users"),
+		mutant.One("an older list does not replace a newer one", "registry/users.go", "users.Version <= r.Users.Version ||", ""),
+		mutant.One("no list is newer than all later ones", "registry/users.go", "|| !protocol.IsPossible(users.Version, at)", ""),
+		mutant.One("a new registry has the users of the nodes", "registry/adopt.go", "reg.Users = protocol.Users{}", "_ = reg.Users"),
 	}
 }
 

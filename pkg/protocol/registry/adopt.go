@@ -12,171 +12,198 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Adopt rebuilds a registry from its nodes. The next primary of each map is alone in its
-// in-sync set.
+// Adopt rebuilds a lost or outdated registry from the reports of its nodes. Package failover chooses the next primary
+// of each map, and finds out whether writes may be lost. That primary is alone in its in-sync set, because no other
+// replica is known to have all its records.
+//
+// It is the only command that can change the cluster id, and the only one that skips versions. Epochs and versions
+// do not go back even here, because replicas would ignore such a configuration. See "Adoption" in DESIGN.md.
 type Adopt struct {
 	Over    string      `json:"over"`    // the registry's cluster id when this was decided
 	Cluster string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
 	Nodes   []NodeEntry `json:"nodes"`   // the nodes that were heard
-	// Maps has every map of the cluster, by id, and Dropped the maps that were dropped.
+	// Maps has every map of the cluster, ordered by id. Dropped has the maps that were dropped.
 	Maps    []AdoptMap       `json:"maps"`
 	Dropped []protocol.MapID `json:"dropped,omitempty"`
-	Stamps  uint64           `json:"stamps"` // no stamp up to this count means any more that the registry is old
+	Stamps  uint64           `json:"stamps"` // afterwards the registry accepts all stamps up to this count
 	Reason  string           `json:"reason"`
-	By      string           `json:"by,omitempty"`
-	Heard   string           `json:"heard"` // the report of each node, for the history
-	// Loss says why acknowledged writes may be lost; empty if none can be.
+	By      string           `json:"by,omitempty"` // the operator, for the history
+	Heard   string           `json:"heard"`        // the report of each node, for the history
+	// Loss says why acknowledged writes may be lost, and is empty if none can be. With a loss, the new epoch of
+	// each map counts as an override.
 	Loss string `json:"loss,omitempty"`
 }
 
-// AdoptMap is the new configuration of a map. Over is the version on which the adoption
-// was decided.
+// AdoptMap is the new configuration of a map in an adoption.
 type AdoptMap struct {
 	Map     protocol.MapID       `json:"map"`
 	Name    string               `json:"name"`
-	Over    protocol.Version     `json:"over"`
+	Over    protocol.Version     `json:"over"` // the version on which the adoption was decided
 	Epoch   protocol.Epoch       `json:"epoch"`
 	Version protocol.Version     `json:"version"`
 	Primary protocol.ReplicaBoot `json:"primary"`
 	Members []protocol.UUID      `json:"members"`
 }
 
-// apply rebuilds a lost or outdated registry from the reports of the nodes. It is
-// the only command that can change the cluster id, and the only one that skips epochs
-// and versions. Neither ever goes back.
-func (c Adopt) apply(g Registry, at time.Time) (Registry, error) {
-	if err := c.check(g, at); err != nil {
-		return g, err
+func (a Adopt) apply(reg Registry, at time.Time) (Registry, error) {
+	if err := a.check(reg, at); err != nil {
+		return reg, err
 	}
-	// Nodes that joined the new, empty cluster register again. The users come from the nodes, too.
-	if c.Cluster != g.Cluster {
-		g.Users = protocol.Users{}
-		g.Former, g.Cluster, g.Nodes, g.Maps, g.Removed, g.Committed = g.Cluster, c.Cluster, nil, nil, nil, nil
+	if a.Cluster != reg.Cluster {
+		// This registry was founded in place of the lost one. The nodes that have joined it register again, and the
+		// list of users comes from the nodes too.
+		reg.Former, reg.Cluster = reg.Cluster, a.Cluster
+		reg.Nodes, reg.Maps, reg.Removed, reg.Committed = nil, nil, nil, nil
+		reg.Users = protocol.Users{}
 	}
-	g = g.withAdopted(c.Nodes)
-	g.Dropped = c.Dropped[max(0, len(c.Dropped)-protocol.MaxDropped):]
-	allMaps := map[protocol.MapID]protocol.MapConfig{}
-	for _, a := range c.Maps {
-		node, _ := g.NodeOf(a.Primary.UUID)
-		r := protocol.MapConfig{
-			Map: a.Map, Name: a.Name, Version: a.Version, Epoch: a.Epoch, Primary: a.Primary, InSync: []protocol.UUID{a.Primary.UUID},
-			Addresses: map[protocol.UUID]string{a.Primary.UUID: node.Address}, Members: slices.Clone(a.Members), OverrideEpoch: g.Maps[a.Map].OverrideEpoch,
+	reg = reg.withAdoptedNodes(a.Nodes)
+	reg.Dropped = a.Dropped[max(0, len(a.Dropped)-protocol.MaxDropped):]
+	configs := map[protocol.MapID]protocol.MapConfig{}
+	for _, m := range a.Maps {
+		node, _ := reg.NodeOf(m.Primary.UUID)
+		config := protocol.MapConfig{
+			Map:           m.Map,
+			Name:          m.Name,
+			Version:       m.Version,
+			Epoch:         m.Epoch,
+			Primary:       m.Primary,
+			InSync:        []protocol.UUID{m.Primary.UUID},
+			Addresses:     map[protocol.UUID]string{m.Primary.UUID: node.Address},
+			Members:       slices.Clone(m.Members),
+			OverrideEpoch: reg.Maps[m.Map].OverrideEpoch,
 		}
-		if c.Loss != "" {
-			r.OverrideEpoch = r.Epoch
+		if a.Loss != "" {
+			config.OverrideEpoch = config.Epoch
 		}
-		allMaps[a.Map] = g.withHeldOut(withFollowers(r, g.followers()))
-		g.Adopted = max(g.Adopted, a.Epoch)
+		configs[m.Map] = reg.withHeldOut(withFollowers(config, reg.followers()))
+		reg.Adopted = max(reg.Adopted, m.Epoch)
 	}
-	g.Maps, g.Held = allMaps, nil
-	g.DroppedEpoch = max(g.DroppedEpoch, g.Adopted)
-	g.Stamps = Stamps{Before: max(c.Stamps, g.Stamps.Newest().Count)}
-	first := c.Maps[0]
-	node, _ := g.NodeOf(first.Primary.UUID)
-	return g.countFrom(at).note(HistoryEvent{
-		Kind: KindAdopted, Map: first.Map, Epoch: first.Epoch, Version: first.Version, Node: node.Name, Detail: c.describe(node.Name),
+	reg.Maps = configs
+	reg.Held = nil
+	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Adopted) // The lost registry may have known of more drops.
+	reg.Stamps = Stamps{Before: max(a.Stamps, reg.Stamps.Newest().Count)}
+	first := a.Maps[0]
+	node, _ := reg.NodeOf(first.Primary.UUID)
+	return reg.withEventIDsFrom(at).withEvent(HistoryEvent{
+		Kind: KindAdopted, Map: first.Map, Epoch: first.Epoch, Version: first.Version,
+		Node: node.Name, Detail: a.describe(node.Name),
 	}, at), nil
 }
 
-func (c Adopt) check(g Registry, at time.Time) error {
-	names, named := map[string]bool{}, map[protocol.MapID]bool{}
-	for _, a := range c.Maps {
-		r := g.Maps[a.Map]
-		twice := names[a.Name]
-		names[a.Name], named[a.Map] = true, true
+// check returns why the adoption is refused, or nil.
+func (a Adopt) check(reg Registry, at time.Time) error {
+	names, ids := map[string]bool{}, map[protocol.MapID]bool{}
+	for _, m := range a.Maps {
+		config := reg.Maps[m.Map]
+		nameTaken := names[m.Name]
+		names[m.Name], ids[m.Map] = true, true
+		isPrimary := func(n NodeEntry) bool { return protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot} == m.Primary }
 		switch {
-		case a.Name == "" || twice:
-			return problem.Errorf(problem.BadRequest, "an adoption gives each map a name of its own, and map %d has %q", a.Map, a.Name)
-		case protocol.CheckName("map", a.Name) != nil:
-			return protocol.CheckName("map", a.Name)
-		case r.Version != a.Over:
-			return problem.Errorf(problem.StaleVersion, "map %s is at version %d, and the adoption was decided on version %d", g.MapName(a.Map), r.Version, a.Over)
-		case c.Cluster != g.Cluster && r.Epoch > 0:
-			return problem.Errorf(problem.WouldLoseData, "map %s of this registry has a primary: it cannot become the one of another cluster any more", g.MapName(a.Map))
-		case a.Epoch <= r.Epoch || a.Version <= r.Version:
-			return problem.Errorf(problem.BadRequest, "an adoption does not go back: map %s is at epoch %d, version %d", g.MapName(a.Map), r.Epoch, r.Version)
-		case !protocol.IsPossible(a.Epoch, at) || !protocol.IsPossible(a.Version, at):
-			return problem.Errorf(problem.BadRequest, "the adoption would go to epoch %d and version %d of map %s, which is too high for now: give the order again in two seconds", a.Epoch, a.Version, g.MapName(a.Map))
-		case !slices.Contains(a.Members, a.Primary.UUID), !slices.ContainsFunc(c.Nodes, func(n NodeEntry) bool { return protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot} == a.Primary }):
-			return problem.Errorf(problem.BadRequest, "the next primary of map %s must be a member of it, and among the nodes", g.MapName(a.Map))
+		case m.Name == "" || nameTaken:
+			return problem.Errorf(problem.BadRequest, "an adoption gives each map a name of its own, and map %d has %q",
+				m.Map, m.Name)
+		case protocol.CheckName("map", m.Name) != nil:
+			return protocol.CheckName("map", m.Name)
+		case config.Version != m.Over:
+			return problem.Errorf(problem.StaleVersion,
+				"map %s is at version %d, and the adoption was decided on version %d",
+				reg.MapName(m.Map), config.Version, m.Over)
+		case a.Cluster != reg.Cluster && config.Epoch > 0:
+			return problem.Errorf(problem.WouldLoseData,
+				"map %s of this registry has a primary: it cannot become the one of another cluster any more",
+				reg.MapName(m.Map))
+		case m.Epoch <= config.Epoch || m.Version <= config.Version:
+			return problem.Errorf(problem.BadRequest, "an adoption does not go back: map %s is at epoch %d, version %d",
+				reg.MapName(m.Map), config.Epoch, config.Version)
+		case !protocol.IsPossible(m.Epoch, at) || !protocol.IsPossible(m.Version, at):
+			return problem.Errorf(problem.BadRequest,
+				"the adoption would go to epoch %d and version %d of map %s, which is too high for now: give the order again in two seconds",
+				m.Epoch, m.Version, reg.MapName(m.Map))
+		case !slices.Contains(m.Members, m.Primary.UUID) || !slices.ContainsFunc(a.Nodes, isPrimary):
+			return problem.Errorf(problem.BadRequest,
+				"the next primary of map %s must be a member of it, and among the nodes", reg.MapName(m.Map))
 		}
 	}
-	for _, n := range c.Nodes {
-		if err := n.Program.CheckLevel(n.Name, g.Level); err != nil {
+	for _, n := range a.Nodes {
+		if err := n.Program.CheckLevel(n.Name, reg.Level); err != nil {
 			return err
 		}
 	}
-	for id := range g.Maps {
-		if c.Cluster == g.Cluster && !named[id] && !slices.Contains(c.Dropped, id) {
-			return problem.Errorf(problem.StaleVersion, "map %s was created after the adoption was decided: repeat it", g.MapName(id))
+	for id := range reg.Maps {
+		if a.Cluster == reg.Cluster && !ids[id] && !slices.Contains(a.Dropped, id) {
+			return problem.Errorf(problem.StaleVersion, "map %s was created after the adoption was decided: repeat it",
+				reg.MapName(id))
 		}
 	}
 	switch {
-	case c.Over != g.Cluster:
-		return problem.Errorf(problem.StaleVersion, "the registry is of cluster %s, and the adoption was decided on one of cluster %q", g.Cluster, c.Over)
-	case c.Cluster == "" || len(c.Maps) == 0:
+	case a.Over != reg.Cluster:
+		return problem.Errorf(problem.StaleVersion,
+			"the registry is of cluster %s, and the adoption was decided on one of cluster %q", reg.Cluster, a.Over)
+	case a.Cluster == "" || len(a.Maps) == 0:
 		return problem.Errorf(problem.BadRequest, "an adoption names the nodes' cluster and its maps")
-	case strings.TrimSpace(c.Reason) == "":
+	case strings.TrimSpace(a.Reason) == "":
 		return problem.Errorf(problem.BadRequest, "an adoption needs a reason, for the history")
 	}
 	return nil
 }
 
-// withAdopted registers the nodes that were heard. They replace earlier entries of the
-// same names.
-func (g Registry) withAdopted(nodes []NodeEntry) Registry {
-	entries := make(map[string]NodeEntry, len(nodes)+len(g.Nodes))
-	maps.Copy(entries, g.Nodes)
+// withAdoptedNodes registers the nodes that were heard. They replace earlier entries of the same names.
+func (r Registry) withAdoptedNodes(nodes []NodeEntry) Registry {
+	entries := make(map[string]NodeEntry, len(nodes)+len(r.Nodes))
+	maps.Copy(entries, r.Nodes)
 	for _, n := range nodes {
 		old, known := entries[n.Name]
-		// An adoption takes a removed node in again. Nobody could end a maintenance from before.
-		n.Maintenance, n.Replaced = old.Maintenance && !old.Removed, slices.Clip(old.Replaced)
-		if was := (protocol.ReplicaBoot{UUID: old.UUID, Boot: old.Boot}); known && was != (protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}) {
+		// An adoption takes a removed node in again. Its maintenance ends, because no order could end it meanwhile.
+		n.Maintenance = old.Maintenance && !old.Removed
+		n.Replaced = slices.Clip(old.Replaced)
+		was := protocol.ReplicaBoot{UUID: old.UUID, Boot: old.Boot}
+		if known && was != (protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}) {
 			n.Replaced = append(n.Replaced, was)
 			n.Replaced = n.Replaced[max(0, len(n.Replaced)-MaxReplaced):]
 		}
 		entries[n.Name] = n
 	}
-	g.Nodes = entries
-	return g
+	r.Nodes = entries
+	return r
 }
 
-// countFrom raises the next event id to the time in milliseconds. So after an adoption
-// the ids are above those of the lost registry, and clients that resume from an old id
-// miss no event.
-func (g Registry) countFrom(at time.Time) Registry {
+// withEventIDsFrom raises the event ids to the time in milliseconds. So after an adoption they are above those of the
+// lost registry, and clients that resume from an old id miss no event.
+func (r Registry) withEventIDsFrom(at time.Time) Registry {
 	if ms := at.UnixMilli(); ms > 0 {
-		g.NextID = max(g.NextID, uint64(ms))
+		r.NextID = max(r.NextID, uint64(ms))
 	}
-	return g
+	return r
 }
 
 // describe returns the text of an adoption for the history.
-func (c Adopt) describe(name string) string {
-	text := "the registry was rebuilt from the nodes by " + cmp.Or(c.By, "an operator") + ", with " + name + " as primary (" + c.Reason + "); heard: " + c.Heard
-	if c.Loss != "" {
-		return text + "; what may be lost: " + c.Loss
+func (a Adopt) describe(name string) string {
+	text := "the registry was rebuilt from the nodes by " + cmp.Or(a.By, "an operator") +
+		", with " + name + " as primary (" + a.Reason + "); heard: " + a.Heard
+	if a.Loss != "" {
+		return text + "; what may be lost: " + a.Loss
 	}
 	return text + "; nothing acknowledged is lost"
 }
 
-// Hold names a refused node that has taken part in an epoch. The registry of its map may have
-// been lost. Without a hold, clients could find an empty map as soon as that node is down.
+// Hold keeps the default map of an unused registry from getting its first primary. It names a refused node that has
+// taken part in an epoch, which suggests that an earlier registry was lost. The registry stores the hold, because
+// otherwise clients could find an empty map as soon as that node is down. [Adopt] and [CreateMap] end it.
 type Hold struct {
 	Node    string `json:"node"`
 	Cluster string `json:"cluster"`
 }
 
-func (c Hold) apply(g Registry, at time.Time) (Registry, error) {
-	if g.InUse() || g.Held != nil {
-		return g, nil
+func (h Hold) apply(reg Registry, at time.Time) (Registry, error) {
+	if reg.InUse() || reg.Held != nil {
+		return reg, nil
 	}
-	g.Held = &c
-	return g.note(HistoryEvent{Kind: "birth-held", Node: c.Node, Detail: c.Detail()}, at), nil
+	reg.Held = &h
+	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.Detail()}, at), nil
 }
 
-// Detail says what the operator can do.
-func (c Hold) Detail() string {
+// Detail explains the hold to an operator, with the two ways to end it.
+func (h Hold) Detail() string {
 	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with client -adopt, or begin with an empty map with client -create-map %s",
-		c.Node, c.Cluster, protocol.DefaultMapName)
+		h.Node, h.Cluster, protocol.DefaultMapName)
 }

@@ -10,58 +10,72 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func (g Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {
-	r, err := g.checkVersion(c.Map, c.Version)
+// changeInSync applies a primary's request for another in-sync set.
+//
+// The registry cannot see the journals, so the primary decides whether a standby has caught up
+// (replication/insync.go). The registry checks that the request is fresh and comes from the present primary. It also
+// checks that each new replica may be added, and is the registered boot. It stores the address of that boot, because
+// only the data directory there has the acknowledged records. See DESIGN.md, sections 5 and 7.
+func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {
+	config, err := r.checkVersion(c.Map, c.Version)
 	if err != nil {
-		return g, err
+		return r, err
 	}
 	switch {
-	case r.Epoch != c.Epoch || r.Primary != c.Primary:
-		return g, problem.Errorf(problem.NotPrimary, "only the primary of epoch %d may change the in-sync set of map %s", r.Epoch, g.MapName(c.Map))
+	case config.Epoch != c.Epoch || config.Primary != c.Primary:
+		return r, problem.Errorf(problem.NotPrimary,
+			"only the primary of epoch %d may change the in-sync set of map %s", config.Epoch, r.MapName(c.Map))
 	case !slices.Contains(c.InSync, c.Primary.UUID):
-		return g, problem.Errorf(problem.BadRequest, "the in-sync set must hold the primary itself")
-	case !g.Stamps.Knows(c.Stamp):
-		return g, problem.Errorf(problem.RegistryBehind, "%s has followed a newer registry than this one, in which another primary may have replaced it: have the registry rebuilt from the nodes with client -adopt-all", g.NameOf(c.Primary.UUID))
-	case repeats(c.InSync):
-		return g, problem.Errorf(problem.BadRequest, "the in-sync set names a replica twice")
+		return r, problem.Errorf(problem.BadRequest, "the in-sync set must hold the primary itself")
+	case !r.Stamps.Knows(c.Stamp):
+		return r, problem.Errorf(problem.RegistryBehind,
+			"%s has followed a newer registry than this one, in which another primary may have replaced it: have the registry rebuilt from the nodes with client -adopt-all",
+			r.NameOf(c.Primary.UUID))
+	case hasDuplicate(c.InSync):
+		return r, problem.Errorf(problem.BadRequest, "the in-sync set names a replica twice")
 	}
 	addresses := map[protocol.UUID]string{}
 	for _, u := range c.InSync {
-		if r.IsInSync(u) {
-			addresses[u] = r.Addresses[u]
+		if config.IsInSync(u) {
+			addresses[u] = config.Addresses[u]
 			continue
 		}
-		if !r.MayAdd(u) {
-			return g, problem.Errorf(problem.BadRequest, "%s is not a member of map %s, is leaving it or is held out of it", u, g.MapName(c.Map))
+		if !config.MayAdd(u) {
+			return r, problem.Errorf(problem.BadRequest,
+				"%s is not a member of map %s, is leaving it or is held out of it", u, r.MapName(c.Map))
 		}
-		node, ok := g.NodeOf(u)
+		node, ok := r.NodeOf(u)
 		if !ok || !slices.Contains(c.Added, protocol.ReplicaBoot{UUID: u, Boot: node.Boot}) {
-			return g, problem.Errorf(problem.StaleVersion, "the process of %s that is to be added is not the registered one", g.NameOf(u))
+			return r, problem.Errorf(problem.StaleVersion,
+				"the process of %s that is to be added is not the registered one", r.NameOf(u))
 		}
 		addresses[u] = node.Address
 	}
-	before := r
-	r = r.Clone()
-	r.InSync, r.Addresses = slices.Clone(c.InSync), addresses
-	r.Leaving = slices.DeleteFunc(r.Leaving, func(u protocol.UUID) bool { return !slices.Contains(c.InSync, u) })
-	r.Down = slices.DeleteFunc(r.Down, func(u protocol.UUID) bool { return !slices.Contains(c.InSync, u) })
-	g = g.withMap(c.Map, r)
-	return g.note(HistoryEvent{
-		Kind: "in-sync", Map: c.Map, Epoch: r.Epoch, Version: g.Maps[c.Map].Version,
-		Node: g.NameOf(c.Primary.UUID), Detail: g.describeChange(before.InSync, r.InSync, c.Reason),
+
+	before := config
+	config = config.Clone()
+	config.InSync, config.Addresses = slices.Clone(c.InSync), addresses
+	isOut := func(u protocol.UUID) bool { return !slices.Contains(c.InSync, u) }
+	config.Leaving = slices.DeleteFunc(config.Leaving, isOut)
+	config.Down = slices.DeleteFunc(config.Down, isOut)
+	r = r.withMap(c.Map, config)
+	return r.withEvent(HistoryEvent{
+		Kind: "in-sync", Map: c.Map, Epoch: config.Epoch, Version: r.Maps[c.Map].Version,
+		Node: r.NameOf(c.Primary.UUID), Detail: r.describeInSyncChange(before.InSync, config.InSync, c.Reason),
 	}, at), nil
 }
 
-func (g Registry) describeChange(before, after []protocol.UUID, reason string) string {
+// describeInSyncChange returns the text of a change of the in-sync set for the history.
+func (r Registry) describeInSyncChange(before, after []protocol.UUID, reason string) string {
 	text := ""
 	for _, u := range after {
 		if !slices.Contains(before, u) {
-			text += "added " + g.NameOf(u) + "; "
+			text += "added " + r.NameOf(u) + "; "
 		}
 	}
 	for _, u := range before {
 		if !slices.Contains(after, u) {
-			text += "removed " + g.NameOf(u) + "; "
+			text += "removed " + r.NameOf(u) + "; "
 		}
 	}
 	if text == "" {
@@ -70,8 +84,8 @@ func (g Registry) describeChange(before, after []protocol.UUID, reason string) s
 	return text + reason
 }
 
-// SetMembers replaces the members of a map. Former members that are in sync are marked
-// as leaving.
+// SetMembers replaces the members of a map. It leaves the in-sync set alone, which only the primary changes. Former
+// members that are in sync are marked as leaving, so that the primary removes them.
 type SetMembers struct {
 	Map     protocol.MapID   `json:"map"`
 	Version protocol.Version `json:"version"`
@@ -81,32 +95,35 @@ type SetMembers struct {
 	Kind string `json:"kind,omitempty"`
 }
 
-func (c SetMembers) apply(g Registry, at time.Time) (Registry, error) {
-	r, err := g.checkVersion(c.Map, c.Version)
+func (s SetMembers) apply(reg Registry, at time.Time) (Registry, error) {
+	config, err := reg.checkVersion(s.Map, s.Version)
 	if err != nil {
-		return g, err
+		return reg, err
 	}
-	for _, u := range c.Members {
-		if _, ok := g.NodeOf(u); !ok && !r.IsMember(u) {
-			return g, problem.Errorf(problem.BadRequest, "%s is not a registered node", u)
+	for _, u := range s.Members {
+		if _, ok := reg.NodeOf(u); !ok && !config.IsMember(u) {
+			return reg, problem.Errorf(problem.BadRequest, "%s is not a registered node", u)
 		}
 	}
-	if len(c.Members) == 0 || repeats(c.Members) {
-		return g, problem.Errorf(problem.BadRequest, "a map needs at least one member, and each once")
+	if len(s.Members) == 0 || hasDuplicate(s.Members) {
+		return reg, problem.Errorf(problem.BadRequest, "a map needs at least one member, and each once")
 	}
-	r = r.Clone()
-	r.Members = slices.Clone(c.Members)
-	r.Leaving = nil
-	for _, u := range r.InSync {
-		if !r.IsMember(u) {
-			r.Leaving = append(r.Leaving, u)
+	config = config.Clone()
+	config.Members = slices.Clone(s.Members)
+	config.Leaving = nil
+	for _, u := range config.InSync {
+		if !config.IsMember(u) {
+			config.Leaving = append(config.Leaving, u)
 		}
 	}
-	g = g.withMap(c.Map, r)
-	return g.note(HistoryEvent{Kind: cmp.Or(c.Kind, KindMembers), Map: c.Map, Epoch: r.Epoch, Version: g.Maps[c.Map].Version, Detail: c.Reason}, at), nil
+	reg = reg.withMap(s.Map, config)
+	return reg.withEvent(HistoryEvent{
+		Kind: cmp.Or(s.Kind, KindMembers), Map: s.Map, Epoch: config.Epoch, Version: reg.Maps[s.Map].Version,
+		Detail: s.Reason,
+	}, at), nil
 }
 
-func repeats(us []protocol.UUID) bool {
+func hasDuplicate(us []protocol.UUID) bool {
 	for i, u := range us {
 		if slices.Contains(us[:i], u) {
 			return true
@@ -115,108 +132,111 @@ func repeats(us []protocol.UUID) bool {
 	return false
 }
 
-// SetMaintenance begins or ends the maintenance of a node. Its replicas are kept out of
-// the in-sync sets meanwhile.
+// SetMaintenance begins or ends the maintenance of a node. Its replicas are kept out of the in-sync sets meanwhile.
 type SetMaintenance struct {
 	Node string `json:"node"`
 	On   bool   `json:"on"`
 }
 
-func (c SetMaintenance) apply(g Registry, at time.Time) (Registry, error) {
-	n, ok := g.Nodes[c.Node]
+func (s SetMaintenance) apply(reg Registry, at time.Time) (Registry, error) {
+	n, ok := reg.Nodes[s.Node]
 	switch {
 	case !ok:
-		return g, problem.Errorf(problem.NotFound, "no node is named %q", c.Node)
+		return reg, problem.Errorf(problem.NotFound, "no node is named %q", s.Node)
 	case n.Removed:
-		return g, problem.Errorf(problem.StaleVersion, "%s was removed from the cluster, so it has no maintenance: stop it, and start it with an empty data directory to add it again", c.Node)
+		return reg, problem.Errorf(problem.StaleVersion,
+			"%s was removed from the cluster, so it has no maintenance: stop it, and start it with an empty data directory to add it again",
+			s.Node)
 	}
-	n.Maintenance = c.On
-	g.Nodes = maps.Clone(g.Nodes)
-	g.Nodes[c.Node] = n
-	for id, r := range g.Maps {
+	n.Maintenance = s.On
+	reg.Nodes = maps.Clone(reg.Nodes)
+	reg.Nodes[s.Node] = n
+	for id, config := range reg.Maps {
 		switch {
-		case c.On && !r.IsHeldOut(n.UUID) && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)):
-			g = g.withMap(id, r)
-		case !c.On && r.IsHeldOut(n.UUID):
-			g = g.withMap(id, withoutLeaving(r, n.UUID))
+		case s.On && !config.IsHeldOut(n.UUID) && (config.IsMember(n.UUID) || config.IsInSync(n.UUID)):
+			reg = reg.withMap(id, config) // withMap sets the marks.
+		case !s.On && config.IsHeldOut(n.UUID):
+			reg = reg.withMap(id, withoutLeaving(config, n.UUID))
 		}
 	}
-	detail := c.Node + " taken out for maintenance"
-	if !c.On {
-		detail = c.Node + " back from maintenance"
+	detail := s.Node + " taken out for maintenance"
+	if !s.On {
+		detail = s.Node + " back from maintenance"
 	}
-	return g.note(HistoryEvent{Kind: "maintenance", Node: c.Node, Detail: detail}, at), nil
+	return reg.withEvent(HistoryEvent{Kind: "maintenance", Node: s.Node, Detail: detail}, at), nil
 }
 
-// withHeldOut returns r with HeldOut set from the nodes' maintenance. Those in the
-// in-sync set are also marked as leaving.
-func (g Registry) withHeldOut(r protocol.MapConfig) protocol.MapConfig {
-	held := g.maintained(r)
-	leaving := r.Leaving
+// withHeldOut returns config with the replicas of nodes in maintenance as HeldOut. Those in the in-sync set are also
+// marked as leaving.
+func (r Registry) withHeldOut(config protocol.MapConfig) protocol.MapConfig {
+	held := r.inMaintenance(config)
+	leaving := config.Leaving
 	for _, u := range held {
-		if r.IsInSync(u) && !slices.Contains(leaving, u) {
+		if config.IsInSync(u) && !slices.Contains(leaving, u) {
 			leaving = append(slices.Clip(leaving), u)
 		}
 	}
-	r.HeldOut, r.Leaving = held, leaving
-	return r
+	config.HeldOut, config.Leaving = held, leaving
+	return config
 }
 
-// maintained lists the replicas of a map whose nodes are in maintenance.
-func (g Registry) maintained(r protocol.MapConfig) []protocol.UUID {
+// inMaintenance lists the replicas of a map whose nodes are in maintenance.
+func (r Registry) inMaintenance(config protocol.MapConfig) []protocol.UUID {
 	var out []protocol.UUID
-	for _, u := range slices.Concat(r.Members, r.InSync) {
-		if n, ok := g.NodeOf(u); ok && n.Maintenance && !slices.Contains(out, u) {
+	for _, u := range slices.Concat(config.Members, config.InSync) {
+		if n, ok := r.NodeOf(u); ok && n.Maintenance && !slices.Contains(out, u) {
 			out = append(out, u)
 		}
 	}
 	return out
 }
 
-// Leave marks the replicas of a stopping node as leaving, except where it is the
-// primary. The mark ends when the primary removes the replica, or at its next boot. A
-// repeated command changes nothing.
+// Leave marks the replicas of a stopping node as leaving, except where the node is the primary. A mark ends when the
+// primary removes the replica from the in-sync set, or at the node's next boot. A repeated command changes nothing.
 type Leave struct {
 	Node string        `json:"node"`
 	UUID protocol.UUID `json:"uuid"`
 	Boot protocol.Boot `json:"boot"`
 }
 
-func (c Leave) apply(g Registry, at time.Time) (Registry, error) {
-	n, ok := g.Nodes[c.Node]
-	if !ok || n.UUID != c.UUID || n.Boot != c.Boot {
-		return g, problem.Errorf(problem.StaleVersion, "boot %s of %s is not the one that is registered: it has stopped already", c.Boot, c.Node)
+func (l Leave) apply(reg Registry, at time.Time) (Registry, error) {
+	n, ok := reg.Nodes[l.Node]
+	if !ok || n.UUID != l.UUID || n.Boot != l.Boot {
+		return reg, problem.Errorf(problem.StaleVersion,
+			"boot %s of %s is not the one that is registered: it has stopped already", l.Boot, l.Node)
 	}
 	marked := false
-	for id, r := range g.Maps {
-		if r.IsInSync(c.UUID) && r.Primary.UUID != c.UUID && !r.IsLeaving(c.UUID) {
-			r = r.Clone()
-			r.Leaving = append(r.Leaving, c.UUID)
-			g, marked = g.withMap(id, r), true
+	for id, config := range reg.Maps {
+		if config.IsInSync(l.UUID) && config.Primary.UUID != l.UUID && !config.IsLeaving(l.UUID) {
+			config = config.Clone()
+			config.Leaving = append(config.Leaving, l.UUID)
+			reg = reg.withMap(id, config)
+			marked = true
 		}
 	}
 	if !marked {
-		return g, nil
+		return reg, nil
 	}
-	return g.note(HistoryEvent{Kind: "leaving", Node: c.Node, Detail: c.Node + " is stopping and leaves the in-sync set"}, at), nil
+	return reg.withEvent(HistoryEvent{
+		Kind: "leaving", Node: l.Node, Detail: l.Node + " is stopping and leaves the in-sync set",
+	}, at), nil
 }
 
-// endLeaving removes the leaving mark of a replica that has restarted, unless it is in
-// maintenance.
-func (g Registry) endLeaving(u protocol.UUID) Registry {
-	for id, r := range g.Maps {
-		if r.IsLeaving(u) && r.IsMember(u) && !r.IsHeldOut(u) {
-			g = g.withMap(id, withoutLeaving(r, u))
+// endLeaving removes the leaving marks of a node that has restarted, unless it is in maintenance.
+func (r Registry) endLeaving(u protocol.UUID) Registry {
+	for id, config := range r.Maps {
+		if config.IsLeaving(u) && config.IsMember(u) && !config.IsHeldOut(u) {
+			r = r.withMap(id, withoutLeaving(config, u))
 		}
 	}
-	return g
+	return r
 }
 
-// withoutLeaving removes the leaving mark of u, unless u is not a member any more.
-func withoutLeaving(r protocol.MapConfig, u protocol.UUID) protocol.MapConfig {
-	r = r.Clone()
-	if r.IsMember(u) {
-		r.Leaving = slices.DeleteFunc(r.Leaving, func(l protocol.UUID) bool { return l == u })
+// withoutLeaving returns config without the leaving mark of u. If u is not a member any more, the mark stays.
+func withoutLeaving(config protocol.MapConfig, u protocol.UUID) protocol.MapConfig {
+	config = config.Clone()
+	if config.IsMember(u) {
+		config.Leaving = slices.DeleteFunc(config.Leaving, func(l protocol.UUID) bool { return l == u })
 	}
-	return r
+	return config
 }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -9,128 +10,138 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Promote makes a replica the primary of the next epoch. It must be in the in-sync set
-// when the command is applied. The set does not change.
+// Promote makes a replica the primary of the next epoch. The replica must be in the in-sync set when the command is
+// applied, with its registered boot, and at the address where it was added. The first primary of a map only has to
+// be a member.
+//
+// The set does not change, not even for the replicas in Down. If the new primary fails before it serves, the old
+// one can then still be promoted. See "Failover" in DESIGN.md.
 type Promote struct {
 	Map     protocol.MapID       `json:"map"`
-	Version protocol.Version     `json:"version"`
+	Version protocol.Version     `json:"version"` // the version on which it was decided
 	Primary protocol.ReplicaBoot `json:"primary"`
-	Down    []protocol.UUID      `json:"down,omitempty"`
-	// Unfit lists the replicas that are up but cannot be promoted. A leaving replica is
-	// accepted only if all others are down, leaving or unfit.
+	Down    []protocol.UUID      `json:"down,omitempty"` // the replicas that the monitor has declared down
+	// Unfit lists the replicas that are up but cannot be promoted. A leaving replica is accepted only if all
+	// others are down, leaving or unfit.
 	Unfit  []protocol.UUID `json:"unfit,omitempty"`
-	Placed bool            `json:"placed,omitempty"` // an operator has chosen it
-	// Relieves is true if the old primary is up, but closed, or its disk is full.
+	Placed bool            `json:"placed,omitempty"` // an operator has chosen the new primary
+	// Relieves is true if the old primary is up, but answers no new connections or has a full disk.
 	Relieves bool   `json:"relieves,omitempty"`
 	Reason   string `json:"reason"`
 }
 
-func (c Promote) apply(g Registry, at time.Time) (Registry, error) {
-	r, err := g.checkVersion(c.Map, c.Version)
+func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
+	config, err := reg.checkVersion(p.Map, p.Version)
 	if err != nil {
-		return g, err
+		return reg, err
 	}
-	birth := r.Epoch == 0 && len(r.InSync) == 0
-	node, ok := g.NodeOf(c.Primary.UUID)
+	birth := config.Epoch == 0 && len(config.InSync) == 0
+	node, ok := reg.NodeOf(p.Primary.UUID)
 	switch {
-	case !ok || node.Boot != c.Primary.Boot:
-		return g, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered", c.Primary.Boot, c.Primary.UUID)
-	case slices.Contains(c.Down, c.Primary.UUID):
-		return g, problem.Errorf(problem.BadRequest, "%s cannot be promoted and marked as down at once", node.Name)
-	case birth && !r.IsMember(c.Primary.UUID):
-		return g, problem.Errorf(problem.WouldLoseData, "%s is not a member of map %s", node.Name, g.MapName(c.Map))
-	case !birth && !r.IsInSync(c.Primary.UUID):
-		return g, problem.Errorf(problem.WouldLoseData, "%s is not in the in-sync set of map %s: acknowledged writes may be missing from it", node.Name, g.MapName(c.Map))
-	case !birth && r.Addresses[c.Primary.UUID] != node.Address:
-		return g, problem.Errorf(problem.WouldLoseData, "%s", node.Misplaced(r))
-	case r.IsLeaving(c.Primary.UUID) && c.HasOther(r):
-		return g, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync", node.Name, g.MapName(c.Map))
+	case !ok || node.Boot != p.Primary.Boot:
+		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
+			p.Primary.Boot, p.Primary.UUID)
+	case slices.Contains(p.Down, p.Primary.UUID):
+		return reg, problem.Errorf(problem.BadRequest, "%s cannot be promoted and marked as down at once", node.Name)
+	case birth && !config.IsMember(p.Primary.UUID):
+		return reg, problem.Errorf(problem.WouldLoseData, "%s is not a member of map %s", node.Name, reg.MapName(p.Map))
+	case !birth && !config.IsInSync(p.Primary.UUID):
+		return reg, problem.Errorf(problem.WouldLoseData,
+			"%s is not in the in-sync set of map %s: acknowledged writes may be missing from it",
+			node.Name, reg.MapName(p.Map))
+	case !birth && config.Addresses[p.Primary.UUID] != node.Address:
+		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.Misplaced(config))
+	case config.IsLeaving(p.Primary.UUID) && p.HasOther(config):
+		return reg, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync",
+			node.Name, reg.MapName(p.Map))
 	}
-	r = r.Clone()
-	r.Epoch++
-	r.Placed = c.Placed
-	if c.Relieves {
-		r.Relieved = at
+
+	config = config.Clone()
+	config.Epoch++
+	config.Placed = p.Placed
+	if p.Relieves {
+		config.Relieved = at
 	}
-	r.Primary = c.Primary
-	r.Down = slices.Clone(c.Down)
+	config.Primary = p.Primary
+	config.Down = slices.Clone(p.Down)
 	if birth {
-		r.InSync, r.Addresses = []protocol.UUID{c.Primary.UUID}, map[protocol.UUID]string{c.Primary.UUID: node.Address}
+		config.InSync = []protocol.UUID{p.Primary.UUID}
+		config.Addresses = map[protocol.UUID]string{p.Primary.UUID: node.Address}
 	}
-	g = g.withMap(c.Map, r)
+	reg = reg.withMap(p.Map, config)
 	kind := "promoted"
 	if birth {
 		kind = "born"
 	}
-	return g.note(HistoryEvent{Kind: kind, Map: c.Map, Epoch: r.Epoch, Version: g.Maps[c.Map].Version, Node: node.Name, Detail: c.Reason}, at), nil
+	return reg.withEvent(HistoryEvent{
+		Kind: kind, Map: p.Map, Epoch: config.Epoch, Version: reg.Maps[p.Map].Version, Node: node.Name,
+		Detail: p.Reason,
+	}, at), nil
 }
 
-// HasOther reports whether another replica in sync could be promoted: one that is not
-// leaving, down or unfit.
-func (c Promote) HasOther(r protocol.MapConfig) bool {
-	return slices.ContainsFunc(r.InSync, func(u protocol.UUID) bool {
-		return u != c.Primary.UUID && !r.IsLeaving(u) && !slices.Contains(c.Down, u) && !slices.Contains(c.Unfit, u)
+// HasOther reports whether another replica in sync could be promoted: one that is not leaving, down or unfit.
+func (p Promote) HasOther(config protocol.MapConfig) bool {
+	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
+		return u != p.Primary.UUID && !config.IsLeaving(u) && !slices.Contains(p.Down, u) && !slices.Contains(p.Unfit, u)
 	})
 }
 
-// Override promotes a replica outside the in-sync set, and makes it the only one in the
-// set. All writes that it lacks are lost. Only an operator can order it, and the
-// history keeps the reason.
+// Override promotes a replica outside the in-sync set. All writes that the replica lacks are lost. It becomes the
+// only one in the set, because the others have another history and must not be promoted later. Only an operator can
+// order an override, and the history keeps the reason. See "Override" in DESIGN.md.
 type Override struct {
 	Map     protocol.MapID       `json:"map"`
-	Version protocol.Version     `json:"version"`
+	Version protocol.Version     `json:"version"` // the version on which it was decided
 	Primary protocol.ReplicaBoot `json:"primary"`
 	Reason  string               `json:"reason"`
-	By      string               `json:"by"`
-	// LossExpected describes what is lost, as far as it is known. LastHeard is when the
-	// deciding monitor last heard the old primary, zero for never. Both only inform the
-	// operator.
+	By      string               `json:"by"` // the operator, for the history
+	// LossExpected describes what is lost, as far as that is known. LastHeard is when the deciding monitor last
+	// heard the old primary, zero for never. Both are only for the history.
 	LossExpected string    `json:"loss_expected"`
 	LastHeard    time.Time `json:"last_heard,omitzero"`
 }
 
-// apply promotes a replica that may lack acknowledged writes. It empties the old
-// in-sync set, because those replicas have another history and must not be promoted
-// later.
-func (c Override) apply(g Registry, at time.Time) (Registry, error) {
-	r, err := g.checkVersion(c.Map, c.Version)
+func (o Override) apply(reg Registry, at time.Time) (Registry, error) {
+	config, err := reg.checkVersion(o.Map, o.Version)
 	if err != nil {
-		return g, err
+		return reg, err
 	}
-	u := c.Primary.UUID
-	node, ok := g.NodeOf(u)
+	u := o.Primary.UUID
+	node, ok := reg.NodeOf(u)
 	switch {
-	case r.Epoch == 0:
-		return g, problem.Errorf(problem.BadRequest, "map %s has no primary yet: there is nothing to override", g.MapName(c.Map))
-	case !ok || node.Boot != c.Primary.Boot:
-		return g, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered", c.Primary.Boot, u)
-	case strings.TrimSpace(c.Reason) == "":
-		return g, problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
+	case config.Epoch == 0:
+		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: there is nothing to override",
+			reg.MapName(o.Map))
+	case !ok || node.Boot != o.Primary.Boot:
+		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
+			o.Primary.Boot, u)
+	case strings.TrimSpace(o.Reason) == "":
+		return reg, problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
 	}
-	r = r.Clone()
-	r.Epoch++
-	r.OverrideEpoch, r.Placed = r.Epoch, true
-	r.Primary, r.InSync, r.Leaving, r.Down = c.Primary, []protocol.UUID{u}, nil, nil
-	r.Addresses = map[protocol.UUID]string{u: node.Address}
-	if !r.IsMember(u) {
-		r.Members = append(r.Members, u)
+	config = config.Clone()
+	config.Epoch++
+	config.OverrideEpoch, config.Placed = config.Epoch, true
+	config.Primary = o.Primary
+	config.InSync = []protocol.UUID{u}
+	config.Leaving, config.Down = nil, nil
+	config.Addresses = map[protocol.UUID]string{u: node.Address}
+	if !config.IsMember(u) {
+		config.Members = append(config.Members, u)
 	}
-	g = g.withMap(c.Map, r)
-	return g.note(HistoryEvent{
-		Kind: "override", Map: c.Map, Epoch: r.Epoch, Version: g.Maps[c.Map].Version, Node: node.Name,
-		Detail: c.describe(node.Name),
+	reg = reg.withMap(o.Map, config)
+	return reg.withEvent(HistoryEvent{
+		Kind: "override", Map: o.Map, Epoch: config.Epoch, Version: reg.Maps[o.Map].Version, Node: node.Name,
+		Detail: o.describe(node.Name),
 	}, at), nil
 }
 
 // describe returns the text of an override for the history.
-func (c Override) describe(name string) string {
+func (o Override) describe(name string) string {
 	heard := "never heard by the deciding monitor"
-	if !c.LastHeard.IsZero() {
-		heard = "last heard at " + c.LastHeard.UTC().Format(time.RFC3339)
+	if !o.LastHeard.IsZero() {
+		heard = "last heard at " + o.LastHeard.UTC().Format(time.RFC3339)
 	}
-	by := c.By
-	if by == "" {
-		by = "an operator"
-	}
-	return name + " made primary by " + by + " though it is not in sync (" + c.Reason + "); the old primary was " + heard + "; " + c.LossExpected
+	by := cmp.Or(o.By, "an operator")
+	return name + " made primary by " + by + " though it is not in sync (" + o.Reason +
+		"); the old primary was " + heard + "; " + o.LossExpected
 }

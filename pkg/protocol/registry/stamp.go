@@ -7,85 +7,95 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A registry that was restored from an old copy of a monitor's disk looks like a valid
-// one. Epochs and versions reveal it only if a node that knows newer ones is still
-// running, or has accepted a newer epoch. So the leading monitor stamps the registry:
-// with a random id of its process, and a count that rises every minute. Each node
-// stores the newest stamp. If a node has a stamp that is not in the registry's own
-// history, the registry is an old copy.
-
-// MaxStamps bounds the starts of leading monitors that the registry remembers.
+// MaxStamps bounds [Stamps.List].
 const MaxStamps = 64
 
-// Stamps is the history of a registry's stamps. It is replaced, never modified.
+// Stamps is the history of a registry's stamps. It detects a registry that was restored from an old copy of a
+// monitor's disk.
+//
+// The problem: an old copy looks valid, but its in-sync set may name a standby that was removed since. Promoting that
+// standby would lose writes. Comparing versions is not enough: nodes forget them when they restart, and the old copy
+// gives out the same ones again. Comparing epochs is not enough either, because a removal does not change the epoch.
+//
+// So the leading monitor stamps the registry when it begins to lead, and then every minute. A stamp has a random id
+// of the monitor's process, and the next count. Each node stores the newest stamp on its disk, and sends it with its
+// reports and requests. A count alone would not do: the old copy goes on counting, and would catch up. But its
+// monitor has restarted and has a new id, so its stamps differ from those that the nodes have stored.
+//
+// The invariant: a registry knows every stamp of its own past. So if a node has a stamp that the registry does not
+// know, the registry is an old copy. Until an adoption, the monitor then promotes nothing, and the registry refuses
+// that node's changes of in-sync sets. The node keeps the unknown stamp, because it may be the only evidence.
+//
+// A copy that was made after the last stamp that the nodes have is not detected. See "An old copy of the registry" in
+// DESIGN.md.
+//
+// A value is replaced, never modified, so it needs no lock.
 type Stamps struct {
-	// Before is a count up to which all stamps are accepted: they were dropped from the
-	// list, or are from before an adoption.
+	// Before is a count up to which all stamps are accepted. They were dropped from the list, or are from before an
+	// adoption. Otherwise a node that was away for long would stop all failovers.
 	Before uint64 `json:"before,omitempty"`
-	// List has the last stamp of each start of a monitor, newest last, at most MaxStamps.
+	// List has the last stamp of each run of stamps with the same id, newest last, at most MaxStamps. An element
+	// stands for all counts above that of the element before it.
 	List []protocol.Stamp `json:"list,omitempty"`
 }
 
 // Newest returns the newest stamp.
-func (l Stamps) Newest() protocol.Stamp {
-	if len(l.List) == 0 {
-		return protocol.Stamp{Count: l.Before}
+func (s Stamps) Newest() protocol.Stamp {
+	if len(s.List) == 0 {
+		return protocol.Stamp{Count: s.Before}
 	}
-	return l.List[len(l.List)-1]
+	return s.List[len(s.List)-1]
 }
 
-// Knows reports whether the registry has had a stamp, or cannot know any more.
-func (l Stamps) Knows(s protocol.Stamp) bool {
-	if s.Count <= l.Before {
+// Knows reports whether the stamp is from this registry's past, or is too old to be checked.
+func (s Stamps) Knows(stamp protocol.Stamp) bool {
+	if stamp.Count <= s.Before {
 		return true
 	}
-	for _, last := range l.List {
-		if s.Count <= last.Count {
-			return s.ID == last.ID
+	for _, last := range s.List {
+		if stamp.Count <= last.Count {
+			return stamp.ID == last.ID
 		}
 	}
 	return false
 }
 
-// After returns the stamp that a node stores: the newest, or the one that it has if that
-// is unknown here. Otherwise an old copy of the registry would delete the only trace of
-// the newer one.
-func (l Stamps) After(have protocol.Stamp) protocol.Stamp {
-	if next := l.Newest(); next.Count > have.Count && l.Knows(have) {
+// After returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
+// the node's stamp is unknown here. Otherwise an old copy of the registry would delete the only trace of the newer one.
+func (s Stamps) After(stored protocol.Stamp) protocol.Stamp {
+	if next := s.Newest(); next.Count > stored.Count && s.Knows(stored) {
 		return next
 	}
-	return have
+	return stored
 }
 
-// with returns the history with one more stamp.
-func (l Stamps) with(id string) Stamps {
-	next := protocol.Stamp{ID: id, Count: l.Newest().Count + 1}
-	if n := len(l.List); n > 0 && l.List[n-1].ID == id {
-		l.List = l.List[:n-1]
+// withStamp returns the history with one more stamp, which has this id and the next count.
+func (s Stamps) withStamp(id string) Stamps {
+	next := protocol.Stamp{ID: id, Count: s.Newest().Count + 1}
+	if n := len(s.List); n > 0 && s.List[n-1].ID == id {
+		s.List = s.List[:n-1]
 	}
-	if len(l.List) >= MaxStamps {
-		l.Before, l.List = l.List[0].Count, l.List[1:]
+	if len(s.List) >= MaxStamps {
+		s.Before, s.List = s.List[0].Count, s.List[1:]
 	}
-	l.List = append(slices.Clip(l.List), next)
-	return l
+	s.List = append(slices.Clip(s.List), next)
+	return s
 }
 
-// Observe stores the highest position of each map that is known to be committed, and
-// stamps the registry. Stamp is the id of the proposing monitor's start.
+// Observe stamps the registry, and stores the highest position of each map that is known to be committed. It does not
+// change the version of any map, so it makes no other command stale.
 type Observe struct {
 	Committed map[protocol.MapID]protocol.Position `json:"committed"`
-	Stamp     string                               `json:"stamp"`
+	Stamp     string                               `json:"stamp"` // the id of the proposing monitor's process
 }
 
-// apply stores what is known to be committed, with a new stamp. It does not change the
-// version of any map, so it does not make other requests stale.
-func (c Observe) apply(g Registry) Registry {
-	g.Committed = HigherOf(g.Committed, c.Committed)
-	g.Stamps = g.Stamps.with(c.Stamp)
-	return g
+func (o Observe) apply(reg Registry) Registry {
+	reg.Committed = HigherOf(reg.Committed, o.Committed)
+	reg.Stamps = reg.Stamps.withStamp(o.Stamp)
+	return reg
 }
 
-// HigherOf returns the higher position of each map.
+// HigherOf returns the higher position of each map in a and b. It modifies neither.
 func HigherOf(a, b map[protocol.MapID]protocol.Position) map[protocol.MapID]protocol.Position {
 	out := maps.Clone(a)
 	for id, p := range b {

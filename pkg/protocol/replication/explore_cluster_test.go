@@ -36,10 +36,10 @@ const (
 	maxNodes  = 3
 )
 
-// spot is one state of a whole cluster: real replicas and a real registry, with
+// clusterState is one state of a whole cluster: real replicas and a real registry, with
 // simulated disks and network, and without time. A state that was reached is immutable:
 // a step copies what it changes.
-type spot struct {
+type clusterState struct {
 	b        *bounds // limits, counted from the root
 	reg      registry.Registry
 	records  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
@@ -99,11 +99,11 @@ type wire struct {
 	committed protocol.Seq
 	confirm   uint64
 
-	up, down []parcel
+	up, down []message
 }
 
-// parcel is a message. The fields that are set determine its kind.
-type parcel struct {
+// message is a message. The fields that are set determine its kind.
+type message struct {
 	hello   *Hello
 	welcome bool
 	part    protocol.Seq
@@ -149,7 +149,7 @@ func addressOf(i int) string { return nameOf(i) + ":1" }
 
 // copy returns a state that may be changed. Machines and connections are still shared
 // until machine or wire copies them.
-func (s *spot) copy() *spot {
+func (s *clusterState) copy() *clusterState {
 	c := *s
 	c.records = slices.Clip(s.records)
 	c.bag = slices.Clip(s.bag)
@@ -160,7 +160,7 @@ func (s *spot) copy() *spot {
 }
 
 // machine returns a node that may be changed.
-func (s *spot) machine(i int) *machine {
+func (s *clusterState) machine(i int) *machine {
 	if !s.own[i] {
 		m := *s.machines[i]
 		m.journal = slices.Clip(m.journal)
@@ -173,7 +173,7 @@ func (s *spot) machine(i int) *machine {
 }
 
 // wire returns a connection that may be changed.
-func (s *spot) wire(i int) *wire {
+func (s *clusterState) wire(i int) *wire {
 	w := *s.wires[i]
 	w.up, w.down = slices.Clip(w.up), slices.Clip(w.down)
 	s.wires[i] = &w
@@ -181,7 +181,7 @@ func (s *spot) wire(i int) *wire {
 }
 
 // directory returns the node whose present directory is u, or nil.
-func (s *spot) directory(u protocol.UUID) *machine {
+func (s *clusterState) directory(u protocol.UUID) *machine {
 	i, life := nodeOf(u)
 	if m := s.machines[i]; m.lives == life {
 		return m
@@ -190,16 +190,16 @@ func (s *spot) directory(u protocol.UUID) *machine {
 }
 
 // current returns the newest connection of node i, unless it is broken.
-func (s *spot) current(i int) int {
+func (s *clusterState) current(i int) int {
 	return slices.IndexFunc(s.wires, func(w *wire) bool {
-		return w.from == i && !w.broken && w.sid == s.machines[i].core.follow.conn
+		return w.from == i && !w.broken && w.sid == s.machines[i].core.standby.conn
 	})
 }
 
-func (s *spot) record() protocol.MapConfig { return s.reg.Maps[0] }
+func (s *clusterState) record() protocol.MapConfig { return s.reg.Maps[0] }
 
 // applies applies a command to the registry. A refused one changes nothing.
-func (s *spot) applies(c registry.Command) bool {
+func (s *clusterState) applies(c registry.Command) bool {
 	before := s.record()
 	reg, err := s.reg.Apply(c)
 	if err != nil {
@@ -217,7 +217,7 @@ func (s *spot) applies(c registry.Command) bool {
 }
 
 // forget drops configurations and requests that are more than late versions old.
-func (s *spot) forget(late int) {
+func (s *clusterState) forget(late int) {
 	if n := len(s.records); n > late {
 		s.records = s.records[n-late:]
 	}
@@ -228,7 +228,7 @@ func (s *spot) forget(late int) {
 }
 
 // asks stores a primary's request.
-func (s *spot) asks(c protocol.ChangeInSync) {
+func (s *clusterState) asks(c protocol.ChangeInSync) {
 	c.Reason = ""
 	c.InSync = slices.Sorted(slices.Values(c.InSync))
 	if !slices.ContainsFunc(s.bag, func(o protocol.ChangeInSync) bool {
@@ -270,7 +270,7 @@ const (
 )
 
 // moves lists the possible next events. Some of them change nothing.
-func (s *spot) moves(out []move) []move {
+func (s *clusterState) moves(out []move) []move {
 	b := s.b
 	add := func(can bool, kind uint8, abc ...int) {
 		if can {
@@ -291,14 +291,14 @@ func (s *spot) moves(out []move) []move {
 	rec := s.record()
 	for i, m := range s.machines[:b.nodes] {
 		add(m.core.phase == phaseStandby && len(m.work) == 0 && m.durable == len(m.journal) && m.cut == nil && s.current(i) < 0 &&
-			s.directory(m.core.record.Primary.UUID) != nil, moveDial, i)
+			s.directory(m.core.config.Primary.UUID) != nil, moveDial, i)
 		for k, r := range s.records {
-			add(r.Version != m.core.record.Version, moveRecord, i, k)
+			add(r.Version != m.core.config.Version, moveRecord, i, k)
 		}
 		leads := m.lead != 0 && m.core.primary != nil && len(m.work) == 0
 		add(leads && m.core.Serving() && s.writes < b.writes, moveWrite, i)
 		add(leads && m.core.Serving() && s.reads < b.reads, moveRead, i)
-		add(b.fine && m.durable < len(m.journal) || m.cut != nil, moveSync, i)
+		add((b.fine && m.durable < len(m.journal)) || m.cut != nil, moveSync, i)
 		add(len(m.work) > 0, moveWork, i)
 		add(b.fine && m.core.primary != nil, moveTick, i)
 		add(b.fine, moveEnter, i)
@@ -319,7 +319,7 @@ func (s *spot) moves(out []move) []move {
 
 // survives reports whether an in-sync replica has its data if node i loses its disk.
 // Without one, losses are expected.
-func (s *spot) survives(i int) bool {
+func (s *clusterState) survives(i int) bool {
 	return slices.ContainsFunc(s.record().InSync, func(u protocol.UUID) bool {
 		n, _ := nodeOf(u)
 		return n != i && s.directory(u) != nil
@@ -328,7 +328,7 @@ func (s *spot) survives(i int) bool {
 
 // step returns the state after a move, or nil if the move changes nothing. A panic,
 // such as a failed assertion, is a finding.
-func (s *spot) step(mv move) (next *spot) {
+func (s *clusterState) step(mv move) (next *clusterState) {
 	n := s.copy()
 	defer func() {
 		if p := recover(); p != nil {
@@ -344,7 +344,7 @@ func (s *spot) step(mv move) (next *spot) {
 	return n
 }
 
-func (s *spot) does(mv move) bool {
+func (s *clusterState) does(mv move) bool {
 	a := int(mv.a)
 	switch mv.kind {
 	case moveDown, moveUp:
@@ -409,22 +409,22 @@ func (s *spot) does(mv move) bool {
 
 // promotes proposes a promotion that was decided on a given configuration, with the
 // registered boot. The registry may refuse it.
-func (s *spot) promotes(i int, on protocol.MapConfig, down uint8) bool {
+func (s *clusterState) promotes(i int, on protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nameOf(i)]
 	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaBoot{UUID: e.UUID, Boot: e.Boot}}
 	for _, u := range on.InSync {
-		if u != e.UUID && (down == downOthers || down == downOld && u == on.Primary.UUID) {
+		if u != e.UUID && (down == downOthers || (down == downOld && u == on.Primary.UUID)) {
 			p.Down = append(p.Down, u)
 		}
 	}
-	if down != downNobody && len(p.Down) == 0 || down == downOld && len(p.Down) == len(on.InSync)-1 {
+	if (down != downNobody && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(on.InSync)-1) {
 		return false // the same as another choice
 	}
 	return s.applies(registry.Command{Promote: &p})
 }
 
 // reads1 begins a read at a primary.
-func (s *spot) reads1(i int) {
+func (s *clusterState) reads1(i int) {
 	m := s.machine(i)
 	r := reading{floor: s.ledger.shown(), shows: m.core.Commit()}
 	if m.core.Primary().Alone() {
@@ -436,7 +436,7 @@ func (s *spot) reads1(i int) {
 }
 
 // describe returns the text of a move for a trace.
-func (s *spot) describe(mv move) string {
+func (s *clusterState) describe(mv move) string {
 	who := func() string { return nameOf(int(mv.a)) }
 	wire := func() string {
 		w := s.wires[mv.a]
@@ -454,7 +454,7 @@ func (s *spot) describe(mv move) string {
 		}
 		return fmt.Sprintf("%s gets, on its connection with %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), tellParcels(queue))
 	case moveDial:
-		return who() + " dials " + string(s.machines[mv.a].core.record.Primary.UUID)
+		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
 	case moveRecord:
 		return who() + " gets " + tellRecord(s.records[mv.b])
 	case moveApply:
@@ -481,7 +481,7 @@ func tellRecord(r protocol.MapConfig) string {
 	return fmt.Sprintf("v%d: epoch %d of %s, in sync %v, down %v", r.Version, r.Epoch, r.Primary, r.InSync, r.Down)
 }
 
-func tellParcels(ps []parcel) string {
+func tellParcels(ps []message) string {
 	var out []string
 	for _, p := range ps {
 		switch {
@@ -507,14 +507,14 @@ func tellParcels(ps []parcel) string {
 }
 
 // summary describes a state in one line.
-func (s *spot) summary() string {
+func (s *clusterState) summary() string {
 	out := fmt.Sprintf("registry %s", tellRecord(s.record()))
 	for i, m := range s.machines[:s.b.nodes] {
 		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
 		if m.core.Role() == protocol.RolePrimary {
 			out += fmt.Sprintf(" of %d view %v", m.core.Accepted(), m.core.Primary().View())
 		}
-		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.record.Version, m.last(), m.durable, m.core.Commit())
+		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.config.Version, m.last(), m.durable, m.core.Commit())
 	}
 	return out
 }
@@ -524,15 +524,15 @@ func (s *spot) summary() string {
 func stillConfig() Config {
 	const never = 10000 * time.Hour
 	c := DefaultConfig()
-	c.AckTimeout, c.EnterWithin, c.SlowAfter, c.QuietAfter = never, never, never, never
-	c.AskAgain, c.SleptAfter, c.ConfirmEvery = never, never, never
-	c.ReturnGrace, c.OutMin, c.OutMax = 0, 0, 0
+	c.AckTimeout, c.EnterTimeout, c.SlowThreshold, c.BackoffResetDelay = never, never, never, never
+	c.RequestInterval, c.SuspendThreshold, c.ConfirmInterval = never, never, never
+	c.ReturnGrace, c.MinBackoff, c.MaxBackoff = 0, 0, 0
 	c.EnterBytes = 1 << 40
 	return c
 }
 
 // starts starts a process with the data of its directory.
-func (s *spot) starts(i int) {
+func (s *clusterState) starts(i int) {
 	m := s.machine(i)
 	count := m.me.Boot.Count + 1
 	if m.me.UUID != uuidOf(i, m.lives) {
@@ -549,7 +549,7 @@ func (s *spot) starts(i int) {
 }
 
 // registers registers the present boot of a node.
-func (s *spot) registers(i int) bool {
+func (s *clusterState) registers(i int) bool {
 	m := s.machines[i]
 	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Boot == m.me.Boot {
 		return false
@@ -562,7 +562,7 @@ func (s *spot) registers(i int) bool {
 
 // dies ends a process. Records that were not synced are kept if keep is true, otherwise
 // lost.
-func (s *spot) dies(i int, keep bool) {
+func (s *clusterState) dies(i int, keep bool) {
 	m := s.machine(i)
 	if !keep {
 		m.journal = slices.Clip(m.journal[:m.durable])
@@ -580,7 +580,7 @@ func (s *spot) dies(i int, keep bool) {
 }
 
 // then carries out what an event at node i has made possible.
-func (s *spot) then(i int) {
+func (s *clusterState) then(i int) {
 	m := s.machine(i)
 	if !s.b.fine && m.core.primary != nil {
 		m.core.Tick(wall)
@@ -600,7 +600,7 @@ func (s *spot) then(i int) {
 }
 
 // look checks what the replica has newly committed or confirmed.
-func (s *spot) look(i int) {
+func (s *clusterState) look(i int) {
 	m := s.machine(i)
 	if c := m.core.Commit(); c != m.seen {
 		s.ledger.committed(m, m.seen, c)
@@ -624,7 +624,7 @@ func (s *spot) look(i int) {
 }
 
 // notes postpones the effects of a role change, and carries out all others at once.
-func (s *spot) notes(i int, e Effect) {
+func (s *clusterState) notes(i int, e Effect) {
 	switch e.Kind {
 	case EffectPropose:
 		s.asks(e.Change)
@@ -642,7 +642,7 @@ func (s *spot) notes(i int, e Effect) {
 }
 
 // works carries out one effect of a role change.
-func (s *spot) works(i int) {
+func (s *clusterState) works(i int) {
 	m := s.machine(i)
 	e := m.work[0]
 	m.work = m.work[1:]
@@ -665,7 +665,7 @@ func (s *spot) works(i int) {
 }
 
 // ends ends a role: it closes the connections and waits for the disk.
-func (s *spot) ends(i int) {
+func (s *clusterState) ends(i int) {
 	m := s.machine(i)
 	m.lead, m.told, m.reading = 0, 0, nil
 	for k, w := range s.wires {
@@ -681,7 +681,7 @@ func (s *spot) ends(i int) {
 }
 
 // appends appends a record at a primary.
-func (s *spot) appends(i int) {
+func (s *clusterState) appends(i int) {
 	m := s.machine(i)
 	at := protocol.Position{Epoch: m.lead, Seq: m.last().Seq + 1}
 	s.ledger.makes(m, at)
@@ -693,7 +693,7 @@ func (s *spot) appends(i int) {
 }
 
 // syncs syncs a journal, and acknowledges that if there is a stream.
-func (s *spot) syncs(i int) {
+func (s *clusterState) syncs(i int) {
 	m := s.machine(i)
 	if m.cut != nil {
 		s.cuts(i)
@@ -720,9 +720,9 @@ func (s *spot) syncs(i int) {
 
 // dials opens a connection to the primary. If there are too many, the oldest is
 // dropped.
-func (s *spot) dials(i int) {
+func (s *clusterState) dials(i int) {
 	m := s.machine(i)
-	to, _ := nodeOf(m.core.record.Primary.UUID)
+	to, _ := nodeOf(m.core.config.Primary.UUID)
 	m.conns++
 	h, err := m.core.Dialled(m.conns)
 	if err != nil {
@@ -734,12 +734,13 @@ func (s *spot) dials(i int) {
 		if v.from != i {
 			continue
 		}
-		if mine++; mine >= s.b.wires {
+		mine++
+		if mine >= s.b.wires {
 			w := s.wire(k)
 			w.broken, w.up, w.down = true, nil, nil
 		}
 	}
-	s.wires = append(s.wires, &wire{from: i, to: to, sid: m.conns, up: []parcel{{hello: &h}}})
+	s.wires = append(s.wires, &wire{from: i, to: to, sid: m.conns, up: []message{{hello: &h}}})
 	if !s.b.fine {
 		s.delivers(len(s.wires)-1, false)
 	}
@@ -747,7 +748,7 @@ func (s *spot) dials(i int) {
 
 // puts sends a message. In scopes with combined steps it is merged with messages that
 // already wait.
-func (s *spot) puts(queue []parcel, p parcel) []parcel {
+func (s *clusterState) puts(queue []message, p message) []message {
 	n := len(queue)
 	if s.b.fine || n == 0 || queue[n-1].hello != nil || queue[n-1].welcome || queue[n-1].epoch != p.epoch || p.welcome {
 		return append(queue, p)
@@ -760,7 +761,7 @@ func (s *spot) puts(queue []parcel, p parcel) []parcel {
 }
 
 // feeds sends each standby of a primary what is new for it.
-func (s *spot) feeds(i int) {
+func (s *clusterState) feeds(i int) {
 	m := s.machines[i]
 	if m.lead == 0 || m.core.primary == nil {
 		return
@@ -771,18 +772,18 @@ func (s *spot) feeds(i int) {
 		}
 		for w.next <= m.last().Seq {
 			w = s.wire(k)
-			w.down = s.puts(w.down, parcel{epoch: w.epoch, records: []written{m.journal[w.next-1]}})
+			w.down = s.puts(w.down, message{epoch: w.epoch, records: []written{m.journal[w.next-1]}})
 			w.next++
 		}
 		if c := m.core.Commit(); c > w.committed {
 			w = s.wire(k)
 			w.committed = c
-			w.down = s.puts(w.down, parcel{epoch: w.epoch, commit: c})
+			w.down = s.puts(w.down, message{epoch: w.epoch, commit: c})
 		}
 		if n := m.core.Primary().ConfirmNumber(); n > w.confirm {
 			w = s.wire(k)
 			w.confirm = n
-			w.down = s.puts(w.down, parcel{epoch: w.epoch, confirm: n})
+			w.down = s.puts(w.down, message{epoch: w.epoch, confirm: n})
 		}
 	}
 }
@@ -790,7 +791,7 @@ func (s *spot) feeds(i int) {
 // delivers delivers the next message of one direction, or all of them in scopes with
 // combined steps. The answer to a handshake is always delivered separately, because its
 // acknowledgement may be the last message that arrives.
-func (s *spot) delivers(k int, down bool) {
+func (s *clusterState) delivers(k int, down bool) {
 	for {
 		w := s.wire(k)
 		queue := &w.up
@@ -827,18 +828,18 @@ func (s *spot) delivers(k int, down bool) {
 }
 
 // handshakes delivers a standby's handshake to the primary.
-func (s *spot) handshakes(k int, p parcel) {
+func (s *clusterState) handshakes(k int, p message) {
 	w := s.wire(k)
 	m := s.machine(w.to)
 	m.conns++
 	// Every process runs at its node's address: there are no copies of directories
 	// here.
-	places := maps.Clone(m.core.places)
+	places := maps.Clone(m.core.registered)
 	if places == nil {
 		places = map[protocol.UUID]protocol.Place{}
 	}
 	places[p.hello.UUID] = protocol.Place{Boot: p.hello.Boot, Address: addressOf(w.from)}
-	m.core.places = places
+	m.core.registered = places
 	a := m.core.Primary().Hello(m.conns, *p.hello, wall)
 	if a.Refused != "" {
 		w.broken, w.deaf = true, true
@@ -846,12 +847,12 @@ func (s *spot) handshakes(k int, p parcel) {
 	}
 	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.Part+1
 	if !w.broken {
-		w.down = s.puts(w.down, parcel{welcome: true, epoch: a.Epoch, part: a.Part})
+		w.down = s.puts(w.down, message{welcome: true, epoch: a.Epoch, part: a.Part})
 	}
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
-func (s *spot) welcomed(k int, p parcel) {
+func (s *clusterState) welcomed(k int, p message) {
 	w := s.wires[k]
 	m := s.machine(w.from)
 	err := m.core.Welcomed(w.sid, p.epoch, p.part)
@@ -873,7 +874,7 @@ func (s *spot) welcomed(k int, p parcel) {
 }
 
 // cuts removes the records that the primary does not have, and acknowledges the rest.
-func (s *spot) cuts(i int) {
+func (s *clusterState) cuts(i int) {
 	m := s.machine(i)
 	m.journal = slices.Clip(m.journal[:*m.cut])
 	m.durable = len(m.journal)
@@ -884,23 +885,23 @@ func (s *spot) cuts(i int) {
 	}
 }
 
-func (s *spot) acks(k int) {
+func (s *clusterState) acks(k int) {
 	w := s.wire(k)
 	m := s.machines[w.from]
 	if m.core.Accepts(w.sid, w.epoch) == nil && !w.broken && !w.deaf {
-		w.up = s.puts(w.up, parcel{epoch: w.epoch, ack: true, durable: m.core.Durable()})
+		w.up = s.puts(w.up, message{epoch: w.epoch, ack: true, durable: m.core.Durable()})
 	}
 }
 
 // receives handles a message of the primary after the handshake.
-func (s *spot) receives(k int, p parcel) {
+func (s *clusterState) receives(k int, p message) {
 	w := s.wire(k)
 	m := s.machine(w.from)
 	if m.core.Accepts(w.sid, p.epoch) != nil {
 		return
 	}
 	if m.cut != nil { // only records wait for the disk
-		w.down = append([]parcel{{epoch: p.epoch, records: p.records}}, w.down...)
+		w.down = append([]message{{epoch: p.epoch, records: p.records}}, w.down...)
 		p.records = nil
 	}
 	for _, r := range p.records {
@@ -916,7 +917,7 @@ func (s *spot) receives(k int, p parcel) {
 		_ = m.core.LearnCommit(w.sid, p.epoch, p.commit)
 	}
 	if p.confirm > 0 && !w.broken && !w.deaf && m.core.Accepts(w.sid, p.epoch) == nil {
-		w.up = s.puts(w.up, parcel{epoch: p.epoch, confirm: p.confirm})
+		w.up = s.puts(w.up, message{epoch: p.epoch, confirm: p.confirm})
 	}
 	if !s.b.fine {
 		s.syncs(w.from)
@@ -924,7 +925,7 @@ func (s *spot) receives(k int, p parcel) {
 }
 
 // hears handles a message of a standby.
-func (s *spot) hears(k int, p parcel) {
+func (s *clusterState) hears(k int, p message) {
 	w := s.wires[k]
 	m := s.machine(w.to)
 	if w.deaf {
@@ -943,7 +944,7 @@ func (s *spot) hears(k int, p parcel) {
 }
 
 // sweeps drops the connections that can deliver nothing more.
-func (s *spot) sweeps() {
+func (s *clusterState) sweeps() {
 	s.wires = slices.DeleteFunc(s.wires, func(w *wire) bool {
 		return w.broken && len(w.up)+len(w.down) == 0 && (w.deaf || w.pid == 0)
 	})

@@ -38,11 +38,11 @@ func (l *ledger) fail(format string, args ...any) {
 // begins checks a new leadership: an epoch has only one boot, and its primary has every
 // record that was acknowledged.
 func (l *ledger) begins(m *machine) {
-	g := &l.leads[m.lead]
-	if g.first != 0 {
-		l.fail("%s and %s begin epoch %d", g.by, m.me, m.lead)
+	prim := &l.leads[m.lead]
+	if prim.first != 0 {
+		l.fail("%s and %s begin epoch %d", prim.by, m.me, m.lead)
 	}
-	*g = appended{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
+	*prim = appended{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
 	// A delayed configuration may still start the primary of an epoch that the others
 	// have left. It may lack later records, but cannot commit anything.
 	for e := m.lead - 1; e > 0; e-- {
@@ -57,20 +57,20 @@ func (l *ledger) begins(m *machine) {
 
 // makes checks that a primary appends at a position that was never used.
 func (l *ledger) makes(m *machine, at protocol.Position) {
-	g := &l.leads[at.Epoch]
-	if g.by != m.me || at.Seq != g.last+1 {
-		l.fail("%s appends %s, and %s appended up to %d", m.me, at, g.by, g.last)
+	prim := &l.leads[at.Epoch]
+	if prim.by != m.me || at.Seq != prim.last+1 {
+		l.fail("%s appends %s, and %s appended up to %d", m.me, at, prim.by, prim.last)
 	}
-	g.last = at.Seq
+	prim.last = at.Seq
 }
 
 // copies checks Raft's log matching property, before the record is added to the
 // journal.
 func (l *ledger) copies(m *machine, at protocol.Position) {
-	g := &l.leads[at.Epoch]
+	prim := &l.leads[at.Epoch]
 	before := protocol.Position{Epoch: at.Epoch, Seq: at.Seq - 1}
-	if at.Seq == g.first {
-		before = g.before
+	if at.Seq == prim.first {
+		before = prim.before
 	}
 	if m.last() != before {
 		l.fail("%s appends %s after %s, and it was made after %s", m.me, at, m.last(), before)
@@ -79,7 +79,7 @@ func (l *ledger) copies(m *machine, at protocol.Position) {
 
 // holds reports whether the first n records of a journal include the position.
 func holds(m *machine, at protocol.Position, n int) bool {
-	return at.Seq == 0 || int(at.Seq) <= n && m.journal[at.Seq-1].at == at
+	return at.Seq == 0 || (int(at.Seq) <= n && m.journal[at.Seq-1].at == at)
 }
 
 // committed: what one replica takes for committed, every other does.
@@ -116,7 +116,7 @@ func (l *ledger) acknowledged(at protocol.Position) {
 }
 
 func (l *ledger) registry(before, now protocol.MapConfig) {
-	if now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync)) || now.Version < before.Version || now.Epoch < before.Epoch {
+	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
 		l.fail("the record goes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
 	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) {
@@ -141,7 +141,7 @@ func (l *ledger) answered(m *machine, r reading) {
 }
 
 // always holds after every step.
-func (s *spot) always() {
+func (s *clusterState) always() {
 	l, rec := &s.ledger, s.record()
 	for _, u := range rec.InSync {
 		if m := s.directory(u); m != nil && !holds(m, l.top, m.durable) {

@@ -29,10 +29,10 @@ const (
 // exploration is a breadth-first search. So the first trace that it finds is a shortest
 // one.
 type exploration struct {
-	print   printer
+	print   fingerprinter
 	seen    map[uint64]struct{}
 	trail   []trailed
-	roots   []*spot
+	roots   []*clusterState
 	limit   int
 	depth   int
 	whole   bool // all states within the bounds were reached
@@ -48,13 +48,13 @@ type trailed struct {
 }
 
 type reached struct {
-	s  *spot
+	s  *clusterState
 	id uint32
 }
 
-func explore(limit int, roots ...*spot) *exploration {
+func explore(limit int, roots ...*clusterState) *exploration {
 	x := &exploration{
-		print: printer{seed: maphash.MakeSeed()}, seen: make(map[uint64]struct{}, limit),
+		print: fingerprinter{seed: maphash.MakeSeed()}, seen: make(map[uint64]struct{}, limit),
 		limit: limit, roots: roots,
 	}
 	var layer []reached
@@ -78,7 +78,7 @@ func explore(limit int, roots ...*spot) *exploration {
 }
 
 // next returns the states that are one step further.
-func (x *exploration) next(layer []reached) (out []reached) {
+func (e *exploration) next(layer []reached) (out []reached) {
 	var moves []move
 	for i, at := range layer {
 		layer[i].s = nil // frees memory
@@ -89,42 +89,43 @@ func (x *exploration) next(layer []reached) (out []reached) {
 				continue
 			}
 			if n.ledger.broken != "" {
-				x.found(at, mv, n)
+				e.found(at, mv, n)
 				return nil
 			}
-			sum := x.print.fingerprint(n)
-			if _, ok := x.seen[sum]; ok {
+			sum := e.print.fingerprint(n)
+			if _, ok := e.seen[sum]; ok {
 				continue
 			}
-			x.seen[sum] = struct{}{}
-			if len(x.trail) >= x.limit {
+			e.seen[sum] = struct{}{}
+			if len(e.trail) >= e.limit {
 				return nil
 			}
-			out = append(out, reached{n, uint32(len(x.trail))})
-			x.trail = append(x.trail, trailed{at.id, mv})
+			out = append(out, reached{n, uint32(len(e.trail))})
+			e.trail = append(e.trail, trailed{at.id, mv})
 		}
 	}
 	return out
 }
 
 // found replays the trace to a violation from its root, and describes it.
-func (x *exploration) found(at reached, mv move, end *spot) {
+func (e *exploration) found(at reached, mv move, end *clusterState) {
 	moves := []move{mv}
 	id := at.id
-	for x.trail[id].from != id {
-		moves = append(moves, x.trail[id].by)
-		id = x.trail[id].from
+	for e.trail[id].from != id {
+		moves = append(moves, e.trail[id].by)
+		id = e.trail[id].from
 	}
-	s := x.roots[id]
+	s := e.roots[id]
 	lines := []string{"     " + s.summary()}
 	for i, move := range slices.Backward(moves) {
 		lines = append(lines, fmt.Sprintf("%3d  %s", len(moves)-i, s.describe(move)))
-		if s = s.step(move); s.ledger.broken == "" {
+		s = s.step(move)
+		if s.ledger.broken == "" {
 			lines = append(lines, "     "+s.summary())
 		}
 	}
-	x.steps = len(moves)
-	x.finding = fmt.Sprintf("%s\n%s", end.ledger.broken, strings.Join(lines, "\n"))
+	e.steps = len(moves)
+	e.finding = fmt.Sprintf("%s\n%s", end.ledger.broken, strings.Join(lines, "\n"))
 }
 
 // TestExploration reaches every state of a small cluster within bounds, or the nearest
@@ -164,8 +165,8 @@ func TestExploration(t *testing.T) {
 	}
 }
 
-func (c scope) explore(t *testing.T) {
-	for _, root := range c.roots {
+func (s scope) explore(t *testing.T) {
+	for _, root := range s.roots {
 		t.Run(root.name, func(t *testing.T) {
 			limit := testsize.Choose(exploreStates/4, exploreStates)
 			if n, err := strconv.Atoi(os.Getenv(envExplore)); err == nil {
@@ -173,10 +174,10 @@ func (c scope) explore(t *testing.T) {
 			}
 			defer debug.SetGCPercent(debug.SetGCPercent(400)) // there is hardly any garbage to collect
 			begun := time.Now()
-			x := explore(limit, root.of(&c.bounds))
+			x := explore(limit, root.of(&s.bounds))
 			took := time.Since(begun)
 			t.Logf("%d states, depth %d, all: %v, %.0f states/s", len(x.trail), x.depth, x.whole, float64(len(x.trail))/took.Seconds())
-			require.Empty(t, x.finding, "%s, %s: found in %d steps: %s", c.name, root.name, x.steps, x.finding)
+			require.Empty(t, x.finding, "%s, %s: found in %d steps: %s", s.name, root.name, x.steps, x.finding)
 		})
 	}
 }
@@ -193,7 +194,7 @@ func TestRootsAreQuiet(t *testing.T) {
 		require.True(t, born.machines[0].core.Primary().Alone())
 		require.Len(t, joined.record().InSync, c.bounds.nodes, joined.summary())
 		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().Copies())
-		require.Equal(t, joined.record().Version, joined.machines[0].core.record.Version, joined.summary())
+		require.Equal(t, joined.record().Version, joined.machines[0].core.config.Version, joined.summary())
 		for _, w := range joined.wires {
 			require.Empty(t, append(w.up, w.down...))
 		}
@@ -202,8 +203,8 @@ func TestRootsAreQuiet(t *testing.T) {
 
 // bornAt returns this state: A is the primary of epoch 1, alone and serving. The others
 // have just started.
-func bornAt(b *bounds) *spot {
-	s := &spot{b: b, last: ^protocol.Version(0)}
+func bornAt(b *bounds) *clusterState {
+	s := &clusterState{b: b, last: ^protocol.Version(0)}
 	coarse := *b
 	coarse.fine = false
 	s.b = &coarse
@@ -223,7 +224,7 @@ func bornAt(b *bounds) *spot {
 }
 
 // joinedAt returns a state in which all nodes are in sync and nothing is pending.
-func joinedAt(b *bounds) *spot {
+func joinedAt(b *bounds) *clusterState {
 	s := bornAt(b)
 	return s.inCoarseSteps(b, func() { s.joins(b.nodes) })
 }
@@ -231,7 +232,7 @@ func joinedAt(b *bounds) *spot {
 // behindAt returns a state of three nodes. A and B are in sync, and C has only the
 // first record. A has acknowledged a second record, and B does not know yet that it is
 // committed.
-func behindAt(b *bounds) *spot {
+func behindAt(b *bounds) *clusterState {
 	s := bornAt(b)
 	return s.inCoarseSteps(b, func() {
 		s.does(move{kind: moveRecord, a: 2, b: uint8(len(s.records) - 1)})
@@ -250,7 +251,7 @@ func behindAt(b *bounds) *spot {
 	})
 }
 
-func (s *spot) inCoarseSteps(b *bounds, do func()) *spot {
+func (s *clusterState) inCoarseSteps(b *bounds, do func()) *clusterState {
 	coarse := *b
 	coarse.fine = false
 	s.b, s.last = &coarse, ^protocol.Version(0)
@@ -259,7 +260,7 @@ func (s *spot) inCoarseSteps(b *bounds, do func()) *spot {
 }
 
 // joins adds the first n nodes to the in-sync set.
-func (s *spot) joins(n int) {
+func (s *clusterState) joins(n int) {
 	for range 40 {
 		for i := range n {
 			s.does(move{kind: moveRecord, a: uint8(i), b: uint8(len(s.records) - 1)})
@@ -280,7 +281,7 @@ func (s *spot) joins(n int) {
 }
 
 // asRoot removes the history of the state, so that an exploration can begin there.
-func (s *spot) asRoot(b *bounds) *spot {
+func (s *clusterState) asRoot(b *bounds) *clusterState {
 	s.b = b
 	s.forget(1)
 	s.bag = nil
@@ -299,7 +300,7 @@ type scope struct {
 // root is where an exploration begins.
 type root struct {
 	name string
-	of   func(*bounds) *spot
+	of   func(*bounds) *clusterState
 }
 
 func scopes() []scope {
@@ -316,229 +317,229 @@ func scopes() []scope {
 	}
 }
 
-// printer computes fingerprints of states. Equal fingerprints mean that two states
+// fingerprinter computes fingerprints of states. Equal fingerprints mean that two states
 // differ in nothing that matters later. So times, connection numbers, the order of
 // sets, and texts are left out. With three nodes, B and C are interchangeable.
-type printer struct {
+type fingerprinter struct {
 	seed maphash.Seed
 	buf  []byte
 	swap bool // exchange B and C
 }
 
-func (p *printer) fingerprint(s *spot) uint64 {
-	p.swap = false
-	sum := p.sum(s)
+func (f *fingerprinter) fingerprint(s *clusterState) uint64 {
+	f.swap = false
+	sum := f.sum(s)
 	if s.b.nodes == 3 {
-		p.swap = true
-		sum = min(sum, p.sum(s))
+		f.swap = true
+		sum = min(sum, f.sum(s))
 	}
 	return sum
 }
 
-func (p *printer) sum(s *spot) uint64 {
-	p.buf = p.buf[:0]
-	p.put(s.writes, s.reads, s.crashes, s.losses, s.breaks)
+func (f *fingerprinter) sum(s *clusterState) uint64 {
+	f.buf = f.buf[:0]
+	f.put(s.writes, s.reads, s.crashes, s.losses, s.breaks)
 	for i := range s.b.nodes {
-		i = p.index(i)
+		i = f.index(i)
 		n := s.reg.Nodes[nameOf(i)]
-		p.boot(protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
+		f.boot(protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
 	}
 	for _, r := range s.records {
-		p.put(int(r.Version), int(r.Epoch), p.set(r.InSync), p.set(r.Members), p.set(r.Down))
-		p.boot(r.Primary)
+		f.put(int(r.Version), int(r.Epoch), f.set(r.InSync), f.set(r.Members), f.set(r.Down))
+		f.boot(r.Primary)
 	}
-	p.list(len(s.bag), func(i int) {
+	f.list(len(s.bag), func(i int) {
 		c := s.bag[i]
-		p.put(int(c.Version), int(c.Epoch), p.set(c.InSync))
-		p.boot(c.Primary)
+		f.put(int(c.Version), int(c.Epoch), f.set(c.InSync))
+		f.boot(c.Primary)
 		for life := 1; life <= 2; life++ {
 			for i := range maxNodes {
 				for _, b := range c.Added {
-					if b.UUID == uuidOf(p.index(i), life) {
-						p.boot(b)
+					if b.UUID == uuidOf(f.index(i), life) {
+						f.boot(b)
 					}
 				}
 			}
 		}
 	})
 	for i := range s.b.nodes {
-		p.machine(s.machines[p.index(i)])
+		f.machine(s.machines[f.index(i)])
 	}
-	p.list(len(s.wires), func(i int) { p.wire(s, s.wires[i]) })
-	p.ledger(&s.ledger)
-	return maphash.Bytes(p.seed, p.buf)
+	f.list(len(s.wires), func(i int) { f.wire(s, s.wires[i]) })
+	f.ledger(&s.ledger)
+	return maphash.Bytes(f.seed, f.buf)
 }
 
 // index returns the number of a node after the exchange.
-func (p *printer) index(i int) int {
-	if p.swap && i > 0 {
+func (f *fingerprinter) index(i int) int {
+	if f.swap && i > 0 {
 		return 3 - i
 	}
 	return i
 }
 
-func (p *printer) put(values ...int) {
+func (f *fingerprinter) put(values ...int) {
 	for _, v := range values {
-		p.buf = append(p.buf, byte(v))
+		f.buf = append(f.buf, byte(v))
 	}
 }
 
-func (p *printer) flag(flags ...bool) {
-	for _, f := range flags {
-		if f {
-			p.buf = append(p.buf, 1)
+func (f *fingerprinter) flag(flags ...bool) {
+	for _, set := range flags {
+		if set {
+			f.buf = append(f.buf, 1)
 		} else {
-			p.buf = append(p.buf, 0)
+			f.buf = append(f.buf, 0)
 		}
 	}
 }
 
 // uuid is 0 for none.
-func (p *printer) uuid(u protocol.UUID) int {
+func (f *fingerprinter) uuid(u protocol.UUID) int {
 	if u == "" {
 		return 0
 	}
 	i, life := nodeOf(u)
-	return p.index(i)*2 + life
+	return f.index(i)*2 + life
 }
 
-func (p *printer) set(us []protocol.UUID) int {
+func (f *fingerprinter) set(us []protocol.UUID) int {
 	bits := 0
 	for _, u := range us {
-		bits |= 1 << p.uuid(u)
+		bits |= 1 << f.uuid(u)
 	}
 	return bits
 }
 
-func (p *printer) boot(b protocol.ReplicaBoot) { p.put(p.uuid(b.UUID), int(b.Boot.Count)) }
+func (f *fingerprinter) boot(b protocol.ReplicaBoot) { f.put(f.uuid(b.UUID), int(b.Boot.Count)) }
 
-func (p *printer) at(at protocol.Position) { p.put(int(at.Epoch), int(at.Seq)) }
+func (f *fingerprinter) at(at protocol.Position) { f.put(int(at.Epoch), int(at.Seq)) }
 
 // list writes the elements of a set in an order that does not depend on the set's own
 // order.
-func (p *printer) list(n int, put func(i int)) {
-	p.put(n)
+func (f *fingerprinter) list(n int, put func(i int)) {
+	f.put(n)
 	if n < 2 {
 		if n == 1 {
 			put(0)
 		}
 		return
 	}
-	start := len(p.buf)
+	start := len(f.buf)
 	parts := make([]string, 0, n)
 	for i := range n {
-		from := len(p.buf)
+		from := len(f.buf)
 		put(i)
-		parts = append(parts, string(p.buf[from:]))
+		parts = append(parts, string(f.buf[from:]))
 	}
 	slices.Sort(parts)
-	p.buf = p.buf[:start]
+	f.buf = f.buf[:start]
 	for _, s := range parts {
-		p.buf = append(p.buf, s...)
-		p.buf = append(p.buf, 0xff)
+		f.buf = append(f.buf, s...)
+		f.buf = append(f.buf, 0xff)
 	}
 }
 
-func (p *printer) written(rs []written) {
-	p.put(len(rs))
+func (f *fingerprinter) written(rs []written) {
+	f.put(len(rs))
 	for _, r := range rs {
-		p.at(r.at)
-		p.put(int(r.commit))
+		f.at(r.at)
+		f.put(int(r.commit))
 	}
 }
 
-func (p *printer) machine(m *machine) {
-	p.boot(m.me)
-	p.put(int(m.accepted), m.durable, int(m.lead), int(m.told), int(m.seen), len(m.work), len(m.reading))
-	p.written(m.journal)
-	p.flag(m.cut != nil)
+func (f *fingerprinter) machine(m *machine) {
+	f.boot(m.me)
+	f.put(int(m.accepted), m.durable, int(m.lead), int(m.told), int(m.seen), len(m.work), len(m.reading))
+	f.written(m.journal)
+	f.flag(m.cut != nil)
 	if m.cut != nil {
-		p.put(int(*m.cut))
+		f.put(int(*m.cut))
 	}
 	for _, e := range m.work {
-		p.put(int(e.Kind), int(e.Epoch))
+		f.put(int(e.Kind), int(e.Epoch))
 	}
 	for _, r := range m.reading {
-		p.put(int(r.floor), int(r.shows), int(r.round))
+		f.put(int(r.floor), int(r.shows), int(r.round))
 	}
 	r := m.core
-	p.put(int(r.accepted), int(r.record.Version), int(r.record.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
-	p.put(p.set(r.record.InSync), len(r.boundaries))
-	p.flag(r.follow.conn != 0, r.follow.welcomed, r.primary != nil, r.lastTick.IsZero())
-	p.put(int(r.follow.matched), int(r.follow.primaryCommit))
-	g := r.primary
-	if g == nil {
+	f.put(int(r.accepted), int(r.config.Version), int(r.config.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
+	f.put(f.set(r.config.InSync), len(r.boundaries))
+	f.flag(r.standby.conn != 0, r.standby.welcomed, r.primary != nil, r.lastTick.IsZero())
+	f.put(int(r.standby.matched), int(r.standby.primaryCommit))
+	prim := r.primary
+	if prim == nil {
 		return
 	}
-	p.flag(g.serving, g.rounds.nextWanted)
-	p.put(int(g.epoch), int(g.start), int(g.confirm), int(g.rounds.inFlight))
-	p.put(int(g.request.version), p.set(g.request.set), p.set(slices.Sorted(maps.Keys(g.request.added))))
+	f.flag(prim.serving, prim.rounds.nextWanted)
+	f.put(int(prim.epoch), int(prim.epochStart), int(prim.newestRound), int(prim.rounds.inFlight))
+	f.put(int(prim.request.version), f.set(prim.request.set), f.set(slices.Sorted(maps.Keys(prim.request.added))))
 	for life := 1; life <= 2; life++ {
 		for i := range maxNodes {
-			if q := g.peers[uuidOf(p.index(i), life)]; q != nil {
-				p.put(i*2+life, int(q.durable), int(q.confirmed), int(q.boot.Count))
-				p.flag(q.conn != 0, q.everConnected, q.trouble != "", q.entering, q.hasLess)
+			if q := prim.peers[uuidOf(f.index(i), life)]; q != nil {
+				f.put(i*2+life, int(q.durable), int(q.answeredRound), int(q.boot.Count))
+				f.flag(q.conn != 0, q.everConnected, q.trouble != "", q.entering, q.lostRecords)
 			}
 		}
 	}
 }
 
 // wire writes which ends of a connection are still open.
-func (p *printer) wire(s *spot, w *wire) {
+func (f *fingerprinter) wire(s *clusterState, w *wire) {
 	from, to := s.machines[w.from], s.machines[w.to]
 	known := false
-	if g := to.core.primary; g != nil && w.pid != 0 && !w.deaf {
-		known = g.byConn(w.pid) != nil
+	if prim := to.core.primary; prim != nil && w.pid != 0 && !w.deaf {
+		known = prim.peerOnConn(w.pid) != nil
 	}
-	p.put(p.index(w.from), p.index(w.to))
-	p.flag(w.broken, w.deaf, w.sid != 0 && w.sid == from.core.follow.conn, w.pid != 0, known)
-	p.put(int(w.epoch), int(w.next), int(w.committed), int(w.confirm), len(w.up))
-	for _, q := range [2][]parcel{w.up, w.down} {
-		p.put(len(q))
+	f.put(f.index(w.from), f.index(w.to))
+	f.flag(w.broken, w.deaf, w.sid != 0 && w.sid == from.core.standby.conn, w.pid != 0, known)
+	f.put(int(w.epoch), int(w.next), int(w.committed), int(w.confirm), len(w.up))
+	for _, q := range [2][]message{w.up, w.down} {
+		f.put(len(q))
 		for _, c := range q {
-			p.flag(c.hello != nil, c.welcome, c.ack)
-			p.put(int(c.part), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
-			p.written(c.records)
+			f.flag(c.hello != nil, c.welcome, c.ack)
+			f.put(int(c.part), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
+			f.written(c.records)
 			if c.hello != nil {
-				p.boot(protocol.ReplicaBoot{UUID: c.hello.UUID, Boot: c.hello.Boot})
-				p.put(int(c.hello.Epoch), int(c.hello.Last), len(c.hello.Boundaries))
+				f.boot(protocol.ReplicaBoot{UUID: c.hello.UUID, Boot: c.hello.Boot})
+				f.put(int(c.hello.Epoch), int(c.hello.Last), len(c.hello.Boundaries))
 				for _, b := range c.hello.Boundaries {
-					p.put(int(b.Epoch), int(b.First))
+					f.put(int(b.Epoch), int(b.First))
 				}
 			}
 		}
 	}
 }
 
-func (p *printer) ledger(l *ledger) {
-	for _, g := range l.leads {
-		p.boot(g.by)
-		p.at(g.before)
-		p.put(int(g.first), int(g.last), int(g.told))
+func (f *fingerprinter) ledger(l *ledger) {
+	for _, prim := range l.leads {
+		f.boot(prim.by)
+		f.at(prim.before)
+		f.put(int(prim.first), int(prim.last), int(prim.told))
 	}
-	p.put(len(l.settled), int(l.led), int(l.readTop))
+	f.put(len(l.settled), int(l.led), int(l.readTop))
 	for _, at := range l.settled {
-		p.at(at)
+		f.at(at)
 	}
-	p.at(l.top)
+	f.at(l.top)
 }
 
 // copyForExploring returns a copy of r that can be changed independently.
 func (r *Replica) copyForExploring() *Replica {
 	c := *r
 	c.boundaries = slices.Clone(r.boundaries)
-	c.out = slices.Clone(r.out)
-	if g := r.primary; g != nil {
-		h := *g
+	c.effects = slices.Clone(r.effects)
+	if prim := r.primary; prim != nil {
+		h := *prim
 		h.state = &c.state
-		h.peers = make(map[protocol.UUID]*peer, len(g.peers))
-		for u, p := range g.peers {
+		h.peers = make(map[protocol.UUID]*peer, len(prim.peers))
+		for u, p := range prim.peers {
 			q := *p
 			h.peers[u] = &q
 		}
-		h.request.set = slices.Clone(g.request.set)
-		h.request.added = maps.Clone(g.request.added)
-		h.appends.entries = slices.Clone(g.appends.entries)
+		h.request.set = slices.Clone(prim.request.set)
+		h.request.added = maps.Clone(prim.request.added)
+		h.appends.entries = slices.Clone(prim.appends.entries)
 		c.primary = &h
 	}
 	return &c
@@ -557,7 +558,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{Primary{}, 14},
 		{peer{}, 20},
 		{changeRequest{}, 4},
-		{follow{}, 4},
+		{standbyState{}, 4},
 		{rounds{}, 2},
 		{appendTimes{}, 1},
 		{slowness{}, 5},

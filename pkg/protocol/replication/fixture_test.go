@@ -12,9 +12,9 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// scene is a replica with a simulated caller, which carries out effects at once and
+// fixture is a replica with a simulated caller, which carries out effects at once and
 // records them.
-type scene struct {
+type fixture struct {
 	t        *testing.T
 	r        *Replica
 	now      time.Time
@@ -24,12 +24,12 @@ type scene struct {
 }
 
 // replicaOf starts a replica with the state on its disk.
-func replicaOf(t *testing.T, me protocol.ReplicaBoot, s Saved) *scene {
-	return &scene{t: t, r: New(DefaultConfig(), 0, me, s), now: wall, accepted: s.Accepted}
+func replicaOf(t *testing.T, me protocol.ReplicaBoot, s Saved) *fixture {
+	return &fixture{t: t, r: New(DefaultConfig(), 0, me, s), now: wall, accepted: s.Accepted}
 }
 
-// rec returns a configuration of map 0 with the members A, B and C.
-func rec(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaBoot, inSync ...protocol.UUID) protocol.MapConfig {
+// configOf returns a configuration of map 0 with the members A, B and C.
+func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaBoot, inSync ...protocol.UUID) protocol.MapConfig {
 	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: homes(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
@@ -44,10 +44,10 @@ func homes(us []protocol.UUID) map[protocol.UUID]string {
 
 // primary returns A as the primary of epoch 1 on v1. Its epoch-start at 1.1 is
 // committed. The other replicas in sync are connected: B on connection 1, C on 2.
-func primary(t *testing.T, inSync ...protocol.UUID) *scene {
+func primary(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	s := replicaOf(t, of("A", 1), Saved{})
-	s.takes(rec(1, 1, of("A", 1), inSync...))
+	s.takes(configOf(1, 1, of("A", 1), inSync...))
 	s.writes(1)
 	for _, u := range inSync[1:] {
 		s.connects(connOf(u), u)
@@ -61,176 +61,176 @@ func primary(t *testing.T, inSync ...protocol.UUID) *scene {
 func connOf(u protocol.UUID) ConnID { return ConnID(u[0] - 'A') }
 
 // carryOut carries out effects until none is left.
-func (s *scene) carryOut() {
-	s.t.Helper()
-	for s.r.Pending() {
-		for _, e := range slices.Clone(s.r.Effects()) {
-			s.done = append(s.done, e)
+func (f *fixture) carryOut() {
+	f.t.Helper()
+	for f.r.Pending() {
+		for _, e := range slices.Clone(f.r.Effects()) {
+			f.done = append(f.done, e)
 			switch e.Kind {
 			case EffectPersistEpoch:
-				s.accepted = e.Epoch
+				f.accepted = e.Epoch
 			case EffectSettle:
-				s.r.Settled(s.accepted, s.now)
+				f.r.Settled(f.accepted, f.now)
 			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectSealed, EffectReopen:
 			}
 		}
 	}
 }
 
-func (s *scene) then() {
-	s.t.Helper()
-	if !s.held {
-		s.carryOut()
+func (f *fixture) then() {
+	f.t.Helper()
+	if !f.held {
+		f.carryOut()
 	}
 }
 
-func (s *scene) takes(rec protocol.MapConfig) {
-	s.t.Helper()
-	require.True(s.t, s.r.Record(rec, s.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
-	s.then()
+func (f *fixture) takes(rec protocol.MapConfig) {
+	f.t.Helper()
+	require.True(f.t, f.r.Record(rec, f.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
+	f.then()
 }
 
-func (s *scene) ignores(rec protocol.MapConfig) {
-	s.t.Helper()
-	before := s.r.MapConfig()
-	require.False(s.t, s.r.Record(rec, s.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
-	require.Equal(s.t, before, s.r.MapConfig())
-	require.False(s.t, s.r.Pending())
+func (f *fixture) ignores(rec protocol.MapConfig) {
+	f.t.Helper()
+	before := f.r.MapConfig()
+	require.False(f.t, f.r.Record(rec, f.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
+	require.Equal(f.t, before, f.r.MapConfig())
+	require.False(f.t, f.r.Pending())
 }
 
 // appends appends n records of the accepted epoch, without a sync.
-func (s *scene) appends(n int) {
-	s.t.Helper()
+func (f *fixture) appends(n int) {
+	f.t.Helper()
 	for range n {
-		s.r.Appended(protocol.Position{Epoch: s.r.Accepted(), Seq: s.r.Last().Seq + 1}, s.now)
+		f.r.Appended(protocol.Position{Epoch: f.r.Accepted(), Seq: f.r.Last().Seq + 1}, f.now)
 	}
-	s.then()
+	f.then()
 }
 
-func (s *scene) syncs() {
-	s.t.Helper()
-	s.r.Synced(s.r.Last().Seq, s.now)
-	s.then()
+func (f *fixture) syncs() {
+	f.t.Helper()
+	f.r.Synced(f.r.Last().Seq, f.now)
+	f.then()
 }
 
-func (s *scene) writes(n int) {
-	s.t.Helper()
-	s.appends(n)
-	s.syncs()
+func (f *fixture) writes(n int) {
+	f.t.Helper()
+	f.appends(n)
+	f.syncs()
 }
 
 // connects completes a standby's handshake. A standby in sync has all committed
 // records, others have none.
-func (s *scene) connects(c ConnID, u protocol.UUID) {
-	s.t.Helper()
-	h := Hello{UUID: u, Boot: boot(1), Epoch: s.r.Accepted()}
-	if s.r.MapConfig().IsInSync(u) {
-		h.Last = s.r.Commit()
-		h.Boundaries = slices.DeleteFunc(s.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
+func (f *fixture) connects(c ConnID, u protocol.UUID) {
+	f.t.Helper()
+	h := Hello{UUID: u, Boot: boot(1), Epoch: f.r.Accepted()}
+	if f.r.MapConfig().IsInSync(u) {
+		h.Last = f.r.Commit()
+		h.Boundaries = slices.DeleteFunc(f.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
 	}
-	require.Empty(s.t, s.says(c, h).Refused)
+	require.Empty(f.t, f.says(c, h).Refused)
 }
 
-func (s *scene) says(c ConnID, h Hello) HelloAnswer {
-	s.t.Helper()
-	places := maps.Clone(s.r.places)
+func (f *fixture) says(c ConnID, h Hello) HelloAnswer {
+	f.t.Helper()
+	places := maps.Clone(f.r.registered)
 	if places == nil {
 		places = map[protocol.UUID]protocol.Place{}
 	}
 	places[h.UUID] = protocol.Place{Boot: h.Boot, Address: string(h.UUID) + ":1"}
-	s.r.Registered(places)
-	a := s.r.Primary().Hello(c, h, s.now)
-	s.then()
+	f.r.Registered(places)
+	a := f.r.Primary().Hello(c, h, f.now)
+	f.then()
 	return a
 }
 
-func (s *scene) acks(c ConnID, seq protocol.Seq) {
-	s.t.Helper()
-	s.r.Primary().Acked(c, s.r.Accepted(), Ack{Seq: seq}, s.now)
-	s.then()
+func (f *fixture) acks(c ConnID, seq protocol.Seq) {
+	f.t.Helper()
+	f.r.Primary().Acked(c, f.r.Accepted(), Ack{Seq: seq}, f.now)
+	f.then()
 }
 
-func (s *scene) breaks(c ConnID) {
-	s.t.Helper()
-	s.r.Primary().PeerGone(c, s.now)
-	s.then()
+func (f *fixture) breaks(c ConnID) {
+	f.t.Helper()
+	f.r.Primary().PeerGone(c, f.now)
+	f.then()
 }
 
 // passes lets time pass in ticks.
-func (s *scene) passes(d time.Duration) {
-	s.t.Helper()
+func (f *fixture) passes(d time.Duration) {
+	f.t.Helper()
 	for range d / (10 * time.Millisecond) {
-		s.now = s.now.Add(10 * time.Millisecond)
-		s.r.Tick(s.now)
-		s.then()
+		f.now = f.now.Add(10 * time.Millisecond)
+		f.r.Tick(f.now)
+		f.then()
 	}
 }
 
 // jumps lets time pass without ticks, as if the process was suspended.
-func (s *scene) jumps(d time.Duration) {
-	s.t.Helper()
-	s.now = s.now.Add(d)
-	s.r.Tick(s.now)
-	s.then()
+func (f *fixture) jumps(d time.Duration) {
+	f.t.Helper()
+	f.now = f.now.Add(d)
+	f.r.Tick(f.now)
+	f.then()
 }
 
 // asked returns the new requests for another in-sync set.
-func (s *scene) asked() []protocol.ChangeInSync {
+func (f *fixture) asked() []protocol.ChangeInSync {
 	var out []protocol.ChangeInSync
-	for _, e := range s.done {
+	for _, e := range f.done {
 		if e.Kind == EffectPropose {
 			out = append(out, e.Change)
 		}
 	}
-	s.done = nil
+	f.done = nil
 	return out
 }
 
 // asksFor requires that all new requests are for this set, and returns the last.
-func (s *scene) asksFor(set ...protocol.UUID) protocol.ChangeInSync {
-	s.t.Helper()
-	asked := s.asked()
-	require.NotEmpty(s.t, asked, "nothing is asked for")
+func (f *fixture) asksFor(set ...protocol.UUID) protocol.ChangeInSync {
+	f.t.Helper()
+	asked := f.asked()
+	require.NotEmpty(f.t, asked, "nothing is asked for")
 	for _, c := range asked {
-		require.ElementsMatch(s.t, set, c.InSync)
+		require.ElementsMatch(f.t, set, c.InSync)
 	}
 	return asked[len(asked)-1]
 }
 
-func (s *scene) asksNothing() {
-	s.t.Helper()
-	require.Empty(s.t, s.asked())
+func (f *fixture) asksNothing() {
+	f.t.Helper()
+	require.Empty(f.t, f.asked())
 }
 
 // removedAfter requires that the set without u is requested exactly when wait has
 // passed, and for this reason.
-func (s *scene) removedAfter(wait time.Duration, why string, left ...protocol.UUID) {
-	s.t.Helper()
-	s.passes(wait - 10*time.Millisecond)
-	s.asksNothing()
-	s.passes(20 * time.Millisecond)
-	require.Equal(s.t, why, s.asksFor(left...).Reason)
+func (f *fixture) removedAfter(wait time.Duration, why string, left ...protocol.UUID) {
+	f.t.Helper()
+	f.passes(wait - 10*time.Millisecond)
+	f.asksNothing()
+	f.passes(20 * time.Millisecond)
+	require.Equal(f.t, why, f.asksFor(left...).Reason)
 }
 
 // kinds returns the kinds of the new effects, without the log.
-func (s *scene) kinds() []EffectKind {
+func (f *fixture) kinds() []EffectKind {
 	var out []EffectKind
-	for _, e := range s.done {
+	for _, e := range f.done {
 		if e.Kind != EffectLog {
 			out = append(out, e.Kind)
 		}
 	}
-	s.done = nil
+	f.done = nil
 	return out
 }
 
 // joins connects a standby outside the set, lets it catch up, and returns the request
 // for its addition.
-func (s *scene) joins(u protocol.UUID) protocol.ChangeInSync {
-	s.t.Helper()
-	s.connects(connOf(u), u)
-	s.acks(connOf(u), s.r.Last().Seq)
-	return s.asksFor(append(slices.Clone(s.r.MapConfig().InSync), u)...)
+func (f *fixture) joins(u protocol.UUID) protocol.ChangeInSync {
+	f.t.Helper()
+	f.connects(connOf(u), u)
+	f.acks(connOf(u), f.r.Last().Seq)
+	return f.asksFor(append(slices.Clone(f.r.MapConfig().InSync), u)...)
 }
 
 const ms = time.Millisecond

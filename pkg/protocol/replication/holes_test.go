@@ -18,7 +18,7 @@ import (
 
 // leads returns the replica of the present primary as its leader, with records up to
 // seq, and without connections.
-func leads(c *registrytest.Cluster, seq protocol.Seq) *scene {
+func leads(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 	c.T.Helper()
 	rec := c.Record()
 	s := replicaOf(c.T, rec.Primary, Saved{})
@@ -30,7 +30,7 @@ func leads(c *registrytest.Cluster, seq protocol.Seq) *scene {
 
 // commits applies a request to the registry, and gives the new configuration to the
 // primary.
-func commits(c *registrytest.Cluster, s *scene, ch protocol.ChangeInSync) {
+func commits(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 	c.T.Helper()
 	c.Does(registry.Command{ChangeInSync: &ch})
 	s.takes(c.Record())
@@ -216,7 +216,7 @@ func TestHoleHandshakeBeforeSync(t *testing.T) {
 // The same, as a replica sees it.
 func TestHoleReplicaLostRegistry(t *testing.T) {
 	n := replicaOf(t, of("B", 1), Saved{Accepted: 3})
-	n.ignores(rec(99, 1, of("A", 1), "A"))
+	n.ignores(configOf(99, 1, of("A", 1), "A"))
 }
 
 // A requests the addition of B on v1, gets no answer, and requests the addition of C on
@@ -246,7 +246,7 @@ func TestHoleTwoAdditionsOnOneVersion(t *testing.T) {
 // the standby has acknowledged 4 and 5 meanwhile, and they are committed.
 func TestHoleLateAnswerToAHandshake(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(rec(5, 2, of("B", 1), "A", "B"))
+	s.takes(configOf(5, 2, of("B", 1), "A", "B"))
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	_, err = s.r.Dialled(2)
@@ -267,7 +267,7 @@ func TestHoleWriterOutlivesItsLeadership(t *testing.T) {
 	a := primary(t, "A", "B")
 	a.writes(1)
 	a.held = true
-	a.takes(rec(2, 2, of("B", 1), "A", "B"))
+	a.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	require.False(t, a.r.Serving(), "from the first word of epoch 2 on nothing of epoch 1 is answered")
 	a.r.Primary().Acked(1, 1, Ack{Seq: 2}, a.now)
 	require.Equal(t, protocol.Seq(1), a.r.Commit())

@@ -7,91 +7,125 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// changeRequest is the primary's outstanding request for another in-sync set. Its
-// outcome is known only from a configuration with a higher version. Until one arrives,
-// every replica that any request on this version would add may be in the set.
+// This file decides when a standby is in sync, and when it no longer is. The primary only requests a change. The
+// registry checks the request and stores it (registry/insync.go), and the primary learns the outcome from the
+// next configuration.
+//
+// A new or returning standby gets into the in-sync set in four steps:
+//  1. It follows outside the view. No write waits for it.
+//  2. It is close to the end of the journal, and enters the view (tryEnter). From now on every commit waits for it.
+//  3. It has all that is committed (isCaughtUp), and the primary requests the set with it (requestSet).
+//  4. A newer configuration arrives (reconfigured). Either it has the standby, or the standby leaves the view.
+//
+// Step 2 cannot come later. The registry may accept the request at any moment after step 3, and the standby can be
+// promoted from then on. It would lack the writes that were acknowledged while the request was on its way. For the
+// same reason a standby may simply drop out of the view before step 3, but not after it.
+//
+// A removal has two steps. The primary finds a reason (removalReason), and requests the set without the standby.
+// The standby stays in the view until a configuration shows that it is out, because until then it can be promoted.
+//
+// A request names the version of the configuration that it was decided on, and the registry accepts at most one
+// request for each version. A request cannot be withdrawn. To give it up, the primary sends another one on the
+// same version, and cannot know which of them wins. So every standby that any of them adds stays in the view.
+//
+// The caller serializes all calls, as for every method of [Primary]. See DESIGN.md, section 5.
+
+// changeRequest sums up the requests for another in-sync set that the primary has sent on one version. Their
+// outcome is known only from a configuration with a higher version.
 type changeRequest struct {
-	version protocol.Version // 0: no request is outstanding
-	set     []protocol.UUID
-	added   map[protocol.UUID]string // the replicas to add, with their addresses
-	at      time.Time
+	version protocol.Version         // 0 if no request is outstanding
+	set     []protocol.UUID          // the set of the last request
+	sentAt  time.Time                // when the last request was sent
+	added   map[protocol.UUID]string // the replicas that any of the requests adds, with their addresses
 }
 
-// decide checks every standby: whether it enters the view, and whether to request its
-// addition or removal. After a suspension the first event may come before the first
-// tick, so decide also detects suspensions.
-func (g *Primary) decide(now time.Time) {
-	if !g.lastTick.IsZero() && now.Sub(g.lastTick) > g.cfg.SleptAfter {
-		g.awake = now
+// reviewInSync computes the in-sync set that the primary wants now, and requests it if necessary. On the way it
+// moves standbys into the view and out of it. It runs with every tick, and after events that may change the result.
+func (p *Primary) reviewInSync(now time.Time) {
+	// After a suspension another event may come before the first tick, so the gap is detected here.
+	if !p.lastTick.IsZero() && now.Sub(p.lastTick) > p.limits.SuspendThreshold {
+		p.resumedAt = now
 	}
-	want := []protocol.UUID{g.me.UUID}
-	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
-		p := g.peers[u]
+	want := []protocol.UUID{p.me.UUID}
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+		standby := p.peers[u]
 		switch {
-		case g.record.IsInSync(u):
-			if p.whyRemove(g, now) == "" {
+		case p.config.IsInSync(u):
+			if p.removalReason(standby, now) == "" {
 				want = append(want, u)
 			}
-		case p.entering || p.mayEnter(g, now):
-			if p.isReadyToAdd(g, now) {
+		case standby.entering || p.tryEnter(standby, now):
+			if p.isCaughtUp(standby) {
+				want = append(want, u)
+			} else {
+				p.expireEntering(standby, now)
+			}
+		case p.isAddRequested(u):
+			if standby.conn != 0 && standby.trouble == "" && !standby.lostRecords && p.isRegistered(standby) {
 				want = append(want, u)
 			}
-		case g.pendingAdd(u) && p.conn != 0 && p.trouble == "" && !p.hasLess && p.isRegistered(g):
+		}
+	}
+	for _, u := range p.config.InSync {
+		if p.peers[u] == nil && u != p.me.UUID {
+			p.peer(u).inSyncSince = now // The standby is in the set, and has not connected in this epoch.
 			want = append(want, u)
 		}
 	}
-	for _, u := range g.record.InSync {
-		if g.peers[u] == nil && u != g.me.UUID {
-			g.peer(u).inSyncSince = now // in the set, but has not connected in this epoch
-			want = append(want, u)
-		}
-	}
-	g.requestSet(want, now)
+	p.requestSet(want, now)
 }
 
-// mayEnter puts a standby into the view if it is close enough to the end of the
-// journal, and reports whether it did. No standby enters while the primary is sealed,
-// because the new configuration would end the seal. Nor does one with an overdue
-// answer: a frozen process keeps its connection open, and writes would wait for it
-// again.
-func (p *peer) mayEnter(g *Primary, now time.Time) bool {
-	if !g.serving || p.conn == 0 || p.trouble != "" || p.durable == 0 || p.behind > g.cfg.EnterBytes ||
-		g.Sealed() || !p.isRegistered(g) || !g.record.MayAdd(p.uuid) || g.pendingAdd(p.uuid) || now.Before(p.keepOutUntil) ||
-		!p.confirmSince.IsZero() && now.Sub(later(p.confirmSince, g.awake)) >= g.cfg.AckTimeout {
+// tryEnter puts a standby into the view if it is well and close to the end of the journal. It reports whether it did.
+func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
+	switch {
+	case !p.serving:
+		return false // The commit seq does not cover the writes of earlier epochs yet.
+	case p.Sealed():
+		return false // The new configuration would end the seal.
+	case standby.conn == 0 || standby.trouble != "" || !p.isRegistered(standby):
 		return false
+	case standby.durable == 0 || standby.behindBytes > p.limits.EnterBytes:
+		return false // Writes would wait too long for it to catch up.
+	case !p.config.MayAdd(standby.uuid) || p.isAddRequested(standby.uuid) || now.Before(standby.keepOutUntil):
+		return false
+	case !standby.awaitedSince.IsZero() && now.Sub(later(standby.awaitedSince, p.resumedAt)) >= p.limits.AckTimeout:
+		return false // A frozen process keeps its connection open, and writes would wait for it again.
 	}
-	p.entering, p.enteredAt = true, now
+	standby.entering, standby.enteredAt = true, now
 	return true
 }
 
-// isReadyToAdd reports whether the addition of an entering standby can be requested: it
-// has every committed record and the epoch-start of this epoch. If that takes too long,
-// the standby leaves the view again, so that the commit seq can rise.
-func (p *peer) isReadyToAdd(g *Primary, now time.Time) bool {
-	if p.durable >= g.commit && p.durable >= g.start && p.isRegistered(g) {
-		return true
-	}
-	within := g.cfg.EnterWithin
-	if g.isFar() {
-		within = g.cfg.AckTimeout
-	}
-	if now.Sub(p.enteredAt) >= within {
-		p.entering = false
-		p.backOff(g, now)
-		g.advance(now)
-	}
-	return false
+// isCaughtUp reports whether an entering standby is in sync, so that its addition can be requested. It must have
+// every committed record on disk, and the epoch-start of this epoch.
+func (p *Primary) isCaughtUp(standby *peer) bool {
+	return standby.durable >= p.commit && standby.durable >= p.epochStart && p.isRegistered(standby)
 }
 
-// isRegistered reports whether a standby's connection belongs to its registered boot,
-// as far as it is known here. Only such a standby can be added.
-func (p *peer) isRegistered(g *Primary) bool { return g.places[p.uuid].Boot == p.boot }
+// expireEntering takes an entering standby out of the view if it needs too long to catch up, so that writes go on.
+func (p *Primary) expireEntering(standby *peer, now time.Time) {
+	timeout := p.limits.EnterTimeout
+	if p.isFollower() {
+		timeout = p.limits.AckTimeout
+	}
+	if now.Sub(standby.enteredAt) >= timeout {
+		standby.entering = false
+		p.backOff(standby, now)
+		p.advanceCommit(now)
+	}
+}
 
-// isFar reports whether this primary is a follower. All its standbys are far away then. It bears
-// their slow answers, because it can hand over only to one that is in sync.
-func (g *Primary) isFar() bool { return g.record.IsFollower(g.me.UUID) }
+// isRegistered reports whether the standby's process is its registered boot, as far as this node knows. The
+// registry refuses to add any other.
+func (p *Primary) isRegistered(standby *peer) bool {
+	return p.registered[standby.uuid].Boot == standby.boot
+}
 
-// Why a standby must leave the in-sync set, unless the standby itself has reported trouble.
+// isFollower reports whether this primary runs on a follower, as after an override. All its standbys are far away
+// then. It tolerates their slow answers, because it can hand over only to a standby that is in sync.
+func (p *Primary) isFollower() bool { return p.config.IsFollower(p.me.UUID) }
+
+// These are the reasons for a removal from the in-sync set, as the cluster's history shows them. A standby that
+// reports trouble supplies a reason of its own.
 const (
 	whyNotMember     = "it is not a member any more"
 	whyMaintenance   = "it is in maintenance"
@@ -103,7 +137,8 @@ const (
 	whyTooSlow       = "it is too slow"
 )
 
-// RemovalLabels has a short name, for metrics, for each of these reasons.
+// RemovalLabels maps the reason of a removal to a short name for metrics. It lacks the reasons that standbys
+// report themselves. It must not be modified.
 var RemovalLabels = map[string]string{
 	whyNotMember:     "no-member",
 	whyMaintenance:   "maintenance",
@@ -115,172 +150,190 @@ var RemovalLabels = map[string]string{
 	whyTooSlow:       "slow",
 }
 
-// IsFault reports whether the reason of a removal is a fault that the primary has found, and not a
-// decision of the monitor.
+// IsFault reports whether the reason of a removal is a fault that the primary has found, and not a decision of
+// the monitor.
 func IsFault(reason string) bool {
 	return reason != whyNotMember && reason != whyMaintenance && reason != whyLeaving && reason != whyDeclaredDown
 }
 
-// whyRemove returns why a standby must leave the in-sync set, or "".
-func (p *peer) whyRemove(g *Primary, now time.Time) string {
+// removalReason returns why a standby must leave the in-sync set, or "" if it may stay.
+func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	switch {
-	case !g.record.IsMember(p.uuid):
+	case !p.config.IsMember(standby.uuid):
 		return whyNotMember
-	case g.record.IsHeldOut(p.uuid):
+	case p.config.IsHeldOut(standby.uuid):
 		return whyMaintenance
-	case g.record.IsLeaving(p.uuid):
+	case p.config.IsLeaving(standby.uuid):
 		return whyLeaving
-	case g.record.IsDown(p.uuid) && !p.everConnected:
+	case p.config.IsDown(standby.uuid) && !standby.everConnected:
 		return whyDeclaredDown
-	case p.hasLess:
+	case standby.lostRecords:
 		return whyOlderCopy
-	case p.trouble != "":
-		return p.trouble
-	case p.conn == 0 && p.everConnected && now.Sub(later(p.closedAt, g.awake)) >= g.cfg.ReturnGrace:
+	case standby.trouble != "":
+		return standby.trouble
+	case standby.conn == 0 && standby.everConnected &&
+		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReturnGrace:
 		return whyDidNotReturn
-	case p.awaited(g, now) >= g.cfg.AckTimeout:
+	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
 		return whyAnswerOverdue
-	case p.slow.sum(now, g.cfg.SlowWindow) > g.cfg.SlowBudget:
+	case standby.slow.sum(now, p.limits.SlowWindow) > p.limits.SlowBudget:
 		return whyTooSlow
 	}
 	return ""
 }
 
-// awaited returns how long the oldest missing acknowledgement or confirm of p is
-// overdue.
-func (p *peer) awaited(g *Primary, now time.Time) time.Duration {
+// waitedFor returns how long the primary has waited for the oldest acknowledgement or confirm that a standby has
+// not sent. It is 0 if none is missing.
+func (p *Primary) waitedFor(standby *peer, now time.Time) time.Duration {
 	since := now
-	if at, ok := g.appends.oldestAfter(p.durable); ok {
+	if at, ok := p.appends.oldestAfter(standby.durable); ok {
 		since = at
 	}
-	if !p.confirmSince.IsZero() && p.confirmSince.Before(since) {
-		since = p.confirmSince
+	if !standby.awaitedSince.IsZero() && standby.awaitedSince.Before(since) {
+		since = standby.awaitedSince
 	}
-	if g.awake.After(since) {
-		since = g.awake
-	}
-	return now.Sub(since)
+	return now.Sub(later(p.resumedAt, since))
 }
 
-// countSlow adds the time for which p has been awaited since the last call, beyond
-// SlowAfter. It runs with every tick, and before an answer ends a wait. Time in which
-// the process may have been suspended does not count.
-func (p *peer) countSlow(g *Primary, now time.Time) {
-	s := &p.slow
-	if awaited := p.awaited(g, now); awaited > g.cfg.SlowAfter && g.InView(p.uuid) && !g.isFar() && now.Sub(g.lastTick) <= g.cfg.SleptAfter {
-		if since := later(s.counted, now.Add(g.cfg.SlowAfter-awaited)); now.After(since) {
-			s.add(now, now.Sub(since), g.cfg.SlowWindow)
+// countSlowness adds the present wait to the slowness of a standby in the view. It adds the part beyond
+// SlowThreshold that no earlier call has counted. It runs with every tick, and before an answer ends a wait.
+func (p *Primary) countSlowness(standby *peer, now time.Time) {
+	slow := &standby.slow
+	waited := p.waitedFor(standby, now)
+	wasSuspended := now.Sub(p.lastTick) > p.limits.SuspendThreshold
+	if waited > p.limits.SlowThreshold && p.InView(standby.uuid) && !p.isFollower() && !wasSuspended {
+		since := later(slow.countedUntil, now.Add(p.limits.SlowThreshold-waited))
+		if now.After(since) {
+			slow.add(now, now.Sub(since), p.limits.SlowWindow)
 		}
 	}
-	s.counted = later(s.counted, now)
+	slow.countedUntil = later(slow.countedUntil, now)
 }
 
-// requestSet requests the wanted in-sync set, unless the registry has it or the same
-// request was just sent. Added replicas enter the view before the request is sent. They
-// stay in it until a configuration with a higher version arrives. To give a request up,
-// the primary sends another one on the same version: the registry accepts at most one
-// of them.
-func (g *Primary) requestSet(want []protocol.UUID, now time.Time) {
-	outstanding := g.request.version == g.record.Version
+// excuseBulkLoad takes back the slowness of a wait in which the standby has stored bytes at BulkRate or faster.
+// A bulk load keeps any disk busy, and must not cost the map its standbys. It runs for each acknowledgement.
+func (p *Primary) excuseBulkLoad(standby *peer, bytes int64, now time.Time) {
+	waited, sinceAck := p.waitedFor(standby, now), now.Sub(standby.slow.ackedAt)
+	if float64(bytes) >= p.limits.BulkRate*min(waited, sinceAck).Seconds() {
+		standby.slow.subtract(min(waited-p.limits.SlowThreshold, sinceAck))
+	}
+	standby.slow.ackedAt = now
+}
+
+// requestSet requests the wanted in-sync set, unless the registry has it or the same request was just sent. While
+// a request is outstanding, even the unchanged set is requested: that is how the primary gives a request up.
+func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
+	outstanding := p.hasRequest()
 	switch {
-	case !outstanding && sameSet(want, g.record.InSync):
+	case !outstanding && sameSet(want, p.config.InSync):
 		return
-	case outstanding && sameSet(want, g.request.set) && now.Sub(g.request.at) < g.cfg.AskAgain:
+	case outstanding && sameSet(want, p.request.set) && now.Sub(p.request.sentAt) < p.limits.RequestInterval:
 		return
 	}
 	if !outstanding {
-		g.request = changeRequest{version: g.record.Version, added: map[protocol.UUID]string{}}
+		p.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}
 	}
 	var added []protocol.ReplicaBoot
 	for _, u := range want {
-		p := g.peers[u]
-		if p == nil {
-			continue // the primary itself
+		standby := p.peers[u]
+		if standby == nil {
+			continue // This is the primary itself.
 		}
-		p.entering = false // requested now, so there is no time limit any more
-		if !g.record.IsInSync(u) {
-			added = append(added, protocol.ReplicaBoot{UUID: u, Boot: p.boot})
-			g.request.added[u] = p.address
+		standby.entering = false // From now on the request keeps it in the view, without a time limit.
+		if !p.config.IsInSync(u) {
+			added = append(added, protocol.ReplicaBoot{UUID: u, Boot: standby.boot})
+			p.request.added[u] = standby.address
 		}
 	}
-	g.request.set, g.request.at = slices.Clone(want), now
-	g.emit(Effect{Kind: EffectPropose, Change: protocol.ChangeInSync{
-		Map: g.mapID, Version: g.record.Version, Epoch: g.epoch, Primary: g.me,
-		InSync: slices.Clone(want), Added: added, Reason: g.reason(want, now),
+	p.request.set, p.request.sentAt = slices.Clone(want), now
+	p.emit(Effect{Kind: EffectPropose, Change: protocol.ChangeInSync{
+		Map:     p.mapID,
+		Version: p.config.Version,
+		Epoch:   p.epoch,
+		Primary: p.me,
+		InSync:  slices.Clone(want),
+		Added:   added,
+		Reason:  p.requestReason(want, now),
 	}})
 }
 
-// reason returns the reason of a request, for the history.
-func (g *Primary) reason(want []protocol.UUID, now time.Time) string {
-	for _, u := range g.record.InSync {
+// requestReason explains a request for the cluster's history. Of several changes it explains the first removal.
+func (p *Primary) requestReason(want []protocol.UUID, now time.Time) string {
+	for _, u := range p.config.InSync {
 		if !slices.Contains(want, u) {
-			return g.peer(u).whyRemove(g, now)
+			return p.removalReason(p.peer(u), now)
 		}
 	}
-	if len(want) > len(g.record.InSync) {
+	if len(want) > len(p.config.InSync) {
 		return "it has caught up"
 	}
 	return "an earlier request is given up"
 }
 
-// pendingAdd reports whether the addition of u was requested on the present version, so
-// that u may already be in the set.
-func (g *Primary) pendingAdd(u protocol.UUID) bool {
-	_, added := g.request.added[u]
-	return added && g.request.version == g.record.Version
+// hasRequest reports whether a request was sent on the present version, so that its outcome is unknown.
+func (p *Primary) hasRequest() bool { return p.request.version == p.config.Version }
+
+// isAddRequested reports whether an outstanding request adds u. The registry may then have u in the set already.
+func (p *Primary) isAddRequested(u protocol.UUID) bool {
+	_, added := p.request.added[u]
+	return added && p.hasRequest()
 }
 
-// reconfigured handles a newer configuration with the same primary and epoch.
-func (g *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
-	if g.request.version < g.record.Version {
-		g.request = changeRequest{}
+// reconfigured handles a newer configuration with the same primary and epoch. That ends all outstanding requests:
+// the registry has accepted one of them, or will refuse them because of their old version.
+func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
+	if p.request.version < p.config.Version {
+		p.request = changeRequest{}
 	}
-	for _, u := range g.record.InSync {
-		if u == g.me.UUID {
+	for _, u := range p.config.InSync {
+		if u == p.me.UUID {
 			continue
 		}
-		p := g.peer(u)
-		p.entering = false
-		if p.address != g.record.Addresses[u] && (p.conn != 0 || p.durable > 0) {
-			p.disconnect(g, now) // an operator has confirmed that the directory was moved
-			p.durable = 0
+		standby := p.peer(u)
+		standby.entering = false
+		if standby.address != p.config.Addresses[u] && (standby.conn != 0 || standby.durable > 0) {
+			// An operator has confirmed that the directory was moved. Only the process at the new address counts.
+			p.disconnect(standby, now)
+			standby.durable = 0
 		}
 		if !before.IsInSync(u) {
-			p.inSyncSince = now
-			g.log(u, "standby is in sync")
+			standby.inSyncSince = now
+			p.log(u, "standby is in sync")
 		}
 	}
 	for _, u := range before.InSync {
-		if !g.record.IsInSync(u) {
-			g.peer(u).keepOut(g, now)
+		if !p.config.IsInSync(u) {
+			p.standbyRemoved(p.peer(u), now)
 		}
 	}
-	for u, p := range g.peers {
-		p.entering = p.entering && g.record.MayAdd(u)
-		p.hasLess = p.hasLess && g.record.IsInSync(u)
+	for u, standby := range p.peers {
+		standby.entering = standby.entering && p.config.MayAdd(u)
+		standby.lostRecords = standby.lostRecords && p.config.IsInSync(u)
 	}
-	g.reopen("the map's record has changed")
-	g.advance(now)
-	g.decide(now)
+	p.reopen("the map's record has changed")
+	p.advanceCommit(now)
+	p.reviewInSync(now)
 }
 
-// keepOut begins the time for which a removed standby stays out of the view.
-func (p *peer) keepOut(g *Primary, now time.Time) {
-	if !p.inSyncSince.IsZero() && now.Sub(p.inSyncSince) >= g.cfg.QuietAfter {
-		p.keepOutFor = 0
+// standbyRemoved handles a standby that the newest configuration no longer has in the in-sync set.
+func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
+	if !standby.inSyncSince.IsZero() && now.Sub(standby.inSyncSince) >= p.limits.BackoffResetDelay {
+		standby.backoff = 0
 	}
-	p.inSyncSince = time.Time{}
-	p.slow = slowness{}
-	p.backOff(g, now)
-	g.log(p.uuid, "standby is out of the in-sync set")
+	standby.inSyncSince = time.Time{}
+	standby.slow = slowness{}
+	p.backOff(standby, now)
+	p.log(standby.uuid, "standby is out of the in-sync set")
 }
 
-// backOff keeps a standby out of the view, longer each time.
-func (p *peer) backOff(g *Primary, now time.Time) {
-	p.keepOutFor = min(max(2*p.keepOutFor, g.cfg.OutMin), g.cfg.OutMax)
-	p.keepOutUntil = now.Add(p.keepOutFor)
+// backOff keeps a standby out of the view for twice as long as the last time. Otherwise a standby that keeps
+// failing would stall writes again and again.
+func (p *Primary) backOff(standby *peer, now time.Time) {
+	standby.backoff = min(max(2*standby.backoff, p.limits.MinBackoff), p.limits.MaxBackoff)
+	standby.keepOutUntil = now.Add(standby.backoff)
 }
 
+// sameSet reports whether two lists without duplicates have the same elements, in any order.
 func sameSet(a, b []protocol.UUID) bool {
 	if len(a) != len(b) {
 		return false

@@ -13,12 +13,12 @@ import (
 )
 
 // answersFor makes a standby answer all confirms for d.
-func (s *scene) answersFor(c ConnID, d time.Duration) {
-	s.t.Helper()
+func (f *fixture) answersFor(c ConnID, d time.Duration) {
+	f.t.Helper()
 	for range d / (10 * ms) {
-		s.passes(10 * ms)
-		s.acks(c, s.r.Last().Seq)
-		s.r.Primary().Confirmed(c, s.r.Accepted(), s.r.Primary().ConfirmNumber(), s.now)
+		f.passes(10 * ms)
+		f.acks(c, f.r.Last().Seq)
+		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().ConfirmNumber(), f.now)
 	}
 }
 
@@ -40,26 +40,26 @@ func TestStandbyThatHasCaughtUpIsAdded(t *testing.T) {
 	c := s.asksFor("A", "B")
 	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaBoot{of("B", 1)}, Reason: "it has caught up"}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
-	s.takes(rec(2, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	s.acks(1, 5)
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	s.asksNothing()
 }
 
 func TestWhoIsNotAdded(t *testing.T) {
-	for name, spoil := range map[string]func(s *scene){
-		"a replica that is leaving": func(s *scene) {
-			r := rec(2, 1, of("A", 1), "A")
+	for name, spoil := range map[string]func(s *fixture){
+		"a replica that is leaving": func(s *fixture) {
+			r := configOf(2, 1, of("A", 1), "A")
 			r.Leaving = []protocol.UUID{"B"}
 			s.takes(r)
 		},
-		"a former member": func(s *scene) {
-			r := rec(2, 1, of("A", 1), "A")
+		"a former member": func(s *fixture) {
+			r := configOf(2, 1, of("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "C"}
 			s.takes(r)
 		},
-		"a standby in trouble":     func(s *scene) { s.r.Primary().Trouble(1, 1, "disk_full", s.now) },
-		"a standby that went away": func(s *scene) { s.breaks(1) },
+		"a standby in trouble":     func(s *fixture) { s.r.Primary().Trouble(1, 1, "disk_full", s.now) },
+		"a standby that went away": func(s *fixture) { s.breaks(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := primary(t, "A")
@@ -78,11 +78,11 @@ func TestWhoIsNotAdded(t *testing.T) {
 func TestOneThatStandsStillStaysOut(t *testing.T) {
 	s := primary(t, "A")
 	s.joins("B")
-	s.takes(rec(2, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	s.r.Primary().NextConfirm(s.now)
 	s.passes(500 * ms)
 	require.Equal(t, "its answer is overdue", s.asksFor("A").Reason)
-	s.takes(rec(3, 1, of("A", 1), "A"))
+	s.takes(configOf(3, 1, of("A", 1), "A"))
 	s.passes(2 * time.Second)
 	s.asksNothing()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
@@ -93,7 +93,7 @@ func TestOneThatStandsStillStaysOut(t *testing.T) {
 
 func TestNobodyIsAddedBeforeThePrimaryServes(t *testing.T) {
 	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(rec(4, 2, of("A", 2), "A", "B"))
+	s.takes(configOf(4, 2, of("A", 2), "A", "B"))
 	s.writes(1)
 	s.connects(2, "C")
 	s.acks(2, 6)
@@ -117,9 +117,9 @@ func TestOneRequestIsOutstanding(t *testing.T) {
 	s.acks(2, 1)
 	c := s.asksFor("A", "B", "C")
 	require.Equal(t, protocol.Version(1), c.Version)
-	s.takes(rec(2, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	require.Equal(t, protocol.Version(2), s.asksFor("A", "B", "C").Version)
-	s.takes(rec(3, 1, of("A", 1), "A", "B", "C"))
+	s.takes(configOf(3, 1, of("A", 1), "A", "B", "C"))
 	s.asksNothing()
 }
 
@@ -159,10 +159,10 @@ func TestEnteringTimeDoesNotRunOnAfterTheAsking(t *testing.T) {
 }
 
 func TestBreakBeforeTheAskingLeavesTheView(t *testing.T) {
-	for name, cut := range map[string]func(s *scene){
-		"the connection closes":   func(s *scene) { s.breaks(1) },
-		"another one takes over":  func(s *scene) { s.connects(7, "B") },
-		"it says it has trouble ": func(s *scene) { s.r.Primary().Trouble(1, 1, "disk_full", s.now); s.then() },
+	for name, cut := range map[string]func(s *fixture){
+		"the connection closes":   func(s *fixture) { s.breaks(1) },
+		"another one takes over":  func(s *fixture) { s.connects(7, "B") },
+		"it says it has trouble ": func(s *fixture) { s.r.Primary().Trouble(1, 1, "disk_full", s.now); s.then() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := primary(t, "A")
@@ -192,7 +192,7 @@ func TestBreakAfterTheAskingDoesNotLeaveTheView(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
 	require.Equal(t, protocol.Version(1), s.asksFor("A").Version, "given up only on the same version")
-	s.takes(rec(2, 1, of("A", 1), "A"))
+	s.takes(configOf(2, 1, of("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 	s.asksNothing()
@@ -204,11 +204,11 @@ func TestAdditionThatWasGivenUpCommitsAfterAll(t *testing.T) {
 	s.breaks(1)
 	s.writes(1)
 	s.asksFor("A")
-	s.takes(rec(2, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
 	s.passes(60 * ms)
 	require.Equal(t, protocol.Version(2), s.asksFor("A").Version)
-	s.takes(rec(3, 1, of("A", 1), "A"))
+	s.takes(configOf(3, 1, of("A", 1), "A"))
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
@@ -220,7 +220,7 @@ func TestRemoval(t *testing.T) {
 		s.writes(1)
 		s.removedAfter(500*ms, "its answer is overdue", "A")
 		require.Equal(t, protocol.Seq(1), s.r.Commit(), "it goes on alone only when the record says so")
-		s.takes(rec(2, 1, of("A", 1), "A"))
+		s.takes(configOf(2, 1, of("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
 	})
 	t.Run("a later acknowledgement is awaited from its own append on", func(t *testing.T) {
@@ -355,21 +355,21 @@ func TestRemoval(t *testing.T) {
 	})
 	t.Run("leaving", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		r := rec(2, 1, of("A", 1), "A", "B")
+		r := configOf(2, 1, of("A", 1), "A", "B")
 		r.Leaving = []protocol.UUID{"B"}
 		s.takes(r)
 		require.Equal(t, "it is leaving", s.asksFor("A").Reason)
 	})
 	t.Run("no member", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		r := rec(2, 1, of("A", 1), "A", "B")
+		r := configOf(2, 1, of("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
 		s.takes(r)
 		require.Equal(t, "it is not a member any more", s.asksFor("A").Reason)
 	})
 	t.Run("a down mark says nothing of who has been here since", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		r := rec(2, 1, of("A", 1), "A", "B")
+		r := configOf(2, 1, of("A", 1), "A", "B")
 		r.Down = []protocol.UUID{"B"}
 		s.takes(r)
 		s.asksNothing()
@@ -379,16 +379,16 @@ func TestRemoval(t *testing.T) {
 // A normal promotion: the new primary removes replicas that are marked as down at once,
 // and silent ones after 500 ms. Then it serves.
 func TestNewPrimaryRemovesWhoDoesNotCome(t *testing.T) {
-	r := rec(4, 2, of("B", 1), "A", "B", "C")
+	r := configOf(4, 2, of("B", 1), "A", "B", "C")
 	r.Down = []protocol.UUID{"A"}
 	s := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	s.takes(r)
 	require.Equal(t, "the monitor has declared it down", s.asksFor("B", "C").Reason)
-	s.takes(rec(5, 2, of("B", 1), "B", "C"))
+	s.takes(configOf(5, 2, of("B", 1), "B", "C"))
 	s.writes(1)
 	s.removedAfter(500*ms, "its answer is overdue", "B")
 	require.False(t, s.r.Serving())
-	s.takes(rec(6, 2, of("B", 1), "B"))
+	s.takes(configOf(6, 2, of("B", 1), "B"))
 	require.True(t, s.r.Serving())
 }
 
@@ -397,7 +397,7 @@ func TestBackOff(t *testing.T) {
 	v := protocol.Version(1)
 	record := func(set ...protocol.UUID) {
 		v++
-		s.takes(rec(v, 1, of("A", 1), set...))
+		s.takes(configOf(v, 1, of("A", 1), set...))
 	}
 	c := ConnID(1)
 	remove := func() {
@@ -443,7 +443,7 @@ func TestSleptProcessCondemnsNobody(t *testing.T) {
 	s.asksNothing()
 	s.passes(20 * ms)
 	s.asksFor("A", "B") // C had 50 ms to return
-	s.takes(rec(2, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	s.passes(420 * ms)
 	s.asksNothing()
 	s.passes(30 * ms)
@@ -452,15 +452,15 @@ func TestSleptProcessCondemnsNobody(t *testing.T) {
 
 // The first event after a suspension may come before the first tick.
 func TestSleptProcessCondemnsNobodyBeforeItsFirstTick(t *testing.T) {
-	for name, first := range map[string]func(s *scene){
-		"a connection closes":   func(s *scene) { s.breaks(2) },
-		"a standby has trouble": func(s *scene) { s.r.Primary().Trouble(2, 1, "disk_full", s.now); s.then() },
-		"a record comes":        func(s *scene) { s.takes(rec(2, 1, of("A", 1), "A", "B", "C")) },
-		"a spare's word comes":  func(s *scene) { s.acks(3, 1) },
+	for name, first := range map[string]func(s *fixture){
+		"a connection closes":   func(s *fixture) { s.breaks(2) },
+		"a standby has trouble": func(s *fixture) { s.r.Primary().Trouble(2, 1, "disk_full", s.now); s.then() },
+		"a record comes":        func(s *fixture) { s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) },
+		"a spare's word comes":  func(s *fixture) { s.acks(3, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := primary(t, "A", "B", "C")
-			s.r.record.Members = []protocol.UUID{"A", "B", "C", "D"}
+			s.r.config.Members = []protocol.UUID{"A", "B", "C", "D"}
 			s.connects(3, "D")
 			s.passes(100 * ms)
 			s.writes(1)
@@ -500,7 +500,7 @@ func TestAppendTimesAreBounded(t *testing.T) {
 
 // heldOut returns a configuration of A in epoch 1 in which C is held out.
 func heldOut(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
-	r := rec(v, 1, of("A", 1), inSync...)
+	r := configOf(v, 1, of("A", 1), inSync...)
 	r.HeldOut = []protocol.UUID{"C"}
 	return r
 }
@@ -513,7 +513,7 @@ func TestHeldOutStandbyIsRemovedAndNotAdded(t *testing.T) {
 	s.answersFor(2, 5*time.Second)
 	s.asksNothing()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View(), "it follows, and does not count")
-	s.takes(rec(4, 1, of("A", 1), "A"))
+	s.takes(configOf(4, 1, of("A", 1), "A"))
 	s.answersFor(2, 100*ms)
 	s.asksFor("A", "C")
 }
@@ -524,7 +524,7 @@ func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
 	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
 		"held out": func(v protocol.Version) protocol.MapConfig { return heldOut(v, "A") },
 		"no member any more": func(v protocol.Version) protocol.MapConfig {
-			r := rec(v, 1, of("A", 1), "A")
+			r := configOf(v, 1, of("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "B"}
 			return r
 		},
@@ -574,10 +574,10 @@ func TestStateOfAHeldOutReplica(t *testing.T) {
 	require.Equal(t, protocol.RoleStandby, s.r.Role(), "it follows")
 	s.takes(heldOut(3, "A"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
-	s.takes(rec(4, 1, of("A", 1), "A"))
+	s.takes(configOf(4, 1, of("A", 1), "A"))
 	require.Equal(t, protocol.StateCatchingUp, s.r.State())
 	p := primary(t, "A", "B")
-	r := rec(2, 1, of("A", 1), "A", "B")
+	r := configOf(2, 1, of("A", 1), "A", "B")
 	r.HeldOut = []protocol.UUID{"A"}
 	p.takes(r)
 	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until another does")

@@ -7,46 +7,47 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// peer is what a primary knows about a standby.
+// peer is what a primary knows about a standby. It lasts for one epoch, through all connections of the standby.
 type peer struct {
 	uuid protocol.UUID
-	// conn is the connection that completed a handshake in this epoch, 0 for none.
-	// durable is what was acknowledged on it.
-	conn       ConnID
-	newestConn ConnID // the newest that was accepted; older handshakes may still arrive
-	durable    protocol.Seq
-	// boot and address are those of the connected process.
-	boot          protocol.Boot
-	address       string
-	hasLess       bool  // it returned without records that it had acknowledged, and is still in the view
-	behind        int64 // bytes of journal that it has not acknowledged
-	everConnected bool  // in this epoch
-	closedAt      time.Time
-	trouble       string // why it cannot store records, as it reports; "" if it can
 
-	entering  bool // in the view, but its addition is not requested yet
+	conn          ConnID    // the open connection whose handshake was accepted, 0 for none
+	newestConn    ConnID    // the highest conn so far; handshakes of older connections may still arrive
+	everConnected bool      // a handshake was accepted in this epoch
+	closedAt      time.Time // when conn last became 0
+	// boot and address identify the process of the last handshake.
+	boot    protocol.Boot
+	address string
+
+	durable     protocol.Seq // the highest seq that it has acknowledged since the last handshake
+	behindBytes int64        // the bytes of journal that it has not acknowledged
+	lostRecords bool         // it returned without committed records, and can still be promoted
+	trouble     string       // why it cannot store records, as it has reported; "" if it can
+
+	entering  bool // it is in the view, and its addition is not requested yet
 	enteredAt time.Time
 
-	confirmed    uint64
-	confirmAwait uint64    // the unanswered confirm to which confirmSince belongs
-	confirmSince time.Time // when that was sent; zero: none is unanswered
+	answeredRound uint64    // the newest confirm round that it has answered
+	awaitedRound  uint64    // the unanswered round for which the primary measures its wait
+	awaitedSince  time.Time // when that wait began; zero if no answer is missing
 
 	slow         slowness
-	keepOutUntil time.Time
-	keepOutFor   time.Duration
-	inSyncSince  time.Time
+	inSyncSince  time.Time     // zero while it is not in the in-sync set
+	keepOutUntil time.Time     // it may not enter the view before this time
+	backoff      time.Duration // how long it was last kept out
 }
 
-// maxAppendTimes bounds the memory. Beyond it, new records are merged into the last
-// entry, so they look older than they are.
+// maxAppendTimes bounds the entries of appendTimes. Beyond it, new records are merged into the last entry, so
+// they look older than they are.
 const maxAppendTimes = 8192
 
-// appendTimes holds when the records that some standby has not acknowledged were
-// appended. It has one entry for each batch, ordered by seq.
+// appendTimes remembers when records were appended, until the whole view has them on disk. The primary computes
+// from it how long it has waited for a standby.
 type appendTimes struct {
-	entries []appendTime
+	entries []appendTime // ordered by seq
 }
 
+// appendTime says that the records after those of the entry before, up to seq, were appended at a time.
 type appendTime struct {
 	seq protocol.Seq
 	at  time.Time
@@ -60,7 +61,7 @@ func (a *appendTimes) add(seq protocol.Seq, at time.Time) {
 	a.entries = append(a.entries, appendTime{seq, at})
 }
 
-// oldestAfter returns when the first record above seq was appended.
+// oldestAfter returns when the first remembered record above seq was appended, or false if there is none.
 func (a *appendTimes) oldestAfter(seq protocol.Seq) (time.Time, bool) {
 	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > seq })
 	if i == len(a.entries) {
@@ -76,53 +77,57 @@ func (a *appendTimes) forget(upTo protocol.Seq) {
 	}
 }
 
-// slowness adds up the time spent waiting for a standby, in ten buckets that together
-// cover the window.
+// slownessBuckets is the number of parts into which slowness divides its window.
+const slownessBuckets = 10
+
+// slowness adds up the time that the primary has waited for a standby, in a sliding window. It finds a standby
+// that delays many writes, although none of its answers is late enough for a timeout.
 type slowness struct {
-	buckets [10]time.Duration
-	newest  int64     // number of the newest bucket since origin
-	origin  time.Time // first use; elapsed time since then does not depend on the wall clock
-	counted time.Time // the time up to which waits are counted
-	acked   time.Time // the last acknowledgement
+	buckets      [slownessBuckets]time.Duration // a ring
+	newest       int64                          // the number of the newest bucket, counted from origin
+	origin       time.Time                      // the first use; time since then is independent of the wall clock
+	countedUntil time.Time                      // waits before this time are in the buckets already
+	ackedAt      time.Time                      // when the last acknowledgement arrived
 }
 
 func (s *slowness) add(now time.Time, d, window time.Duration) {
-	s.roll(now, window)
-	s.buckets[s.newest%10] += d
+	s.slide(now, window)
+	s.buckets[s.newest%slownessBuckets] += d
 }
 
 func (s *slowness) sum(now time.Time, window time.Duration) time.Duration {
-	s.roll(now, window)
+	s.slide(now, window)
 	var total time.Duration
-	for _, b := range s.buckets {
-		total += b
+	for _, bucket := range s.buckets {
+		total += bucket
 	}
 	return total
 }
 
-// forgive takes back the newest of the added time, up to d.
-func (s *slowness) forgive(d time.Duration) {
-	for i := range int64(len(s.buckets)) {
+// subtract takes back up to d of the added time, beginning with the newest.
+func (s *slowness) subtract(d time.Duration) {
+	for age := range int64(slownessBuckets) {
 		if d <= 0 {
 			return
 		}
-		b := &s.buckets[(s.newest-i+10)%10]
-		part := min(*b, d)
-		*b -= part
+		bucket := &s.buckets[(s.newest-age+slownessBuckets)%slownessBuckets]
+		part := min(*bucket, d)
+		*bucket -= part
 		d -= part
 	}
 }
 
-func (s *slowness) roll(now time.Time, window time.Duration) {
+// slide moves the window so that it ends at now, and empties the buckets that it has left behind.
+func (s *slowness) slide(now time.Time, window time.Duration) {
 	if s.origin.IsZero() {
 		s.origin = now
 	}
-	n := int64(now.Sub(s.origin) / (window / 10))
-	for ; s.newest < n; s.newest++ {
-		if n-s.newest > int64(len(s.buckets)) {
-			s.buckets = [10]time.Duration{}
-			s.newest = n - 1
+	present := int64(now.Sub(s.origin) / (window / slownessBuckets))
+	for ; s.newest < present; s.newest++ {
+		if present-s.newest > slownessBuckets {
+			s.buckets = [slownessBuckets]time.Duration{}
+			s.newest = present - 1
 		}
-		s.buckets[(s.newest+1)%10] = 0
+		s.buckets[(s.newest+1)%slownessBuckets] = 0
 	}
 }

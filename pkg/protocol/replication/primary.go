@@ -9,517 +9,557 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Primary is the role of a primary in one epoch. It decides which records are committed, and which
-// standbys count.
+// Primary is the role of a primary in one epoch. It decides when a write may be acknowledged, and when a read
+// may be answered. Its other decisions are in insync.go (adding and removing standbys) and seal.go (switchovers).
 //
-// It is nil in every other role. Messages of standbys can arrive after the role has ended, so a nil
-// Primary ignores or refuses them, and has an empty view. Only InView, JoinRound and NextConfirm must
-// not be called on nil.
+// The problem: the monitors may promote any replica of the registry's in-sync set at any moment, and the primary
+// learns of it late or never. The primary does not even know that set for certain. It may have requested an
+// addition that the registry has accepted, while the answer is lost or still on its way.
+//
+// The invariant: as long as the registry has this epoch, the primary's view contains the registry's in-sync set.
+// The view is the set of the newest configuration, and every standby that the primary is adding. A standby enters
+// the view before its addition is requested. After that request it leaves only when a newer configuration shows
+// that it is not in the set. Three rules rest on the invariant:
+//   - A record is committed when the whole view has it on disk. So every possible successor has it.
+//   - Nothing is answered until the epoch-start is committed. Before that, the journal may end in records of
+//     earlier epochs, and the primary cannot tell which of them were acknowledged.
+//   - A read waits for a confirm round that began after the read arrived, and that the whole view has answered.
+//     A successor leaves this epoch before it acknowledges a write. So none had done so when the read arrived.
+//
+// The obvious ways fail. If the primary waited only for the set of its configuration, a standby that was just
+// added could be promoted without an acknowledged write. The same happens if the primary stops waiting for a
+// silent standby after a timeout. So a timeout only makes it request a removal, and writes wait until a
+// configuration confirms that. A read lease in place of the confirm round would return old data on a machine
+// whose clock has stopped. See DESIGN.md, sections 4, 5 and 10.
+//
+// Primary has no lock and no goroutine, and does no I/O. It shares its state with its [Replica], so the caller
+// must serialize all calls of both. In a node, the one mutex of appnode/internal/replica does that. What the
+// caller must do is queued as effects: see [Replica.Effects].
+//
+// [Replica.Primary] is nil in every other role. Messages of standbys can arrive after the role has ended, so a nil
+// Primary ignores or refuses them, and has an empty view. Only [Primary.InView], [Primary.JoinRound] and
+// [Primary.NextConfirm] must not be called on nil.
 type Primary struct {
 	*state
 
-	epoch   protocol.Epoch
-	start   protocol.Seq // the seq of the epoch-start
-	serving bool
-	peers   map[protocol.UUID]*peer
-	request changeRequest
-	appends appendTimes
-	// awake is when the process last resumed after a suspension. No wait counts from
-	// before it.
-	awake time.Time
-	// usedAt is when a read or write last began.
-	usedAt  time.Time
-	mayRest bool
-	// confirm is the number of the newest confirm round in this epoch.
-	confirm   uint64
-	confirmAt time.Time
-	rounds    rounds
-	seal      seal
+	epoch      protocol.Epoch
+	epochStart protocol.Seq // the seq of this epoch's first record
+	serving    bool         // the epoch-start is committed
+	peers      map[protocol.UUID]*peer
+	request    changeRequest
+	appends    appendTimes
+	seal       seal
+
+	// resumedAt is when the role began, or when the process last resumed after a suspension. Answers may
+	// have waited unread until then, so no wait for a standby counts from an earlier time.
+	resumedAt time.Time
+
+	// newestRound is the number of the confirm round that began last, at roundBeganAt.
+	newestRound  uint64
+	roundBeganAt time.Time
+	rounds       rounds
+
+	// activeAt is when a read or write last began. See idleDelay for both fields.
+	activeAt time.Time
+	mayIdle  bool
 }
 
+// beginPrimary enters the role of the primary, in the epoch of the newest configuration.
 func (r *Replica) beginPrimary(now time.Time) {
 	r.phase = phasePrimary
 	r.deposed = false
 	r.primary = &Primary{
-		state: &r.state, epoch: r.record.Epoch, start: r.last.Seq + 1,
-		peers: map[protocol.UUID]*peer{}, awake: now, usedAt: now,
+		state:      &r.state,
+		epoch:      r.config.Epoch,
+		epochStart: r.last.Seq + 1,
+		peers:      map[protocol.UUID]*peer{},
+		resumedAt:  now,
+		activeAt:   now,
 	}
-	for _, u := range r.record.InSync {
+	for _, u := range r.config.InSync {
 		if u != r.me.UUID {
 			r.primary.peer(u).inSyncSince = now
 		}
 	}
 	r.emit(Effect{Kind: EffectBeginPrimary, Epoch: r.primary.epoch})
-	r.primary.decide(now)
+	r.primary.reviewInSync(now)
 }
 
-// InView reports whether a replica is in the view: in the newest configuration's
-// in-sync set, or being added to it.
-func (g *Primary) InView(u protocol.UUID) bool {
-	if g.record.IsInSync(u) {
+// InView reports whether a replica is in the view: in the in-sync set of the newest configuration, or being
+// added to it.
+func (p *Primary) InView(u protocol.UUID) bool {
+	if p.config.IsInSync(u) {
 		return true
 	}
-	if p := g.peers[u]; p != nil && p.entering {
+	if standby := p.peers[u]; standby != nil && standby.entering {
 		return true
 	}
-	return g.pendingAdd(u)
+	return p.isAddRequested(u)
 }
 
-// View returns the replicas that must have a record on disk before it is acknowledged.
-// It is nil if this is not the primary.
-func (g *Primary) View() []protocol.UUID {
-	if g == nil {
+// View returns the replicas that must have a record on disk before it is acknowledged. The primary is one of them.
+func (p *Primary) View() []protocol.UUID {
+	if p == nil {
 		return nil
 	}
-	view := slices.Clone(g.record.InSync)
-	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
-		if g.InView(u) && !slices.Contains(view, u) {
+	view := slices.Clone(p.config.InSync)
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+		if p.InView(u) && !slices.Contains(view, u) {
 			view = append(view, u)
 		}
 	}
 	return view
 }
 
-// Copies returns the size of the view, 0 if this is not the primary.
-func (g *Primary) Copies() int {
-	if g == nil {
+// Copies returns the size of the view. Unlike [Primary.View], it allocates nothing.
+func (p *Primary) Copies() int {
+	if p == nil {
 		return 0
 	}
-	n := len(g.record.InSync)
-	for u := range g.peers {
-		if !g.record.IsInSync(u) && g.InView(u) {
+	n := len(p.config.InSync)
+	for u := range p.peers {
+		if !p.config.IsInSync(u) && p.InView(u) {
 			n++
 		}
 	}
 	return n
 }
 
-func (g *Primary) appended(now time.Time) {
-	assert(g.last.Epoch == g.epoch, "appended %s as the primary of epoch %d", g.last, g.epoch)
-	g.appends.add(g.last.Seq, now)
+// appended notes when the last record was appended, so that the waits for its acknowledgements can be measured.
+func (p *Primary) appended(now time.Time) {
+	assert(p.last.Epoch == p.epoch, "appended %s as the primary of epoch %d", p.last, p.epoch)
+	p.appends.add(p.last.Seq, now)
 }
 
-// Ack is an acknowledgement of a standby.
+// Ack is a standby's acknowledgement of records.
 type Ack struct {
-	Seq    protocol.Seq // it has everything up to here on disk
-	Bytes  int64        // of journal since the acknowledgement before
-	Behind int64        // bytes of journal that are not acknowledged
+	Seq    protocol.Seq // the standby has all records up to this one on disk
+	Bytes  int64        // the bytes of journal that it has stored since its last acknowledgement
+	Behind int64        // the bytes of journal that it has not acknowledged yet
 }
 
-// Acked handles an acknowledgement. It counts only on the connection of the last handshake in
-// this epoch.
-func (g *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
-	if g == nil || epoch != g.epoch {
+// Acked handles an acknowledgement, which may raise the commit seq. It counts only on the connection of the
+// standby's last handshake in this epoch. On any other, the seq may name a record of another history.
+func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
+	if p == nil || epoch != p.epoch {
 		return
 	}
-	p := g.byConn(conn)
-	if p == nil {
+	standby := p.peerOnConn(conn)
+	if standby == nil {
 		return
 	}
-	assert(ack.Seq <= g.last.Seq, "standby %s acknowledged %d beyond the end %s", p.uuid, ack.Seq, g.last)
-	p.countSlow(g, now)
-	awaited, since := p.awaited(g, now), now.Sub(p.slow.acked)
-	if float64(ack.Bytes) >= g.cfg.FastRate*min(awaited, since).Seconds() {
-		p.slow.forgive(min(awaited-g.cfg.SlowAfter, since)) // a bulk load keeps any disk busy
-	}
-	p.slow.acked = now
-	p.durable, p.behind = max(p.durable, ack.Seq), ack.Behind
-	g.advance(now)
-	if !g.record.IsInSync(p.uuid) {
-		g.decide(now)
+	assert(ack.Seq <= p.last.Seq, "standby %s acknowledged %d beyond the end %s", standby.uuid, ack.Seq, p.last)
+	p.countSlowness(standby, now)
+	p.excuseBulkLoad(standby, ack.Bytes, now)
+	standby.durable = max(standby.durable, ack.Seq)
+	standby.behindBytes = ack.Behind
+	p.advanceCommit(now)
+	if !p.config.IsInSync(standby.uuid) {
+		p.reviewInSync(now) // The standby may have caught up.
 	}
 }
 
-// advance raises the commit seq to the lowest durable seq in the view.
-func (g *Primary) advance(now time.Time) {
-	low := g.durable
-	for u, p := range g.peers {
-		if g.InView(u) {
-			low = min(low, p.durable)
+// advanceCommit raises the commit seq to the highest seq that the whole view has on disk. It must run whenever
+// a replica has stored more, or a standby has left the view.
+func (p *Primary) advanceCommit(now time.Time) {
+	lowest := p.durable
+	for u, standby := range p.peers {
+		if p.InView(u) {
+			lowest = min(lowest, standby.durable)
 		}
 	}
-	for _, u := range g.record.InSync {
-		if u != g.me.UUID && g.peers[u] == nil {
-			return // in the set, but has not connected in this epoch
+	for _, u := range p.config.InSync {
+		if u != p.me.UUID && p.peers[u] == nil {
+			return // A standby without an entry has acknowledged nothing in this epoch.
 		}
 	}
-	g.commit = max(g.commit, low)
-	if !g.serving && g.commit >= g.start {
-		g.serving = true
-		g.emit(Effect{Kind: EffectServe, Epoch: g.epoch})
-		g.decide(now)
+	p.commit = max(p.commit, lowest)
+	if !p.serving && p.commit >= p.epochStart {
+		p.serving = true
+		p.emit(Effect{Kind: EffectServe, Epoch: p.epoch})
+		p.reviewInSync(now)
 	}
-	g.checkSealed()
+	p.reportSealed()
 }
 
-// Hello answers a standby's handshake at the primary. If it is accepted, the connection
-// replaces any earlier one of the same replica.
-func (g *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
+// Hello answers a standby's handshake. If the primary accepts it, the connection replaces any earlier one of that
+// replica, and the standby counts as having no record until it acknowledges on the new connection.
+func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
 	switch {
-	case g == nil || h.Epoch > g.accepted:
+	case p == nil || h.Epoch > p.accepted:
 		return HelloAnswer{Refused: problem.NotPrimary}
-	case h.Epoch < g.epoch:
+	case h.Epoch < p.epoch:
 		return HelloAnswer{Refused: problem.StaleVersion}
-	case h.UUID == g.me.UUID:
+	case h.UUID == p.me.UUID:
 		return HelloAnswer{Refused: problem.DuplicateNode}
-	case !g.record.WantsCopy(h.UUID):
+	case !p.config.WantsCopy(h.UUID):
 		return HelloAnswer{Refused: problem.NotPrimary}
 	}
-	address, refusal := g.locate(h)
+	address, refusal := p.locate(h)
 	if refusal != nil {
 		return *refusal
 	}
-	p := g.peer(h.UUID)
-	if conn <= p.newestConn {
+	standby := p.peer(h.UUID)
+	if conn <= standby.newestConn {
 		return HelloAnswer{Refused: problem.StaleVersion, Why: "a newer connection of this standby has begun"}
 	}
-	p.newestConn = conn
-	if p.conn != 0 {
-		p.disconnect(g, now)
+	standby.newestConn = conn
+	if standby.conn != 0 {
+		p.disconnect(standby, now)
 	}
-	part := CommonEnd(g.boundaries, g.last.Seq, h.Boundaries, h.Last)
-	p.conn, p.durable, p.everConnected, p.trouble = conn, 0, true, ""
-	p.boot, p.address = h.Boot, address
-	_, counts := g.inSyncAddress(h.UUID)
-	p.hasLess = counts && part < g.commit
-	p.behind = g.cfg.EnterBytes + 1
-	p.confirmed, p.confirmAwait, p.confirmSince = 0, 0, time.Time{}
-	if g.confirm > 0 { // the present round is sent again on this connection
-		p.confirmAwait, p.confirmSince = g.confirm, now
+
+	commonEnd := CommonEnd(p.boundaries, p.last.Seq, h.Boundaries, h.Last)
+	_, promotable := p.inSyncAddress(h.UUID)
+	standby.conn, standby.boot, standby.address = conn, h.Boot, address
+	standby.everConnected = true
+	standby.trouble = ""
+	standby.durable = 0
+	standby.behindBytes = p.limits.EnterBytes + 1 // It cannot enter the view before it has acknowledged.
+	standby.lostRecords = promotable && commonEnd < p.commit
+	standby.answeredRound, standby.awaitedRound, standby.awaitedSince = 0, 0, time.Time{}
+	if p.newestRound > 0 { // The caller sends the newest confirm again on this connection.
+		standby.awaitedRound, standby.awaitedSince = p.newestRound, now
 	}
-	g.advance(now) // without its old connection it may have left the view
-	if p.hasLess {
-		g.decide(now)
+
+	p.advanceCommit(now) // An entering standby has left the view with its old connection.
+	if standby.lostRecords {
+		p.reviewInSync(now)
 	}
-	return HelloAnswer{Epoch: g.epoch, Part: part}
+	return HelloAnswer{Epoch: p.epoch, Part: commonEnd}
 }
 
-// locate returns the address of the process that sent h, or refuses it.
+// locate returns the address of the process that sent h, or the answer that refuses that process.
 //
-// A replica in the view is the data directory at one address. A process at another
-// address runs on a copy, and its acknowledgements say nothing about the directory that
-// may be promoted. So in the view only a process at that address is accepted. Either
-// the registry names its boot there, or the address itself has answered with this boot.
-// Thanks to the second case a standby can restart without a monitor.
+// Copies of a data directory have the same uuid, and only the one at the address in the configuration can be
+// promoted. Acknowledgements of another copy say nothing about that one. So if the replica may be in the in-sync
+// set, the process must run at that address. Either the registry names its boot there, or the caller has found
+// the boot there. The second way lets a standby restart while no monitor is up.
 //
-// Outside the view, only the registered boot is accepted.
-func (g *Primary) locate(h Hello) (address string, err *HelloAnswer) {
-	place := g.places[h.UUID]
-	named := place.Boot == h.Boot
-	home, counts := g.inSyncAddress(h.UUID)
+// Of any other replica, only the registered boot is accepted. See DESIGN.md, section 7.
+func (p *Primary) locate(h Hello) (address string, refusal *HelloAnswer) {
+	entry := p.registered[h.UUID]
+	isRegistered := entry.Boot == h.Boot
+	required, promotable := p.inSyncAddress(h.UUID)
 	switch {
-	case named && (!counts || place.Address == home):
-		return place.Address, nil
-	case counts && h.Found != "" && h.Found == home:
-		return home, nil
-	case named:
-		return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: fmt.Sprintf("this process runs at %s, and the copy of its data directory at %s is in sync", place.Address, home)}
-	case counts:
-		return "", &HelloAnswer{Refused: problem.DuplicateNode, Ask: home, Why: fmt.Sprintf("the copy of this data directory that is in sync is at %s, where this process does not answer", home)}
+	case isRegistered && (!promotable || entry.Address == required):
+		return entry.Address, nil
+	case promotable && h.Found != "" && h.Found == required:
+		return required, nil
+	case isRegistered:
+		why := fmt.Sprintf("this process runs at %s, and the copy of its data directory at %s is in sync",
+			entry.Address, required)
+		return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: why}
+	case promotable:
+		why := fmt.Sprintf("the copy of this data directory that is in sync is at %s, where this process does not answer",
+			required)
+		return "", &HelloAnswer{Refused: problem.DuplicateNode, Ask: required, Why: why}
 	}
-	return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: fmt.Sprintf("this process is not registered: boot %s is", place.Boot)}
+	why := fmt.Sprintf("this process is not registered: boot %s is", entry.Boot)
+	return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: why}
 }
 
-// inSyncAddress returns the address of a replica in the view. ok is false if the
-// replica is not in the view.
-func (g *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
-	if g.record.IsInSync(u) {
-		return g.record.Addresses[u], true
+// inSyncAddress returns the address at which a replica is in the in-sync set, or for which its addition was
+// requested. If neither is so, the monitors cannot promote the replica, and ok is false.
+func (p *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
+	if p.config.IsInSync(u) {
+		return p.config.Addresses[u], true
 	}
-	if g.pendingAdd(u) {
-		return g.request.added[u], true
+	if p.isAddRequested(u) {
+		return p.request.added[u], true
 	}
 	return "", false
 }
 
-// Trouble handles a standby's report that it cannot store records, and why.
-func (g *Primary) Trouble(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
-	if g == nil || epoch != g.epoch {
+// Trouble handles a standby's report that it cannot store records. The text becomes the reason for its removal.
+func (p *Primary) Trouble(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
+	if p == nil || epoch != p.epoch {
 		return
 	}
-	if p := g.byConn(conn); p != nil {
-		p.trouble, p.entering = text, false
-		g.advance(now)
-		g.decide(now)
+	if standby := p.peerOnConn(conn); standby != nil {
+		standby.trouble = text
+		standby.entering = false
+		p.advanceCommit(now)
+		p.reviewInSync(now)
 	}
 }
 
 // PeerGone handles the end of a standby's connection.
-func (g *Primary) PeerGone(conn ConnID, now time.Time) {
-	if g == nil {
+func (p *Primary) PeerGone(conn ConnID, now time.Time) {
+	if p == nil {
 		return
 	}
-	if p := g.byConn(conn); p != nil {
-		p.disconnect(g, now)
-		g.advance(now)
-		g.decide(now)
+	if standby := p.peerOnConn(conn); standby != nil {
+		p.disconnect(standby, now)
+		p.advanceCommit(now)
+		p.reviewInSync(now)
 	}
 }
 
-// disconnect drops a connection. What was acknowledged on it still counts until the next
-// handshake, because the records are on that disk. A standby that was entering leaves
-// the view: its addition was not requested yet.
-func (p *peer) disconnect(g *Primary, now time.Time) {
-	g.emit(Effect{Kind: EffectDropPeer, Conn: p.conn, Peer: p.uuid})
-	p.conn, p.closedAt = 0, now
-	p.entering = false
-	p.confirmSince = time.Time{}
+// disconnect drops a standby's connection. What it has acknowledged still counts until its next handshake, because
+// the records are on its disk. An entering standby leaves the view, because its addition was not requested yet.
+func (p *Primary) disconnect(standby *peer, now time.Time) {
+	p.emit(Effect{Kind: EffectDropPeer, Conn: standby.conn, Peer: standby.uuid})
+	standby.conn, standby.closedAt = 0, now
+	standby.entering = false
+	standby.awaitedSince = time.Time{}
 }
 
-// rounds holds the confirm rounds of a primary. One runs at a time.
+// rounds has the confirm rounds that reads wait for. Only one of them runs at a time, so the number of confirms
+// does not grow with the number of reads.
 type rounds struct {
-	inFlight   uint64 // number of the present round, 0: none
-	nextWanted bool   // a read waits for the next round
+	inFlight   uint64 // the number of the running round, 0 for none
+	nextWanted bool   // a read waits for the round after it
 }
 
-// JoinRound returns the number of the first confirm round that begins after this call.
-// A read that arrived before the call can be answered when Confirms reaches that
-// number. Reads that arrive during a round share the next one.
-func (g *Primary) JoinRound(now time.Time) uint64 {
-	if g.rounds.inFlight == 0 {
-		g.rounds.inFlight = g.NextConfirm(now)
-		return g.rounds.inFlight
+// JoinRound returns the number of the confirm round that a read must wait for, and begins that round if none is
+// running. The read can be answered when [Primary.Confirms] reaches the number.
+//
+// A read never joins the running round. A standby may have answered that round, become the primary and
+// acknowledged a write before the read arrived.
+func (p *Primary) JoinRound(now time.Time) uint64 {
+	if p.rounds.inFlight == 0 {
+		p.rounds.inFlight = p.NextConfirm(now)
+		return p.rounds.inFlight
 	}
-	g.rounds.nextWanted = true
-	return g.confirm + 1
+	p.rounds.nextWanted = true
+	return p.newestRound + 1
 }
 
-// EndRound ends the present round if the whole view has answered it, and begins the
-// next one if a read waits for it. It returns the result of Confirms.
-func (g *Primary) EndRound(now time.Time) uint64 {
-	if g == nil {
+// EndRound ends the running round if the whole view has answered it, and begins the next one if a read waits for
+// that. It returns the result of [Primary.Confirms].
+func (p *Primary) EndRound(now time.Time) uint64 {
+	if p == nil {
 		return 0
 	}
-	done := g.Confirms()
-	if g.rounds.inFlight != 0 && done >= g.rounds.inFlight {
-		g.rounds.inFlight = 0
-		if g.rounds.nextWanted {
-			g.rounds = rounds{inFlight: g.NextConfirm(now)}
-			if len(g.View()) == 1 {
-				return g.EndRound(now)
+	answered := p.Confirms()
+	if p.rounds.inFlight != 0 && answered >= p.rounds.inFlight {
+		p.rounds.inFlight = 0
+		if p.rounds.nextWanted {
+			p.rounds = rounds{inFlight: p.NextConfirm(now)}
+			if len(p.View()) == 1 {
+				return p.EndRound(now) // No standby is left whose answer would end the new round.
 			}
 		}
 	}
-	return done
+	return answered
 }
 
-// NextConfirm begins a confirm round and returns its number. Numbers rise during the
-// whole epoch.
-func (g *Primary) NextConfirm(now time.Time) uint64 {
-	g.confirm++
-	g.confirmAt = now
-	for _, p := range g.peers {
-		if p.conn != 0 && p.confirmSince.IsZero() {
-			p.confirmAwait, p.confirmSince = g.confirm, now
+// NextConfirm begins a confirm round and returns its number, which the caller must send to the standbys. The
+// numbers rise during the whole epoch.
+func (p *Primary) NextConfirm(now time.Time) uint64 {
+	p.newestRound++
+	p.roundBeganAt = now
+	for _, standby := range p.peers {
+		if standby.conn != 0 && standby.awaitedSince.IsZero() {
+			standby.awaitedRound, standby.awaitedSince = p.newestRound, now
 		}
 	}
-	return g.confirm
+	return p.newestRound
 }
 
-// Confirmed handles a standby's answer to a confirm.
-func (g *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, now time.Time) {
-	if g == nil || epoch != g.epoch {
+// Confirmed handles a standby's answer in a confirm round. It also counts for all earlier rounds.
+func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, now time.Time) {
+	if p == nil || epoch != p.epoch {
 		return
 	}
-	if p := g.byConn(conn); p != nil {
-		p.countSlow(g, now)
-		p.confirmed = max(p.confirmed, number)
+	if standby := p.peerOnConn(conn); standby != nil {
+		p.countSlowness(standby, now)
+		standby.answeredRound = max(standby.answeredRound, number)
 		switch {
-		case p.confirmed >= g.confirm:
-			p.confirmSince = time.Time{}
-		case p.confirmed >= p.confirmAwait:
-			p.confirmAwait, p.confirmSince = g.confirm, g.confirmAt
+		case standby.answeredRound >= p.newestRound:
+			standby.awaitedSince = time.Time{}
+		case standby.answeredRound >= standby.awaitedRound:
+			standby.awaitedRound, standby.awaitedSince = p.newestRound, p.roundBeganAt
 		}
 	}
 }
 
-// Confirms returns the newest confirm round that every standby in the view has
-// answered. If the view has only the primary, it is the newest round. Reads that
-// arrived before that round began can be answered: each replica that could have been
+// Confirms returns the newest confirm round that every standby in the view has answered. Without standbys that is
+// the newest round. Reads that arrived before it began can be answered: each replica that could have been
 // promoted still followed this epoch.
-func (g *Primary) Confirms() uint64 {
-	if g == nil {
+func (p *Primary) Confirms() uint64 {
+	if p == nil {
 		return 0
 	}
-	low := g.confirm
-	for u, p := range g.peers {
-		if g.InView(u) {
-			low = min(low, p.confirmed)
+	lowest := p.newestRound
+	for u, standby := range p.peers {
+		if p.InView(u) {
+			lowest = min(lowest, standby.answeredRound)
 		}
 	}
-	for _, u := range g.record.InSync {
-		if u != g.me.UUID && g.peers[u] == nil {
-			return 0 // in the set, but has not connected in this epoch
+	for _, u := range p.config.InSync {
+		if u != p.me.UUID && p.peers[u] == nil {
+			return 0 // A standby without an entry has answered nothing in this epoch.
 		}
 	}
-	return low
+	return lowest
 }
 
-// ConfirmNumber returns the number of the newest confirm round. It is 0 before the
-// first one, and if this is not the primary.
-func (g *Primary) ConfirmNumber() uint64 {
-	if g == nil {
+// ConfirmNumber returns the number of the confirm round that began last, or 0 if none has.
+func (p *Primary) ConfirmNumber() uint64 {
+	if p == nil {
 		return 0
 	}
-	return g.confirm
+	return p.newestRound
 }
 
-// Alone reports whether this is a serving primary with no standby in its view. Then no
-// other replica can be promoted, and reads need no confirm round.
-func (g *Primary) Alone() bool { return g != nil && g.serving && g.Copies() == 1 }
+// Alone reports whether the primary serves and has no standby in its view. Then no other replica can be promoted,
+// and reads need no confirm round.
+func (p *Primary) Alone() bool { return p != nil && p.serving && p.Copies() == 1 }
 
-// ConfirmDue reports whether a confirm round is due although no read needs one. The
-// last round must be answered, and ConfirmEvery ago, or longer if this primary rests.
-func (g *Primary) ConfirmDue(now time.Time) bool {
-	if g == nil {
+// ConfirmDue reports whether the caller should begin a confirm round although no read needs one. These rounds show
+// the standbys that the primary is up, and show the primary a dead standby before a write has to wait for it.
+func (p *Primary) ConfirmDue(now time.Time) bool {
+	if p == nil {
 		return false
 	}
-	every := g.cfg.ConfirmEvery
-	if g.isResting(now) {
-		every = restFor - g.cfg.ConfirmEvery
+	interval := p.limits.ConfirmInterval
+	if p.isIdle(now) {
+		interval = idleInterval - p.limits.ConfirmInterval
 	}
-	if now.Sub(g.confirmAt) < every {
+	elapsed := now.Sub(p.roundBeganAt)
+	if elapsed < interval {
 		return false
 	}
-	for u, p := range g.peers {
-		// A standby that does not answer must not delay the rounds forever: the others
-		// need them to show that they are up.
-		if g.InView(u) && p.conn != 0 && !p.confirmSince.IsZero() && now.Sub(g.confirmAt) < 5*g.cfg.ConfirmEvery {
+	// A missing answer delays the next round, but not forever: the other standbys need the rounds too.
+	for u, standby := range p.peers {
+		isAwaited := p.InView(u) && standby.conn != 0 && !standby.awaitedSince.IsZero()
+		if isAwaited && elapsed < 5*p.limits.ConfirmInterval {
 			return false
 		}
 	}
 	return true
 }
 
-// isAnswered reports whether every standby has answered the last confirm.
-func (g *Primary) isAnswered() bool {
-	for _, p := range g.peers {
-		if !p.confirmSince.IsZero() {
+// isRoundAnswered reports whether every connected standby has answered the newest confirm round.
+func (p *Primary) isRoundAnswered() bool {
+	for _, standby := range p.peers {
+		if !standby.awaitedSince.IsZero() {
 			return false
 		}
 	}
 	return true
 }
 
-// A primary sends a confirm ten times a second, so that its standbys see that its node is
-// up, and it sees that they are. With many maps that would be most of what idle nodes do. So
-// it is enough that one map does it for each standby. The others rest while nobody reads or
-// writes: they send one confirm each restFor. A read or write ends the rest at once, so it
-// never waits longer for a dead standby than otherwise.
+// A primary begins about ten confirm rounds a second, even without reads. With many maps that would be most of the
+// work of an unused cluster. It is enough that one map does it for each standby's node. The primaries of the other
+// maps become idle after idleDelay without a read or write, and then begin one round in each idleInterval. A read
+// or write ends that at once, so it waits no longer for a dead standby than otherwise.
 const (
-	restAfter = 5 * time.Second
-	restFor   = time.Second
+	idleDelay    = 5 * time.Second
+	idleInterval = time.Second
 )
 
-// SetRest sets whether a primary may rest: another map shows every standby that this node
-// is up.
-func (g *Primary) SetRest(may bool) {
-	if g != nil {
-		g.mayRest = may
+// SetRest sets whether the primary may become idle. The caller allows that if the confirms of another map show
+// every standby that this node is up.
+func (p *Primary) SetRest(allowed bool) {
+	if p != nil {
+		p.mayIdle = allowed
 	}
 }
 
-// Rouse ends the rest before a read or write. If it returns true, [Replica.NextTick] has
-// changed.
-func (g *Primary) Rouse(now time.Time) bool {
-	if g == nil {
+// Rouse notes that a read or write begins, and reports whether the primary was idle. If so, the result of
+// [Replica.NextTick] has changed.
+func (p *Primary) Rouse(now time.Time) bool {
+	if p == nil {
 		return false
 	}
-	rested := g.isResting(now)
-	g.usedAt = now
-	return rested
+	wasIdle := p.isIdle(now)
+	p.activeAt = now
+	return wasIdle
 }
 
-func (g *Primary) isResting(now time.Time) bool {
-	return g.mayRest && now.Sub(g.usedAt) >= restAfter
+func (p *Primary) isIdle(now time.Time) bool {
+	return p.mayIdle && now.Sub(p.activeAt) >= idleDelay
 }
 
-// tick handles the waits that have become too long.
-func (g *Primary) tick(now time.Time) {
-	low := g.durable
-	for u, p := range g.peers {
-		p.countSlow(g, now)
-		if g.InView(u) {
-			low = min(low, p.durable)
+// tick handles the waits that have become too long, and forgets the times of records that the whole view has.
+func (p *Primary) tick(now time.Time) {
+	lowest := p.durable
+	for u, standby := range p.peers {
+		p.countSlowness(standby, now)
+		if p.InView(u) {
+			lowest = min(lowest, standby.durable)
 		}
 	}
-	g.appends.forget(low)
-	g.sealTick(now)
-	g.decide(now)
+	p.appends.forget(lowest)
+	p.expireSeal(now)
+	p.reviewInSync(now)
 }
 
-// isWaiting reports whether a primary waits for something that may soon time out.
-func (g *Primary) isWaiting() bool {
-	if !g.serving || g.Sealed() || g.request.version == g.record.Version {
+// isWaiting reports whether the primary waits for something that may soon time out, and so needs frequent ticks.
+func (p *Primary) isWaiting() bool {
+	if !p.serving || p.Sealed() || p.hasRequest() {
 		return true
 	}
-	for u, p := range g.peers {
-		inSync := g.record.IsInSync(u)
-		switch {
-		case inSync && (p.conn == 0 || p.trouble != "" || p.awaited(g, g.lastTick) >= g.cfg.SlowAfter):
-			return true
-		case !inSync && (p.entering || p.conn != 0 && g.record.MayAdd(u)):
+	for u, standby := range p.peers {
+		if p.config.IsInSync(u) {
+			if standby.conn == 0 || standby.trouble != "" || p.waitedFor(standby, p.lastTick) >= p.limits.SlowThreshold {
+				return true
+			}
+		} else if standby.entering || (standby.conn != 0 && p.config.MayAdd(u)) {
 			return true
 		}
 	}
 	return false
 }
 
-// PeerView is a standby as the primary sees it, for the APIs.
+// PeerView is a standby as the primary sees it, for reports and the APIs.
 type PeerView struct {
 	UUID      protocol.UUID
 	Connected bool
 	InView    bool
-	Durable   protocol.Seq
-	Behind    time.Duration // age of the oldest record that it has not acknowledged
+	Durable   protocol.Seq  // the highest seq that it has acknowledged
+	Behind    time.Duration // the age of the oldest record that it has not acknowledged
 }
 
-// Peers returns what the primary knows about each standby. It is nil if this is not the
-// primary.
-func (g *Primary) Peers(now time.Time) []PeerView {
-	if g == nil {
+// Peers returns the standbys in the order of their uuids. It leaves out those that the map no longer needs.
+func (p *Primary) Peers(now time.Time) []PeerView {
+	if p == nil {
 		return nil
 	}
-	out := make([]PeerView, 0, len(g.peers))
-	for _, u := range g.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
-		p := g.peers[u]
-		if !g.record.WantsCopy(u) && !g.InView(u) {
+	views := make([]PeerView, 0, len(p.peers))
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+		standby := p.peers[u]
+		if !p.config.WantsCopy(u) && !p.InView(u) {
 			continue
 		}
-		v := PeerView{UUID: u, Connected: p.conn != 0, InView: g.InView(u), Durable: p.durable}
-		if at, ok := g.appends.oldestAfter(p.durable); ok {
-			v.Behind = now.Sub(at)
+		view := PeerView{UUID: u, Connected: standby.conn != 0, InView: p.InView(u), Durable: standby.durable}
+		if at, ok := p.appends.oldestAfter(standby.durable); ok {
+			view.Behind = now.Sub(at)
 		}
-		out = append(out, v)
+		views = append(views, view)
 	}
-	return out
+	return views
 }
 
-func (g *Primary) peer(u protocol.UUID) *peer {
-	p := g.peers[u]
-	if p == nil {
-		p = &peer{uuid: u}
-		g.peers[u] = p
+// peer returns the entry of a standby, and creates it if there is none.
+func (p *Primary) peer(u protocol.UUID) *peer {
+	standby := p.peers[u]
+	if standby == nil {
+		standby = &peer{uuid: u}
+		p.peers[u] = standby
 	}
-	return p
+	return standby
 }
 
-func (g *Primary) byConn(c ConnID) *peer {
-	for _, p := range g.peers {
-		if p.conn == c && c != 0 {
-			return p
+// peerOnConn returns the standby whose present connection is conn, or nil.
+func (p *Primary) peerOnConn(conn ConnID) *peer {
+	for _, standby := range p.peers {
+		if standby.conn == conn && conn != 0 {
+			return standby
 		}
 	}
 	return nil
 }
 
-// usualPeers is the room for the peers of a usual map. A constant capacity keeps a slice on the stack.
+// usualPeers is a capacity that holds the peers of most maps. A constant capacity keeps a slice on the stack.
 const usualPeers = 8
 
-// peerIDs appends the ids of all peers to an empty slice, in order. Each tick and each report of each map
+// peerIDs appends the uuids of all peers to an empty slice, and sorts them. Each tick and each report of each map
 // needs them, so it allocates nothing if they fit.
-func (g *Primary) peerIDs(ids []protocol.UUID) []protocol.UUID {
-	for u := range g.peers {
+func (p *Primary) peerIDs(ids []protocol.UUID) []protocol.UUID {
+	for u := range p.peers {
 		ids = append(ids, u)
 	}
 	slices.Sort(ids)

@@ -43,7 +43,7 @@ func TestCommitDoesNotGoBack(t *testing.T) {
 	s.acks(7, 3)
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	s.joins("C")
-	s.takes(rec(2, 1, of("A", 1), "A", "B", "C")) // in the configuration, but never connected
+	s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) // in the configuration, but never connected
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	s.acks(7, 6)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
@@ -51,7 +51,7 @@ func TestCommitDoesNotGoBack(t *testing.T) {
 
 func TestNothingIsServedBeforeTheEpochStartIsCommitted(t *testing.T) {
 	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(rec(4, 2, of("A", 2), "A", "B"))
+	s.takes(configOf(4, 2, of("A", 2), "A", "B"))
 	s.appends(1) // the epoch-start, 2.6
 	s.connects(1, "B")
 	s.acks(1, 5)
@@ -70,11 +70,11 @@ func TestNothingIsServedBeforeTheEpochStartIsCommitted(t *testing.T) {
 
 func TestViewHoldsTheRecordsSetBeforeAnyoneIsHeard(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{})
-	s.takes(rec(1, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(1, 1, of("A", 1), "A", "B"))
 	s.writes(1)
 	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
 	require.Zero(t, s.r.Commit())
-	s.takes(rec(2, 1, of("A", 1), "A", "B", "C")) // named by a record, never heard of
+	s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) // named by a record, never heard of
 	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, s.r.Primary().View())
 	s.connects(1, "B")
 	s.acks(1, 1)
@@ -82,14 +82,14 @@ func TestViewHoldsTheRecordsSetBeforeAnyoneIsHeard(t *testing.T) {
 }
 
 func TestAcknowledgementsThatDoNotCount(t *testing.T) {
-	for name, ack := range map[string]func(s *scene){
-		"on a connection that was replaced":      func(s *scene) { s.connects(7, "B"); s.acks(1, 2) },
-		"on a connection that has closed":        func(s *scene) { s.breaks(1); s.acks(1, 2) },
-		"on a connection that never shook hands": func(s *scene) { s.acks(9, 2) },
-		"on no connection":                       func(s *scene) { s.breaks(1); s.acks(0, 2) },
-		"of an earlier epoch":                    func(s *scene) { s.r.Primary().Acked(1, 0, Ack{Seq: 2}, s.now) },
-		"of a later epoch":                       func(s *scene) { s.r.Primary().Acked(1, 2, Ack{Seq: 2}, s.now) },
-		"what the standby says it has, in a hello": func(s *scene) {
+	for name, ack := range map[string]func(s *fixture){
+		"on a connection that was replaced":      func(s *fixture) { s.connects(7, "B"); s.acks(1, 2) },
+		"on a connection that has closed":        func(s *fixture) { s.breaks(1); s.acks(1, 2) },
+		"on a connection that never shook hands": func(s *fixture) { s.acks(9, 2) },
+		"on no connection":                       func(s *fixture) { s.breaks(1); s.acks(0, 2) },
+		"of an earlier epoch":                    func(s *fixture) { s.r.Primary().Acked(1, 0, Ack{Seq: 2}, s.now) },
+		"of a later epoch":                       func(s *fixture) { s.r.Primary().Acked(1, 2, Ack{Seq: 2}, s.now) },
+		"what the standby says it has, in a hello": func(s *fixture) {
 			s.says(7, Hello{UUID: "B", Epoch: 1, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 		},
 	} {
@@ -116,18 +116,18 @@ func TestAcknowledgedBeforeABreakStillCounts(t *testing.T) {
 }
 
 func TestHelloIsRefused(t *testing.T) {
-	leading := func() *scene {
+	leading := func() *fixture {
 		s := primary(t, "A", "B")
-		out := rec(2, 1, of("A", 1), "A", "B")
+		out := configOf(2, 1, of("A", 1), "A", "B")
 		out.Members = []protocol.UUID{"A", "B"}
 		s.takes(out)
 		return s
 	}
 	following := replicaOf(t, of("A", 1), Saved{})
-	following.takes(rec(1, 1, of("B", 1), "A", "B"))
+	following.takes(configOf(1, 1, of("B", 1), "A", "B"))
 	for _, c := range []struct {
 		name string
-		s    *scene
+		s    *fixture
 		h    Hello
 		code problem.Code
 	}{
@@ -181,7 +181,7 @@ func TestConfirmRounds(t *testing.T) {
 	require.Equal(t, uint64(2), s.r.Primary().NextConfirm(s.now))
 	require.Equal(t, uint64(2), s.r.Primary().ConfirmNumber())
 
-	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	require.Zero(t, s.r.Primary().ConfirmNumber())
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(time.Hour)))
 }
@@ -192,7 +192,7 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 	s := primary(t, "A", "B")
 	s.writes(1)
 	s.held = true
-	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	for range 2 {
 		s.r.Primary().Acked(1, 1, Ack{Seq: 2}, s.now)
 		s.r.Primary().Confirmed(1, 1, 1, s.now)
@@ -269,7 +269,7 @@ func TestOnlyTheRegisteredProcessIsAdded(t *testing.T) {
 	s.asksFor("A")
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
 	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(3, Hello{UUID: "B", Boot: boot(3), Epoch: 1}, s.now).Refused)
-	s.takes(rec(2, 1, of("A", 1), "A"))
+	s.takes(configOf(2, 1, of("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
 	require.Empty(t, s.r.Primary().Hello(4, Hello{UUID: "B", Boot: boot(3), Epoch: 1}, s.now).Refused)
 }
@@ -283,9 +283,9 @@ func TestAReplicaThatReturnsWithLessLeavesTheSet(t *testing.T) {
 	s.r.Registered(places(map[protocol.UUID]protocol.Place{"B": {Boot: boot(2), Address: "B:1"}}))
 	require.Empty(t, s.says(2, Hello{UUID: "B", Boot: boot(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Refused)
 	require.Equal(t, "it came back with an older copy of its data directory", s.asksFor("A").Reason)
-	s.takes(rec(2, 1, of("A", 1), "A"))
+	s.takes(configOf(2, 1, of("A", 1), "A"))
 	s.acks(2, 3)
-	s.passes(DefaultConfig().OutMin)
+	s.passes(DefaultConfig().MinBackoff)
 	require.Equal(t, "it has caught up", s.asksFor("A", "B").Reason)
 }
 
@@ -299,7 +299,7 @@ func TestAReplicaThatReturnsWithLessIsNotAdded(t *testing.T) {
 	s.breaks(1)
 	require.Empty(t, s.says(3, Hello{UUID: "B", Boot: boot(2), Epoch: 1}).Refused)
 	s.asksFor("A", "C")
-	s.takes(rec(2, 1, of("A", 1), "A", "C"))
+	s.takes(configOf(2, 1, of("A", 1), "A", "C"))
 	s.acks(3, 3)
 	s.passes(20 * ms)
 	require.Equal(t, "it has caught up", s.asksFor("A", "B", "C").Reason)
@@ -309,7 +309,7 @@ func TestWhatAMovedCopyAcknowledgedDoesNotCount(t *testing.T) {
 	s := primary(t, "A", "B")
 	s.writes(1)
 	s.acks(1, 2)
-	moved := rec(2, 1, of("A", 1), "A", "B")
+	moved := configOf(2, 1, of("A", 1), "A", "B")
 	moved.Addresses["B"] = "elsewhere:1"
 	s.takes(moved)
 	require.Contains(t, s.kinds(), EffectDropPeer)
@@ -326,7 +326,7 @@ func TestAHandshakeThatWaitedIsOvertaken(t *testing.T) {
 
 func TestNoWriteWaitsForAFollower(t *testing.T) {
 	s := primary(t, "A")
-	r := rec(2, 1, of("A", 1), "A")
+	r := configOf(2, 1, of("A", 1), "A")
 	r.Followers = []protocol.UUID{"F"}
 	s.takes(r)
 	s.connects(connOf("F"), "F")
@@ -340,40 +340,40 @@ func TestNoWriteWaitsForAFollower(t *testing.T) {
 // compared with one that ticks each millisecond.
 const tickSlack = 130 * ms
 
-// leading is a primary whose standbys answer according to a script. Two of them play
+// scriptedPrimary is a primary whose standbys answer according to a script. Two of them play
 // the same script, and differ only in how often they tick.
-type leading struct {
-	*scene
+type scriptedPrimary struct {
+	*fixture
 	rng   *rand.Rand // for the script only
 	often bool
-	peers map[protocol.UUID]*answering
+	peers map[protocol.UUID]*scriptedStandby
 	conns ConnID
-	later []happening
+	later []scheduled
 	ticks int
 	armed time.Time // when the next tick is due
 	// The process is suspended until asleep, and no client writes until sealed.
 	asleep, sealed time.Time
-	story          []act
+	actions        []action
 }
 
-// answering is a standby.
-type answering struct {
+// scriptedStandby is a standby.
+type scriptedStandby struct {
 	conn   ConnID // 0: not connected
 	lag    time.Duration
 	silent time.Time // it sends nothing until then, and afterwards everything at once
 }
 
-// act is an action of a primary.
-type act struct {
+// action is an action of a primary.
+type action struct {
 	at   time.Time
 	what string
 }
 
-func leadingAs(t *testing.T, seed uint64, often bool) *leading {
+func leadingAs(t *testing.T, seed uint64, often bool) *scriptedPrimary {
 	t.Helper()
-	p := &leading{scene: replicaOf(t, of("A", 1), Saved{}), rng: rand.New(rand.NewPCG(seed, 1)), often: often, peers: map[protocol.UUID]*answering{"B": {}, "C": {}}}
+	p := &scriptedPrimary{fixture: replicaOf(t, of("A", 1), Saved{}), rng: rand.New(rand.NewPCG(seed, 1)), often: often, peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}}}
 	p.held = true
-	p.r.Record(rec(1, 1, of("A", 1), "A"), p.now)
+	p.r.Record(configOf(1, 1, of("A", 1), "A"), p.now)
 	p.carriesOut()
 	p.writes(1)
 	p.carriesOut()
@@ -385,13 +385,13 @@ func leadingAs(t *testing.T, seed uint64, often bool) *leading {
 	return p
 }
 
-func (p *leading) in(d time.Duration, do func()) {
-	p.later = append(p.later, happening{p.now.Add(d), do})
-	slices.SortStableFunc(p.later, func(a, b happening) int { return a.at.Compare(b.at) })
+func (p *scriptedPrimary) in(d time.Duration, do func()) {
+	p.later = append(p.later, scheduled{p.now.Add(d), do})
+	slices.SortStableFunc(p.later, func(a, b scheduled) int { return a.at.Compare(b.at) })
 }
 
 // runs lets time pass.
-func (p *leading) runs(long time.Duration) {
+func (p *scriptedPrimary) runs(long time.Duration) {
 	for end := p.now.Add(long); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
 		for len(p.later) > 0 && p.later[0].at.Before(tick) {
@@ -410,7 +410,8 @@ func (p *leading) runs(long time.Duration) {
 				p.armed = p.r.NextTick()
 			}
 		}
-		if p.now = tick; p.now.Before(p.asleep) || !p.often && p.armed.After(p.now) {
+		p.now = tick
+		if p.now.Before(p.asleep) || (!p.often && p.armed.After(p.now)) {
 			continue
 		}
 		p.ticks++
@@ -424,7 +425,7 @@ func (p *leading) runs(long time.Duration) {
 }
 
 // carriesOut carries out the effects, and records them.
-func (p *leading) carriesOut() {
+func (p *scriptedPrimary) carriesOut() {
 	for p.r.Pending() {
 		for _, e := range slices.Clone(p.r.Effects()) {
 			switch e.Kind {
@@ -446,13 +447,13 @@ func (p *leading) carriesOut() {
 }
 
 // tells records an action, except a repeated request.
-func (p *leading) tells(what string) {
-	if n := len(p.story); n == 0 || p.story[n-1].what != what {
-		p.story = append(p.story, act{p.now, what})
+func (p *scriptedPrimary) tells(what string) {
+	if n := len(p.actions); n == 0 || p.actions[n-1].what != what {
+		p.actions = append(p.actions, action{p.now, what})
 	}
 }
 
-func (p *leading) applies(c protocol.ChangeInSync) {
+func (p *scriptedPrimary) applies(c protocol.ChangeInSync) {
 	if r := p.r.MapConfig(); c.Version == r.Version {
 		r.Version++
 		r.InSync, r.Addresses = c.InSync, homes(c.InSync)
@@ -461,7 +462,7 @@ func (p *leading) applies(c protocol.ChangeInSync) {
 }
 
 // answers makes a standby send a message on its connection when its time comes.
-func (p *leading) answers(u protocol.UUID, do func(c ConnID)) {
+func (p *scriptedPrimary) answers(u protocol.UUID, do func(c ConnID)) {
 	b := p.peers[u]
 	c := b.conn
 	at := later(p.now.Add(b.lag), b.silent)
@@ -472,7 +473,7 @@ func (p *leading) answers(u protocol.UUID, do func(c ConnID)) {
 	})
 }
 
-func (p *leading) dials(u protocol.UUID) {
+func (p *scriptedPrimary) dials(u protocol.UUID) {
 	b := p.peers[u]
 	p.conns++
 	b.conn = p.conns
@@ -483,21 +484,21 @@ func (p *leading) dials(u protocol.UUID) {
 	p.confirm(u, p.r.Primary().ConfirmNumber())
 }
 
-func (p *leading) acknowledges(u protocol.UUID) {
+func (p *scriptedPrimary) acknowledges(u protocol.UUID) {
 	seq := p.r.Last().Seq
 	p.answers(u, func(c ConnID) { p.r.Primary().Acked(c, 1, Ack{Seq: seq}, p.now) })
 }
 
-func (p *leading) confirm(u protocol.UUID, n uint64) {
+func (p *scriptedPrimary) confirm(u protocol.UUID, n uint64) {
 	p.answers(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n, p.now) })
 }
 
-func (p *leading) confirms(n uint64) {
+func (p *scriptedPrimary) confirms(n uint64) {
 	p.confirm("B", n)
 	p.confirm("C", n)
 }
 
-func (p *leading) appendsEvery(every time.Duration) {
+func (p *scriptedPrimary) appendsEvery(every time.Duration) {
 	p.in(every, func() { p.appendsEvery(every) })
 	if p.now.Before(p.sealed) {
 		return
@@ -510,7 +511,7 @@ func (p *leading) appendsEvery(every time.Duration) {
 
 // mishap chooses a fault. The durations keep a distance from the limits at which they
 // begin to matter, so that a small delay does not change the result.
-func (p *leading) mishap() func() {
+func (p *scriptedPrimary) mishap() func() {
 	b := p.peers["B"]
 	some := func(of ...time.Duration) time.Duration { return of[p.rng.IntN(len(of))] }
 	switch p.rng.IntN(5) {
@@ -526,7 +527,7 @@ func (p *leading) mishap() func() {
 		}
 	case 3:
 		return func() {
-			p.sealed = p.now.Add(DefaultConfig().SealFor + tickSlack)
+			p.sealed = p.now.Add(DefaultConfig().SealTimeout + tickSlack)
 			_ = p.r.Primary().Seal(1, "C", p.now) // a refusal shows in the recorded actions
 		}
 	default:
@@ -538,30 +539,30 @@ func (p *leading) mishap() func() {
 // alike plays a script with both primaries, and requires the same actions within slack.
 // It returns the actions, and the number of ticks of the one that ticks at its
 // deadlines.
-func alike(t *testing.T, seed uint64, long, slack time.Duration, script func(p *leading)) (story []act, ticks int) {
+func alike(t *testing.T, seed uint64, long, slack time.Duration, script func(p *scriptedPrimary)) (story []action, ticks int) {
 	t.Helper()
 	often, seldom := leadingAs(t, seed, true), leadingAs(t, seed, false)
 	whats := [2][]string{}
-	for i, p := range []*leading{often, seldom} {
+	for i, p := range []*scriptedPrimary{often, seldom} {
 		script(p)
 		p.runs(long)
-		for _, a := range p.story {
+		for _, a := range p.actions {
 			whats[i] = append(whats[i], a.what)
 		}
 	}
 	require.Equal(t, whats[0], whats[1], "world %d", seed)
-	for i, a := range often.story {
-		late := seldom.story[i].at.Sub(a.at)
+	for i, a := range often.actions {
+		late := seldom.actions[i].at.Sub(a.at)
 		require.LessOrEqual(t, late.Abs(), slack, "world %d: %s", seed, a.what)
 	}
-	return seldom.story, seldom.ticks
+	return seldom.actions, seldom.ticks
 }
 
 func TestAPrimaryThatTicksAtItsDeadlinesDoesTheSame(t *testing.T) {
 	ticks, acts := 0, 0
 	const worlds, each = 30, 13 * time.Second
 	for seed := range uint64(worlds) {
-		story, n := alike(t, seed, each, tickSlack, func(p *leading) {
+		story, n := alike(t, seed, each, tickSlack, func(p *scriptedPrimary) {
 			for at := time.Second; at < 9*time.Second; at += 2500 * ms {
 				p.in(at+time.Duration(p.rng.IntN(1000))*ms+ms/2, p.mishap())
 			}
@@ -581,18 +582,18 @@ func TestWaitsBetweenTwoTicksCount(t *testing.T) {
 		removed bool
 	}{{30 * ms, false}, {50 * ms, false}, {75 * ms, true}, {85 * ms, true}, {120 * ms, true}, {200 * ms, true}} {
 		for seed := range uint64(4) {
-			story, _ := alike(t, seed, 9*time.Second, 400*ms, func(p *leading) {
+			story, _ := alike(t, seed, 9*time.Second, 400*ms, func(p *scriptedPrimary) {
 				p.in(time.Second, func() { p.peers["B"].lag = c.lag })
 				p.in(6*time.Second, func() { p.peers["B"].lag = 0 })
 			})
-			removed := slices.ContainsFunc(story, func(a act) bool { return a.what == "asks for [A C]: it is too slow" })
+			removed := slices.ContainsFunc(story, func(a action) bool { return a.what == "asks for [A C]: it is too slow" })
 			require.Equal(t, c.removed, removed, "one that takes %s, in world %d", c.lag, seed)
 		}
 	}
 }
 
-// happening is an event for both monitors.
-type happening struct {
+// scheduled is an event for both monitors.
+type scheduled struct {
 	at time.Time
 	do func()
 }

@@ -6,12 +6,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Confirmation is what a spare has found at the primary of a map. The spare made a linearizable read
-// there, and after its answer it fetched the node's report.
+// Confirmation is a spare's evidence that the other copies of a map exist. The spare has made a linearizable read
+// at the primary's address, and has fetched that node's report after the answer.
 //
-// The read alone is not enough. It is also answered after the primary has removed all its standbys, and
-// by any process that uses the address now. The report alone is not enough either: a primary that was
-// replaced, or whose standbys have just died, still reports that it serves.
+// The read alone is not enough. It is also answered after the primary has removed all its standbys, and by any
+// process that uses the address now. The report alone is not enough either: a primary that was replaced, or whose
+// standbys have just died, still reports that it serves.
 type Confirmation struct {
 	// Asked is the version of the configuration that the spare had before it began the read.
 	Asked protocol.Version
@@ -21,12 +21,12 @@ type Confirmation struct {
 	Report protocol.MapReport
 }
 
-// Spare is a copy that the registry's newest configuration may not need any more.
+// Spare is a copy of a map that the newest configuration may not need any more.
 type Spare struct {
 	UUID       protocol.UUID
-	Own        protocol.MapReport // of the copy
-	Config     protocol.MapConfig
-	WantCopies int
+	Own        protocol.MapReport // the report of this copy
+	Config     protocol.MapConfig // the newest configuration from the registry
+	WantCopies int                // the cluster's setting
 }
 
 // CheckRelease returns why the copy must be kept, or nil if the primary has confirmed that enough other
@@ -43,17 +43,18 @@ func (s Spare) CheckRelease(c Confirmation) error {
 	case c.By != s.Config.Primary || !c.Report.Serving:
 		return fmt.Errorf("the process at the primary's address does not serve epoch %d", s.Config.Epoch)
 	case c.Report.Version != version:
-		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d", c.Report.Version, version)
-	case s.confirmed(c) < s.WantCopies:
-		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmed(c), s.WantCopies)
+		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d",
+			c.Report.Version, version)
+	case s.confirmedCopies(c) < s.WantCopies:
+		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedCopies(c), s.WantCopies)
 	}
 	return nil
 }
 
-// confirmed counts the replicas that are in the in-sync set and have taken part in the confirm round.
+// confirmedCopies counts the replicas that are in the in-sync set and have taken part in the confirm round.
 // The view alone also has replicas that are being added. The set alone may be that of an old copy of
 // the registry, which gave out the same version again.
-func (s Spare) confirmed(c Confirmation) int {
+func (s Spare) confirmedCopies(c Confirmation) int {
 	n := 0
 	if !c.Disk.Gone {
 		n++ // the primary itself
@@ -66,13 +67,13 @@ func (s Spare) confirmed(c Confirmation) int {
 	return n
 }
 
-// Loss returns why the copy may have acknowledged writes that the primary lacks, or "". Such a copy is
-// set aside, not deleted.
+// Loss returns why the copy may have acknowledged writes that the primary lacks, or "" if it cannot have any. The
+// caller must set such a copy aside instead of deleting it.
 func (s Spare) Loss(c Confirmation) string {
 	switch {
 	case s.Config.OverrideEpoch > s.Own.Position.Epoch:
 		return "the map went on without this copy, after an override"
-	case s.Own.Commit.Seq > c.Report.Commit.Seq: // a rebuilt registry does not know of earlier overrides
+	case s.Own.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
 		return "this copy has committed records that the primary lacks"
 	}
 	return ""

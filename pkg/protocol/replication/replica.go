@@ -1,9 +1,14 @@
-// Package replication decides what one replica of a map may do: acknowledge a write, serve
-// reads, follow a primary, take its place.
+// Package replication decides what one replica of a map may do: acknowledge a write, answer a read, follow a
+// primary, or become the primary. It does no I/O and reads no clock. Its caller, appnode/internal/replica, reports
+// events and carries out the resulting effects.
 //
-// [Replica] changes the role (replica.go) and follows a primary (standby.go). [Primary] commits a
-// write when the whole view has it on disk and confirms reads (primary.go), and adds and
-// removes standbys (insync.go).
+// Read ../DESIGN.md first, and then the files in this order:
+//   - replica.go: [Replica] takes configurations and changes its role.
+//   - primary.go: [Primary] commits writes and confirms reads.
+//   - insync.go: the primary adds standbys to the in-sync set and removes them. peer.go has what it knows of them.
+//   - standby.go: a standby compares its journal with the primary's, and follows.
+//   - seal.go: the primary pauses for a switchover.
+//   - release.go: a [Spare] finds out whether its copy may be deleted.
 package replication
 
 import (
@@ -14,59 +19,70 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ConnID numbers the replication connections of one process, from 1. Zero means none.
+// ConnID identifies a replication connection of a replica. The caller gives each new connection a higher one,
+// from 1. Zero means none.
 type ConnID uint64
 
-// Config holds the time limits of a replica. They are constants in production;
-// tests shorten them.
+// Config holds the time limits of a replica. They decide when something happens, never whether it is safe. They are
+// constants in production, and only tests change them.
 type Config struct {
-	// AckTimeout is how long an acknowledgement or a confirm may take before the
-	// standby is removed from the in-sync set.
+	// AckTimeout is how long a standby may take to acknowledge a record or to answer a confirm. Then the primary
+	// requests its removal from the in-sync set.
 	AckTimeout time.Duration
-	// ReturnGrace is how long a standby may take to reconnect before it is removed.
+	// ReturnGrace is how long a standby may take to reconnect before its removal is requested.
 	ReturnGrace time.Duration
-	// EnterWithin bounds how long the commit seq waits for a standby that is entering
-	// the view, before its addition is requested.
-	EnterWithin time.Duration
-	// EnterBytes is how close to the end of the journal a standby must be to enter the
-	// view.
+
+	// EnterBytes is how close to the end of the journal a standby must be to enter the view.
 	EnterBytes int64
-	// A standby is removed if the waits for it add up to more than SlowBudget within
-	// SlowWindow. Only the part of a wait beyond SlowAfter counts.
-	SlowAfter, SlowBudget, SlowWindow time.Duration
-	// FastRate is how many bytes of journal a standby must acknowledge in a second for its waits not to count.
-	FastRate float64
-	// OutMin is how long a removed standby stays out. The time doubles with each
-	// removal, up to OutMax, and starts again at OutMin after QuietAfter in sync.
-	OutMin, OutMax, QuietAfter time.Duration
-	// AskAgain is how often a request for another in-sync set is repeated while no new
-	// configuration arrives.
-	AskAgain time.Duration
-	// ConfirmEvery is the time between confirm rounds when no reads start any.
-	ConfirmEvery time.Duration
-	// SleptAfter is the gap between two ticks that means that the process was
-	// suspended. Answers may have arrived meanwhile and not been read yet, so no
-	// standby is blamed for that time.
-	SleptAfter time.Duration
-	// SealFor is how long a sealed primary waits for its successor before it reopens.
-	SealFor time.Duration
+	// EnterTimeout is how long a standby that has entered the view may take to catch up. Writes wait meanwhile.
+	EnterTimeout time.Duration
+
+	// A standby is removed if the waits for it add up to more than SlowBudget within SlowWindow. Only the part
+	// of a wait beyond SlowThreshold counts.
+	SlowThreshold, SlowBudget, SlowWindow time.Duration
+	// BulkRate is in bytes of journal per second. A wait in which a standby stores at least that does not count.
+	BulkRate float64
+
+	// MinBackoff is how long a removed standby stays out of the view. The time doubles with each removal, up to
+	// MaxBackoff. It begins at MinBackoff again if the standby was in sync for BackoffResetDelay.
+	MinBackoff, MaxBackoff, BackoffResetDelay time.Duration
+
+	// RequestInterval is the time after which a request for another in-sync set is repeated, unless a newer
+	// configuration has arrived.
+	RequestInterval time.Duration
+	// ConfirmInterval is the time between two confirm rounds while no read begins one.
+	ConfirmInterval time.Duration
+	// SuspendThreshold is the gap between two ticks above which the process counts as having been suspended.
+	// Answers may have arrived meanwhile and not been read yet, so that time does not count against a standby.
+	SuspendThreshold time.Duration
+	// SealTimeout is how long a sealed primary waits for its successor before it reopens.
+	SealTimeout time.Duration
 }
 
 // DefaultConfig returns the limits for which the documented failover times hold.
 func DefaultConfig() Config {
 	return Config{
-		AckTimeout: 500 * time.Millisecond, ReturnGrace: 50 * time.Millisecond,
-		EnterWithin: 200 * time.Millisecond, EnterBytes: 1 << 20,
-		SlowAfter: 50 * time.Millisecond, SlowBudget: time.Second, SlowWindow: 10 * time.Second, FastRate: 4 << 20,
-		OutMin: time.Second, OutMax: time.Minute, QuietAfter: 5 * time.Minute,
-		AskAgain: 100 * time.Millisecond, ConfirmEvery: 90 * time.Millisecond,
-		SleptAfter: 200 * time.Millisecond, SealFor: 2 * time.Second,
+		AckTimeout:        500 * time.Millisecond,
+		ReturnGrace:       50 * time.Millisecond,
+		EnterBytes:        1 << 20,
+		EnterTimeout:      200 * time.Millisecond,
+		SlowThreshold:     50 * time.Millisecond,
+		SlowBudget:        time.Second,
+		SlowWindow:        10 * time.Second,
+		BulkRate:          4 << 20,
+		MinBackoff:        time.Second,
+		MaxBackoff:        time.Minute,
+		BackoffResetDelay: 5 * time.Minute,
+		RequestInterval:   100 * time.Millisecond,
+		ConfirmInterval:   90 * time.Millisecond,
+		SuspendThreshold:  200 * time.Millisecond,
+		SealTimeout:       2 * time.Second,
 	}
 }
 
-// Saved is the durable state of a replica when it starts.
+// Saved is what a replica finds on its disk when it starts.
 type Saved struct {
-	Accepted   protocol.Epoch      // the accepted epoch
+	Accepted   protocol.Epoch      // the newest epoch in which it was primary or standby
 	Last       protocol.Position   // the end of the journal, all of it on disk
 	Commit     protocol.Seq        // the highest seq that is known to be committed
 	Boundaries []protocol.Boundary // where each epoch begins in the journal
@@ -75,38 +91,36 @@ type Saved struct {
 // EffectKind selects what the caller of the replica must do.
 type EffectKind uint8
 
-// The effects, in the order in which a change of role emits them.
+// These are the kinds of effects. A change of role emits the first ones in this order.
 const (
-	// EffectEndRole ends the work of the present role, above all the incoming stream.
-	// It is done only when nothing of the old role can write to the journal any more.
+	// EffectEndRole stops the work of the present role, above all the incoming stream. It is done only when the
+	// old role cannot write to the journal any more, and the whole journal is on disk.
 	EffectEndRole EffectKind = iota + 1
-	// EffectPersistEpoch saves Effect.Epoch as the accepted epoch, durably.
+	// EffectPersistEpoch saves Effect.Epoch on disk as the accepted epoch.
 	EffectPersistEpoch
 	// EffectSettle calls [Replica.Settled] once the effects before it are done.
 	EffectSettle
-	// EffectBeginPrimary starts the work of a primary. The first record that it
-	// appends must be the epoch-start of Effect.Epoch.
+	// EffectBeginPrimary starts the work of a primary. The first record that it appends must be the epoch-start
+	// of Effect.Epoch.
 	EffectBeginPrimary
-	// EffectBeginStandby starts the work of a standby of Effect.Peer.
+	// EffectBeginStandby starts the work of a standby. Effect.Peer is its primary.
 	EffectBeginStandby
-	// EffectServe reports that the epoch-start is committed. From now on requests may
-	// be answered.
+	// EffectServe reports that the epoch-start is committed. From now on requests may be answered.
 	EffectServe
-	// EffectPropose sends Effect.Change to the monitors.
+	// EffectPropose sends Effect.Change to the monitors. It may be lost: the primary repeats it.
 	EffectPropose
-	// EffectDropPeer closes connection Effect.Conn.
+	// EffectDropPeer closes the connection Effect.Conn.
 	EffectDropPeer
 	// EffectLog writes Effect.Text about Effect.Peer to the log.
 	EffectLog
-	// EffectSealed reports that everything up to Effect.Position is committed, so
-	// Effect.Peer has it on disk. The monitor's request for the seal can be answered.
+	// EffectSealed reports that everything up to Effect.Position is committed, so the successor Effect.Peer has
+	// it on disk. The monitor's request for the seal can be answered.
 	EffectSealed
-	// EffectReopen reports that a seal has ended without a successor. Requests are
-	// evaluated and answered again.
+	// EffectReopen reports that a seal has ended without a successor. Requests are evaluated and answered again.
 	EffectReopen
 )
 
-// Effect is one action for the caller. Effects must be carried out in order.
+// Effect is one action for the caller. Its kind says which other fields are set. Effects must be carried out in order.
 type Effect struct {
 	Kind     EffectKind
 	Epoch    protocol.Epoch
@@ -117,135 +131,164 @@ type Effect struct {
 	Text     string
 }
 
+// phase is the role of a replica, or the change from one role to the next.
 type phase uint8
 
 const (
-	phaseIdle phase = iota // no role: no primary to follow, and not the primary
-	phaseChanging
+	phaseNoRole   phase = iota // it is not the primary, and has none to follow
+	phaseChanging              // the old role is ending, and Settled will begin the next
 	phaseStandby
 	phasePrimary
 )
 
-// Replica is the state machine of one replica. It decides which role the replica has, and which
-// records it accepts as a standby. It is not safe for concurrent use.
+// Replica is the state machine of one replica. It decides which role the replica has, and keeps track of the
+// journal: where it ends, how much of it is on disk, and how much is committed.
 //
-// Each method handles one event, as do those of its [Primary]. The resulting actions are collected
-// in order; fetch them with [Replica.Effects]. The commit seq is read with [Replica.Commit].
+// The problem: configurations arrive from monitors and from other nodes, late, twice or out of order. When one
+// arrives, the caller's goroutines are still busy in the old role: they append records, sync, and acknowledge.
+//
+// The invariant: a replica acts in one epoch at a time, and never returns to an earlier one, not even after a crash.
+// That is what stops a replaced primary. It needs an answer from its successor for every write and read, and the
+// successor has left its epoch for good. So a role changes in three steps:
+//  1. [Replica.Record] takes a configuration that assigns another role or epoch. The old role ends at once in this
+//     state machine, which refuses the messages of all connections from now on.
+//  2. The caller stops the old role's goroutines, syncs the journal, and saves the new epoch on disk.
+//  3. The caller calls [Replica.Settled]. Only now the new role begins, by the configuration that is newest then.
+//
+// Changing the role in one step would fail. A goroutine of the old role could append a record after the new role
+// has read the end of the journal. A standby could report records in its handshake that a power cut takes away.
+// And after a crash the replica would not know of the new epoch, and could follow the replaced primary again.
+// See DESIGN.md, sections 3 and 6.
+//
+// A Replica has no lock and no goroutine. The caller must serialize all calls, including those of its [Primary].
+// Each call handles one event, and queues what the caller must do. The caller fetches that with [Replica.Effects],
+// and can carry out a copy without holding its lock. A call that breaks an invariant panics.
 type Replica struct {
 	state
 
 	phase   phase
-	deposed bool // was primary in this boot, and has not followed another one yet
-	primary *Primary
-	follow  follow
+	deposed bool         // it was the primary in this boot, and no other primary has accepted it since
+	primary *Primary     // nil except in phasePrimary
+	standby standbyState // zero except in phaseStandby
 }
 
-// state is what a replica keeps from one role to the next.
+// state is what a replica keeps from one role to the next. A Replica shares it with its Primary.
 type state struct {
-	cfg   Config
-	mapID protocol.MapID
-	me    protocol.ReplicaBoot
+	limits Config
+	mapID  protocol.MapID
+	me     protocol.ReplicaBoot
 
-	accepted   protocol.Epoch // on disk
-	record     protocol.MapConfig
-	last       protocol.Position
-	durable    protocol.Seq
-	commit     protocol.Seq
-	boundaries []protocol.Boundary
-	// places has the address of each replica's registered boot, as far as it is known
-	// here. It is replaced, never changed.
-	places map[protocol.UUID]protocol.Place
+	accepted protocol.Epoch     // the accepted epoch, as it is saved on disk
+	config   protocol.MapConfig // the newest configuration that was taken
+	// registered has the registered boot of each replica and its address, as far as this node knows. The map is
+	// replaced, never modified.
+	registered map[protocol.UUID]protocol.Place
+
+	last       protocol.Position   // the end of the journal
+	durable    protocol.Seq        // the journal is on disk up to here
+	commit     protocol.Seq        // the journal is known to be committed up to here
+	boundaries []protocol.Boundary // where each epoch begins in the journal
 
 	lastTick time.Time
-	out      []Effect
+	effects  []Effect // the effects that the caller has not fetched yet
 }
 
-// New returns the state machine of a replica that has just started.
-func New(cfg Config, mapID protocol.MapID, me protocol.ReplicaBoot, s Saved) *Replica {
+// New returns the state machine of a replica that has just started. It has no role until it takes a configuration.
+func New(limits Config, mapID protocol.MapID, me protocol.ReplicaBoot, saved Saved) *Replica {
 	return &Replica{state: state{
-		cfg: cfg, mapID: mapID, me: me,
-		accepted: s.Accepted, last: s.Last, durable: s.Last.Seq, commit: s.Commit,
-		boundaries: slices.Clone(s.Boundaries),
+		limits:     limits,
+		mapID:      mapID,
+		me:         me,
+		accepted:   saved.Accepted,
+		last:       saved.Last,
+		durable:    saved.Last.Seq,
+		commit:     saved.Commit,
+		boundaries: slices.Clone(saved.Boundaries),
 	}}
 }
 
-// Record handles a configuration, from a monitor or another node. It is taken only if
-// its version is higher than the last one's and its epoch is not below the accepted
-// epoch. So a late copy of an older configuration changes nothing. Impossible epochs
-// and versions are refused too.
-func (r *Replica) Record(rec protocol.MapConfig, now time.Time) (taken bool) {
-	if rec.Map != r.mapID || rec.Version <= r.record.Version || rec.Epoch < r.accepted || rec.CheckPossible(now) != nil {
+// Record handles a configuration from a monitor or another node, and reports whether the replica has taken it.
+// The version must be higher than the last one's, and the epoch must not be below the accepted epoch. So a late
+// copy of an older configuration changes nothing. Impossible epochs and versions are refused too.
+func (r *Replica) Record(config protocol.MapConfig, now time.Time) (taken bool) {
+	isOld := config.Version <= r.config.Version || config.Epoch < r.accepted
+	if config.Map != r.mapID || isOld || config.CheckPossible(now) != nil {
 		return false
 	}
-	before := r.record
-	r.record = rec
+	before := r.config
+	r.config = config
 	switch {
-	case r.phase == phaseChanging: // Settled uses the newest configuration
-	case r.primary != nil && rec.Epoch == r.primary.epoch && rec.Primary == r.me:
+	case r.phase == phaseChanging:
+		// Settled will use the newest configuration.
+	case r.primary != nil && config.Epoch == r.primary.epoch && config.Primary == r.me:
 		r.primary.reconfigured(before, now)
-	case r.phase == phaseStandby && rec.Epoch == r.accepted && rec.Primary == before.Primary && r.belongs():
+	case r.phase == phaseStandby && config.Epoch == r.accepted && config.Primary == before.Primary && r.isWanted():
+		// The standby goes on following the same primary.
 	default:
 		r.beginChange()
 	}
 	return true
 }
 
-// belongs reports whether the configuration wants this replica to have a copy.
-func (r *Replica) belongs() bool { return r.record.WantsCopy(r.me.UUID) }
+// isWanted reports whether the configuration wants this replica to have a copy.
+func (r *Replica) isWanted() bool { return r.config.WantsCopy(r.me.UUID) }
 
-// beginChange leaves the present role. Until Settled, all events of connections are
-// refused, so that nothing of the old role has an effect on the new one.
+// beginChange leaves the present role. Until Settled, the messages of all connections are refused, so that nothing
+// of the old role has an effect on the new one.
 func (r *Replica) beginChange() {
 	if r.primary != nil {
 		r.deposed = true
 	}
 	r.primary = nil
-	r.follow = follow{}
+	r.standby = standbyState{}
 	r.phase = phaseChanging
 	r.emit(Effect{Kind: EffectEndRole})
-	r.settle()
+	r.requestSettle()
 }
 
-func (r *Replica) settle() {
-	if r.record.Epoch > r.accepted {
-		r.emit(Effect{Kind: EffectPersistEpoch, Epoch: r.record.Epoch})
+// requestSettle has the caller save the configuration's epoch if that is new, and then call Settled.
+func (r *Replica) requestSettle() {
+	if r.config.Epoch > r.accepted {
+		r.emit(Effect{Kind: EffectPersistEpoch, Epoch: r.config.Epoch})
 	}
 	r.emit(Effect{Kind: EffectSettle})
 }
 
-// Settled reports that the old role has ended, and which epoch is saved. It enters the
-// role that the newest configuration assigns.
+// Settled carries out [EffectSettle]: the old role has ended, and accepted is the epoch on disk. The replica enters
+// the role that the newest configuration assigns.
 func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	assert(r.phase == phaseChanging, "settled outside of a change")
 	assert(accepted >= r.accepted, "the accepted epoch went back")
 	assert(r.durable == r.last.Seq, "a role ended with an unsynced tail")
 	r.accepted = accepted
 	switch {
-	case accepted < r.record.Epoch: // a newer configuration arrived meanwhile
-		r.settle()
-	case r.record.Primary == r.me && r.last.Epoch < r.record.Epoch:
+	case accepted < r.config.Epoch:
+		// A newer configuration has arrived meanwhile, or the epoch could not be saved.
+		r.requestSettle()
+	case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:
+		// Only the boot that was promoted begins the epoch, and only once. After a crash the journal may lack
+		// records that standbys have, and another boot would write different ones at the same positions.
 		r.beginPrimary(now)
-	case r.record.Primary.UUID != r.me.UUID && r.record.Epoch > 0 && r.belongs():
+	case r.config.Primary.UUID != r.me.UUID && r.config.Epoch > 0 && r.isWanted():
 		r.phase = phaseStandby
-		r.emit(Effect{Kind: EffectBeginStandby, Peer: r.record.Primary.UUID})
+		r.emit(Effect{Kind: EffectBeginStandby, Peer: r.config.Primary.UUID})
 	default:
-		r.phase = phaseIdle
+		r.phase = phaseNoRole
 	}
 }
 
-// Registered sets the address of each replica's registered boot. The caller must not
-// change the map afterwards.
-func (r *Replica) Registered(places map[protocol.UUID]protocol.Place) { r.places = places }
+// Registered sets the boot and the address that the registry has for each replica. A primary checks handshakes
+// against them. The caller must not modify the map afterwards.
+func (r *Replica) Registered(boots map[protocol.UUID]protocol.Place) { r.registered = boots }
 
-// Appended reports that a record was written to the journal. It need not be on disk
-// yet.
+// Appended reports that the next record was written to the journal, at position p. It need not be on disk yet.
 func (r *Replica) Appended(p protocol.Position, now time.Time) {
 	assert(p.Seq == r.last.Seq+1, "appended %s after %s", p, r.last)
 	assert(p.Epoch >= r.last.Epoch, "appended %s after %s", p, r.last)
 	if p.Epoch > r.last.Epoch {
 		r.boundaries = append(r.boundaries, protocol.Boundary{Epoch: p.Epoch, First: p.Seq})
 	}
-	r.grow(p)
+	r.extendTo(p)
 	if r.primary != nil {
 		r.primary.appended(now)
 	}
@@ -257,33 +300,32 @@ func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 		if p.Epoch > r.last.Epoch {
 			r.Appended(protocol.Position{Epoch: p.Epoch, Seq: r.last.Seq + 1}, now)
 		}
-		r.grow(protocol.Position{Epoch: p.Epoch, Seq: p.Seq - 1})
+		r.extendTo(protocol.Position{Epoch: p.Epoch, Seq: p.Seq - 1})
 	}
 	r.Appended(p, now)
 }
 
-// grow moves the end of the journal. A standby may append only where its journal equals
-// the primary's.
-func (r *Replica) grow(p protocol.Position) {
+// extendTo moves the end of the journal to p. A standby may append only while its whole journal equals the primary's.
+func (r *Replica) extendTo(p protocol.Position) {
 	if r.phase == phaseStandby {
-		assert(r.last.Seq == r.follow.matched, "appended %s where the histories part after %d", p, r.follow.matched)
-		r.follow.matched = p.Seq
+		assert(r.last.Seq == r.standby.matched, "appended %s where the histories part after %d", p, r.standby.matched)
+		r.standby.matched = p.Seq
 	}
 	r.last = p
 }
 
-// Synced reports that the journal is on disk up to seq.
+// Synced reports that the journal is on disk up to seq. That may raise the commit seq.
 func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
 	assert(seq <= r.last.Seq, "synced %d beyond the end %s", seq, r.last)
 	r.durable = max(r.durable, seq)
 	if r.primary != nil {
-		r.primary.advance(now)
+		r.primary.advanceCommit(now)
 		return
 	}
 	r.raiseStandbyCommit()
 }
 
-// Tick handles the passing of time. The caller calls it at [Replica.NextTick].
+// Tick handles the timeouts that have expired. The caller must call it at [Replica.NextTick].
 func (r *Replica) Tick(now time.Time) {
 	if r.primary != nil {
 		r.primary.tick(now)
@@ -291,48 +333,48 @@ func (r *Replica) Tick(now time.Time) {
 	r.lastTick = now
 }
 
-// tickPause is the pause between two ticks of a primary that waits for a standby.
-const tickPause = 10 * time.Millisecond
+// waitTickInterval is the time between two ticks of a primary that waits for something that may soon time out.
+const waitTickInterval = 10 * time.Millisecond
 
-// NextTick returns when [Replica.Tick] must be called next if no effect is pending. A
-// primary that has waited for a standby for longer than usual ticks every 10 ms.
-// Otherwise the next tick is due with the next confirm. A shorter pause would change
-// nothing: all limits for waits that begin unnoticed are longer than ConfirmEvery.
+// NextTick returns when [Replica.Tick] must be called next, if no effect is pending.
+//
+// A primary without unusual waits ticks only when the next confirm round is due. A wait that begins between two
+// ticks is therefore noticed within about ConfirmInterval, which is well before AckTimeout.
 func (r *Replica) NextTick() time.Time {
-	switch g := r.primary; {
-	case g == nil:
-		return r.lastTick.Add(restFor)
-	case g.isWaiting():
-		return r.lastTick.Add(tickPause)
-	case g.isResting(r.lastTick) && g.isAnswered():
-		return r.lastTick.Add(restFor)
+	switch p := r.primary; {
+	case p == nil:
+		return r.lastTick.Add(idleInterval)
+	case p.isWaiting():
+		return r.lastTick.Add(waitTickInterval)
+	case p.isIdle(r.lastTick) && p.isRoundAnswered():
+		return r.lastTick.Add(idleInterval)
 	default:
-		next := r.lastTick.Add(r.cfg.SleptAfter / 2)
-		if confirm := g.confirmAt.Add(r.cfg.ConfirmEvery); confirm.After(r.lastTick) && confirm.Before(next) {
-			return confirm
+		latest := r.lastTick.Add(r.limits.SuspendThreshold / 2) // A longer gap could look like a suspension.
+		nextRound := p.roundBeganAt.Add(r.limits.ConfirmInterval)
+		if nextRound.After(r.lastTick) && nextRound.Before(latest) {
+			return nextRound
 		}
-		return next
+		return latest
 	}
 }
 
-// Effects returns the pending actions in order, and clears them. The slice is valid
-// until the next event.
+// Effects returns the pending effects in order, and clears them. The next event overwrites the slice.
 func (r *Replica) Effects() []Effect {
-	out := r.out
-	r.out = r.out[:0]
-	return out
+	pending := r.effects
+	r.effects = r.effects[:0]
+	return pending
 }
 
 // Pending reports whether [Replica.Effects] would return anything.
-func (r *Replica) Pending() bool { return len(r.out) > 0 }
+func (r *Replica) Pending() bool { return len(r.effects) > 0 }
 
-func (s *state) emit(e Effect) { s.out = append(s.out, e) }
+func (s *state) emit(e Effect) { s.effects = append(s.effects, e) }
 
 func (s *state) log(u protocol.UUID, text string) {
 	s.emit(Effect{Kind: EffectLog, Peer: u, Text: text})
 }
 
-// Primary returns the role of the primary, or nil in another role. The caller must not keep it:
+// Primary returns the role of the primary, or nil in another role. The caller must not keep the result, because
 // [Replica.Record] can end the role.
 func (r *Replica) Primary() *Primary { return r.primary }
 
@@ -350,11 +392,11 @@ func (r *Replica) Last() protocol.Position { return r.last }
 // Durable returns the highest seq on this replica's disk.
 func (r *Replica) Durable() protocol.Seq { return r.durable }
 
-// Accepted returns the accepted epoch.
+// Accepted returns the accepted epoch: the newest one that the replica has saved on disk.
 func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
 
 // MapConfig returns the newest configuration that the replica has taken.
-func (r *Replica) MapConfig() protocol.MapConfig { return r.record }
+func (r *Replica) MapConfig() protocol.MapConfig { return r.config }
 
 // Boundaries returns where each epoch begins in the journal.
 func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }
@@ -362,14 +404,14 @@ func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.bound
 // Serving reports whether this is a primary whose epoch-start is committed.
 func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
 
-// Role returns the present role.
+// Role returns the present role. It is [protocol.RoleNone] during a change.
 func (r *Replica) Role() protocol.Role {
 	switch r.phase {
 	case phasePrimary:
 		return protocol.RolePrimary
 	case phaseStandby:
 		return protocol.RoleStandby
-	case phaseIdle, phaseChanging:
+	case phaseNoRole, phaseChanging:
 	}
 	return protocol.RoleNone
 }
@@ -381,33 +423,33 @@ func (r *Replica) State() protocol.State {
 		return protocol.StateStarting
 	case r.primary.Sealed():
 		return protocol.StateDraining
-	case r.primary != nil && len(r.record.InSync) == 1:
+	case r.primary != nil && len(r.config.InSync) == 1:
 		return protocol.StatePrimaryAlone
 	case r.primary != nil:
 		return protocol.StatePrimary
-	case r.deposed && r.belongs():
+	case r.deposed && r.isWanted():
 		return protocol.StateFenced
-	case r.record.Version == 0 || r.record.Primary.UUID == r.me.UUID:
+	case r.config.Version == 0 || r.config.Primary.UUID == r.me.UUID:
 		return protocol.StateStarting
-	case r.record.IsFollower(r.me.UUID) && !r.record.IsInSync(r.me.UUID):
+	case r.config.IsFollower(r.me.UUID) && !r.config.IsInSync(r.me.UUID):
 		return protocol.StateFollower
-	case r.record.IsHeldOut(r.me.UUID):
+	case r.config.IsHeldOut(r.me.UUID):
 		return protocol.StateMaintenance
-	case r.record.IsInSync(r.me.UUID):
+	case r.config.IsInSync(r.me.UUID):
 		return protocol.StateStandby
-	case r.record.IsMember(r.me.UUID):
+	case r.config.IsMember(r.me.UUID):
 		return protocol.StateCatchingUp
 	}
 	return protocol.StateSpare
 }
 
-// MayExit reports whether a stopping node has no role left to hand over. That is so if
-// it is not in the in-sync set, if no other replica is, or if it never joined.
+// MayExit reports whether a stopping node has nothing left to hand over in this map. That is so if the replica is
+// not in the in-sync set, or if no other replica is.
 func (r *Replica) MayExit() bool {
-	return !r.record.IsInSync(r.me.UUID) || len(r.record.InSync) == 1
+	return !r.config.IsInSync(r.me.UUID) || len(r.config.InSync) == 1
 }
 
-// assert stops the process if an invariant is broken, because going on could lose data.
+// assert panics if an invariant is broken, because going on could lose data.
 func assert(ok bool, format string, args ...any) {
 	if !ok {
 		panic("protocol invariant broken: " + fmt.Sprintf(format, args...))

@@ -12,19 +12,19 @@ import (
 
 func TestRecordIsTakenOnlyForward(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{Accepted: 3})
-	s.ignores(rec(9, 2, of("A", 1), "A", "B")) // below the accepted epoch
-	s.takes(rec(5, 3, of("A", 1), "A", "B"))
+	s.ignores(configOf(9, 2, of("A", 1), "A", "B")) // below the accepted epoch
+	s.takes(configOf(5, 3, of("A", 1), "A", "B"))
 	for name, r := range map[string]protocol.MapConfig{
-		"the same again":                    rec(5, 3, of("A", 1), "A", "B"),
-		"an older version":                  rec(4, 3, of("A", 1), "A"),
-		"an older version, a higher epoch":  rec(4, 4, of("B", 1), "A", "B"),
-		"a higher version, an older epoch":  rec(6, 2, of("B", 1), "A", "B"),
+		"the same again":                    configOf(5, 3, of("A", 1), "A", "B"),
+		"an older version":                  configOf(4, 3, of("A", 1), "A"),
+		"an older version, a higher epoch":  configOf(4, 4, of("B", 1), "A", "B"),
+		"a higher version, an older epoch":  configOf(6, 2, of("B", 1), "A", "B"),
 		"another map":                       {Map: 1, Version: 9, Epoch: 9, Primary: of("B", 1)},
 		"nothing, from an unborn registry ": {},
 	} {
 		t.Run(name, func(t *testing.T) { s.ignores(r) })
 	}
-	s.takes(rec(6, 3, of("A", 1), "A"))
+	s.takes(configOf(6, 3, of("A", 1), "A"))
 	require.Equal(t, protocol.Version(6), s.r.MapConfig().Version)
 }
 
@@ -34,13 +34,13 @@ func TestRoleOfARecord(t *testing.T) {
 		rec  protocol.MapConfig
 		role protocol.Role
 	}{
-		{"primary of this boot", rec(1, 1, of("B", 2), "B"), protocol.RolePrimary},
-		{"primary of an earlier boot", rec(1, 1, of("B", 1), "B"), protocol.RoleNone},
-		{"standby in sync", rec(1, 1, of("A", 1), "A", "B"), protocol.RoleStandby},
-		{"member", rec(1, 1, of("A", 1), "A"), protocol.RoleStandby},
+		{"primary of this boot", configOf(1, 1, of("B", 2), "B"), protocol.RolePrimary},
+		{"primary of an earlier boot", configOf(1, 1, of("B", 1), "B"), protocol.RoleNone},
+		{"standby in sync", configOf(1, 1, of("A", 1), "A", "B"), protocol.RoleStandby},
+		{"member", configOf(1, 1, of("A", 1), "A"), protocol.RoleStandby},
 		{"in sync, no member any more", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
 		{"no member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
-		{"unborn map", rec(1, 0, protocol.ReplicaBoot{}), protocol.RoleNone},
+		{"unborn map", configOf(1, 0, protocol.ReplicaBoot{}), protocol.RoleNone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := replicaOf(t, of("B", 2), Saved{})
@@ -54,24 +54,24 @@ func TestRoleOfARecord(t *testing.T) {
 
 func TestRoleEndsThenEpochIsPersistedThenRoleBegins(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{})
-	s.takes(rec(1, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(1, 1, of("A", 1), "A", "B"))
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
-	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary}, s.kinds())
 	s.writes(1)
-	s.takes(rec(3, 2, of("B", 1), "B")) // the same leadership goes on
+	s.takes(configOf(3, 2, of("B", 1), "B")) // the same leadership goes on
 	require.Equal(t, []EffectKind{EffectServe}, s.kinds())
-	s.takes(rec(4, 3, of("A", 1), "B"))
+	s.takes(configOf(4, 3, of("A", 1), "B"))
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
 }
 
 func TestStreamGoesOnOverARecordOfTheSamePrimary(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{})
-	s.takes(rec(1, 1, of("A", 1), "A", "B"))
+	s.takes(configOf(1, 1, of("A", 1), "A", "B"))
 	s.kinds()
-	s.takes(rec(2, 1, of("A", 1), "A"))
+	s.takes(configOf(2, 1, of("A", 1), "A"))
 	require.Empty(t, s.kinds())
-	out := rec(3, 1, of("A", 1), "A")
+	out := configOf(3, 1, of("A", 1), "A")
 	out.Members = []protocol.UUID{"A", "C"}
 	s.takes(out)
 	require.Equal(t, []EffectKind{EffectEndRole, EffectSettle}, s.kinds())
@@ -83,8 +83,8 @@ func TestStreamGoesOnOverARecordOfTheSamePrimary(t *testing.T) {
 func TestRecordDuringAChange(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{})
 	s.held = true
-	s.takes(rec(1, 1, of("B", 1), "A", "B"))
-	s.takes(rec(2, 2, of("A", 1), "A", "B"))
+	s.takes(configOf(1, 1, of("B", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("A", 1), "A", "B"))
 	require.Equal(t, protocol.RoleNone, s.r.Role())
 	require.Zero(t, s.r.Accepted(), "nothing is accepted before it is on disk")
 	s.carryOut()
@@ -94,10 +94,10 @@ func TestRecordDuringAChange(t *testing.T) {
 }
 
 func TestSettledAsserts(t *testing.T) {
-	changing := func() *scene {
+	changing := func() *fixture {
 		s := replicaOf(t, of("B", 1), Saved{Accepted: 1})
 		s.held = true
-		s.takes(rec(2, 2, of("A", 1), "A", "B"))
+		s.takes(configOf(2, 2, of("A", 1), "A", "B"))
 		return s
 	}
 	require.Panics(t, func() { replicaOf(t, of("B", 1), Saved{}).r.Settled(1, wall) }, "outside of a change")
@@ -112,32 +112,32 @@ func TestSettledAsserts(t *testing.T) {
 // If the journal has the epoch-start, the epoch already had its leadership.
 func TestNoSecondLeadershipOfAnEpoch(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 4}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(rec(3, 1, of("A", 1), "A"))
+	s.takes(configOf(3, 1, of("A", 1), "A"))
 	require.Equal(t, protocol.RoleNone, s.r.Role())
-	s.takes(rec(4, 2, of("A", 1), "A"))
+	s.takes(configOf(4, 2, of("A", 1), "A"))
 	require.Equal(t, protocol.RolePrimary, s.r.Role())
 }
 
 func TestStates(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{})
 	require.Equal(t, protocol.StateStarting, s.r.State())
-	alone := rec(1, 1, of("B", 1), "B")
+	alone := configOf(1, 1, of("B", 1), "B")
 	alone.Members = []protocol.UUID{"B"}
 	s.takes(alone)
 	require.Equal(t, protocol.StateSpare, s.r.State())
-	s.takes(rec(2, 1, of("B", 1), "B"))
+	s.takes(configOf(2, 1, of("B", 1), "B"))
 	require.Equal(t, protocol.StateCatchingUp, s.r.State())
-	s.takes(rec(3, 1, of("B", 1), "A", "B"))
+	s.takes(configOf(3, 1, of("B", 1), "A", "B"))
 	require.Equal(t, protocol.StateStandby, s.r.State())
-	s.takes(rec(4, 2, of("A", 1), "A", "B"))
+	s.takes(configOf(4, 2, of("A", 1), "A", "B"))
 	require.Equal(t, protocol.StateStarting, s.r.State(), "no start committed")
 	s.writes(1)
 	s.connects(1, "B")
 	s.acks(1, 1)
 	require.Equal(t, protocol.StatePrimary, s.r.State())
-	s.takes(rec(5, 2, of("A", 1), "A"))
+	s.takes(configOf(5, 2, of("A", 1), "A"))
 	require.Equal(t, protocol.StatePrimaryAlone, s.r.State())
-	s.takes(rec(6, 3, of("B", 1), "A", "B"))
+	s.takes(configOf(6, 3, of("B", 1), "A", "B"))
 	require.Equal(t, protocol.StateFenced, s.r.State(), "replaced, and follows no primary yet")
 	_, err := s.r.Dialled(7)
 	require.NoError(t, err)
@@ -145,7 +145,7 @@ func TestStates(t *testing.T) {
 	require.Equal(t, protocol.StateStandby, s.r.State(), "it follows the new primary")
 
 	s = replicaOf(t, of("A", 2), Saved{Accepted: 1})
-	s.takes(rec(2, 1, of("A", 1), "A"))
+	s.takes(configOf(2, 1, of("A", 1), "A"))
 	require.Equal(t, protocol.StateStarting, s.r.State(), "the record names an earlier boot of it")
 }
 
@@ -187,15 +187,15 @@ func TestSavedStateIsTheStart(t *testing.T) {
 
 func TestAReplicaTakesNoImpossibleRecord(t *testing.T) {
 	s := replicaOf(t, of("B", 1), Saved{Accepted: 3})
-	s.takes(rec(5, 3, of("A", 1), "A", "B"))
-	s.ignores(rec(math.MaxUint64, 4, of("B", 1), "A", "B"))
-	s.ignores(rec(6, math.MaxUint64, of("B", 1), "A", "B"))
-	s.takes(rec(6, 4, of("A", 2), "A", "B")) // the map can still change
+	s.takes(configOf(5, 3, of("A", 1), "A", "B"))
+	s.ignores(configOf(math.MaxUint64, 4, of("B", 1), "A", "B"))
+	s.ignores(configOf(6, math.MaxUint64, of("B", 1), "A", "B"))
+	s.takes(configOf(6, 4, of("A", 2), "A", "B")) // the map can still change
 }
 
 func TestFormerPrimaryThatIsNoMemberIsASpare(t *testing.T) {
 	s := primary(t, "A", "B")
-	r := rec(9, 2, of("B", 1), "B")
+	r := configOf(9, 2, of("B", 1), "B")
 	s.takes(r)
 	require.Equal(t, protocol.StateFenced, s.r.State())
 	s = primary(t, "A", "B")
@@ -209,29 +209,29 @@ func TestFormerPrimaryThatIsNoMemberIsASpare(t *testing.T) {
 func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 	type place struct {
 		name string
-		at   func(t *testing.T) *scene // replica A on version 10, epoch 3
+		at   func(t *testing.T) *fixture // replica A on version 10, epoch 3
 	}
-	settled := func(primary protocol.ReplicaBoot, inSync ...protocol.UUID) func(*testing.T) *scene {
-		return func(t *testing.T) *scene {
+	settled := func(primary protocol.ReplicaBoot, inSync ...protocol.UUID) func(*testing.T) *fixture {
+		return func(t *testing.T) *fixture {
 			t.Helper()
 			s := replicaOf(t, of("A", 1), Saved{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
-			s.takes(rec(10, 3, primary, inSync...))
+			s.takes(configOf(10, 3, primary, inSync...))
 			return s
 		}
 	}
 	places := []place{
-		{"just started", func(t *testing.T) *scene {
+		{"just started", func(t *testing.T) *fixture {
 			t.Helper()
 			return replicaOf(t, of("A", 1), Saved{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
 		}},
-		{"serving primary", func(t *testing.T) *scene {
+		{"serving primary", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("A", 1), "A")(t)
 			s.writes(1)
 			require.True(t, s.r.Serving())
 			return s
 		}},
-		{"sealed primary", func(t *testing.T) *scene {
+		{"sealed primary", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("A", 1), "A", "B")(t)
 			s.writes(1)
@@ -240,10 +240,10 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 			s.seals("B")
 			return s
 		}},
-		{"standby in maintenance", func(t *testing.T) *scene {
+		{"standby in maintenance", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("B", 1), "B")(t)
-			r := rec(11, 3, of("B", 1), "B")
+			r := configOf(11, 3, of("B", 1), "B")
 			r.HeldOut = []protocol.UUID{"A"}
 			s.takes(r)
 			return s
@@ -252,19 +252,19 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 		{"standby in sync", settled(of("B", 1), "A", "B")},
 		{"standby that catches up", settled(of("B", 1), "B")},
 		{"waiting for its own next epoch", settled(of("A", 0), "A")},
-		{"spare", func(t *testing.T) *scene {
+		{"spare", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("B", 1), "B")(t)
-			r := rec(11, 3, of("B", 1), "B")
+			r := configOf(11, 3, of("B", 1), "B")
 			r.Members = []protocol.UUID{"B", "C"}
 			s.takes(r)
 			return s
 		}},
-		{"in the middle of a change", func(t *testing.T) *scene {
+		{"in the middle of a change", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("B", 1), "A", "B")(t)
 			s.held = true
-			s.takes(rec(12, 3, of("A", 1), "A", "B"))
+			s.takes(configOf(12, 3, of("A", 1), "A", "B"))
 			s.held = false
 			return s
 		}},
@@ -275,21 +275,21 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 		role  protocol.Role
 		state protocol.State
 	}{
-		{"primary", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A", "B") }, protocol.RolePrimary, protocol.StateStarting},
-		{"primary alone", func() protocol.MapConfig { return rec(20, 4, of("A", 1), "A") }, protocol.RolePrimary, protocol.StateStarting},
-		{"standby", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "A", "C") }, protocol.RoleStandby, protocol.StateStandby},
-		{"catching-up", func() protocol.MapConfig { return rec(20, 4, of("C", 1), "C") }, protocol.RoleStandby, protocol.StateCatchingUp},
+		{"primary", func() protocol.MapConfig { return configOf(20, 4, of("A", 1), "A", "B") }, protocol.RolePrimary, protocol.StateStarting},
+		{"primary alone", func() protocol.MapConfig { return configOf(20, 4, of("A", 1), "A") }, protocol.RolePrimary, protocol.StateStarting},
+		{"standby", func() protocol.MapConfig { return configOf(20, 4, of("C", 1), "A", "C") }, protocol.RoleStandby, protocol.StateStandby},
+		{"catching-up", func() protocol.MapConfig { return configOf(20, 4, of("C", 1), "C") }, protocol.RoleStandby, protocol.StateCatchingUp},
 		{"out of the map", func() protocol.MapConfig {
-			r := rec(20, 4, of("C", 1), "C")
+			r := configOf(20, 4, of("C", 1), "C")
 			r.Members = []protocol.UUID{"B", "C"}
 			return r
 		}, protocol.RoleNone, protocol.StateSpare},
 		{"maintenance", func() protocol.MapConfig {
-			r := rec(20, 4, of("C", 1), "C")
+			r := configOf(20, 4, of("C", 1), "C")
 			r.HeldOut = []protocol.UUID{"A"}
 			return r
 		}, protocol.RoleStandby, protocol.StateMaintenance},
-		{"its own older boot", func() protocol.MapConfig { return rec(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
+		{"its own older boot", func() protocol.MapConfig { return configOf(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
 	}
 	for _, from := range places {
 		for _, to := range assigned {
@@ -320,9 +320,9 @@ func TestMayExit(t *testing.T) {
 	require.True(t, s.r.MayExit(), "it never joined")
 	s = primary(t, "A", "B")
 	require.False(t, s.r.MayExit())
-	s.takes(rec(2, 2, of("B", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	require.False(t, s.r.MayExit(), "its primary waits for its acknowledgements")
-	s.takes(rec(3, 2, of("B", 1), "B"))
+	s.takes(configOf(3, 2, of("B", 1), "B"))
 	require.True(t, s.r.MayExit())
 	require.True(t, primary(t, "A").r.MayExit(), "there is no replica to hand over to")
 }

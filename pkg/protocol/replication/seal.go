@@ -7,83 +7,88 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// seal is a primary's pause for a switchover: it evaluates and answers no new requests
-// until its successor takes over. The same boot can reopen at any time. That is safe,
-// because a promoted standby leaves this epoch before it serves.
+// seal is a primary's pause for a switchover. The primary takes no new requests, and commits the writes that it has
+// begun. So none has an unknown outcome when the monitor promotes the successor.
+//
+// Safety does not depend on the seal. The primary may reopen at any time, even if the promotion is under way,
+// because the successor leaves this epoch before it serves. See "Switchover" in DESIGN.md.
 type seal struct {
-	to       protocol.UUID // the successor; empty: not sealed
-	since    time.Time
-	reported bool // EffectSealed was emitted
+	successor protocol.UUID // empty if the primary is not sealed
+	since     time.Time
+	reported  bool // EffectSealed was emitted
 }
 
-// Seal seals the primary of an epoch, so that standby to can take over. Writes that
-// were already evaluated go on. When all of them are committed, EffectSealed follows.
-// The caller must call Seal only when no write is between its evaluation and Appended.
-// A repeated call for the same standby reports again, but does not extend the seal.
-func (g *Primary) Seal(epoch protocol.Epoch, to protocol.UUID, now time.Time) error {
-	if err := g.maySeal(epoch, to); err != nil {
+// Seal seals the primary of an epoch, so that the standby successor can take over. Writes that were already
+// evaluated go on, and [EffectSealed] follows when all of them are committed. The caller must not call Seal while
+// a write is between its evaluation and [Replica.Appended].
+//
+// A repeated call for the same successor emits the effect again, but does not extend the seal. The error is a
+// [problem.Error] if this is not the serving primary of the epoch, or the successor cannot take over.
+func (p *Primary) Seal(epoch protocol.Epoch, successor protocol.UUID, now time.Time) error {
+	if err := p.checkSeal(epoch, successor); err != nil {
 		return err
 	}
-	s := &g.seal
-	if s.to == "" {
-		s.to, s.since = to, now
-		g.log(to, "sealed for a switchover")
+	if !p.Sealed() {
+		p.seal.successor, p.seal.since = successor, now
+		p.log(successor, "sealed for a switchover")
 	}
-	s.reported = false
-	g.checkSealed()
+	p.seal.reported = false
+	p.reportSealed()
 	return nil
 }
 
-// maySeal returns why a seal is refused, or nil.
-func (g *Primary) maySeal(epoch protocol.Epoch, to protocol.UUID) error {
-	if g == nil || !g.serving || epoch != g.epoch {
-		return problem.Errorf(problem.NotPrimary, "this node does not serve as the primary of epoch %d: it cannot hand that over", epoch)
+// checkSeal returns why a seal is refused, or nil.
+func (p *Primary) checkSeal(epoch protocol.Epoch, successor protocol.UUID) error {
+	if p == nil || !p.serving || epoch != p.epoch {
+		return problem.Errorf(problem.NotPrimary,
+			"this node does not serve as the primary of epoch %d: it cannot hand that over", epoch)
 	}
-	p, sealed := g.peers[to], g.seal.to
+	standby := p.peers[successor]
 	switch {
-	case to == g.me.UUID:
+	case successor == p.me.UUID:
 		return problem.Errorf(problem.BadRequest, "the primary cannot hand over to itself")
-	case sealed != "" && sealed != to:
-		return problem.Errorf(problem.StaleVersion, "the primary is handing over to another replica: wait until that is done")
-	case !g.record.IsInSync(to):
-		return problem.Errorf(problem.WouldLoseData, "%s is not in the in-sync set: acknowledged writes may be missing from it", to)
-	case g.record.IsLeaving(to) || g.record.IsHeldOut(to):
-		return problem.Errorf(problem.StaleVersion, "%s is leaving the in-sync set", to)
-	case p == nil || p.conn == 0:
-		return problem.Errorf(problem.StaleVersion, "%s is not connected to the primary", to)
-	case p.trouble != "":
-		return problem.Errorf(problem.StaleVersion, "%s cannot hold records (%s)", to, p.trouble)
+	case p.Sealed() && p.seal.successor != successor:
+		return problem.Errorf(problem.StaleVersion,
+			"the primary is handing over to another replica: wait until that is done")
+	case !p.config.IsInSync(successor):
+		return problem.Errorf(problem.WouldLoseData,
+			"%s is not in the in-sync set: acknowledged writes may be missing from it", successor)
+	case p.config.IsLeaving(successor) || p.config.IsHeldOut(successor):
+		return problem.Errorf(problem.StaleVersion, "%s is leaving the in-sync set", successor)
+	case standby == nil || standby.conn == 0:
+		return problem.Errorf(problem.StaleVersion, "%s is not connected to the primary", successor)
+	case standby.trouble != "":
+		return problem.Errorf(problem.StaleVersion, "%s cannot hold records (%s)", successor, standby.trouble)
 	}
 	return nil
 }
 
-// Sealed reports whether a serving primary is sealed. New writes and reads must wait
-// then, until a configuration, EffectReopen, or the end of the role.
-func (g *Primary) Sealed() bool { return g != nil && g.seal.to != "" }
+// Sealed reports whether the primary is sealed. New writes and reads must then wait for [EffectReopen], or for the
+// end of the role.
+func (p *Primary) Sealed() bool { return p != nil && p.seal.successor != "" }
 
-// checkSealed reports once that a sealed primary has committed everything.
-func (g *Primary) checkSealed() {
-	s := &g.seal
-	if s.to != "" && !s.reported && g.last.Seq == g.commit {
-		s.reported = true
-		g.emit(Effect{Kind: EffectSealed, Epoch: g.epoch, Peer: s.to, Position: g.last})
+// reportSealed emits EffectSealed once, as soon as a sealed primary has committed its whole journal.
+func (p *Primary) reportSealed() {
+	if p.Sealed() && !p.seal.reported && p.last.Seq == p.commit {
+		p.seal.reported = true
+		p.emit(Effect{Kind: EffectSealed, Epoch: p.epoch, Peer: p.seal.successor, Position: p.last})
 	}
 }
 
-// sealTick ends a seal if no successor has taken over in time.
-func (g *Primary) sealTick(now time.Time) {
-	if g.Sealed() && now.Sub(g.seal.since) >= g.cfg.SealFor {
-		g.reopen("no standby took over within " + g.cfg.SealFor.String())
+// expireSeal ends a seal if no successor has taken over in time, for example because the monitor has failed.
+func (p *Primary) expireSeal(now time.Time) {
+	if p.Sealed() && now.Sub(p.seal.since) >= p.limits.SealTimeout {
+		p.reopen("no standby took over within " + p.limits.SealTimeout.String())
 	}
 }
 
-// reopen ends a seal within its epoch.
-func (g *Primary) reopen(why string) {
-	if !g.Sealed() {
+// reopen ends the seal, if there is one, and lets the primary go on in its epoch.
+func (p *Primary) reopen(reason string) {
+	if !p.Sealed() {
 		return
 	}
-	to := g.seal.to
-	g.seal = seal{}
-	g.log(to, "reopened: "+why)
-	g.emit(Effect{Kind: EffectReopen, Epoch: g.epoch, Peer: to, Text: why})
+	successor := p.seal.successor
+	p.seal = seal{}
+	p.log(successor, "reopened: "+reason)
+	p.emit(Effect{Kind: EffectReopen, Epoch: p.epoch, Peer: successor, Text: reason})
 }

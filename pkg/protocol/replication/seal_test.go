@@ -11,21 +11,21 @@ import (
 )
 
 // seals requires that a seal is accepted.
-func (s *scene) seals(to protocol.UUID) {
-	s.t.Helper()
-	require.NoError(s.t, s.r.Primary().Seal(s.r.Accepted(), to, s.now))
-	s.then()
+func (f *fixture) seals(to protocol.UUID) {
+	f.t.Helper()
+	require.NoError(f.t, f.r.Primary().Seal(f.r.Accepted(), to, f.now))
+	f.then()
 }
 
 // effects returns the new effects of one kind.
-func (s *scene) effects(kind EffectKind) []Effect {
+func (f *fixture) effects(kind EffectKind) []Effect {
 	var out []Effect
-	for _, e := range s.done {
+	for _, e := range f.done {
 		if e.Kind == kind {
 			out = append(out, e)
 		}
 	}
-	s.done = nil
+	f.done = nil
 	return out
 }
 
@@ -62,47 +62,47 @@ func TestSealRefuses(t *testing.T) {
 		code  problem.Code
 		to    protocol.UUID
 		epoch protocol.Epoch
-		at    func(t *testing.T) *scene
+		at    func(t *testing.T) *fixture
 	}{
 		{"a standby", problem.NotPrimary, "A", 2, standby},
-		{"one that does not serve yet", problem.NotPrimary, "B", 1, func(t *testing.T) *scene {
+		{"one that does not serve yet", problem.NotPrimary, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := replicaOf(t, of("A", 1), Saved{})
-			s.takes(rec(1, 1, of("A", 1), "A", "B"))
+			s.takes(configOf(1, 1, of("A", 1), "A", "B"))
 			return s
 		}},
-		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *scene { t.Helper(); return primary(t, "A", "B") }},
-		{"to itself", problem.BadRequest, "A", 1, func(t *testing.T) *scene { t.Helper(); return primary(t, "A", "B") }},
-		{"to who is not in sync", problem.WouldLoseData, "C", 1, func(t *testing.T) *scene { t.Helper(); return primary(t, "A", "B") }},
-		{"to who is not connected", problem.StaleVersion, "B", 1, func(t *testing.T) *scene {
+		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
+		{"to itself", problem.BadRequest, "A", 1, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
+		{"to who is not in sync", problem.WouldLoseData, "C", 1, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
+		{"to who is not connected", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B")
 			s.breaks(1)
 			return s
 		}},
-		{"to who has trouble", problem.StaleVersion, "B", 1, func(t *testing.T) *scene {
+		{"to who has trouble", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B")
 			s.r.Primary().Trouble(1, 1, "disk_full", s.now)
 			return s
 		}},
-		{"to who is leaving", problem.StaleVersion, "B", 1, func(t *testing.T) *scene {
+		{"to who is leaving", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B")
-			r := rec(2, 1, of("A", 1), "A", "B")
+			r := configOf(2, 1, of("A", 1), "A", "B")
 			r.Leaving = []protocol.UUID{"B"}
 			s.takes(r)
 			return s
 		}},
-		{"to who is held out", problem.StaleVersion, "B", 1, func(t *testing.T) *scene {
+		{"to who is held out", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B")
-			r := rec(2, 1, of("A", 1), "A", "B")
+			r := configOf(2, 1, of("A", 1), "A", "B")
 			r.HeldOut = []protocol.UUID{"B"}
 			s.takes(r)
 			return s
 		}},
-		{"while sealed for another", problem.StaleVersion, "C", 1, func(t *testing.T) *scene {
+		{"while sealed for another", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B", "C")
 			s.seals("B")
@@ -142,7 +142,7 @@ func TestSealReopens(t *testing.T) {
 	t.Run("on a later record of its epoch", func(t *testing.T) {
 		s := primary(t, "A", "B")
 		s.seals("B")
-		s.takes(rec(2, 1, of("A", 1), "A", "B"))
+		s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 		require.False(t, s.r.Primary().Sealed())
 		require.Len(t, s.effects(EffectReopen), 1)
 		s.passes(3 * time.Second)
@@ -162,7 +162,7 @@ func TestSealReopens(t *testing.T) {
 		s := primary(t, "A", "B")
 		s.seals("B")
 		s.done = nil
-		s.takes(rec(2, 2, of("B", 1), "A", "B"))
+		s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 		require.False(t, s.r.Primary().Sealed())
 		require.NotContains(t, s.kinds(), EffectReopen)
 		s.passes(3 * time.Second)

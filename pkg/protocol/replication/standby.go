@@ -9,95 +9,102 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ErrOldConnection means that a message came on a connection that was replaced by a
-// newer connection, epoch or role. The message has no effect.
+// ErrOldConnection means that a message came on a connection that a newer connection, epoch or role has replaced.
+// The message has no effect.
 var ErrOldConnection = errors.New("the connection has been replaced")
 
-// ErrWouldUndo means that the primary's journal lacks records that this replica knows
-// to be committed. Nothing is cut. An operator must find out why.
+// ErrWouldUndo means that the primary's journal lacks records that this replica knows to be committed. The standby
+// keeps its records and does not follow. An operator must find out why.
 var ErrWouldUndo = errors.New("the primary's history would undo committed records")
 
-// ErrHistoryLost means that an override has given up records that this replica knows to
-// be committed. The caller must set the data directory aside unchanged, and start the
-// replica empty under a new uuid.
+// ErrHistoryLost means that an override has given up records that this replica knows to be committed. The caller
+// must set the replica's data aside unchanged, and start the replica empty.
 var ErrHistoryLost = errors.New("the history of this replica was given up by an override")
 
-// Hello is a standby's handshake.
+// Hello is the first message of a standby on a new connection. It describes the standby's journal.
 type Hello struct {
 	UUID       protocol.UUID
 	Boot       protocol.Boot
-	Epoch      protocol.Epoch // the accepted epoch
-	Last       protocol.Seq   // the end of its journal, all of it on disk
-	Boundaries []protocol.Boundary
-	// Found is the address that answered the primary with this boot, if the primary
-	// asked there: see [HelloAnswer.Ask].
+	Epoch      protocol.Epoch      // the accepted epoch
+	Last       protocol.Seq        // the end of the journal, all of it on disk
+	Boundaries []protocol.Boundary // where each epoch begins in the journal
+	// Found does not come from the standby. The primary's node sets it to the address in [HelloAnswer.Ask], after
+	// it has verified that this boot runs there.
 	Found string
 }
 
-// HelloAnswer is the primary's answer to a handshake. Refused is empty if it accepts.
+// HelloAnswer is the primary's answer to a [Hello].
 type HelloAnswer struct {
-	Refused problem.Code
-	Why     string // a sentence, if the code is not enough
-	// Ask is an address. If the standby's boot answers there, the handshake is
-	// accepted.
+	Refused problem.Code // empty if the primary accepts the standby
+	Why     string       // explains a refusal, if the code is not enough
+	// Ask is an address that may come with a refusal. If the standby's boot runs there, the caller can set
+	// [Hello.Found] and call [Primary.Hello] again.
 	Ask   string
-	Epoch protocol.Epoch
+	Epoch protocol.Epoch // the primary's epoch
 	// Part is the last seq up to which the two journals are equal.
 	Part protocol.Seq
 }
 
-// follow is the state of a standby. It has at most one incoming stream.
-type follow struct {
-	conn     ConnID
-	welcomed bool
-	// matched is the seq up to which the journal is known to equal the primary's. Later
-	// records must be cut off, and never count as committed.
+// standbyState is what a standby knows about its one incoming stream. Each new connection resets it.
+//
+// A standby's journal may end in records of an earlier epoch that the primary does not have. They were never
+// committed, but have the same seqs as records that are. So each connection begins with a handshake, which finds
+// the common end of the two journals. The standby cuts off the rest, and only then acknowledges. An answer on an
+// older connection is refused: it could cut off records that were acknowledged since. See "Rejoining" in DESIGN.md.
+type standbyState struct {
+	conn     ConnID // the newest connection, 0 for none
+	welcomed bool   // the primary has accepted the handshake on conn
+	// matched is the seq up to which the journal is known to equal the primary's. Later records must be cut off,
+	// and never count as committed.
 	matched protocol.Seq
-	// primaryCommit is the commit seq that the primary has sent.
+	// primaryCommit is the highest commit seq that the primary has sent on conn.
 	primaryCommit protocol.Seq
 }
 
-// Dialled begins a new connection to the primary. From now on messages of earlier
-// connections have no effect.
+// Dialled reports a new connection to the primary, and returns the handshake to send on it. From now on messages of
+// earlier connections have no effect. It returns [ErrOldConnection] if the replica is not a standby any more.
 func (r *Replica) Dialled(conn ConnID) (Hello, error) {
 	if r.phase != phaseStandby {
 		return Hello{}, ErrOldConnection
 	}
-	r.follow = follow{conn: conn}
+	r.standby = standbyState{conn: conn}
 	return Hello{
 		UUID: r.me.UUID, Boot: r.me.Boot, Epoch: r.accepted,
 		Last: r.durable, Boundaries: slices.Clone(r.boundaries),
 	}, nil
 }
 
-// Welcomed handles the primary's answer on the newest connection. If the journal goes
-// beyond part, the caller must save the later records to a file, cut them off, call
-// [Replica.CutTo], and only then acknowledge part.
-func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, part protocol.Seq) error {
-	if err := r.current(conn, epoch); err != nil {
+// Welcomed handles the primary's acceptance of the handshake. The two journals are equal up to commonEnd. If this
+// journal is longer, the caller must save the later records to a file, cut them off, and call [Replica.CutTo]. Only
+// then may it acknowledge commonEnd.
+//
+// After an error the caller must not use the connection. See [ErrOldConnection], [ErrWouldUndo] and [ErrHistoryLost].
+func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {
+	if err := r.checkConn(conn, epoch); err != nil {
 		return err
 	}
-	if part < r.commit && r.overridden() {
-		return fmt.Errorf("histories part after %d and %d was committed, before the override of epoch %d: %w", part, r.commit, r.record.OverrideEpoch, ErrHistoryLost)
+	if commonEnd < r.commit && r.mayBeOverridden() {
+		return fmt.Errorf("histories part after %d and %d was committed, before the override of epoch %d: %w",
+			commonEnd, r.commit, r.config.OverrideEpoch, ErrHistoryLost)
 	}
-	if part < r.commit {
-		return fmt.Errorf("histories part after %d and %d is committed: %w", part, r.commit, ErrWouldUndo)
+	if commonEnd < r.commit {
+		return fmt.Errorf("histories part after %d and %d is committed: %w", commonEnd, r.commit, ErrWouldUndo)
 	}
-	if part > r.last.Seq {
-		return fmt.Errorf("the primary welcomes at %d, and the journal ends at %s", part, r.last)
+	if commonEnd > r.last.Seq {
+		return fmt.Errorf("the primary welcomes at %d, and the journal ends at %s", commonEnd, r.last)
 	}
-	r.follow.welcomed, r.follow.matched = true, part
+	r.standby.welcomed, r.standby.matched = true, commonEnd
 	r.deposed = false
 	return nil
 }
 
-// overridden reports whether an override may have given up committed records of this
-// journal: it ends before the override, and the replica has not been in sync since.
-func (r *Replica) overridden() bool {
-	return r.record.OverrideEpoch > r.last.Epoch && !r.record.IsInSync(r.me.UUID)
+// mayBeOverridden reports whether an override may have given up committed records of this journal. That is so if
+// the journal ends before the override, and the replica is not in sync.
+func (r *Replica) mayBeOverridden() bool {
+	return r.config.OverrideEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
 }
 
-// CutTo reports that the records after seq are cut off, durably.
+// CutTo reports that the records after seq are cut off, also on disk.
 func (r *Replica) CutTo(seq protocol.Seq) {
 	assert(seq >= r.commit, "cut to %d below the commit seq %d", seq, r.commit)
 	assert(seq <= r.last.Seq, "cut to %d beyond the end %s", seq, r.last)
@@ -106,57 +113,60 @@ func (r *Replica) CutTo(seq protocol.Seq) {
 	r.durable = seq
 }
 
-// Installed reports that a snapshot has replaced the whole journal.
+// Installed reports that a snapshot from the primary has replaced the whole journal. The snapshot ends at p, and
+// holds only committed records.
 func (r *Replica) Installed(p protocol.Position, boundaries []protocol.Boundary) {
 	assert(p.Seq >= r.commit, "installed %s below the commit seq %d", p, r.commit)
 	r.boundaries = slices.Clone(boundaries)
-	r.last, r.durable, r.follow.matched = p, p.Seq, p.Seq
+	r.last, r.durable, r.standby.matched = p, p.Seq, p.Seq
 	r.commit = p.Seq
 }
 
-// Accepts returns nil if a message on this connection and of this epoch may have an
-// effect. The connection must be the newest and be accepted by the primary, and the
-// epoch must be the accepted one.
+// Accepts returns nil if a message on this connection and of this epoch may have an effect, and otherwise
+// [ErrOldConnection]. The caller must ask before it appends records or answers a confirm. The connection must be the
+// newest one and have completed its handshake, and the epoch must be the accepted one.
 func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {
-	if err := r.current(conn, epoch); err != nil {
+	if err := r.checkConn(conn, epoch); err != nil {
 		return err
 	}
-	if !r.follow.welcomed {
+	if !r.standby.welcomed {
 		return ErrOldConnection
 	}
 	return nil
 }
 
-func (r *Replica) current(conn ConnID, epoch protocol.Epoch) error {
-	if r.phase != phaseStandby || conn != r.follow.conn || epoch != r.accepted {
+// checkConn is Accepts for a connection whose handshake need not be complete.
+func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
+	if r.phase != phaseStandby || conn != r.standby.conn || epoch != r.accepted {
 		return ErrOldConnection
 	}
 	return nil
 }
 
-// LearnCommit handles the commit seq that the primary has sent.
+// LearnCommit handles a commit seq that the primary has sent. It returns the errors of [Replica.Accepts].
 func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol.Seq) error {
 	if err := r.Accepts(conn, epoch); err != nil {
 		return err
 	}
-	r.follow.primaryCommit = max(r.follow.primaryCommit, commit)
+	r.standby.primaryCommit = max(r.standby.primaryCommit, commit)
 	r.raiseStandbyCommit()
 	return nil
 }
 
-// raiseStandbyCommit raises a standby's commit seq, but only to records that are on
-// its own disk and known to equal the primary's.
+// raiseStandbyCommit raises a standby's commit seq towards the primary's. It includes only records that are on the
+// standby's disk, and are known to equal the primary's.
 func (r *Replica) raiseStandbyCommit() {
-	r.commit = max(r.commit, min(r.follow.primaryCommit, r.durable, r.follow.matched))
+	r.commit = max(r.commit, min(r.standby.primaryCommit, r.durable, r.standby.matched))
 }
 
-// CommonEnd returns the last seq up to which two journals are equal. Journals that have
-// a record at the same position are equal up to it. So it is the end of the shorter one
-// in the newest epoch that both have.
+// CommonEnd returns the last seq up to which two journals are equal. Each is given by its boundaries and its last seq.
+//
+// Only one boot writes the records of an epoch, so journals that have a record at the same position are equal up
+// to it. The result is therefore in the newest epoch that both have: where that epoch ends first.
 func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {
-	end := func(bs []protocol.Boundary, i int, last protocol.Seq) protocol.Seq {
-		if i+1 < len(bs) {
-			return bs[i+1].First - 1
+	epochEnd := func(boundaries []protocol.Boundary, i int, last protocol.Seq) protocol.Seq {
+		if i+1 < len(boundaries) {
+			return boundaries[i+1].First - 1
 		}
 		return last
 	}
@@ -165,15 +175,14 @@ func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary,
 		if j < 0 {
 			continue
 		}
-		if part := min(end(a, i, aLast), end(b, j, bLast)); part >= max(x.First, b[j].First) {
-			return part
+		if end := min(epochEnd(a, i, aLast), epochEnd(b, j, bLast)); end >= max(x.First, b[j].First) {
+			return end
 		}
 	}
 	return 0
 }
 
-// EpochAt returns the epoch of the record at seq in a journal with these boundaries, 0
-// for seq 0.
+// EpochAt returns the epoch of the record at seq, in a journal with these boundaries. It returns 0 for seq 0.
 func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
 	var e protocol.Epoch
 	for _, b := range boundaries {
@@ -184,13 +193,14 @@ func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
 	return e
 }
 
-// CheckBoundaries validates the boundaries that a peer sent, of a journal that ends at
-// last. Epochs and seqs must rise, from seq 1.
+// CheckBoundaries validates boundaries that another process has sent, for a journal that ends at last. Their epochs
+// and seqs must rise, and the first one must be at seq 1.
 func CheckBoundaries(boundaries []protocol.Boundary, last protocol.Seq) error {
 	var before protocol.Boundary
 	for i, b := range boundaries {
-		if b.Epoch <= before.Epoch || b.First <= before.First || b.First > last || i == 0 && b.First != 1 {
-			return fmt.Errorf("boundary %d of epoch %d after %d of epoch %d, in a history of %d records", b.First, b.Epoch, before.First, before.Epoch, last)
+		if b.Epoch <= before.Epoch || b.First <= before.First || b.First > last || (i == 0 && b.First != 1) {
+			return fmt.Errorf("boundary %d of epoch %d after %d of epoch %d, in a history of %d records",
+				b.First, b.Epoch, before.First, before.Epoch, last)
 		}
 		before = b
 	}

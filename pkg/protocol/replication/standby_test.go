@@ -10,10 +10,10 @@ import (
 
 // standby returns B, a standby of A in epoch 2, with records up to 1.5, of which 3 are
 // known to be committed.
-func standby(t *testing.T) *scene {
+func standby(t *testing.T) *fixture {
 	t.Helper()
 	s := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(rec(2, 2, of("A", 1), "A", "B"))
+	s.takes(configOf(2, 2, of("A", 1), "A", "B"))
 	return s
 }
 
@@ -38,7 +38,7 @@ func TestHandshake(t *testing.T) {
 }
 
 func TestOnlyAStandbyDials(t *testing.T) {
-	for name, s := range map[string]*scene{
+	for name, s := range map[string]*fixture{
 		"before a record": replicaOf(t, of("A", 1), Saved{}),
 		"a primary":       primary(t, "A"),
 	} {
@@ -47,20 +47,20 @@ func TestOnlyAStandbyDials(t *testing.T) {
 	}
 	s := standby(t)
 	s.held = true
-	s.takes(rec(3, 3, of("A", 2), "A", "B"))
+	s.takes(configOf(3, 3, of("A", 2), "A", "B"))
 	_, err := s.r.Dialled(1)
 	require.ErrorIs(t, err, ErrOldConnection, "while the role changes")
 }
 
 func TestNothingOfAnOldConnectionCounts(t *testing.T) {
-	for name, replace := range map[string]func(s *scene){
-		"a newer connection": func(s *scene) { _, _ = s.r.Dialled(2) },
-		"a newer epoch":      func(s *scene) { s.takes(rec(3, 3, of("C", 1), "A", "B")) },
-		"a newer epoch that is being persisted": func(s *scene) {
+	for name, replace := range map[string]func(s *fixture){
+		"a newer connection": func(s *fixture) { _, _ = s.r.Dialled(2) },
+		"a newer epoch":      func(s *fixture) { s.takes(configOf(3, 3, of("C", 1), "A", "B")) },
+		"a newer epoch that is being persisted": func(s *fixture) {
 			s.held = true
-			s.takes(rec(3, 3, of("C", 1), "A", "B"))
+			s.takes(configOf(3, 3, of("C", 1), "A", "B"))
 		},
-		"another role": func(s *scene) { s.takes(rec(3, 3, of("B", 1), "A", "B")) },
+		"another role": func(s *fixture) { s.takes(configOf(3, 3, of("B", 1), "A", "B")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := standby(t)
@@ -172,7 +172,7 @@ func TestPart(t *testing.T) {
 func TestHistoryLostByAnOverride(t *testing.T) {
 	returns := func(change func(r *protocol.MapConfig)) error {
 		s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-		r := rec(7, 3, of("B", 1), "B")
+		r := configOf(7, 3, of("B", 1), "B")
 		r.OverrideEpoch = 2
 		change(&r)
 		s.takes(r)
@@ -200,7 +200,7 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 // are cut off as usual, after a copy was saved.
 func TestOverrideThatUndoesNothingKnown(t *testing.T) {
 	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	r := rec(7, 2, of("B", 1), "B")
+	r := configOf(7, 2, of("B", 1), "B")
 	r.OverrideEpoch = 2
 	s.takes(r)
 	_, err := s.r.Dialled(1)

@@ -1,4 +1,5 @@
-// Package registrytest has registries for tests.
+// Package registrytest builds registries for tests. A [Cluster] applies commands and checks their outcome, and the
+// functions return the usual commands for the default map.
 package registrytest
 
 import (
@@ -14,9 +15,10 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+// commandTime is the time of every command that [Cluster.Does] applies.
+var commandTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// Cluster applies commands to a registry.
+// Cluster holds a registry, and applies the commands of a test to it.
 type Cluster struct {
 	T   *testing.T
 	Reg registry.Registry
@@ -25,13 +27,13 @@ type Cluster struct {
 // boot returns the n-th boot of a test's nodes.
 func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sprintf("n%d", n)} }
 
-// of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaBoot {
+// replicaBoot returns the n-th boot of a replica.
+func replicaBoot(u protocol.UUID, n uint64) protocol.ReplicaBoot {
 	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
 }
 
-// Founded returns a cluster of the nodes A, B and C. Their empty directories have the
-// same names, and are the members of map 0.
+// Founded returns a cluster of the nodes A, B and C, without a primary. Their empty directories have the same names,
+// and are the members of the default map.
 func Founded(t *testing.T) *Cluster {
 	t.Helper()
 	c := &Cluster{T: t}
@@ -49,22 +51,21 @@ func Founded(t *testing.T) *Cluster {
 func Born(t *testing.T, inSync ...protocol.UUID) *Cluster {
 	t.Helper()
 	c := Founded(t)
-	c.Does(Promote(c.Version(), of("A", 1)))
-	c.Does(Change(c.Version(), 1, of("A", 1), inSync...))
+	c.Does(Promote(c.Version(), replicaBoot("A", 1)))
+	c.Does(Change(c.Version(), 1, replicaBoot("A", 1), inSync...))
 	return c
 }
 
-// Record returns the configuration of map 0.
+// Record returns the configuration of the default map.
 func (c *Cluster) Record() protocol.MapConfig { return c.Reg.Maps[0] }
 
-// Version returns the version of map 0.
+// Version returns the version of the default map's configuration.
 func (c *Cluster) Version() protocol.Version { return c.Record().Version }
 
-// Does requires that a command is accepted, and that the older registry value does not
-// change.
+// Does applies a command. It requires that the command is accepted, and that the older registry is not modified.
 func (c *Cluster) Does(cmd registry.Command) {
 	c.T.Helper()
-	cmd.At = wall
+	cmd.At = commandTime
 	before := toJSON(c.T, c.Reg)
 	next, err := c.Reg.Apply(cmd)
 	require.NoError(c.T, err, "refused")
@@ -72,8 +73,7 @@ func (c *Cluster) Does(cmd registry.Command) {
 	c.Reg = next
 }
 
-// Refuses requires that a command is refused with code and changes nothing. It returns
-// the message.
+// Refuses requires that a command is refused with code, and changes nothing. It returns the text of the error.
 func (c *Cluster) Refuses(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
@@ -96,34 +96,36 @@ func toJSON(t *testing.T, v any) string {
 	return string(b)
 }
 
-// Register returns the registration of the empty directory u by the node of the same
-// name.
+// Register returns the registration of the n-th boot of the empty directory u, by the node of the same name.
 func Register(u protocol.UUID, n uint64) registry.Command { return RegisterAs(string(u), u, n) }
 
-// RegisterAs returns the same for a node with another name.
+// RegisterAs is [Register] for a node whose name differs from its directory.
 func RegisterAs(name string, u protocol.UUID, n uint64) registry.Command {
 	return registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{
 		Name: name, UUID: u, Boot: boot(n), Address: name + ":1", Priority: protocol.DefaultPriority,
 	}}}
 }
 
-// Promote returns the promotion of p on version v of map 0.
+// Promote returns the promotion of p, decided on version v of the default map.
 func Promote(v protocol.Version, p protocol.ReplicaBoot, down ...protocol.UUID) registry.Command {
 	return registry.Command{Promote: &registry.Promote{Version: v, Primary: p, Down: down, Reason: "test"}}
 }
 
-// Change returns the request of primary p for another in-sync set.
+// Change returns the request of primary p of epoch e for another in-sync set, decided on version v.
 func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaBoot, set ...protocol.UUID) registry.Command {
-	var added []protocol.ReplicaBoot // with the registered boots
+	// The request names the first boots of every replica, so that the registered one is among them.
+	var added []protocol.ReplicaBoot
 	for _, u := range set {
 		for n := range uint64(8) {
-			added = append(added, of(u, n))
+			added = append(added, replicaBoot(u, n))
 		}
 	}
-	return registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: v, Epoch: e, Primary: p, InSync: set, Added: added, Reason: "test"}}
+	return registry.Command{ChangeInSync: &protocol.ChangeInSync{
+		Version: v, Epoch: e, Primary: p, InSync: set, Added: added, Reason: "test",
+	}}
 }
 
-// Members returns the command that gives map 0 these members.
+// Members returns the command that gives the default map these members, decided on version v.
 func Members(v protocol.Version, set ...protocol.UUID) registry.Command {
 	return registry.Command{SetMembers: &registry.SetMembers{Version: v, Members: set, Reason: "test"}}
 }
