@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
@@ -41,6 +42,10 @@ func (d *Decoder) Err() error { return d.err }
 
 // More reports whether there is more to read.
 func (d *Decoder) More() bool { return d.err == nil && d.rest != "" }
+
+// Fail makes the decoder return an error from now on. Callers use it for values that
+// they find invalid.
+func (d *Decoder) Fail(format string, args ...any) { d.fail(format, args...) }
 
 func (d *Decoder) fail(format string, args ...any) {
 	if d.err == nil {
@@ -92,6 +97,17 @@ func (d *Decoder) Byte() byte {
 	return b
 }
 
+// Bytes reads n bytes.
+func (d *Decoder) Bytes(n int) string { return d.cut(uint64(n)) }
+
+// Rest reads all that is left.
+func (d *Decoder) Rest() string { return d.cut(uint64(len(d.rest))) }
+
+// AppendText appends a text with its length.
+func AppendText(b []byte, text string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
+}
+
 // Text reads a text with its length.
 func (d *Decoder) Text() string { return d.cut(d.Number()) }
 
@@ -103,6 +119,31 @@ func (d *Decoder) cut(n uint64) string {
 	s := d.rest[:n]
 	d.rest = d.rest[n:]
 	return s
+}
+
+// MapID reads the id of a map.
+func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Number()) }
+
+// seconds reads a number of seconds, at most MaxTTL.
+func (d *Decoder) seconds() time.Duration {
+	n := d.Number()
+	if n > uint64(MaxTTL/time.Second) {
+		d.fail("a time of %d seconds", n)
+		return 0
+	}
+	return time.Duration(n) * time.Second
+}
+
+// duration reads a duration. No lease has more than MaxTTL left, and callers may add some seconds to that.
+func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number(), uint64(MaxTTL))) }
+
+func (d *Decoder) limit() int {
+	n := d.Number()
+	if n > maxLimit {
+		d.fail("a limit of %d", n)
+		return 0
+	}
+	return int(n)
 }
 
 // listOf reads a count and that many items of at least least bytes each. It allocates
@@ -128,14 +169,6 @@ func listOf[T any](d *Decoder, least int, read func() T) []T {
 	return list
 }
 
-// AppendText appends a text with its length.
-func AppendText(b []byte, text string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
-}
-
-// MapID reads the id of a map.
-func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Number()) }
-
 func bit(set bool, b byte) byte {
 	if set {
 		return b
@@ -143,15 +176,481 @@ func bit(set bool, b byte) byte {
 	return 0
 }
 
-// duration reads a duration. No lease has more than MaxTTL left, and callers may add some seconds to that.
-func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number(), uint64(MaxTTL))) }
+// AppendTxn appends a transaction.
+func AppendTxn(b []byte, t *Txn) []byte {
+	return AppendBranches(AppendID(binary.AppendUvarint(b, uint64(t.Map)), t.ID), t)
+}
 
-// Rest reads all that is left.
-func (d *Decoder) Rest() string { return d.cut(uint64(len(d.rest))) }
+// Txn reads a transaction. The caller must still call [Txn.Check].
+func (d *Decoder) Txn() *Txn {
+	t := &Txn{Map: d.MapID(), ID: d.ID()}
+	d.branches(t, 1)
+	return t
+}
 
-// Bytes reads n bytes.
-func (d *Decoder) Bytes(n int) string { return d.cut(uint64(n)) }
+// AppendBranches appends the part of a transaction that decides what it does:
+// conditions and operations.
+func AppendBranches(b []byte, t *Txn) []byte {
+	b = binary.AppendUvarint(b, uint64(len(t.If)))
+	for i := range t.If {
+		b = appendCond(b, &t.If[i])
+	}
+	return AppendOps(AppendOps(b, t.Then), t.Else)
+}
 
-// Fail makes the decoder return an error from now on. Callers use it for values that
-// they find invalid.
-func (d *Decoder) Fail(format string, args ...any) { d.fail(format, args...) }
+// Branches reads the conditions and operations of a transaction.
+func (d *Decoder) Branches() *Txn {
+	t := new(Txn)
+	d.branches(t, 1)
+	return t
+}
+
+func (d *Decoder) branches(t *Txn, depth int) {
+	t.If = listOf(d, 4, d.cond)
+	t.Then, t.Else = d.ops(depth), d.ops(depth)
+}
+
+func appendCond(b []byte, c *Cond) []byte {
+	b = AppendText(AppendText(append(b, byte(c.Target), byte(c.Is)), c.Key), c.End)
+	if c.Target == TargetValue {
+		return AppendText(b, c.Value)
+	}
+	b = binary.AppendUvarint(b, uint64(len(c.Numbers)))
+	for _, n := range c.Numbers {
+		b = binary.AppendUvarint(b, n)
+	}
+	return b
+}
+
+func (d *Decoder) cond() Cond {
+	c := Cond{Target: Target(d.Byte()), Is: Relation(d.Byte()), Key: d.Text(), End: d.Text()}
+	if c.Target == TargetValue {
+		c.Value = d.Text()
+		return c
+	}
+	c.Numbers = listOf(d, 1, d.Number)
+	return c
+}
+
+// AppendOps appends operations.
+func AppendOps(b []byte, ops []Op) []byte {
+	b = binary.AppendUvarint(b, uint64(len(ops)))
+	for i := range ops {
+		b = appendOp(b, &ops[i])
+	}
+	return b
+}
+
+// Ops reads operations.
+func (d *Decoder) Ops() []Op { return d.ops(1) }
+
+func (d *Decoder) ops(depth int) []Op {
+	if depth > maxDepth+1 {
+		d.fail("transactions are nested too deep")
+		return nil
+	}
+	return listOf(d, 2, func() Op { return d.op(depth) })
+}
+
+// The bits of an operation's first byte, besides its kind.
+const (
+	opKind = 0x0f
+	opPrev = 0x10
+	opEnd  = 0x20 // it has an End
+	opMore = 0x40 // it has a Lease or a TTL, or keeps something
+
+	keepValue = 1
+	keepLease = 2
+	hasTTL    = 4
+)
+
+func appendOp(b []byte, op *Op) []byte {
+	head := byte(op.Kind)
+	if op.Prev {
+		head |= opPrev
+	}
+	if op.End != "" {
+		head |= opEnd
+	}
+	keep := bit(op.KeepValue, keepValue) | bit(op.KeepLease, keepLease) | bit(op.TTL != 0, hasTTL)
+	if op.Lease != 0 || keep != 0 {
+		head |= opMore
+	}
+	b = AppendText(append(b, head), op.Key)
+	if op.End != "" {
+		b = AppendText(b, op.End)
+	}
+	if head&opMore != 0 {
+		b = binary.AppendUvarint(append(b, keep), uint64(op.Lease))
+		if op.TTL != 0 {
+			b = binary.AppendUvarint(b, uint64(op.TTL/time.Second))
+		}
+	}
+	switch op.Kind {
+	case OpPut, OpRestore:
+		b = AppendText(b, op.Value)
+	case OpRange:
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.Limit)), uint64(op.At))
+	case OpTxn:
+		b = AppendBranches(b, op.Txn)
+	case OpCompact:
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.At)), uint64(op.Limit))
+		b = append(b, bit(op.Auto, 1))
+	case OpDelete, OpGrant, OpRevoke:
+	}
+	return b
+}
+
+func (d *Decoder) op(depth int) Op {
+	head := d.Byte()
+	op := Op{Kind: OpKind(head & opKind), Prev: head&opPrev != 0, Key: d.Text()}
+	if head&opEnd != 0 {
+		op.End = d.Text()
+	}
+	if head&opMore != 0 {
+		keep := d.Byte()
+		op.KeepValue, op.KeepLease, op.Lease = keep&keepValue != 0, keep&keepLease != 0, LeaseID(d.Number())
+		if keep&hasTTL != 0 {
+			op.TTL = d.seconds()
+		}
+	}
+	switch op.Kind {
+	case OpPut, OpRestore:
+		op.Value = d.Text()
+	case OpRange:
+		op.Limit, op.At = d.limit(), Revision(d.Number())
+	case OpTxn:
+		op.Txn = new(Txn)
+		d.branches(op.Txn, depth+1)
+	case OpCompact:
+		op.At, op.Limit, op.Auto = Revision(d.Number()), d.limit(), d.Byte() == 1
+	case OpDelete, OpGrant, OpRevoke:
+	default:
+		d.fail("operation %d is not known", op.Kind)
+	}
+	return op
+}
+
+// The kinds of ids, by their first byte.
+const (
+	idNone = iota
+	idSession
+	idKey
+)
+
+// AppendID appends an id.
+func AppendID(b []byte, id ID) []byte {
+	switch {
+	case id.OfSession():
+		b = append(append(b, idSession), id.Session[:]...)
+		b = binary.AppendUvarint(b, uint64(id.Birth))
+		return binary.AppendUvarint(binary.AppendUvarint(b, id.Serial), id.Lowest)
+	case id.Key != "":
+		return binary.AppendUvarint(AppendText(append(b, idKey), id.Key), uint64(id.Client))
+	}
+	return append(b, idNone)
+}
+
+// ID reads an id, and checks it.
+func (d *Decoder) ID() (id ID) {
+	switch kind := d.Byte(); kind {
+	case idNone:
+	case idSession:
+		copy(id.Session[:], d.cut(uint64(len(id.Session))))
+		id.Birth, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
+		if !id.OfSession() || id.Serial == 0 || id.Lowest > id.Serial {
+			d.fail("serial %d with lowest %d of session %x is no id", id.Serial, id.Lowest, id.Session)
+		}
+	case idKey:
+		id.Key, id.Client = d.Text(), uint32(d.Number())
+		if err := CheckIDKey(id.Key); err != nil {
+			d.fail("%v", err)
+		}
+	default:
+		d.fail("an id of kind %d", kind)
+	}
+	return id
+}
+
+// AppendRange appends a request for a range.
+func AppendRange(b []byte, r *RangeRequest) []byte {
+	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(r.Map)), r.Key), r.End)
+	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Level), byte(r.Source))
+	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Least)), uint64(r.At)), r.Node)
+}
+
+// Range reads a request for a range.
+func (d *Decoder) Range() *RangeRequest {
+	return &RangeRequest{
+		Map: d.MapID(), Key: d.Text(), End: d.Text(), Limit: d.limit(), Level: Level(d.Byte()), Source: Source(d.Byte()),
+		Least: Revision(d.Number()), At: Revision(d.Number()), Node: d.Text(),
+	}
+}
+
+// The bits of a watch.
+const (
+	watchBefore  = 1
+	watchResumed = 2
+)
+
+// AppendWatch appends a request for a watch.
+func AppendWatch(b []byte, w *WatchRequest) []byte {
+	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(w.Map)), w.Key), w.End)
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(w.After)), uint64(w.Passed))
+	return append(b, bit(w.Before, watchBefore)|bit(w.Resumed, watchResumed))
+}
+
+// Watch reads a request for a watch.
+func (d *Decoder) Watch() *WatchRequest {
+	w := &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Passed: d.limit()}
+	bits := d.Byte()
+	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
+	return w
+}
+
+// AppendLeaseRequest appends a request for leases.
+func AppendLeaseRequest(b []byte, r *LeaseRequest) []byte {
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Map)), uint64(r.ID))
+	return append(b, bit(r.Renew, 1)|bit(r.Keys, 2))
+}
+
+// LeaseRequest reads a request for leases.
+func (d *Decoder) LeaseRequest() *LeaseRequest {
+	r := &LeaseRequest{Map: d.MapID(), ID: LeaseID(d.Number())}
+	bits := d.Byte()
+	r.Renew, r.Keys = bits&1 != 0, bits&2 != 0
+	return r
+}
+
+// The bits of an outcome, and of an operation's result.
+const (
+	bitSucceeded = 1
+	bitCut       = 2
+	bitMore      = 1
+	bitTxn       = 2
+	bitLease     = 4
+	bitBefore    = 2
+	bitRepeated  = 1
+	bitDetails   = 2
+)
+
+// AppendHeader appends the header of an answer.
+func AppendHeader(b []byte, h *Header) []byte {
+	b = binary.AppendUvarint(AppendText(b, h.Node), uint64(h.Revision))
+	return binary.AppendUvarint(b, uint64(h.Seq))
+}
+
+// Header reads the header of an answer.
+func (d *Decoder) Header() Header {
+	return Header{Node: d.Text(), Revision: Revision(d.Number()), Seq: protocol.Seq(d.Number())}
+}
+
+// entryLeast is the smallest encoded size of an entry.
+const entryLeast = 6
+
+// AppendEntry appends an entry.
+func AppendEntry(b []byte, e *Entry) []byte {
+	b = binary.AppendUvarint(b, uint64(e.Mod))
+	b = binary.AppendUvarint(b, uint64(e.Create))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, e.Version), uint64(e.Lease))
+	return AppendText(AppendText(b, e.Key), e.Value)
+}
+
+// Entry reads an entry.
+func (d *Decoder) Entry() *Entry { return new(d.entry()) }
+
+func (d *Decoder) entry() Entry {
+	return Entry{Mod: Revision(d.Number()), Create: Revision(d.Number()), Version: d.Number(), Lease: LeaseID(d.Number()), Key: d.Text(), Value: d.Text()}
+}
+
+// AppendEntries appends entries.
+func AppendEntries(b []byte, entries []*Entry) []byte {
+	b = binary.AppendUvarint(b, uint64(len(entries)))
+	for _, e := range entries {
+		b = AppendEntry(b, e)
+	}
+	return b
+}
+
+// Entries reads entries.
+func (d *Decoder) Entries() []*Entry { return listOf(d, entryLeast, d.Entry) }
+
+// AppendPage appends a page of an answer to a read.
+func AppendPage(b []byte, r *RangeResult) []byte {
+	b = binary.AppendUvarint(AppendHeader(b, &r.Header), uint64(r.Count))
+	b = append(b, bit(r.More, bitMore)|bit(r.Details != nil, bitDetails))
+	return appendDetails(AppendEntries(b, r.Entries), r.Details)
+}
+
+// Page reads a page of an answer to a read.
+func (d *Decoder) Page() *RangeResult {
+	r := &RangeResult{Header: d.Header(), Count: d.limit()}
+	bits := d.Byte()
+	if r.More, r.Entries = bits&bitMore != 0, d.Entries(); bits&bitDetails != 0 {
+		r.Details = d.details(len(r.Entries))
+	}
+	return r
+}
+
+func appendDetails(b []byte, of *Details) []byte {
+	if of == nil {
+		return b
+	}
+	b = AppendStage(b, of.Stage)
+	for _, ttl := range of.TTLs {
+		b = binary.AppendUvarint(b, uint64(ttl/time.Second))
+	}
+	return b
+}
+
+func (d *Decoder) details(entries int) *Details {
+	of := &Details{Stage: d.Stage()}
+	for range entries {
+		of.TTLs = append(of.TTLs, d.seconds())
+	}
+	return of
+}
+
+// AppendStage appends the description of a stage.
+func AppendStage(b []byte, s Stage) []byte {
+	return append(binary.AppendUvarint(binary.AppendUvarint(b, s.ID), uint64(s.Revision)), bit(s.Swapped, 1))
+}
+
+// Stage reads the description of a stage.
+func (d *Decoder) Stage() Stage { return Stage{d.Number(), Revision(d.Number()), d.Byte() == 1} }
+
+// AppendSaved appends an entry of a backup.
+func AppendSaved(b []byte, s *Saved) []byte {
+	return binary.AppendUvarint(AppendEntry(b, &s.Entry), uint64(s.TTL/time.Second))
+}
+
+// Saved reads an entry of a backup.
+func (d *Decoder) Saved() Saved { return Saved{d.entry(), d.seconds()} }
+
+// AppendOutcome appends an outcome.
+func AppendOutcome(b []byte, o *Outcome) []byte {
+	b = append(b, bit(o.Succeeded, bitSucceeded)|bit(o.Cut, bitCut))
+	b = binary.AppendUvarint(b, uint64(len(o.Ops)))
+	for i := range o.Ops {
+		r := &o.Ops[i]
+		b = append(b, bit(r.More, bitMore)|bit(r.Txn != nil, bitTxn)|bit(r.Lease.ID != 0, bitLease))
+		b = AppendEntries(binary.AppendUvarint(b, uint64(r.Count)), r.Entries)
+		if r.Txn != nil {
+			b = AppendOutcome(b, r.Txn)
+		}
+		if r.Lease.ID != 0 {
+			b = appendLease(b, &r.Lease)
+		}
+	}
+	return b
+}
+
+// Outcome reads an outcome.
+func (d *Decoder) Outcome() Outcome { return d.outcome(1) }
+
+func (d *Decoder) outcome(depth int) (o Outcome) {
+	if depth > maxDepth+1 {
+		d.fail("outcomes are nested too deep")
+		return o
+	}
+	bits := d.Byte()
+	o.Succeeded, o.Cut = bits&bitSucceeded != 0, bits&bitCut != 0
+	o.Ops = listOf(d, 3, func() OpResult {
+		bits := d.Byte()
+		r := OpResult{More: bits&bitMore != 0, Count: d.limit(), Entries: d.Entries()}
+		if bits&bitTxn != 0 {
+			r.Txn = new(d.outcome(depth + 1))
+		}
+		if bits&bitLease != 0 {
+			r.Lease = d.lease()
+		}
+		return r
+	})
+	return o
+}
+
+// AppendResult appends the answer to a transaction.
+func AppendResult(b []byte, r *TxnResult) []byte {
+	b = append(AppendHeader(b, &r.Header), bit(r.Repeated, bitRepeated))
+	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Copies)), &r.Outcome)
+}
+
+// Result reads the answer to a transaction.
+func (d *Decoder) Result() *TxnResult {
+	r := &TxnResult{Header: d.Header(), Repeated: d.Byte()&bitRepeated != 0, Copies: d.limit()}
+	r.Outcome = d.Outcome()
+	return r
+}
+
+// AppendEvent appends an event of a watch.
+func AppendEvent(b []byte, e *Event) []byte {
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Revision)), uint64(e.Place))
+	b = append(b, bit(e.Partial, bitMore)|bit(e.Before != nil, bitBefore))
+	if e.Before != nil {
+		b = binary.AppendUvarint(b, uint64(len(e.Before)))
+		for _, before := range e.Before {
+			if before == nil {
+				before = new(Entry)
+			}
+			b = AppendEntry(b, before)
+		}
+	}
+	return AppendEntries(b, e.Entries)
+}
+
+// Event reads an event of a watch.
+func (d *Decoder) Event() Event {
+	e := Event{Revision: Revision(d.Number()), Place: d.limit()}
+	bits := d.Byte()
+	e.Partial = bits&bitMore != 0
+	if bits&bitBefore != 0 {
+		e.Before = listOf(d, entryLeast, func() *Entry {
+			if before := d.Entry(); !before.Deleted() {
+				return before
+			}
+			return nil
+		})
+	}
+	if e.Entries = d.Entries(); e.Before != nil && len(e.Before) != len(e.Entries) {
+		d.fail("%d entries before %d", len(e.Before), len(e.Entries))
+	}
+	return e
+}
+
+func appendLease(b []byte, l *Lease) []byte {
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(l.ID)), uint64(l.TTL/time.Second))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, l.Left))), uint64(len(l.Keys)))
+	for _, key := range l.Keys {
+		b = AppendText(b, key)
+	}
+	return b
+}
+
+func (d *Decoder) lease() Lease {
+	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Left: d.duration(), Keys: listOf(d, 1, d.Text)}
+}
+
+// AppendLeases appends the answer to a request for leases.
+func AppendLeases(b []byte, r *LeaseResult) []byte {
+	b = binary.AppendUvarint(AppendHeader(b, &r.Header), uint64(len(r.Leases)))
+	for i := range r.Leases {
+		b = appendLease(b, &r.Leases[i])
+	}
+	return b
+}
+
+// Leases reads the answer to a request for leases.
+func (d *Decoder) Leases() *LeaseResult {
+	return &LeaseResult{Header: d.Header(), Leases: listOf(d, 4, d.lease)}
+}
+
+// AppendError appends an error.
+func AppendError(b []byte, e *problem.Error) []byte {
+	b = AppendText(AppendText(AppendText(b, string(e.Code)), problem.Head(e.Detail, problem.MaxDetail)), e.Key)
+	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, e.RetryAfter))), e.Seq)
+}
+
+// Error reads an error.
+func (d *Decoder) Error() *problem.Error {
+	return &problem.Error{Code: problem.Code(d.Text()), Detail: d.Text(), Key: d.Text(), RetryAfter: d.duration(), Seq: d.Number()}
+}

@@ -69,17 +69,6 @@ type Header struct {
 	Seq protocol.Seq
 }
 
-// Level is the consistency of a read.
-type Level uint8
-
-// The levels of reads.
-const (
-	Linearizable Level = iota // shows every write that was acknowledged before the read began
-	Session                   // shows at least the revision that the request names
-	Stale                     // shows the replica's present state, however old
-	Recent                    // shows a state that is at most about a second old
-)
-
 // Service executes requests on a map. Every process offers it to its clients. All
 // methods may be called concurrently. Errors are of type [problem.Error]. The context
 // limits only the call itself: an answer that has begun and a watch continue after it.
@@ -94,52 +83,58 @@ type Service interface {
 	Lease(ctx context.Context, r *LeaseRequest) (*LeaseResult, error)
 }
 
-// RangeRequest reads one key, or the keys from Key up to, but not including, End.
-type RangeRequest struct {
-	Map      protocol.MapID
-	Key, End string // End: empty for Key alone, [NoEnd] for all keys from Key on
-	Limit    int    // most entries to return; 0: no limit
-	Level    Level
-	Source   Source
-	// Least is the revision that a session read requires. The read waits until the
-	// replica has it.
-	Least Revision
-	// At is the revision to read; 0: the present state. The error is compacted where the map no
-	// longer keeps it, and future_revision where it has not reached it.
-	At Revision
-	// Node answered the page before this one of a long answer; empty: this is the first. That replica
-	// keeps the state for some time, so it needs no history for it. Any other one can answer, too.
-	// Only first pages count as requests of clients: see [Uncounted].
-	//
-	// A stale read without At is a first page in any case. If it has a Node, it asks for that node's copy
-	// as it is, also if the node is a spare.
-	Node string
-}
+// ByMap is a [Service] for all maps: it passes each request to the service of its map, or
+// answers with the error.
+type ByMap func(protocol.MapID) (Service, error)
 
-// Uncounted as [RangeRequest.Node] marks a read that a process makes for itself. No node has this name,
-// so any replica answers. A field of its own would be a new format for version 0.1.0.
-const Uncounted = "*"
-
-// NoEnd as the end of a range means that the range has no end.
-const NoEnd = "\x00"
-
-// PrefixEnd returns the end of the range of all keys that begin with prefix.
-func PrefixEnd(prefix string) string {
-	for i := len(prefix) - 1; i >= 0; i-- {
-		if prefix[i] < 0xff {
-			return prefix[:i] + string([]byte{prefix[i] + 1})
-		}
+// Range implements [Service].
+func (m ByMap) Range(ctx context.Context, r *RangeRequest) (*RangeResult, error) {
+	s, err := m(r.Map)
+	if err != nil {
+		return nil, err
 	}
-	return NoEnd
+	return s.Range(ctx, r)
 }
 
-// Covers reports whether key is in the range from begin up to end.
-func Covers(begin, end, key string) bool {
-	switch end {
-	case "":
-		return key == begin
-	case NoEnd:
-		return key >= begin
+// Txn implements [Service].
+func (m ByMap) Txn(ctx context.Context, t *Txn) (*TxnResult, error) {
+	s, err := m(t.Map)
+	if err != nil {
+		return nil, err
 	}
-	return key >= begin && key < end
+	return s.Txn(ctx, t)
 }
+
+// Lease implements [Service].
+func (m ByMap) Lease(ctx context.Context, r *LeaseRequest) (*LeaseResult, error) {
+	s, err := m(r.Map)
+	if err != nil {
+		return nil, err
+	}
+	return s.Lease(ctx, r)
+}
+
+// Watch implements [Service].
+func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
+	s, err := m(w.Map)
+	if err != nil {
+		return nil, err
+	}
+	return s.Watch(ctx, w)
+}
+
+// Refusing is the [Service] of a process without a replica. It returns Why for every
+// request.
+type Refusing struct{ Why error }
+
+// Range implements [Service].
+func (r Refusing) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Why }
+
+// Txn implements [Service].
+func (r Refusing) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Why }
+
+// Watch implements [Service].
+func (r Refusing) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Why }
+
+// Lease implements [Service].
+func (r Refusing) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Why }

@@ -2,7 +2,10 @@ package kv
 
 import (
 	"bytes"
+	"encoding/base64"
 	"fmt"
+	"strconv"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"understudy.example/pkg/problem"
@@ -14,28 +17,25 @@ import (
 // byte, and says what would be correct.
 func ParsePatch(text []byte) (map[string]*string, error) { return (&patchParser{text: text}).parse() }
 
-func (p *patchParser) parse() (map[string]*string, error) {
-	if err := CheckUTF8(p.text); err != nil {
+// ParseState parses a map as JSON shows it. That is what [ParsePatch] takes, and a value may also be
+// {"base64": "…"}. The keys of the result are bytes, not their [KeyText].
+func ParseState(text []byte) (map[string]*string, error) {
+	byText, err := (&patchParser{text: text, binary: true}).parse()
+	if err != nil {
 		return nil, err
 	}
-	p.space()
-	if !p.take('{') {
-		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.found())
-	}
-	out := map[string]*string{}
-	p.space()
-	for first := true; !p.take('}'); first = false {
-		if !first && !p.take(',') {
-			return nil, p.wanted("a comma or the closing brace")
-		}
-		if err := p.member(out); err != nil {
+	state := make(map[string]*string, len(byText))
+	for name, value := range byText {
+		key, err := ParseKeyText(name)
+		if err != nil {
 			return nil, err
 		}
+		if _, twice := state[key]; twice {
+			return nil, problem.Errorf(problem.BadRequest, "key %s is given twice, in different forms", Quote(key))
+		}
+		state[key] = value
 	}
-	if p.space(); p.at < len(p.text) {
-		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else", p.found(), p.at)
-	}
-	return out, nil
+	return state, nil
 }
 
 // CheckUTF8 returns an error that names the first byte that is not valid UTF-8.
@@ -62,6 +62,30 @@ type patchParser struct {
 	text   []byte
 	at     int
 	binary bool // a value may be {"base64": "…"}
+}
+
+func (p *patchParser) parse() (map[string]*string, error) {
+	if err := CheckUTF8(p.text); err != nil {
+		return nil, err
+	}
+	p.space()
+	if !p.take('{') {
+		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.found())
+	}
+	out := map[string]*string{}
+	p.space()
+	for first := true; !p.take('}'); first = false {
+		if !first && !p.take(',') {
+			return nil, p.wanted("a comma or the closing brace")
+		}
+		if err := p.member(out); err != nil {
+			return nil, err
+		}
+	}
+	if p.space(); p.at < len(p.text) {
+		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else", p.found(), p.at)
+	}
+	return out, nil
 }
 
 // member parses a key and its value, with the white space around them.
@@ -105,6 +129,115 @@ func (p *patchParser) value(key string) (*string, error) {
 		return nil, invalidPatch("the value of key %s is %s: a value is a string in double quotes, or null to delete the key", Quote(key), what)
 	}
 	return nil, p.wanted("a value for key " + Quote(key))
+}
+
+// bytes parses {"base64": "…"}.
+func (p *patchParser) bytes(key string) (*string, error) {
+	next := func(c byte) bool { p.space(); return p.take(c) }
+	text := func() (string, bool) {
+		if p.space(); p.peek() != '"' {
+			return "", false
+		}
+		s, err := p.str()
+		return s, err == nil
+	}
+	p.take('{')
+	if name, _ := text(); name == "base64" && next(':') {
+		encoded, ok := text()
+		if value, err := base64.StdEncoding.DecodeString(encoded); ok && err == nil && next('}') {
+			return new(string(value)), nil
+		}
+	}
+	return nil, invalidPatch(`the value of key %s is an object, but not {"base64": "…"} with bytes in base64: other JSON belongs in a string`, Quote(key))
+}
+
+// str parses a string.
+func (p *patchParser) str() (string, error) {
+	begin := p.at + 1
+	n := bytes.IndexByte(p.text[begin:], '"')
+	if n < 0 {
+		return "", invalidPatch("the string at byte %d has no closing quote", p.at)
+	}
+	plain := p.text[begin : begin+n]
+	if bytes.IndexByte(plain, '\\') < 0 {
+		for i, c := range plain {
+			if c < ' ' {
+				return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x", begin+i, c)
+			}
+		}
+		p.at = begin + n + 1
+		return string(plain), nil
+	}
+	return p.escapedStr()
+}
+
+// escapedStr parses a string with escapes.
+func (p *patchParser) escapedStr() (string, error) {
+	begin := p.at
+	p.at++
+	var out []byte
+	for p.at < len(p.text) {
+		c := p.text[p.at]
+		switch {
+		case c == '"':
+			p.at++
+			return string(out), nil
+		case c < ' ':
+			return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x", p.at, c)
+		case c == '\\':
+			r, err := p.escape()
+			if err != nil {
+				return "", err
+			}
+			out = utf8.AppendRune(out, r)
+		default:
+			out = append(out, c)
+			p.at++
+		}
+	}
+	return "", invalidPatch("the string at byte %d has no closing quote", begin)
+}
+
+// patchEscapes are the characters of the two-character escapes.
+var patchEscapes = map[byte]rune{
+	'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t',
+}
+
+// escape parses one escape. A surrogate pair consists of two.
+func (p *patchParser) escape() (rune, error) {
+	begin := p.at
+	if p.at+1 < len(p.text) {
+		if r, ok := patchEscapes[p.text[p.at+1]]; ok {
+			p.at += 2
+			return r, nil
+		}
+	}
+	r, ok := p.unicodeEscape()
+	if !ok {
+		return 0, invalidPatch("the escape at byte %d is none that JSON knows", begin)
+	}
+	if !utf16.IsSurrogate(r) {
+		return r, nil
+	}
+	low, ok := p.unicodeEscape()
+	if pair := utf16.DecodeRune(r, low); ok && pair != utf8.RuneError {
+		return pair, nil
+	}
+	return 0, invalidPatch("the escape at byte %d is half of a surrogate pair", begin)
+}
+
+// unicodeEscape parses \uXXXX.
+func (p *patchParser) unicodeEscape() (rune, bool) {
+	const size = len(`\uXXXX`)
+	if p.at+size > len(p.text) || p.text[p.at] != '\\' || p.text[p.at+1] != 'u' {
+		return 0, false
+	}
+	v, err := strconv.ParseUint(string(p.text[p.at+2:p.at+size]), 16, 16)
+	if err != nil {
+		return 0, false
+	}
+	p.at += size
+	return rune(v), true
 }
 
 // word reports whether the text continues with w as a whole word.

@@ -2,7 +2,6 @@ package kv
 
 import (
 	"encoding/binary"
-	"slices"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -70,14 +69,6 @@ func (r *Restore) Op() Op {
 	return Op{Kind: OpRestore, Value: string(b)}
 }
 
-// AppendSaved appends an entry of a backup.
-func AppendSaved(b []byte, s *Saved) []byte {
-	return binary.AppendUvarint(AppendEntry(b, &s.Entry), uint64(s.TTL/time.Second))
-}
-
-// Saved reads an entry of a backup.
-func (d *Decoder) Saved() Saved { return Saved{d.entry(), d.seconds()} }
-
 // ParseRestore reads the value of an [OpRestore]. The error is a [problem.Error].
 func ParseRestore(value string) (*Restore, error) {
 	d := NewDecoder(value)
@@ -91,22 +82,6 @@ func ParseRestore(value string) (*Restore, error) {
 	return r, nil
 }
 
-// Restores reports whether a transaction has a step of a restore. [Txn.Check] refuses nested ones.
-func (t *Txn) Restores() bool {
-	is := func(op Op) bool { return op.Kind == OpRestore }
-	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
-}
-
-// Source is what a [RangeRequest] reads.
-type Source uint8
-
-// The sources.
-const (
-	FromMap   Source = iota
-	ForBackup        // the map, with [Details]
-	FromStage        // the stage as it is now, with [Details]. Only for users with the right admin
-)
-
 // Details is what backups and restores need to know of a page besides its entries.
 type Details struct {
 	TTLs  []time.Duration // for each entry the full time of its lease; 0: it has none
@@ -118,31 +93,4 @@ type Stage struct {
 	ID       uint64   // of the restore; 0: there is no stage
 	Revision Revision // no key in it has a higher one
 	Swapped  bool     // it has the former keys of the map
-}
-
-// AppendStage appends the description of a stage.
-func AppendStage(b []byte, s Stage) []byte {
-	return append(binary.AppendUvarint(binary.AppendUvarint(b, s.ID), uint64(s.Revision)), bit(s.Swapped, 1))
-}
-
-// Stage reads the description of a stage.
-func (d *Decoder) Stage() Stage { return Stage{d.Number(), Revision(d.Number()), d.Byte() == 1} }
-
-func appendDetails(b []byte, of *Details) []byte {
-	if of == nil {
-		return b
-	}
-	b = AppendStage(b, of.Stage)
-	for _, ttl := range of.TTLs {
-		b = binary.AppendUvarint(b, uint64(ttl/time.Second))
-	}
-	return b
-}
-
-func (d *Decoder) details(entries int) *Details {
-	of := &Details{Stage: d.Stage()}
-	for range entries {
-		of.TTLs = append(of.TTLs, d.seconds())
-	}
-	return of
 }

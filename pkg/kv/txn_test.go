@@ -1,8 +1,6 @@
 package kv
 
 import (
-	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -114,21 +112,6 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestCheckOfReads(t *testing.T) {
-	require.NoError(t, (&RangeRequest{Key: "a", Limit: 1, Level: Stale}).Check())
-	require.Error(t, (&RangeRequest{Key: "a", Limit: -1}).Check())
-	require.Error(t, (&RangeRequest{Key: "a", Level: Recent + 1}).Check())
-	require.Error(t, (&RangeRequest{}).Check())
-	require.NoError(t, (&WatchRequest{End: NoEnd}).Check())
-	require.Error(t, (&WatchRequest{Key: "b", End: "a"}).Check())
-}
-
-func TestQuoteIsShort(t *testing.T) {
-	require.Equal(t, `"a\n"`, Quote("a\n"))
-	require.Equal(t, `"`+strings.Repeat("a", 63)+`"…`, Quote(strings.Repeat("a", 63)+"éé"), "no character is cut")
-	require.Less(t, len(Quote(strings.Repeat("\x80", MaxKey))), 300)
-}
-
 func TestSizeAndHashAreThoseOfWhatTravels(t *testing.T) {
 	for seed := range uint64(500) {
 		txn := gen{rand.New(rand.NewPCG(seed, 2))}.txn(maxDepth)
@@ -194,17 +177,6 @@ func TestHashTellsTransactionsApart(t *testing.T) {
 func TestOutcomeWithoutResults(t *testing.T) {
 	require.Equal(t, OpResult{}, (&Outcome{}).Op(3))
 	require.Equal(t, 2, (&Outcome{Ops: []OpResult{{}, {Count: 2}}}).Op(1).Count)
-}
-
-func TestRefusing(t *testing.T) {
-	why := errors.New("no replica")
-	var s Service = Refusing{why}
-	_, err := s.Range(context.Background(), nil)
-	require.Equal(t, why, err)
-	_, err = s.Txn(context.Background(), nil)
-	require.Equal(t, why, err)
-	_, err = s.Watch(context.Background(), nil)
-	require.Equal(t, why, err)
 }
 
 func TestCheckOfLeases(t *testing.T) {

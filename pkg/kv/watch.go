@@ -22,26 +22,8 @@ type WatchRequest struct {
 	Resumed bool
 }
 
-// Watcher reads the events of a watch. It is not safe for concurrent use.
-type Watcher interface {
-	// Next returns the next event. After quiet without changes it returns an event
-	// without entries. That one reports progress: all changes up to its revision have
-	// been returned.
-	Next(ctx context.Context, quiet time.Duration) (Event, error)
-	Close()
-}
-
-// Event holds the changes that one transaction made to the watched keys, or a part of
-// them.
-type Event struct {
-	Revision Revision
-	Place    int      // how many changes of this revision are in earlier events
-	Entries  []*Entry // in the order of the transaction
-	// Before has, for each of Entries, the entry before the change; nil where there was none. It
-	// is nil unless it was asked for.
-	Before  []*Entry
-	Partial bool // the next event has more of this revision
-}
+// Check returns a [problem.Error] if the request is not valid.
+func (w *WatchRequest) Check() error { return checkRange(w.Key, w.End) }
 
 // Take has the request go on after an event. It removes changes from the event that the caller has already, and
 // reports false if nothing new is left.
@@ -64,14 +46,25 @@ func (w *WatchRequest) Take(e *Event) bool {
 	return true
 }
 
-// from returns the event without its first n changes.
-func (e *Event) from(n int) Event {
-	rest := *e
-	rest.Place, rest.Entries = e.Place+n, e.Entries[n:]
-	if e.Before != nil {
-		rest.Before = e.Before[n:]
-	}
-	return rest
+// Watcher reads the events of a watch. It is not safe for concurrent use.
+type Watcher interface {
+	// Next returns the next event. After quiet without changes it returns an event
+	// without entries. That one reports progress: all changes up to its revision have
+	// been returned.
+	Next(ctx context.Context, quiet time.Duration) (Event, error)
+	Close()
+}
+
+// Event holds the changes that one transaction made to the watched keys, or a part of
+// them.
+type Event struct {
+	Revision Revision
+	Place    int      // how many changes of this revision are in earlier events
+	Entries  []*Entry // in the order of the transaction
+	// Before has, for each of Entries, the entry before the change; nil where there was none. It
+	// is nil unless it was asked for.
+	Before  []*Entry
+	Partial bool // the next event has more of this revision
 }
 
 // Cut cuts an event into a part of about so many bytes, as [PageBytes] counts them, and the rest. The part has at
@@ -94,4 +87,14 @@ func (e *Event) Cut(bytes int) (part, rest Event) {
 		}
 	}
 	return part, rest
+}
+
+// from returns the event without its first n changes.
+func (e *Event) from(n int) Event {
+	rest := *e
+	rest.Place, rest.Entries = e.Place+n, e.Entries[n:]
+	if e.Before != nil {
+		rest.Before = e.Before[n:]
+	}
+	return rest
 }

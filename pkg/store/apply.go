@@ -6,46 +6,42 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/tidwall/btree"
+
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
-// Verdict is the result of a transaction on the newest state, which may include
-// uncommitted records.
-type Verdict struct {
-	Outcome  kv.Outcome
-	Err      error       // why the transaction was refused, a [problem.Error]
-	Revision kv.Revision // the map's revision after it
-	// Repeated means that the transaction was already answered, by the record at Seq.
-	Repeated bool
-	Seq      protocol.Seq
-	// Recorded means that the caller must append a record with the returned payload. It
-	// has the changes, or only the answer, so that a repeated request gets the same
-	// one.
-	Recorded bool
-	Applied
+// effect is the content of a transaction's record: the id that it answers, and the
+// operations that every replica executes with the same result.
+type effect struct {
+	id      kv.ID
+	hash    uint64 // of the transaction as it was sent, if it has an id
+	time    int64  // the map's time, in Unix nanoseconds
+	refused refusal
+	txn     *kv.Txn // resolved: its conditions are already decided
+
+	step *kv.Restore // parsed from txn, if that has a step of a restore; not in the record
 }
 
-// Applied is what a record has changed.
-type Applied struct {
-	Changed bool // the map has a new revision
-	Large   bool // so many keys were changed that readers notice how long it takes
-	Swapped bool // a restore has replaced all keys and leases
-	Granted []kv.Lease
-	Ended   []kv.LeaseID
-	Locks   []kv.LeaseID // with which keys were written under a condition; only [Map.Execute] knows
-
-	internal bool // the history or the stage has changed
+func appendEffect(b []byte, e *effect) []byte {
+	b = binary.LittleEndian.AppendUint64(b, uint64(e.time))
+	b = binary.LittleEndian.AppendUint64(b, e.hash)
+	b = append(kv.AppendID(b, e.id), byte(e.refused))
+	return kv.AppendBranches(b, e.txn)
 }
 
-// largeChanges is how many keys a large transaction changes: that takes 10 ms or more.
-const largeChanges = 10_000
-
-// Wrote reports whether the transaction has changed the map, its leases or its history, now or when it
-// was first executed.
-func (v *Verdict) Wrote() bool {
-	return v.Err == nil && (v.Repeated || v.Changed || v.internal || len(v.Granted)+len(v.Ended) > 0)
+func parseEffect(payload []byte) (*effect, error) {
+	d := kv.NewDecoder(string(payload))
+	e := &effect{time: int64(d.Fixed()), hash: d.Fixed(), id: d.ID(), refused: readRefusal(d), txn: d.Branches()}
+	if err := d.End(); err != nil {
+		return nil, err
+	}
+	if err := e.txn.Check(); err != nil {
+		return nil, fmt.Errorf("%w: %w", kv.ErrMalformed, err)
+	}
+	return e, nil
 }
 
 // refusal is the stored reason for which a transaction was refused: an index of refusals. 0 means
@@ -93,113 +89,20 @@ func readRefusal(d *kv.Decoder) refusal {
 	return refusal(r)
 }
 
-// Execute evaluates a transaction on the newest state and applies it. It appends the
-// payload of the new record to buf. pos is the position of that record, which must be
-// the next one. now is the map's time.
-func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Verdict, []byte, error) {
-	hash := uint64(0)
-	if !t.ID.IsZero() {
-		hash = t.Hash()
-		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
-		if err == nil && !found {
-			err = m.ids.room(t.ID, now)
-		}
-		if err != nil {
-			return Verdict{Err: err, Revision: m.revision}, buf, nil
-		}
-		if found {
-			first.revision = m.presentOf(first.revision)
-			return repeat(t.ID, hash, first), buf, nil
-		}
-	}
-	e := effect{id: t.ID, hash: hash, time: now}
-	var err error
-	if e.txn, err = m.resolve(t); err == nil {
-		e.txn, err = m.complete(e.txn)
-	}
-	if err == nil && alone(e.txn) == kv.OpRestore {
-		e.step, err = checkedStep(&m.state, e.txn, m.limit)
-	} else if err == nil {
-		err = m.check(e.txn)
-	}
-	if e.refused = refusalOf(err); err != nil {
-		e.txn = &kv.Txn{}
-	}
-	v := Verdict{Err: err, Recorded: !t.ID.IsZero() || err == nil && m.changes(e.txn)}
-	if !v.Recorded {
-		v.Outcome, v.Revision = (&runner{state: &m.state}).txn(e.txn), m.revision
-		return v, buf, nil
-	}
-	buf = appendEffect(buf, &e)
-	v.Outcome, v.Applied, err = m.apply(pos, &e)
-	v.Locks, v.internal = m.locks(t, e.txn), alone(e.txn) == kv.OpCompact || alone(e.txn) == kv.OpRestore
-	v.Revision = m.revision
-	return v, buf, err
+// Applied is what a record has changed.
+type Applied struct {
+	Changed bool // the map has a new revision
+	Large   bool // so many keys were changed that readers notice how long it takes
+	Swapped bool // a restore has replaced all keys and leases
+	Granted []kv.Lease
+	Ended   []kv.LeaseID
+	Locks   []kv.LeaseID // with which keys were written under a condition; only [Map.Execute] knows
+
+	internal bool // the history or the stage has changed
 }
 
-// changes reports whether a resolved transaction changes anything.
-func (m *Map) changes(t *kv.Txn) bool {
-	ops, _ := taken(t)
-	for i := range ops {
-		if k := ops[i].Kind; k == kv.OpGrant || k == kv.OpRevoke || k == kv.OpCompact || k == kv.OpRestore {
-			return true
-		}
-	}
-	return !each(t, func(op *kv.Op) bool {
-		there := false
-		if op.Kind == kv.OpDelete {
-			m.ascend(op.Key, op.End, func(*packed) bool {
-				there = true
-				return false
-			})
-		}
-		return op.Kind == kv.OpDelete && !there
-	})
-}
-
-// repeat returns the stored answer, if it belongs to the same transaction. Otherwise it
-// refuses the reused id.
-func repeat(id kv.ID, hash uint64, first answer) Verdict {
-	if first.hash != hash {
-		return Verdict{Err: problem.Errorf(problem.IDReused, "the request id %s was used for another request: an id is for one request and its repetitions", kv.Quote(id.AsKey()))}
-	}
-	v := Verdict{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
-	if r := refusals[first.refused]; first.refused > 0 {
-		v.Err = problem.Errorf(r.code, "the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied", first.revision, r.why)
-	}
-	return v
-}
-
-// effect is the content of a transaction's record: the id that it answers, and the
-// operations that every replica executes with the same result.
-type effect struct {
-	id      kv.ID
-	hash    uint64 // of the transaction as it was sent, if it has an id
-	time    int64  // the map's time, in Unix nanoseconds
-	refused refusal
-	txn     *kv.Txn // resolved: its conditions are already decided
-
-	step *kv.Restore // parsed from txn, if that has a step of a restore; not in the record
-}
-
-func appendEffect(b []byte, e *effect) []byte {
-	b = binary.LittleEndian.AppendUint64(b, uint64(e.time))
-	b = binary.LittleEndian.AppendUint64(b, e.hash)
-	b = append(kv.AppendID(b, e.id), byte(e.refused))
-	return kv.AppendBranches(b, e.txn)
-}
-
-func parseEffect(payload []byte) (*effect, error) {
-	d := kv.NewDecoder(string(payload))
-	e := &effect{time: int64(d.Fixed()), hash: d.Fixed(), id: d.ID(), refused: readRefusal(d), txn: d.Branches()}
-	if err := d.End(); err != nil {
-		return nil, err
-	}
-	if err := e.txn.Check(); err != nil {
-		return nil, fmt.Errorf("%w: %w", kv.ErrMalformed, err)
-	}
-	return e, nil
-}
+// largeChanges is how many keys a large transaction changes: that takes 10 ms or more.
+const largeChanges = 10_000
 
 // ApplyTxn applies the record of a transaction. If it returns an error, the map is
 // unchanged.
@@ -218,6 +121,30 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	return err
 }
 
+// ApplyProfile applies a profile record, whose payload is the profile as JSON. The
+// first profile of a map also creates its initial entries, if their keys are missing.
+// If it returns an error, the map is unchanged.
+func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
+	if err := m.follows(pos); err != nil {
+		return err
+	}
+	p, err := ParseProfile(payload)
+	if err != nil {
+		return fmt.Errorf("apply record %s: %w", pos, err)
+	}
+	r := runner{state: &m.state, next: m.revision + 1}
+	if m.profile == nil {
+		for _, key := range p.initialKeys() {
+			if _, ok := m.get(key); !ok {
+				r.op(&kv.Op{Kind: kv.OpPut, Key: key, Value: p.initial[key]})
+			}
+		}
+	}
+	m.commit(&r)
+	m.position, m.profile = pos, p
+	return nil
+}
+
 func (m *Map) apply(pos protocol.Position, e *effect) (out kv.Outcome, done Applied, err error) {
 	if err := m.follows(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
@@ -231,6 +158,16 @@ func (m *Map) apply(pos protocol.Position, e *effect) (out kv.Outcome, done Appl
 	}
 	m.ids.expire(pos.Seq, m.time)
 	return out, Applied{Changed: len(r.changes) > 0 || r.swapped, Swapped: r.swapped, Large: len(r.changes) >= largeChanges, Granted: r.granted, Ended: r.ended}, nil
+}
+
+var errOrder = errors.New("records are applied in order")
+
+// follows returns an error unless the record at pos is the next one.
+func (m *Map) follows(pos protocol.Position) error {
+	if pos.Seq != m.position.Seq+1 || pos.Epoch < m.position.Epoch {
+		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOrder)
+	}
+	return nil
 }
 
 // commit notes what the runner has changed.
@@ -265,119 +202,127 @@ func (m *Map) note(c change) (left kv.LeaseID) {
 	return before.Lease
 }
 
-// ApplyProfile applies a profile record, whose payload is the profile as JSON. The
-// first profile of a map also creates its initial entries, if their keys are missing.
-// If it returns an error, the map is unchanged.
-func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
-	if err := m.follows(pos); err != nil {
-		return err
+// MaxRead bounds the bytes that one transaction returns. The whole answer is held in memory, and sent as one message.
+const MaxRead = kv.MaxRead
+
+const readCost = kv.EntryCost
+
+// runner executes one resolved transaction.
+type runner struct {
+	*state
+	next    kv.Revision // the map's revision if anything changes
+	changes []change
+	granted []kv.Lease
+	left    []kv.LeaseID // by a key: they may have ended
+	ended   []kv.LeaseID
+	read    int   // bytes returned so far, as MaxRead counts them
+	now     int64 // the map's time
+	swapped bool  // a restore has replaced all keys and leases
+
+	step *kv.Restore // that of the effect
+}
+
+func (r *runner) txn(t *kv.Txn) kv.Outcome {
+	ops, succeeded := taken(t)
+	out := kv.Outcome{Succeeded: succeeded}
+	for i := range ops {
+		res := r.op(&ops[i])
+		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
+			continue // it has no result
+		}
+		if out.Ops == nil {
+			out.Ops = make([]kv.OpResult, len(ops))
+		}
+		out.Ops[i] = res
 	}
-	p, err := ParseProfile(payload)
-	if err != nil {
-		return fmt.Errorf("apply record %s: %w", pos, err)
-	}
-	r := runner{state: &m.state, next: m.revision + 1}
-	if m.profile == nil {
-		for _, key := range p.initialKeys() {
-			if _, ok := m.get(key); !ok {
-				r.op(&kv.Op{Kind: kv.OpPut, Key: key, Value: p.initial[key]})
+	return out
+}
+
+func (r *runner) op(op *kv.Op) (res kv.OpResult) {
+	switch op.Kind {
+	case kv.OpPut:
+		c := r.put(op, r.next)
+		r.changes = append(r.changes, c)
+		if op.TTL != 0 {
+			res.Lease = r.grant(op, true)
+		}
+		if op.Prev && c.before != nil {
+			res.Entries = r.returns(nil, c.before)
+		}
+	case kv.OpDelete:
+		var gone []*packed
+		if op.End != "" {
+			gone = make([]*packed, 0, count(r.tree, op.Key, op.End))
+		}
+		r.ascend(op.Key, op.End, func(p *packed) bool {
+			gone = append(gone, p)
+			return true
+		})
+		r.removeAll(gone)
+		if res.Count = len(gone); op.Prev {
+			for _, p := range gone {
+				res.Entries = r.returns(res.Entries, p)
 			}
 		}
+	case kv.OpRange:
+		res.Count = count(r.tree, op.Key, op.End)
+		r.ascend(op.Key, op.End, func(p *packed) bool {
+			if res.More = op.Limit > 0 && len(res.Entries) == op.Limit; !res.More {
+				res.Entries = r.returns(res.Entries, p)
+			}
+			return !res.More && r.read <= MaxRead
+		})
+	case kv.OpTxn:
+		res.Txn = new(r.txn(op.Txn))
+	case kv.OpGrant:
+		res.Lease = r.grant(op, false)
+	case kv.OpRevoke:
+		r.leases.begin() // a damaged record may name any lease
+		var gone []*packed
+		r.leases.of(op.Lease, func(key string) bool {
+			p, _ := r.get(key)
+			gone = append(gone, p)
+			return true
+		})
+		r.removeAll(gone)
+		res.Count = len(gone)
+		r.leases.ttl.Delete(op.Lease)
+		r.ended = append(r.ended, op.Lease)
+	case kv.OpCompact:
+		r.past.compact(op)
+	case kv.OpRestore:
+		r.restore(r.step)
 	}
-	m.commit(&r)
-	m.position, m.profile = pos, p
-	return nil
+	return res
 }
 
-// Leap is added to the revision after acknowledged writes may have been lost. So no
-// client can have seen any of the new revisions with another state.
-const Leap = kv.Leap
+func (r *runner) grant(op *kv.Op, single bool) kv.Lease {
+	r.leases.grant(op.Lease, lease{ttl: op.TTL, single: single})
+	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Left: op.TTL}
+	r.granted = append(r.granted, l)
+	return l
+}
 
-// leapEpochs is the highest epoch that counts for a revision: later ones would exceed 64 bits.
-const leapEpochs = 1 << 22
-
-// epochRevision returns the lowest revision to which a map leaps in an epoch.
-func epochRevision(e protocol.Epoch) kv.Revision { return kv.Revision(min(e, leapEpochs)) * Leap }
-
-// AppendFork returns the payload of an epoch-start record after acknowledged writes may
-// have been lost. known is the last revision that is certainly unchanged. Keys that
-// changed after it get new revisions, because clients may have seen other values under
-// the old ones.
-func AppendFork(b []byte, known kv.Revision) []byte { return binary.AppendUvarint(b, uint64(known)) }
-
-// ApplyEpochStart applies an epoch-start record. Without a payload it changes only the
-// position.
-func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
-	if err := m.follows(pos); err != nil {
-		return err
+func (r *runner) removeAll(gone []*packed) {
+	r.changes = slices.Grow(r.changes, len(gone))
+	var place btree.PathHint // they are beside each other
+	for _, p := range gone {
+		r.remove(p, &place)
+		r.changes = append(r.changes, change{pack(&kv.Entry{Key: p.key(), Mod: r.next}), p})
 	}
-	if len(payload) == 0 {
-		m.position = pos
+}
+
+// returns adds an entry to the result of an operation.
+func (r *runner) returns(entries []*kv.Entry, p *packed) []*kv.Entry {
+	e := p.entry()
+	r.read += len(e.Key) + len(e.Value) + readCost
+	return append(entries, e)
+}
+
+// tooMuch returns an error if the transaction has returned more than MaxRead.
+func (r *runner) tooMuch() error {
+	if r.read <= MaxRead {
 		return nil
 	}
-	d := kv.NewDecoder(string(payload))
-	known := kv.Revision(d.Number())
-	if err := d.End(); err != nil {
-		return fmt.Errorf("apply record %s: %w", pos, err)
-	}
-	// The revisions of a restore name no other state. To move them would double the leap of the restore.
-	known = min(max(known, m.restored), m.revision)
-	f := fork{known, max(m.revision+Leap, epochRevision(pos.Epoch))}
-	m.position = pos
-	m.revision += f.leap - known
-	m.past.reset(m.revision) // the earlier revisions may have named other states
-	m.leases.finish()
-	m.renew(f)
-	m.forked = append(m.forked[max(0, len(m.forked)+1-maxForks):], f)
-	m.forked = slices.Clip(m.forked) // views share it
-	return nil
-}
-
-// fork tells where acknowledged writes may have been lost: revisions between known and leap may have named other
-// states. Those after known continue after leap, in the same order: a queue of waiting clients, for one, is in the
-// order in which its keys were created.
-type fork struct{ known, leap kv.Revision }
-
-// maxForks bounds the forks that a map knows, the newest ones. Answers from before are long forgotten.
-const maxForks = 8
-
-// present returns the revision that a revision has after the fork.
-func (f fork) present(of kv.Revision) kv.Revision {
-	if of > f.known && of < f.leap {
-		return f.leap + of - f.known
-	}
-	return of
-}
-
-// presentOf returns the revision to give for a stored answer.
-func (s *state) presentOf(of kv.Revision) kv.Revision {
-	for _, f := range s.forked {
-		of = f.present(of)
-	}
-	return of
-}
-
-// renew gives new revisions to all keys that changed after the last known one.
-func (m *Map) renew(f fork) {
-	var newer []kv.Entry
-	m.tree.Scan(func(p *packed) bool {
-		if p.mod() > f.known {
-			newer = append(newer, p.unpack())
-		}
-		return true
-	})
-	for _, e := range newer {
-		e.Mod, e.Create = f.present(e.Mod), f.present(e.Create)
-		m.tree.Set(pack(&e))
-	}
-}
-
-var errOrder = errors.New("records are applied in order")
-
-// follows returns an error unless the record at pos is the next one.
-func (m *Map) follows(pos protocol.Position) error {
-	if pos.Seq != m.position.Seq+1 || pos.Epoch < m.position.Epoch {
-		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOrder)
-	}
-	return nil
+	return problem.Errorf(problem.TooLarge, "the transaction would return more than %d bytes of keys and values, so nothing was done: read them outside of it, or with a limit", MaxRead)
 }

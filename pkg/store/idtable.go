@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
@@ -250,4 +252,382 @@ func (t *idTable) forget(name string) {
 	s, _ := t.sessions.Delete(name)
 	t.bytes -= s.size()
 	t.horizon = max(t.horizon, s.birth)
+}
+
+// answer is the stored first answer to a transaction.
+type answer struct {
+	hash     uint64       // of the transaction, to detect another one with the same id
+	seq      protocol.Seq // of the record
+	revision kv.Revision
+	refused  refusal
+	outcome  *kv.Outcome // shared and immutable
+}
+
+// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. What does not fit is stored without
+// the entries, or only as an outcome.
+const (
+	maxAnswer  = 1 << 20  // of one answer
+	MaxAnswers = 64 << 20 // of all answers of a map
+)
+
+// wrote is the outcome of nearly all writes, shared to save memory.
+var wrote = &kv.Outcome{Succeeded: true}
+
+// newAnswer returns the answer to store for the record that m has applied last.
+func newAnswer(e *effect, m *Map, outcome kv.Outcome) answer {
+	a := answer{hash: e.hash, seq: m.position.Seq, revision: m.revision, refused: e.refused, outcome: wrote}
+	if outcome.Succeeded && outcome.Ops == nil {
+		return a
+	}
+	room := min(maxAnswer, MaxAnswers-m.ids.bytes)
+	out := outcome // this one is kept
+	if !e.id.OfSession() || int64(out.Size()) > room {
+		out = withoutEntries(out)
+	}
+	if out.Ops != nil && int64(out.Size()) > room {
+		out = kv.Outcome{Succeeded: out.Succeeded, Cut: true}
+	}
+	a.outcome = &out
+	return a
+}
+
+// size returns what the outcome takes; 0 if it is the shared one.
+func (a *answer) size() int64 {
+	if a.outcome == wrote {
+		return 0
+	}
+	return int64(a.outcome.Size())
+}
+
+func withoutEntries(o kv.Outcome) kv.Outcome {
+	o.Ops = slices.Clone(o.Ops)
+	for i := range o.Ops {
+		r := &o.Ops[i]
+		o.Cut = o.Cut || r.Entries != nil
+		if r.Entries = nil; r.Txn != nil {
+			r.Txn = new(withoutEntries(*r.Txn))
+			o.Cut = o.Cut || r.Txn.Cut
+		}
+	}
+	return o
+}
+
+// owner marks the parts of a session that one map may change in place, because no other
+// map or view shares them. When a map shares its sessions, it takes a new owner, and so
+// copies the parts before it changes them.
+type owner struct{ _ byte }
+
+// session stores the answers to the writes of one client process, from its lowest
+// unanswered serial on.
+type session struct {
+	owner  *owner
+	birth  protocol.Seq // a position that was committed before the session began
+	lowest uint64       // lower serials are refused, and their answers are dropped
+	used   int64        // the map's time of its newest record
+	count  int
+	runs   []*run // by serial; none is empty
+}
+
+// run holds the answers for a range of serials. Adding an answer copies only the run to
+// which it belongs.
+type run struct {
+	owner   *owner
+	answers []serialAnswer
+}
+
+// runLen is the most answers in a run.
+const runLen = 16
+
+type serialAnswer struct {
+	serial uint64
+	answer
+}
+
+// owned returns the session, or a copy of it, that o may change.
+func (s *session) owned(o *owner) *session {
+	if s.owner == o {
+		return s
+	}
+	c := *s
+	c.owner = o
+	c.runs = append(make([]*run, 0, len(s.runs)+2), s.runs...)
+	return &c
+}
+
+// own makes run i changeable and returns it. Its answers still share memory with other
+// maps, but have no spare capacity, so an insertion copies them. The session must be
+// owned.
+func (s *session) own(i int) *run {
+	r := s.runs[i]
+	if r.owner != s.owner {
+		r = &run{s.owner, slices.Clip(r.answers)}
+		s.runs[i] = r
+	}
+	return r
+}
+
+// get returns the answer for serial, or nil.
+func (s *session) get(serial uint64) *serialAnswer {
+	if len(s.runs) == 0 {
+		return nil
+	}
+	r := s.runs[s.runOf(serial)]
+	if i, ok := r.find(serial); ok {
+		return &r.answers[i]
+	}
+	return nil
+}
+
+// runOf returns the index of the run that serial belongs to.
+func (s *session) runOf(serial uint64) int {
+	if last := len(s.runs) - 1; s.runs[last].answers[0].serial <= serial {
+		return last
+	}
+	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].answers[0].serial > serial })
+	return max(i-1, 0)
+}
+
+func (r *run) find(serial uint64) (int, bool) {
+	return slices.BinarySearchFunc(r.answers, serial, func(a serialAnswer, serial uint64) int {
+		switch {
+		case a.serial < serial:
+			return -1
+		case a.serial > serial:
+			return 1
+		}
+		return 0
+	})
+}
+
+// add stores the answer for a new serial. The session must be owned.
+func (s *session) add(a serialAnswer) {
+	s.count++
+	if len(s.runs) == 0 {
+		s.runs = append(s.runs, newRun(s.owner, a))
+		return
+	}
+	i := s.runOf(a.serial)
+	r := s.own(i)
+	at, _ := r.find(a.serial)
+	if len(r.answers) < runLen {
+		r.answers = slices.Insert(r.answers, at, a)
+		return
+	}
+	if at == runLen {
+		s.runs = slices.Insert(s.runs, i+1, newRun(s.owner, a))
+		return
+	}
+	half := newRun(s.owner, r.answers[runLen/2:]...)
+	r.answers = slices.Clip(r.answers[:runLen/2])
+	s.runs = slices.Insert(s.runs, i+1, half)
+	if at > runLen/2 {
+		r, at = half, at-runLen/2
+	}
+	r.answers = slices.Insert(r.answers, at, a)
+}
+
+func newRun(o *owner, answers ...serialAnswer) *run {
+	return &run{o, append(make([]serialAnswer, 0, 16), answers...)}
+}
+
+// drop removes the answers below lowest, and returns what they have taken. The session must be owned.
+func (s *session) drop(lowest uint64) (bytes int64) {
+	for len(s.runs) > 0 {
+		r := s.runs[0]
+		n, _ := r.find(lowest)
+		if n == 0 {
+			break
+		}
+		dropped := sizeOfAnswers(r.answers[:n])
+		bytes += dropped
+		s.count -= n
+		if n == len(r.answers) {
+			s.runs[0] = nil
+			s.runs = s.runs[1:]
+			continue
+		}
+		r = s.own(0)
+		if r.answers = r.answers[n:]; dropped > 0 {
+			r.answers = slices.Clone(r.answers) // else the dropped ones would keep their memory
+		}
+	}
+	return bytes
+}
+
+func sizeOfAnswers(answers []serialAnswer) (bytes int64) {
+	for i := range answers {
+		bytes += answers[i].size()
+	}
+	return bytes
+}
+
+// size returns what the answers take.
+func (s *session) size() (bytes int64) {
+	for _, r := range s.runs {
+		bytes += sizeOfAnswers(r.answers)
+	}
+	return bytes
+}
+
+// countFrom returns how many answers remain if those below lowest are dropped.
+func (s *session) countFrom(lowest uint64) int {
+	n := s.count
+	for _, r := range s.runs {
+		if r.answers[len(r.answers)-1].serial >= lowest {
+			below, _ := r.find(lowest)
+			return n - below
+		}
+		n -= len(r.answers)
+	}
+	return n
+}
+
+// newest returns the highest answered serial.
+func (s *session) newest() uint64 {
+	answers := s.runs[len(s.runs)-1].answers
+	return answers[len(answers)-1].serial
+}
+
+// keyed is the stored answer for a client's own key. It is immutable.
+type keyed struct {
+	key    string
+	client uint32 // that chose it, as in [kv.ID]
+	answer answer
+	time   int64  // the map's time
+	next   *keyed // another key with the same hash
+}
+
+// keyTable stores the answers for clients' own keys. The zero value is empty.
+type keyTable struct {
+	// byHash finds keys by their hash. A tree of the keys themselves is several times
+	// slower, because each comparison loads the text of another key.
+	byHash *btree.Map[uint32, *keyed]
+	// bySeq has the answers by the seq of their records, which is also the order of
+	// their age.
+	bySeq *btree.Map[uint64, *keyed]
+	// counts has the number of keys of each client that is known.
+	counts *btree.Map[uint32, int]
+}
+
+// share returns a copy that can be changed independently.
+func (t *keyTable) share() keyTable {
+	if t.byHash == nil {
+		return keyTable{}
+	}
+	return keyTable{t.byHash.Copy(), t.bySeq.Copy(), t.counts.Copy()}
+}
+
+func (t *keyTable) get(key string) *keyed {
+	if t.byHash == nil {
+		return nil
+	}
+	k, _ := t.byHash.Get(hashOf(key))
+	for k != nil && k.key != key {
+		k = k.next
+	}
+	return k
+}
+
+func hashOf(key string) uint32 { return uint32(xxhash.Sum64String(key)) }
+
+func (t *keyTable) len() int {
+	if t.bySeq == nil {
+		return 0
+	}
+	return t.bySeq.Len()
+}
+
+// add stores an answer. Its key must be new.
+func (t *keyTable) add(k *keyed) {
+	if t.byHash == nil {
+		t.byHash, t.bySeq, t.counts = btree.NewMap[uint32, *keyed](degree), btree.NewMap[uint64, *keyed](degree), btree.NewMap[uint32, int](degree)
+	}
+	if same, collides := t.byHash.Set(hashOf(k.key), k); collides {
+		linked := *k
+		linked.next = same
+		k = &linked
+		t.byHash.Set(hashOf(k.key), k)
+	}
+	t.bySeq.Set(uint64(k.answer.seq), k)
+	t.count(k.client, 1)
+}
+
+// of returns how many keys of a client are stored; 0 for one that is not known.
+func (t *keyTable) of(client uint32) int {
+	if t.counts == nil {
+		return 0
+	}
+	n, _ := t.counts.Get(client)
+	return n
+}
+
+func (t *keyTable) count(client uint32, more int) {
+	switch n := t.of(client) + more; {
+	case client == 0:
+	case n == 0:
+		t.counts.Delete(client)
+	default:
+		t.counts.Set(client, n)
+	}
+}
+
+// oldest returns the oldest answer, or nil.
+func (t *keyTable) oldest() *keyed {
+	if t.bySeq == nil {
+		return nil
+	}
+	_, k, _ := t.bySeq.Min()
+	return k
+}
+
+// newest returns the newest answer, or nil.
+func (t *keyTable) newest() *keyed {
+	if t.bySeq == nil {
+		return nil
+	}
+	_, k, _ := t.bySeq.Max()
+	return k
+}
+
+// dropsPerRecord bounds how many keys one record can drop. Otherwise the first write
+// after a long pause could have to drop a million of them.
+const dropsPerRecord = 16
+
+// expire drops expired keys, the oldest first. It returns what their answers have taken.
+func (t *keyTable) expire(now int64) (bytes int64) {
+	for range dropsPerRecord {
+		k := t.oldest()
+		if k == nil || !expired(k.time, now) {
+			break
+		}
+		bytes += k.answer.size()
+		t.drop(k.key)
+		t.bySeq.Delete(uint64(k.answer.seq))
+		t.count(k.client, -1)
+	}
+	return bytes
+}
+
+// drop removes a key from the list of its hash. It copies the list, which other tables
+// may share.
+func (t *keyTable) drop(key string) {
+	hash := hashOf(key)
+	first, _ := t.byHash.Get(hash)
+	if rest := first.without(key); rest != nil {
+		t.byHash.Set(hash, rest)
+	} else {
+		t.byHash.Delete(hash)
+	}
+}
+
+func (k *keyed) without(key string) *keyed {
+	switch {
+	case k == nil:
+		return nil
+	case k.key == key:
+		return k.next
+	}
+	c := *k
+	c.next = k.next.without(key)
+	return &c
 }

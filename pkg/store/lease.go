@@ -126,6 +126,18 @@ func (l *leases) finish() {
 	}
 }
 
+// times returns the full time of the lease of each entry. An entry from the history may have one
+// that has ended since: it gets the shortest time.
+func (l *leases) times(of []*kv.Entry) []time.Duration {
+	all := make([]time.Duration, len(of))
+	for i, e := range of {
+		if found, _ := l.get(e.Lease); e.Lease != 0 {
+			all[i] = max(found.ttl, kv.MinTTL)
+		}
+	}
+	return all
+}
+
 // Lease describes a lease without the time that it has left.
 func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 	found, ok := s.leases.get(id)

@@ -11,24 +11,11 @@
 package store
 
 import (
-	"time"
-
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 )
-
-// KeepHistory is how long a primary lets changes be read and watched at least, unless they take too
-// much memory.
-const KeepHistory = 10 * time.Minute
-
-// degree of the B-tree. The first change after a view copies one node on each level. So
-// the nodes are smaller than would be best for lookups.
-const degree = 24
-
-// nodeSize is about the size of a leaf, in bytes. A change copies one that a view has.
-const nodeSize = 2 * degree * 8
 
 // Map is a map in memory. It is not safe for concurrent use. Its views are
 // independent of it.
@@ -54,6 +41,13 @@ type state struct {
 	sources  *sources // of all views
 }
 
+// content is what a restore exchanges.
+type content struct {
+	tree   *entries
+	bytes  int64
+	leases leases
+}
+
 // NewMap returns an empty map.
 func NewMap() *Map {
 	return &Map{state: state{
@@ -68,18 +62,6 @@ func (m *Map) LimitBytes(n int64) { m.limit = n }
 
 // KeepDeletions has compactions keep so many bytes of deletions, at most [MaxDeletions].
 func (m *Map) KeepDeletions(n int) { m.deletions = n }
-
-// share returns a copy that can be changed independently, also by another goroutine.
-func (s *state) share() state {
-	c := *s
-	c.tree, c.ids, c.leases, c.past = s.tree.Copy(), s.ids.share(), s.leases.share(), s.past.share()
-	return c
-}
-
-// View returns an immutable view of the present state.
-func (m *Map) View() *View {
-	return viewOf(m.share())
-}
 
 // Len returns the number of keys.
 func (s *state) Len() int { return s.tree.Len() }
@@ -105,14 +87,6 @@ func (s *state) Profile() *Profile { return s.profile }
 func (s *state) Remembered() (sessions, keys int) {
 	return s.ids.sessionCount(), s.ids.keys.len()
 }
-
-// entryOverhead is the memory of an entry besides its key and value, in bytes. The
-// measured value is 26 to 30, with 200,000 entries.
-const entryOverhead = 32
-
-func entrySize(key, value int) int64 { return int64(key + value + entryOverhead) }
-
-func sizeOf(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
 
 // put sets a key.
 func (s *state) put(op *kv.Op, at kv.Revision) change {
@@ -145,15 +119,3 @@ func (s *state) get(key string) (*packed, bool) { return s.tree.Get(packedKey(ke
 
 // ascend calls fn with the entries from key up to end in order, until fn returns false.
 func (s *state) ascend(key, end string, fn func(*packed) bool) { ascend(s.tree, key, end, fn) }
-
-func ascend(tree *entries, key, end string, fn func(*packed) bool) {
-	if end == "" {
-		if p, ok := tree.Get(packedKey(key)); ok {
-			fn(p)
-		}
-		return
-	}
-	tree.Ascend(packedKey(key), func(p *packed) bool {
-		return (end == kv.NoEnd || p.key() < end) && fn(p)
-	})
-}

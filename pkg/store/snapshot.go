@@ -46,23 +46,6 @@ const (
 	maxBlock  = MaxProfile + 2*blockFull + maxAnswer*2
 )
 
-// encoder writes blocks.
-type encoder struct {
-	out *bufio.Writer
-	buf []byte
-	err error
-}
-
-// flush writes the present block, and begins the next one of the given kind.
-func (e *encoder) flush(next byte) {
-	if e.err == nil && len(e.buf) > 1 {
-		if _, e.err = e.out.Write(binary.AppendUvarint(nil, uint64(len(e.buf)))); e.err == nil {
-			_, e.err = e.out.Write(e.buf)
-		}
-	}
-	e.buf = append(e.buf[:0], next)
-}
-
 // EncodeTo writes the state in the format that DecodeMap reads. It has no checksum: the
 // snapshot file around it does.
 func (v *View) EncodeTo(w io.Writer) error {
@@ -115,6 +98,23 @@ func (v *View) EncodeTo(w io.Writer) error {
 	return nil
 }
 
+// encoder writes blocks.
+type encoder struct {
+	out *bufio.Writer
+	buf []byte
+	err error
+}
+
+// flush writes the present block, and begins the next one of the given kind.
+func (e *encoder) flush(next byte) {
+	if e.err == nil && len(e.buf) > 1 {
+		if _, e.err = e.out.Write(binary.AppendUvarint(nil, uint64(len(e.buf)))); e.err == nil {
+			_, e.err = e.out.Write(e.buf)
+		}
+	}
+	e.buf = append(e.buf[:0], next)
+}
+
 func (e *encoder) deletions(s *deletionSet, kind byte) {
 	if e.flush(kind); s.keys != nil {
 		s.keys.Scan(func(p *packed) bool { return e.entry(p, kind) })
@@ -128,13 +128,6 @@ func (e *encoder) entry(p *packed, kind byte) bool {
 		e.flush(kind)
 	}
 	return e.err == nil
-}
-
-func appendNumbers(b []byte, numbers ...uint64) []byte {
-	for _, n := range numbers {
-		b = binary.AppendUvarint(b, n)
-	}
-	return b
 }
 
 func (t *idTable) encode(e *encoder) {
@@ -173,6 +166,31 @@ func appendAnswer(b []byte, a *answer) []byte {
 	b = binary.LittleEndian.AppendUint64(b, a.hash)
 	b = append(appendNumbers(b, uint64(a.seq), uint64(a.revision)), byte(a.refused))
 	return kv.AppendOutcome(b, a.outcome)
+}
+
+// encode writes the blocks of a stage, which may be nil.
+func (g *stage) encode(e *encoder) {
+	if g == nil {
+		return
+	}
+	e.flush(blockStage)
+	e.buf = appendNumbers(kv.AppendStage(e.buf, g.Stage), uint64(g.saved), uint64(g.used))
+	e.flush(blockStaged)
+	g.tree.Scan(func(p *packed) bool {
+		entry := p.unpack()
+		found, _ := g.leases.get(entry.Lease)
+		if e.buf = kv.AppendSaved(e.buf, &kv.Saved{Entry: entry, TTL: found.ttl}); len(e.buf) >= blockFull {
+			e.flush(blockStaged)
+		}
+		return e.err == nil
+	})
+}
+
+func appendNumbers(b []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, n)
+	}
+	return b
 }
 
 // DecodeMap reads a state that EncodeTo wrote, up to the end of r. Even for invalid
@@ -431,12 +449,6 @@ func (d *decoder) session(text string) error {
 	return in.End()
 }
 
-// newest returns the highest answered serial.
-func (s *session) newest() uint64 {
-	answers := s.runs[len(s.runs)-1].answers
-	return answers[len(answers)-1].serial
-}
-
 func (d *decoder) keys(text string) error {
 	in, t := kv.NewDecoder(text), &d.m.ids.keys
 	for in.More() {
@@ -466,4 +478,25 @@ func (d *decoder) answer(in *kv.Decoder) answer {
 		in.Fail("an answer at %d, in a state at %s", a.seq, d.m.position)
 	}
 	return a
+}
+
+func (d *decoder) stage(text string) error {
+	in := kv.NewDecoder(text)
+	d.m.stage = &stage{in.Stage(), content{tree: newEntries()}, kv.Revision(in.Number()), int64(in.Number())}
+	return in.End()
+}
+
+func (d *decoder) staged(text string) error {
+	in, g := kv.NewDecoder(text), d.m.stage
+	for in.More() {
+		e := in.Saved()
+		if in.Err() != nil {
+			break
+		}
+		if g == nil || e.Check(g.Revision) != nil || e.Key <= g.last() {
+			return fmt.Errorf("%w: key %s cannot be in the stage", errState, kv.Quote(e.Key))
+		}
+		g.add(&e)
+	}
+	return in.End()
 }

@@ -35,12 +35,6 @@ func full(t testing.TB) *Map {
 	return m
 }
 
-func encode(t testing.TB, v *View) []byte {
-	var b bytes.Buffer
-	require.NoError(t, v.EncodeTo(&b))
-	return b.Bytes()
-}
-
 func requireSame(t testing.TB, want, got *View) {
 	t.Helper()
 	require.Equal(t, contents(&want.state), contents(&got.state))

@@ -1,13 +1,15 @@
 package store
 
 import (
-	"fmt"
 	"math"
-	"time"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
+
+// span is how many revisions the keys of a restore can have. Those of a restore in epoch e follow
+// e × Leap, so a forced takeover in any later epoch goes on above them.
+const span = Leap / 2
 
 // stage has the keys of a restore until they replace those of the map, and then the former keys of
 // the map. It is immutable: each step makes another one, so views share it.
@@ -17,22 +19,6 @@ type stage struct {
 	saved kv.Revision // of the backup
 	used  int64       // the map's time at the last step
 }
-
-// content is what a restore exchanges.
-type content struct {
-	tree   *entries
-	bytes  int64
-	leases leases
-}
-
-// copy copies a content that does not change any more.
-func (c content) copy() content {
-	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.ttl), copyOf(c.leases.keys)}}
-}
-
-// span is how many revisions the keys of a restore can have. Those of a restore in epoch e follow
-// e × Leap, so a forced takeover in any later epoch goes on above them.
-const span = Leap / 2
 
 // Stage describes the stage, and returns its memory in bytes and the map's time at its last step.
 func (s *state) Stage() (_ kv.Stage, bytes, used int64) {
@@ -168,55 +154,4 @@ func (g *stage) page(r *kv.RangeRequest, out *kv.RangeResult) *kv.RangeResult {
 		out.Count, out.Details = count(g.tree, r.Key, r.End), &kv.Details{TTLs: g.leases.times(out.Entries), Stage: g.Stage}
 	}
 	return out
-}
-
-// times returns the full time of the lease of each entry. An entry from the history may have one
-// that has ended since: it gets the shortest time.
-func (l *leases) times(of []*kv.Entry) []time.Duration {
-	all := make([]time.Duration, len(of))
-	for i, e := range of {
-		if found, _ := l.get(e.Lease); e.Lease != 0 {
-			all[i] = max(found.ttl, kv.MinTTL)
-		}
-	}
-	return all
-}
-
-// encode writes the blocks of a stage, which may be nil.
-func (g *stage) encode(e *encoder) {
-	if g == nil {
-		return
-	}
-	e.flush(blockStage)
-	e.buf = appendNumbers(kv.AppendStage(e.buf, g.Stage), uint64(g.saved), uint64(g.used))
-	e.flush(blockStaged)
-	g.tree.Scan(func(p *packed) bool {
-		entry := p.unpack()
-		found, _ := g.leases.get(entry.Lease)
-		if e.buf = kv.AppendSaved(e.buf, &kv.Saved{Entry: entry, TTL: found.ttl}); len(e.buf) >= blockFull {
-			e.flush(blockStaged)
-		}
-		return e.err == nil
-	})
-}
-
-func (d *decoder) stage(text string) error {
-	in := kv.NewDecoder(text)
-	d.m.stage = &stage{in.Stage(), content{tree: newEntries()}, kv.Revision(in.Number()), int64(in.Number())}
-	return in.End()
-}
-
-func (d *decoder) staged(text string) error {
-	in, g := kv.NewDecoder(text), d.m.stage
-	for in.More() {
-		e := in.Saved()
-		if in.Err() != nil {
-			break
-		}
-		if g == nil || e.Check(g.Revision) != nil || e.Key <= g.last() {
-			return fmt.Errorf("%w: key %s cannot be in the stage", errState, kv.Quote(e.Key))
-		}
-		g.add(&e)
-	}
-	return in.End()
 }

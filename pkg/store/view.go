@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"sort"
+	"sync"
+	"time"
 
 	"github.com/tidwall/btree"
 
@@ -19,10 +20,22 @@ type View struct {
 	newest Run // the changes of the history that are in no other run
 }
 
+// View returns an immutable view of the present state.
+func (m *Map) View() *View {
+	return viewOf(m.share())
+}
+
 func viewOf(s state) *View {
 	v := &View{state: s}
 	v.newest.changes = s.past.newest
 	return v
+}
+
+// share returns a copy that can be changed independently, also by another goroutine.
+func (s *state) share() state {
+	c := *s
+	c.tree, c.ids, c.leases, c.past = s.tree.Copy(), s.ids.share(), s.leases.share(), s.past.share()
+	return c
 }
 
 // Map returns a map that continues this state, with a limit for [Map.LimitBytes]. Several goroutines
@@ -37,6 +50,18 @@ func (v *View) Map(limit int64) *Map {
 	return &Map{state: s, limit: limit}
 }
 
+// copy copies a content that does not change any more.
+func (c content) copy() content {
+	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.ttl), copyOf(c.leases.keys)}}
+}
+
+// copyOfEntries copies a tree that does not change any more. Its own method Copy would mark the
+// original.
+func copyOfEntries(tree *entries) *entries {
+	shared := *tree
+	return shared.Copy()
+}
+
 // copyOf copies a tree that does not change any more. Its own method Copy would mark the original.
 func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	if tree == nil {
@@ -46,15 +71,33 @@ func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	return shared.Copy()
 }
 
+// Header returns the header for answers from this state, without the node's name.
+func (v *View) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
+
 // Get returns the entry of a key.
 func (v *View) Get(key string) (*kv.Entry, bool) {
 	p, ok := v.get(key)
 	return p.entry(), ok
 }
 
-// ascender calls fn with the entries from key up to end in order, until fn returns false.
-type ascender interface {
-	ascend(key, end string, fn func(*packed) bool)
+// Read executes a transaction that cannot write.
+func (v *View) Read(t *kv.Txn) (kv.Outcome, error) {
+	if t.Writes() {
+		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
+	}
+	t, err := v.resolve(t)
+	if err == nil {
+		err = v.checkReads(t)
+	}
+	if err != nil {
+		return kv.Outcome{}, err
+	}
+	r := runner{state: &v.state}
+	out := r.txn(t)
+	if err := r.tooMuch(); err != nil {
+		return kv.Outcome{}, err
+	}
+	return out, nil
 }
 
 // mostInPage is how many entries a page can have.
@@ -110,52 +153,110 @@ func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender) (full bool
 	return full
 }
 
-// count returns the number of keys in a range.
-func count(tree *entries, key, end string) int {
-	switch end {
-	case "":
-		if _, ok := tree.Get(packedKey(key)); ok {
-			return 1
-		}
-		return 0
-	case kv.NoEnd:
-		return tree.Len() - rank(tree, key)
-	}
-	return rank(tree, end) - rank(tree, key)
+// ascender calls fn with the entries from key up to end in order, until fn returns false.
+type ascender interface {
+	ascend(key, end string, fn func(*packed) bool)
 }
-
-// rank returns how many keys are before key.
-func rank(tree *entries, key string) int {
-	return sort.Search(tree.Len(), func(i int) bool {
-		p, _ := tree.GetAt(i)
-		return p.key() >= key
-	})
-}
-
-// Header returns the header for answers from this state, without the node's name.
-func (v *View) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
 
 // present is the tree of a view.
 type present struct{ tree *entries }
 
 func (p present) ascend(key, end string, fn func(*packed) bool) { ascend(p.tree, key, end, fn) }
 
-// Read executes a transaction that cannot write.
-func (v *View) Read(t *kv.Txn) (kv.Outcome, error) {
-	if t.Writes() {
-		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
+const (
+	// leastKept is how much memory the sources of a small map may keep, in bytes.
+	leastKept = 16 << 20
+	// keptFor is how long a source is kept after the last page was read from it.
+	keptFor = 10 * time.Second
+	// maxSources bounds the sources of a map.
+	maxSources = 1000
+)
+
+// source is what the pages of an answer are read from: the state at a revision.
+type source struct {
+	revision kv.Revision
+	entries  ascender
+	leases   leases
+	// single: only one reader can use it, whose next page begins at next and reads up to end.
+	single    bool
+	next, end string
+	bytes     int64 // of the state
+	own       int64 // bytes that it shares with no other source: of the changes that are undone
+	replaced  int64 // of the map, at that state
+	used      time.Time
+}
+
+// sources are the states from which long answers are read. Without them, each page would have to undo all
+// changes since its revision. All sources together may keep twice the size of the map. Beyond that the oldest
+// states are forgotten, and the pages after them are read from the history.
+type sources struct {
+	mu    sync.Mutex // guards all fields, and those of each source that keep sets
+	list  []*source  // the oldest state first
+	timer *time.Timer
+}
+
+// take returns the source of a page; nil: there is none. A single one is kept no more.
+func (s *sources) take(r *kv.RangeRequest) *source {
+	if r.Node == "" {
+		return nil // the first page: a compaction may have forgotten the revision
 	}
-	t, err := v.resolve(t)
-	if err == nil {
-		err = v.checkReads(t)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.IndexFunc(s.list, func(f *source) bool {
+		return f.revision == r.At && (!f.single || f.next == r.Key && f.end == r.End)
+	})
+	if i < 0 {
+		return nil
 	}
-	if err != nil {
-		return kv.Outcome{}, err
+	f := s.list[i]
+	if f.single {
+		s.list = slices.Delete(s.list, i, i+1)
 	}
-	r := runner{state: &v.state}
-	out := r.txn(t)
-	if err := r.tooMuch(); err != nil {
-		return kv.Outcome{}, err
+	return f
+}
+
+// keep keeps a source for the page from next up to end.
+func (s *sources) keep(f *source, next, end string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.list = slices.DeleteFunc(s.list, func(old *source) bool { return !f.single && !old.single && old.revision == f.revision })
+	at := len(s.list)
+	for at > 0 && s.list[at-1].replaced > f.replaced {
+		at--
 	}
-	return out, nil
+	s.list = slices.Insert(s.list, at, f)
+	f.next, f.end, f.used = next, end, time.Now()
+	if e, ok := f.entries.(*earlier); ok {
+		f.own = changeCost * int64(cap(e.undo))
+	}
+	s.trim()
+	if s.timer == nil {
+		s.timer = time.AfterFunc(keptFor, s.forget)
+	}
+}
+
+// trim forgets the oldest states beyond the bounds. mu is held.
+func (s *sources) trim() {
+	newest := s.list[len(s.list)-1]
+	kept, newer := newest.bytes+newest.own, newest.replaced
+	for i := len(s.list) - 2; i >= 0; i-- {
+		old := s.list[i]
+		// What was replaced later is also in the next newer state that is kept.
+		kept += min(old.bytes, newer-old.replaced) + old.own
+		newer = old.replaced
+		if kept > max(leastKept, 2*newest.bytes) || len(s.list)-i > maxSources {
+			s.list = slices.Delete(s.list, 0, i+1)
+			return
+		}
+	}
+}
+
+// forget forgets the sources that were not used for keptFor.
+func (s *sources) forget() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.list = slices.DeleteFunc(s.list, func(f *source) bool { return time.Since(f.used) >= keptFor })
+	if s.timer = nil; len(s.list) > 0 {
+		s.timer = time.AfterFunc(keptFor/2, s.forget)
+	}
 }

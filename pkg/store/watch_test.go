@@ -4,10 +4,13 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // watched returns all events of a watch, whole.
@@ -101,9 +104,77 @@ func TestAPartOfALargeTransactionTakesLittleMemory(t *testing.T) {
 	runtime.KeepAlive(events)
 }
 
-func heapInUse() int64 {
-	runtime.GC()
-	var s runtime.MemStats
-	runtime.ReadMemStats(&s)
-	return int64(s.HeapAlloc)
+// A watcher that is far behind looks at a part of the changes at a time.
+func TestWatchesReadTheChangesInPieces(t *testing.T) {
+	m := NewMap()
+	const last = 10*runChanges + 10
+	for i := range last {
+		write(t, m, put(fmt.Sprint("k", 1+i%3), fmt.Sprint(i)), del(fmt.Sprint("k", 1+(i+1)%3)))
+	}
+	v := m.View()
+	for _, w := range []kv.WatchRequest{{Key: "k1"}, {Key: "k", End: "l", Before: true}, {Key: "x"}} {
+		w.After = kv.Empty
+		events := watched(t, v, w, 3)
+		var want []kv.Event
+		values := map[string]*kv.Entry{}
+		m.past.ascend(func(c change) bool {
+			now := c.now.entry()
+			if !kv.Covers(w.Key, w.End, now.Key) {
+				return true
+			}
+			if len(want) == 0 || want[len(want)-1].Revision != now.Mod {
+				want = append(want, kv.Event{Revision: now.Mod})
+			}
+			e := &want[len(want)-1]
+			if e.Entries = append(e.Entries, now); w.Before {
+				e.Before = append(e.Before, values[now.Key])
+			}
+			if values[now.Key] = now; now.Deleted() {
+				delete(values, now.Key)
+			}
+			return true
+		})
+		require.Equal(t, want, events)
+	}
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: 100})
+	_, _, err := m.View().Changes(98, 1, nil)
+	require.Equal(t, problem.Compacted, problem.CodeOf(err))
+	_, _, err = m.View().Changes(99, 1, nil)
+	require.NoError(t, err)
+}
+
+// After a node was started again, thousands of watches go on from before the history. None searches all of it.
+func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
+	testsize.FullOnly(t)
+	m := NewMap()
+	m.KeepDeletions(MaxDeletions)
+	ops := make([]kv.Op, 2000)
+	change := func(part int) {
+		for i := range ops {
+			ops[i] = put(fmt.Sprint("key-", part, "-", i), fmt.Sprint(part))
+		}
+		write(t, m, ops...)
+	}
+	write(t, m, put("quiet", ""))
+	at := m.revision
+	for part := range 100 {
+		change(part)
+	}
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.revision, Auto: true})
+	for part := range 100 {
+		change(part)
+	}
+	began := time.Now()
+	v := m.View()
+	for i := range 10_000 {
+		if i%100 == 0 { // the history grows meanwhile
+			write(t, m, put("new", ""))
+			v = m.View()
+		}
+		_, err := v.Resume(&kv.WatchRequest{Key: "quiet", Resumed: true}, at)
+		require.NoError(t, err)
+		_, err = v.Resume(&kv.WatchRequest{Key: fmt.Sprint("key-7-", i%len(ops)), Resumed: true}, at)
+		require.Equal(t, problem.Compacted, problem.CodeOf(err))
+	}
+	require.Less(t, time.Since(began), 20*time.Second, "a search for each takes minutes")
 }

@@ -2,6 +2,7 @@ package store
 
 import (
 	"encoding/binary"
+	"sort"
 	"unsafe"
 
 	"github.com/tidwall/btree"
@@ -44,27 +45,6 @@ func packedKey(key string) *packed {
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// text returns what follows the beginning. It shares the memory of the entry.
-func (p *packed) text() string {
-	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.size())[packedHead:]
-}
-
-// size returns the length of text.
-func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.head[:4])) }
-
-func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ deletion) }
-
-func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&deletion != 0 }
-
-func (p *packed) key() string {
-	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.keySize())[packedHead:]
-}
-
-// mod returns the revision of the last write.
-func (p *packed) mod() kv.Revision {
-	return kv.Revision(kv.NewDecoder(p.text()[p.keySize():]).Number())
-}
-
 // unpack returns the entry. Its texts share the memory of p.
 func (p *packed) unpack() kv.Entry {
 	text, n := p.text(), p.keySize()
@@ -81,16 +61,79 @@ func (p *packed) entry() *kv.Entry {
 	return new(p.unpack())
 }
 
+func (p *packed) key() string {
+	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.keySize())[packedHead:]
+}
+
+// mod returns the revision of the last write.
+func (p *packed) mod() kv.Revision {
+	return kv.Revision(kv.NewDecoder(p.text()[p.keySize():]).Number())
+}
+
+func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&deletion != 0 }
+
+// text returns what follows the beginning. It shares the memory of the entry.
+func (p *packed) text() string {
+	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.size())[packedHead:]
+}
+
+// size returns the length of text.
+func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.head[:4])) }
+
+func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ deletion) }
+
+// entryOverhead is the memory of an entry besides its key and value, in bytes. The
+// measured value is 26 to 30, with 200,000 entries.
+const entryOverhead = 32
+
+func entrySize(key, value int) int64 { return int64(key + value + entryOverhead) }
+
+func sizeOf(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
+
 // entries has packed entries in the order of their keys.
 type entries = btree.BTreeG[*packed]
 
-// copyOfEntries copies a tree that does not change any more. Its own method Copy would mark the
-// original.
-func copyOfEntries(tree *entries) *entries {
-	shared := *tree
-	return shared.Copy()
-}
+// degree of the B-tree. The first change after a view copies one node on each level. So
+// the nodes are smaller than would be best for lookups.
+const degree = 24
+
+// nodeSize is about the size of a leaf, in bytes. A change copies one that a view has.
+const nodeSize = 2 * degree * 8
 
 func newEntries() *entries {
 	return btree.NewBTreeGOptions(func(a, b *packed) bool { return a.key() < b.key() }, btree.Options{Degree: degree, NoLocks: true})
+}
+
+func ascend(tree *entries, key, end string, fn func(*packed) bool) {
+	if end == "" {
+		if p, ok := tree.Get(packedKey(key)); ok {
+			fn(p)
+		}
+		return
+	}
+	tree.Ascend(packedKey(key), func(p *packed) bool {
+		return (end == kv.NoEnd || p.key() < end) && fn(p)
+	})
+}
+
+// count returns the number of keys in a range.
+func count(tree *entries, key, end string) int {
+	switch end {
+	case "":
+		if _, ok := tree.Get(packedKey(key)); ok {
+			return 1
+		}
+		return 0
+	case kv.NoEnd:
+		return tree.Len() - rank(tree, key)
+	}
+	return rank(tree, end) - rank(tree, key)
+}
+
+// rank returns how many keys are before key.
+func rank(tree *entries, key string) int {
+	return sort.Search(tree.Len(), func(i int) bool {
+		p, _ := tree.GetAt(i)
+		return p.key() >= key
+	})
 }

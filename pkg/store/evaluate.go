@@ -4,11 +4,124 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/tidwall/btree"
-
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
+
+// Verdict is the result of a transaction on the newest state, which may include
+// uncommitted records.
+type Verdict struct {
+	Outcome  kv.Outcome
+	Err      error       // why the transaction was refused, a [problem.Error]
+	Revision kv.Revision // the map's revision after it
+	// Repeated means that the transaction was already answered, by the record at Seq.
+	Repeated bool
+	Seq      protocol.Seq
+	// Recorded means that the caller must append a record with the returned payload. It
+	// has the changes, or only the answer, so that a repeated request gets the same
+	// one.
+	Recorded bool
+	Applied
+}
+
+// Wrote reports whether the transaction has changed the map, its leases or its history, now or when it
+// was first executed.
+func (v *Verdict) Wrote() bool {
+	return v.Err == nil && (v.Repeated || v.Changed || v.internal || len(v.Granted)+len(v.Ended) > 0)
+}
+
+// Execute evaluates a transaction on the newest state and applies it. It appends the
+// payload of the new record to buf. pos is the position of that record, which must be
+// the next one. now is the map's time.
+func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Verdict, []byte, error) {
+	hash := uint64(0)
+	if !t.ID.IsZero() {
+		hash = t.Hash()
+		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
+		if err == nil && !found {
+			err = m.ids.room(t.ID, now)
+		}
+		if err != nil {
+			return Verdict{Err: err, Revision: m.revision}, buf, nil
+		}
+		if found {
+			first.revision = m.presentOf(first.revision)
+			return repeat(t.ID, hash, first), buf, nil
+		}
+	}
+	e := effect{id: t.ID, hash: hash, time: now}
+	var err error
+	if e.txn, err = m.resolve(t); err == nil {
+		e.txn, err = m.complete(e.txn)
+	}
+	if err == nil && alone(e.txn) == kv.OpRestore {
+		e.step, err = checkedStep(&m.state, e.txn, m.limit)
+	} else if err == nil {
+		err = m.check(e.txn)
+	}
+	if e.refused = refusalOf(err); err != nil {
+		e.txn = &kv.Txn{}
+	}
+	v := Verdict{Err: err, Recorded: !t.ID.IsZero() || err == nil && m.changes(e.txn)}
+	if !v.Recorded {
+		v.Outcome, v.Revision = (&runner{state: &m.state}).txn(e.txn), m.revision
+		return v, buf, nil
+	}
+	buf = appendEffect(buf, &e)
+	v.Outcome, v.Applied, err = m.apply(pos, &e)
+	v.Locks, v.internal = m.locks(t, e.txn), alone(e.txn) == kv.OpCompact || alone(e.txn) == kv.OpRestore
+	v.Revision = m.revision
+	return v, buf, err
+}
+
+// repeat returns the stored answer, if it belongs to the same transaction. Otherwise it
+// refuses the reused id.
+func repeat(id kv.ID, hash uint64, first answer) Verdict {
+	if first.hash != hash {
+		return Verdict{Err: problem.Errorf(problem.IDReused, "the request id %s was used for another request: an id is for one request and its repetitions", kv.Quote(id.AsKey()))}
+	}
+	v := Verdict{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
+	if r := refusals[first.refused]; first.refused > 0 {
+		v.Err = problem.Errorf(r.code, "the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied", first.revision, r.why)
+	}
+	return v
+}
+
+// changes reports whether a resolved transaction changes anything.
+func (m *Map) changes(t *kv.Txn) bool {
+	ops, _ := taken(t)
+	for i := range ops {
+		if k := ops[i].Kind; k == kv.OpGrant || k == kv.OpRevoke || k == kv.OpCompact || k == kv.OpRestore {
+			return true
+		}
+	}
+	return !each(t, func(op *kv.Op) bool {
+		there := false
+		if op.Kind == kv.OpDelete {
+			m.ascend(op.Key, op.End, func(*packed) bool {
+				there = true
+				return false
+			})
+		}
+		return op.Kind == kv.OpDelete && !there
+	})
+}
+
+// locks returns the leases with which a transaction has written keys under a condition. A lock can hang
+// on them: others wait for the end of such a key. done is t as it was executed.
+func (s *state) locks(t, done *kv.Txn) (ids []kv.LeaseID) {
+	if s.leases.ttl == nil || !t.Conditional() {
+		return nil
+	}
+	each(done, func(op *kv.Op) bool {
+		if op.Kind == kv.OpPut && op.Lease != 0 {
+			ids = append(ids, op.Lease)
+		}
+		return true
+	})
+	return ids
+}
 
 // never is a condition that always fails: no number is equal to one of an empty list.
 var never = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
@@ -16,10 +129,6 @@ var never = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 // maxLooks is how many keys the ranges of a transaction can have before it is executed, besides each key of the map
 // once. All other writes wait while the map looks at them.
 const maxLooks = 1_000_000
-
-func (s *state) tooManyLooks() error {
-	return problem.Errorf(problem.TooLarge, "the conditions or deletions of the request look at more than %d keys: use fewer or shorter ranges", s.Len()+maxLooks)
-}
 
 // resolve evaluates all conditions of a transaction on this state. The result has only
 // the branches that are executed, and no condition that depends on a state. So every
@@ -31,6 +140,10 @@ func (s *state) resolve(t *kv.Txn) (*kv.Txn, error) {
 		return t, s.tooManyLooks()
 	}
 	return resolved, nil
+}
+
+func (s *state) tooManyLooks() error {
+	return problem.Errorf(problem.TooLarge, "the conditions or deletions of the request look at more than %d keys: use fewer or shorter ranges", s.Len()+maxLooks)
 }
 
 type resolver struct {
@@ -75,152 +188,6 @@ func (r *resolver) holds(c *kv.Cond) bool {
 	}
 	return holds
 }
-
-// taken returns the operations of a resolved transaction, and whether its conditions
-// held.
-func taken(t *kv.Txn) (ops []kv.Op, succeeded bool) {
-	if len(t.If) > 0 {
-		return t.Else, false
-	}
-	return t.Then, true
-}
-
-// each calls fn with every write of a resolved transaction in order, until fn returns
-// false.
-func each(t *kv.Txn, fn func(*kv.Op) bool) bool {
-	ops, _ := taken(t)
-	for i := range ops {
-		switch op := &ops[i]; op.Kind {
-		case kv.OpPut, kv.OpDelete:
-			if !fn(op) {
-				return false
-			}
-		case kv.OpTxn:
-			if !each(op.Txn, fn) {
-				return false
-			}
-		case kv.OpRange, kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
-		}
-	}
-	return true
-}
-
-// runner executes one resolved transaction.
-type runner struct {
-	*state
-	next    kv.Revision // the map's revision if anything changes
-	changes []change
-	granted []kv.Lease
-	left    []kv.LeaseID // by a key: they may have ended
-	ended   []kv.LeaseID
-	read    int   // bytes returned so far, as MaxRead counts them
-	now     int64 // the map's time
-	swapped bool  // a restore has replaced all keys and leases
-
-	step *kv.Restore // that of the effect
-}
-
-func (r *runner) txn(t *kv.Txn) kv.Outcome {
-	ops, succeeded := taken(t)
-	out := kv.Outcome{Succeeded: succeeded}
-	for i := range ops {
-		res := r.op(&ops[i])
-		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
-			continue // it has no result
-		}
-		if out.Ops == nil {
-			out.Ops = make([]kv.OpResult, len(ops))
-		}
-		out.Ops[i] = res
-	}
-	return out
-}
-
-func (r *runner) op(op *kv.Op) (res kv.OpResult) {
-	switch op.Kind {
-	case kv.OpPut:
-		c := r.put(op, r.next)
-		r.changes = append(r.changes, c)
-		if op.TTL != 0 {
-			res.Lease = r.grant(op, true)
-		}
-		if op.Prev && c.before != nil {
-			res.Entries = r.returns(nil, c.before)
-		}
-	case kv.OpDelete:
-		var gone []*packed
-		if op.End != "" {
-			gone = make([]*packed, 0, count(r.tree, op.Key, op.End))
-		}
-		r.ascend(op.Key, op.End, func(p *packed) bool {
-			gone = append(gone, p)
-			return true
-		})
-		r.removeAll(gone)
-		if res.Count = len(gone); op.Prev {
-			for _, p := range gone {
-				res.Entries = r.returns(res.Entries, p)
-			}
-		}
-	case kv.OpRange:
-		res.Count = count(r.tree, op.Key, op.End)
-		r.ascend(op.Key, op.End, func(p *packed) bool {
-			if res.More = op.Limit > 0 && len(res.Entries) == op.Limit; !res.More {
-				res.Entries = r.returns(res.Entries, p)
-			}
-			return !res.More && r.read <= MaxRead
-		})
-	case kv.OpTxn:
-		res.Txn = new(r.txn(op.Txn))
-	case kv.OpGrant:
-		res.Lease = r.grant(op, false)
-	case kv.OpRevoke:
-		r.leases.begin() // a damaged record may name any lease
-		var gone []*packed
-		r.leases.of(op.Lease, func(key string) bool {
-			p, _ := r.get(key)
-			gone = append(gone, p)
-			return true
-		})
-		r.removeAll(gone)
-		res.Count = len(gone)
-		r.leases.ttl.Delete(op.Lease)
-		r.ended = append(r.ended, op.Lease)
-	case kv.OpCompact:
-		r.past.compact(op)
-	case kv.OpRestore:
-		r.restore(r.step)
-	}
-	return res
-}
-
-func (r *runner) grant(op *kv.Op, single bool) kv.Lease {
-	r.leases.grant(op.Lease, lease{ttl: op.TTL, single: single})
-	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Left: op.TTL}
-	r.granted = append(r.granted, l)
-	return l
-}
-
-func (r *runner) removeAll(gone []*packed) {
-	r.changes = slices.Grow(r.changes, len(gone))
-	var place btree.PathHint // they are beside each other
-	for _, p := range gone {
-		r.remove(p, &place)
-		r.changes = append(r.changes, change{pack(&kv.Entry{Key: p.key(), Mod: r.next}), p})
-	}
-}
-
-// returns adds an entry to the result of an operation.
-func (r *runner) returns(entries []*kv.Entry, p *packed) []*kv.Entry {
-	e := p.entry()
-	r.read += len(e.Key) + len(e.Value) + readCost
-	return append(entries, e)
-}
-
-// MaxRead bounds the bytes that one transaction returns. The whole answer is held in memory, and sent as one message.
-const MaxRead = kv.MaxRead
-
-const readCost = kv.EntryCost
 
 // complete puts what the map chooses into a resolved transaction: the ids of new leases, and what
 // a put keeps. So every replica executes the same operations. The result can be larger than the
@@ -355,12 +322,30 @@ func (m *Map) check(t *kv.Txn) error {
 	return trial.tooMuch()
 }
 
-// tooMuch returns an error if the transaction has returned more than MaxRead.
-func (r *runner) tooMuch() error {
-	if r.read <= MaxRead {
+// checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
+func (m *Map) checkLeases(t *kv.Txn) error {
+	more := 0
+	if alone(t) == kv.OpGrant {
+		more = 1
+	}
+	each(t, func(op *kv.Op) bool {
+		if op.TTL != 0 {
+			more++
+		}
+		return true
+	})
+	if more == 0 || m.leases.len()+more <= MaxLeases {
 		return nil
 	}
-	return problem.Errorf(problem.TooLarge, "the transaction would return more than %d bytes of keys and values, so nothing was done: read them outside of it, or with a limit", MaxRead)
+	// Leases for one key may end, unless another key takes them: so try it on a copy.
+	after := Map{state: m.share()}
+	trial := runner{state: &after.state, next: after.revision + 1}
+	trial.txn(t)
+	after.commit(&trial)
+	if more = after.leases.len() - m.leases.len(); more <= 0 || after.leases.len() <= MaxLeases {
+		return nil
+	}
+	return problem.Errorf(problem.OutOfMemory, "the map has %d leases and keys that end, and the request would add %d: at most %d are possible, so end some", m.leases.len(), more, MaxLeases)
 }
 
 // checkReads refuses a resolved transaction that reads a revision which is not kept.
@@ -378,6 +363,44 @@ func (s *state) checkReads(t *kv.Txn) error {
 		}
 	}
 	return nil
+}
+
+// taken returns the operations of a resolved transaction, and whether its conditions
+// held.
+func taken(t *kv.Txn) (ops []kv.Op, succeeded bool) {
+	if len(t.If) > 0 {
+		return t.Else, false
+	}
+	return t.Then, true
+}
+
+// alone returns the kind of the only operation of a resolved transaction, or 0. Operations on leases and
+// the history are always alone.
+func alone(t *kv.Txn) kv.OpKind {
+	if ops, _ := taken(t); len(ops) == 1 {
+		return ops[0].Kind
+	}
+	return 0
+}
+
+// each calls fn with every write of a resolved transaction in order, until fn returns
+// false.
+func each(t *kv.Txn, fn func(*kv.Op) bool) bool {
+	ops, _ := taken(t)
+	for i := range ops {
+		switch op := &ops[i]; op.Kind {
+		case kv.OpPut, kv.OpDelete:
+			if !fn(op) {
+				return false
+			}
+		case kv.OpTxn:
+			if !each(op.Txn, fn) {
+				return false
+			}
+		case kv.OpRange, kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
+		}
+	}
+	return true
 }
 
 // reads reports whether a resolved transaction returns entries.

@@ -2,7 +2,9 @@ package store
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +16,151 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
+
+func TestCloneChangesIndependently(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"))
+	c := m.View().Map(m.limit)
+	write(t, c, put("a", "2"), put("b", "2"))
+	write(t, m, del("a"))
+	require.Empty(t, contents(&m.state))
+	require.Zero(t, m.Bytes())
+	require.Equal(t, []kv.Entry{
+		{Key: "a", Value: "2", Create: 2, Mod: 3, Version: 2}, {Key: "b", Value: "2", Create: 3, Mod: 3, Version: 1},
+	}, contents(&c.state))
+}
+
+// Readers take no lock. The race detector checks that the owner never modifies what
+// they read.
+func TestReadersShareViewsWithTheOwner(t *testing.T) {
+	m := NewMap()
+	fill := func(value string) {
+		ops := make([]kv.Op, 200)
+		for i := range ops {
+			ops[i] = put(fmt.Sprint(i), value)
+		}
+		write(t, m, ops...)
+	}
+	views := make(chan *View, 4)
+	var readers sync.WaitGroup
+	for range 3 {
+		readers.Go(func() {
+			for v := range views {
+				want := fmt.Sprint(v.Revision())
+				for _, e := range contents(&v.state) {
+					if e.Value != want {
+						t.Errorf("key %s at %s is %s", e.Key, want, e.Value)
+					}
+				}
+			}
+		})
+	}
+	for range 30 {
+		fill(fmt.Sprint(m.Revision() + 1))
+		views <- m.View()
+	}
+	close(views)
+	readers.Wait()
+}
+
+// A view does not change, whatever the owner does.
+func TestViewsNeverChange(t *testing.T) {
+	r, m := maker{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
+	var views []*View
+	var was [][]kv.Entry
+	for range 300 {
+		if txn := r.txn(1); txn.Check() == nil {
+			carry(t, m, txn)
+		}
+		views, was = append(views, m.View()), append(was, contents(&m.state))
+		if r.IntN(50) == 0 {
+			m = m.View().Map(m.limit)
+		}
+	}
+	for i, v := range views {
+		require.Equal(t, was[i], contents(&v.state))
+		require.Equal(t, len(was[i]), v.Len())
+		var bytes int64
+		for _, e := range was[i] {
+			bytes += sizeOf(&e)
+		}
+		require.Equal(t, bytes, v.Bytes())
+	}
+}
+
+// A range is read in pages, all of the same revision, also as it was before.
+func TestRangeInPages(t *testing.T) {
+	const perPage = kv.PageBytes / (kv.EntryCost + len("0000v"))
+	m := NewMap()
+	ops := make([]kv.Op, 3*perPage)
+	for i := range ops {
+		ops[i] = put(fmt.Sprintf("%04d", i), "v")
+	}
+	write(t, m, ops...)
+	v := m.View()
+	write(t, m, everything(kv.OpDelete))
+	for _, tc := range []struct {
+		r     kv.RangeRequest
+		first string
+		n     int
+		more  bool
+	}{
+		{kv.RangeRequest{End: kv.NoEnd}, "0000", len(ops), false},
+		{kv.RangeRequest{Key: "0100", End: "0700"}, "0100", 600, false},
+		{kv.RangeRequest{Key: "0100", End: "0700", Limit: 600}, "0100", 600, false},
+		{kv.RangeRequest{Key: "0100", End: "0700", Limit: 200}, "0100", 200, true},
+		{kv.RangeRequest{End: kv.NoEnd, Limit: perPage + 1}, "0000", perPage + 1, true},
+		{kv.RangeRequest{Key: "0100"}, "0100", 1, false},
+		{kv.RangeRequest{Key: "x", End: kv.NoEnd}, "", 0, false},
+		{kv.RangeRequest{Key: "x"}, "", 0, false},
+	} {
+		res, err := v.Range(&tc.r)
+		require.NoError(t, err)
+		var keys []string
+		for {
+			entries, err := res.Next(t.Context())
+			require.NoError(t, err)
+			if len(entries) == 0 {
+				break
+			}
+			require.LessOrEqual(t, len(entries), perPage)
+			for _, e := range entries {
+				keys = append(keys, e.Key)
+			}
+		}
+		tc.r.At = v.Revision()
+		was, err := m.View().Range(&tc.r)
+		require.NoError(t, err)
+		require.Equal(t, res.Count, was.Count)
+		var again []string
+		for _, e := range read(t, was) {
+			again = append(again, e.Key)
+		}
+		require.Equal(t, keys, again)
+		require.Equal(t, res.More, was.More)
+		require.Len(t, keys, tc.n)
+		require.IsIncreasing(t, append([]string{""}, keys...))
+		require.Equal(t, tc.more, res.More, "%+v", tc.r)
+		if tc.n > 0 {
+			require.Equal(t, tc.first, keys[0])
+		}
+	}
+}
+
+func TestTheNumberOfKeysInARange(t *testing.T) {
+	m := NewMap()
+	for i := range 500 {
+		write(t, m, put(fmt.Sprintf("%03d", i), ""))
+	}
+	for _, tc := range []struct {
+		key, end string
+		count    int
+	}{{"100", "", 1}, {"x", "", 0}, {"100", "200", 100}, {"", kv.NoEnd, 500}, {"499", kv.NoEnd, 1}, {"5", "6", 0}, {"0005", "002", 1}} {
+		res, err := m.View().Range(&kv.RangeRequest{Key: tc.key, End: tc.end, Limit: 1})
+		require.NoError(t, err)
+		require.Equal(t, tc.count, res.Count, "%q to %q", tc.key, tc.end)
+	}
+}
 
 // rewrite replaces all values of a map of about 20 MiB, and returns the new state.
 func rewrite(t *testing.T, m *Map) *View {

@@ -71,23 +71,47 @@ func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
 	}
 }
 
-// A transaction that did something, and is not committed yet, has an unknown outcome.
-func TestWhatWrites(t *testing.T) {
+func TestLeasesEndWithTheirKeys(t *testing.T) {
 	m := NewMap()
-	for _, tc := range []struct {
-		op    kv.Op
-		wrote bool
-	}{
-		{put("a", "1"), true},
-		{del("b"), false},
-		{get("a"), false},
-		{kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: time.Minute}, true},
-		{kv.Op{Kind: kv.OpRevoke, Lease: 7}, true},
-		{kv.Op{Kind: kv.OpRevoke, Lease: 7}, false},
-		{kv.Op{Kind: kv.OpCompact, At: 2}, true},
-		{kv.Op{Kind: kv.OpCompact, At: 2}, false},
+	leased := func(key string, id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: "v", Lease: id} }
+	write(t, m, grant(7))
+	v := carry(t, m, do(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
+	chosen := v.Outcome.Op(0).Lease.ID
+	require.NotZero(t, chosen)
+	write(t, m, leased("a", 7), leased("b", 7), leased("c", chosen), put("free", ""))
+	write(t, m, leased("b", chosen)) // it belongs to the other one now
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "a", Value: "new", KeepLease: true})
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "free", KeepValue: true, Lease: 7})
+
+	for name, m := range map[string]*Map{"map": m.View().Map(m.limit), "snapshot": decoded(t, m)} {
+		l, ok := m.Lease(7, true)
+		require.True(t, ok)
+		require.Equal(t, kv.Lease{ID: 7, TTL: time.Minute, Keys: []string{"a", "free"}}, l, name)
+		e, _ := m.View().Get("a")
+		require.Equal(t, "new", e.Value)
+		before := m.Revision()
+		v := carry(t, m, do(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
+		require.Equal(t, 2, v.Outcome.Op(0).Count)
+		require.Equal(t, before+1, m.Revision())
+		_, there := m.View().Get("a")
+		require.False(t, there)
+		_, there = m.View().Get("b")
+		require.True(t, there)
+		_, ok = m.Lease(7, false)
+		require.False(t, ok)
+		write(t, m, grant(7)) // it begins without keys
+		l, _ = m.Lease(7, true)
+		require.Empty(t, l.Keys)
+	}
+	for code, op := range map[problem.Code]kv.Op{
+		problem.LeaseExists:   grant(7),
+		problem.LeaseNotFound: leased("x", 8),
+		problem.KeyNotFound:   {Kind: kv.OpPut, Key: "absent", KeepValue: true},
 	} {
-		v := carry(t, m, do(tc.op))
-		require.Equal(t, tc.wrote, v.Wrote(), "%+v", tc.op)
+		txn := named(kv.ID{Key: string(code)}, do(op))
+		require.Equal(t, code, problem.CodeOf(carry(t, m, txn).Err))
+		again := carry(t, m, txn)
+		require.True(t, again.Repeated)
+		require.Equal(t, code, problem.CodeOf(again.Err))
 	}
 }

@@ -1,0 +1,105 @@
+package kv
+
+import (
+	"encoding/base64"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"understudy.example/pkg/problem"
+)
+
+// CheckKey returns a [problem.Error] if the key is not valid.
+func CheckKey(key string) error {
+	switch {
+	case key == "":
+		return problem.Errorf(problem.BadRequest, "the key is empty: a key has 1 to %d bytes", MaxKey)
+	case len(key) > MaxKey:
+		return problem.Errorf(problem.TooLarge, "key %s has %d bytes: a key has 1 to %d bytes", Quote(key), len(key), MaxKey)
+	}
+	return nil
+}
+
+func checkRange(key, end string) error {
+	switch {
+	case end == "":
+		return CheckKey(key)
+	case len(key) > MaxKey+1 || len(end) > MaxKey+1:
+		return problem.Errorf(problem.BadRequest, "a range from %s to %s is not possible: a key has at most %d bytes", Quote(key), Quote(end), MaxKey)
+	case end != NoEnd && end < key:
+		return problem.Errorf(problem.BadRequest, "a range ends at %s, before it begins at %s", Quote(end), Quote(key))
+	}
+	return nil
+}
+
+// NoEnd as the end of a range means that the range has no end.
+const NoEnd = "\x00"
+
+// PrefixEnd returns the end of the range of all keys that begin with prefix.
+func PrefixEnd(prefix string) string {
+	for i := len(prefix) - 1; i >= 0; i-- {
+		if prefix[i] < 0xff {
+			return prefix[:i] + string([]byte{prefix[i] + 1})
+		}
+	}
+	return NoEnd
+}
+
+// After returns the smallest key after another one.
+func After(key string) string { return key + "\x00" }
+
+// Covers reports whether key is in the range from begin up to end.
+func Covers(begin, end, key string) bool {
+	switch end {
+	case "":
+		return key == begin
+	case NoEnd:
+		return key >= begin
+	}
+	return key >= begin && key < end
+}
+
+// maxQuoted bounds the bytes of a key in an error message.
+const maxQuoted = 64
+
+// Quote returns a key in quotes for an error message, shortened if it is long.
+func Quote(key string) string {
+	if len(key) <= maxQuoted {
+		return strconv.Quote(key)
+	}
+	cut := maxQuoted
+	for cut > maxQuoted-utf8.UTFMax && !utf8.RuneStart(key[cut]) {
+		cut--
+	}
+	return strconv.Quote(key[:cut]) + "…"
+}
+
+// binaryKey begins the text of keys that are not text.
+const binaryKey = "base64:"
+
+// KeyText returns a key as text, for JSON and people. Keys are any bytes: one that is not UTF-8, or
+// begins with "base64:", becomes "base64:" and its bytes in base64url without padding.
+func KeyText(key string) string {
+	if utf8.ValidString(key) && !strings.HasPrefix(key, binaryKey) {
+		return key
+	}
+	return BinaryKeyText(key)
+}
+
+// BinaryKeyText returns the form of [KeyText] for keys that are not text. [ParseKeyText] takes it for any key.
+func BinaryKeyText(key string) string {
+	return binaryKey + base64.RawURLEncoding.EncodeToString([]byte(key))
+}
+
+// ParseKeyText returns the key of a [KeyText], and checks it.
+func ParseKeyText(text string) (key string, err error) {
+	key = text
+	if encoded, binary := strings.CutPrefix(text, binaryKey); binary {
+		bytes, err := base64.RawURLEncoding.DecodeString(encoded)
+		if err != nil {
+			return "", problem.Errorf(problem.BadRequest, `key %s is not valid: after "base64:" come the bytes in base64url without "="`, Quote(text))
+		}
+		key = string(bytes)
+	}
+	return key, CheckKey(key)
+}

@@ -1,0 +1,40 @@
+package kv
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Events are cut and taken in again, in parts that overlap.
+func TestEventsInParts(t *testing.T) {
+	whole := Event{Revision: 9}
+	for i := range 10 {
+		e := &Entry{Key: strconv.Itoa(i), Mod: 9}
+		whole.Entries, whole.Before = append(whole.Entries, e), append(whole.Before, &Entry{Key: e.Key, Value: "before", Version: 1})
+	}
+	for room := range 1000 {
+		w := WatchRequest{After: 7}
+		require.False(t, w.Take(&Event{Revision: 7}), "nothing new")
+		require.True(t, w.Take(&Event{Revision: 8}), "progress")
+		var got Event
+		for left := whole; len(left.Entries) > 0; {
+			part, rest := left.Cut(room)
+			require.Equal(t, len(rest.Entries) > 0, part.Partial)
+			again := part
+			require.True(t, w.Take(&part))
+			require.False(t, w.Take(&again), "nothing new")
+			got.Entries, got.Before = append(got.Entries, part.Entries...), append(got.Before, part.Before...)
+			all := whole // as from another replica
+			if part.Partial && w.Take(&all) {
+				got.Entries, got.Before = append(got.Entries, all.Entries...), append(got.Before, all.Before...)
+				break
+			}
+			left = rest
+		}
+		require.Equal(t, WatchRequest{After: 9}, w)
+		require.Equal(t, whole.Entries, got.Entries)
+		require.Equal(t, whole.Before, got.Before)
+	}
+}

@@ -1,0 +1,61 @@
+package store
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+)
+
+func TestRecordsAreAppliedInOrder(t *testing.T) {
+	m := NewMap()
+	start := func(pos protocol.Position) error { return m.ApplyEpochStart(pos, nil) }
+	require.NoError(t, start(at(3, 1)))
+	payload := appendEffect(nil, &effect{txn: do(put("a", "1"))})
+	for _, pos := range []protocol.Position{{}, at(3, 1), at(3, 3), at(2, 2)} {
+		require.ErrorIs(t, start(pos), errOrder)
+		err := m.ApplyTxn(pos, payload)
+		require.ErrorIs(t, err, errOrder)
+		err = m.ApplyProfile(pos, []byte("{}"))
+		require.ErrorIs(t, err, errOrder)
+	}
+	require.NoError(t, start(at(4, 2)))
+	require.Equal(t, at(4, 2), m.Position())
+	require.Zero(t, m.Len())
+	require.Equal(t, kv.Empty, m.Revision())
+}
+
+// After a fork, a revision that a client saw before never identifies another state.
+func TestForkGivesNewRevisions(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("old", "1"))
+	known := m.Revision()
+	id := serial(1, 1)
+	lost := carry(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	write(t, m, put("new", "2"))
+	seen := m.Revision()
+	err := m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, known))
+	require.NoError(t, err)
+	now := m.Revision()
+	_, err = m.View().Range(&kv.RangeRequest{Key: "old", At: now - 1})
+	require.Equal(t, problem.Compacted, problem.CodeOf(err), "earlier revisions may have named other states")
+	require.GreaterOrEqual(t, now, seen+Leap)
+	require.Equal(t, []kv.Entry{
+		{Key: "new", Value: "2", Create: now - 1, Mod: now, Version: 2}, {Key: "old", Value: "2", Create: known, Mod: now - 1, Version: 2},
+	}, contents(&m.state), "the order stays")
+	again := carry(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	require.True(t, again.Repeated)
+	require.Less(t, lost.Revision, seen)
+	require.Equal(t, now-1, again.Revision, "a repeated write gets the new one, too")
+	err = m.ApplyEpochStart(at(3, m.position.Seq+1), []byte{0xff})
+	require.ErrorIs(t, err, kv.ErrMalformed)
+	require.Equal(t, now, m.Revision())
+
+	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), AppendFork(nil, now-2)))
+	e, _ := m.View().Get("old")
+	require.Equal(t, m.Revision()-1, e.Mod)
+	require.Equal(t, e.Mod, carry(t, m, named(id, do(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
+}

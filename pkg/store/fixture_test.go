@@ -1,0 +1,88 @@
+package store
+
+import (
+	"bytes"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+)
+
+func at(epoch protocol.Epoch, seq protocol.Seq) protocol.Position {
+	return protocol.Position{Epoch: epoch, Seq: seq}
+}
+
+func put(key, value string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: value} }
+
+func del(key string) kv.Op { return kv.Op{Kind: kv.OpDelete, Key: key} }
+
+func get(key string) kv.Op { return kv.Op{Kind: kv.OpRange, Key: key} }
+
+// everything returns an operation on all keys.
+func everything(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} }
+
+func do(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
+
+// carry executes a transaction as the next record. Its time is its seq.
+func carry(t testing.TB, m *Map, txn *kv.Txn) Verdict {
+	t.Helper()
+	require.NoError(t, txn.Check())
+	pos := at(max(1, m.position.Epoch), m.position.Seq+1)
+	v, _, err := m.Execute(txn, pos, int64(pos.Seq), nil)
+	require.NoError(t, err)
+	return v
+}
+
+// write executes operations that must be accepted.
+func write(t testing.TB, m *Map, ops ...kv.Op) {
+	t.Helper()
+	require.NoError(t, carry(t, m, do(ops...)).Err)
+}
+
+// contents returns the entries of a state in order.
+func contents(s *state) (all []kv.Entry) {
+	s.tree.Scan(func(p *packed) bool {
+		all = append(all, p.unpack())
+		return true
+	})
+	return all
+}
+
+func grant(id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpGrant, Lease: id, TTL: time.Minute} }
+
+// read returns the entries of an answer.
+func read(t *testing.T, res *kv.RangeResult) (all []kv.Entry) {
+	for {
+		entries, err := res.Next(t.Context())
+		require.NoError(t, err)
+		if len(entries) == 0 {
+			return all
+		}
+		for _, e := range entries {
+			all = append(all, *e)
+		}
+	}
+}
+
+func decoded(t *testing.T, m *Map) *Map {
+	got, err := DecodeMap(bytes.NewReader(encode(t, m.View())))
+	require.NoError(t, err)
+	return got
+}
+
+func encode(t testing.TB, v *View) []byte {
+	var b bytes.Buffer
+	require.NoError(t, v.EncodeTo(&b))
+	return b.Bytes()
+}
+
+func heapInUse() int64 {
+	runtime.GC()
+	var s runtime.MemStats
+	runtime.ReadMemStats(&s)
+	return int64(s.HeapAlloc)
+}

@@ -1,0 +1,77 @@
+package store
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+	"weak"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestRevisionsThatCannotBeRead(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"))
+	write(t, m, put("a", "2"))
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: 3})
+	for at, code := range map[kv.Revision]problem.Code{2: problem.Compacted, 4: problem.FutureRevision} {
+		_, err := m.View().Range(&kv.RangeRequest{End: kv.NoEnd, At: at})
+		require.Equal(t, code, problem.CodeOf(err))
+	}
+	for _, at := range []kv.Revision{3, 4} {
+		require.Error(t, carry(t, m, do(kv.Op{Kind: kv.OpCompact, At: at})).Err)
+	}
+}
+
+func TestTheHistoryGivesMemoryBack(t *testing.T) {
+	m := NewMap()
+	for i := range 1000 {
+		write(t, m, put("k", fmt.Sprint(i)))
+	}
+	_, bytes := m.History()
+	require.InDelta(t, 1000*(entryOverhead+20), bytes, 5000)
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Excess(bytes / 2)})
+	_, left := m.History()
+	require.InDelta(t, bytes/2, left, 10_000)
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Revision()})
+	_, left = m.History()
+	require.Less(t, left, int64(2*(entryOverhead+20)))
+}
+
+// So it does where a few changes take all of it.
+func TestTheHistoryOfLargeValuesGivesMemoryBack(t *testing.T) {
+	m := NewMap()
+	for range 20 {
+		write(t, m, put("k", strings.Repeat("x", kv.MaxValue)))
+	}
+	_, bytes := m.History()
+	require.Greater(t, bytes, int64(18*kv.MaxValue))
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Excess(bytes)})
+	_, left := m.History()
+	require.Less(t, left, int64(3*kv.MaxValue))
+}
+
+// What a compaction forgets takes no memory any more, wherever in a run of changes it ends.
+func TestACompactionFreesMemory(t *testing.T) {
+	m := NewMap()
+	var values []weak.Pointer[packed]
+	for i := range 2*runChanges + runChanges/2 {
+		write(t, m, put("k", strings.Repeat("x", 10_000+i)))
+		p, _ := m.get("k")
+		values = append(values, weak.Make(p))
+	}
+	for _, at := range []kv.Revision{runChanges / 2, runChanges + 9, 2*runChanges + 9, m.revision} {
+		write(t, m, kv.Op{Kind: kv.OpCompact, At: at, Auto: true})
+		runtime.GC()
+		for i, v := range values {
+			revision := kv.Revision(i + 2)
+			// The value before a revision is still shown to watches that begin with it.
+			require.Equal(t, revision+1 >= at, v.Value() != nil, "revision %s after a compaction at %s", revision, at)
+		}
+	}
+	runtime.KeepAlive(m)
+}

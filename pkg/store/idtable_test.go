@@ -1,0 +1,606 @@
+package store
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+)
+
+var hop = kv.SessionID{1, 15: 2}
+
+// serial returns an id in a session whose birth is the first record.
+func serial(n, lowest uint64) kv.ID { return kv.ID{Session: hop, Birth: 1, Serial: n, Lowest: lowest} }
+
+// named returns the transaction with the id.
+func named(id kv.ID, t *kv.Txn) *kv.Txn {
+	c := *t
+	c.ID = id
+	return &c
+}
+
+// A late copy gets the first answer, even if the state has changed. Another transaction
+// with the same id is refused.
+func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
+	for name, tc := range map[string]struct {
+		txn   *kv.Txn
+		out   kv.Outcome
+		code  problem.Code
+		again string
+	}{
+		"put":            {txn: do(put("a", "2")), out: kv.Outcome{Succeeded: true}},
+		"delete":         {txn: do(del("gone")), out: kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}},
+		"delete nothing": {txn: do(del("absent")), out: kv.Outcome{Succeeded: true}},
+		"condition":      {txn: &kv.Txn{If: []kv.Cond{kv.Absent("a")}, Then: []kv.Op{put("a", "2")}}},
+		"profile":        {txn: do(put("id", "2")), code: problem.NotUpdatable, again: "could not be updated"},
+		"no room":        {txn: do(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "no room"},
+	} {
+		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
+			t.Run(name+"/"+id.Key, func(t *testing.T) {
+				m := NewMap()
+				m.LimitBytes(2000)
+				err := m.ApplyProfile(at(1, 1), []byte(`{"initial": {"id": "1", "a": "1", "gone": "x"}, "read_only": ["id"]}`))
+				require.NoError(t, err)
+				first := carry(t, m, named(id, tc.txn))
+				require.True(t, first.Recorded, "also what changes nothing")
+				require.Equal(t, tc.code, problem.CodeOf(first.Err))
+				if first.Err == nil {
+					require.Equal(t, tc.out, first.Outcome)
+				}
+				seq := m.position.Seq
+				write(t, m, del("a"), put("absent", "there now"), put("gone", "back"))
+				err = m.ApplyProfile(at(1, seq+2), []byte("{}"))
+				require.NoError(t, err)
+				m.LimitBytes(0)
+
+				before := m.View()
+				again := carry(t, m, named(id, tc.txn))
+				require.True(t, again.Repeated)
+				require.False(t, again.Recorded)
+				require.Equal(t, seq, again.Seq)
+				require.Equal(t, first.Revision, again.Revision)
+				require.Equal(t, first.Outcome, again.Outcome)
+				require.Equal(t, tc.code, problem.CodeOf(again.Err))
+				if tc.again != "" {
+					require.ErrorContains(t, again.Err, tc.again)
+				}
+				other := carry(t, m, named(id, do(put("b", "other"))))
+				require.Equal(t, problem.IDReused, problem.CodeOf(other.Err))
+				require.ErrorContains(t, other.Err, id.AsKey())
+				require.False(t, other.Recorded)
+				requireSame(t, before, m.View())
+			})
+		}
+	}
+}
+
+// The stored answer includes the entries that the transaction read, up to a limit.
+func TestAnswersKeepWhatWasRead(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxAnswer)))
+	read := func(key string) *kv.Txn { return do(get(key), put("b", "")) }
+	small := carry(t, m, named(serial(1, 1), read("a")))
+	require.Len(t, small.Outcome.Ops[0].Entries, 1)
+	large := carry(t, m, named(serial(2, 1), read("big")))
+	require.Len(t, large.Outcome.Ops[0].Entries, 1)
+	require.Len(t, carry(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
+
+	require.Equal(t, small.Outcome, carry(t, m, named(serial(1, 1), read("a"))).Outcome)
+	without := kv.Outcome{Succeeded: true, Cut: true, Ops: []kv.OpResult{{Count: 1}, {}}}
+	require.Equal(t, without, carry(t, m, named(serial(2, 1), read("big"))).Outcome)
+	require.Equal(t, without, carry(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome)
+}
+
+// No primary can create these records, so they must be reported as damaged.
+func TestRecordsThatNoPrimaryMakes(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"))
+	carry(t, m, named(serial(7, 5), do(put("a", "2"))))
+	carry(t, m, named(kv.ID{Key: "k"}, do(put("a", "3"))))
+	other := kv.SessionID{9}
+	good := appendEffect(nil, &effect{id: kv.ID{Session: other, Birth: 3, Serial: 1}, txn: do(put("a", "4"))})
+	bad := map[string][]byte{"too long": append(slices.Clip(good), 0)}
+	for n := range good {
+		bad[fmt.Sprint("cut at ", n)] = good[:n]
+	}
+	for name, e := range map[string]*effect{
+		"answered twice":     {id: serial(7, 5)},
+		"below the lowest":   {id: serial(4, 4)},
+		"key twice":          {id: kv.ID{Key: "k"}},
+		"born at 0":          {id: kv.ID{Session: other, Serial: 1}},
+		"born in the future": {id: kv.ID{Session: other, Birth: 4, Serial: 1}},
+		"refusal":            {refused: refusal(len(refusals))},
+		"empty key":          {txn: do(put("", "1"))},
+		"value too long":     {txn: do(put("a", strings.Repeat("v", kv.MaxValue+1)))},
+	} {
+		if e.txn == nil {
+			e.txn = do(put("a", "4"))
+		}
+		bad[name] = appendEffect(nil, e)
+	}
+	before := m.View()
+	for name, payload := range bad {
+		err := m.ApplyTxn(at(1, 4), payload)
+		require.Error(t, err, name)
+		requireSame(t, before, m.View())
+	}
+	err := m.ApplyTxn(at(1, 4), good)
+	require.NoError(t, err)
+}
+
+func TestExpiredSessionsSayWhy(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"))
+	carry(t, m, named(serial(7, 5), do(put("a", "2"))))
+	v := carry(t, m, named(serial(4, 1), do(put("a", "2"))))
+	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
+	require.ErrorContains(t, v.Err, "request 4 of its session is no longer kept")
+	v = carry(t, m, named(kv.ID{Session: kv.SessionID{9}, Serial: 1}, do(put("a", "2"))))
+	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
+	require.ErrorContains(t, v.Err, "is not known: it began at seq 0")
+	var p *problem.Error
+	require.ErrorAs(t, v.Err, &p)
+	require.Equal(t, uint64(2), p.Seq, "where a new session can be born")
+}
+
+// The limits are as documented.
+func TestFullTables(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", "1"))
+	txn, now := do(put("a", "2")), int64(2)
+	execute := func(id kv.ID) Verdict {
+		v, _, err := m.Execute(named(id, txn), at(1, m.position.Seq+1), now, nil)
+		require.NoError(t, err)
+		return v
+	}
+	for n := range uint64(MaxSessionAnswers) {
+		execute(serial(n+1, 1))
+	}
+	v := execute(serial(MaxSessionAnswers+1, 1))
+	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
+	require.ErrorContains(t, v.Err, "20000 answers of the session are kept, from request 1 on")
+	require.False(t, v.Recorded)
+	require.True(t, execute(serial(MaxSessionAnswers, 1)).Repeated)
+
+	session := func(n int) kv.ID {
+		return kv.ID{Session: kv.SessionID{2, byte(n >> 8), byte(n)}, Birth: m.position.Seq, Serial: 1}
+	}
+	sessions := func() int {
+		n, _ := m.Remembered()
+		return n
+	}
+	ids := []kv.ID{serial(MaxSessionAnswers, 1)}
+	for n := 1; n < MaxSessions; n++ {
+		require.Equal(t, n, sessions())
+		now++
+		ids = append(ids, session(n))
+		require.NoError(t, execute(ids[n]).Err)
+	}
+	require.Equal(t, MaxSessions, sessions())
+	require.Equal(t, protocol.Seq(0), m.ids.horizon, "none was dropped")
+	require.True(t, execute(ids[0]).Repeated)
+
+	// A new session takes the place of the oldest ones. What they have written is refused for good.
+	now++
+	fresh := session(MaxSessions)
+	require.NoError(t, execute(fresh).Err)
+	const dropped = MaxSessions / droppedAtOnce
+	require.Equal(t, MaxSessions-dropped+1, sessions())
+	for n, id := range append(ids, fresh) {
+		if v := execute(id); n < dropped {
+			require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
+			require.False(t, v.Recorded)
+		} else {
+			require.True(t, v.Repeated)
+		}
+	}
+}
+
+// One client leaves room for the keys of others. It gets the answers to its own for as long as all do.
+func TestKeysOfOneClientAreBounded(t *testing.T) {
+	m := NewMap()
+	require.Equal(t, idLimits{10_000, 20_000, 1_000_000, 600_000}, m.ids.limits)
+	m.ids.limits.keys, m.ids.limits.keysOfOne = 10, 6
+	now := int64(1)
+	send := func(key, client string) Verdict {
+		v, _, err := m.Execute(named(kv.ID{Key: key}.ChosenBy(client), do(put(key, "v"))), at(1, m.position.Seq+1), now, nil)
+		require.NoError(t, err)
+		return v
+	}
+	for i := range 6 {
+		require.NoError(t, send(fmt.Sprint("a", i), "ann").Err)
+	}
+	v := send("a6", "ann")
+	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
+	require.ErrorContains(t, v.Err, "6 keys of this client from the last 10m0s are kept, the most for one client")
+	require.True(t, send("a5", "ann").Repeated)
+	m = m.View().Map(0) // as after a restart
+	m.ids.limits.keys, m.ids.limits.keysOfOne = 10, 6
+	require.Error(t, send("a6", "ann").Err)
+	for i := range 4 {
+		require.NoError(t, send(fmt.Sprint("b", i), "bob").Err)
+	}
+	require.ErrorContains(t, send("b4", "bob").Err, "10 keys of the last 10m0s are kept")
+	require.ErrorContains(t, send("c", "").Err, "10 keys of the last 10m0s are kept")
+
+	now += int64(KeepFor) + 1
+	require.NoError(t, send("a6", "ann").Err)
+	_, keys := m.Remembered()
+	require.Equal(t, 1, keys)
+	_, found := m.get("c")
+	require.False(t, found)
+}
+
+// colliding returns two keys of the same hash.
+func colliding(t *testing.T) (string, string) {
+	seen := map[uint32]string{}
+	for i := range 1_000_000 {
+		key := strconv.Itoa(i)
+		if other, ok := seen[hashOf(key)]; ok {
+			return other, key
+		}
+		seen[hashOf(key)] = key
+	}
+	require.Fail(t, "no two keys of the same hash")
+	return "", ""
+}
+
+func TestKeysOfTheSameHashAreApart(t *testing.T) {
+	one, two := colliding(t)
+	answer := func(seq protocol.Seq) answer { return answer{hash: uint64(seq), seq: seq, outcome: wrote} }
+	var table keyTable
+	table.add(&keyed{key: one, answer: answer(1), time: 1})
+	require.Nil(t, table.get(two))
+	before := table.share()
+	table.add(&keyed{key: two, answer: answer(2), time: 2})
+	require.Equal(t, answer(1), table.get(one).answer)
+	require.Equal(t, answer(2), table.get(two).answer)
+	require.Equal(t, 2, table.len())
+	require.Nil(t, before.get(two), "a table that shares with it is as it was")
+
+	both := table.share()
+	table.expire(1 + int64(KeepFor) + 1)
+	require.Nil(t, table.get(one))
+	require.Equal(t, answer(2), table.get(two).answer)
+	table.expire(2 + int64(KeepFor) + 1)
+	require.Nil(t, table.get(two))
+	require.Zero(t, table.len())
+	require.Zero(t, table.byHash.Len())
+	require.Equal(t, answer(1), both.get(one).answer)
+	require.Equal(t, answer(2), both.get(two).answer)
+}
+
+// idModel is a simple model of the table of request ids.
+type idModel struct {
+	horizon  protocol.Seq
+	sessions map[kv.SessionID]*sessionModel
+	keys     []keyModel // by age
+}
+
+type sessionModel struct {
+	birth   protocol.Seq
+	lowest  uint64
+	used    int64
+	answers map[uint64]answer
+}
+
+type keyModel struct {
+	key    string
+	client uint32
+	answer answer
+	time   int64
+}
+
+func (m *idModel) find(id kv.ID) (answer, bool) {
+	if s := m.sessions[id.Session]; s != nil {
+		a, ok := s.answers[id.Serial]
+		return a, ok
+	}
+	i := slices.IndexFunc(m.keys, func(k keyModel) bool { return k.key == id.Key })
+	if id.OfSession() || i < 0 {
+		return answer{}, false
+	}
+	return m.keys[i].answer, true
+}
+
+func (m *idModel) forgotten(id kv.ID, last protocol.Seq) bool {
+	s := m.sessions[id.Session]
+	switch {
+	case !id.OfSession():
+		return false
+	case s != nil:
+		return id.Serial < s.lowest
+	}
+	return id.Birth <= m.horizon || id.Birth > last
+}
+
+func (m *idModel) full(id kv.ID, now int64, l idLimits) bool {
+	s := m.sessions[id.Session]
+	switch {
+	case !id.OfSession():
+		own := 0
+		for _, k := range m.keys {
+			if k.client == id.Client && id.Client != 0 {
+				own++
+			}
+		}
+		return len(m.keys) > 0 && !expired(m.keys[0].time, now) && (len(m.keys) >= l.keys || own >= l.keysOfOne)
+	case s != nil:
+		n := 0
+		for serial := range s.answers {
+			if serial >= id.Lowest {
+				n++
+			}
+		}
+		return n >= l.answers
+	}
+	return false
+}
+
+func (m *idModel) add(id kv.ID, a answer, now int64, l idLimits) {
+	if !id.OfSession() {
+		m.keys = append(m.keys, keyModel{id.Key, id.Client, a, now})
+		return
+	}
+	s := m.sessions[id.Session]
+	if s == nil {
+		if len(m.sessions) >= l.sessions {
+			m.makeRoom(now, l)
+		}
+		s = &sessionModel{birth: id.Birth, answers: map[uint64]answer{}}
+		m.sessions[id.Session] = s
+	}
+	s.used, s.lowest = now, max(s.lowest, id.Lowest)
+	s.answers[id.Serial] = a
+	for serial := range s.answers {
+		if serial < s.lowest {
+			delete(s.answers, serial)
+		}
+	}
+}
+
+func (m *idModel) sweep(now int64) {
+	for name, s := range m.sessions {
+		if expired(s.used, now) {
+			m.horizon = max(m.horizon, s.birth)
+			delete(m.sessions, name)
+		}
+	}
+}
+
+// makeRoom drops the idle sessions. If there are none, it drops the one that was used longest ago.
+func (m *idModel) makeRoom(now int64, l idLimits) {
+	m.sweep(now)
+	if len(m.sessions) < l.sessions {
+		return
+	}
+	var oldest kv.SessionID
+	for name, s := range m.sessions {
+		o := m.sessions[oldest]
+		if o == nil || s.used < o.used || s.used == o.used && bytes.Compare(name[:], oldest[:]) < 0 {
+			oldest = name
+		}
+	}
+	m.horizon = max(m.horizon, m.sessions[oldest].birth)
+	delete(m.sessions, oldest)
+}
+
+// expire must be called after each record.
+func (m *idModel) expire(seq protocol.Seq, now int64) {
+	for n := 0; n < dropsPerRecord && len(m.keys) > 0 && expired(m.keys[0].time, now); n++ {
+		m.keys = m.keys[1:]
+	}
+	if seq%sweepEvery == 0 {
+		m.sweep(now)
+	}
+}
+
+// idsOf returns the content of a table as a model.
+func idsOf(t *idTable) *idModel {
+	m := &idModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
+	if t.sessions != nil {
+		t.sessions.Scan(func(name string, s *session) bool {
+			c := &sessionModel{s.birth, s.lowest, s.used, map[uint64]answer{}}
+			for _, r := range s.runs {
+				for _, a := range r.answers {
+					c.answers[a.serial] = a.answer
+				}
+			}
+			if len(c.answers) != s.count {
+				panic(fmt.Sprintf("%d answers are counted, %d are there", s.count, len(c.answers)))
+			}
+			m.sessions[kv.SessionID([]byte(name))] = c
+			return true
+		})
+	}
+	if t.keys.bySeq != nil {
+		t.keys.bySeq.Scan(func(_ uint64, k *keyed) bool {
+			m.keys = append(m.keys, keyModel{k.key, k.client, k.answer, k.time})
+			return true
+		})
+	}
+	return m
+}
+
+// idWorld sends the same requests to a map and to the model.
+type idWorld struct {
+	t      *testing.T
+	rng    *rand.Rand
+	m      *Map
+	model  *idModel
+	limits idLimits
+	now    int64
+	busy   bool    // few sessions with many answers
+	names  []kv.ID // the present sessions
+}
+
+// TestRequestIDsAgainstAModel compares every result and the whole table with the model,
+// with long pauses, full tables, clones, and restarts from snapshots.
+func TestRequestIDsAgainstAModel(t *testing.T) {
+	for seed := range uint64(6) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := &idWorld{
+				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
+				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60, 35}, busy: seed%3 == 0,
+			}
+			w.m.ids.limits = w.limits
+			err := w.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
+			require.NoError(t, err)
+			w.model.expire(1, w.m.time)
+			for i := range 3000 {
+				w.step()
+				if i%97 == 0 {
+					w.same(&w.m.ids)
+					w.restart()
+				}
+			}
+			w.same(&w.m.ids)
+		})
+	}
+}
+
+func (w *idWorld) same(t *idTable) {
+	w.t.Helper()
+	got := idsOf(t)
+	require.Equal(w.t, w.model.horizon, got.horizon)
+	require.Equal(w.t, w.model.sessions, got.sessions)
+	require.Len(w.t, got.keys, len(w.model.keys))
+	for i := range got.keys {
+		require.Equal(w.t, w.model.keys[i], got.keys[i])
+	}
+}
+
+// restart continues with a copy of the state: a clone, or one from a snapshot.
+// Meanwhile the old state is changed further, which must not affect the copy.
+func (w *idWorld) restart() {
+	old := w.m
+	switch w.rng.IntN(3) {
+	case 0:
+		var text bytes.Buffer
+		require.NoError(w.t, w.m.View().EncodeTo(&text))
+		var err error
+		w.m, err = DecodeMap(&text)
+		require.NoError(w.t, err)
+		w.m.ids.limits = w.limits
+	case 1:
+		w.m = w.m.View().Map(w.m.limit)
+	case 2:
+		view := w.m.View()
+		defer func() { w.same(&view.ids) }() // a view never changes
+		old = w.m.View().Map(w.m.limit)
+	}
+	for i := range 30 { // must not affect w.m
+		id := kv.ID{Session: kv.SessionID{99}, Birth: old.position.Seq, Serial: uint64(i + 1)}
+		err := old.ApplyTxn(at(1, old.position.Seq+1), appendEffect(nil, &effect{id: id, time: w.now, txn: do()}))
+		require.NoError(w.t, err)
+	}
+	w.same(&w.m.ids)
+}
+
+func (w *idWorld) step() {
+	switch n := w.rng.IntN(100); {
+	case w.busy:
+		w.now++
+	case n < 2:
+		w.now += int64(KeepFor) / int64(1+w.rng.IntN(3))
+	case n < 50:
+		w.now += int64(w.rng.IntN(int(KeepFor) / 200))
+	}
+	var id kv.ID
+	switch n := w.rng.IntN(10); {
+	case n < 6:
+		id = w.sessionID()
+	case n < 9:
+		id = kv.ID{Key: fmt.Sprintf("key-%d", w.rng.IntN(120)), Client: uint32(w.rng.IntN(3))}
+	}
+	w.send(w.request(id))
+}
+
+// sessionID returns one of a few sessions, and sometimes a new one.
+func (w *idWorld) sessionID() kv.ID {
+	if len(w.names) < 3 || !w.busy && w.rng.IntN(60) == 0 {
+		name := kv.ID{Session: kv.SessionID{1 + byte(w.rng.IntN(98)), byte(len(w.names))}}
+		// The birth may also be in the future, or long ago.
+		name.Birth = protocol.Seq(w.rng.IntN(int(w.m.position.Seq) + 3))
+		if w.rng.IntN(2) == 0 {
+			name.Birth = w.m.position.Seq
+		}
+		w.names = append(w.names, name)
+	}
+	i := len(w.names) - 1 - min(w.rng.IntN(8), w.rng.IntN(len(w.names)))
+	id := w.names[max(i, 0)]
+	lowest := uint64(1)
+	if s := w.model.sessions[id.Session]; s != nil {
+		lowest = max(s.lowest, 1)
+	}
+	id.Serial = max(lowest+uint64(w.rng.IntN(400)), 3) - 2
+	switch n := w.rng.IntN(12); {
+	case n < 3 && !w.busy:
+		id.Lowest = min(id.Serial, lowest+uint64(w.rng.IntN(2)*w.rng.IntN(3)*w.rng.IntN(9)))
+	case n == 0:
+		id.Lowest = min(id.Serial, lowest+uint64(w.rng.IntN(12)))
+	}
+	return id
+}
+
+// request returns one of a few transactions. Some are refused, and some change nothing.
+// Copies with the same id are rarely another transaction.
+func (w *idWorld) request(id kv.ID) *kv.Txn {
+	kind := int(id.Serial) + len(id.Key)
+	if id.Key != "" {
+		kind += int(id.Key[len(id.Key)-1])
+	}
+	if w.rng.IntN(8) == 0 {
+		kind++
+	}
+	return named(id, [...]*kv.Txn{
+		do(put("there", "x")), do(put("locked", "x")), do(del("absent")), {If: []kv.Cond{kv.Absent("there")}, Then: []kv.Op{put("there", "y")}},
+	}[kind%4])
+}
+
+func (w *idWorld) send(txn *kv.Txn) {
+	id, last := txn.ID, w.m.position.Seq
+	v, _, err := w.m.Execute(txn, at(1, last+1), w.now, nil)
+	require.NoError(w.t, err)
+	first, found := w.model.find(id)
+	switch {
+	case id.IsZero():
+	case w.model.forgotten(id, last):
+		w.refused(v, problem.SessionExpired)
+		return
+	case found && first.hash != txn.Hash():
+		w.refused(v, problem.IDReused)
+		return
+	case found:
+		require.Equal(w.t, Verdict{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
+		require.Equal(w.t, first.refused, refusalOf(v.Err))
+		return
+	case w.model.full(id, w.now, w.limits):
+		w.refused(v, problem.Overloaded)
+		return
+	}
+	require.False(w.t, v.Repeated)
+	require.Equal(w.t, !id.IsZero() || v.Wrote(), v.Recorded)
+	if !v.Recorded {
+		return
+	}
+	if !id.IsZero() {
+		w.model.add(id, answer{txn.Hash(), last + 1, v.Revision, refusalOf(v.Err), &v.Outcome}, w.m.time, w.limits)
+	}
+	w.model.expire(last+1, w.m.time)
+}
+
+func (w *idWorld) refused(v Verdict, code problem.Code) {
+	w.t.Helper()
+	require.Equal(w.t, code, problem.CodeOf(v.Err))
+	require.False(w.t, v.Recorded || v.Repeated)
+}
