@@ -11,16 +11,19 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The files codec*.go have the binary form of requests, answers and records. Numbers are uvarints.
-// Texts are preceded by their length. For each function AppendX, the method X of
-// [Decoder] reads what it writes.
-
-// ErrMalformed is wrapped by every error about bytes that do not have the expected
-// form.
+// ErrMalformed is wrapped by every error of a [Decoder].
 var ErrMalformed = errors.New("the bytes are malformed")
 
-// Decoder reads values from a text. The strings that it returns share the text's
-// memory. After the first error it returns zero values.
+// Decoder reads the binary form of requests, answers and records. This codec is for Understudy's own programs, and
+// not for applications.
+//
+// For each function AppendX, a method of Decoder reads what the function writes. Numbers are uvarints, and strings
+// and lists are preceded by their length. Journals, snapshots and the connections between processes use this form, so
+// it must not change.
+//
+// The input need not be trusted. After the first error, the methods return zero values, so a caller can read a whole
+// message and then check [Decoder.End] once. Returned strings share the memory of the input. A Decoder is not safe
+// for concurrent use.
 type Decoder struct {
 	rest string
 	err  error
@@ -72,7 +75,7 @@ func (d *Decoder) Number() uint64 {
 	return 0
 }
 
-// Fixed reads a number of eight bytes.
+// Fixed reads a little-endian number of eight bytes.
 func (d *Decoder) Fixed() uint64 {
 	if len(d.rest) < 8 {
 		d.fail("it ends in a number")
@@ -98,20 +101,20 @@ func (d *Decoder) Byte() byte {
 }
 
 // Bytes reads n bytes.
-func (d *Decoder) Bytes(n int) string { return d.cut(uint64(n)) }
+func (d *Decoder) Bytes(n int) string { return d.take(uint64(n)) }
 
 // Rest reads all that is left.
-func (d *Decoder) Rest() string { return d.cut(uint64(len(d.rest))) }
+func (d *Decoder) Rest() string { return d.take(uint64(len(d.rest))) }
 
-// AppendText appends a text with its length.
+// AppendText appends a string, preceded by its length.
 func AppendText(b []byte, text string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
 }
 
-// Text reads a text with its length.
-func (d *Decoder) Text() string { return d.cut(d.Number()) }
+// Text reads a string that is preceded by its length.
+func (d *Decoder) Text() string { return d.take(d.Number()) }
 
-func (d *Decoder) cut(n uint64) string {
+func (d *Decoder) take(n uint64) string {
 	if n > uint64(len(d.rest)) {
 		d.fail("it ends in a text")
 		return ""
@@ -134,9 +137,11 @@ func (d *Decoder) seconds() time.Duration {
 	return time.Duration(n) * time.Second
 }
 
-// duration reads a duration. No lease has more than MaxTTL left, and callers may add some seconds to that.
+// duration reads a duration in nanoseconds, and caps it at MaxTTL. So callers can add some seconds without an
+// overflow.
 func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number(), uint64(MaxTTL))) }
 
+// limit reads a count or a limit, at most maxLimit.
 func (d *Decoder) limit() int {
 	n := d.Number()
 	if n > maxLimit {
@@ -146,12 +151,11 @@ func (d *Decoder) limit() int {
 	return int(n)
 }
 
-// listOf reads a count and that many items of at least least bytes each. It allocates
-// only as items arrive. So a wrong count from a peer cannot allocate much memory, even
-// in nested transactions.
-func listOf[T any](d *Decoder, least int, read func() T) []T {
+// listOf reads a count and that many items of at least minSize bytes each. It allocates only as items arrive. So a
+// wrong count from a peer cannot allocate much memory, even in nested transactions.
+func listOf[T any](d *Decoder, minSize int, read func() T) []T {
 	n := d.Number()
-	if n > uint64(len(d.rest)/least) {
+	if n > uint64(len(d.rest)/minSize) {
 		d.fail("%d things in %d bytes", n, len(d.rest))
 	}
 	if n == 0 || d.err != nil {
@@ -162,13 +166,15 @@ func listOf[T any](d *Decoder, least int, read func() T) []T {
 		if len(list) == cap(list) { // append grows a long list by only a quarter, and copies it too often
 			list = slices.Grow(list, int(min(left, uint64(len(list)))))
 		}
-		if list = append(list, read()); d.err != nil {
+		list = append(list, read())
+		if d.err != nil {
 			return nil
 		}
 	}
 	return list
 }
 
+// bit returns b if set is true, and otherwise 0.
 func bit(set bool, b byte) byte {
 	if set {
 		return b
@@ -252,12 +258,13 @@ func (d *Decoder) ops(depth int) []Op {
 	return listOf(d, 2, func() Op { return d.op(depth) })
 }
 
-// The bits of an operation's first byte, besides its kind.
+// The bits of an operation's first byte. If opExtra is set, a byte with the bits of the second group follows the
+// range.
 const (
-	opKind = 0x0f
-	opPrev = 0x10
-	opEnd  = 0x20 // it has an End
-	opMore = 0x40 // it has a Lease or a TTL, or keeps something
+	opKind  = 0x0f
+	opPrev  = 0x10
+	opEnd   = 0x20 // the operation has an End
+	opExtra = 0x40 // the operation has a Lease or a TTL, or keeps something
 
 	keepValue = 1
 	keepLease = 2
@@ -274,13 +281,13 @@ func appendOp(b []byte, op *Op) []byte {
 	}
 	keep := bit(op.KeepValue, keepValue) | bit(op.KeepLease, keepLease) | bit(op.TTL != 0, hasTTL)
 	if op.Lease != 0 || keep != 0 {
-		head |= opMore
+		head |= opExtra
 	}
 	b = AppendText(append(b, head), op.Key)
 	if op.End != "" {
 		b = AppendText(b, op.End)
 	}
-	if head&opMore != 0 {
+	if head&opExtra != 0 {
 		b = binary.AppendUvarint(append(b, keep), uint64(op.Lease))
 		if op.TTL != 0 {
 			b = binary.AppendUvarint(b, uint64(op.TTL/time.Second))
@@ -307,7 +314,7 @@ func (d *Decoder) op(depth int) Op {
 	if head&opEnd != 0 {
 		op.End = d.Text()
 	}
-	if head&opMore != 0 {
+	if head&opExtra != 0 {
 		keep := d.Byte()
 		op.KeepValue, op.KeepLease, op.Lease = keep&keepValue != 0, keep&keepLease != 0, LeaseID(d.Number())
 		if keep&hasTTL != 0 {
@@ -356,7 +363,7 @@ func (d *Decoder) ID() (id ID) {
 	switch kind := d.Byte(); kind {
 	case idNone:
 	case idSession:
-		copy(id.Session[:], d.cut(uint64(len(id.Session))))
+		copy(id.Session[:], d.take(uint64(len(id.Session))))
 		id.Birth, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
 		if !id.OfSession() || id.Serial == 0 || id.Lowest > id.Serial {
 			d.fail("serial %d with lowest %d of session %x is no id", id.Serial, id.Lowest, id.Session)
@@ -382,8 +389,15 @@ func AppendRange(b []byte, r *RangeRequest) []byte {
 // Range reads a request for a range.
 func (d *Decoder) Range() *RangeRequest {
 	return &RangeRequest{
-		Map: d.MapID(), Key: d.Text(), End: d.Text(), Limit: d.limit(), Level: Level(d.Byte()), Source: Source(d.Byte()),
-		Least: Revision(d.Number()), At: Revision(d.Number()), Node: d.Text(),
+		Map:    d.MapID(),
+		Key:    d.Text(),
+		End:    d.Text(),
+		Limit:  d.limit(),
+		Level:  Level(d.Byte()),
+		Source: Source(d.Byte()),
+		Least:  Revision(d.Number()),
+		At:     Revision(d.Number()),
+		Node:   d.Text(),
 	}
 }
 
@@ -422,16 +436,16 @@ func (d *Decoder) LeaseRequest() *LeaseRequest {
 	return r
 }
 
-// The bits of an outcome, and of an operation's result.
+// The flags in answers. Each kind of answer has its own byte, so the values repeat.
 const (
-	bitSucceeded = 1
-	bitCut       = 2
-	bitMore      = 1
-	bitTxn       = 2
-	bitLease     = 4
-	bitBefore    = 2
-	bitRepeated  = 1
-	bitDetails   = 2
+	bitSucceeded = 1 // Outcome
+	bitCut       = 2 // Outcome
+	bitMore      = 1 // OpResult, RangeResult, and Partial of an Event
+	bitTxn       = 2 // OpResult
+	bitLease     = 4 // OpResult
+	bitBefore    = 2 // Event
+	bitRepeated  = 1 // TxnResult
+	bitDetails   = 2 // RangeResult
 )
 
 // AppendHeader appends the header of an answer.
@@ -445,8 +459,8 @@ func (d *Decoder) Header() Header {
 	return Header{Node: d.Text(), Revision: Revision(d.Number()), Seq: protocol.Seq(d.Number())}
 }
 
-// entryLeast is the smallest encoded size of an entry.
-const entryLeast = 6
+// minEntrySize is the smallest encoded size of an entry.
+const minEntrySize = 6
 
 // AppendEntry appends an entry.
 func AppendEntry(b []byte, e *Entry) []byte {
@@ -460,7 +474,14 @@ func AppendEntry(b []byte, e *Entry) []byte {
 func (d *Decoder) Entry() *Entry { return new(d.entry()) }
 
 func (d *Decoder) entry() Entry {
-	return Entry{Mod: Revision(d.Number()), Create: Revision(d.Number()), Version: d.Number(), Lease: LeaseID(d.Number()), Key: d.Text(), Value: d.Text()}
+	return Entry{
+		Mod:     Revision(d.Number()),
+		Create:  Revision(d.Number()),
+		Version: d.Number(),
+		Lease:   LeaseID(d.Number()),
+		Key:     d.Text(),
+		Value:   d.Text(),
+	}
 }
 
 // AppendEntries appends entries.
@@ -473,7 +494,7 @@ func AppendEntries(b []byte, entries []*Entry) []byte {
 }
 
 // Entries reads entries.
-func (d *Decoder) Entries() []*Entry { return listOf(d, entryLeast, d.Entry) }
+func (d *Decoder) Entries() []*Entry { return listOf(d, minEntrySize, d.Entry) }
 
 // AppendPage appends a page of an answer to a read.
 func AppendPage(b []byte, r *RangeResult) []byte {
@@ -486,29 +507,30 @@ func AppendPage(b []byte, r *RangeResult) []byte {
 func (d *Decoder) Page() *RangeResult {
 	r := &RangeResult{Header: d.Header(), Count: d.limit()}
 	bits := d.Byte()
-	if r.More, r.Entries = bits&bitMore != 0, d.Entries(); bits&bitDetails != 0 {
+	r.More, r.Entries = bits&bitMore != 0, d.Entries()
+	if bits&bitDetails != 0 {
 		r.Details = d.details(len(r.Entries))
 	}
 	return r
 }
 
-func appendDetails(b []byte, of *Details) []byte {
-	if of == nil {
+func appendDetails(b []byte, details *Details) []byte {
+	if details == nil {
 		return b
 	}
-	b = AppendStage(b, of.Stage)
-	for _, ttl := range of.TTLs {
+	b = AppendStage(b, details.Stage)
+	for _, ttl := range details.TTLs {
 		b = binary.AppendUvarint(b, uint64(ttl/time.Second))
 	}
 	return b
 }
 
 func (d *Decoder) details(entries int) *Details {
-	of := &Details{Stage: d.Stage()}
+	details := &Details{Stage: d.Stage()}
 	for range entries {
-		of.TTLs = append(of.TTLs, d.seconds())
+		details.TTLs = append(details.TTLs, d.seconds())
 	}
-	return of
+	return details
 }
 
 // AppendStage appends the description of a stage.
@@ -604,14 +626,15 @@ func (d *Decoder) Event() Event {
 	bits := d.Byte()
 	e.Partial = bits&bitMore != 0
 	if bits&bitBefore != 0 {
-		e.Before = listOf(d, entryLeast, func() *Entry {
+		e.Before = listOf(d, minEntrySize, func() *Entry {
 			if before := d.Entry(); !before.Deleted() {
 				return before
 			}
 			return nil
 		})
 	}
-	if e.Entries = d.Entries(); e.Before != nil && len(e.Before) != len(e.Entries) {
+	e.Entries = d.Entries()
+	if e.Before != nil && len(e.Before) != len(e.Entries) {
 		d.fail("%d entries before %d", len(e.Before), len(e.Entries))
 	}
 	return e
@@ -644,13 +667,19 @@ func (d *Decoder) Leases() *LeaseResult {
 	return &LeaseResult{Header: d.Header(), Leases: listOf(d, 4, d.lease)}
 }
 
-// AppendError appends an error.
+// AppendError appends an error. It shortens the detail to [problem.MaxDetail].
 func AppendError(b []byte, e *problem.Error) []byte {
 	b = AppendText(AppendText(AppendText(b, string(e.Code)), problem.Head(e.Detail, problem.MaxDetail)), e.Key)
 	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, e.RetryAfter))), e.Seq)
 }
 
-// Error reads an error.
+// Error reads an error that [AppendError] wrote. For the decoder's own error, see [Decoder.Err].
 func (d *Decoder) Error() *problem.Error {
-	return &problem.Error{Code: problem.Code(d.Text()), Detail: d.Text(), Key: d.Text(), RetryAfter: d.duration(), Seq: d.Number()}
+	return &problem.Error{
+		Code:       problem.Code(d.Text()),
+		Detail:     d.Text(),
+		Key:        d.Text(),
+		RetryAfter: d.duration(),
+		Seq:        d.Number(),
+	}
 }

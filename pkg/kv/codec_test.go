@@ -295,8 +295,8 @@ func TestGarbageTakesLittleMemory(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"branches": ops,
 		"outcome":  outcome,
-		"entries":  claim(nil, entryLeast),
-		"event":    claim([]byte{0, 0}, entryLeast),
+		"entries":  claim(nil, minEntrySize),
+		"event":    claim([]byte{0, 0}, minEntrySize),
 	} {
 		text := string(append(b, make([]byte, size-len(b))...))
 		var before, after runtime.MemStats

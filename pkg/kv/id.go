@@ -23,7 +23,7 @@ type SessionID [16]byte
 //     the map keeps only the answers that may be requested again.
 //   - A key that the client chose. The map keeps its answer for ten minutes.
 type ID struct {
-	Session SessionID // zero: Key is the id
+	Session SessionID // zero if Key is the id
 	// Birth is a position that was committed before the session began. A map that does
 	// not know the session can tell from it whether the session is new, or old and
 	// dropped.
@@ -33,12 +33,13 @@ type ID struct {
 	// most Serial; 0 means unknown.
 	Lowest uint64
 	Key    string // chosen by the client; printable ASCII
-	// Client stands for the client that chose Key; 0: not known. A map remembers only so many keys of one.
-	// It does not distinguish two ids.
+	// Client is a hash of the client that chose Key, or 0 if that is not known. A map uses it to limit the keys of
+	// one client. Two ids that differ only in Client name the same transaction.
 	Client uint32
 }
 
-// ChosenBy returns the id with the client that chose its key; "" is not known.
+// ChosenBy returns the id with Client set for the named client. It returns the id unchanged if client is empty or the
+// id has no Key.
 func (id ID) ChosenBy(client string) ID {
 	if id.Key != "" && client != "" {
 		id.Client = max(1, uint32(xxhash.Sum64String(client)))
@@ -55,12 +56,12 @@ func (id ID) IsZero() bool { return id == ID{} }
 // OfSession reports whether the id is a number within a session.
 func (id ID) OfSession() bool { return id.Session != SessionID{} }
 
-// keyPrefix marks the text form of a session's id. Keys that clients choose must not
+// sessionKeyPrefix marks the text form of a session's id. Keys that clients choose must not
 // begin with it.
-const keyPrefix = "us1."
+const sessionKeyPrefix = "us1."
 
-// encoding is strict, so that each id has only one text form.
-var encoding = base64.RawURLEncoding.Strict()
+// sessionEncoding is strict, so that each id has only one text form.
+var sessionEncoding = base64.RawURLEncoding.Strict()
 
 // AsKey returns the text with which a client can request the transaction's answer
 // again: its own key, or us1.SESSION.BIRTH.SERIAL. It is "" if there is no id.
@@ -68,18 +69,21 @@ func (id ID) AsKey() string {
 	if !id.OfSession() {
 		return id.Key
 	}
-	b := encoding.AppendEncode(append(make([]byte, 0, 96), keyPrefix...), id.Session[:])
+	b := sessionEncoding.AppendEncode(append(make([]byte, 0, 96), sessionKeyPrefix...), id.Session[:])
 	b = strconv.AppendUint(append(b, '.'), uint64(id.Birth), 10)
 	return string(strconv.AppendUint(append(b, '.'), id.Serial, 10))
 }
 
-// ParseKey parses a key from a client: one that it chose, or one that AsKey returned.
+// ParseKey parses an idempotency key: one that a client chose, or one that [ID.AsKey] returned. The error is a
+// [problem.Error].
 func ParseKey(text string) (ID, error) {
-	if rest, ours := strings.CutPrefix(text, keyPrefix); ours {
+	if rest, ours := strings.CutPrefix(text, sessionKeyPrefix); ours {
 		if id, ok := parseSession(rest); ok {
 			return id, nil
 		}
-		return ID{}, problem.Errorf(problem.BadRequest, "the idempotency key is %s: one that begins with %s is a key that an answer named, sent back as it was", Quote(text), keyPrefix)
+		return ID{}, problem.Errorf(problem.BadRequest,
+			"the idempotency key is %s: one that begins with %s is a key that an answer named, sent back as it was",
+			Quote(text), sessionKeyPrefix)
 	}
 	if err := CheckIDKey(text); err != nil {
 		return ID{}, err
@@ -87,18 +91,21 @@ func ParseKey(text string) (ID, error) {
 	return ID{Key: text}, nil
 }
 
-// CheckIDKey returns an error if a key is not valid as a client's own.
+// CheckIDKey returns a [problem.Error] unless a client may choose key as an idempotency key.
 func CheckIDKey(key string) error {
 	if key == "" || len(key) > MaxIDKey {
-		return problem.Errorf(problem.BadRequest, "the idempotency key has %d bytes: it has 1 to %d", len(key), MaxIDKey)
+		return problem.Errorf(problem.BadRequest,
+			"the idempotency key has %d bytes: it has 1 to %d", len(key), MaxIDKey)
 	}
 	for i := range len(key) {
 		if c := key[i]; c < ' ' || c > '~' {
 			return problem.Errorf(problem.BadRequest, "the idempotency key is %s: it is printable ASCII", Quote(key))
 		}
 	}
-	if strings.TrimSpace(key) != key || strings.HasPrefix(key, keyPrefix) {
-		return problem.Errorf(problem.BadRequest, "the idempotency key is %s: it neither begins nor ends with a space, and does not begin with %s", Quote(key), keyPrefix)
+	if strings.TrimSpace(key) != key || strings.HasPrefix(key, sessionKeyPrefix) {
+		return problem.Errorf(problem.BadRequest,
+			"the idempotency key is %s: it neither begins nor ends with a space, and does not begin with %s",
+			Quote(key), sessionKeyPrefix)
 	}
 	return nil
 }
@@ -106,14 +113,14 @@ func CheckIDKey(key string) error {
 // parseSession parses SESSION.BIRTH.SERIAL.
 func parseSession(text string) (id ID, ok bool) {
 	parts := strings.Split(text, ".")
-	if len(parts) != 3 || len(parts[0]) != encoding.EncodedLen(len(id.Session)) {
+	if len(parts) != 3 || len(parts[0]) != sessionEncoding.EncodedLen(len(id.Session)) {
 		return ID{}, false
 	}
-	if _, err := encoding.Decode(id.Session[:], []byte(parts[0])); err != nil || !id.OfSession() {
+	if _, err := sessionEncoding.Decode(id.Session[:], []byte(parts[0])); err != nil || !id.OfSession() {
 		return ID{}, false
 	}
-	birth, ok1 := number(parts[1])
-	serial, ok2 := number(parts[2])
+	birth, ok1 := parseNumber(parts[1])
+	serial, ok2 := parseNumber(parts[2])
 	id.Birth, id.Serial = protocol.Seq(birth), serial
 	if !ok1 || !ok2 || serial == 0 {
 		return ID{}, false
@@ -121,8 +128,8 @@ func parseSession(text string) (id ID, ok bool) {
 	return id, true
 }
 
-// number parses digits without a sign and without leading zeros.
-func number(text string) (uint64, bool) {
+// parseNumber parses digits without a sign and without leading zeros.
+func parseNumber(text string) (uint64, bool) {
 	if len(text) > 1 && text[0] == '0' {
 		return 0, false
 	}

@@ -15,17 +15,21 @@ func CheckKey(key string) error {
 	case key == "":
 		return problem.Errorf(problem.BadRequest, "the key is empty: a key has 1 to %d bytes", MaxKey)
 	case len(key) > MaxKey:
-		return problem.Errorf(problem.TooLarge, "key %s has %d bytes: a key has 1 to %d bytes", Quote(key), len(key), MaxKey)
+		return problem.Errorf(problem.TooLarge,
+			"key %s has %d bytes: a key has 1 to %d bytes", Quote(key), len(key), MaxKey)
 	}
 	return nil
 }
 
+// checkRange returns an error unless key and end form a valid range. A bound may be one byte longer than a key, so
+// that [After] works for every key.
 func checkRange(key, end string) error {
 	switch {
 	case end == "":
 		return CheckKey(key)
 	case len(key) > MaxKey+1 || len(end) > MaxKey+1:
-		return problem.Errorf(problem.BadRequest, "a range from %s to %s is not possible: a key has at most %d bytes", Quote(key), Quote(end), MaxKey)
+		return problem.Errorf(problem.BadRequest,
+			"a range from %s to %s is not possible: a key has at most %d bytes", Quote(key), Quote(end), MaxKey)
 	case end != NoEnd && end < key:
 		return problem.Errorf(problem.BadRequest, "a range ends at %s, before it begins at %s", Quote(end), Quote(key))
 	}
@@ -35,7 +39,7 @@ func checkRange(key, end string) error {
 // NoEnd as the end of a range means that the range has no end.
 const NoEnd = "\x00"
 
-// PrefixEnd returns the end of the range of all keys that begin with prefix.
+// PrefixEnd returns the end of the range of all keys that begin with prefix. The range begins at prefix itself.
 func PrefixEnd(prefix string) string {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] < 0xff {
@@ -45,10 +49,11 @@ func PrefixEnd(prefix string) string {
 	return NoEnd
 }
 
-// After returns the smallest key after another one.
+// After returns the smallest key that sorts after key. Use it to continue a range after its last entry.
 func After(key string) string { return key + "\x00" }
 
-// Covers reports whether key is in the range from begin up to end.
+// Covers reports whether key is in the range from begin up to, but not including, end. An empty end selects begin
+// alone, and [NoEnd] all keys from begin on.
 func Covers(begin, end, key string) bool {
 	switch end {
 	case "":
@@ -74,30 +79,32 @@ func Quote(key string) string {
 	return strconv.Quote(key[:cut]) + "…"
 }
 
-// binaryKey begins the text of keys that are not text.
-const binaryKey = "base64:"
+// binaryKeyPrefix marks the text form of a key that is encoded in base64.
+const binaryKeyPrefix = "base64:"
 
-// KeyText returns a key as text, for JSON and people. Keys are any bytes: one that is not UTF-8, or
-// begins with "base64:", becomes "base64:" and its bytes in base64url without padding.
+// KeyText returns the form that a key has in JSON and in output for people. Most keys stay as they are. A key that is
+// not UTF-8, or that begins with "base64:", becomes "base64:" followed by its bytes in base64url without padding.
 func KeyText(key string) string {
-	if utf8.ValidString(key) && !strings.HasPrefix(key, binaryKey) {
+	if utf8.ValidString(key) && !strings.HasPrefix(key, binaryKeyPrefix) {
 		return key
 	}
 	return BinaryKeyText(key)
 }
 
-// BinaryKeyText returns the form of [KeyText] for keys that are not text. [ParseKeyText] takes it for any key.
+// BinaryKeyText returns the base64 form of [KeyText], even for a key that does not need it. [ParseKeyText] accepts
+// this form for every key.
 func BinaryKeyText(key string) string {
-	return binaryKey + base64.RawURLEncoding.EncodeToString([]byte(key))
+	return binaryKeyPrefix + base64.RawURLEncoding.EncodeToString([]byte(key))
 }
 
-// ParseKeyText returns the key of a [KeyText], and checks it.
+// ParseKeyText is the inverse of [KeyText]. It returns a [problem.Error] if the text or the key is not valid.
 func ParseKeyText(text string) (key string, err error) {
 	key = text
-	if encoded, binary := strings.CutPrefix(text, binaryKey); binary {
+	if encoded, binary := strings.CutPrefix(text, binaryKeyPrefix); binary {
 		bytes, err := base64.RawURLEncoding.DecodeString(encoded)
 		if err != nil {
-			return "", problem.Errorf(problem.BadRequest, `key %s is not valid: after "base64:" come the bytes in base64url without "="`, Quote(text))
+			return "", problem.Errorf(problem.BadRequest,
+				`key %s is not valid: after "base64:" come the bytes in base64url without "="`, Quote(text))
 		}
 		key = string(bytes)
 	}

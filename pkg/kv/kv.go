@@ -1,10 +1,34 @@
-// Package kv is the data model of Understudy: the requests that a client can make to a
-// map, and their answers. It is the same for every protocol. HTTP, the Go library and
-// the connections between processes translate to and from these types, and the journal
-// records them.
+// Package kv is the data model of Understudy: the requests that a client can make to a map, and their answers. The
+// model is that of etcd, and is the same for HTTP, the Go library and the API of etcd. DESIGN.md in this directory
+// describes it.
 //
-// A map holds keys in the order of their bytes. Each transaction that changes something
-// gives the map its next [Revision].
+// A map holds keys in the order of their bytes. Keys and values are strings of any bytes. Each transaction that
+// changes a key gives the map its next [Revision].
+//
+// # For applications
+//
+// An application connects with package understudy, which is enough for single keys and the usual transactions. It
+// needs this package to build other transactions, and to read their results:
+//   - A [Txn] has conditions ([Cond], [Exists], [Absent]) and operations ([Op]).
+//   - A [TxnResult] has the [Outcome], with an [OpResult] for each operation. That may hold an [Entry] for each key.
+//   - [PrefixEnd], [After] and [NoEnd] give the bounds of ranges.
+//   - [MaxKey], [MaxValue], [MaxTxn] and [MaxRead] are the limits.
+//   - [KeyText] and [ParseKeyText] convert keys to and from their form in JSON.
+//
+// Errors of requests have a code from package [problem]. To read the source, begin with txn.go.
+//
+// # Not for applications
+//
+// The rest is exported because Understudy's own programs need it: the servers, the command-line client and the
+// library. Applications should not use it:
+//   - The binary codec: [Decoder], [ErrMalformed], and all functions whose names begin with Append.
+//   - The interface between the parts of a cluster: [Service], [ByMap] and [Refusing], with [RangeRequest],
+//     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult]
+//     and [NoLease].
+//   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
+//   - Backups and restores: [Restore], [ParseRestore], [Step], [Saved], [Stage], [Source], [Details], [Leap],
+//     [MaxRestored] and [EpochAbove].
+//   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [CheckUTF8] and [Quote].
 package kv
 
 import (
@@ -25,11 +49,11 @@ const Empty Revision = 1
 // String returns the revision in decimal.
 func (r Revision) String() string { return strconv.FormatUint(uint64(r), 10) }
 
-// MarshalText implements [encoding.TextMarshaler]. JSON has revisions as strings,
+// MarshalText implements [sessionEncoding.TextMarshaler]. JSON has revisions as strings,
 // because many programs read JSON numbers as floats and would round them.
 func (r Revision) MarshalText() ([]byte, error) { return strconv.AppendUint(nil, uint64(r), 10), nil }
 
-// UnmarshalText implements [encoding.TextUnmarshaler].
+// UnmarshalText implements [sessionEncoding.TextUnmarshaler].
 func (r *Revision) UnmarshalText(b []byte) (err error) {
 	*r, err = ParseRevision(string(b))
 	return err
@@ -38,20 +62,20 @@ func (r *Revision) UnmarshalText(b []byte) (err error) {
 // ParseRevision parses a decimal revision.
 func ParseRevision(text string) (Revision, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil || text[0] == '+' || len(text) > 1 && text[0] == '0' {
+	if err != nil || text[0] == '+' || (len(text) > 1 && text[0] == '0') {
 		return 0, fmt.Errorf("revision %.40q is not a number such as 1042", text)
 	}
 	return Revision(n), nil
 }
 
-// Entry is a key with its value. If the key was deleted, only Key and Mod are set.
-// Entries are shared and immutable.
+// Entry is a key with its value. An entry that stands for a deletion has only Key and Mod. Entries may be shared, so
+// they must not be changed.
 type Entry struct {
-	Key, Value string // any bytes
-	Create     Revision
+	Key, Value string   // any bytes
+	Create     Revision // the revision at which the key was created
 	Mod        Revision // the revision of the last write
-	Version    uint64   // number of writes since Create, from 1
-	Lease      LeaseID  // the key is deleted when this lease ends
+	Version    uint64   // the number of writes since the key was created, from 1
+	Lease      LeaseID  // the key is deleted when this lease ends; 0 if it has none
 }
 
 // Deleted reports whether the entry stands for a deletion.
@@ -64,18 +88,17 @@ func (e *Entry) Size() int { return EntryCost + len(e.Key) + len(e.Value) }
 type Header struct {
 	Node     string   // the node that answered
 	Revision Revision // the state that was read, or that the transaction produced
-	// Seq is a committed position in the journal. A client that starts a new session
-	// uses it as [ID].Birth.
+	// Seq is a committed position in the map's journal. The library uses it as [ID.Birth] of a new session.
+	// Applications do not need it.
 	Seq protocol.Seq
 }
 
-// Service executes requests on a map. Every process offers it to its clients. All
-// methods may be called concurrently. Errors are of type [problem.Error]. The context
-// limits only the call itself: an answer that has begun and a watch continue after it.
+// Service executes requests on a map. It is the interface between Understudy's own components, and not for
+// applications. All methods may be called concurrently. Errors are of type [problem.Error]. The context limits only
+// the call itself: a [RangeResult] and a [Watcher] remain usable after it ends.
 //
-// A Service that is a single replica returns not_primary, no_primary or fenced for
-// requests that it cannot answer. The reroute client then waits for a replica that
-// can.
+// A Service that is a single replica returns not_primary, no_primary or fenced for requests that it cannot answer. A
+// Service that stands for the whole cluster waits for a replica that can, and sends the request again.
 type Service interface {
 	Range(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 	Txn(ctx context.Context, t *Txn) (*TxnResult, error)
@@ -83,8 +106,8 @@ type Service interface {
 	Lease(ctx context.Context, r *LeaseRequest) (*LeaseResult, error)
 }
 
-// ByMap is a [Service] for all maps: it passes each request to the service of its map, or
-// answers with the error.
+// ByMap is a [Service] for several maps. The function returns the service of one map, and ByMap passes the request to
+// it. If the function fails, its error is the answer.
 type ByMap func(protocol.MapID) (Service, error)
 
 // Range implements [Service].

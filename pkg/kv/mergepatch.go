@@ -17,10 +17,10 @@ import (
 // byte, and says what would be correct.
 func ParsePatch(text []byte) (map[string]*string, error) { return (&patchParser{text: text}).parse() }
 
-// ParseState parses a map as JSON shows it. That is what [ParsePatch] takes, and a value may also be
-// {"base64": "…"}. The keys of the result are bytes, not their [KeyText].
+// ParseState parses the JSON form of a whole map. It accepts what [ParsePatch] accepts, and also values of the form
+// {"base64": "…"}. Unlike ParsePatch, it decodes the keys with [ParseKeyText].
 func ParseState(text []byte) (map[string]*string, error) {
-	byText, err := (&patchParser{text: text, binary: true}).parse()
+	byText, err := (&patchParser{text: text, allowBinary: true}).parse()
 	if err != nil {
 		return nil, err
 	}
@@ -57,42 +57,44 @@ func invalidPatch(format string, args ...any) error {
 	return problem.Errorf(problem.BadRequest, "the JSON is not valid: %s", fmt.Sprintf(format, args...))
 }
 
-// patchParser is a position in the text of an object.
+// patchParser parses one JSON object with string values.
 type patchParser struct {
-	text   []byte
-	at     int
-	binary bool // a value may be {"base64": "…"}
+	text        []byte
+	pos         int  // the index of the next byte
+	allowBinary bool // a value may be {"base64": "…"}
 }
 
 func (p *patchParser) parse() (map[string]*string, error) {
 	if err := CheckUTF8(p.text); err != nil {
 		return nil, err
 	}
-	p.space()
+	p.skipSpace()
 	if !p.take('{') {
-		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.found())
+		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.describeNext())
 	}
 	out := map[string]*string{}
-	p.space()
+	p.skipSpace()
 	for first := true; !p.take('}'); first = false {
 		if !first && !p.take(',') {
-			return nil, p.wanted("a comma or the closing brace")
+			return nil, p.expected("a comma or the closing brace")
 		}
 		if err := p.member(out); err != nil {
 			return nil, err
 		}
 	}
-	if p.space(); p.at < len(p.text) {
-		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else", p.found(), p.at)
+	p.skipSpace()
+	if p.pos < len(p.text) {
+		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else",
+			p.describeNext(), p.pos)
 	}
 	return out, nil
 }
 
 // member parses a key and its value, with the white space around them.
 func (p *patchParser) member(out map[string]*string) error {
-	p.space()
+	p.skipSpace()
 	if p.peek() != '"' {
-		return p.wanted("a key in double quotes")
+		return p.expected("a key in double quotes")
 	}
 	key, err := p.str()
 	if err != nil {
@@ -101,14 +103,16 @@ func (p *patchParser) member(out map[string]*string) error {
 	if _, twice := out[key]; twice {
 		return invalidPatch("key %s is given twice", Quote(key))
 	}
-	if p.space(); !p.take(':') {
-		return p.wanted("a colon after key " + Quote(key))
+	p.skipSpace()
+	if !p.take(':') {
+		return p.expected("a colon after key " + Quote(key))
 	}
-	p.space()
-	if out[key], err = p.value(key); err != nil {
+	p.skipSpace()
+	out[key], err = p.value(key)
+	if err != nil {
 		return err
 	}
-	p.space()
+	p.skipSpace()
 	return nil
 }
 
@@ -118,24 +122,29 @@ func (p *patchParser) value(key string) (*string, error) {
 		s, err := p.str()
 		return &s, err
 	}
-	if p.binary && p.peek() == '{' {
-		return p.bytes(key)
+	if p.allowBinary && p.peek() == '{' {
+		return p.base64Value(key)
 	}
-	if p.word("null") {
-		p.at += len("null")
+	if p.atWord("null") {
+		p.pos += len("null")
 		return nil, nil
 	}
-	if what := p.found(); what != "the end" {
-		return nil, invalidPatch("the value of key %s is %s: a value is a string in double quotes, or null to delete the key", Quote(key), what)
+	if what := p.describeNext(); what != "the end" {
+		return nil, invalidPatch("the value of key %s is %s: a value is a string in double quotes, or null to delete the key",
+			Quote(key), what)
 	}
-	return nil, p.wanted("a value for key " + Quote(key))
+	return nil, p.expected("a value for key " + Quote(key))
 }
 
-// bytes parses {"base64": "…"}.
-func (p *patchParser) bytes(key string) (*string, error) {
-	next := func(c byte) bool { p.space(); return p.take(c) }
+// base64Value parses {"base64": "…"}.
+func (p *patchParser) base64Value(key string) (*string, error) {
+	next := func(c byte) bool {
+		p.skipSpace()
+		return p.take(c)
+	}
 	text := func() (string, bool) {
-		if p.space(); p.peek() != '"' {
+		p.skipSpace()
+		if p.peek() != '"' {
 			return "", false
 		}
 		s, err := p.str()
@@ -148,24 +157,26 @@ func (p *patchParser) bytes(key string) (*string, error) {
 			return new(string(value)), nil
 		}
 	}
-	return nil, invalidPatch(`the value of key %s is an object, but not {"base64": "…"} with bytes in base64: other JSON belongs in a string`, Quote(key))
+	return nil, invalidPatch(`the value of key %s is an object, but not {"base64": "…"} with bytes in base64: `+
+		`other JSON belongs in a string`, Quote(key))
 }
 
 // str parses a string.
 func (p *patchParser) str() (string, error) {
-	begin := p.at + 1
+	begin := p.pos + 1
 	n := bytes.IndexByte(p.text[begin:], '"')
 	if n < 0 {
-		return "", invalidPatch("the string at byte %d has no closing quote", p.at)
+		return "", invalidPatch("the string at byte %d has no closing quote", p.pos)
 	}
 	plain := p.text[begin : begin+n]
 	if bytes.IndexByte(plain, '\\') < 0 {
 		for i, c := range plain {
 			if c < ' ' {
-				return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x", begin+i, c)
+				return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x",
+					begin+i, c)
 			}
 		}
-		p.at = begin + n + 1
+		p.pos = begin + n + 1
 		return string(plain), nil
 	}
 	return p.escapedStr()
@@ -173,17 +184,18 @@ func (p *patchParser) str() (string, error) {
 
 // escapedStr parses a string with escapes.
 func (p *patchParser) escapedStr() (string, error) {
-	begin := p.at
-	p.at++
+	begin := p.pos
+	p.pos++
 	var out []byte
-	for p.at < len(p.text) {
-		c := p.text[p.at]
+	for p.pos < len(p.text) {
+		c := p.text[p.pos]
 		switch {
 		case c == '"':
-			p.at++
+			p.pos++
 			return string(out), nil
 		case c < ' ':
-			return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x", p.at, c)
+			return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x",
+				p.pos, c)
 		case c == '\\':
 			r, err := p.escape()
 			if err != nil {
@@ -192,7 +204,7 @@ func (p *patchParser) escapedStr() (string, error) {
 			out = utf8.AppendRune(out, r)
 		default:
 			out = append(out, c)
-			p.at++
+			p.pos++
 		}
 	}
 	return "", invalidPatch("the string at byte %d has no closing quote", begin)
@@ -205,10 +217,10 @@ var patchEscapes = map[byte]rune{
 
 // escape parses one escape. A surrogate pair consists of two.
 func (p *patchParser) escape() (rune, error) {
-	begin := p.at
-	if p.at+1 < len(p.text) {
-		if r, ok := patchEscapes[p.text[p.at+1]]; ok {
-			p.at += 2
+	begin := p.pos
+	if p.pos+1 < len(p.text) {
+		if r, ok := patchEscapes[p.text[p.pos+1]]; ok {
+			p.pos += 2
 			return r, nil
 		}
 	}
@@ -229,28 +241,28 @@ func (p *patchParser) escape() (rune, error) {
 // unicodeEscape parses \uXXXX.
 func (p *patchParser) unicodeEscape() (rune, bool) {
 	const size = len(`\uXXXX`)
-	if p.at+size > len(p.text) || p.text[p.at] != '\\' || p.text[p.at+1] != 'u' {
+	if p.pos+size > len(p.text) || p.text[p.pos] != '\\' || p.text[p.pos+1] != 'u' {
 		return 0, false
 	}
-	v, err := strconv.ParseUint(string(p.text[p.at+2:p.at+size]), 16, 16)
+	v, err := strconv.ParseUint(string(p.text[p.pos+2:p.pos+size]), 16, 16)
 	if err != nil {
 		return 0, false
 	}
-	p.at += size
+	p.pos += size
 	return rune(v), true
 }
 
-// word reports whether the text continues with w as a whole word.
-func (p *patchParser) word(w string) bool {
-	rest, ok := bytes.CutPrefix(p.text[p.at:], []byte(w))
+// atWord reports whether the text continues with w as a whole word.
+func (p *patchParser) atWord(w string) bool {
+	rest, ok := bytes.CutPrefix(p.text[p.pos:], []byte(w))
 	return ok && (len(rest) == 0 || rest[0] < 'a' || rest[0] > 'z')
 }
 
-func (p *patchParser) space() {
-	for p.at < len(p.text) {
-		switch p.text[p.at] {
+func (p *patchParser) skipSpace() {
+	for p.pos < len(p.text) {
+		switch p.text[p.pos] {
 		case ' ', '\t', '\n', '\r':
-			p.at++
+			p.pos++
 		default:
 			return
 		}
@@ -259,43 +271,45 @@ func (p *patchParser) space() {
 
 // peek returns the next byte, 0 at the end.
 func (p *patchParser) peek() byte {
-	if p.at == len(p.text) {
+	if p.pos == len(p.text) {
 		return 0
 	}
-	return p.text[p.at]
+	return p.text[p.pos]
 }
 
+// take skips the next byte if it is c, and reports whether it was.
 func (p *patchParser) take(c byte) bool {
 	if p.peek() != c {
 		return false
 	}
-	p.at++
+	p.pos++
 	return true
 }
 
-func (p *patchParser) wanted(what string) error {
-	return invalidPatch("%s stands at byte %d: %s is wanted there", p.found(), p.at, what)
+// expected returns the error for a place where the text should continue with what.
+func (p *patchParser) expected(what string) error {
+	return invalidPatch("%s stands at byte %d: %s is wanted there", p.describeNext(), p.pos, what)
 }
 
-// found describes the next character for an error message.
-func (p *patchParser) found() string {
-	if p.at == len(p.text) {
+// describeNext describes the next character for an error message.
+func (p *patchParser) describeNext() string {
+	if p.pos == len(p.text) {
 		return "the end"
 	}
-	switch c := p.text[p.at]; {
+	switch c := p.text[p.pos]; {
 	case c == '{':
 		return "an object"
 	case c == '[':
 		return "an array"
 	case c == '"':
 		return "a string"
-	case c == '-' || c >= '0' && c <= '9':
+	case c == '-' || (c >= '0' && c <= '9'):
 		return "a number"
-	case p.word("true") || p.word("false"):
+	case p.atWord("true") || p.atWord("false"):
 		return "a boolean"
-	case p.word("null"):
+	case p.atWord("null"):
 		return "a null"
 	}
-	r, _ := utf8.DecodeRune(p.text[p.at:])
+	r, _ := utf8.DecodeRune(p.text[p.pos:])
 	return fmt.Sprintf("%q", r)
 }

@@ -11,27 +11,27 @@ import (
 // RangeRequest reads one key, or the keys from Key up to, but not including, End.
 type RangeRequest struct {
 	Map      protocol.MapID
-	Key, End string // End: empty for Key alone, [NoEnd] for all keys from Key on
-	Limit    int    // most entries to return; 0: no limit
+	Key, End string // End is empty for Key alone, and [NoEnd] for all keys from Key on
+	Limit    int    // the most entries to return; 0 means no limit
 	Level    Level
 	Source   Source
-	// Least is the revision that a session read requires. The read waits until the
-	// replica has it.
+	// Least is the revision that a read of level [Session] requires. The read waits until the replica has it.
 	Least Revision
-	// At is the revision to read; 0: the present state. The error is compacted where the map no
-	// longer keeps it, and future_revision where it has not reached it.
+	// At is the revision to read, or 0 for the present state. The error is compacted if the map no longer keeps that
+	// revision, and future_revision if the map has not reached it.
 	At Revision
-	// Node answered the page before this one of a long answer; empty: this is the first. That replica
-	// keeps the state for some time, so it needs no history for it. Any other one can answer, too.
+	// Node is empty for the first page of an answer. For a further page it names the node that answered the previous
+	// one. That node keeps the state for some time, so it does not need the history, but any replica can answer.
 	// Only first pages count as requests of clients: see [Uncounted].
 	//
-	// A stale read without At is a first page in any case. If it has a Node, it asks for that node's copy
-	// as it is, also if the node is a spare.
+	// A stale read without At is always a first page. If it has a Node, it asks for that node's copy as it is, even
+	// if the node is a spare.
 	Node string
 }
 
-// Uncounted as [RangeRequest.Node] marks a read that a process makes for itself. No node has this name,
-// so any replica answers. A field of its own would be a new format for version 0.1.0.
+// Uncounted as [RangeRequest.Node] marks a read that a process makes for itself, which metrics must not count as a
+// client's request. No node has this name, so any replica answers. A separate field would change the format of the
+// request, which version 0.1.0 could not read.
 const Uncounted = "*"
 
 // Check returns a [problem.Error] if the request is not valid.
@@ -59,79 +59,84 @@ const (
 	Recent                    // shows a state that is at most about a second old
 )
 
-// Source is what a [RangeRequest] reads.
+// Source selects what a [RangeRequest] reads.
 type Source uint8
 
 // The sources.
 const (
-	FromMap   Source = iota
-	ForBackup        // the map, with [Details]
-	FromStage        // the stage as it is now, with [Details]. Only for users with the right admin
+	FromMap   Source = iota // the map
+	ForBackup               // the map, with [Details]
+	FromStage               // the present stage of a restore, with [Details]; it needs the right admin
 )
 
-// PageBytes is about how many bytes the entries of a page have, with [EntryCost] for each. One entry
-// alone can have more.
+// PageBytes bounds the entries of a page, as [Entry.Size] counts them. A page with a single entry can be larger.
 const PageBytes = 64 << 10
 
-// RangeResult is the answer to a read: the entries of a range, in the order of their keys. A [Service]
-// returns one page of a long answer. [RangeResult.Next] requests the others, at the same revision. So
-// a reader that is slow keeps a page, and an answer goes on when its replica is lost. The caller must
-// close the result.
+// RangeResult is the answer to a read: the entries of a range, in the order of their keys. A [Service] returns only
+// the first page of a long answer. [RangeResult.Next] requests the others, at the same revision. So a slow reader
+// holds only one page, and another replica can continue the answer after a failover.
+//
+// The caller must close the result. It is not safe for concurrent use.
 type RangeResult struct {
 	Header
-	Count   int      // entries of the range, whatever the limit
-	Entries []*Entry // of the page
-	More    bool     // the range has more entries than the page. After [RangeResult.Next] has returned none, the limit was the reason
-	Details *Details // of the first page, if the [Source] has them
+	Count   int      // the number of entries in the range, regardless of the limit
+	Entries []*Entry // the entries of this page that Next has not returned yet
+	// More means that the range has entries after this page. If it is still true after [RangeResult.Next] has returned
+	// no entries, the request's limit has ended the answer.
+	More    bool
+	Details *Details // for the first page, if the [Source] has details
 
-	Free func() // releases the memory of the page; nil: it was not counted
+	Free func() // returns the page's memory to a quota; nil if it counts towards none
 
-	read Read         // requests the next page
-	next RangeRequest // for it
+	read Read         // requests the next page; nil if there is none to request
+	next RangeRequest // the request for the next page
 }
 
-// Next returns the next entries, or none at the end. If it fails, it can be called again.
-func (p *RangeResult) Next(ctx context.Context) ([]*Entry, error) {
-	if len(p.Entries) == 0 && !p.Last() {
-		p.Close()
-		page, err := p.read(ctx, &p.next)
+// Next returns the entries of the next page, beginning with the first, or none at the end. After an error it can be
+// called again.
+func (r *RangeResult) Next(ctx context.Context) ([]*Entry, error) {
+	if len(r.Entries) == 0 && !r.Last() {
+		r.Close()
+		page, err := r.read(ctx, &r.next)
 		if err != nil {
 			return nil, err
 		}
-		p.Entries, p.More, p.Free, p.next.Node = page.Entries, page.More, page.Free, page.Node
+		r.Entries, r.More, r.Free, r.next.Node = page.Entries, page.More, page.Free, page.Node
 	}
-	entries := p.Entries
-	p.Entries = nil
-	if n := len(entries); n > 0 && p.read != nil {
-		p.next.Key = After(entries[n-1].Key)
-		if p.next.Limit -= n; p.next.Limit == 0 {
-			p.read = nil // the limit is reached
+	entries := r.Entries
+	r.Entries = nil
+	if n := len(entries); n > 0 && r.read != nil {
+		r.next.Key = After(entries[n-1].Key)
+		r.next.Limit -= n
+		if r.next.Limit == 0 {
+			r.read = nil // the limit is reached
 		}
-		p.next.Limit = max(0, p.next.Limit)
+		r.next.Limit = max(0, r.next.Limit) // a request without a limit keeps 0
 	}
 	return entries, nil
 }
 
 // Last reports whether no entries follow those that [RangeResult.Next] has returned.
-func (p *RangeResult) Last() bool { return len(p.Entries) == 0 && (p.read == nil || !p.More) }
+func (r *RangeResult) Last() bool { return len(r.Entries) == 0 && (r.read == nil || !r.More) }
 
 // Close releases the memory of the answer. The caller need not have read all of it.
-func (p *RangeResult) Close() {
-	if p.Free != nil {
-		p.Free()
-		p.Free = nil
+func (r *RangeResult) Close() {
+	if r.Free != nil {
+		r.Free()
+		r.Free = nil
 	}
 }
 
-// Read reads a range: [Service] has it.
+// Read is a function that reads a page, such as the method Range of a [Service].
 type Read func(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 
-// ReadOn sets how [RangeResult.Next] requests further pages of the answer to r.
-func (p *RangeResult) ReadOn(r *RangeRequest, read Read) {
-	if !p.More {
-		return // as in most answers
+// ReadOn makes [RangeResult.Next] request further pages with read. request is the request that r answers.
+func (r *RangeResult) ReadOn(request *RangeRequest, read Read) {
+	if !r.More {
+		return
 	}
-	p.read, p.next = read, *r
-	p.next.At = cmp.Or(r.At, p.Revision)
-	p.next.Level, p.next.Least, p.next.Node = Session, p.next.At, p.Node
+	r.read, r.next = read, *request
+	r.next.At = cmp.Or(request.At, r.Revision)
+	// The revision is fixed now, so any replica that has reached it can answer, without asking the primary.
+	r.next.Level, r.next.Least, r.next.Node = Session, r.next.At, r.Node
 }

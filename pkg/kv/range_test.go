@@ -8,25 +8,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// asked has a range of so many keys answered in pages of up to three, and notes the requests.
-type asked struct {
+// fakePages has a range of so many keys answered in pages of up to three, and notes the requests.
+type fakePages struct {
 	keys     int
 	requests []RangeRequest
 	freed    int
 }
 
-func (a *asked) read(_ context.Context, r *RangeRequest) (*RangeResult, error) {
-	a.requests = append(a.requests, *r)
-	res := &RangeResult{Header: Header{Node: "app1", Revision: 7}, Free: func() { a.freed++ }}
-	for i := range a.keys {
+func (f *fakePages) read(_ context.Context, r *RangeRequest) (*RangeResult, error) {
+	f.requests = append(f.requests, *r)
+	res := &RangeResult{Header: Header{Node: "app1", Revision: 7}, Free: func() { f.freed++ }}
+	for i := range f.keys {
 		if key := strconv.Itoa(i); Covers(r.Key, r.End, key) {
-			if res.More = len(res.Entries) == 3 || r.Limit > 0 && len(res.Entries) == r.Limit; res.More {
+			res.More = len(res.Entries) == 3 || (r.Limit > 0 && len(res.Entries) == r.Limit)
+			if res.More {
 				break
 			}
 			res.Entries = append(res.Entries, &Entry{Key: key})
 		}
 	}
-	res.ReadOn(r, a.read)
+	res.ReadOn(r, f.read)
 	return res, nil
 }
 
@@ -47,7 +48,7 @@ func TestAnswerInPages(t *testing.T) {
 		{9, 9, 9, 3, false},
 		{4, 10, 4, 2, false},
 	} {
-		a := &asked{keys: tc.keys}
+		a := &fakePages{keys: tc.keys}
 		res, err := a.read(t.Context(), &RangeRequest{End: NoEnd, Limit: tc.limit})
 		require.NoError(t, err)
 		got := 0

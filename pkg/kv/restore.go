@@ -8,14 +8,14 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Leap is the distance between the revisions at which two epochs can begin after a forced takeover
-// or a restore.
+// Leap is the unit in which revisions jump after a forced takeover or a restore. In epoch e, the map then continues
+// at e × Leap or above, so no revision names two states.
 const Leap Revision = 1 << 40
 
-// MaxRestored is the highest revision of a backup. It leaves two million epochs for later leaps.
+// MaxRestored is the highest revision that a backup may have. It leaves two million epochs for later leaps.
 const MaxRestored = Leap << 21
 
-// EpochAbove returns the first epoch in which a restore goes on above a revision.
+// EpochAbove returns the first epoch in which all revisions of a restore are above r.
 func EpochAbove(r Revision) protocol.Epoch { return protocol.Epoch(r/Leap) + 1 }
 
 // Step is a step of a restore.
@@ -23,20 +23,21 @@ type Step uint8
 
 // The steps, in their order. A restore collects keys in the map's stage, which clients do not see.
 const (
-	StepBegin   Step = iota + 1 // makes an empty stage. That of an unfinished restore is discarded
+	StepBegin   Step = iota + 1 // makes an empty stage, and discards the stage of an unfinished restore
 	StepAdd                     // adds keys to the stage
 	StepSwap                    // exchanges the keys of the map and of the stage
 	StepAbort                   // discards the stage, unless it was swapped
 	StepRelease                 // discards the stage, also if it has the former keys of the map
 )
 
-// Restore is what an [OpRestore] does. Only users with the right admin may send it.
+// Restore is one step of a restore: the content of an [OpRestore]. Only users with the right admin may send it.
+// Section 6 of DESIGN.md describes the steps.
 type Restore struct {
 	Step Step
 	ID   uint64 // random, and the same in all steps
 
-	Revision Revision // StepBegin: of the backup
-	// Replace allows StepBegin and StepSwap in a map with keys. The stage has those after the swap.
+	Revision Revision // StepBegin: the revision of the backup
+	// Replace allows StepBegin and StepSwap in a map with keys. After the swap, the stage has those keys.
 	Replace bool
 	Entries []Saved // StepAdd: in the order of their keys, after those of earlier steps
 }
@@ -47,12 +48,14 @@ type Saved struct {
 	TTL time.Duration // the full time of its lease
 }
 
-// Check returns a [problem.Error] unless a map at the revision can have the entry.
+// Check returns a [problem.Error] unless a map at revision at can have the entry.
 func (s *Saved) Check(at Revision) error {
 	put := Op{Kind: OpPut, Key: s.Key, Value: s.Value, Lease: s.Lease, TTL: s.TTL}
 	switch {
 	case s.Version == 0 || s.Create == 0 || s.Create > s.Mod || s.Mod > at:
-		return problem.Errorf(problem.BadRequest, "key %s cannot have version %d and the revisions %s and %s in a map at revision %s", Quote(s.Key), s.Version, s.Create, s.Mod, at)
+		return problem.Errorf(problem.BadRequest,
+			"key %s cannot have version %d and the revisions %s and %s in a map at revision %s",
+			Quote(s.Key), s.Version, s.Create, s.Mod, at)
 	case (s.Lease == 0) != (s.TTL == 0):
 		return problem.Errorf(problem.BadRequest, "key %s needs both a lease and its time, or neither", Quote(s.Key))
 	}
@@ -72,7 +75,13 @@ func (r *Restore) Op() Op {
 // ParseRestore reads the value of an [OpRestore]. The error is a [problem.Error].
 func ParseRestore(value string) (*Restore, error) {
 	d := NewDecoder(value)
-	r := &Restore{Step: Step(d.Byte()), Replace: d.Byte() == 1, ID: d.Number(), Revision: Revision(d.Number()), Entries: listOf(d, entryLeast, d.Saved)}
+	r := &Restore{
+		Step:     Step(d.Byte()),
+		Replace:  d.Byte() == 1,
+		ID:       d.Number(),
+		Revision: Revision(d.Number()),
+		Entries:  listOf(d, minEntrySize, d.Saved),
+	}
 	if r.Step < StepBegin || r.Step > StepRelease || r.ID == 0 {
 		d.fail("step %d of restore %d", r.Step, r.ID)
 	}
@@ -84,13 +93,13 @@ func ParseRestore(value string) (*Restore, error) {
 
 // Details is what backups and restores need to know of a page besides its entries.
 type Details struct {
-	TTLs  []time.Duration // for each entry the full time of its lease; 0: it has none
-	Stage Stage           // of [FromStage]
+	TTLs  []time.Duration // for each entry the full time of its lease, or 0 if it has none
+	Stage Stage           // set if the source is [FromStage]
 }
 
-// Stage describes the stage of a map.
+// Stage describes the stage of a map: the place where a restore collects keys before they replace those of the map.
 type Stage struct {
-	ID       uint64   // of the restore; 0: there is no stage
-	Revision Revision // no key in it has a higher one
-	Swapped  bool     // it has the former keys of the map
+	ID       uint64   // the id of the restore, or 0 if there is no stage
+	Revision Revision // no key in the stage has a higher revision
+	Swapped  bool     // the swap is done, and the stage has the former keys of the map
 }

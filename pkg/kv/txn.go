@@ -16,20 +16,24 @@ const (
 	MaxKey   = 1024    // bytes of a key, which must not be empty
 	MaxValue = 3 << 19 // bytes of a value: 1.5 MiB, as in etcd
 	MaxTxn   = 8 << 20 // bytes of a transaction, as [Txn.Size] counts them
-	MaxRead  = 8 << 20 // bytes that a transaction returns, with [EntryCost] for each entry besides its texts
+	MaxRead  = 8 << 20 // bytes of the entries that a transaction returns, as [Entry.Size] counts them
 	maxDepth = 8       // levels of nested transactions
 	maxLimit = 1 << 31 // entries that a read asks for
 )
 
-// Txn is a transaction, the only kind of write. If all conditions hold on the state
-// before it, Then is executed, otherwise Else, completely or not at all. A failed
-// condition is an outcome, not an error. A Txn must not be changed after it was passed
-// to a [Service].
+// Txn is a transaction, the only kind of write. If all conditions in If hold on the state before it, the operations
+// in Then are executed, and otherwise those in Else. They are executed in order, and completely or not at all. A
+// failed condition is an outcome, not an error.
+//
+// A branch must not name the same key in two puts or deletions of single keys. A Txn must not be changed after it was
+// submitted.
 type Txn struct {
+	// Map is the map to change. The library sets it.
 	Map protocol.MapID
-	// ID makes the transaction apply only once, however often it is sent. If it is
-	// zero, the first process that handles the transaction assigns one.
-	ID         ID
+	// ID makes the transaction apply only once, however often it is sent. If it is zero, the library or the first
+	// server that handles the transaction assigns one.
+	ID ID
+
 	If         []Cond
 	Then, Else []Op
 }
@@ -57,23 +61,24 @@ func (t *Txn) Restores() bool {
 	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
 }
 
-// cost is an upper bound for the encoded size of an operation or a condition without
-// its texts and numbers.
-const cost = 40
+// itemCost is an upper bound for the encoded size of an operation, a condition or a result, without its strings and
+// its list of numbers.
+const itemCost = 40
 
-// Size returns an upper bound for the encoded size of the transaction without its ID.
+// Size returns an upper bound for the encoded size of the transaction without its ID, in bytes. It must not exceed
+// [MaxTxn].
 func (t *Txn) Size() int {
-	n := cost
+	n := itemCost
 	for i := range t.If {
 		c := &t.If[i]
-		n += cost + len(c.Key) + len(c.End) + len(c.Value) + binary.MaxVarintLen64*len(c.Numbers)
+		n += itemCost + len(c.Key) + len(c.End) + len(c.Value) + binary.MaxVarintLen64*len(c.Numbers)
 	}
 	return n + sizeOf(t.Then) + sizeOf(t.Else)
 }
 
 func sizeOf(ops []Op) (n int) {
 	for i := range ops {
-		n += cost + len(ops[i].Key) + len(ops[i].End) + len(ops[i].Value)
+		n += itemCost + len(ops[i].Key) + len(ops[i].End) + len(ops[i].Value)
 		if ops[i].Kind == OpTxn {
 			n += ops[i].Txn.Size()
 		}
@@ -81,13 +86,15 @@ func sizeOf(ops []Op) (n int) {
 	return n
 }
 
-// Check returns a [problem.Error] if the transaction is not valid.
+// Check returns a [problem.Error] if the transaction is not valid or exceeds a limit. A map may still refuse a valid
+// transaction because of its state, for example if a lease does not exist.
 func (t *Txn) Check() error {
 	if err := t.check(1); err != nil {
 		return err
 	}
 	if size := t.Size(); size > MaxTxn {
-		return problem.Errorf(problem.TooLarge, "the request takes %d bytes: at most %d are possible, so split it", size, MaxTxn)
+		return problem.Errorf(problem.TooLarge,
+			"the request takes %d bytes: at most %d are possible, so split it", size, MaxTxn)
 	}
 	return nil
 }
@@ -108,7 +115,7 @@ func (t *Txn) check(depth int) error {
 			}
 		}
 		if len(ops) > 1 {
-			if err := checkTwice(ops); err != nil {
+			if err := checkDuplicateWrites(ops); err != nil {
 				return err
 			}
 		}
@@ -119,12 +126,12 @@ func (t *Txn) check(depth int) error {
 	return nil
 }
 
-// checkTwice refuses two operations that write the same key. The result would depend on
-// their order, which not every protocol defines.
-func checkTwice(ops []Op) error {
+// checkDuplicateWrites refuses two operations that write the same key. The result would depend on their order, which
+// not every protocol defines.
+func checkDuplicateWrites(ops []Op) error {
 	keys := make([]string, 0, len(ops))
 	for i := range ops {
-		if ops[i].Kind == OpPut || ops[i].Kind == OpDelete && ops[i].End == "" {
+		if ops[i].Kind == OpPut || (ops[i].Kind == OpDelete && ops[i].End == "") {
 			keys = append(keys, ops[i].Key)
 		}
 	}
@@ -139,122 +146,135 @@ func checkTwice(ops []Op) error {
 	return nil
 }
 
-// checkAlone refuses operations on leases and the history beside others, which would have to take
-// them into account.
+// checkAlone refuses a grant, a revocation, a compaction or a step of a restore that is nested or has other
+// operations beside it. The map checks all operations against the state before the transaction, and these four would
+// invalidate such checks.
 func checkAlone(ops []Op, depth int) error {
 	for i := range ops {
 		if k := ops[i].Kind; (k == OpGrant || k == OpRevoke || k == OpCompact || k == OpRestore) && (len(ops) > 1 || depth > 1) {
-			return problem.Errorf(problem.BadRequest, "an operation on leases or the history is a transaction of its own")
+			return problem.Errorf(problem.BadRequest,
+				"an operation on leases or the history is a transaction of its own")
 		}
 	}
 	return nil
 }
 
-// Op is one operation of a transaction.
+// Op is one operation of a transaction. Kind decides which of the other fields apply.
 type Op struct {
-	Kind     OpKind
-	Key, End string // as in a [RangeRequest]
-	Value    string
-	// Limit is for an OpRange the most entries to return; 0: no limit. For an OpCompact the map chooses it: the
-	// bytes of deletions to keep, for watches of what has not changed since.
+	Kind OpKind
+	// Key and End select the keys from Key up to, but not including, End. An empty End selects Key alone, and
+	// [NoEnd] all keys from Key on. An OpPut has no End.
+	Key, End string
+	Value    string // OpPut: the new value
+	// Limit is the most entries that an OpRange returns; 0 means no limit. In an OpCompact the map sets it, to the
+	// bytes that it may use to remember deleted keys.
 	Limit int
 	Prev  bool // OpPut, OpDelete: return the previous entries
-	Txn   *Txn // its Map and ID are ignored
+	Txn   *Txn // OpTxn: the nested transaction, whose Map and ID are ignored
 
-	Lease     LeaseID       // OpPut, OpGrant, OpRevoke
-	TTL       time.Duration // OpGrant, or OpPut instead of a Lease: whole seconds
+	Lease     LeaseID       // OpPut: the lease to attach the key to; OpGrant, OpRevoke: the lease itself
+	TTL       time.Duration // OpGrant, or OpPut instead of a Lease: the time to live, in whole seconds
 	KeepValue bool          // OpPut: keep the value, and set only the lease; the key must exist
 	KeepLease bool          // OpPut: keep the lease, and set only the value; the key must exist
-	// At is for an OpCompact the first revision to keep. An OpRange with one has the transaction refused if that
-	// revision cannot be read; its result is of the present.
-	At   Revision
-	Auto bool // OpCompact: no client asked for it, so watches of what has not changed since may begin before At
+	// At is the first revision that an OpCompact keeps. In an OpRange it only makes the transaction fail if that
+	// revision cannot be read: the result always shows the present state.
+	At Revision
+	// Auto marks an OpCompact that the primary makes by itself. A new watch may begin before such a compaction, if
+	// its keys have not changed since.
+	Auto bool
 }
 
 // OpKind is the kind of an operation.
 type OpKind uint8
 
-// The kinds of operations.
+// The kinds of operations. An OpGrant, OpRevoke, OpCompact or OpRestore must be the only operation of its branch, and
+// must not be nested.
 const (
 	OpPut     OpKind = iota + 1 // sets Key to Value
 	OpDelete                    // deletes the keys from Key up to End
 	OpRange                     // reads the keys, with the effects of earlier operations
 	OpTxn                       // executes Txn; its conditions see the state before the outermost transaction
-	OpGrant                     // grants Lease for TTL; 0: the map chooses the id
+	OpGrant                     // grants Lease for TTL; if Lease is 0, the map chooses the id
 	OpRevoke                    // ends Lease, and deletes its keys
 	OpCompact                   // forgets the states before revision At
 	OpRestore                   // a step of a restore, as [Restore.Op] returns it
 )
 
-func (op *Op) check(depth int) error {
-	switch op.Kind {
+func (o *Op) check(depth int) error {
+	switch o.Kind {
 	case OpPut:
-		if err := CheckKey(op.Key); err != nil {
+		if err := CheckKey(o.Key); err != nil {
 			return err
 		}
-		if op.End != "" {
-			return problem.Errorf(problem.BadRequest, "a put sets one key, and key %s has the end of a range", Quote(op.Key))
+		if o.End != "" {
+			return problem.Errorf(problem.BadRequest,
+				"a put sets one key, and key %s has the end of a range", Quote(o.Key))
 		}
-		if op.KeepValue && op.Value != "" || op.KeepLease && (op.Lease != 0 || op.TTL != 0) || op.Lease > MaxLeaseID {
-			return problem.Errorf(problem.BadRequest, "the put of key %s both keeps and sets the value or the lease", Quote(op.Key))
+		keepsAndSets := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
+		if keepsAndSets || o.Lease > MaxLeaseID {
+			return problem.Errorf(problem.BadRequest,
+				"the put of key %s both keeps and sets the value or the lease", Quote(o.Key))
 		}
-		if op.TTL != 0 {
-			if err := op.checkTTL(); err != nil {
+		if o.TTL != 0 {
+			if err := o.checkTTL(); err != nil {
 				return err
 			}
 		}
-		if len(op.Value) > MaxValue {
-			return problem.Errorf(problem.TooLarge, "the value of key %s has %d bytes: a value has at most %d", Quote(op.Key), len(op.Value), MaxValue)
+		if len(o.Value) > MaxValue {
+			return problem.Errorf(problem.TooLarge,
+				"the value of key %s has %d bytes: a value has at most %d", Quote(o.Key), len(o.Value), MaxValue)
 		}
 		return nil
 	case OpDelete, OpRange:
-		if op.TTL != 0 || op.Lease != 0 {
+		if o.TTL != 0 || o.Lease != 0 {
 			return problem.Errorf(problem.BadRequest, "a time to live is for keys that are written")
 		}
-		if op.Limit < 0 || op.Limit > maxLimit {
-			return problem.Errorf(problem.BadRequest, "a limit of %d is not possible", op.Limit)
+		if o.Limit < 0 || o.Limit > maxLimit {
+			return problem.Errorf(problem.BadRequest, "a limit of %d is not possible", o.Limit)
 		}
-		return checkRange(op.Key, op.End)
+		return checkRange(o.Key, o.End)
 	case OpTxn:
-		if op.Txn == nil {
+		if o.Txn == nil {
 			return problem.Errorf(problem.BadRequest, "an operation names no transaction")
 		}
-		return op.Txn.check(depth + 1)
+		return o.Txn.check(depth + 1)
 	case OpRestore:
 		return nil // the map checks the step
 	case OpGrant:
-		return op.checkTTL()
+		return o.checkTTL()
 	case OpRevoke:
-		if op.Lease == 0 || op.Lease > MaxLeaseID {
+		if o.Lease == 0 || o.Lease > MaxLeaseID {
 			return problem.Errorf(problem.BadRequest, "the operation names no lease")
 		}
 		return nil
 	case OpCompact:
-		if op.At == 0 || op.Limit < 0 || op.Limit > maxLimit {
+		if o.At == 0 || o.Limit < 0 || o.Limit > maxLimit {
 			return problem.Errorf(problem.BadRequest, "the operation names no revision")
 		}
 		return nil
 	}
-	return problem.Errorf(problem.BadRequest, "operation %d is not known", op.Kind)
+	return problem.Errorf(problem.BadRequest, "operation %d is not known", o.Kind)
 }
 
-func (op *Op) checkTTL() error {
-	if op.TTL < MinTTL || op.TTL > MaxTTL || op.TTL%time.Second != 0 {
-		return problem.Errorf(problem.BadRequest, "a time of %s is not possible: it is whole seconds, from 1 to %d", op.TTL, MaxTTL/time.Second)
+func (o *Op) checkTTL() error {
+	if o.TTL < MinTTL || o.TTL > MaxTTL || o.TTL%time.Second != 0 {
+		return problem.Errorf(problem.BadRequest,
+			"a time of %s is not possible: it is whole seconds, from 1 to %d", o.TTL, MaxTTL/time.Second)
 	}
-	if op.Lease > MaxLeaseID {
-		return problem.Errorf(problem.BadRequest, "a lease cannot have the id %d: the highest is %d", op.Lease, MaxLeaseID)
+	if o.Lease > MaxLeaseID {
+		return problem.Errorf(problem.BadRequest,
+			"a lease cannot have the id %d: the highest is %d", o.Lease, MaxLeaseID)
 	}
 	return nil
 }
 
-// Cond is a condition. It must hold for every key from Key up to End. If the range has
-// no keys, it is evaluated as for a missing key.
+// Cond is a condition of a transaction. It compares the Target of an entry with Numbers or Value, and must hold for
+// every key of its range. If the range has no keys, it is evaluated as for a missing key.
 type Cond struct {
-	Key, End string
+	Key, End string // the range, as in an [Op]
 	Target   Target
 	Is       Relation
-	Numbers  []uint64 // one; several are allowed for Equal and NotEqual
+	Numbers  []uint64 // for all targets but TargetValue: one number, or several for Equal and NotEqual
 	Value    string   // for TargetValue
 }
 
@@ -264,17 +284,18 @@ type Target uint8
 // The targets. For a missing key all numbers are 0, and no condition on the value
 // holds. The lease of a key without one is 0, too.
 const (
-	TargetMod Target = iota
-	TargetCreate
-	TargetVersion
-	TargetValue
-	TargetLease
+	TargetMod     Target = iota // [Entry.Mod]
+	TargetCreate                // [Entry.Create]
+	TargetVersion               // [Entry.Version]
+	TargetValue                 // [Entry.Value]
+	TargetLease                 // [Entry.Lease]
 )
 
 // Relation is the comparison of a condition.
 type Relation uint8
 
-// The relations. Equal holds if any of several numbers is equal, NotEqual if none is.
+// The relations, with the entry on the left: Less holds if the entry's number or value is less than the condition's.
+// Equal holds if any of several numbers is equal, NotEqual if none is.
 const (
 	Equal Relation = iota
 	NotEqual
@@ -300,7 +321,10 @@ func (c *Cond) Holds(e *Entry) bool {
 	var n uint64
 	if e != nil {
 		n = [...]uint64{
-			TargetMod: uint64(e.Mod), TargetCreate: uint64(e.Create), TargetVersion: e.Version, TargetLease: uint64(e.Lease),
+			TargetMod:     uint64(e.Mod),
+			TargetCreate:  uint64(e.Create),
+			TargetVersion: e.Version,
+			TargetLease:   uint64(e.Lease),
 		}[c.Target]
 	}
 	switch c.Is {
@@ -335,10 +359,12 @@ func (c *Cond) check() error {
 		return problem.Errorf(problem.BadRequest, "a condition compares %d by %d, which is not known", c.Target, c.Is)
 	}
 	if len(c.Value) > MaxValue {
-		return problem.Errorf(problem.TooLarge, "a condition compares key %s with %d bytes: a value has at most %d", Quote(c.Key), len(c.Value), MaxValue)
+		return problem.Errorf(problem.TooLarge,
+			"a condition compares key %s with %d bytes: a value has at most %d", Quote(c.Key), len(c.Value), MaxValue)
 	}
 	if c.Target != TargetValue && (c.Is == Less || c.Is == Greater) && len(c.Numbers) != 1 {
-		return problem.Errorf(problem.BadRequest, "a condition that compares by size needs one number, and has %d", len(c.Numbers))
+		return problem.Errorf(problem.BadRequest,
+			"a condition that compares by size needs one number, and has %d", len(c.Numbers))
 	}
 	return checkRange(c.Key, c.End)
 }
@@ -356,24 +382,26 @@ type TxnResult struct {
 // Outcome says which branch was executed, and has the results of its operations.
 type Outcome struct {
 	Succeeded bool // the conditions held
-	// Cut means that this is a stored answer without the entries that the operations had returned, or without
-	// any result. Answers for an [ID.Key], and those above 1 MiB, are stored so.
+	// Cut means that the transaction was repeated, and its stored answer lacks the entries that the operations had
+	// returned, or lacks all results. That happens with an idempotency key, with an answer above 1 MiB, and when
+	// the stored answers of the map have reached 64 MiB.
 	Cut bool
 	// Ops has a result for each operation of the branch, in order. It is nil if no
-	// operation has a result.
+	// operation has a result, so use [Outcome.Op] to read it.
 	Ops []OpResult
 }
 
 // OpResult is the result of an operation.
 type OpResult struct {
-	Count   int      // OpDelete: number of deleted keys; OpRange: entries of the range, whatever the limit
-	Entries []*Entry // OpRange: the entries; otherwise the previous ones
-	More    bool     // OpRange: there are more than Limit
-	Txn     *Outcome // OpTxn
-	Lease   Lease    // that an OpGrant or OpPut has granted
+	Count   int      // OpDelete: the number of deleted keys; OpRange: the keys in the range, regardless of Limit
+	Entries []*Entry // OpRange: the entries; OpPut and OpDelete with Prev: the previous entries
+	More    bool     // OpRange: the range has more entries than Limit
+	Txn     *Outcome // OpTxn: the outcome of the nested transaction
+	Lease   Lease    // OpGrant, and OpPut with a TTL: the new lease
 }
 
-// Op returns the result of the i-th operation.
+// Op returns the result of operation i of the executed branch, counted from 0. It returns the zero value if there is
+// no result.
 func (o *Outcome) Op(i int) OpResult {
 	if i >= len(o.Ops) {
 		return OpResult{}
@@ -381,20 +409,20 @@ func (o *Outcome) Op(i int) OpResult {
 	return o.Ops[i]
 }
 
-// EntryCost is an upper bound for the encoded size of an entry without its texts.
+// EntryCost is an upper bound for the encoded size of an entry without its key and value, in bytes.
 const EntryCost = 48
 
 // Size returns an upper bound for the encoded size of the outcome.
 func (o *Outcome) Size() int {
-	n := cost
+	n := itemCost
 	for i := range o.Ops {
 		r := &o.Ops[i]
-		n += cost + sizeOfEntries(r.Entries)
+		n += itemCost + sizeOfEntries(r.Entries)
 		if r.Txn != nil {
 			n += r.Txn.Size()
 		}
 		for _, key := range r.Lease.Keys {
-			n += cost + len(key)
+			n += itemCost + len(key)
 		}
 	}
 	return n
@@ -417,19 +445,21 @@ func (t *Txn) Hash() uint64 {
 	return h.Sum64()
 }
 
+// hasher feeds a transaction to a digest without allocating. Hashes are stored in records and snapshots, so what it
+// writes must not change.
 type hasher struct {
 	xxhash.Digest
-	small [3 * binary.MaxVarintLen64]byte
+	scratch [3 * binary.MaxVarintLen64]byte
 }
 
-// The errors of Write are ignored: a digest never returns one.
+// numbers hashes three numbers. It ignores the error of Write, because a digest never returns one.
 func (h *hasher) numbers(a, b, c uint64) {
-	buf := binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(h.small[:0], a), b), c)
+	buf := binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(h.scratch[:0], a), b), c)
 	_, _ = h.Write(buf)
 }
 
 func (h *hasher) text(s string) {
-	_, _ = h.Write(binary.AppendUvarint(h.small[:0], uint64(len(s))))
+	_, _ = h.Write(binary.AppendUvarint(h.scratch[:0], uint64(len(s))))
 	_, _ = h.WriteString(s)
 }
 

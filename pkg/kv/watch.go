@@ -7,26 +7,25 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// WatchRequest requests all changes after revision After of a key or a range, which is
-// given as in a [RangeRequest].
+// WatchRequest asks for all changes of a key or a range after revision After. Key and End are as in a [RangeRequest].
 type WatchRequest struct {
 	Map      protocol.MapID
 	Key, End string
 	After    Revision
-	// Passed is how many of the changes at the revision behind After the caller has already. One transaction can
-	// have more than an answer. Services may repeat them: see [WatchRequest.Take].
+	// Passed is how many changes of revision After+1 the caller already has. One transaction can have more changes
+	// than fit into an event. A service may still send them again, and [WatchRequest.Take] removes them.
 	Passed int
-	Before bool // return also the entries before each change
-	// Resumed means that this goes on with a watch that has seen everything up to After. A compaction that a client
-	// asked for ends it only if it has missed something.
+	Before bool // also return the entry before each change
+	// Resumed means that the request continues a watch that has seen everything up to After. A compaction that a
+	// client asked for ends such a watch only if the watch has missed a change.
 	Resumed bool
 }
 
 // Check returns a [problem.Error] if the request is not valid.
 func (w *WatchRequest) Check() error { return checkRange(w.Key, w.End) }
 
-// Take has the request go on after an event. It removes changes from the event that the caller has already, and
-// reports false if nothing new is left.
+// Take advances the request past an event, so that sending it again continues the watch. It removes from the event
+// the changes that the caller already has. It returns false if the event has nothing new.
 func (w *WatchRequest) Take(e *Event) bool {
 	if e.Revision <= w.After {
 		return false
@@ -35,8 +34,8 @@ func (w *WatchRequest) Take(e *Event) bool {
 	if e.Revision == w.After+1 {
 		passed = w.Passed
 	}
-	if again := min(passed-e.Place, len(e.Entries)); again > 0 {
-		*e = e.from(again)
+	if repeated := min(passed-e.Place, len(e.Entries)); repeated > 0 {
+		*e = e.skip(repeated)
 	}
 	if e.Partial {
 		w.After, w.Passed = e.Revision-1, max(passed, e.Place+len(e.Entries))
@@ -48,10 +47,10 @@ func (w *WatchRequest) Take(e *Event) bool {
 
 // Watcher reads the events of a watch. It is not safe for concurrent use.
 type Watcher interface {
-	// Next returns the next event. After quiet without changes it returns an event
-	// without entries. That one reports progress: all changes up to its revision have
-	// been returned.
+	// Next waits for the next event. If nothing changes for the duration quiet, it returns an event without
+	// entries. Such an event reports progress: all changes up to its revision have been returned.
 	Next(ctx context.Context, quiet time.Duration) (Event, error)
+	// Close ends the watch and releases its resources.
 	Close()
 }
 
@@ -61,25 +60,26 @@ type Event struct {
 	Revision Revision
 	Place    int      // how many changes of this revision are in earlier events
 	Entries  []*Entry // in the order of the transaction
-	// Before has, for each of Entries, the entry before the change; nil where there was none. It
-	// is nil unless it was asked for.
+	// Before has, for each of Entries, the entry before the change, or nil if the key did not exist. The slice is
+	// nil unless the request has set [WatchRequest.Before].
 	Before  []*Entry
 	Partial bool // the next event has more of this revision
 }
 
-// Cut cuts an event into a part of about so many bytes, as [PageBytes] counts them, and the rest. The part has at
-// least one change. The rest has none if the part is the whole event.
+// Cut splits an event into a first part of at most the given bytes, as [Entry.Size] counts them, and the rest. The
+// part has at least one change, even if that is larger. The rest has no changes if the whole event fits.
 func (e *Event) Cut(bytes int) (part, rest Event) {
 	n := 0
 	for size := 0; n < len(e.Entries); n++ {
-		if size += e.Entries[n].Size(); e.Before != nil && e.Before[n] != nil {
+		size += e.Entries[n].Size()
+		if e.Before != nil && e.Before[n] != nil {
 			size += e.Before[n].Size()
 		}
 		if n > 0 && size > bytes {
 			break
 		}
 	}
-	part, rest = *e, e.from(n)
+	part, rest = *e, e.skip(n)
 	if n < len(e.Entries) {
 		part.Entries, part.Partial = e.Entries[:n], true
 		if e.Before != nil {
@@ -89,8 +89,8 @@ func (e *Event) Cut(bytes int) (part, rest Event) {
 	return part, rest
 }
 
-// from returns the event without its first n changes.
-func (e *Event) from(n int) Event {
+// skip returns the event without its first n changes.
+func (e *Event) skip(n int) Event {
 	rest := *e
 	rest.Place, rest.Entries = e.Place+n, e.Entries[n:]
 	if e.Before != nil {

@@ -13,35 +13,41 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// effect is the content of a transaction's record: the id that it answers, and the
-// operations that every replica executes with the same result.
-type effect struct {
+// txnRecord is the payload of a transaction's record: the id that it answers, and the operations that every replica
+// executes with the same result.
+type txnRecord struct {
 	id      kv.ID
 	hash    uint64 // of the transaction as it was sent, if it has an id
 	time    int64  // the map's time, in Unix nanoseconds
 	refused refusal
 	txn     *kv.Txn // resolved: its conditions are already decided
 
-	step *kv.Restore // parsed from txn, if that has a step of a restore; not in the record
+	step *kv.Restore // the step of a restore that txn has, if any; parsed from txn, and not encoded
 }
 
-func appendEffect(b []byte, e *effect) []byte {
-	b = binary.LittleEndian.AppendUint64(b, uint64(e.time))
-	b = binary.LittleEndian.AppendUint64(b, e.hash)
-	b = append(kv.AppendID(b, e.id), byte(e.refused))
-	return kv.AppendBranches(b, e.txn)
+func appendTxnRecord(b []byte, r *txnRecord) []byte {
+	b = binary.LittleEndian.AppendUint64(b, uint64(r.time))
+	b = binary.LittleEndian.AppendUint64(b, r.hash)
+	b = append(kv.AppendID(b, r.id), byte(r.refused))
+	return kv.AppendBranches(b, r.txn)
 }
 
-func parseEffect(payload []byte) (*effect, error) {
+func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	d := kv.NewDecoder(string(payload))
-	e := &effect{time: int64(d.Fixed()), hash: d.Fixed(), id: d.ID(), refused: readRefusal(d), txn: d.Branches()}
+	r := &txnRecord{
+		time:    int64(d.Fixed()),
+		hash:    d.Fixed(),
+		id:      d.ID(),
+		refused: readRefusal(d),
+		txn:     d.Branches(),
+	}
 	if err := d.End(); err != nil {
 		return nil, err
 	}
-	if err := e.txn.Check(); err != nil {
+	if err := r.txn.Check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", kv.ErrMalformed, err)
 	}
-	return e, nil
+	return r, nil
 }
 
 // refusal is the stored reason for which a transaction was refused: an index of refusals. 0 means
@@ -67,6 +73,7 @@ var refusals = [...]struct {
 	{problem.BadRequest, "it could not be carried out"}, // the last one stands for all others
 }
 
+// refusalOf returns the refusal to store for an error, or 0 for nil.
 func refusalOf(err error) refusal {
 	if err == nil {
 		return 0
@@ -79,7 +86,7 @@ func refusalOf(err error) refusal {
 	return refusal(len(refusals) - 1)
 }
 
-// readRefusal reads a refusal that a record or a snapshot has.
+// readRefusal reads a refusal from a record or a snapshot.
 func readRefusal(d *kv.Decoder) refusal {
 	r := d.Byte()
 	if int(r) >= len(refusals) {
@@ -89,35 +96,36 @@ func readRefusal(d *kv.Decoder) refusal {
 	return refusal(r)
 }
 
-// Applied is what a record has changed.
+// Applied describes what a record has changed.
 type Applied struct {
 	Changed bool // the map has a new revision
-	Large   bool // so many keys were changed that readers notice how long it takes
+	Large   bool // so many keys changed that applying the record delays readers noticeably
 	Swapped bool // a restore has replaced all keys and leases
 	Granted []kv.Lease
 	Ended   []kv.LeaseID
-	Locks   []kv.LeaseID // with which keys were written under a condition; only [Map.Execute] knows
+	Locks   []kv.LeaseID // the leases of keys that were written under a condition, and so may be locks
 
-	internal bool // the history or the stage has changed
+	maintenance bool // the record is a compaction or a step of a restore
 }
 
-// largeChanges is how many keys a large transaction changes: that takes 10 ms or more.
+// largeChanges is the number of changed keys from which a transaction counts as large. Applying that many takes 10 ms
+// or more.
 const largeChanges = 10_000
 
-// ApplyTxn applies the record of a transaction. If it returns an error, the map is
-// unchanged.
+// ApplyTxn applies the record of a transaction, whose payload [Map.Execute] has returned. pos must be the next
+// position. If ApplyTxn returns an error, the map is unchanged.
 func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
-	e, err := parseEffect(payload)
-	if err == nil && !e.id.IsZero() {
-		err = m.ids.check(e.id, pos)
+	record, err := parseTxnRecord(payload)
+	if err == nil && !record.id.IsZero() {
+		err = m.ids.checkRecord(record.id, pos)
 	}
-	if err == nil && alone(e.txn) == kv.OpRestore {
-		e.step, err = checkedStep(&m.state, e.txn, 0)
+	if err == nil && soleKind(record.txn) == kv.OpRestore {
+		record.step, err = parseStep(&m.state, record.txn, 0)
 	}
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
-	_, _, err = m.apply(pos, e)
+	_, _, err = m.apply(pos, record)
 	return err
 }
 
@@ -125,110 +133,123 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 // first profile of a map also creates its initial entries, if their keys are missing.
 // If it returns an error, the map is unchanged.
 func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
-	if err := m.follows(pos); err != nil {
+	if err := m.checkNext(pos); err != nil {
 		return err
 	}
 	p, err := ParseProfile(payload)
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
-	r := runner{state: &m.state, next: m.revision + 1}
+	exec := executor{state: &m.state, next: m.revision + 1}
 	if m.profile == nil {
 		for _, key := range p.initialKeys() {
 			if _, ok := m.get(key); !ok {
-				r.op(&kv.Op{Kind: kv.OpPut, Key: key, Value: p.initial[key]})
+				exec.op(&kv.Op{Kind: kv.OpPut, Key: key, Value: p.initial[key]})
 			}
 		}
 	}
-	m.commit(&r)
+	m.finish(&exec)
 	m.position, m.profile = pos, p
 	return nil
 }
 
-func (m *Map) apply(pos protocol.Position, e *effect) (out kv.Outcome, done Applied, err error) {
-	if err := m.follows(pos); err != nil {
+// apply executes a record and stores its answer. The primary and all other replicas use it alike, so it must depend
+// only on the record and the replicated state.
+func (m *Map) apply(pos protocol.Position, record *txnRecord) (out kv.Outcome, applied Applied, err error) {
+	if err := m.checkNext(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
 	}
-	r := runner{state: &m.state, next: m.revision + 1, now: e.time, step: e.step}
-	out = r.txn(e.txn)
-	m.commit(&r)
-	m.position, m.time = pos, max(m.time, e.time)
-	if !e.id.IsZero() {
-		m.ids.apply(e.id, newAnswer(e, m, out), m.time)
+	exec := executor{state: &m.state, next: m.revision + 1, now: record.time, step: record.step}
+	out = exec.txn(record.txn)
+	m.finish(&exec)
+	m.position, m.time = pos, max(m.time, record.time)
+	if !record.id.IsZero() {
+		m.ids.add(record.id, newAnswer(record, m, out), m.time)
 	}
 	m.ids.expire(pos.Seq, m.time)
-	return out, Applied{Changed: len(r.changes) > 0 || r.swapped, Swapped: r.swapped, Large: len(r.changes) >= largeChanges, Granted: r.granted, Ended: r.ended}, nil
+	return out, Applied{
+		Changed: len(exec.changes) > 0 || exec.swapped,
+		Large:   len(exec.changes) >= largeChanges,
+		Swapped: exec.swapped,
+		Granted: exec.granted,
+		Ended:   exec.ended,
+	}, nil
 }
 
 var errOrder = errors.New("records are applied in order")
 
-// follows returns an error unless the record at pos is the next one.
-func (m *Map) follows(pos protocol.Position) error {
+// checkNext returns an error unless the record at pos is the next one.
+func (m *Map) checkNext(pos protocol.Position) error {
 	if pos.Seq != m.position.Seq+1 || pos.Epoch < m.position.Epoch {
 		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOrder)
 	}
 	return nil
 }
 
-// commit notes what the runner has changed.
-func (m *Map) commit(r *runner) {
-	if len(r.changes) > 0 {
-		m.past.expect(r.next, len(r.changes))
+// finish completes the work of an executor. It adds the changes to the history, ends the per-key leases that have
+// lost their last key, and advances the revision.
+func (m *Map) finish(exec *executor) {
+	if len(exec.changes) > 0 {
+		m.history.reserve(exec.next, len(exec.changes))
 	}
-	for _, c := range r.changes {
-		if left := m.note(c); left != 0 {
-			r.left = append(r.left, left)
+	for _, c := range exec.changes {
+		if vacated := m.track(c); vacated != 0 {
+			exec.vacated = append(exec.vacated, vacated)
 		}
 	}
-	for _, id := range r.left { // at the end: another key may have taken the lease
+	// Leases end only after all changes are tracked, because a later change may attach another key.
+	for _, id := range exec.vacated {
 		if m.leases.endUnused(id) {
-			r.ended = append(r.ended, id)
+			exec.ended = append(exec.ended, id)
 		}
 	}
-	if len(r.changes) > 0 {
-		m.revision = r.next
+	if len(exec.changes) > 0 {
+		m.revision = exec.next
 	}
 }
 
-// note keeps a change of the tree in the history, and in the lists of keys of leases. It returns
-// the lease that the key has left, or 0.
-func (m *Map) note(c change) (left kv.LeaseID) {
-	now, before := c.unpack()
-	m.past.add(c, &now, &before)
-	if now.Lease == before.Lease {
+// track adds a change of the tree to the history, and to the index of keys by lease. It returns the lease from which
+// the key was detached, or 0.
+func (m *Map) track(c change) (vacated kv.LeaseID) {
+	after, before := c.unpack()
+	m.history.add(c, &after, &before)
+	if after.Lease == before.Lease {
 		return 0
 	}
-	m.leases.move(now.Key, before.Lease, now.Lease)
+	m.leases.move(after.Key, before.Lease, after.Lease)
 	return before.Lease
 }
 
-// MaxRead bounds the bytes that one transaction returns. The whole answer is held in memory, and sent as one message.
+// MaxRead bounds the bytes that one transaction returns, because the whole answer is held in memory and sent as one
+// message.
 const MaxRead = kv.MaxRead
 
-const readCost = kv.EntryCost
-
-// runner executes one resolved transaction.
-type runner struct {
+// executor executes the operations of one resolved transaction. It changes the state at once, so later operations see
+// earlier ones. [Map.finish] then updates the history and the revision. If the transaction only reads, an executor
+// does not write to the state, so it can also run on a view.
+type executor struct {
 	*state
-	next    kv.Revision // the map's revision if anything changes
-	changes []change
-	granted []kv.Lease
-	left    []kv.LeaseID // by a key: they may have ended
-	ended   []kv.LeaseID
-	read    int   // bytes returned so far, as MaxRead counts them
-	now     int64 // the map's time
-	swapped bool  // a restore has replaced all keys and leases
+	next kv.Revision // the map's revision if any key changes
+	now  int64       // the map's time
+	step *kv.Restore // as in [txnRecord]
 
-	step *kv.Restore // that of the effect
+	// The fields below collect what the operations have done.
+
+	changes   []change
+	granted   []kv.Lease
+	vacated   []kv.LeaseID // the leases that have lost a key
+	ended     []kv.LeaseID
+	readBytes int  // the size of the returned entries, as MaxRead counts it
+	swapped   bool // a restore has replaced all keys and leases
 }
 
-func (r *runner) txn(t *kv.Txn) kv.Outcome {
-	ops, succeeded := taken(t)
+func (e *executor) txn(t *kv.Txn) kv.Outcome {
+	ops, succeeded := takenBranch(t)
 	out := kv.Outcome{Succeeded: succeeded}
 	for i := range ops {
-		res := r.op(&ops[i])
+		res := e.op(&ops[i])
 		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
-			continue // it has no result
+			continue // out.Ops stays nil if no operation has a result
 		}
 		if out.Ops == nil {
 			out.Ops = make([]kv.OpResult, len(ops))
@@ -238,91 +259,96 @@ func (r *runner) txn(t *kv.Txn) kv.Outcome {
 	return out
 }
 
-func (r *runner) op(op *kv.Op) (res kv.OpResult) {
+func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 	switch op.Kind {
 	case kv.OpPut:
-		c := r.put(op, r.next)
-		r.changes = append(r.changes, c)
+		c := e.put(op, e.next)
+		e.changes = append(e.changes, c)
 		if op.TTL != 0 {
-			res.Lease = r.grant(op, true)
+			res.Lease = e.grant(op, true)
 		}
 		if op.Prev && c.before != nil {
-			res.Entries = r.returns(nil, c.before)
+			res.Entries = e.appendResult(nil, c.before)
 		}
 	case kv.OpDelete:
-		var gone []*packed
+		var removed []*packed
 		if op.End != "" {
-			gone = make([]*packed, 0, count(r.tree, op.Key, op.End))
+			removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
 		}
-		r.ascend(op.Key, op.End, func(p *packed) bool {
-			gone = append(gone, p)
+		e.ascend(op.Key, op.End, func(p *packed) bool {
+			removed = append(removed, p)
 			return true
 		})
-		r.removeAll(gone)
-		if res.Count = len(gone); op.Prev {
-			for _, p := range gone {
-				res.Entries = r.returns(res.Entries, p)
+		e.removeAll(removed)
+		res.Count = len(removed)
+		if op.Prev {
+			for _, p := range removed {
+				res.Entries = e.appendResult(res.Entries, p)
 			}
 		}
 	case kv.OpRange:
-		res.Count = count(r.tree, op.Key, op.End)
-		r.ascend(op.Key, op.End, func(p *packed) bool {
-			if res.More = op.Limit > 0 && len(res.Entries) == op.Limit; !res.More {
-				res.Entries = r.returns(res.Entries, p)
+		res.Count = count(e.tree, op.Key, op.End)
+		e.ascend(op.Key, op.End, func(p *packed) bool {
+			res.More = op.Limit > 0 && len(res.Entries) == op.Limit
+			if !res.More {
+				res.Entries = e.appendResult(res.Entries, p)
 			}
-			return !res.More && r.read <= MaxRead
+			return !res.More && e.readBytes <= MaxRead
 		})
 	case kv.OpTxn:
-		res.Txn = new(r.txn(op.Txn))
+		res.Txn = new(e.txn(op.Txn))
 	case kv.OpGrant:
-		res.Lease = r.grant(op, false)
+		res.Lease = e.grant(op, false)
 	case kv.OpRevoke:
-		r.leases.begin() // a damaged record may name any lease
-		var gone []*packed
-		r.leases.of(op.Lease, func(key string) bool {
-			p, _ := r.get(key)
-			gone = append(gone, p)
+		e.leases.allocate() // a damaged record may name any lease
+		var removed []*packed
+		e.leases.ascendKeys(op.Lease, func(key string) bool {
+			p, _ := e.get(key)
+			removed = append(removed, p)
 			return true
 		})
-		r.removeAll(gone)
-		res.Count = len(gone)
-		r.leases.ttl.Delete(op.Lease)
-		r.ended = append(r.ended, op.Lease)
+		e.removeAll(removed)
+		res.Count = len(removed)
+		e.leases.byID.Delete(op.Lease)
+		e.ended = append(e.ended, op.Lease)
 	case kv.OpCompact:
-		r.past.compact(op)
+		e.history.compact(op)
 	case kv.OpRestore:
-		r.restore(r.step)
+		e.restore(e.step)
 	}
 	return res
 }
 
-func (r *runner) grant(op *kv.Op, single bool) kv.Lease {
-	r.leases.grant(op.Lease, lease{ttl: op.TTL, single: single})
+func (e *executor) grant(op *kv.Op, perKey bool) kv.Lease {
+	e.leases.grant(op.Lease, lease{ttl: op.TTL, perKey: perKey})
 	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Left: op.TTL}
-	r.granted = append(r.granted, l)
+	e.granted = append(e.granted, l)
 	return l
 }
 
-func (r *runner) removeAll(gone []*packed) {
-	r.changes = slices.Grow(r.changes, len(gone))
-	var place btree.PathHint // they are beside each other
-	for _, p := range gone {
-		r.remove(p, &place)
-		r.changes = append(r.changes, change{pack(&kv.Entry{Key: p.key(), Mod: r.next}), p})
+// removeAll deletes existing entries, which are sorted by key.
+func (e *executor) removeAll(removed []*packed) {
+	e.changes = slices.Grow(e.changes, len(removed))
+	var hint btree.PathHint
+	for _, p := range removed {
+		e.remove(p, &hint)
+		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p})
 	}
 }
 
-// returns adds an entry to the result of an operation.
-func (r *runner) returns(entries []*kv.Entry, p *packed) []*kv.Entry {
-	e := p.entry()
-	r.read += len(e.Key) + len(e.Value) + readCost
-	return append(entries, e)
+// appendResult appends an entry to the result of an operation, and counts it towards MaxRead.
+func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
+	entry := p.entry()
+	e.readBytes += entry.Size()
+	return append(entries, entry)
 }
 
-// tooMuch returns an error if the transaction has returned more than MaxRead.
-func (r *runner) tooMuch() error {
-	if r.read <= MaxRead {
+// checkReadLimit returns an error if the transaction has returned more than MaxRead.
+func (e *executor) checkReadLimit() error {
+	if e.readBytes <= MaxRead {
 		return nil
 	}
-	return problem.Errorf(problem.TooLarge, "the transaction would return more than %d bytes of keys and values, so nothing was done: read them outside of it, or with a limit", MaxRead)
+	return problem.Errorf(problem.TooLarge,
+		"the transaction would return more than %d bytes of keys and values, so nothing was done: read them outside of it, or with a limit",
+		MaxRead)
 }

@@ -14,7 +14,7 @@ func TestRecordsAreAppliedInOrder(t *testing.T) {
 	m := NewMap()
 	start := func(pos protocol.Position) error { return m.ApplyEpochStart(pos, nil) }
 	require.NoError(t, start(at(3, 1)))
-	payload := appendEffect(nil, &effect{txn: do(put("a", "1"))})
+	payload := appendTxnRecord(nil, &txnRecord{txn: do(put("a", "1"))})
 	for _, pos := range []protocol.Position{{}, at(3, 1), at(3, 3), at(2, 2)} {
 		require.ErrorIs(t, start(pos), errOrder)
 		err := m.ApplyTxn(pos, payload)
@@ -34,7 +34,7 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	write(t, m, put("old", "1"))
 	known := m.Revision()
 	id := serial(1, 1)
-	lost := carry(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	lost := execute(t, m, named(id, do(put("old", "2"), put("new", "1"))))
 	write(t, m, put("new", "2"))
 	seen := m.Revision()
 	err := m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, known))
@@ -46,7 +46,7 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	require.Equal(t, []kv.Entry{
 		{Key: "new", Value: "2", Create: now - 1, Mod: now, Version: 2}, {Key: "old", Value: "2", Create: known, Mod: now - 1, Version: 2},
 	}, contents(&m.state), "the order stays")
-	again := carry(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	again := execute(t, m, named(id, do(put("old", "2"), put("new", "1"))))
 	require.True(t, again.Repeated)
 	require.Less(t, lost.Revision, seen)
 	require.Equal(t, now-1, again.Revision, "a repeated write gets the new one, too")
@@ -57,5 +57,5 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), AppendFork(nil, now-2)))
 	e, _ := m.View().Get("old")
 	require.Equal(t, m.Revision()-1, e.Mod)
-	require.Equal(t, e.Mod, carry(t, m, named(id, do(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
+	require.Equal(t, e.Mod, execute(t, m, named(id, do(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
 }

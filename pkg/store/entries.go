@@ -10,18 +10,25 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// packed is an entry in memory: one immutable object without pointers. So a small entry takes
-// little more than its texts, and the garbage collector need not look into it.
+// packed is an entry in memory: one immutable allocation without pointers. A small entry therefore takes little more
+// than its key and value, and the garbage collector need not scan it.
 //
-// This is its beginning: the length of all that follows in 4 bytes, and that of the key in 2, of which
-// the highest bit marks a deletion. Then come the key, the numbers, and the value.
+// The struct declares only the head. The rest follows it in the same allocation, so a packed must be used by pointer
+// and never copied. The layout is:
+//
+//	4 bytes    the length of everything after the head
+//	2 bytes    the length of the key; the highest bit marks a deletion
+//	bytes      the key
+//	uvarints   Mod, Mod - Create, Version, Lease
+//	bytes      the value
 type packed struct{ head [packedHead]byte }
 
 const (
-	packedHead = 6
-	deletion   = 1 << 15
+	packedHead = 6       // the bytes of the two lengths
+	deletion   = 1 << 15 // the bit in the key's length that marks a deletion
 )
 
+// pack copies an entry into a new allocation.
 func pack(e *kv.Entry) *packed {
 	var numbers [4 * binary.MaxVarintLen64]byte
 	n := appendNumbers(numbers[:0], uint64(e.Mod), uint64(e.Mod-e.Create), e.Version, uint64(e.Lease))
@@ -36,7 +43,7 @@ func pack(e *kv.Entry) *packed {
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// packedKey returns what finds the entry of a key.
+// packedKey returns an entry that has only a key, for searching a tree. It must not be unpacked.
 func packedKey(key string) *packed {
 	b := make([]byte, packedHead+len(key))
 	binary.LittleEndian.PutUint32(b, uint32(len(key)))
@@ -45,15 +52,22 @@ func packedKey(key string) *packed {
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// unpack returns the entry. Its texts share the memory of p.
+// unpack returns the entry. Its key and value share the memory of p.
 func (p *packed) unpack() kv.Entry {
 	text, n := p.text(), p.keySize()
 	d := kv.NewDecoder(text[n:])
 	mod := kv.Revision(d.Number())
-	return kv.Entry{Key: text[:n], Mod: mod, Create: mod - kv.Revision(d.Number()), Version: d.Number(), Lease: kv.LeaseID(d.Number()), Value: d.Rest()}
+	return kv.Entry{
+		Key:     text[:n],
+		Mod:     mod,
+		Create:  mod - kv.Revision(d.Number()),
+		Version: d.Number(),
+		Lease:   kv.LeaseID(d.Number()),
+		Value:   d.Rest(),
+	}
 }
 
-// entry returns the entry; nil if there is none.
+// entry is like unpack, but returns a pointer. It returns nil if p is nil.
 func (p *packed) entry() *kv.Entry {
 	if p == nil {
 		return nil
@@ -72,7 +86,7 @@ func (p *packed) mod() kv.Revision {
 
 func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&deletion != 0 }
 
-// text returns what follows the beginning. It shares the memory of the entry.
+// text returns everything after the head. It shares the memory of p.
 func (p *packed) text() string {
 	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.size())[packedHead:]
 }
@@ -90,20 +104,23 @@ func entrySize(key, value int) int64 { return int64(key + value + entryOverhead)
 
 func sizeOf(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
 
-// entries has packed entries in the order of their keys.
+// entries is a copy-on-write B-tree of entries, in the order of their keys.
 type entries = btree.BTreeG[*packed]
 
-// degree of the B-tree. The first change after a view copies one node on each level. So
-// the nodes are smaller than would be best for lookups.
+// degree is the degree of all B-trees. The first change after a view was taken copies one node on each level, so the
+// nodes are smaller than would be best for lookups.
 const degree = 24
 
-// nodeSize is about the size of a leaf, in bytes. A change copies one that a view has.
+// nodeSize is about the size of a leaf, in bytes. It estimates what a change must copy if a view shares the leaf.
 const nodeSize = 2 * degree * 8
 
 func newEntries() *entries {
-	return btree.NewBTreeGOptions(func(a, b *packed) bool { return a.key() < b.key() }, btree.Options{Degree: degree, NoLocks: true})
+	less := func(a, b *packed) bool { return a.key() < b.key() }
+	return btree.NewBTreeGOptions(less, btree.Options{Degree: degree, NoLocks: true})
 }
 
+// ascend calls fn with the entries of a range in order, until fn returns false. Everywhere in this package, key and
+// end mean the same as in [kv.RangeRequest]: an empty end selects key alone, and [kv.NoEnd] all keys from key on.
 func ascend(tree *entries, key, end string, fn func(*packed) bool) {
 	if end == "" {
 		if p, ok := tree.Get(packedKey(key)); ok {

@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Verdict is the result of a transaction on the newest state, which may include
-// uncommitted records.
+// Verdict is the result of evaluating a transaction on the newest state, which may include uncommitted records. The
+// caller must not answer the client before that state is committed.
 type Verdict struct {
 	Outcome  kv.Outcome
 	Err      error       // why the transaction was refused, a [problem.Error]
 	Revision kv.Revision // the map's revision after it
-	// Repeated means that the transaction was already answered, by the record at Seq.
+	// Repeated means that the transaction was evaluated before, and this is the stored answer. Seq is its record.
 	Repeated bool
 	Seq      protocol.Seq
 	// Recorded means that the caller must append a record with the returned payload. It
@@ -25,96 +25,122 @@ type Verdict struct {
 	Applied
 }
 
-// Wrote reports whether the transaction has changed the map, its leases or its history, now or when it
-// was first executed.
+// Wrote reports whether the transaction has changed the map's keys, leases, history or stage. It also reports true
+// for every repeated transaction that was not refused.
 func (v *Verdict) Wrote() bool {
-	return v.Err == nil && (v.Repeated || v.Changed || v.internal || len(v.Granted)+len(v.Ended) > 0)
+	return v.Err == nil && (v.Repeated || v.Changed || v.maintenance || len(v.Granted)+len(v.Ended) > 0)
 }
 
-// Execute evaluates a transaction on the newest state and applies it. It appends the
-// payload of the new record to buf. pos is the position of that record, which must be
-// the next one. now is the map's time.
+// Execute evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the
+// result says Recorded, Execute has appended the payload of the new record to buf. pos is the position for that
+// record, which must be the next one. now is the map's time. A refusal is returned in the result's Err. The error
+// return means that pos was wrong, and the map is unchanged.
+//
+// Every replica must reach the same state from the record. Recording the request as it was sent would not ensure
+// that: lease ids are random, and limits are settings that can differ between nodes. So only the primary decides, and
+// the record has the decisions. The steps are:
+//  1. Look up the id. A known id gets its stored answer, and makes no record.
+//  2. Resolve: evaluate all conditions on the state before the transaction, and keep only the branches taken.
+//  3. Complete: fill in the ids of new leases, and the values and leases that a put keeps.
+//  4. Check the profile and the limits. Where the order of operations matters, run them on a copy of the state.
+//  5. Encode the record, and apply it with the same code as every other replica.
+//
+// Steps 1 to 4 do not change the map, and the operations in step 5 cannot fail. So a transaction is atomic without
+// any rollback. If steps 2 to 4 refuse a transaction that has an id, it still gets a record, without operations, so
+// that a repetition gets the same refusal. See section 2 of pkg/kv/DESIGN.md.
 func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Verdict, []byte, error) {
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
 		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
 		if err == nil && !found {
-			err = m.ids.room(t.ID, now)
+			err = m.ids.checkCapacity(t.ID, now)
 		}
 		if err != nil {
 			return Verdict{Err: err, Revision: m.revision}, buf, nil
 		}
 		if found {
-			first.revision = m.presentOf(first.revision)
-			return repeat(t.ID, hash, first), buf, nil
+			first.revision = m.translate(first.revision)
+			return repeatAnswer(t.ID, hash, first), buf, nil
 		}
 	}
-	e := effect{id: t.ID, hash: hash, time: now}
+
+	record := txnRecord{id: t.ID, hash: hash, time: now}
 	var err error
-	if e.txn, err = m.resolve(t); err == nil {
-		e.txn, err = m.complete(e.txn)
+	record.txn, err = m.resolve(t)
+	if err == nil {
+		record.txn, err = m.complete(record.txn)
 	}
-	if err == nil && alone(e.txn) == kv.OpRestore {
-		e.step, err = checkedStep(&m.state, e.txn, m.limit)
+	if err == nil && soleKind(record.txn) == kv.OpRestore {
+		record.step, err = parseStep(&m.state, record.txn, m.maxBytes)
 	} else if err == nil {
-		err = m.check(e.txn)
+		err = m.check(record.txn)
 	}
-	if e.refused = refusalOf(err); err != nil {
-		e.txn = &kv.Txn{}
+	record.refused = refusalOf(err)
+	if err != nil {
+		record.txn = &kv.Txn{}
 	}
-	v := Verdict{Err: err, Recorded: !t.ID.IsZero() || err == nil && m.changes(e.txn)}
+
+	v := Verdict{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.modifies(record.txn))}
 	if !v.Recorded {
-		v.Outcome, v.Revision = (&runner{state: &m.state}).txn(e.txn), m.revision
+		v.Outcome = (&executor{state: &m.state}).txn(record.txn)
+		v.Revision = m.revision
 		return v, buf, nil
 	}
-	buf = appendEffect(buf, &e)
-	v.Outcome, v.Applied, err = m.apply(pos, &e)
-	v.Locks, v.internal = m.locks(t, e.txn), alone(e.txn) == kv.OpCompact || alone(e.txn) == kv.OpRestore
+	buf = appendTxnRecord(buf, &record)
+	v.Outcome, v.Applied, err = m.apply(pos, &record)
+	v.Locks = m.lockLeases(t, record.txn)
+	kind := soleKind(record.txn)
+	v.maintenance = kind == kv.OpCompact || kind == kv.OpRestore
 	v.Revision = m.revision
 	return v, buf, err
 }
 
-// repeat returns the stored answer, if it belongs to the same transaction. Otherwise it
+// repeatAnswer returns the stored answer, if it belongs to the same transaction. Otherwise it
 // refuses the reused id.
-func repeat(id kv.ID, hash uint64, first answer) Verdict {
+func repeatAnswer(id kv.ID, hash uint64, first answer) Verdict {
 	if first.hash != hash {
-		return Verdict{Err: problem.Errorf(problem.IDReused, "the request id %s was used for another request: an id is for one request and its repetitions", kv.Quote(id.AsKey()))}
+		return Verdict{Err: problem.Errorf(problem.IDReused,
+			"the request id %s was used for another request: an id is for one request and its repetitions",
+			kv.Quote(id.AsKey()))}
 	}
 	v := Verdict{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
 	if r := refusals[first.refused]; first.refused > 0 {
-		v.Err = problem.Errorf(r.code, "the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied", first.revision, r.why)
+		v.Err = problem.Errorf(r.code,
+			"the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied",
+			first.revision, r.why)
 	}
 	return v
 }
 
-// changes reports whether a resolved transaction changes anything.
-func (m *Map) changes(t *kv.Txn) bool {
-	ops, _ := taken(t)
+// modifies reports whether a resolved transaction would change anything. A deletion of missing keys does not.
+func (m *Map) modifies(t *kv.Txn) bool {
+	ops, _ := takenBranch(t)
 	for i := range ops {
 		if k := ops[i].Kind; k == kv.OpGrant || k == kv.OpRevoke || k == kv.OpCompact || k == kv.OpRestore {
 			return true
 		}
 	}
-	return !each(t, func(op *kv.Op) bool {
-		there := false
+	return !eachWrite(t, func(op *kv.Op) bool {
+		exists := false
 		if op.Kind == kv.OpDelete {
 			m.ascend(op.Key, op.End, func(*packed) bool {
-				there = true
+				exists = true
 				return false
 			})
 		}
-		return op.Kind == kv.OpDelete && !there
+		return op.Kind == kv.OpDelete && !exists
 	})
 }
 
-// locks returns the leases with which a transaction has written keys under a condition. A lock can hang
-// on them: others wait for the end of such a key. done is t as it was executed.
-func (s *state) locks(t, done *kv.Txn) (ids []kv.LeaseID) {
-	if s.leases.ttl == nil || !t.Conditional() {
+// lockLeases returns the leases of the keys that a transaction with a condition has written. Such a key may be a
+// lock, so its lease must last longer: see [Lasts]. t is the transaction as it was sent, and executed its resolved
+// form.
+func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
+	if s.leases.byID == nil || !t.Conditional() {
 		return nil
 	}
-	each(done, func(op *kv.Op) bool {
+	eachWrite(executed, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut && op.Lease != 0 {
 			ids = append(ids, op.Lease)
 		}
@@ -123,32 +149,36 @@ func (s *state) locks(t, done *kv.Txn) (ids []kv.LeaseID) {
 	return ids
 }
 
-// never is a condition that always fails: no number is equal to one of an empty list.
-var never = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
+// neverHolds is a condition that fails on every state, because no number equals one of an empty list. In a resolved
+// transaction it marks that the conditions failed.
+var neverHolds = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 
-// maxLooks is how many keys the ranges of a transaction can have before it is executed, besides each key of the map
-// once. All other writes wait while the map looks at them.
-const maxLooks = 1_000_000
+// maxScannedKeys bounds how many keys the conditions of a transaction may visit, beyond the number of keys in the
+// map. The same bound holds for checking its deletions against the profile. All other writes wait during these scans.
+const maxScannedKeys = 1_000_000
 
-// resolve evaluates all conditions of a transaction on this state. The result has only
-// the branches that are executed, and no condition that depends on a state. So every
-// replica executes the same operations. A failed condition becomes never.
+// resolve evaluates all conditions of a transaction on this state, nested ones too. The result is a resolved
+// transaction, which takes the same branches on every state. It has either no condition and only Then, or
+// [neverHolds] and only Else. resolve does not change t, but may return it.
 func (s *state) resolve(t *kv.Txn) (*kv.Txn, error) {
-	r := resolver{s, s.Len() + maxLooks}
+	r := resolver{s, s.Len() + maxScannedKeys}
 	resolved := r.txn(t)
-	if r.left < 0 {
-		return t, s.tooManyLooks()
+	if r.budget < 0 {
+		return t, s.scanLimitError()
 	}
 	return resolved, nil
 }
 
-func (s *state) tooManyLooks() error {
-	return problem.Errorf(problem.TooLarge, "the conditions or deletions of the request look at more than %d keys: use fewer or shorter ranges", s.Len()+maxLooks)
+func (s *state) scanLimitError() error {
+	return problem.Errorf(problem.TooLarge,
+		"the conditions or deletions of the request look at more than %d keys: use fewer or shorter ranges",
+		s.Len()+maxScannedKeys)
 }
 
+// resolver resolves one transaction.
 type resolver struct {
 	*state
-	left int // how many keys can still be looked at
+	budget int // how many more keys the conditions may visit
 }
 
 func (r *resolver) txn(t *kv.Txn) *kv.Txn {
@@ -172,16 +202,18 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 	if holds {
 		return &kv.Txn{Then: ops}
 	}
-	return &kv.Txn{If: never, Else: ops}
+	return &kv.Txn{If: neverHolds, Else: ops}
 }
 
+// holds reports whether a condition holds for all keys of its range. The result is meaningless once the budget is
+// negative.
 func (r *resolver) holds(c *kv.Cond) bool {
 	found, holds := false, true
 	r.ascend(c.Key, c.End, func(p *packed) bool {
 		e := p.unpack()
 		found, holds = true, c.Holds(&e)
-		r.left--
-		return holds && r.left >= 0
+		r.budget--
+		return holds && r.budget >= 0
 	})
 	if !found {
 		return c.Holds(nil)
@@ -189,32 +221,34 @@ func (r *resolver) holds(c *kv.Cond) bool {
 	return holds
 }
 
-// complete puts what the map chooses into a resolved transaction: the ids of new leases, and what
-// a put keeps. So every replica executes the same operations. The result can be larger than the
-// request, and must satisfy the same limits: every replica reads it.
+// complete returns a resolved transaction with the primary's choices filled in: the ids of new leases, the values and
+// leases that puts keep, and the limit of a compaction. It refuses operations on missing keys, leases or revisions.
+//
+// Kept values can make the result much larger than the request, so complete checks it again. A record above the
+// limits would be refused by every replica that reads it.
 func (m *Map) complete(t *kv.Txn) (*kv.Txn, error) {
-	c := completion{Map: m}
-	done, err := c.txn(t)
-	if err == nil && c.kept {
-		err = done.Check()
+	c := completer{Map: m}
+	completed, err := c.txn(t)
+	if err == nil && c.keptValue {
+		err = completed.Check()
 	}
-	return done, err
+	return completed, err
 }
 
-// completion completes one transaction.
-type completion struct {
+// completer completes one transaction. It copies the operations before it changes them.
+type completer struct {
 	*Map
-	kept bool // a put keeps a value
+	keptValue bool // a value was copied from the map into a put
 }
 
-func (c *completion) txn(t *kv.Txn) (*kv.Txn, error) {
-	ops, _ := taken(t)
+func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
+	ops, _ := takenBranch(t)
 	if !slices.ContainsFunc(ops, func(op kv.Op) bool {
 		return op.Kind >= kv.OpTxn || op.At != 0 || op.Lease != 0 || op.TTL != 0 || op.KeepValue || op.KeepLease
 	}) {
-		return t, nil
+		return t, nil // plain puts, deletions and reads need nothing
 	}
-	done := *t
+	completed := *t
 	ops = slices.Clone(ops)
 	for i := range ops {
 		op := &ops[i]
@@ -231,11 +265,11 @@ func (c *completion) txn(t *kv.Txn) (*kv.Txn, error) {
 				err = kv.NoLease(op.Lease)
 			}
 		case kv.OpCompact:
-			op.Limit = c.deletions
+			op.Limit = c.maxDeletionBytes
 			err = c.checkCompaction(op.At)
 		case kv.OpRange:
 			if op.At != 0 {
-				err = c.checkAt(op.At)
+				err = c.checkRevision(op.At)
 			}
 		case kv.OpDelete, kv.OpRestore:
 		}
@@ -244,28 +278,30 @@ func (c *completion) txn(t *kv.Txn) (*kv.Txn, error) {
 		}
 	}
 	if len(t.If) > 0 {
-		done.Else = ops
+		completed.Else = ops
 	} else {
-		done.Then = ops
+		completed.Then = ops
 	}
-	return &done, nil
+	return &completed, nil
 }
 
-func (c *completion) put(op *kv.Op) error {
+func (c *completer) put(op *kv.Op) error {
 	if _, ok := c.leases.get(op.Lease); !ok && op.Lease != 0 {
 		return kv.NoLease(op.Lease)
 	}
 	if op.TTL != 0 && op.Lease != 0 {
-		return problem.Errorf(problem.BadRequest, "the put of key %s has both a lease and a time to live: use one", kv.Quote(op.Key))
+		return problem.Errorf(problem.BadRequest,
+			"the put of key %s has both a lease and a time to live: use one", kv.Quote(op.Key))
 	}
 	if op.KeepValue || op.KeepLease {
 		found, ok := c.get(op.Key)
 		if !ok {
-			return problem.Errorf(problem.KeyNotFound, "there is no key %s, so it has nothing to keep", kv.Quote(op.Key))
+			return problem.Errorf(problem.KeyNotFound,
+				"there is no key %s, so it has nothing to keep", kv.Quote(op.Key))
 		}
 		old := found.unpack()
 		if op.KeepValue {
-			op.Value, c.kept = old.Value, true
+			op.Value, c.keptValue = old.Value, true
 		}
 		if op.KeepLease {
 			op.Lease = old.Lease
@@ -278,7 +314,8 @@ func (c *completion) put(op *kv.Op) error {
 	return nil
 }
 
-func (c *completion) grant(op *kv.Op) error {
+// grant chooses an unused id for a new lease, or checks that the client's choice is unused.
+func (c *completer) grant(op *kv.Op) error {
 	for op.Lease == 0 {
 		op.Lease = kv.LeaseID(rand.Uint64()) & kv.MaxLeaseID
 		if _, taken := c.leases.get(op.Lease); taken {
@@ -295,8 +332,8 @@ func (m *Map) checkCompaction(at kv.Revision) error {
 	switch {
 	case at > m.revision:
 		return problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", at, m.revision)
-	case at <= m.past.from:
-		return Compacted(m.past.from)
+	case at <= m.history.from:
+		return Compacted(m.history.from)
 	}
 	return nil
 }
@@ -309,54 +346,59 @@ func (m *Map) check(t *kv.Txn) error {
 	if err := m.checkLeases(t); err != nil {
 		return err
 	}
-	if !reads(t) && (m.limit == 0 || m.bytes+added(t) <= m.limit) {
+	if !returnsEntries(t) && (m.maxBytes == 0 || m.bytes+maxAddedBytes(t) <= m.maxBytes) {
 		return nil
 	}
 	// The result depends on the order of the operations, so try them on a copy.
 	after := m.share()
-	trial := runner{state: &after}
+	trial := executor{state: &after}
 	trial.txn(t)
-	if more := after.bytes - m.bytes; m.limit > 0 && more > 0 && after.bytes > m.limit {
-		return problem.Errorf(problem.OutOfMemory, "the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise -max-bytes", m.bytes, more, m.limit)
+	if added := after.bytes - m.bytes; m.maxBytes > 0 && added > 0 && after.bytes > m.maxBytes {
+		return problem.Errorf(problem.OutOfMemory,
+			"the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise -max-bytes",
+			m.bytes, added, m.maxBytes)
 	}
-	return trial.tooMuch()
+	return trial.checkReadLimit()
 }
 
 // checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
 func (m *Map) checkLeases(t *kv.Txn) error {
-	more := 0
-	if alone(t) == kv.OpGrant {
-		more = 1
+	added := 0
+	if soleKind(t) == kv.OpGrant {
+		added = 1
 	}
-	each(t, func(op *kv.Op) bool {
+	eachWrite(t, func(op *kv.Op) bool {
 		if op.TTL != 0 {
-			more++
+			added++
 		}
 		return true
 	})
-	if more == 0 || m.leases.len()+more <= MaxLeases {
+	if added == 0 || m.leases.len()+added <= MaxLeases {
 		return nil
 	}
-	// Leases for one key may end, unless another key takes them: so try it on a copy.
+	// The transaction may also end leases, by replacing their only keys. Run it on a copy to get the exact number.
 	after := Map{state: m.share()}
-	trial := runner{state: &after.state, next: after.revision + 1}
+	trial := executor{state: &after.state, next: after.revision + 1}
 	trial.txn(t)
-	after.commit(&trial)
-	if more = after.leases.len() - m.leases.len(); more <= 0 || after.leases.len() <= MaxLeases {
+	after.finish(&trial)
+	added = after.leases.len() - m.leases.len()
+	if added <= 0 || after.leases.len() <= MaxLeases {
 		return nil
 	}
-	return problem.Errorf(problem.OutOfMemory, "the map has %d leases and keys that end, and the request would add %d: at most %d are possible, so end some", m.leases.len(), more, MaxLeases)
+	return problem.Errorf(problem.OutOfMemory,
+		"the map has %d leases and keys that end, and the request would add %d: at most %d are possible, so end some",
+		m.leases.len(), added, MaxLeases)
 }
 
 // checkReads refuses a resolved transaction that reads a revision which is not kept.
 func (s *state) checkReads(t *kv.Txn) error {
-	ops, _ := taken(t)
+	ops, _ := takenBranch(t)
 	for i := range ops {
 		err := error(nil)
 		if op := &ops[i]; op.Kind == kv.OpTxn {
 			err = s.checkReads(op.Txn)
 		} else if op.At != 0 {
-			err = s.checkAt(op.At)
+			err = s.checkRevision(op.At)
 		}
 		if err != nil {
 			return err
@@ -365,28 +407,27 @@ func (s *state) checkReads(t *kv.Txn) error {
 	return nil
 }
 
-// taken returns the operations of a resolved transaction, and whether its conditions
-// held.
-func taken(t *kv.Txn) (ops []kv.Op, succeeded bool) {
+// takenBranch returns the operations of a resolved transaction, and whether its conditions held.
+func takenBranch(t *kv.Txn) (ops []kv.Op, succeeded bool) {
 	if len(t.If) > 0 {
 		return t.Else, false
 	}
 	return t.Then, true
 }
 
-// alone returns the kind of the only operation of a resolved transaction, or 0. Operations on leases and
-// the history are always alone.
-func alone(t *kv.Txn) kv.OpKind {
-	if ops, _ := taken(t); len(ops) == 1 {
+// soleKind returns the kind of the only operation of a resolved transaction, or 0 if it has none or several. A grant,
+// a revocation, a compaction and a step of a restore are always the only operation.
+func soleKind(t *kv.Txn) kv.OpKind {
+	if ops, _ := takenBranch(t); len(ops) == 1 {
 		return ops[0].Kind
 	}
 	return 0
 }
 
-// each calls fn with every write of a resolved transaction in order, until fn returns
-// false.
-func each(t *kv.Txn, fn func(*kv.Op) bool) bool {
-	ops, _ := taken(t)
+// eachWrite calls fn with every put and deletion of a resolved transaction in order, nested ones too. It stops and
+// returns false if fn does.
+func eachWrite(t *kv.Txn, fn func(*kv.Op) bool) bool {
+	ops, _ := takenBranch(t)
 	for i := range ops {
 		switch op := &ops[i]; op.Kind {
 		case kv.OpPut, kv.OpDelete:
@@ -394,7 +435,7 @@ func each(t *kv.Txn, fn func(*kv.Op) bool) bool {
 				return false
 			}
 		case kv.OpTxn:
-			if !each(op.Txn, fn) {
+			if !eachWrite(op.Txn, fn) {
 				return false
 			}
 		case kv.OpRange, kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
@@ -403,18 +444,18 @@ func each(t *kv.Txn, fn func(*kv.Op) bool) bool {
 	return true
 }
 
-// reads reports whether a resolved transaction returns entries.
-func reads(t *kv.Txn) bool {
-	ops, _ := taken(t)
+// returnsEntries reports whether a resolved transaction returns entries.
+func returnsEntries(t *kv.Txn) bool {
+	ops, _ := takenBranch(t)
 	return slices.ContainsFunc(ops, func(op kv.Op) bool {
-		return op.Kind == kv.OpRange || op.Prev || op.Kind == kv.OpTxn && reads(op.Txn)
+		return op.Kind == kv.OpRange || op.Prev || (op.Kind == kv.OpTxn && returnsEntries(op.Txn))
 	})
 }
 
-// added returns an upper bound for the bytes that a resolved transaction adds to the
+// maxAddedBytes returns an upper bound for the bytes that a resolved transaction adds to the
 // map.
-func added(t *kv.Txn) (n int64) {
-	each(t, func(op *kv.Op) bool {
+func maxAddedBytes(t *kv.Txn) (n int64) {
+	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut {
 			n += entrySize(len(op.Key), len(op.Value))
 		}

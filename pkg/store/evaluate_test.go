@@ -26,7 +26,7 @@ func TestConditionsSeeTheStateBeforeAndReadsTheStateSoFar(t *testing.T) {
 			If: []kv.Cond{c}, Then: []kv.Op{put("then", "x"), get("b")}, Else: []kv.Op{put("else", "x"), get("a")},
 		}}
 	}
-	v := carry(t, m, &kv.Txn{
+	v := execute(t, m, &kv.Txn{
 		If:   []kv.Cond{kv.Absent("b")},
 		Then: []kv.Op{put("b", "2"), get("b"), nested(kv.Absent("b")), del("a"), nested(kv.Absent("a"))},
 		Else: []kv.Op{put("wrong", "")},
@@ -64,9 +64,9 @@ func TestTransactionsThatReadEarlierRevisions(t *testing.T) {
 				require.Equal(t, code, problem.CodeOf(err))
 			}
 			if code != "" {
-				require.Equal(t, code, problem.CodeOf(carry(t, m, do(ops...)).Err))
+				require.Equal(t, code, problem.CodeOf(execute(t, m, do(ops...)).Err))
 			}
-			v := carry(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("x")}, Then: ops})
+			v := execute(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("x")}, Then: ops})
 			require.NoError(t, v.Err, "it does not come to the read")
 		}
 	}
@@ -101,7 +101,7 @@ func TestProfileRefusesKeys(t *testing.T) {
 			err := m.ApplyProfile(at(1, 1), []byte(tc.profile))
 			require.NoError(t, err)
 			before := contents(&m.state)
-			v := carry(t, m, do(tc.ops...))
+			v := execute(t, m, do(tc.ops...))
 			if tc.refused == nil {
 				require.NoError(t, v.Err)
 				require.True(t, v.Recorded)
@@ -136,9 +136,9 @@ func TestLimitBytes(t *testing.T) {
 		"put, then delete":     {[]kv.Op{put("c", strings.Repeat("x", 500)), all}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := m.View().Map(m.limit)
+			m := m.View().Map(m.maxBytes)
 			before := contents(&m.state)
-			v := carry(t, m, do(tc.ops...))
+			v := execute(t, m, do(tc.ops...))
 			if tc.ok {
 				require.NoError(t, v.Err)
 				return
@@ -150,7 +150,7 @@ func TestLimitBytes(t *testing.T) {
 	}
 	m.LimitBytes(1)
 	write(t, m, put("a", "1")) // a map above the limit can shrink
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(carry(t, m, do(put("a", "123456"))).Err))
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(put("a", "123456"))).Err))
 }
 
 // The limit applies to all reads of a transaction together, and is checked before
@@ -163,7 +163,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 	all := everything(kv.OpRange)
 	prev := everything(kv.OpDelete)
 	prev.Prev = true
-	rest := MaxRead - 7*(1+(1<<20)+readCost) - (1 + readCost)
+	rest := MaxRead - 7*(1+(1<<20)+kv.EntryCost) - (1 + kv.EntryCost)
 	for name, tc := range map[string]struct {
 		ops []kv.Op
 		ok  bool
@@ -177,11 +177,11 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 		"with limits":          {[]kv.Op{put("x", ""), {Kind: kv.OpRange, End: kv.NoEnd, Limit: 3}, {Kind: kv.OpRange, End: kv.NoEnd, Limit: 4}}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := m.View().Map(m.limit)
+			m := m.View().Map(m.maxBytes)
 			before, revision := m.Len(), m.Revision()
 			txn := do(tc.ops...)
 			txn.ID = kv.ID{Key: "mine"}
-			v := carry(t, m, txn)
+			v := execute(t, m, txn)
 			if tc.ok {
 				require.NoError(t, v.Err)
 				return
@@ -190,7 +190,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 			require.ErrorContains(t, v.Err, "would return more than 8388608 bytes")
 			require.Equal(t, before, m.Len())
 			require.Equal(t, revision, m.Revision())
-			v = carry(t, m, txn)
+			v = execute(t, m, txn)
 			require.True(t, v.Repeated)
 			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a late copy is refused as well")
 		})
@@ -229,16 +229,16 @@ func TestConditionsOnTooManyKeys(t *testing.T) {
 		ops[i] = put(fmt.Sprint(i), "")
 	}
 	write(t, m, ops...)
-	conditions := make([]kv.Cond, 1+maxLooks/keys)
+	conditions := make([]kv.Cond, 1+maxScannedKeys/keys)
 	for i := range conditions {
 		conditions[i] = kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Numbers: []uint64{1}}
 	}
-	require.NoError(t, carry(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err)
+	require.NoError(t, execute(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err)
 	write(t, m, del("0"), put("new", "")) // all are at their first version again
 	for range 50_000 {
 		conditions = append(conditions, conditions[0])
 	}
-	require.Equal(t, problem.TooLarge, problem.CodeOf(carry(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err))
+	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err))
 	nested := &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: &kv.Txn{If: conditions, Then: []kv.Op{get("0")}}}}}
 	_, err := m.View().Read(nested)
 	require.Equal(t, problem.TooLarge, problem.CodeOf(err))
@@ -254,9 +254,9 @@ func TestDeletionsOfTooManyKeys(t *testing.T) {
 	}
 	write(t, m, ops...)
 	deletion := kv.Op{Kind: kv.OpDelete, Key: "0", End: "a"}
-	require.NoError(t, carry(t, m, do(slices.Repeat([]kv.Op{deletion}, 10)...)).Err)
+	require.NoError(t, execute(t, m, do(slices.Repeat([]kv.Op{deletion}, 10)...)).Err)
 	write(t, m, ops...)
-	require.Equal(t, problem.TooLarge, problem.CodeOf(carry(t, m, do(slices.Repeat([]kv.Op{deletion}, 50_000)...)).Err))
+	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, do(slices.Repeat([]kv.Op{deletion}, 50_000)...)).Err))
 }
 
 // mapModel is a simple model of transactions.
@@ -327,12 +327,14 @@ func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entr
 			delete(m.entries, e.Key)
 			*changed = append(*changed, &kv.Entry{Key: e.Key, Mod: m.revision + 1})
 		}
-		if r.Count = len(found); op.Prev {
+		r.Count = len(found)
+		if op.Prev {
 			r.Entries = found
 		}
 	case kv.OpRange:
 		r.Count = len(found)
-		if r.More = op.Limit > 0 && len(found) > op.Limit; r.More {
+		r.More = op.Limit > 0 && len(found) > op.Limit
+		if r.More {
 			found = found[:op.Limit]
 		}
 		r.Entries = found
@@ -349,11 +351,11 @@ type maker struct {
 	revision kv.Revision
 }
 
-func (r maker) span() (key, end string) {
-	key = fmt.Sprintf("k%02d", r.IntN(30))
-	switch r.IntN(6) {
+func (m maker) span() (key, end string) {
+	key = fmt.Sprintf("k%02d", m.IntN(30))
+	switch m.IntN(6) {
 	case 0:
-		return key, fmt.Sprintf("%s%d", key, r.IntN(9))
+		return key, fmt.Sprintf("%s%d", key, m.IntN(9))
 	case 1:
 		return key, kv.PrefixEnd(key[:2])
 	case 2:
@@ -362,37 +364,38 @@ func (r maker) span() (key, end string) {
 	return key, ""
 }
 
-func (r maker) txn(depth int) *kv.Txn {
+func (m maker) txn(depth int) *kv.Txn {
 	t := new(kv.Txn)
-	for range r.IntN(3) {
-		c := kv.Cond{Target: kv.Target(r.IntN(4)), Is: kv.Relation(r.IntN(4)), Value: fmt.Sprint(r.IntN(100))}
-		if c.Key, c.End = r.span(); c.Target != kv.TargetValue {
-			c.Value, c.Numbers = "", []uint64{uint64(r.IntN(2)) * r.Uint64N(uint64(r.revision)+2)}
+	for range m.IntN(3) {
+		c := kv.Cond{Target: kv.Target(m.IntN(4)), Is: kv.Relation(m.IntN(4)), Value: fmt.Sprint(m.IntN(100))}
+		c.Key, c.End = m.span()
+		if c.Target != kv.TargetValue {
+			c.Value, c.Numbers = "", []uint64{uint64(m.IntN(2)) * m.Uint64N(uint64(m.revision)+2)}
 		}
 		t.If = append(t.If, c)
 	}
-	t.Then, t.Else = r.ops(depth), r.ops(depth)
+	t.Then, t.Else = m.ops(depth), m.ops(depth)
 	return t
 }
 
-func (r maker) ops(depth int) (ops []kv.Op) {
-	for range r.IntN(4) {
-		op := kv.Op{Kind: kv.OpKind(1 + r.IntN(4)), Prev: r.IntN(3) == 0}
-		op.Key, op.End = r.span()
+func (m maker) ops(depth int) (ops []kv.Op) {
+	for range m.IntN(4) {
+		op := kv.Op{Kind: kv.OpKind(1 + m.IntN(4)), Prev: m.IntN(3) == 0}
+		op.Key, op.End = m.span()
 		switch op.Kind {
 		case kv.OpPut:
-			op.End, op.Value = "", fmt.Sprint(r.IntN(100))
+			op.End, op.Value = "", fmt.Sprint(m.IntN(100))
 		case kv.OpDelete:
-			if r.IntN(4) > 0 {
+			if m.IntN(4) > 0 {
 				op.End = ""
 			}
 		case kv.OpRange:
-			op.Prev, op.Limit = false, r.IntN(5)
+			op.Prev, op.Limit = false, m.IntN(5)
 		case kv.OpTxn:
 			if depth == 3 {
 				continue
 			}
-			op = kv.Op{Kind: kv.OpTxn, Txn: r.txn(depth + 1)}
+			op = kv.Op{Kind: kv.OpTxn, Txn: m.txn(depth + 1)}
 		case kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
 		}
 		ops = append(ops, op)
@@ -456,9 +459,9 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 
 // changedAfter returns the entries after the changes since a revision.
 func changedAfter(m *Map, at kv.Revision) (all []*kv.Entry) {
-	m.past.ascend(func(c change) bool {
+	m.history.ascend(func(c change) bool {
 		if c.revision() > at {
-			all = append(all, c.now.entry())
+			all = append(all, c.after.entry())
 		}
 		return true
 	})
@@ -489,7 +492,7 @@ func TestWhatWrites(t *testing.T) {
 		{kv.Op{Kind: kv.OpCompact, At: 2}, true},
 		{kv.Op{Kind: kv.OpCompact, At: 2}, false},
 	} {
-		v := carry(t, m, do(tc.op))
+		v := execute(t, m, do(tc.op))
 		require.Equal(t, tc.wrote, v.Wrote(), "%+v", tc.op)
 	}
 }

@@ -27,8 +27,8 @@ func everything(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} 
 
 func do(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
 
-// carry executes a transaction as the next record. Its time is its seq.
-func carry(t testing.TB, m *Map, txn *kv.Txn) Verdict {
+// execute runs a transaction as the next record. Its time is its seq.
+func execute(t testing.TB, m *Map, txn *kv.Txn) Verdict {
 	t.Helper()
 	require.NoError(t, txn.Check())
 	pos := at(max(1, m.position.Epoch), m.position.Seq+1)
@@ -40,7 +40,7 @@ func carry(t testing.TB, m *Map, txn *kv.Txn) Verdict {
 // write executes operations that must be accepted.
 func write(t testing.TB, m *Map, ops ...kv.Op) {
 	t.Helper()
-	require.NoError(t, carry(t, m, do(ops...)).Err)
+	require.NoError(t, execute(t, m, do(ops...)).Err)
 }
 
 // contents returns the entries of a state in order.

@@ -9,31 +9,34 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Leap is added to the revision after acknowledged writes may have been lost. So no
-// client can have seen any of the new revisions with another state.
+// Leap is added to the revision after acknowledged writes may have been lost. No client can then have seen one of the
+// new revisions with another state.
 const Leap = kv.Leap
 
-// leapEpochs is the highest epoch that counts for a revision: later ones would exceed 64 bits.
+// leapEpochs caps the epoch in [epochRevision], so that revisions stay well within 64 bits.
 const leapEpochs = 1 << 22
 
-// maxForks bounds the forks that a map knows, the newest ones. Answers from before are long forgotten.
+// maxForks is how many forks a map remembers. They are needed only for stored answers, which expire within minutes.
 const maxForks = 8
 
-// fork tells where acknowledged writes may have been lost: revisions between known and leap may have named other
-// states. Those after known continue after leap, in the same order: a queue of waiting clients, for one, is in the
-// order in which its keys were created.
+// fork describes a forced takeover or adoption, in which acknowledged writes may have been lost.
+//
+// The lost primary may have used the revisions after known for other states, and clients may have seen those. If the
+// map simply continued, a condition on such a revision could hold for a value that the client has never read. So the
+// map skips the revisions between known and leap. Those that it has used itself move to after leap. They keep their
+// order, because a queue for a lock is ordered by the revisions of its keys. See section 1 of pkg/kv/DESIGN.md.
 type fork struct{ known, leap kv.Revision }
 
-// AppendFork returns the payload of an epoch-start record after acknowledged writes may
-// have been lost. known is the last revision that is certainly unchanged. Keys that
-// changed after it get new revisions, because clients may have seen other values under
-// the old ones.
+// AppendFork appends the payload of an epoch-start record after acknowledged writes may have been lost. known is the
+// last revision that is certainly unchanged. Keys that changed after it get new revisions, because clients may have
+// seen other values under the old ones.
 func AppendFork(b []byte, known kv.Revision) []byte { return binary.AppendUvarint(b, uint64(known)) }
 
-// ApplyEpochStart applies an epoch-start record. Without a payload it changes only the
-// position.
+// ApplyEpochStart applies an epoch-start record. Without a payload it changes only the position. With one from
+// [AppendFork], the revision leaps, the history is dropped, and no existing lease can be renewed any more. If it
+// returns an error, the map is unchanged.
 func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
-	if err := m.follows(pos); err != nil {
+	if err := m.checkNext(pos); err != nil {
 		return err
 	}
 	if len(payload) == 0 {
@@ -45,24 +48,24 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
-	// The revisions of a restore name no other state. To move them would double the leap of the restore.
+	// The revisions up to a restore name no other state. Moving them would add the restore's leap a second time.
 	known = min(max(known, m.restored), m.revision)
 	f := fork{known, max(m.revision+Leap, epochRevision(pos.Epoch))}
 	m.position = pos
 	m.revision += f.leap - known
-	m.past.reset(m.revision) // the earlier revisions may have named other states
-	m.leases.finish()
-	m.renew(f)
-	m.forked = append(m.forked[max(0, len(m.forked)+1-maxForks):], f)
-	m.forked = slices.Clip(m.forked) // views share it
+	m.history.reset(m.revision) // the earlier revisions may have named other states
+	m.leases.endRenewals()
+	m.renumber(f)
+	m.forks = append(m.forks[max(0, len(m.forks)+1-maxForks):], f)
+	m.forks = slices.Clip(m.forks) // views share the array, so the next append must copy it
 	return nil
 }
 
 // epochRevision returns the lowest revision to which a map leaps in an epoch.
 func epochRevision(e protocol.Epoch) kv.Revision { return kv.Revision(min(e, leapEpochs)) * Leap }
 
-// renew gives new revisions to all keys that changed after the last known one.
-func (m *Map) renew(f fork) {
+// renumber gives new revisions to all keys that changed after the last known one.
+func (m *Map) renumber(f fork) {
 	var newer []kv.Entry
 	m.tree.Scan(func(p *packed) bool {
 		if p.mod() > f.known {
@@ -71,23 +74,23 @@ func (m *Map) renew(f fork) {
 		return true
 	})
 	for _, e := range newer {
-		e.Mod, e.Create = f.present(e.Mod), f.present(e.Create)
+		e.Mod, e.Create = f.translate(e.Mod), f.translate(e.Create)
 		m.tree.Set(pack(&e))
 	}
 }
 
-// present returns the revision that a revision has after the fork.
-func (f fork) present(of kv.Revision) kv.Revision {
-	if of > f.known && of < f.leap {
-		return f.leap + of - f.known
+// translate returns the number that a revision from before the fork has after it.
+func (f fork) translate(r kv.Revision) kv.Revision {
+	if r > f.known && r < f.leap {
+		return f.leap + r - f.known
 	}
-	return of
+	return r
 }
 
-// presentOf returns the revision to give for a stored answer.
-func (s *state) presentOf(of kv.Revision) kv.Revision {
-	for _, f := range s.forked {
-		of = f.present(of)
+// translate returns the number that the revision of a stored answer has after all forks since.
+func (s *state) translate(r kv.Revision) kv.Revision {
+	for _, f := range s.forks {
+		r = f.translate(r)
 	}
-	return of
+	return r
 }

@@ -15,190 +15,230 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// KeepHistory is how long a primary lets changes be read and watched at least, unless they take too
-// much memory.
+// KeepHistory is how long a primary keeps changes for reads and watches before it compacts them. It compacts earlier
+// if they take too much memory.
 const KeepHistory = 10 * time.Minute
 
-// past has the changes since the last compaction. An earlier state of the map is the present one
-// with the later changes undone.
-type past struct {
-	from    kv.Revision                   // the first revision that can be read
-	runs    *btree.Map[kv.Revision, *Run] // by their first revision; nil: none
-	newest  []change                      // those after the runs
-	size    weight                        // of newest
-	bytes   int64                         // of all changes
-	asked   kv.Revision                   // where a client has asked for the last compaction: no new watch begins before
-	deleted deletions
-	origins *origins // of the keys that have changed since from
+// history has the changes since the last compaction, in the order of their revisions.
+//
+// Clients read earlier revisions and watch from them, also at another replica after a failover. The obvious way is to
+// keep a [View] for each revision. But then every write would copy a path of tree nodes and keep it alive, and a
+// watch would have to compare trees to find its events. Several versions of each key in the tree, as in etcd, would
+// make reads of the present skip old versions and deleted keys. So the tree has only the present, and the history is
+// a log beside it. A change is two pointers to immutable entries: the key's entry before and after. A watch reads the
+// log forwards. A read of an earlier revision takes the present tree and undoes the later changes: see [undoReader].
+//
+// The invariants are:
+//   - The log has every change after revision from. So the state at from, and at each later revision, can be
+//     computed.
+//   - A compaction also keeps the changes of revision from itself, so that a watch can begin with them.
+//   - The log is a sequence of immutable runs, followed by a tail that still grows. A revision is never split between
+//     two of them.
+//   - Only records change the history, a compaction is a record, and snapshots include the history. So all replicas
+//     have the same changes at the same position.
+//
+// The history has no lock. Only the goroutine that owns the [Map] changes it, and each view has its own copy of this
+// struct, made by [history.share]. The copies share the tree of runs, which is copy-on-write, and the array of the
+// tail. The Map appends to that array only beyond the length that any view has. A compaction copies what it keeps of
+// a run or of the tail, and never changes them in place. A single slice for the whole log would be simpler, but each
+// compaction would have to copy all of it to free any memory. The mutexes in [Run] and [baseEntries] guard only
+// caches that readers fill.
+//
+// A watch of a quiet range may resume from before the history, if nothing in its range has changed. [deletions] keeps
+// what is needed to prove that. See section 5 of pkg/kv/DESIGN.md.
+type history struct {
+	from     kv.Revision                   // the first revision that can be read
+	runs     *btree.Map[kv.Revision, *Run] // by their first revision; nil until there is one
+	tail     []change                      // the changes after the last run
+	tailSize footprint
+	bytes    int64 // the memory of all changes, in the runs and the tail
+
+	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
+	// before it, even if its range has not changed.
+	clientFrom kv.Revision
+	deletions  deletions    // of keys before from
+	base       *baseEntries // a cache for [View.Resume]; replaced whenever from changes
 }
 
-// change is one change of a key.
+// change is one write or deletion of a key.
 type change struct {
-	now    *packed // a deletion has only a key and a revision
-	before *packed // nil: there was none
+	after  *packed // for a deletion, an entry with only the key and the revision
+	before *packed // nil if the key did not exist
 }
 
 // changeCost is the memory of a change besides the entries, in bytes.
 const changeCost = 16
 
-func (c change) revision() kv.Revision { return c.now.mod() }
+func (c change) revision() kv.Revision { return c.after.mod() }
 
-// unpack returns the entries. If there was none before, that one is empty.
-func (c change) unpack() (now, before kv.Entry) {
+// unpack returns both entries. before is the zero entry if the key did not exist.
+func (c change) unpack() (after, before kv.Entry) {
 	if c.before != nil {
 		before = c.before.unpack()
 	}
-	return c.now.unpack(), before
+	return c.after.unpack(), before
 }
 
-// after returns the changes after a revision.
-func after(changes []change, at kv.Revision) []change {
+// changesAfter returns the end of changes that has the revisions after at.
+func changesAfter(changes []change, at kv.Revision) []change {
 	return changes[sort.Search(len(changes), func(i int) bool { return changes[i].revision() > at }):]
 }
 
-// A run has at least runChanges changes, or runBytes of memory: a compaction that frees memory forgets whole runs.
-// All changes of a revision are in the same run.
+// The tail becomes a run once it has runChanges changes, or takes runBytes of memory. The second bound keeps runs of
+// large values short, because a compaction that frees memory drops whole runs.
 const (
 	runChanges = 64
 	runBytes   = 1 << 20
 )
 
-// Run is a number of changes that follow each other. It is immutable.
+// Run is a stretch of the history: all changes of some consecutive revisions. The changes are immutable, and its
+// methods may be called concurrently.
 type Run struct {
-	changes []change
-	size    weight
+	changes []change // never empty in a run of the history
+	size    footprint
 
-	once  sync.Once // makes parts
+	// The fields below are caches for watchers, which watch.go fills on demand.
+
+	once  sync.Once // sets parts
 	parts []*part
 
-	mu     sync.Mutex // guards before
-	before weak.Pointer[originals]
+	mu    sync.Mutex // guards prior
+	prior weak.Pointer[priorEntries]
 }
 
+// last returns the newest revision of the run.
 func (r *Run) last() kv.Revision { return r.changes[len(r.changes)-1].revision() }
 
-// weight is the memory of changes, in bytes.
-type weight struct {
-	all  int64
-	keys int64 // of the names of deleted keys: what deletions would take of it
+// footprint is the memory that some changes keep alive, in bytes.
+type footprint struct {
+	total       int64
+	deletedKeys int64 // the part of total that [deletions] keeps after a compaction
 }
 
-func weigh(changes []change) (w weight) {
+func footprintOf(changes []change) (size footprint) {
 	for _, c := range changes {
-		now, before := c.unpack()
-		w.add(&now, &before)
+		after, before := c.unpack()
+		size.add(&after, &before)
 	}
-	return w
+	return size
 }
 
-// add adds a change, and returns the memory that is kept only because the change is. The entry after
-// it belongs to the map, or to the next change of the key.
-func (w *weight) add(now, before *kv.Entry) int64 {
+// add counts one change, and returns its memory. The entry after a write does not count: it counts for the map, or
+// for the next change of its key.
+func (f *footprint) add(after, before *kv.Entry) int64 {
 	n := int64(changeCost)
 	if before.Key != "" {
 		n += sizeOf(before)
 	}
-	if now.Deleted() {
-		n += sizeOf(now)
-		w.keys += sizeOf(now)
+	if after.Deleted() {
+		n += sizeOf(after)
+		f.deletedKeys += sizeOf(after)
 	}
-	w.all += n
+	f.total += n
 	return n
 }
 
-func (w weight) without(o weight) weight { return weight{w.all - o.all, w.keys - o.keys} }
+func (f footprint) minus(o footprint) footprint {
+	return footprint{f.total - o.total, f.deletedKeys - o.deletedKeys}
+}
 
-// share returns a copy that can be changed independently.
-func (p *past) share() past {
-	c := *p
-	c.newest = slices.Clip(p.newest) // only the original may write behind them
-	if p.runs != nil {
-		c.runs = p.runs.Copy()
+// share returns a copy that can be changed independently. Only the owner of h may call it.
+func (h *history) share() history {
+	c := *h
+	c.tail = slices.Clip(h.tail) // only the original may append in place
+	if h.runs != nil {
+		c.runs = h.runs.Copy()
 	}
-	c.deleted = p.deleted.with((*entries).Copy)
+	c.deletions = h.deletions.copyWith((*entries).Copy)
 	return c
 }
 
-// expect makes room for n changes of a revision. It ends the run before, if that is long enough.
-func (p *past) expect(at kv.Revision, n int) {
-	if k := len(p.newest); (k >= runChanges || p.size.all >= runBytes) && p.newest[k-1].revision() < at {
-		if p.runs == nil {
-			p.runs = btree.NewMap[kv.Revision, *Run](degree)
+// reserve prepares the tail for n changes of revision at. If the tail is long enough and ends with an earlier
+// revision, it first becomes a run.
+func (h *history) reserve(at kv.Revision, n int) {
+	if k := len(h.tail); (k >= runChanges || h.tailSize.total >= runBytes) && h.tail[k-1].revision() < at {
+		if h.runs == nil {
+			h.runs = btree.NewMap[kv.Revision, *Run](degree)
 		}
-		p.runs.Set(p.newest[0].revision(), &Run{changes: slices.Clip(p.newest), size: p.size})
-		p.newest, p.size = nil, weight{}
+		h.runs.Set(h.tail[0].revision(), &Run{changes: slices.Clip(h.tail), size: h.tailSize})
+		h.tail, h.tailSize = nil, footprint{}
 	}
-	if p.newest == nil {
-		p.newest = make([]change, 0, max(n, runChanges))
+	if h.tail == nil {
+		h.tail = make([]change, 0, max(n, runChanges))
 	} else if n > runChanges {
-		p.newest = slices.Grow(p.newest, n)
+		h.tail = slices.Grow(h.tail, n)
 	}
 }
 
-// add appends a change. It must be expected.
-func (p *past) add(c change, now, before *kv.Entry) {
-	p.newest = append(p.newest, c)
-	p.bytes += p.size.add(now, before)
+// add appends a change, after a call of reserve for its revision. after and before are its unpacked entries.
+func (h *history) add(c change, after, before *kv.Entry) {
+	h.tail = append(h.tail, c)
+	h.bytes += h.tailSize.add(after, before)
 }
 
-// compact forgets the changes before a revision. The state at that revision can still be read,
-// and watches can begin with it. What is kept is copied: otherwise the forgotten changes would keep their memory.
-func (p *past) compact(op *kv.Op) {
+// compact drops the changes before revision op.At. The state at op.At can still be read, and a watch can begin with
+// its changes. The rest of a partly dropped run or tail is copied: a subslice would keep the dropped entries alive.
+func (h *history) compact(op *kv.Op) {
 	at := op.At
-	if p.from, p.origins = at, new(origins); !op.Auto {
-		p.asked = at
+	h.from, h.base = at, new(baseEntries)
+	if !op.Auto {
+		h.clientFrom = at
 	}
-	var gone [][]change
-	var size weight
-	forget := func(changes []change, w weight) {
-		gone = append(gone, changes)
-		size.all, size.keys = size.all+w.all, size.keys+w.keys
+	var dropped [][]change
+	var freed footprint
+	drop := func(changes []change, size footprint) {
+		dropped = append(dropped, changes)
+		freed.total += size.total
+		freed.deletedKeys += size.deletedKeys
 	}
-	whole := true // the last run was forgotten completely
-	for whole && p.runs != nil && p.runs.Len() > 0 {
-		first, r, _ := p.runs.Min()
+	allDropped := true // no run so far has a change to keep
+	for allDropped && h.runs != nil && h.runs.Len() > 0 {
+		first, r, _ := h.runs.Min()
 		if first >= at {
-			whole = false
+			allDropped = false
 			break
 		}
-		p.runs.Delete(first)
-		kept := after(r.changes, at-1)
-		if whole = len(kept) == 0; whole {
-			forget(r.changes, r.size)
+		h.runs.Delete(first)
+		kept := changesAfter(r.changes, at-1)
+		allDropped = len(kept) == 0
+		if allDropped {
+			drop(r.changes, r.size)
 			continue
 		}
 		trimmed := r.changes[:len(r.changes)-len(kept)]
-		w := weigh(trimmed)
-		forget(trimmed, w)
-		p.runs.Set(kept[0].revision(), &Run{changes: slices.Clone(kept), size: r.size.without(w)})
+		size := footprintOf(trimmed)
+		drop(trimmed, size)
+		h.runs.Set(kept[0].revision(), &Run{changes: slices.Clone(kept), size: r.size.minus(size)})
 	}
-	if whole {
-		kept := after(p.newest, at-1)
-		trimmed := p.newest[:len(p.newest)-len(kept)]
-		w := weigh(trimmed)
-		forget(trimmed, w)
-		p.newest, p.size = append([]change(nil), kept...), p.size.without(w)
+	if allDropped {
+		kept := changesAfter(h.tail, at-1)
+		trimmed := h.tail[:len(h.tail)-len(kept)]
+		size := footprintOf(trimmed)
+		drop(trimmed, size)
+		h.tail, h.tailSize = append([]change(nil), kept...), h.tailSize.minus(size)
 	}
-	p.bytes -= size.all
-	p.deleted.note(gone, size.keys, at, int64(op.Limit))
+	h.bytes -= freed.total
+	h.deletions.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
 }
 
-// reset forgets everything before a revision, and that revision's changes.
-func (p *past) reset(at kv.Revision) {
-	*p = past{from: at, deleted: deletions{since: at}, origins: new(origins)}
+// reset empties the history, so that it begins at revision at. A fork and a restore call it, because they change keys
+// without logging the changes.
+func (h *history) reset(at kv.Revision) {
+	*h = history{from: at, deletions: deletions{since: at}, base: new(baseEntries)}
 }
 
-// since returns the runs with changes after a revision, and the newest changes, which are in no
-// run yet. It returns at most limit runs: then there are no newest changes.
-func (p *past) since(at kv.Revision, limit int, buf []*Run) (runs []*Run, newest []change) {
+// since returns the runs that have changes after revision at, and the changes of the tail after it. The first run may
+// also have earlier changes. If it reaches limit runs, it stops and returns nothing of the tail. runs reuses the
+// memory of buf.
+func (h *history) since(at kv.Revision, limit int, buf []*Run) (runs []*Run, tail []change) {
 	runs = buf[:0]
-	if p.runs != nil {
+	if h.runs != nil {
 		first := at
-		p.runs.Descend(at, func(r kv.Revision, _ *Run) bool {
-			first = r // the changes after it may begin within this run
+		h.runs.Descend(at, func(r kv.Revision, _ *Run) bool {
+			first = r // this run may have revisions on both sides of at
 			return false
 		})
-		p.runs.Ascend(first, func(_ kv.Revision, r *Run) bool {
+		h.runs.Ascend(first, func(_ kv.Revision, r *Run) bool {
 			if r.last() > at {
 				runs = append(runs, r)
 			}
@@ -208,12 +248,12 @@ func (p *past) since(at kv.Revision, limit int, buf []*Run) (runs []*Run, newest
 	if len(runs) == limit {
 		return runs, nil
 	}
-	return runs, after(p.newest, at)
+	return runs, changesAfter(h.tail, at)
 }
 
-// ascend calls fn with all changes in their order, until it returns false.
-func (p *past) ascend(fn func(change) bool) {
-	runs, newest := p.since(0, math.MaxInt, nil)
+// ascend calls fn with all changes, the oldest first, until fn returns false.
+func (h *history) ascend(fn func(change) bool) {
+	runs, tail := h.since(0, math.MaxInt, nil)
 	for _, r := range runs {
 		for _, c := range r.changes {
 			if !fn(c) {
@@ -221,7 +261,7 @@ func (p *past) ascend(fn func(change) bool) {
 			}
 		}
 	}
-	for _, c := range newest {
+	for _, c := range tail {
 		if !fn(c) {
 			return
 		}
@@ -229,181 +269,196 @@ func (p *past) ascend(fn func(change) bool) {
 }
 
 // descend calls fn with the changes after a revision, the newest first.
-func (p *past) descend(at kv.Revision, fn func(change)) {
-	for _, c := range slices.Backward(after(p.newest, at)) {
+func (h *history) descend(at kv.Revision, fn func(change)) {
+	for _, c := range slices.Backward(changesAfter(h.tail, at)) {
 		fn(c)
 	}
-	if p.runs == nil {
+	if h.runs == nil {
 		return
 	}
-	p.runs.Reverse(func(_ kv.Revision, r *Run) bool {
+	h.runs.Reverse(func(_ kv.Revision, r *Run) bool {
 		if r.last() <= at {
 			return false
 		}
-		for _, c := range slices.Backward(after(r.changes, at)) {
+		for _, c := range slices.Backward(changesAfter(r.changes, at)) {
 			fn(c)
 		}
 		return true
 	})
 }
 
-func (p *past) scan(fn func(*Run) bool) {
-	if p.runs != nil {
-		p.runs.Scan(func(_ kv.Revision, r *Run) bool { return fn(r) })
+// scanRuns calls fn with each run, the oldest first, until fn returns false.
+func (h *history) scanRuns(fn func(*Run) bool) {
+	if h.runs != nil {
+		h.runs.Scan(func(_ kv.Revision, r *Run) bool { return fn(r) })
 	}
 }
 
-// base returns the revision before the first change that is kept, in a map at revision now.
-func (p *past) base(now kv.Revision) kv.Revision {
-	p.ascend(func(c change) bool {
-		now = c.revision() - 1
+// beforeFirstChange returns the revision before the oldest change. If there is no change, it returns its argument,
+// which is the map's revision.
+func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
+	h.ascend(func(c change) bool {
+		revision = c.revision() - 1
 		return false
 	})
-	return now
+	return revision
 }
 
 // History returns the first revision that can be read, and the memory of the changes since then,
 // in bytes.
-func (s *state) History() (from kv.Revision, bytes int64) { return s.past.from, s.past.bytes }
+func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// Excess returns the revision at which the history must begin to free so much memory. The newest changes stay.
+// Excess returns the revision at which a compaction frees at least the given bytes. It counts only whole runs and not
+// the tail, so the compaction frees less if the runs are too small.
 func (s *state) Excess(bytes int64) kv.Revision {
-	at := s.past.from
-	s.past.scan(func(r *Run) bool {
-		bytes -= r.size.all
+	at := s.history.from
+	s.history.scanRuns(func(r *Run) bool {
+		bytes -= r.size.total
 		at = r.last() + 1
 		return bytes > 0
 	})
 	return min(at, s.revision)
 }
 
-// forgetAtOnce is how many changes one compaction forgets, or more if they are of one revision. To
-// forget a million at once takes so long that a standby would be removed from the in-sync set.
-const forgetAtOnce = 10_000
+// compactionChanges is about how many changes one compaction should drop. Dropping a million at once takes so long
+// that a standby would be removed from the in-sync set.
+const compactionChanges = 10_000
 
-// Step returns how far a compaction should go in one step on the way to a revision.
+// Step returns the revision for the next of several compactions that together reach revision to. Each drops about
+// 10,000 changes, or more if one revision has more.
 func (s *state) Step(to kv.Revision) kv.Revision {
 	at, n := to, 0
-	s.past.scan(func(r *Run) bool {
-		if n += len(r.changes); n >= forgetAtOnce {
+	s.history.scanRuns(func(r *Run) bool {
+		n += len(r.changes)
+		if n >= compactionChanges {
 			at = min(to, r.last()+1)
 		}
-		return n < forgetAtOnce && r.last() < to
+		return n < compactionChanges && r.last() < to
 	})
 	return at
 }
 
-// earlier reads a range as it was at a revision. It takes the present entries, and undoes the changes
-// since then.
-type earlier struct {
+// undoReader reads a range as it was at an earlier revision. It merges the present entries with the first change of
+// each key after that revision, whose entry "before" is what the key had then.
+//
+// The history is ordered by revision, so these changes must be collected and sorted by key. Sorting them all for one
+// page of a long range would be wasteful. The reader therefore works on a window of keys, and collects again when it
+// reaches the window's end. Each window is four times as large as the one before, because each costs a pass over all
+// later changes.
+//
+// An undoReader is not safe for concurrent use.
+type undoReader struct {
 	view *View
 	at   kv.Revision
 
-	// undo has, for each key from begin up to until that was changed, its first change after at.
-	undo  []change
-	begin string
-	until string
-	ahead int // how many present keys until is ahead
+	// The present window is the range from begin up to until. undo has the first change after at of each key in it,
+	// sorted by key.
+	undo   []change
+	begin  string
+	until  string
+	window int // how many present keys the next window spans
 }
 
-// checkAt returns an error if the state at a revision is not known.
-func (s *state) checkAt(at kv.Revision) error {
+// checkRevision returns an error unless the state at a revision can be read.
+func (s *state) checkRevision(at kv.Revision) error {
 	switch {
 	case at > s.revision:
 		return problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", at, s.revision)
-	case at < s.past.from:
-		return Compacted(s.past.from)
+	case at < s.history.from:
+		return Compacted(s.history.from)
 	}
 	return nil
 }
 
-// Compacted is the error for revisions that are no longer kept. from is the first that is.
+// Compacted returns the error for a revision that is no longer kept. from is the first one that is kept.
 func Compacted(from kv.Revision) error {
-	err := problem.Errorf(problem.Compacted, "the map keeps the revisions from %s on: read the present state, and watch from its revision", from)
+	err := problem.Errorf(problem.Compacted,
+		"the map keeps the revisions from %s on: read the present state, and watch from its revision", from)
 	err.Seq = uint64(from)
 	return err
 }
 
-// readEarlier begins to read the keys from key up to end. keys is how many there were. If only limit
-// entries are needed, the changes of later keys need not be sorted.
-func (v *View) readEarlier(at kv.Revision, key, end string, limit int) (e *earlier, keys int) {
-	e = &earlier{view: v, at: at, ahead: math.MaxInt}
+// readAt returns a reader for a range at revision at, and how many keys the range had then. limit is how many entries
+// the caller expects to read at first, or 0 for all. It only sizes the first window.
+func (v *View) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
+	reader = &undoReader{view: v, at: at, window: math.MaxInt}
 	if limit > 0 {
-		e.ahead = 2 * limit
+		reader.window = 2 * limit
 	}
-	return e, count(v.tree, key, end) + e.look(key, end)
+	return reader, count(v.tree, key, end) + reader.collect(key, end)
 }
 
-// look finds the changes to undo from key on. It returns how many keys the whole range had more than
-// now.
-func (e *earlier) look(key, end string) (more int) {
-	if e.until = end; e.ahead < e.view.Len() && end != "" {
-		if last, ok := e.view.tree.GetAt(rank(e.view.tree, key) + e.ahead); ok && kv.Covers(key, end, last.key()) {
-			e.until = last.key()
+// collect moves the window so that it begins at key, and collects its changes. It returns how many more keys the
+// whole range had at u.at than it has now, which may be negative.
+func (u *undoReader) collect(key, end string) (extra int) {
+	u.until = end
+	if u.window < u.view.Len() && end != "" {
+		if last, ok := u.view.tree.GetAt(rank(u.view.tree, key) + u.window); ok && kv.Covers(key, end, last.key()) {
+			u.until = last.key()
 		}
-		e.ahead *= 4
+		u.window *= 4
 	}
-	e.begin, e.undo = key, nil
-	e.view.past.descend(e.at, func(c change) {
-		changed := c.now.key()
+	u.begin, u.undo = key, nil
+	u.view.history.descend(u.at, func(c change) {
+		changed := c.after.key()
 		if !kv.Covers(key, end, changed) {
 			return
 		}
 		if c.before != nil {
-			more++
+			extra++
 		}
-		if !c.now.deleted() {
-			more--
+		if !c.after.deleted() {
+			extra--
 		}
-		if kv.Covers(key, e.until, changed) && (c.before == nil || c.before.mod() <= e.at) {
-			e.undo = append(e.undo, c)
+		if kv.Covers(key, u.until, changed) && (c.before == nil || c.before.mod() <= u.at) {
+			u.undo = append(u.undo, c)
 		}
 	})
-	// A key that was deleted and created again is there several times. The first change counts.
-	slices.Reverse(e.undo)
-	slices.SortStableFunc(e.undo, func(a, b change) int { return cmp.Compare(a.now.key(), b.now.key()) })
-	e.undo = slices.CompactFunc(e.undo, func(a, b change) bool { return a.now.key() == b.now.key() })
-	return more
+	// A key that was deleted and created again is in the list several times. Keep only its oldest change.
+	slices.Reverse(u.undo)
+	slices.SortStableFunc(u.undo, func(a, b change) int { return cmp.Compare(a.after.key(), b.after.key()) })
+	u.undo = slices.CompactFunc(u.undo, func(a, b change) bool { return a.after.key() == b.after.key() })
+	return extra
 }
 
-// ascend calls fn with the entries from key up to end in order, until it returns false. A later call goes on
-// where the last one ended.
-func (e *earlier) ascend(key, end string, fn func(*packed) bool) {
+// ascend implements [ascender]. A later call must continue where the previous one stopped, because the window only
+// moves forwards.
+func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	if end != "" {
-		key = max(key, e.begin) // there were no entries before begin that fn has not seen
+		key = max(key, u.begin) // earlier calls have returned all entries before the window
 	}
-	for e.merge(key, fn) && e.until != end {
-		key = e.until
-		e.look(key, end)
+	for u.merge(key, fn) && u.until != end {
+		key = u.until
+		u.collect(key, end)
 	}
 }
 
-// merge calls fn with the entries from key up to until. It returns false if fn did.
-func (e *earlier) merge(key string, fn func(*packed) bool) (more bool) {
-	undo := e.undo[sort.Search(len(e.undo), func(i int) bool { return e.undo[i].now.key() >= key }):]
+// merge calls fn with the earlier entries from key up to the end of the window. It returns false if fn did.
+func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
+	undo := u.undo[sort.Search(len(u.undo), func(i int) bool { return u.undo[i].after.key() >= key }):]
 	more = true
-	was := func(p *packed) bool {
-		more = p == nil || fn(p)
+	emit := func(p *packed) bool {
+		more = p == nil || fn(p) // nil means that the key did not exist yet
 		return more
 	}
-	e.view.ascend(key, e.until, func(p *packed) bool {
-		for len(undo) > 0 && undo[0].now.key() <= p.key() {
+	u.view.ascend(key, u.until, func(p *packed) bool {
+		for len(undo) > 0 && undo[0].after.key() <= p.key() {
 			c := undo[0]
 			undo = undo[1:]
-			if c.now.key() == p.key() {
-				return was(c.before)
+			if c.after.key() == p.key() {
+				return emit(c.before)
 			}
-			if !was(c.before) {
+			if !emit(c.before) {
 				return false
 			}
 		}
-		return was(p)
+		return emit(p)
 	})
 	for _, c := range undo {
 		if !more {
 			break
 		}
-		was(c.before)
+		emit(c.before)
 	}
 	return more
 }
@@ -411,49 +466,52 @@ func (e *earlier) merge(key string, fn func(*packed) bool) (more bool) {
 // MaxDeletions bounds the memory for deletions of all maps of a node, in bytes.
 const MaxDeletions = 16 << 20
 
-// deletions has the last deletion of keys that the history no longer tells of. With it, a watch can go on
-// from before the history if nothing in its range has changed since: the mod revision of a key that exists
-// tells that, and that of a deleted one is here.
+// deletions remembers when keys were last deleted, for deletions that a compaction has dropped from the history.
 //
-// When it is full, the older half of it is dropped. Its order does not depend on a clock, so all replicas drop
-// the same.
+// A watch can resume from before the history if nothing in its range has changed since. For a key that exists, the
+// revision of its last write shows that. A deleted key would leave no trace without this set.
+//
+// The set has two halves. When the newer half is full, the older one is dropped. That depends only on the records, so
+// all replicas drop the same deletions.
 type deletions struct {
-	since kv.Revision // earlier ones are not known
+	since kv.Revision // deletions before this revision may be missing
 	older deletionSet
 	newer deletionSet
 }
 
+// deletionSet is one half of [deletions].
 type deletionSet struct {
-	keys  *entries // nil: none
+	keys  *entries // nil while the set is empty
 	bytes int64
 	last  kv.Revision // the newest deletion
 }
 
-// note takes over what a compaction at a revision has forgotten. Its deleted keys take size. At most keep
-// bytes of deletions are kept.
-func (d *deletions) note(gone [][]change, size int64, at kv.Revision, keep int64) {
-	if size > keep/2 || keep == 0 {
+// addCompacted adds the deletions among the changes that a compaction at revision at has dropped. size is the memory
+// of those deletions, and limit bounds both halves together, in bytes. If the deletions do not fit into one half, the
+// set starts empty at that revision.
+func (d *deletions) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
+	if size > limit/2 || limit == 0 {
 		*d = deletions{since: at}
 		return
 	}
-	if d.newer.bytes+size > keep/2 {
+	if d.newer.bytes+size > limit/2 {
 		d.since = max(d.since, d.older.last+1)
 		d.older, d.newer = d.newer, deletionSet{}
 	}
 	if size == 0 {
 		return
 	}
-	for _, changes := range gone {
+	for _, changes := range dropped {
 		for _, c := range changes {
-			if c.now.deleted() {
-				d.newer.add(c.now)
+			if c.after.deleted() {
+				d.newer.add(c.after)
 			}
 		}
 	}
 }
 
-// has reports whether a key of a range was deleted after a revision.
-func (d *deletions) has(key, end string, after kv.Revision) (found bool) {
+// anyAfter reports whether the set has a key of the range that was deleted after a revision.
+func (d *deletions) anyAfter(key, end string, after kv.Revision) (found bool) {
 	for _, s := range []*deletionSet{&d.older, &d.newer} {
 		if s.keys == nil || s.last <= after || found {
 			continue
@@ -466,12 +524,12 @@ func (d *deletions) has(key, end string, after kv.Revision) (found bool) {
 	return found
 }
 
-// with returns a copy that can be changed independently. copied copies a tree.
-func (d *deletions) with(copied func(*entries) *entries) deletions {
+// copyWith returns a copy that can be changed independently. It copies the trees with copyTree.
+func (d *deletions) copyWith(copyTree func(*entries) *entries) deletions {
 	c := *d
 	for _, s := range []*deletionSet{&c.older, &c.newer} {
 		if s.keys != nil {
-			s.keys = copied(s.keys)
+			s.keys = copyTree(s.keys)
 		}
 	}
 	return c

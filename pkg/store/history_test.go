@@ -23,7 +23,7 @@ func TestRevisionsThatCannotBeRead(t *testing.T) {
 		require.Equal(t, code, problem.CodeOf(err))
 	}
 	for _, at := range []kv.Revision{3, 4} {
-		require.Error(t, carry(t, m, do(kv.Op{Kind: kv.OpCompact, At: at})).Err)
+		require.Error(t, execute(t, m, do(kv.Op{Kind: kv.OpCompact, At: at})).Err)
 	}
 }
 

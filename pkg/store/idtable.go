@@ -17,55 +17,77 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits of the stored answers. At the limits for answers and keys, new ids are refused
-// until old answers expire. No answer is dropped early, except with its whole session:
-// otherwise a repeated write could be applied twice.
+// Limits of the stored answers. At the limits for answers and keys, new ids are refused until old answers expire. No
+// answer is dropped early, except with its whole session. Otherwise a repeated write could be applied twice.
 const (
-	// KeepFor is how long answers are kept, in the map's time: the answer to a client's
-	// key after its record, and a session after its newest record.
-	KeepFor = 10 * time.Minute
-	// MaxSessions bounds the number of sessions. A new one then takes the place of the
-	// one that was used longest ago. So no client can keep others out with many sessions.
+	// AnswerRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
+	// record, and for a session from the session's newest record.
+	AnswerRetention = 10 * time.Minute
+	// MaxSessions bounds the number of sessions. At the limit, a new session evicts the least recently used ones.
+	// Refusing it instead would let one client with many sessions keep all others from writing.
 	MaxSessions = 10_000
 	// MaxSessionAnswers bounds the stored answers of one session.
 	MaxSessionAnswers = 20_000
-	// MaxKeys bounds the stored answers for clients' own keys, and MaxKeysOfOne those of one client.
-	MaxKeys      = 1_000_000
-	MaxKeysOfOne = 600_000
+	// MaxKeys bounds the stored answers for keys that clients chose.
+	MaxKeys = 1_000_000
+	// MaxKeysPerClient is how many of MaxKeys one client may use.
+	MaxKeysPerClient = 600_000
 )
 
-// sweepEvery is the number of records between two searches for idle sessions.
-const sweepEvery = 1024
+// sweepRecords is the number of records between two searches for idle sessions.
+const sweepRecords = 1024
 
-// droppedAtOnce is the part of all sessions that makes room for new ones, as a divisor.
-// Finding the oldest ones takes a walk through all, so it must not happen for each new one.
-const droppedAtOnce = 16
+// evictDivisor sets how many sessions are evicted together: one in so many. Finding the oldest ones means sorting all
+// sessions, so it must not happen for each new session.
+const evictDivisor = 16
 
 // idLimits has the limits above. Tests use lower ones.
-type idLimits struct{ sessions, answers, keys, keysOfOne int }
+type idLimits struct{ sessions, answers, keys, keysPerClient int }
 
-func expired(used, now int64) bool { return now-used > int64(KeepFor) }
+// expired reports whether an answer or a session is past its retention. Both times are map times.
+func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerRetention) }
 
-// idTable stores which requests were answered, and how, so that each is applied only
-// once. Only records change it. So it is the same at every replica at the same
-// position.
+// idTable is the table of request ids. It stores the first answer to each transaction that has an id.
+//
+// A sender that gets no answer cannot know whether its write was applied, so it sends the write again, perhaps to a
+// new primary. The table makes that safe. The invariant is that no id is executed twice: a repeated id gets its first
+// answer, or it is refused. Refusals that depend on the state are stored too, or a late duplicate could succeed after
+// the client saw a failure. The one exception is a client's own key, which counts as new once its answer has been
+// dropped, after [AnswerRetention].
+//
+// The obvious way is a cache at the primary, but a failover would lose it just when it is needed. So the table is
+// part of the replicated state. One record carries both the id and the changes, and snapshots include the table. Only
+// records change it, and it uses their times and never a clock. So it is the same at every replica at the same
+// position. The primary looks ids up in its newest state, which includes uncommitted records.
+//
+// The table must be bounded, but simply dropping old answers would make a late duplicate look new. For the two kinds
+// of [kv.ID] it does this:
+//   - Each request of a session names the lowest serial that its sender still waits for. Lower answers are dropped,
+//     and lower serials are refused from then on.
+//   - A session is dropped when it is idle or evicted. Its id includes its birth, a seq from before it began. The
+//     table keeps the highest birth of all dropped sessions as its horizon, and refuses an unknown session that was
+//     not born after it. So one number stands for all dropped sessions. If it hits a session that is really new, the
+//     sender begins another one with the seq in the error.
+//   - A client's own key has no birth, so it is never dropped early. While the table is full, new keys are refused.
+//
+// The table has no lock. Only the goroutine that owns the [Map] changes it. Each [View] has a copy, made by
+// [idTable.share], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
+// extends that to the sessions in them. See section 8 of pkg/protocol/DESIGN.md and section 3 of pkg/kv/DESIGN.md.
 type idTable struct {
-	limits idLimits
-	owner  *owner
-	// horizon is the highest birth of any dropped session. An unknown session with a
-	// birth up to it may be a dropped one, so it is refused. One with a later birth is
-	// new.
-	horizon  protocol.Seq
-	sessions *btree.Map[string, *session] // nil: there has never been one
+	limits   idLimits
+	owner    *owner                       // marks the sessions that this table may change in place
+	horizon  protocol.Seq                 // the highest birth of any dropped session
+	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
 	keys     keyTable
-	bytes    int64 // of the answers
+	bytes    int64 // the size of all answers, at most about MaxAnswers
 }
 
 func newIDTable() idTable {
-	return idTable{limits: idLimits{MaxSessions, MaxSessionAnswers, MaxKeys, MaxKeysOfOne}, owner: new(owner)}
+	return idTable{limits: idLimits{MaxSessions, MaxSessionAnswers, MaxKeys, MaxKeysPerClient}, owner: new(owner)}
 }
 
-// share returns a copy that can be changed independently.
+// share returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
+// existing sessions in place.
 func (t *idTable) share() idTable {
 	c := *t
 	t.owner, c.owner = new(owner), new(owner)
@@ -76,6 +98,7 @@ func (t *idTable) share() idTable {
 	return c
 }
 
+// session returns a session, or nil if it is not known.
 func (t *idTable) session(name kv.SessionID) *session {
 	if t.sessions == nil {
 		return nil
@@ -84,7 +107,7 @@ func (t *idTable) session(name kv.SessionID) *session {
 	return s
 }
 
-func (t *idTable) put(name kv.SessionID, s *session) {
+func (t *idTable) putSession(name kv.SessionID, s *session) {
 	if t.sessions == nil {
 		t.sessions = btree.NewMap[string, *session](degree)
 	}
@@ -111,11 +134,15 @@ func (t *idTable) lookup(id kv.ID, last protocol.Seq) (a answer, found bool, err
 	s := t.session(id.Session)
 	switch {
 	case s == nil && (id.Birth <= t.horizon || id.Birth > last):
-		return answer{}, false, sessionExpired(last, "the session of the request is not known: it began at seq %d, and of those that began up to seq %d some have been dropped, after %s without a request or for newer ones (present seq %d)", id.Birth, t.horizon, KeepFor, last)
+		return answer{}, false, sessionExpired(last,
+			"the session of the request is not known: it began at seq %d, and of those that began up to seq %d some have been dropped, after %s without a request or for newer ones (present seq %d)",
+			id.Birth, t.horizon, AnswerRetention, last)
 	case s == nil:
 		return answer{}, false, nil
 	case id.Serial < s.lowest:
-		return answer{}, false, sessionExpired(last, "the answer to request %d of its session is no longer kept, because the sender has confirmed it: the lowest that is kept is %d", id.Serial, s.lowest)
+		return answer{}, false, sessionExpired(last,
+			"the answer to request %d of its session is no longer kept, because the sender has confirmed it: the lowest that is kept is %d",
+			id.Serial, s.lowest)
 	}
 	if e := s.get(id.Serial); e != nil {
 		return e.answer, true, nil
@@ -123,29 +150,32 @@ func (t *idTable) lookup(id kv.ID, last protocol.Seq) (a answer, found bool, err
 	return answer{}, false, nil
 }
 
+// sessionExpired returns an error that names last as the birth for the sender's next session.
 func sessionExpired(last protocol.Seq, format string, args ...any) error {
 	err := problem.Errorf(problem.SessionExpired, format, args...)
 	err.Seq = uint64(last)
 	return err
 }
 
-// room refuses a new request if there is no room for its answer. now is the map's time
-// of the record that it would create.
-func (t *idTable) room(id kv.ID, now int64) error {
+// checkCapacity refuses a new id if its answer would exceed a limit. now is the map's time of the record that it
+// would create. Only the primary calls it: other replicas store every answer that a record has.
+func (t *idTable) checkCapacity(id kv.ID, now int64) error {
 	full := ""
 	s := t.session(id.Session)
 	switch {
 	case !id.OfSession():
 		switch oldest := t.keys.oldest(); {
-		case oldest == nil || expired(oldest.time, now): // the next record makes room
+		case oldest == nil || expired(oldest.time, now): // applying the record will drop the expired key
 		case t.keys.len() >= t.limits.keys:
-			full = fmt.Sprintf("%d keys of the last %s are kept", t.limits.keys, KeepFor)
-		case t.keys.of(id.Client) >= t.limits.keysOfOne:
-			full = fmt.Sprintf("%d keys of this client from the last %s are kept, the most for one client", t.limits.keysOfOne, KeepFor)
+			full = fmt.Sprintf("%d keys of the last %s are kept", t.limits.keys, AnswerRetention)
+		case t.keys.countOf(id.Client) >= t.limits.keysPerClient:
+			full = fmt.Sprintf("%d keys of this client from the last %s are kept, the most for one client",
+				t.limits.keysPerClient, AnswerRetention)
 		}
 	case s != nil:
 		if s.count >= t.limits.answers && s.countFrom(id.Lowest) >= t.limits.answers {
-			full = fmt.Sprintf("%d answers of the session are kept, from request %d on", t.limits.answers, max(s.lowest, id.Lowest))
+			full = fmt.Sprintf("%d answers of the session are kept, from request %d on",
+				t.limits.answers, max(s.lowest, id.Lowest))
 		}
 	}
 	if full == "" {
@@ -154,57 +184,54 @@ func (t *idTable) room(id kv.ID, now int64) error {
 	return problem.RetryLater(problem.Overloaded, "the table of request ids is full: %s", full)
 }
 
-// errAnswered means that a record has an id that no primary could have accepted.
-var errAnswered = errors.New("the id of the record is damaged")
+// errDamagedID means that a record has an id that no primary could have accepted.
+var errDamagedID = errors.New("the id of the record is damaged")
 
-// check returns an error if no primary could have created the record at pos with this
-// id.
-func (t *idTable) check(id kv.ID, pos protocol.Position) error {
+// checkRecord returns an error if no primary could have created the record at pos with this id.
+func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
 	first, found, err := t.lookup(id, pos.Seq-1)
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: %w", errAnswered, err)
+		return fmt.Errorf("%w: %w", errDamagedID, err)
 	case found:
-		return fmt.Errorf("%w: it was answered by record %d", errAnswered, first.seq)
+		return fmt.Errorf("%w: it was answered by record %d", errDamagedID, first.seq)
 	}
 	return nil
 }
 
-// apply stores an answer. check must have accepted its id.
-func (t *idTable) apply(id kv.ID, a answer, now int64) {
+// add stores the answer for a new id, which lookup must have neither found nor refused. now is the map's time.
+func (t *idTable) add(id kv.ID, a answer, now int64) {
 	t.bytes += a.size()
 	if !id.OfSession() {
-		t.keys.add(&keyed{key: strings.Clone(id.Key), client: id.Client, answer: a, time: now})
+		t.keys.add(&keyAnswer{key: strings.Clone(id.Key), client: id.Client, answer: a, time: now})
 		return
 	}
 	old := t.session(id.Session)
 	var s *session
-	switch {
-	case old != nil:
-		s = old.owned(t.owner)
-	default:
+	if old != nil {
+		s = old.mutable(t.owner)
+	} else {
 		if t.sessionCount() >= t.limits.sessions {
-			t.makeRoom(now)
+			t.evictOldest(now)
 		}
 		s = &session{owner: t.owner, birth: id.Birth}
 	}
 	if s != old {
-		t.put(id.Session, s)
+		t.putSession(id.Session, s)
 	}
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
-		t.bytes -= s.drop(s.lowest)
+		t.bytes -= s.dropBelow(s.lowest)
 	}
-	s.used = now
+	s.lastUsed = now
 	s.add(serialAnswer{id.Serial, a})
 }
 
-// expire drops what is due at the record with seq. now is that record's map time. It
-// must be called after the record's own answer was added, because that ends the idle
-// time of its session.
+// expire drops expired keys and idle sessions, as part of applying the record with seq. now is that record's map
+// time. It must be called after the record's own answer was added, because that ends the idle time of its session.
 func (t *idTable) expire(seq protocol.Seq, now int64) {
 	t.bytes -= t.keys.expire(now)
-	if seq%sweepEvery == 0 && t.sessionCount() > 0 {
+	if seq%sweepRecords == 0 && t.sessionCount() > 0 {
 		t.sweep(now)
 	}
 }
@@ -213,42 +240,41 @@ func (t *idTable) expire(seq protocol.Seq, now int64) {
 func (t *idTable) sweep(now int64) {
 	var idle []string
 	t.sessions.Scan(func(name string, s *session) bool {
-		if expired(s.used, now) {
+		if expired(s.lastUsed, now) {
 			idle = append(idle, name)
 		}
 		return true
 	})
 	for _, name := range idle {
-		t.forget(name)
+		t.dropSession(name)
 	}
 }
 
-// makeRoom drops the sessions that were used longest ago: the idle ones, and at least one
-// in droppedAtOnce. The names decide between equal times, so that all replicas do the same.
-func (t *idTable) makeRoom(now int64) {
+// evictOldest drops the least recently used sessions: all idle ones, and at least one in evictDivisor. The ids decide
+// between equal times, so that all replicas drop the same sessions.
+func (t *idTable) evictOldest(now int64) {
 	type use struct {
 		time int64
 		name string
 	}
 	uses := make([]use, 0, t.sessionCount())
 	t.sessions.Scan(func(name string, s *session) bool {
-		uses = append(uses, use{s.used, name})
+		uses = append(uses, use{s.lastUsed, name})
 		return true
 	})
 	slices.SortFunc(uses, func(a, b use) int {
 		return cmp.Or(cmp.Compare(a.time, b.time), cmp.Compare(a.name, b.name))
 	})
 	for i, u := range uses {
-		if i >= max(1, len(uses)/droppedAtOnce) && !expired(u.time, now) {
+		if i >= max(1, len(uses)/evictDivisor) && !expired(u.time, now) {
 			return
 		}
-		t.forget(u.name)
+		t.dropSession(u.name)
 	}
 }
 
-// forget drops a session. It raises horizon, so that later requests of the session are
-// refused.
-func (t *idTable) forget(name string) {
+// dropSession drops a session. It raises the horizon, so that later requests of the session are refused.
+func (t *idTable) dropSession(name string) {
 	s, _ := t.sessions.Delete(name)
 	t.bytes -= s.size()
 	t.horizon = max(t.horizon, s.birth)
@@ -257,54 +283,56 @@ func (t *idTable) forget(name string) {
 // answer is the stored first answer to a transaction.
 type answer struct {
 	hash     uint64       // of the transaction, to detect another one with the same id
-	seq      protocol.Seq // of the record
-	revision kv.Revision
+	seq      protocol.Seq // of the transaction's record
+	revision kv.Revision  // of the map after the transaction
 	refused  refusal
 	outcome  *kv.Outcome // shared and immutable
 }
 
-// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. What does not fit is stored without
-// the entries, or only as an outcome.
+// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. An answer that does not fit is stored
+// without its entries. If it is still too large, it only says whether the conditions held.
 const (
 	maxAnswer  = 1 << 20  // of one answer
 	MaxAnswers = 64 << 20 // of all answers of a map
 )
 
-// wrote is the outcome of nearly all writes, shared to save memory.
-var wrote = &kv.Outcome{Succeeded: true}
+// plainSuccess is the outcome of nearly all writes. Their answers share it to save memory.
+var plainSuccess = &kv.Outcome{Succeeded: true}
 
 // newAnswer returns the answer to store for the record that m has applied last.
-func newAnswer(e *effect, m *Map, outcome kv.Outcome) answer {
-	a := answer{hash: e.hash, seq: m.position.Seq, revision: m.revision, refused: e.refused, outcome: wrote}
+func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
+	a := answer{hash: record.hash, seq: m.position.Seq, revision: m.revision, refused: record.refused, outcome: plainSuccess}
 	if outcome.Succeeded && outcome.Ops == nil {
 		return a
 	}
-	room := min(maxAnswer, MaxAnswers-m.ids.bytes)
-	out := outcome // this one is kept
-	if !e.id.OfSession() || int64(out.Size()) > room {
+	capacity := min(maxAnswer, MaxAnswers-m.ids.bytes)
+	out := outcome // a copy, so that the common case above allocates nothing
+	if !record.id.OfSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
 	}
-	if out.Ops != nil && int64(out.Size()) > room {
+	if out.Ops != nil && int64(out.Size()) > capacity {
 		out = kv.Outcome{Succeeded: out.Succeeded, Cut: true}
 	}
 	a.outcome = &out
 	return a
 }
 
-// size returns what the outcome takes; 0 if it is the shared one.
+// size returns the bytes that the answer counts towards [MaxAnswers].
 func (a *answer) size() int64 {
-	if a.outcome == wrote {
+	if a.outcome == plainSuccess {
 		return 0
 	}
 	return int64(a.outcome.Size())
 }
 
+// withoutEntries returns a copy of an outcome without any entries. The copy is marked as cut if there were some.
 func withoutEntries(o kv.Outcome) kv.Outcome {
 	o.Ops = slices.Clone(o.Ops)
 	for i := range o.Ops {
 		r := &o.Ops[i]
 		o.Cut = o.Cut || r.Entries != nil
-		if r.Entries = nil; r.Txn != nil {
+		r.Entries = nil
+		if r.Txn != nil {
 			r.Txn = new(withoutEntries(*r.Txn))
 			o.Cut = o.Cut || r.Txn.Cut
 		}
@@ -312,143 +340,138 @@ func withoutEntries(o kv.Outcome) kv.Outcome {
 	return o
 }
 
-// owner marks the parts of a session that one map may change in place, because no other
-// map or view shares them. When a map shares its sessions, it takes a new owner, and so
-// copies the parts before it changes them.
+// owner is a token for copy-on-write. A table may change a session or a chunk in place only if that carries the
+// table's present token. [idTable.share] replaces the token, so the first change after a view was taken makes a copy,
+// and further changes in the same batch do not. The struct has a byte because pointers to empty structs may be equal.
 type owner struct{ _ byte }
 
-// session stores the answers to the writes of one client process, from its lowest
-// unanswered serial on.
+// session stores the answers to the writes of one process, from the lowest serial that the process still waits for.
 type session struct {
-	owner  *owner
-	birth  protocol.Seq // a position that was committed before the session began
-	lowest uint64       // lower serials are refused, and their answers are dropped
-	used   int64        // the map's time of its newest record
-	count  int
-	runs   []*run // by serial; none is empty
+	owner    *owner
+	birth    protocol.Seq // a seq that was committed before the session began
+	lowest   uint64       // lower serials are refused, and their answers are dropped
+	lastUsed int64        // the map's time of the session's newest record
+	count    int          // the number of answers in all chunks
+	chunks   []*chunk     // in the order of their serials; none is empty
 }
 
-// run holds the answers for a range of serials. Adding an answer copies only the run to
-// which it belongs.
-type run struct {
+// chunk holds some answers of a session, sorted by serial. A session can have thousands of answers. With chunks,
+// adding one to a shared session copies only one chunk and the list of pointers.
+type chunk struct {
 	owner   *owner
 	answers []serialAnswer
 }
 
-// runLen is the most answers in a run.
-const runLen = 16
+// chunkLen is the most answers in a chunk.
+const chunkLen = 16
 
 type serialAnswer struct {
 	serial uint64
 	answer
 }
 
-// owned returns the session, or a copy of it, that o may change.
-func (s *session) owned(o *owner) *session {
+// mutable returns the session if it belongs to o, and otherwise a copy that does.
+func (s *session) mutable(o *owner) *session {
 	if s.owner == o {
 		return s
 	}
 	c := *s
 	c.owner = o
-	c.runs = append(make([]*run, 0, len(s.runs)+2), s.runs...)
+	c.chunks = append(make([]*chunk, 0, len(s.chunks)+2), s.chunks...)
 	return &c
 }
 
-// own makes run i changeable and returns it. Its answers still share memory with other
-// maps, but have no spare capacity, so an insertion copies them. The session must be
-// owned.
-func (s *session) own(i int) *run {
-	r := s.runs[i]
-	if r.owner != s.owner {
-		r = &run{s.owner, slices.Clip(r.answers)}
-		s.runs[i] = r
+// mutableChunk makes chunk i changeable and returns it. Its answers may still share memory with views. They then have
+// no spare capacity, so an insertion copies them. s must come from [session.mutable].
+func (s *session) mutableChunk(i int) *chunk {
+	c := s.chunks[i]
+	if c.owner != s.owner {
+		c = &chunk{s.owner, slices.Clip(c.answers)}
+		s.chunks[i] = c
 	}
-	return r
+	return c
 }
 
 // get returns the answer for serial, or nil.
 func (s *session) get(serial uint64) *serialAnswer {
-	if len(s.runs) == 0 {
+	if len(s.chunks) == 0 {
 		return nil
 	}
-	r := s.runs[s.runOf(serial)]
-	if i, ok := r.find(serial); ok {
-		return &r.answers[i]
+	c := s.chunks[s.chunkOf(serial)]
+	if i, ok := c.find(serial); ok {
+		return &c.answers[i]
 	}
 	return nil
 }
 
-// runOf returns the index of the run that serial belongs to.
-func (s *session) runOf(serial uint64) int {
-	if last := len(s.runs) - 1; s.runs[last].answers[0].serial <= serial {
+// chunkOf returns the index of the chunk that serial belongs to. The session must have a chunk.
+func (s *session) chunkOf(serial uint64) int {
+	if last := len(s.chunks) - 1; s.chunks[last].answers[0].serial <= serial {
 		return last
 	}
-	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].answers[0].serial > serial })
+	i := sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].answers[0].serial > serial })
 	return max(i-1, 0)
 }
 
-func (r *run) find(serial uint64) (int, bool) {
-	return slices.BinarySearchFunc(r.answers, serial, func(a serialAnswer, serial uint64) int {
-		switch {
-		case a.serial < serial:
-			return -1
-		case a.serial > serial:
-			return 1
-		}
-		return 0
+// find returns the index at which serial is or would be inserted, and whether it is there.
+func (c *chunk) find(serial uint64) (int, bool) {
+	return slices.BinarySearchFunc(c.answers, serial, func(a serialAnswer, serial uint64) int {
+		return cmp.Compare(a.serial, serial)
 	})
 }
 
-// add stores the answer for a new serial. The session must be owned.
+// add stores the answer for a new serial. Serials can arrive out of order. s must come from [session.mutable].
 func (s *session) add(a serialAnswer) {
 	s.count++
-	if len(s.runs) == 0 {
-		s.runs = append(s.runs, newRun(s.owner, a))
+	if len(s.chunks) == 0 {
+		s.chunks = append(s.chunks, newChunk(s.owner, a))
 		return
 	}
-	i := s.runOf(a.serial)
-	r := s.own(i)
-	at, _ := r.find(a.serial)
-	if len(r.answers) < runLen {
-		r.answers = slices.Insert(r.answers, at, a)
+	i := s.chunkOf(a.serial)
+	c := s.mutableChunk(i)
+	at, _ := c.find(a.serial)
+	if len(c.answers) < chunkLen {
+		c.answers = slices.Insert(c.answers, at, a)
 		return
 	}
-	if at == runLen {
-		s.runs = slices.Insert(s.runs, i+1, newRun(s.owner, a))
+	if at == chunkLen {
+		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, a))
 		return
 	}
-	half := newRun(s.owner, r.answers[runLen/2:]...)
-	r.answers = slices.Clip(r.answers[:runLen/2])
-	s.runs = slices.Insert(s.runs, i+1, half)
-	if at > runLen/2 {
-		r, at = half, at-runLen/2
+	// The answer belongs inside a full chunk, so split that.
+	half := newChunk(s.owner, c.answers[chunkLen/2:]...)
+	c.answers = slices.Clip(c.answers[:chunkLen/2])
+	s.chunks = slices.Insert(s.chunks, i+1, half)
+	if at > chunkLen/2 {
+		c, at = half, at-chunkLen/2
 	}
-	r.answers = slices.Insert(r.answers, at, a)
+	c.answers = slices.Insert(c.answers, at, a)
 }
 
-func newRun(o *owner, answers ...serialAnswer) *run {
-	return &run{o, append(make([]serialAnswer, 0, 16), answers...)}
+func newChunk(o *owner, answers ...serialAnswer) *chunk {
+	return &chunk{o, append(make([]serialAnswer, 0, chunkLen), answers...)}
 }
 
-// drop removes the answers below lowest, and returns what they have taken. The session must be owned.
-func (s *session) drop(lowest uint64) (bytes int64) {
-	for len(s.runs) > 0 {
-		r := s.runs[0]
-		n, _ := r.find(lowest)
+// dropBelow removes the answers below serial lowest, and returns their size. s must come from [session.mutable].
+func (s *session) dropBelow(lowest uint64) (bytes int64) {
+	for len(s.chunks) > 0 {
+		c := s.chunks[0]
+		n, _ := c.find(lowest)
 		if n == 0 {
 			break
 		}
-		dropped := sizeOfAnswers(r.answers[:n])
+		dropped := sizeOfAnswers(c.answers[:n])
 		bytes += dropped
 		s.count -= n
-		if n == len(r.answers) {
-			s.runs[0] = nil
-			s.runs = s.runs[1:]
+		if n == len(c.answers) {
+			s.chunks[0] = nil
+			s.chunks = s.chunks[1:]
 			continue
 		}
-		r = s.own(0)
-		if r.answers = r.answers[n:]; dropped > 0 {
-			r.answers = slices.Clone(r.answers) // else the dropped ones would keep their memory
+		c = s.mutableChunk(0)
+		c.answers = c.answers[n:]
+		if dropped > 0 {
+			c.answers = slices.Clone(c.answers) // a subslice would keep the dropped outcomes alive
 		}
 	}
 	return bytes
@@ -461,10 +484,10 @@ func sizeOfAnswers(answers []serialAnswer) (bytes int64) {
 	return bytes
 }
 
-// size returns what the answers take.
+// size returns the bytes that the session's answers count towards [MaxAnswers].
 func (s *session) size() (bytes int64) {
-	for _, r := range s.runs {
-		bytes += sizeOfAnswers(r.answers)
+	for _, c := range s.chunks {
+		bytes += sizeOfAnswers(c.answers)
 	}
 	return bytes
 }
@@ -472,40 +495,40 @@ func (s *session) size() (bytes int64) {
 // countFrom returns how many answers remain if those below lowest are dropped.
 func (s *session) countFrom(lowest uint64) int {
 	n := s.count
-	for _, r := range s.runs {
-		if r.answers[len(r.answers)-1].serial >= lowest {
-			below, _ := r.find(lowest)
+	for _, c := range s.chunks {
+		if c.answers[len(c.answers)-1].serial >= lowest {
+			below, _ := c.find(lowest)
 			return n - below
 		}
-		n -= len(r.answers)
+		n -= len(c.answers)
 	}
 	return n
 }
 
 // newest returns the highest answered serial.
 func (s *session) newest() uint64 {
-	answers := s.runs[len(s.runs)-1].answers
+	answers := s.chunks[len(s.chunks)-1].answers
 	return answers[len(answers)-1].serial
 }
 
-// keyed is the stored answer for a client's own key. It is immutable.
-type keyed struct {
+// keyAnswer is the stored answer for a client's own key, its Idempotency-Key. It is immutable.
+type keyAnswer struct {
 	key    string
-	client uint32 // that chose it, as in [kv.ID]
+	client uint32 // the client that chose the key, as in [kv.ID]
 	answer answer
-	time   int64  // the map's time
-	next   *keyed // another key with the same hash
+	time   int64      // the map's time of the record
+	next   *keyAnswer // another key with the same hash
 }
 
 // keyTable stores the answers for clients' own keys. The zero value is empty.
 type keyTable struct {
 	// byHash finds keys by their hash. A tree of the keys themselves is several times
 	// slower, because each comparison loads the text of another key.
-	byHash *btree.Map[uint32, *keyed]
+	byHash *btree.Map[uint32, *keyAnswer]
 	// bySeq has the answers by the seq of their records, which is also the order of
 	// their age.
-	bySeq *btree.Map[uint64, *keyed]
-	// counts has the number of keys of each client that is known.
+	bySeq *btree.Map[uint64, *keyAnswer]
+	// counts has the number of keys of each client. Keys of the unknown client 0 are not counted.
 	counts *btree.Map[uint32, int]
 }
 
@@ -517,7 +540,7 @@ func (t *keyTable) share() keyTable {
 	return keyTable{t.byHash.Copy(), t.bySeq.Copy(), t.counts.Copy()}
 }
 
-func (t *keyTable) get(key string) *keyed {
+func (t *keyTable) get(key string) *keyAnswer {
 	if t.byHash == nil {
 		return nil
 	}
@@ -538,9 +561,11 @@ func (t *keyTable) len() int {
 }
 
 // add stores an answer. Its key must be new.
-func (t *keyTable) add(k *keyed) {
+func (t *keyTable) add(k *keyAnswer) {
 	if t.byHash == nil {
-		t.byHash, t.bySeq, t.counts = btree.NewMap[uint32, *keyed](degree), btree.NewMap[uint64, *keyed](degree), btree.NewMap[uint32, int](degree)
+		t.byHash = btree.NewMap[uint32, *keyAnswer](degree)
+		t.bySeq = btree.NewMap[uint64, *keyAnswer](degree)
+		t.counts = btree.NewMap[uint32, int](degree)
 	}
 	if same, collides := t.byHash.Set(hashOf(k.key), k); collides {
 		linked := *k
@@ -549,11 +574,11 @@ func (t *keyTable) add(k *keyed) {
 		t.byHash.Set(hashOf(k.key), k)
 	}
 	t.bySeq.Set(uint64(k.answer.seq), k)
-	t.count(k.client, 1)
+	t.addCount(k.client, 1)
 }
 
-// of returns how many keys of a client are stored; 0 for one that is not known.
-func (t *keyTable) of(client uint32) int {
+// countOf returns how many keys of a client are stored. It returns 0 for the unknown client.
+func (t *keyTable) countOf(client uint32) int {
 	if t.counts == nil {
 		return 0
 	}
@@ -561,8 +586,8 @@ func (t *keyTable) of(client uint32) int {
 	return n
 }
 
-func (t *keyTable) count(client uint32, more int) {
-	switch n := t.of(client) + more; {
+func (t *keyTable) addCount(client uint32, delta int) {
+	switch n := t.countOf(client) + delta; {
 	case client == 0:
 	case n == 0:
 		t.counts.Delete(client)
@@ -572,7 +597,7 @@ func (t *keyTable) count(client uint32, more int) {
 }
 
 // oldest returns the oldest answer, or nil.
-func (t *keyTable) oldest() *keyed {
+func (t *keyTable) oldest() *keyAnswer {
 	if t.bySeq == nil {
 		return nil
 	}
@@ -581,7 +606,7 @@ func (t *keyTable) oldest() *keyed {
 }
 
 // newest returns the newest answer, or nil.
-func (t *keyTable) newest() *keyed {
+func (t *keyTable) newest() *keyAnswer {
 	if t.bySeq == nil {
 		return nil
 	}
@@ -593,7 +618,7 @@ func (t *keyTable) newest() *keyed {
 // after a long pause could have to drop a million of them.
 const dropsPerRecord = 16
 
-// expire drops expired keys, the oldest first. It returns what their answers have taken.
+// expire drops up to dropsPerRecord expired keys, the oldest first. It returns the size of their answers.
 func (t *keyTable) expire(now int64) (bytes int64) {
 	for range dropsPerRecord {
 		k := t.oldest()
@@ -603,7 +628,7 @@ func (t *keyTable) expire(now int64) (bytes int64) {
 		bytes += k.answer.size()
 		t.drop(k.key)
 		t.bySeq.Delete(uint64(k.answer.seq))
-		t.count(k.client, -1)
+		t.addCount(k.client, -1)
 	}
 	return bytes
 }
@@ -620,7 +645,8 @@ func (t *keyTable) drop(key string) {
 	}
 }
 
-func (k *keyed) without(key string) *keyed {
+// without returns the list that begins at k, without a key. It copies the elements before that key.
+func (k *keyAnswer) without(key string) *keyAnswer {
 	switch {
 	case k == nil:
 		return nil

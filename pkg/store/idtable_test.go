@@ -50,7 +50,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				m.LimitBytes(2000)
 				err := m.ApplyProfile(at(1, 1), []byte(`{"initial": {"id": "1", "a": "1", "gone": "x"}, "read_only": ["id"]}`))
 				require.NoError(t, err)
-				first := carry(t, m, named(id, tc.txn))
+				first := execute(t, m, named(id, tc.txn))
 				require.True(t, first.Recorded, "also what changes nothing")
 				require.Equal(t, tc.code, problem.CodeOf(first.Err))
 				if first.Err == nil {
@@ -63,7 +63,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				m.LimitBytes(0)
 
 				before := m.View()
-				again := carry(t, m, named(id, tc.txn))
+				again := execute(t, m, named(id, tc.txn))
 				require.True(t, again.Repeated)
 				require.False(t, again.Recorded)
 				require.Equal(t, seq, again.Seq)
@@ -73,7 +73,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				if tc.again != "" {
 					require.ErrorContains(t, again.Err, tc.again)
 				}
-				other := carry(t, m, named(id, do(put("b", "other"))))
+				other := execute(t, m, named(id, do(put("b", "other"))))
 				require.Equal(t, problem.IDReused, problem.CodeOf(other.Err))
 				require.ErrorContains(t, other.Err, id.AsKey())
 				require.False(t, other.Recorded)
@@ -88,31 +88,31 @@ func TestAnswersKeepWhatWasRead(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxAnswer)))
 	read := func(key string) *kv.Txn { return do(get(key), put("b", "")) }
-	small := carry(t, m, named(serial(1, 1), read("a")))
+	small := execute(t, m, named(serial(1, 1), read("a")))
 	require.Len(t, small.Outcome.Ops[0].Entries, 1)
-	large := carry(t, m, named(serial(2, 1), read("big")))
+	large := execute(t, m, named(serial(2, 1), read("big")))
 	require.Len(t, large.Outcome.Ops[0].Entries, 1)
-	require.Len(t, carry(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
+	require.Len(t, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
 
-	require.Equal(t, small.Outcome, carry(t, m, named(serial(1, 1), read("a"))).Outcome)
+	require.Equal(t, small.Outcome, execute(t, m, named(serial(1, 1), read("a"))).Outcome)
 	without := kv.Outcome{Succeeded: true, Cut: true, Ops: []kv.OpResult{{Count: 1}, {}}}
-	require.Equal(t, without, carry(t, m, named(serial(2, 1), read("big"))).Outcome)
-	require.Equal(t, without, carry(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome)
+	require.Equal(t, without, execute(t, m, named(serial(2, 1), read("big"))).Outcome)
+	require.Equal(t, without, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome)
 }
 
 // No primary can create these records, so they must be reported as damaged.
 func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	carry(t, m, named(serial(7, 5), do(put("a", "2"))))
-	carry(t, m, named(kv.ID{Key: "k"}, do(put("a", "3"))))
+	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
+	execute(t, m, named(kv.ID{Key: "k"}, do(put("a", "3"))))
 	other := kv.SessionID{9}
-	good := appendEffect(nil, &effect{id: kv.ID{Session: other, Birth: 3, Serial: 1}, txn: do(put("a", "4"))})
+	good := appendTxnRecord(nil, &txnRecord{id: kv.ID{Session: other, Birth: 3, Serial: 1}, txn: do(put("a", "4"))})
 	bad := map[string][]byte{"too long": append(slices.Clip(good), 0)}
 	for n := range good {
 		bad[fmt.Sprint("cut at ", n)] = good[:n]
 	}
-	for name, e := range map[string]*effect{
+	for name, e := range map[string]*txnRecord{
 		"answered twice":     {id: serial(7, 5)},
 		"below the lowest":   {id: serial(4, 4)},
 		"key twice":          {id: kv.ID{Key: "k"}},
@@ -125,7 +125,7 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 		if e.txn == nil {
 			e.txn = do(put("a", "4"))
 		}
-		bad[name] = appendEffect(nil, e)
+		bad[name] = appendTxnRecord(nil, e)
 	}
 	before := m.View()
 	for name, payload := range bad {
@@ -140,11 +140,11 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 func TestExpiredSessionsSayWhy(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	carry(t, m, named(serial(7, 5), do(put("a", "2"))))
-	v := carry(t, m, named(serial(4, 1), do(put("a", "2"))))
+	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
+	v := execute(t, m, named(serial(4, 1), do(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "request 4 of its session is no longer kept")
-	v = carry(t, m, named(kv.ID{Session: kv.SessionID{9}, Serial: 1}, do(put("a", "2"))))
+	v = execute(t, m, named(kv.ID{Session: kv.SessionID{9}, Serial: 1}, do(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "is not known: it began at seq 0")
 	var p *problem.Error
@@ -193,7 +193,7 @@ func TestFullTables(t *testing.T) {
 	now++
 	fresh := session(MaxSessions)
 	require.NoError(t, execute(fresh).Err)
-	const dropped = MaxSessions / droppedAtOnce
+	const dropped = MaxSessions / evictDivisor
 	require.Equal(t, MaxSessions-dropped+1, sessions())
 	for n, id := range append(ids, fresh) {
 		if v := execute(id); n < dropped {
@@ -209,7 +209,7 @@ func TestFullTables(t *testing.T) {
 func TestKeysOfOneClientAreBounded(t *testing.T) {
 	m := NewMap()
 	require.Equal(t, idLimits{10_000, 20_000, 1_000_000, 600_000}, m.ids.limits)
-	m.ids.limits.keys, m.ids.limits.keysOfOne = 10, 6
+	m.ids.limits.keys, m.ids.limits.keysPerClient = 10, 6
 	now := int64(1)
 	send := func(key, client string) Verdict {
 		v, _, err := m.Execute(named(kv.ID{Key: key}.ChosenBy(client), do(put(key, "v"))), at(1, m.position.Seq+1), now, nil)
@@ -224,7 +224,7 @@ func TestKeysOfOneClientAreBounded(t *testing.T) {
 	require.ErrorContains(t, v.Err, "6 keys of this client from the last 10m0s are kept, the most for one client")
 	require.True(t, send("a5", "ann").Repeated)
 	m = m.View().Map(0) // as after a restart
-	m.ids.limits.keys, m.ids.limits.keysOfOne = 10, 6
+	m.ids.limits.keys, m.ids.limits.keysPerClient = 10, 6
 	require.Error(t, send("a6", "ann").Err)
 	for i := range 4 {
 		require.NoError(t, send(fmt.Sprint("b", i), "bob").Err)
@@ -232,7 +232,7 @@ func TestKeysOfOneClientAreBounded(t *testing.T) {
 	require.ErrorContains(t, send("b4", "bob").Err, "10 keys of the last 10m0s are kept")
 	require.ErrorContains(t, send("c", "").Err, "10 keys of the last 10m0s are kept")
 
-	now += int64(KeepFor) + 1
+	now += int64(AnswerRetention) + 1
 	require.NoError(t, send("a6", "ann").Err)
 	_, keys := m.Remembered()
 	require.Equal(t, 1, keys)
@@ -256,22 +256,22 @@ func colliding(t *testing.T) (string, string) {
 
 func TestKeysOfTheSameHashAreApart(t *testing.T) {
 	one, two := colliding(t)
-	answer := func(seq protocol.Seq) answer { return answer{hash: uint64(seq), seq: seq, outcome: wrote} }
+	answer := func(seq protocol.Seq) answer { return answer{hash: uint64(seq), seq: seq, outcome: plainSuccess} }
 	var table keyTable
-	table.add(&keyed{key: one, answer: answer(1), time: 1})
+	table.add(&keyAnswer{key: one, answer: answer(1), time: 1})
 	require.Nil(t, table.get(two))
 	before := table.share()
-	table.add(&keyed{key: two, answer: answer(2), time: 2})
+	table.add(&keyAnswer{key: two, answer: answer(2), time: 2})
 	require.Equal(t, answer(1), table.get(one).answer)
 	require.Equal(t, answer(2), table.get(two).answer)
 	require.Equal(t, 2, table.len())
 	require.Nil(t, before.get(two), "a table that shares with it is as it was")
 
 	both := table.share()
-	table.expire(1 + int64(KeepFor) + 1)
+	table.expire(1 + int64(AnswerRetention) + 1)
 	require.Nil(t, table.get(one))
 	require.Equal(t, answer(2), table.get(two).answer)
-	table.expire(2 + int64(KeepFor) + 1)
+	table.expire(2 + int64(AnswerRetention) + 1)
 	require.Nil(t, table.get(two))
 	require.Zero(t, table.len())
 	require.Zero(t, table.byHash.Len())
@@ -333,7 +333,7 @@ func (m *idModel) full(id kv.ID, now int64, l idLimits) bool {
 				own++
 			}
 		}
-		return len(m.keys) > 0 && !expired(m.keys[0].time, now) && (len(m.keys) >= l.keys || own >= l.keysOfOne)
+		return len(m.keys) > 0 && !expired(m.keys[0].time, now) && (len(m.keys) >= l.keys || own >= l.keysPerClient)
 	case s != nil:
 		n := 0
 		for serial := range s.answers {
@@ -377,7 +377,7 @@ func (m *idModel) sweep(now int64) {
 	}
 }
 
-// makeRoom drops the idle sessions. If there are none, it drops the one that was used longest ago.
+// evictOldest drops the idle sessions. If there are none, it drops the one that was used longest ago.
 func (m *idModel) makeRoom(now int64, l idLimits) {
 	m.sweep(now)
 	if len(m.sessions) < l.sessions {
@@ -386,7 +386,7 @@ func (m *idModel) makeRoom(now int64, l idLimits) {
 	var oldest kv.SessionID
 	for name, s := range m.sessions {
 		o := m.sessions[oldest]
-		if o == nil || s.used < o.used || s.used == o.used && bytes.Compare(name[:], oldest[:]) < 0 {
+		if o == nil || s.used < o.used || (s.used == o.used && bytes.Compare(name[:], oldest[:]) < 0) {
 			oldest = name
 		}
 	}
@@ -399,7 +399,7 @@ func (m *idModel) expire(seq protocol.Seq, now int64) {
 	for n := 0; n < dropsPerRecord && len(m.keys) > 0 && expired(m.keys[0].time, now); n++ {
 		m.keys = m.keys[1:]
 	}
-	if seq%sweepEvery == 0 {
+	if seq%sweepRecords == 0 {
 		m.sweep(now)
 	}
 }
@@ -409,8 +409,8 @@ func idsOf(t *idTable) *idModel {
 	m := &idModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
 	if t.sessions != nil {
 		t.sessions.Scan(func(name string, s *session) bool {
-			c := &sessionModel{s.birth, s.lowest, s.used, map[uint64]answer{}}
-			for _, r := range s.runs {
+			c := &sessionModel{s.birth, s.lowest, s.lastUsed, map[uint64]answer{}}
+			for _, r := range s.chunks {
 				for _, a := range r.answers {
 					c.answers[a.serial] = a.answer
 				}
@@ -423,7 +423,7 @@ func idsOf(t *idTable) *idModel {
 		})
 	}
 	if t.keys.bySeq != nil {
-		t.keys.bySeq.Scan(func(_ uint64, k *keyed) bool {
+		t.keys.bySeq.Scan(func(_ uint64, k *keyAnswer) bool {
 			m.keys = append(m.keys, keyModel{k.key, k.client, k.answer, k.time})
 			return true
 		})
@@ -431,8 +431,8 @@ func idsOf(t *idTable) *idModel {
 	return m
 }
 
-// idWorld sends the same requests to a map and to the model.
-type idWorld struct {
+// idFixture sends the same requests to a map and to the model.
+type idFixture struct {
 	t      *testing.T
 	rng    *rand.Rand
 	m      *Map
@@ -448,7 +448,7 @@ type idWorld struct {
 func TestRequestIDsAgainstAModel(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := &idWorld{
+			w := &idFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
 				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60, 35}, busy: seed%3 == 0,
 			}
@@ -468,98 +468,98 @@ func TestRequestIDsAgainstAModel(t *testing.T) {
 	}
 }
 
-func (w *idWorld) same(t *idTable) {
-	w.t.Helper()
+func (f *idFixture) same(t *idTable) {
+	f.t.Helper()
 	got := idsOf(t)
-	require.Equal(w.t, w.model.horizon, got.horizon)
-	require.Equal(w.t, w.model.sessions, got.sessions)
-	require.Len(w.t, got.keys, len(w.model.keys))
+	require.Equal(f.t, f.model.horizon, got.horizon)
+	require.Equal(f.t, f.model.sessions, got.sessions)
+	require.Len(f.t, got.keys, len(f.model.keys))
 	for i := range got.keys {
-		require.Equal(w.t, w.model.keys[i], got.keys[i])
+		require.Equal(f.t, f.model.keys[i], got.keys[i])
 	}
 }
 
 // restart continues with a copy of the state: a clone, or one from a snapshot.
 // Meanwhile the old state is changed further, which must not affect the copy.
-func (w *idWorld) restart() {
-	old := w.m
-	switch w.rng.IntN(3) {
+func (f *idFixture) restart() {
+	old := f.m
+	switch f.rng.IntN(3) {
 	case 0:
 		var text bytes.Buffer
-		require.NoError(w.t, w.m.View().EncodeTo(&text))
+		require.NoError(f.t, f.m.View().EncodeTo(&text))
 		var err error
-		w.m, err = DecodeMap(&text)
-		require.NoError(w.t, err)
-		w.m.ids.limits = w.limits
+		f.m, err = DecodeMap(&text)
+		require.NoError(f.t, err)
+		f.m.ids.limits = f.limits
 	case 1:
-		w.m = w.m.View().Map(w.m.limit)
+		f.m = f.m.View().Map(f.m.maxBytes)
 	case 2:
-		view := w.m.View()
-		defer func() { w.same(&view.ids) }() // a view never changes
-		old = w.m.View().Map(w.m.limit)
+		view := f.m.View()
+		defer func() { f.same(&view.ids) }() // a view never changes
+		old = f.m.View().Map(f.m.maxBytes)
 	}
 	for i := range 30 { // must not affect w.m
 		id := kv.ID{Session: kv.SessionID{99}, Birth: old.position.Seq, Serial: uint64(i + 1)}
-		err := old.ApplyTxn(at(1, old.position.Seq+1), appendEffect(nil, &effect{id: id, time: w.now, txn: do()}))
-		require.NoError(w.t, err)
+		err := old.ApplyTxn(at(1, old.position.Seq+1), appendTxnRecord(nil, &txnRecord{id: id, time: f.now, txn: do()}))
+		require.NoError(f.t, err)
 	}
-	w.same(&w.m.ids)
+	f.same(&f.m.ids)
 }
 
-func (w *idWorld) step() {
-	switch n := w.rng.IntN(100); {
-	case w.busy:
-		w.now++
+func (f *idFixture) step() {
+	switch n := f.rng.IntN(100); {
+	case f.busy:
+		f.now++
 	case n < 2:
-		w.now += int64(KeepFor) / int64(1+w.rng.IntN(3))
+		f.now += int64(AnswerRetention) / int64(1+f.rng.IntN(3))
 	case n < 50:
-		w.now += int64(w.rng.IntN(int(KeepFor) / 200))
+		f.now += int64(f.rng.IntN(int(AnswerRetention) / 200))
 	}
 	var id kv.ID
-	switch n := w.rng.IntN(10); {
+	switch n := f.rng.IntN(10); {
 	case n < 6:
-		id = w.sessionID()
+		id = f.sessionID()
 	case n < 9:
-		id = kv.ID{Key: fmt.Sprintf("key-%d", w.rng.IntN(120)), Client: uint32(w.rng.IntN(3))}
+		id = kv.ID{Key: fmt.Sprintf("key-%d", f.rng.IntN(120)), Client: uint32(f.rng.IntN(3))}
 	}
-	w.send(w.request(id))
+	f.send(f.request(id))
 }
 
 // sessionID returns one of a few sessions, and sometimes a new one.
-func (w *idWorld) sessionID() kv.ID {
-	if len(w.names) < 3 || !w.busy && w.rng.IntN(60) == 0 {
-		name := kv.ID{Session: kv.SessionID{1 + byte(w.rng.IntN(98)), byte(len(w.names))}}
+func (f *idFixture) sessionID() kv.ID {
+	if len(f.names) < 3 || (!f.busy && f.rng.IntN(60) == 0) {
+		name := kv.ID{Session: kv.SessionID{1 + byte(f.rng.IntN(98)), byte(len(f.names))}}
 		// The birth may also be in the future, or long ago.
-		name.Birth = protocol.Seq(w.rng.IntN(int(w.m.position.Seq) + 3))
-		if w.rng.IntN(2) == 0 {
-			name.Birth = w.m.position.Seq
+		name.Birth = protocol.Seq(f.rng.IntN(int(f.m.position.Seq) + 3))
+		if f.rng.IntN(2) == 0 {
+			name.Birth = f.m.position.Seq
 		}
-		w.names = append(w.names, name)
+		f.names = append(f.names, name)
 	}
-	i := len(w.names) - 1 - min(w.rng.IntN(8), w.rng.IntN(len(w.names)))
-	id := w.names[max(i, 0)]
+	i := len(f.names) - 1 - min(f.rng.IntN(8), f.rng.IntN(len(f.names)))
+	id := f.names[max(i, 0)]
 	lowest := uint64(1)
-	if s := w.model.sessions[id.Session]; s != nil {
+	if s := f.model.sessions[id.Session]; s != nil {
 		lowest = max(s.lowest, 1)
 	}
-	id.Serial = max(lowest+uint64(w.rng.IntN(400)), 3) - 2
-	switch n := w.rng.IntN(12); {
-	case n < 3 && !w.busy:
-		id.Lowest = min(id.Serial, lowest+uint64(w.rng.IntN(2)*w.rng.IntN(3)*w.rng.IntN(9)))
+	id.Serial = max(lowest+uint64(f.rng.IntN(400)), 3) - 2
+	switch n := f.rng.IntN(12); {
+	case n < 3 && !f.busy:
+		id.Lowest = min(id.Serial, lowest+uint64(f.rng.IntN(2)*f.rng.IntN(3)*f.rng.IntN(9)))
 	case n == 0:
-		id.Lowest = min(id.Serial, lowest+uint64(w.rng.IntN(12)))
+		id.Lowest = min(id.Serial, lowest+uint64(f.rng.IntN(12)))
 	}
 	return id
 }
 
 // request returns one of a few transactions. Some are refused, and some change nothing.
 // Copies with the same id are rarely another transaction.
-func (w *idWorld) request(id kv.ID) *kv.Txn {
+func (f *idFixture) request(id kv.ID) *kv.Txn {
 	kind := int(id.Serial) + len(id.Key)
 	if id.Key != "" {
 		kind += int(id.Key[len(id.Key)-1])
 	}
-	if w.rng.IntN(8) == 0 {
+	if f.rng.IntN(8) == 0 {
 		kind++
 	}
 	return named(id, [...]*kv.Txn{
@@ -567,40 +567,40 @@ func (w *idWorld) request(id kv.ID) *kv.Txn {
 	}[kind%4])
 }
 
-func (w *idWorld) send(txn *kv.Txn) {
-	id, last := txn.ID, w.m.position.Seq
-	v, _, err := w.m.Execute(txn, at(1, last+1), w.now, nil)
-	require.NoError(w.t, err)
-	first, found := w.model.find(id)
+func (f *idFixture) send(txn *kv.Txn) {
+	id, last := txn.ID, f.m.position.Seq
+	v, _, err := f.m.Execute(txn, at(1, last+1), f.now, nil)
+	require.NoError(f.t, err)
+	first, found := f.model.find(id)
 	switch {
 	case id.IsZero():
-	case w.model.forgotten(id, last):
-		w.refused(v, problem.SessionExpired)
+	case f.model.forgotten(id, last):
+		f.refused(v, problem.SessionExpired)
 		return
 	case found && first.hash != txn.Hash():
-		w.refused(v, problem.IDReused)
+		f.refused(v, problem.IDReused)
 		return
 	case found:
-		require.Equal(w.t, Verdict{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
-		require.Equal(w.t, first.refused, refusalOf(v.Err))
+		require.Equal(f.t, Verdict{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
+		require.Equal(f.t, first.refused, refusalOf(v.Err))
 		return
-	case w.model.full(id, w.now, w.limits):
-		w.refused(v, problem.Overloaded)
+	case f.model.full(id, f.now, f.limits):
+		f.refused(v, problem.Overloaded)
 		return
 	}
-	require.False(w.t, v.Repeated)
-	require.Equal(w.t, !id.IsZero() || v.Wrote(), v.Recorded)
+	require.False(f.t, v.Repeated)
+	require.Equal(f.t, !id.IsZero() || v.Wrote(), v.Recorded)
 	if !v.Recorded {
 		return
 	}
 	if !id.IsZero() {
-		w.model.add(id, answer{txn.Hash(), last + 1, v.Revision, refusalOf(v.Err), &v.Outcome}, w.m.time, w.limits)
+		f.model.add(id, answer{txn.Hash(), last + 1, v.Revision, refusalOf(v.Err), &v.Outcome}, f.m.time, f.limits)
 	}
-	w.model.expire(last+1, w.m.time)
+	f.model.expire(last+1, f.m.time)
 }
 
-func (w *idWorld) refused(v Verdict, code problem.Code) {
-	w.t.Helper()
-	require.Equal(w.t, code, problem.CodeOf(v.Err))
-	require.False(w.t, v.Recorded || v.Repeated)
+func (f *idFixture) refused(v Verdict, code problem.Code) {
+	f.t.Helper()
+	require.Equal(f.t, code, problem.CodeOf(v.Err))
+	require.False(f.t, v.Recorded || v.Repeated)
 }

@@ -12,9 +12,9 @@ import (
 // MaxLeases bounds the leases of a map.
 const MaxLeases = 200_000
 
-// Lasts returns how long a lease lasts. If a lock can hang on it, that is more than the holder was
-// told: the holder's clock may be slower, and it counts from the answer, which may have taken a second.
-// etcd's Go client looks only once a second whether the time is over.
+// Lasts returns how long a lease really lasts without a renewal. If one of its keys may be a lock, that is longer
+// than the ttl that the holder knows. The holder's clock may be slower, and the holder counts from the answer, which
+// may have taken a second. Also, etcd's Go client checks only once a second whether the time is over.
 func Lasts(ttl time.Duration, lock bool) time.Duration {
 	if !lock {
 		return ttl
@@ -24,113 +24,116 @@ func Lasts(ttl time.Duration, lock bool) time.Duration {
 
 type lease struct {
 	ttl    time.Duration
-	single bool // it was granted for one key, and ends when no key has it any more
-	final  bool // it cannot be renewed any more
+	perKey bool // the lease was granted for one key, and ends when no key has it any more
+	final  bool // the lease cannot be renewed any more
 }
 
-// leases has the leases of a map, and which keys were written with each. Their clocks are not
-// part of it: the primary keeps them.
+// leases has the leases of a map, and the keys that are attached to each. The zero value is empty. The time that a
+// lease has left is not replicated: the primary keeps it, and ends the lease with a record.
 type leases struct {
-	ttl  *btree.Map[kv.LeaseID, lease] // nil: there has never been one
-	keys *btree.Map[string, struct{}]  // the lease in 8 bytes, then the key
+	byID *btree.Map[kv.LeaseID, lease] // nil until there is a lease
+	keys *btree.Map[string, struct{}]  // a set of [indexKey]
 }
 
 // share returns a copy that can be changed independently.
 func (l *leases) share() leases {
-	if l.ttl == nil {
+	if l.byID == nil {
 		return leases{}
 	}
-	return leases{l.ttl.Copy(), l.keys.Copy()}
+	return leases{l.byID.Copy(), l.keys.Copy()}
 }
 
 func (l *leases) len() int {
-	if l.ttl == nil {
+	if l.byID == nil {
 		return 0
 	}
-	return l.ttl.Len()
+	return l.byID.Len()
 }
 
-// get returns the full time of a lease.
 func (l *leases) get(id kv.LeaseID) (found lease, ok bool) {
-	if l.ttl == nil {
+	if l.byID == nil {
 		return lease{}, false
 	}
-	return l.ttl.Get(id)
+	return l.byID.Get(id)
 }
 
 func (l *leases) grant(id kv.LeaseID, granted lease) {
-	l.begin()
-	l.ttl.Set(id, granted)
+	l.allocate()
+	l.byID.Set(id, granted)
 }
 
-func (l *leases) begin() {
-	if l.ttl == nil {
-		l.ttl, l.keys = btree.NewMap[kv.LeaseID, lease](degree), btree.NewMap[string, struct{}](degree)
+// allocate creates the trees if they do not exist yet.
+func (l *leases) allocate() {
+	if l.byID == nil {
+		l.byID, l.keys = btree.NewMap[kv.LeaseID, lease](degree), btree.NewMap[string, struct{}](degree)
 	}
 }
 
-func attachment(id kv.LeaseID, key string) string {
+// indexKey returns the lease's id in 8 bytes, followed by the key. So the keys of a lease are adjacent and sorted.
+func indexKey(id kv.LeaseID, key string) string {
 	return string(append(binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(key)), uint64(id)), key...))
 }
 
-// move notes that a key belongs to another lease now; 0: to none.
+// move detaches a key from one lease and attaches it to another. 0 stands for no lease.
 func (l *leases) move(key string, from, to kv.LeaseID) {
 	if from == to {
 		return
 	}
-	l.begin() // the history of a snapshot has leases that have ended
+	l.allocate() // the history in a snapshot may name leases although none exists any more
 	if from != 0 {
-		l.keys.Delete(attachment(from, key))
+		l.keys.Delete(indexKey(from, key))
 	}
 	if to != 0 {
-		l.keys.Set(attachment(to, key), struct{}{})
+		l.keys.Set(indexKey(to, key), struct{}{})
 	}
 }
 
-// endUnused ends a lease that was granted for a single key, if no key has it any more.
+// endUnused ends a per-key lease if no key is attached to it, and reports whether it did.
 func (l *leases) endUnused(id kv.LeaseID) (ended bool) {
-	if found, ok := l.get(id); !ok || !found.single {
+	if found, ok := l.get(id); !ok || !found.perKey {
 		return false
 	}
-	l.of(id, func(string) bool {
-		ended = true
+	inUse := false
+	l.ascendKeys(id, func(string) bool {
+		inUse = true
 		return false
 	})
-	if ended = !ended; ended {
-		l.ttl.Delete(id)
+	if inUse {
+		return false
 	}
-	return ended
+	l.byID.Delete(id)
+	return true
 }
 
-// of calls fn with the keys of a lease in order, until it returns false.
-func (l *leases) of(id kv.LeaseID, fn func(key string) bool) {
+// ascendKeys calls fn with the keys of a lease in order, until it returns false.
+func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 	if l.keys == nil {
 		return
 	}
-	first := attachment(id, "")
+	first := indexKey(id, "")
 	l.keys.Ascend(first, func(k string, _ struct{}) bool {
 		return k[:len(first)] == first && fn(k[len(first):])
 	})
 }
 
-// finish ends the renewals of all leases. After acknowledged writes may have been lost, a holder may
-// not be the one that the map shows. So it learns of that, before another can follow.
-func (l *leases) finish() {
-	if l.ttl == nil {
+// endRenewals makes all leases final. After acknowledged writes may have been lost, a lock may have another holder
+// than the map shows. The failed renewal makes each holder give up before another client can get the lock.
+func (l *leases) endRenewals() {
+	if l.byID == nil {
 		return
 	}
-	ids, all := l.ttl.KeyValues()
+	ids, all := l.byID.KeyValues()
 	for i, id := range ids {
 		all[i].final = true
-		l.ttl.Set(id, all[i])
+		l.byID.Set(id, all[i])
 	}
 }
 
-// times returns the full time of the lease of each entry. An entry from the history may have one
-// that has ended since: it gets the shortest time.
-func (l *leases) times(of []*kv.Entry) []time.Duration {
-	all := make([]time.Duration, len(of))
-	for i, e := range of {
+// ttls returns the full time of the lease of each entry, or 0 for an entry without one. An entry from the history may
+// have a lease that has ended since. It gets [kv.MinTTL].
+func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
+	all := make([]time.Duration, len(entries))
+	for i, e := range entries {
 		if found, _ := l.get(e.Lease); e.Lease != 0 {
 			all[i] = max(found.ttl, kv.MinTTL)
 		}
@@ -138,11 +141,13 @@ func (l *leases) times(of []*kv.Entry) []time.Duration {
 	return all
 }
 
-// Lease describes a lease without the time that it has left.
+// Lease describes a lease, and reports whether it exists. It lists the lease's keys if keys is true. It does not set
+// Left, which only the primary knows.
 func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 	found, ok := s.leases.get(id)
-	if l.ID, l.TTL = id, found.ttl; ok && keys {
-		s.leases.of(id, func(key string) bool {
+	l.ID, l.TTL = id, found.ttl
+	if ok && keys {
+		s.leases.ascendKeys(id, func(key string) bool {
 			l.Keys = append(l.Keys, key)
 			return true
 		})
@@ -153,10 +158,10 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 // LeaseCount returns the number of leases.
 func (s *state) LeaseCount() int { return s.leases.len() }
 
-// Leases calls fn with the full time of each lease, and whether it is final, until it returns false. A
-// final one cannot be renewed any more.
+// Leases calls fn with each lease in the order of the ids, until fn returns false. ttl is the lease's full time. A
+// final lease cannot be renewed any more.
 func (s *state) Leases(fn func(id kv.LeaseID, ttl time.Duration, final bool) bool) {
-	if s.leases.ttl != nil {
-		s.leases.ttl.Scan(func(id kv.LeaseID, l lease) bool { return fn(id, l.ttl, l.final) })
+	if s.leases.byID != nil {
+		s.leases.byID.Scan(func(id kv.LeaseID, l lease) bool { return fn(id, l.ttl, l.final) })
 	}
 }

@@ -24,24 +24,24 @@ func TestLimitOfLeases(t *testing.T) {
 	for i := range cap(many) {
 		many = append(many, putFor(fmt.Sprint(i)))
 	}
-	require.NoError(t, carry(t, m, do(many[:MaxLeases/2]...)).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(carry(t, m, do(many[MaxLeases/2:]...)).Err), "all of one transaction count")
-	require.NoError(t, carry(t, m, do(many[MaxLeases/2:MaxLeases-2]...)).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(carry(t, m, do(putFor("a"), putFor("b"), putFor("c"))).Err))
-	require.NoError(t, carry(t, m, do(grant)).Err, "one below")
-	require.NoError(t, carry(t, m, do(putFor("last"))).Err)
+	require.NoError(t, execute(t, m, do(many[:MaxLeases/2]...)).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(many[MaxLeases/2:]...)).Err), "all of one transaction count")
+	require.NoError(t, execute(t, m, do(many[MaxLeases/2:MaxLeases-2]...)).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("a"), putFor("b"), putFor("c"))).Err))
+	require.NoError(t, execute(t, m, do(grant)).Err, "one below")
+	require.NoError(t, execute(t, m, do(putFor("last"))).Err)
 	require.Equal(t, MaxLeases, m.LeaseCount())
 
-	err := carry(t, m, do(grant)).Err
+	err := execute(t, m, do(grant)).Err
 	require.Equal(t, problem.OutOfMemory, problem.CodeOf(err))
 	require.ErrorContains(t, err, "at most 200000")
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(carry(t, m, do(putFor("new"))).Err))
-	require.NoError(t, carry(t, m, do(putFor("last"))).Err, "the key had a time before")
-	require.NoError(t, carry(t, m, do(putFor("last"), putFor("0"))).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(carry(t, m, do(putFor("last"), putFor("new"))).Err))
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("new"))).Err))
+	require.NoError(t, execute(t, m, do(putFor("last"))).Err, "the key had a time before")
+	require.NoError(t, execute(t, m, do(putFor("last"), putFor("0"))).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("last"), putFor("new"))).Err))
 	require.Equal(t, MaxLeases, m.LeaseCount())
-	require.NoError(t, carry(t, m, do(put("last", ""))).Err, "without a time")
-	require.NoError(t, carry(t, m, do(grant)).Err)
+	require.NoError(t, execute(t, m, do(put("last", ""))).Err, "without a time")
+	require.NoError(t, execute(t, m, do(grant)).Err)
 	require.Equal(t, MaxLeases, m.LeaseCount())
 }
 
@@ -66,7 +66,7 @@ func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
 		do(putFor("0-0"), putFor("0-1"), kv.Op{Kind: kv.OpPut, Key: "0-2", Lease: b.Lease}, kv.Op{Kind: kv.OpPut, Key: "0-3", Lease: a.Lease}, putFor("new")),
 		do(kv.Op{Kind: kv.OpTxn, Txn: do(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease})}, putFor("0-0")),
 	} {
-		v := carry(t, m, txn)
+		v := execute(t, m, txn)
 		require.LessOrEqual(t, m.LeaseCount(), MaxLeases, "%v", v.Err)
 	}
 }
@@ -75,7 +75,7 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 	m := NewMap()
 	leased := func(key string, id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: "v", Lease: id} }
 	write(t, m, grant(7))
-	v := carry(t, m, do(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
+	v := execute(t, m, do(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
 	chosen := v.Outcome.Op(0).Lease.ID
 	require.NotZero(t, chosen)
 	write(t, m, leased("a", 7), leased("b", 7), leased("c", chosen), put("free", ""))
@@ -83,20 +83,20 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "a", Value: "new", KeepLease: true})
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "free", KeepValue: true, Lease: 7})
 
-	for name, m := range map[string]*Map{"map": m.View().Map(m.limit), "snapshot": decoded(t, m)} {
+	for name, m := range map[string]*Map{"map": m.View().Map(m.maxBytes), "snapshot": decoded(t, m)} {
 		l, ok := m.Lease(7, true)
 		require.True(t, ok)
 		require.Equal(t, kv.Lease{ID: 7, TTL: time.Minute, Keys: []string{"a", "free"}}, l, name)
 		e, _ := m.View().Get("a")
 		require.Equal(t, "new", e.Value)
 		before := m.Revision()
-		v := carry(t, m, do(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
+		v := execute(t, m, do(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
 		require.Equal(t, 2, v.Outcome.Op(0).Count)
 		require.Equal(t, before+1, m.Revision())
-		_, there := m.View().Get("a")
-		require.False(t, there)
-		_, there = m.View().Get("b")
-		require.True(t, there)
+		_, exists := m.View().Get("a")
+		require.False(t, exists)
+		_, exists = m.View().Get("b")
+		require.True(t, exists)
 		_, ok = m.Lease(7, false)
 		require.False(t, ok)
 		write(t, m, grant(7)) // it begins without keys
@@ -109,8 +109,8 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 		problem.KeyNotFound:   {Kind: kv.OpPut, Key: "absent", KeepValue: true},
 	} {
 		txn := named(kv.ID{Key: string(code)}, do(op))
-		require.Equal(t, code, problem.CodeOf(carry(t, m, txn).Err))
-		again := carry(t, m, txn)
+		require.Equal(t, code, problem.CodeOf(execute(t, m, txn).Err))
+		again := execute(t, m, txn)
 		require.True(t, again.Repeated)
 		require.Equal(t, code, problem.CodeOf(again.Err))
 	}

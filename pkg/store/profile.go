@@ -26,10 +26,10 @@ const MaxProfile = 8 << 20
 // "refuse"}. All parts are optional. Keys in read_only can be neither set nor deleted.
 // With "refuse", keys outside initial cannot be updated either; "allow" is the default.
 type Profile struct {
-	text       []byte
-	initial    map[string]string
-	readOnly   map[string]bool
-	refuseRest bool
+	text        []byte
+	initial     map[string]string
+	readOnly    map[string]bool
+	onlyInitial bool // other_keys is "refuse"
 }
 
 // profileDocument is the JSON form of a profile.
@@ -69,9 +69,10 @@ func ParseProfile(text []byte) (*Profile, error) {
 	switch doc.OtherKeys {
 	case "", allowOthers:
 	case refuseOthers:
-		p.refuseRest = true
+		p.onlyInitial = true
 	default:
-		return nil, fmt.Errorf("the profile is not valid: other_keys is %q: %q or %q", doc.OtherKeys, allowOthers, refuseOthers)
+		return nil, fmt.Errorf("the profile is not valid: other_keys is %q: %q or %q",
+			doc.OtherKeys, allowOthers, refuseOthers)
 	}
 	return p, nil
 }
@@ -97,10 +98,12 @@ func parseDocument(text []byte) (profileDocument, error) {
 
 // explainJSON translates an error of encoding/json into the terms of a profile.
 func explainJSON(err error) error {
-	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && e.Field == "" {
-		return fmt.Errorf("it is a JSON %s: a profile is an object with initial, read_only and other_keys", e.Value)
-	} else if ok {
-		return fmt.Errorf("%s holds a JSON %s: read_only is a list of keys, other_keys %q or %q", e.Field, e.Value, allowOthers, refuseOthers)
+	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		if e.Field == "" {
+			return fmt.Errorf("it is a JSON %s: a profile is an object with initial, read_only and other_keys", e.Value)
+		}
+		return fmt.Errorf("%s holds a JSON %s: read_only is a list of keys, other_keys %q or %q",
+			e.Field, e.Value, allowOthers, refuseOthers)
 	}
 	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
 		return fmt.Errorf("it has a field %s: the fields are initial, read_only and other_keys", name)
@@ -125,7 +128,8 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 			return problem.Errorf(problem.BadRequest, "key %s is null: an initial value is a string", kv.Quote(key))
 		}
 		if len(*value) > kv.MaxValue {
-			return problem.Errorf(problem.TooLarge, "the value of key %s has %d bytes: a value has at most %d", kv.Quote(key), len(*value), kv.MaxValue)
+			return problem.Errorf(problem.TooLarge,
+				"the value of key %s has %d bytes: a value has at most %d", kv.Quote(key), len(*value), kv.MaxValue)
 		}
 		p.initial[key] = *value
 	}
@@ -152,8 +156,7 @@ func (p *Profile) readOnlyKeys() []string {
 	return keys
 }
 
-// Updatable reports whether key may be set and deleted. Without a profile, every key
-// may.
+// Updatable reports whether key may be set and deleted. A nil profile allows every key.
 func (p *Profile) Updatable(key string) bool {
 	if p == nil {
 		return true
@@ -161,22 +164,22 @@ func (p *Profile) Updatable(key string) bool {
 	if p.readOnly[key] {
 		return false
 	}
-	if !p.refuseRest {
+	if !p.onlyInitial {
 		return true
 	}
 	_, ok := p.initial[key]
 	return ok
 }
 
-// check refuses a resolved transaction that writes a key which cannot be updated. The
-// error names all such keys, and those that can be updated.
+// check refuses a resolved transaction that writes a key which cannot be updated. The error lists such keys, and says
+// which ones can be updated. A nil profile refuses nothing.
 func (p *Profile) check(s *state, t *kv.Txn) error {
 	if p == nil {
 		return nil
 	}
 	var refused []string
-	left := s.Len() + maxLooks
-	each(t, func(op *kv.Op) bool {
+	budget := s.Len() + maxScannedKeys
+	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut || op.End == "" {
 			if !p.Updatable(op.Key) {
 				refused = append(refused, op.Key)
@@ -187,13 +190,13 @@ func (p *Profile) check(s *state, t *kv.Txn) error {
 			if !p.Updatable(e.key()) {
 				refused = append(refused, e.key())
 			}
-			left--
-			return left >= 0
+			budget--
+			return budget >= 0
 		})
-		return left >= 0
+		return budget >= 0
 	})
-	if left < 0 {
-		return s.tooManyLooks()
+	if budget < 0 {
+		return s.scanLimitError()
 	}
 	if len(refused) == 0 {
 		return nil
@@ -202,11 +205,12 @@ func (p *Profile) check(s *state, t *kv.Txn) error {
 	if len(refused) > 1 {
 		noun = "keys "
 	}
-	return problem.Errorf(problem.NotUpdatable, "%s%s cannot be updated, so nothing was: %s", noun, quoteAll(refused), p.allowed())
+	return problem.Errorf(problem.NotUpdatable,
+		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(refused), p.describeUpdatable())
 }
 
-// allowed describes which keys can be updated.
-func (p *Profile) allowed() string {
+// describeUpdatable says for an error message which keys can be updated.
+func (p *Profile) describeUpdatable() string {
 	var keys []string
 	for key := range p.initial {
 		if !p.readOnly[key] {
@@ -214,7 +218,7 @@ func (p *Profile) allowed() string {
 		}
 	}
 	slices.Sort(keys)
-	if !p.refuseRest {
+	if !p.onlyInitial {
 		text := "every key can be updated except " + quoteAll(p.readOnlyKeys())
 		if len(keys) > 0 {
 			text += "; of the initial keys " + quoteAll(keys)

@@ -16,25 +16,40 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A snapshot is a sequence of blocks, each preceded by its length. The first byte of a
-// block is its kind. The kinds occur in this order.
+// A snapshot is the whole replicated state of a map. It lets a node shorten its journal, and lets a new standby start
+// without the old records. The invariant is that a decoded map behaves like the original: it gives the same answers,
+// and later records have the same effect on it. Keys and values alone would not do. Without the table of request ids,
+// a repeated write would be applied again. Without the history, watches would end after a failover.
+//
+// The encoder reads an immutable [View], so it takes no lock, and writes continue meanwhile. The decoder builds a new
+// [Map] that no other goroutine sees until it is complete.
+//
+// A change in the history points to two entries, which the tree or other changes share. Writing the present tree and
+// both entries of each change would store most entries twice, and the decoder would lose the sharing. So a snapshot
+// has the entries as they were before the history, and then only the new entry of each change. The decoder replays
+// the changes, which rebuilds both the present tree and the history.
+//
+// The format is a sequence of blocks, each preceded by its length as a uvarint. So neither side holds more than one
+// encoded block in memory. The first byte of a block is its kind. The kinds occur in the order below, and most can
+// repeat or be missing. The bytes may come from a damaged disk or from another process, so the decoder checks sizes,
+// order and revisions. The format is stable: see "Formats are stable" in CONTRIBUTING.md.
 const (
-	blockState   = 1  // format, position, revision, time, forks up to an empty one, start of the history, last restore, profile
-	blockLeases  = 2  // leases with their full times, and the bits below
+	blockState   = 1  // the format, the numbers of the state, its forks and its profile; exactly once
+	blockLeases  = 2  // leases with their full times and their flags
 	blockOlder   = 3  // deletions from before the history, in the order of their keys: the older half
-	blockNewer   = 4  // the newer half
+	blockNewer   = 4  // the newer half of those deletions
 	blockEntries = 5  // entries before the history, in the order of their keys
 	blockChanges = 6  // entries after each change of the history
 	blockSession = 7  // a session with answers; a long one has several blocks
 	blockKeys    = 8  // answers for clients' own keys, the oldest first
 	blockStage   = 9  // the description of the stage, if there is one
-	blockStaged  = 10 // its entries, in the order of their keys
+	blockStaged  = 10 // the entries of the stage, in the order of their keys
 	blockEnd     = 11
 )
 
-// The bits of a lease.
+// The flags of a lease.
 const (
-	leaseSingle = 1
+	leasePerKey = 1
 	leaseFinal  = 2
 )
 
@@ -42,52 +57,31 @@ const (
 const stateFormat = 9
 
 const (
-	blockFull = 64 << 10 // a block is written when it reaches this size
-	maxBlock  = MaxProfile + 2*blockFull + maxAnswer*2
+	// blockSize is the size at which a block is ended. Its last item may exceed it.
+	blockSize = 64 << 10
+	// maxBlock is the largest block that the decoder accepts. It allows for the largest profile, entry or answer.
+	maxBlock = MaxProfile + 2*blockSize + maxAnswer*2
 )
 
-// EncodeTo writes the state in the format that DecodeMap reads. It has no checksum: the
-// snapshot file around it does.
+// EncodeTo writes the state in the format that [DecodeMap] reads. The same view always gives the same bytes. The
+// format has no checksum: the snapshot file around it has one.
 func (v *View) EncodeTo(w io.Writer) error {
-	// This takes seconds if the history is long. The reader bears that only before the first byte.
-	base, _ := v.readEarlier(v.past.base(v.revision), "", kv.NoEnd, 0)
-	e := &encoder{out: bufio.NewWriterSize(w, blockFull)}
-	e.flush(blockState)
-	e.buf = append(e.buf, stateFormat)
-	e.buf = appendNumbers(e.buf, uint64(v.position.Epoch), uint64(v.position.Seq), uint64(v.revision), uint64(v.time), uint64(v.ids.horizon))
-	for _, f := range append(slices.Clip(v.forked), fork{}) {
-		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.leap))
-	}
-	e.buf = appendNumbers(e.buf, uint64(v.past.from), uint64(v.past.asked), uint64(v.past.deleted.since), uint64(v.restored))
-	if v.profile != nil {
-		e.buf = append(e.buf, v.profile.text...)
-	}
-	e.flush(blockLeases)
-	if v.leases.ttl != nil {
-		v.leases.ttl.Scan(func(id kv.LeaseID, l lease) bool {
-			bits := uint64(0)
-			if l.single {
-				bits |= leaseSingle
-			}
-			if l.final {
-				bits |= leaseFinal
-			}
-			if e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), bits); len(e.buf) >= blockFull {
-				e.flush(blockLeases)
-			}
-			return e.err == nil
-		})
-	}
-	e.deletions(&v.past.deleted.older, blockOlder)
-	e.deletions(&v.past.deleted.newer, blockNewer)
+	// Collecting the changes takes seconds if the history is long. It must happen before the first write, because the
+	// receiver of a snapshot tolerates such a pause only before the first byte.
+	base, _ := v.readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
+	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
+	e.state(&v.state)
+	e.leases(&v.leases)
+	e.deletions(&v.history.deletions.older, blockOlder)
+	e.deletions(&v.history.deletions.newer, blockNewer)
 	e.flush(blockEntries)
 	base.ascend("", kv.NoEnd, func(p *packed) bool { return e.entry(p, blockEntries) })
 	e.flush(blockChanges)
-	v.past.ascend(func(c change) bool { return e.entry(c.now, blockChanges) })
+	v.history.ascend(func(c change) bool { return e.entry(c.after, blockChanges) })
 	v.ids.encode(e)
 	v.stage.encode(e)
 	e.flush(blockEnd)
-	e.buf = append(e.buf, 0)
+	e.buf = append(e.buf, 0) // flush would skip an empty block
 	e.flush(0)
 	if e.err == nil {
 		e.err = e.out.Flush()
@@ -98,52 +92,92 @@ func (v *View) EncodeTo(w io.Writer) error {
 	return nil
 }
 
-// encoder writes blocks.
+// encoder writes blocks. After the first error it writes nothing more.
 type encoder struct {
 	out *bufio.Writer
-	buf []byte
+	buf []byte // the present block, beginning with its kind
 	err error
 }
 
-// flush writes the present block, and begins the next one of the given kind.
+// flush writes the present block unless it is empty, and begins a block of the kind next.
 func (e *encoder) flush(next byte) {
 	if e.err == nil && len(e.buf) > 1 {
-		if _, e.err = e.out.Write(binary.AppendUvarint(nil, uint64(len(e.buf)))); e.err == nil {
+		_, e.err = e.out.Write(binary.AppendUvarint(nil, uint64(len(e.buf))))
+		if e.err == nil {
 			_, e.err = e.out.Write(e.buf)
 		}
 	}
 	e.buf = append(e.buf[:0], next)
 }
 
+func (e *encoder) state(s *state) {
+	e.flush(blockState)
+	e.buf = append(e.buf, stateFormat)
+	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
+	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.ids.horizon))
+	for _, f := range append(slices.Clip(s.forks), fork{}) { // an empty fork ends the list
+		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.leap))
+	}
+	h := &s.history
+	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.deletions.since), uint64(s.restored))
+	if s.profile != nil {
+		e.buf = append(e.buf, s.profile.text...)
+	}
+}
+
+func (e *encoder) leases(all *leases) {
+	e.flush(blockLeases)
+	if all.byID == nil {
+		return
+	}
+	all.byID.Scan(func(id kv.LeaseID, l lease) bool {
+		flags := uint64(0)
+		if l.perKey {
+			flags |= leasePerKey
+		}
+		if l.final {
+			flags |= leaseFinal
+		}
+		e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), flags)
+		if len(e.buf) >= blockSize {
+			e.flush(blockLeases)
+		}
+		return e.err == nil
+	})
+}
+
 func (e *encoder) deletions(s *deletionSet, kind byte) {
-	if e.flush(kind); s.keys != nil {
+	e.flush(kind)
+	if s.keys != nil {
 		s.keys.Scan(func(p *packed) bool { return e.entry(p, kind) })
 	}
 }
 
-// entry writes an entry to the present block, which is of the given kind.
+// entry adds an entry to the present block, which is of the given kind. It reports whether encoding can continue.
 func (e *encoder) entry(p *packed, kind byte) bool {
 	entry := p.unpack()
-	if e.buf = kv.AppendEntry(e.buf, &entry); len(e.buf) >= blockFull {
+	e.buf = kv.AppendEntry(e.buf, &entry)
+	if len(e.buf) >= blockSize {
 		e.flush(kind)
 	}
 	return e.err == nil
 }
 
+// encode writes the blocks of the sessions and of the clients' own keys.
 func (t *idTable) encode(e *encoder) {
 	if t.sessions != nil {
 		t.sessions.Scan(func(name string, s *session) bool {
 			begin := func() {
 				e.flush(blockSession)
-				e.buf = appendNumbers(append(e.buf, name...), uint64(s.birth), s.lowest, uint64(s.used))
+				e.buf = appendNumbers(append(e.buf, name...), uint64(s.birth), s.lowest, uint64(s.lastUsed))
 			}
 			begin()
-			for _, r := range s.runs {
-				for i := range r.answers {
-					if len(e.buf) >= blockFull {
+			for _, c := range s.chunks {
+				for i := range c.answers {
+					if len(e.buf) >= blockSize {
 						begin()
 					}
-					e.buf = appendAnswer(binary.AppendUvarint(e.buf, r.answers[i].serial), &r.answers[i].answer)
+					e.buf = appendAnswer(binary.AppendUvarint(e.buf, c.answers[i].serial), &c.answers[i].answer)
 				}
 			}
 			return e.err == nil
@@ -153,9 +187,10 @@ func (t *idTable) encode(e *encoder) {
 	if t.keys.bySeq == nil {
 		return
 	}
-	t.keys.bySeq.Scan(func(_ uint64, k *keyed) bool {
+	t.keys.bySeq.Scan(func(_ uint64, k *keyAnswer) bool {
 		e.buf = appendNumbers(kv.AppendText(e.buf, k.key), uint64(k.client), uint64(k.time))
-		if e.buf = appendAnswer(e.buf, &k.answer); len(e.buf) >= blockFull {
+		e.buf = appendAnswer(e.buf, &k.answer)
+		if len(e.buf) >= blockSize {
 			e.flush(blockKeys)
 		}
 		return e.err == nil
@@ -169,17 +204,18 @@ func appendAnswer(b []byte, a *answer) []byte {
 }
 
 // encode writes the blocks of a stage, which may be nil.
-func (g *stage) encode(e *encoder) {
-	if g == nil {
+func (s *stage) encode(e *encoder) {
+	if s == nil {
 		return
 	}
 	e.flush(blockStage)
-	e.buf = appendNumbers(kv.AppendStage(e.buf, g.Stage), uint64(g.saved), uint64(g.used))
+	e.buf = appendNumbers(kv.AppendStage(e.buf, s.Stage), uint64(s.backupRevision), uint64(s.lastStepTime))
 	e.flush(blockStaged)
-	g.tree.Scan(func(p *packed) bool {
+	s.tree.Scan(func(p *packed) bool {
 		entry := p.unpack()
-		found, _ := g.leases.get(entry.Lease)
-		if e.buf = kv.AppendSaved(e.buf, &kv.Saved{Entry: entry, TTL: found.ttl}); len(e.buf) >= blockFull {
+		found, _ := s.leases.get(entry.Lease)
+		e.buf = kv.AppendSaved(e.buf, &kv.Saved{Entry: entry, TTL: found.ttl})
+		if len(e.buf) >= blockSize {
 			e.flush(blockStaged)
 		}
 		return e.err == nil
@@ -196,8 +232,8 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 // DecodeMap reads a state that EncodeTo wrote, up to the end of r. Even for invalid
 // input it allocates only a few MiB, plus a small multiple of what it has read.
 func DecodeMap(r io.Reader) (*Map, error) {
-	d := decoder{in: bufio.NewReaderSize(r, blockFull), m: NewMap()}
-	err := d.all()
+	d := decoder{in: bufio.NewReaderSize(r, blockSize), m: NewMap()}
+	err := d.readBlocks()
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
@@ -207,44 +243,47 @@ func DecodeMap(r io.Reader) (*Map, error) {
 	return d.m, nil
 }
 
-// decoder reads the blocks of a state.
+// decoder reads the blocks of a snapshot into a new map.
 type decoder struct {
-	in   *bufio.Reader
-	m    *Map
-	last string // the previous key or session; they must be in order
-	kind byte   // of the previous block
+	in *bufio.Reader
+	m  *Map
 
-	changed kv.Revision // the previous change of the history
+	// The fields below serve to check the order of what is read.
+
+	prevKind   byte        // the kind of the newest block
+	prevKey    string      // the previous key or session in blocks of that kind
+	prevChange kv.Revision // the revision of the previous change of the history
 }
 
-var errState = errors.New("the state is damaged")
+var errDamaged = errors.New("the state is damaged")
 
-func (d *decoder) all() error {
-	for d.kind != blockEnd {
+func (d *decoder) readBlocks() error {
+	for d.prevKind != blockEnd {
 		size, err := binary.ReadUvarint(d.in)
 		if err != nil {
 			return err
 		}
 		if size < 2 || size > maxBlock {
-			return fmt.Errorf("%w: a block of %d bytes", errState, size)
+			return fmt.Errorf("%w: a block of %d bytes", errDamaged, size)
 		}
 		text, err := readText(d.in, int(size))
 		if err != nil {
 			return err
 		}
-		if text[0] < d.kind || d.kind == 0 && text[0] != blockState || text[0] == blockState && d.kind != 0 {
-			return fmt.Errorf("%w: block %d comes after block %d", errState, text[0], d.kind)
+		kind, isFirst := text[0], d.prevKind == 0
+		if kind < d.prevKind || isFirst != (kind == blockState) {
+			return fmt.Errorf("%w: block %d comes after block %d", errDamaged, kind, d.prevKind)
 		}
-		if text[0] != d.kind {
-			d.last = ""
+		if kind != d.prevKind {
+			d.prevKey = ""
 		}
-		d.kind = text[0]
+		d.prevKind = kind
 		if err := d.block(text[1:]); err != nil {
 			return err
 		}
 	}
 	if _, err := d.in.ReadByte(); err == nil {
-		return fmt.Errorf("%w: bytes follow its end", errState)
+		return fmt.Errorf("%w: bytes follow its end", errDamaged)
 	} else if !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -266,15 +305,15 @@ func readText(in io.Reader, n int) (string, error) {
 }
 
 func (d *decoder) block(text string) error {
-	switch d.kind {
+	switch d.prevKind {
 	case blockState:
 		return d.state(text)
 	case blockLeases:
 		return d.leases(text)
 	case blockOlder:
-		return d.deletions(text, &d.m.past.deleted.older)
+		return d.deletions(text, &d.m.history.deletions.older)
 	case blockNewer:
-		return d.deletions(text, &d.m.past.deleted.newer)
+		return d.deletions(text, &d.m.history.deletions.newer)
 	case blockEntries:
 		return d.entries(text)
 	case blockChanges:
@@ -290,21 +329,28 @@ func (d *decoder) block(text string) error {
 	case blockEnd:
 		return nil
 	}
-	return fmt.Errorf("%w: block %d is not known", errState, d.kind)
+	return fmt.Errorf("%w: block %d is not known", errDamaged, d.prevKind)
 }
 
 func (d *decoder) state(text string) error {
 	if text[0] != stateFormat {
-		return fmt.Errorf("it has format %d, and this release reads format %d: use the program that wrote it", text[0], stateFormat)
+		return fmt.Errorf("it has format %d, and this release reads format %d: use the program that wrote it",
+			text[0], stateFormat)
 	}
 	in := kv.NewDecoder(text[1:])
 	m := d.m
 	m.position = protocol.Position{Epoch: protocol.Epoch(in.Number()), Seq: protocol.Seq(in.Number())}
 	m.revision, m.time, m.ids.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
-	for f := (fork{kv.Revision(in.Number()), kv.Revision(in.Number())}); f != (fork{}); f = (fork{kv.Revision(in.Number()), kv.Revision(in.Number())}) {
-		m.forked = append(m.forked, f)
+	for {
+		f := fork{known: kv.Revision(in.Number()), leap: kv.Revision(in.Number())}
+		if f == (fork{}) { // the end of the list, or an error
+			break
+		}
+		m.forks = append(m.forks, f)
 	}
-	m.past.from, m.past.asked, m.past.deleted.since = kv.Revision(in.Number()), kv.Revision(in.Number()), kv.Revision(in.Number())
+	m.history.from = kv.Revision(in.Number())
+	m.history.clientFrom = kv.Revision(in.Number())
+	m.history.deletions.since = kv.Revision(in.Number())
 	m.restored = kv.Revision(in.Number())
 	profile := in.Rest()
 	if err := in.End(); err != nil || profile == "" {
@@ -318,11 +364,16 @@ func (d *decoder) state(text string) error {
 func (d *decoder) leases(text string) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
-		id, seconds, bits := kv.LeaseID(in.Number()), in.Number(), in.Number()
-		if _, there := d.m.leases.get(id); in.Err() == nil && (there || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
-			return fmt.Errorf("%w: a lease %d of %d seconds", errState, id, seconds)
+		id, seconds, flags := kv.LeaseID(in.Number()), in.Number(), in.Number()
+		_, exists := d.m.leases.get(id)
+		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
+			return fmt.Errorf("%w: a lease %d of %d seconds", errDamaged, id, seconds)
 		}
-		d.m.leases.grant(id, lease{time.Duration(seconds) * time.Second, bits&leaseSingle != 0, bits&leaseFinal != 0})
+		d.m.leases.grant(id, lease{
+			ttl:    time.Duration(seconds) * time.Second,
+			perKey: flags&leasePerKey != 0,
+			final:  flags&leaseFinal != 0,
+		})
 	}
 	return in.End()
 }
@@ -334,10 +385,11 @@ func (d *decoder) deletions(text string, s *deletionSet) error {
 		if in.Err() != nil {
 			break
 		}
-		if kv.CheckKey(e.Key) != nil || e.Key <= d.last || !e.Deleted() || e.Mod >= d.m.past.from {
-			return fmt.Errorf("%w: the deletion of key %s at revision %s cannot be here", errState, kv.Quote(e.Key), e.Mod)
+		if kv.CheckKey(e.Key) != nil || e.Key <= d.prevKey || !e.Deleted() || e.Mod >= d.m.history.from {
+			return fmt.Errorf("%w: the deletion of key %s at revision %s cannot be here",
+				errDamaged, kv.Quote(e.Key), e.Mod)
 		}
-		d.last = e.Key
+		d.prevKey = e.Key
 		s.add(pack(&kv.Entry{Key: e.Key, Mod: e.Mod}))
 	}
 	return in.End()
@@ -350,27 +402,29 @@ func (d *decoder) entries(text string) error {
 		switch {
 		case in.Err() != nil:
 		case kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue:
-			return fmt.Errorf("%w: an entry with a key of %d and a value of %d bytes", errState, len(e.Key), len(e.Value))
-		case e.Key <= d.last:
-			return fmt.Errorf("%w: key %s comes after key %s", errState, kv.Quote(e.Key), kv.Quote(d.last))
+			return fmt.Errorf("%w: an entry with a key of %d and a value of %d bytes",
+				errDamaged, len(e.Key), len(e.Value))
+		case e.Key <= d.prevKey:
+			return fmt.Errorf("%w: key %s comes after key %s", errDamaged, kv.Quote(e.Key), kv.Quote(d.prevKey))
 		case e.Version == 0 || e.Create > e.Mod || e.Mod > d.m.revision:
-			return fmt.Errorf("%w: key %s has revisions %s and %s of %s", errState, kv.Quote(e.Key), e.Create, e.Mod, d.m.revision)
+			return fmt.Errorf("%w: key %s has revisions %s and %s of %s",
+				errDamaged, kv.Quote(e.Key), e.Create, e.Mod, d.m.revision)
 		default:
-			d.last = e.Key
+			d.prevKey = e.Key
 			d.m.load(e)
 		}
 	}
 	return in.End()
 }
 
-// load adds an entry after all others.
+// load adds an entry with a key above all others.
 func (m *Map) load(e *kv.Entry) {
 	m.tree.Load(pack(e))
 	m.leases.move(e.Key, 0, e.Lease)
 	m.bytes += sizeOf(e)
 }
 
-// changes carries out changes of the history again.
+// changes replays changes of the history, and checks that each can follow the entry that it replaces.
 func (d *decoder) changes(text string) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
@@ -379,37 +433,40 @@ func (d *decoder) changes(text string) error {
 			break
 		}
 		if kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue {
-			return fmt.Errorf("%w: a change with a key of %d and a value of %d bytes", errState, len(e.Key), len(e.Value))
+			return fmt.Errorf("%w: a change with a key of %d and a value of %d bytes",
+				errDamaged, len(e.Key), len(e.Value))
 		}
-		c := d.m.redo(e) // after an error the map is not used
+		c := d.m.redo(e) // changing the map before the check is safe: an error discards it
 		var before kv.Entry
-		there := c.before != nil
-		if there {
+		exists := c.before != nil
+		if exists {
 			before = c.before.unpack()
 		}
-		follows := there
+		follows := exists
 		if e.Version == 1 {
-			follows = !there && e.Create == e.Mod
-		} else if there && !e.Deleted() {
+			follows = !exists && e.Create == e.Mod
+		} else if exists && !e.Deleted() {
 			follows = e.Version == before.Version+1 && e.Create == before.Create
 		}
-		if !follows || e.Mod < d.changed || there && e.Mod < before.Mod || e.Mod > d.m.revision {
-			return fmt.Errorf("%w: the change of key %s at revision %s cannot follow", errState, kv.Quote(e.Key), e.Mod)
+		if !follows || e.Mod < d.prevChange || (exists && e.Mod < before.Mod) || e.Mod > d.m.revision {
+			return fmt.Errorf("%w: the change of key %s at revision %s cannot follow",
+				errDamaged, kv.Quote(e.Key), e.Mod)
 		}
-		d.changed = e.Mod
-		d.m.past.expect(e.Mod, 1)
-		d.m.note(c)
+		d.prevChange = e.Mod
+		d.m.history.reserve(e.Mod, 1)
+		d.m.track(c)
 	}
 	return in.End()
 }
 
-// redo makes a change of the tree again. It searches only once: that is most of the time of a restart.
+// redo applies a change to the tree, given the entry after it. It searches the tree only once, because these searches
+// take most of the time of a restart.
 func (m *Map) redo(e *kv.Entry) change {
-	c := change{now: pack(e)}
+	c := change{after: pack(e)}
 	if e.Deleted() {
-		c.before, _ = m.tree.Delete(c.now)
+		c.before, _ = m.tree.Delete(c.after)
 	} else {
-		c.before, _ = m.tree.Set(c.now)
+		c.before, _ = m.tree.Set(c.after)
 		m.bytes += sizeOf(e)
 	}
 	if c.before != nil {
@@ -423,26 +480,26 @@ func (m *Map) redo(e *kv.Entry) change {
 func (d *decoder) session(text string) error {
 	in := kv.NewDecoder(text)
 	name := in.Bytes(len(kv.SessionID{}))
-	s := &session{owner: d.m.ids.owner, birth: protocol.Seq(in.Number()), lowest: in.Number(), used: int64(in.Number())}
+	s := &session{owner: d.m.ids.owner, birth: protocol.Seq(in.Number()), lowest: in.Number(), lastUsed: int64(in.Number())}
 	switch {
 	case in.Err() != nil:
 		return in.Err()
-	case name == d.last:
+	case name == d.prevKey:
 		s, _ = d.m.ids.sessions.Get(name)
-	case name < d.last || kv.SessionID([]byte(name)) == kv.SessionID{}:
-		return fmt.Errorf("%w: session %x comes after session %x", errState, name, d.last)
+	case name < d.prevKey || kv.SessionID([]byte(name)) == kv.SessionID{}:
+		return fmt.Errorf("%w: session %x comes after session %x", errDamaged, name, d.prevKey)
 	default:
 		if d.m.ids.sessions == nil {
 			d.m.ids.sessions = btree.NewMap[string, *session](degree)
 		}
 		name = strings.Clone(name) // it shares the memory of the block
-		d.last = name
+		d.prevKey = name
 		d.m.ids.sessions.Load(name, s)
 	}
 	for in.More() {
 		a := serialAnswer{in.Number(), d.answer(in)}
-		if in.Err() == nil && (a.serial < max(s.lowest, 1) || s.count > 0 && a.serial <= s.newest()) {
-			return fmt.Errorf("%w: answer %d of session %x is out of order", errState, a.serial, name)
+		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.newest())) {
+			return fmt.Errorf("%w: answer %d of session %x is out of order", errDamaged, a.serial, name)
 		}
 		s.add(a)
 	}
@@ -452,7 +509,7 @@ func (d *decoder) session(text string) error {
 func (d *decoder) keys(text string) error {
 	in, t := kv.NewDecoder(text), &d.m.ids.keys
 	for in.More() {
-		k := &keyed{key: in.Text(), client: uint32(in.Number()), time: int64(in.Number())}
+		k := &keyAnswer{key: in.Text(), client: uint32(in.Number()), time: int64(in.Number())}
 		k.answer = d.answer(in)
 		if in.Err() != nil {
 			break
@@ -460,8 +517,11 @@ func (d *decoder) keys(text string) error {
 		if err := kv.CheckIDKey(k.key); err != nil {
 			return err
 		}
-		if last := t.newest(); last != nil && (last.answer.seq >= k.answer.seq || last.time > k.time) || t.get(k.key) != nil {
-			return fmt.Errorf("%w: the key of record %d is not younger than the one before, or comes twice", errState, k.answer.seq)
+		last := t.newest()
+		outOfOrder := last != nil && (last.answer.seq >= k.answer.seq || last.time > k.time)
+		if outOfOrder || t.get(k.key) != nil {
+			return fmt.Errorf("%w: the key of record %d is not younger than the one before, or comes twice",
+				errDamaged, k.answer.seq)
 		}
 		t.add(k)
 	}
@@ -469,7 +529,13 @@ func (d *decoder) keys(text string) error {
 }
 
 func (d *decoder) answer(in *kv.Decoder) answer {
-	a := answer{hash: in.Fixed(), seq: protocol.Seq(in.Number()), revision: kv.Revision(in.Number()), refused: readRefusal(in), outcome: wrote}
+	a := answer{
+		hash:     in.Fixed(),
+		seq:      protocol.Seq(in.Number()),
+		revision: kv.Revision(in.Number()),
+		refused:  readRefusal(in),
+		outcome:  plainSuccess,
+	}
 	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Cut {
 		a.outcome = &out
 		d.m.ids.bytes += a.size()
@@ -487,16 +553,16 @@ func (d *decoder) stage(text string) error {
 }
 
 func (d *decoder) staged(text string) error {
-	in, g := kv.NewDecoder(text), d.m.stage
+	in, staged := kv.NewDecoder(text), d.m.stage
 	for in.More() {
 		e := in.Saved()
 		if in.Err() != nil {
 			break
 		}
-		if g == nil || e.Check(g.Revision) != nil || e.Key <= g.last() {
-			return fmt.Errorf("%w: key %s cannot be in the stage", errState, kv.Quote(e.Key))
+		if staged == nil || e.Check(staged.Revision) != nil || e.Key <= staged.lastKey() {
+			return fmt.Errorf("%w: key %s cannot be in the stage", errDamaged, kv.Quote(e.Key))
 		}
-		g.add(&e)
+		staged.add(&e)
 	}
 	return in.End()
 }

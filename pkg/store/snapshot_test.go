@@ -27,11 +27,11 @@ func full(t testing.TB) *Map {
 	for n := range uint64(3) {
 		read := do(get("raw"), put("name", "Mary"))
 		for _, id := range []kv.ID{serial(n+5, n+4), {Session: kv.SessionID{2}, Birth: 2, Serial: n + 1}, {Key: fmt.Sprint("key-", 9-n)}} {
-			require.True(t, carry(t, m, named(id, read)).Recorded)
+			require.True(t, execute(t, m, named(id, read)).Recorded)
 		}
 	}
-	require.Error(t, carry(t, m, named(kv.ID{Key: "refused"}, do(put("id", "2")))).Err)
-	m.ids.horizon, m.forked = 1, []fork{{3, 4}, {5, 6}}
+	require.Error(t, execute(t, m, named(kv.ID{Key: "refused"}, do(put("id", "2")))).Err)
+	m.ids.horizon, m.forks = 1, []fork{{3, 4}, {5, 6}}
 	return m
 }
 
@@ -41,16 +41,16 @@ func requireSame(t testing.TB, want, got *View) {
 	require.Equal(t, idsOf(&want.ids), idsOf(&got.ids))
 	require.Equal(t, pastOf(want), pastOf(got))
 	require.Equal(t, want.Profile(), got.Profile())
-	require.Equal(t, []any{want.Revision(), want.forked, want.Position(), want.MapTime(), want.Bytes()},
-		[]any{got.Revision(), got.forked, got.Position(), got.MapTime(), got.Bytes()})
+	require.Equal(t, []any{want.Revision(), want.forks, want.Position(), want.MapTime(), want.Bytes()},
+		[]any{got.Revision(), got.forks, got.Position(), got.MapTime(), got.Bytes()})
 }
 
 func TestSnapshotHoldsEverything(t *testing.T) {
 	many := NewMap()
 	write(t, many, put("a", ""))
 	for i := range 3000 {
-		carry(t, many, named(serial(uint64(i+1), 0), do(put(fmt.Sprint(i), fmt.Sprint(i)))))
-		carry(t, many, named(kv.ID{Key: fmt.Sprint(i)}, do(del("absent"))))
+		execute(t, many, named(serial(uint64(i+1), 0), do(put(fmt.Sprint(i), fmt.Sprint(i)))))
+		execute(t, many, named(kv.ID{Key: fmt.Sprint(i)}, do(del("absent"))))
 	}
 	large := NewMap()
 	err := large.ApplyProfile(at(1, 1), []byte("{}"+strings.Repeat(" ", MaxProfile-2)))
@@ -88,7 +88,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		return kv.AppendEntry(nil, &kv.Entry{Key: key, Create: create, Mod: mod, Version: 1})
 	}
 	by := func(seq protocol.Seq, why refusal) []byte {
-		return appendAnswer(nil, &answer{seq: seq, refused: why, outcome: wrote})
+		return appendAnswer(nil, &answer{seq: seq, refused: why, outcome: plainSuccess})
 	}
 	session := func(name, lowest byte, serials ...byte) []byte {
 		b := append(append([]byte{name}, make([]byte, 15)...), 1, lowest, 0)
@@ -136,13 +136,14 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	}
 }
 
-// failing is a writer that fails after some writes.
-type failing struct{ left int }
+// failingWriter is a writer that fails after some writes.
+type failingWriter struct{ left int }
 
 var errBroken = errors.New("broken")
 
-func (w *failing) Write(b []byte) (int, error) {
-	if w.left--; w.left < 0 {
+func (f *failingWriter) Write(b []byte) (int, error) {
+	f.left--
+	if f.left < 0 {
 		return 0, errBroken
 	}
 	return len(b), nil
@@ -156,7 +157,7 @@ func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
 	}
 	text := encode(t, m.View())
 	for n := range 3 {
-		require.ErrorIs(t, m.View().EncodeTo(&failing{n}), errBroken, "write %d", n)
+		require.ErrorIs(t, m.View().EncodeTo(&failingWriter{n}), errBroken, "write %d", n)
 	}
 	for _, n := range []int{0, 3, 100, len(text)} {
 		_, err := DecodeMap(io.MultiReader(bytes.NewReader(text[:n]), iotest.ErrReader(errBroken)))
@@ -180,9 +181,9 @@ func FuzzDecodeMap(f *testing.F) {
 
 // pastOf returns the changes of the history, as they are compared.
 func pastOf(v *View) (all []any) {
-	all = append(all, v.past.from, v.past.bytes, v.leases.len())
-	v.past.ascend(func(c change) bool {
-		all = append(all, c.now.unpack(), c.before.entry())
+	all = append(all, v.history.from, v.history.bytes, v.leases.len())
+	v.history.ascend(func(c change) bool {
+		all = append(all, c.after.unpack(), c.before.entry())
 		return true
 	})
 	return all

@@ -7,31 +7,33 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// span is how many revisions the keys of a restore can have. Those of a restore in epoch e follow
-// e × Leap, so a forced takeover in any later epoch goes on above them.
-const span = Leap / 2
+// restoreSpan is how many revisions the keys of a restore can have. In epoch e they begin above e × Leap and take
+// half a leap, so a forced takeover in any later epoch continues above them.
+const restoreSpan = Leap / 2
 
-// stage has the keys of a restore until they replace those of the map, and then the former keys of
-// the map. It is immutable: each step makes another one, so views share it.
+// stage collects the keys of a restore, hidden from clients, until one record swaps them with the keys of the map.
+// After the swap it may hold the former keys, until the client has saved them. A stage is immutable, so views can
+// share it: each step makes a new one. See section 6 of pkg/kv/DESIGN.md.
 type stage struct {
 	kv.Stage
 	content
-	saved kv.Revision // of the backup
-	used  int64       // the map's time at the last step
+	backupRevision kv.Revision
+	lastStepTime   int64 // in the map's time; the primary discards a stage that is idle for long
 }
 
-// Stage describes the stage, and returns its memory in bytes and the map's time at its last step.
-func (s *state) Stage() (_ kv.Stage, bytes, used int64) {
+// Stage describes the stage, and returns its memory in bytes and the map's time at its last step. All results are
+// zero if there is no stage.
+func (s *state) Stage() (_ kv.Stage, bytes, lastStepTime int64) {
 	if s.stage == nil {
 		return kv.Stage{}, 0, 0
 	}
-	return s.stage.Stage, s.stage.bytes, s.stage.used
+	return s.stage.Stage, s.stage.bytes, s.stage.lastStepTime
 }
 
-// checkedStep returns the step of a restore that a resolved transaction has, and an error unless it fits
-// the state. limit bounds the bytes of the stage; 0: nothing does.
-func checkedStep(s *state, t *kv.Txn, limit int64) (*kv.Restore, error) {
-	ops, _ := taken(t)
+// parseStep returns the step of a restore that is the only operation of a resolved transaction. It returns an error
+// if the step is not possible in state s. limit bounds the bytes of the stage, unless it is 0.
+func parseStep(s *state, t *kv.Txn, limit int64) (*kv.Restore, error) {
+	ops, _ := takenBranch(t)
 	r, err := kv.ParseRestore(ops[0].Value)
 	if err != nil {
 		return nil, err
@@ -42,9 +44,11 @@ func checkedStep(s *state, t *kv.Txn, limit int64) (*kv.Restore, error) {
 func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	switch {
 	case r.Step != kv.StepBegin && (s.stage == nil || s.stage.ID != r.ID):
-		return problem.Errorf(problem.StaleVersion, "the map has discarded the keys of this restore: another one has begun, or this one was idle for a day")
+		return problem.Errorf(problem.StaleVersion,
+			"the map has discarded the keys of this restore: another one has begun, or this one was idle for a day")
 	case r.Step != kv.StepRelease && s.stage != nil && s.stage.Swapped:
-		return problem.Errorf(problem.StaleVersion, "a restore has replaced the keys of the map, and has not saved the former ones yet: repeat it with -replace")
+		return problem.Errorf(problem.StaleVersion,
+			"a restore has replaced the keys of the map, and has not saved the former ones yet: repeat it with -replace")
 	}
 	switch r.Step {
 	case kv.StepBegin:
@@ -52,16 +56,19 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	case kv.StepAdd:
 		return s.stage.checkAdd(r.Entries, limit)
 	case kv.StepSwap:
-		return checkSwap(s, r, s.stage.Revision-span)
+		return checkSwap(s, r, s.stage.Revision-restoreSpan)
 	case kv.StepAbort, kv.StepRelease:
 	}
 	return nil
 }
 
-// checkSwap returns an error unless the map can be replaced by keys with revisions above floor.
+// checkSwap returns an error unless the keys of the map may be replaced by keys with revisions above floor. Revisions
+// must not go back, and keys that clients have written are replaced only if the step asks for it.
 func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 	if newest := max(s.revision, r.Revision); newest > floor {
-		return problem.Errorf(problem.StaleVersion, "this restore cannot go on above revision %s, because of a forced takeover or another restore: repeat it", newest)
+		return problem.Errorf(problem.StaleVersion,
+			"this restore cannot go on above revision %s, because of a forced takeover or another restore: repeat it",
+			newest)
 	}
 	written := false
 	s.tree.Scan(func(p *packed) bool {
@@ -75,83 +82,106 @@ func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 	return nil
 }
 
-func (g *stage) checkAdd(all []kv.Saved, limit int64) error {
-	last, bytes, granted := g.last(), g.bytes, map[kv.LeaseID]bool{}
+// checkAdd returns an error unless the entries are valid, follow those of the stage in order, and fit the limits.
+func (s *stage) checkAdd(all []kv.Saved, limit int64) error {
+	last, bytes, granted := s.lastKey(), s.bytes, map[kv.LeaseID]bool{}
 	for i := range all {
 		e := &all[i]
-		if err := e.Check(g.saved); err != nil {
+		if err := e.Check(s.backupRevision); err != nil {
 			return err
 		}
-		if e.Version > math.MaxInt64 { // further writes must not make it 0
-			return problem.Errorf(problem.BadRequest, "key %s has version %d, which no key reaches", kv.Quote(e.Key), e.Version)
+		if e.Version > math.MaxInt64 { // further writes must not overflow it to 0, which marks a deletion
+			return problem.Errorf(problem.BadRequest,
+				"key %s has version %d, which no key reaches", kv.Quote(e.Key), e.Version)
 		}
 		if e.Key <= last {
-			return problem.Errorf(problem.BadRequest, "key %s comes after key %s: a restore adds keys in their order", kv.Quote(e.Key), kv.Quote(last))
+			return problem.Errorf(problem.BadRequest,
+				"key %s comes after key %s: a restore adds keys in their order", kv.Quote(e.Key), kv.Quote(last))
 		}
-		if _, there := g.leases.get(e.Lease); !there && e.Lease != 0 {
+		if _, exists := s.leases.get(e.Lease); !exists && e.Lease != 0 {
 			granted[e.Lease] = true
 		}
 		last, bytes = e.Key, bytes+sizeOf(&e.Entry)
 	}
 	switch {
 	case limit > 0 && bytes > limit:
-		return problem.Errorf(problem.OutOfMemory, "the keys take more than the limit of %d bytes for a map: raise -max-bytes of the nodes", limit)
-	case g.leases.len()+len(granted) > MaxLeases:
-		return problem.Errorf(problem.OutOfMemory, "the keys have more than the %d leases that are possible in a map", MaxLeases)
+		return problem.Errorf(problem.OutOfMemory,
+			"the keys take more than the limit of %d bytes for a map: raise -max-bytes of the nodes", limit)
+	case s.leases.len()+len(granted) > MaxLeases:
+		return problem.Errorf(problem.OutOfMemory,
+			"the keys have more than the %d leases that are possible in a map", MaxLeases)
 	}
 	return nil
 }
 
-// last returns the highest key, or "".
-func (g *stage) last() string {
-	if p, ok := g.tree.Max(); ok {
+// lastKey returns the highest key, or "".
+func (s *stage) lastKey() string {
+	if p, ok := s.tree.Max(); ok {
 		return p.key()
 	}
 	return ""
 }
 
-// add adds an entry after all others, to a stage that is not shared yet.
-func (g *stage) add(e *kv.Saved) {
-	g.tree.Load(pack(&e.Entry))
-	g.bytes += sizeOf(&e.Entry)
-	if _, there := g.leases.get(e.Lease); !there && e.Lease != 0 {
-		g.leases.grant(e.Lease, lease{ttl: e.TTL, single: true})
+// add appends an entry with a key above all others. The stage must not be shared yet.
+func (s *stage) add(entry *kv.Saved) {
+	s.tree.Load(pack(&entry.Entry))
+	s.bytes += sizeOf(&entry.Entry)
+	if _, exists := s.leases.get(entry.Lease); !exists && entry.Lease != 0 {
+		s.leases.grant(entry.Lease, lease{ttl: entry.TTL, perKey: true})
 	}
-	g.leases.move(e.Key, 0, e.Lease)
+	s.leases.move(entry.Key, 0, entry.Lease)
 }
 
-// restore carries out a step that checkRestore has accepted.
-func (r *runner) restore(step *kv.Restore) {
+// restore executes a step that checkRestore has accepted.
+func (e *executor) restore(step *kv.Restore) {
 	switch step.Step {
 	case kv.StepBegin:
-		r.stage = &stage{kv.Stage{ID: step.ID, Revision: epochRevision(r.position.Epoch) + span}, content{tree: newEntries()}, step.Revision, r.now}
+		e.stage = &stage{
+			Stage:          kv.Stage{ID: step.ID, Revision: epochRevision(e.position.Epoch) + restoreSpan},
+			content:        content{tree: newEntries()},
+			backupRevision: step.Revision,
+			lastStepTime:   e.now,
+		}
 	case kv.StepAdd:
-		next := &stage{r.stage.Stage, r.stage.copy(), r.stage.saved, r.now}
-		for _, e := range step.Entries {
-			// No key has the revision of the swap: a watch can begin with that one, and the history has no event for it.
-			e.Mod = next.Revision - 1 - min(next.saved-e.Mod, span-2)
-			next.add(&e)
+		next := &stage{
+			Stage:          e.stage.Stage,
+			content:        e.stage.copy(),
+			backupRevision: e.stage.backupRevision,
+			lastStepTime:   e.now,
 		}
-		r.stage = next
+		for _, entry := range step.Entries {
+			// A key keeps its distance from the map's revision, plus one. No key may have the revision of the swap,
+			// because a watch can begin with that revision, and the history has no event for it.
+			entry.Mod = next.Revision - 1 - min(next.backupRevision-entry.Mod, restoreSpan-2)
+			next.add(&entry)
+		}
+		e.stage = next
 	case kv.StepSwap:
-		former := &stage{Stage: kv.Stage{ID: step.ID, Revision: r.revision, Swapped: true}, content: r.content, used: r.now}
-		r.content, r.revision, r.stage = r.stage.copy(), r.stage.Revision, nil
-		if step.Replace {
-			r.stage = former
+		former := &stage{
+			Stage:        kv.Stage{ID: step.ID, Revision: e.revision, Swapped: true},
+			content:      e.content,
+			lastStepTime: e.now,
 		}
-		r.replaced += former.bytes
-		r.past.reset(r.revision)
-		r.restored, r.swapped = r.revision, true
+		e.content, e.revision = e.stage.copy(), e.stage.Revision
+		e.stage = nil
+		if step.Replace {
+			e.stage = former
+		}
+		e.replacedBytes += former.bytes
+		e.history.reset(e.revision)
+		e.restored, e.swapped = e.revision, true
 	case kv.StepAbort, kv.StepRelease:
-		r.stage = nil
+		e.stage = nil
 	}
 }
 
-// page returns a page of the stage, which may be nil.
-func (g *stage) page(r *kv.RangeRequest, out *kv.RangeResult) *kv.RangeResult {
-	if out.Details = new(kv.Details); g != nil {
-		fillPage(out, r, present{g.tree})
-		out.Count, out.Details = count(g.tree, r.Key, r.End), &kv.Details{TTLs: g.leases.times(out.Entries), Stage: g.Stage}
+// page fills out with a page of the stage, and returns it. A nil stage has no entries.
+func (s *stage) page(r *kv.RangeRequest, out *kv.RangeResult) *kv.RangeResult {
+	out.Details = new(kv.Details)
+	if s != nil {
+		fillPage(out, r, treeReader{s.tree})
+		out.Count = count(s.tree, r.Key, r.End)
+		out.Details = &kv.Details{TTLs: s.leases.ttls(out.Entries), Stage: s.Stage}
 	}
 	return out
 }

@@ -33,7 +33,7 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 	empty := (&kv.Restore{Step: kv.StepBegin, ID: 2}).Op()
 	write(t, m, empty) // initial keys do not count
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "former", TTL: time.Minute})
-	require.ErrorContains(t, carry(t, m, do((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "the map has keys")
+	require.ErrorContains(t, execute(t, m, do((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "the map has keys")
 	for _, op := range []kv.Op{
 		restoreStep(kv.StepBegin), restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 5)), restoreStep(kv.StepAdd, savedKey("c", 5)),
 		restoreStep(kv.StepSwap), put("later", ""),
@@ -53,11 +53,11 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		require.Equal(t, snapshot, encode(t, before))
 	}
 	require.Equal(t, []kv.Entry{
-		{Key: "a", Value: "saved", Create: 3, Mod: Leap + span - 2, Version: 2},
-		{Key: "later", Create: Leap + span + 1, Mod: Leap + span + 1, Version: 1},
+		{Key: "a", Value: "saved", Create: 3, Mod: Leap + restoreSpan - 2, Version: 2},
+		{Key: "later", Create: Leap + restoreSpan + 1, Mod: Leap + restoreSpan + 1, Version: 1},
 	}, contents(&m.state))
 	require.Zero(t, m.LeaseCount())
-	require.ErrorContains(t, carry(t, m, do(put("a", ""))).Err, "cannot be updated")
+	require.ErrorContains(t, execute(t, m, do(put("a", ""))).Err, "cannot be updated")
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
 	require.Less(t, m.Revision(), 3*Leap, "the next epoch can go on above it")
@@ -68,7 +68,7 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	write(t, m, put("former", ""))
 	refuses := func(why string, op kv.Op) {
 		t.Helper()
-		require.ErrorContains(t, carry(t, m, do(op)).Err, why)
+		require.ErrorContains(t, execute(t, m, do(op)).Err, why)
 	}
 	refuses("not valid", kv.Op{Kind: kv.OpRestore})
 	refuses("has discarded", restoreStep(kv.StepSwap))

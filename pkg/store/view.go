@@ -13,11 +13,31 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// View is the state of a map at one revision. It is immutable, so any number of
-// goroutines can read it without a lock.
+// View is the state of a map after one record. It is immutable, so any number of goroutines can read it without a
+// lock.
+//
+// Readers must see only committed writes, while the primary already evaluates later ones. A lock around a single
+// state could not offer that, and a slow reader would stop all writes. A full copy for each batch would take too
+// long. So a view shares its memory with the [Map], and taking one costs the same for a map of any size. The
+// invariant is that the Map never writes to memory that a view can read. Each part of the state ensures this in one
+// of four ways:
+//   - B-trees (entries, leases, sessions, runs of the history, deletions) are copy-on-write. After Copy, both trees
+//     copy a node before they first change it.
+//   - The answers within a session are copied on write in the same way. See [owner].
+//   - The tail of the history and the list of forks are slices that only grow. A view has its own length, and does
+//     not see what is appended later.
+//   - Entries, answers, runs, the profile and the stage never change. The Map replaces them.
+//
+// Three caches are shared and do change. Each has its own mutex, which only readers take: [pageSources],
+// [baseEntries], and the unpacked parts of a [Run].
+//
+// A B-tree's Copy also writes to the original, to mark its nodes as shared. That is fine in [Map.View], which the
+// owner of the Map calls. In [View.Map] it would be a data race, so that method uses [copyOf].
+//
+// A view keeps alive all entries that were replaced since it was taken. Do not hold one for longer than needed.
 type View struct {
 	state
-	newest Run // the changes of the history that are in no other run
+	tail Run // history.tail as a run, so that watchers can treat all changes alike
 }
 
 // View returns an immutable view of the present state.
@@ -27,42 +47,46 @@ func (m *Map) View() *View {
 
 func viewOf(s state) *View {
 	v := &View{state: s}
-	v.newest.changes = s.past.newest
+	v.tail.changes = s.history.tail
 	return v
 }
 
-// share returns a copy that can be changed independently, also by another goroutine.
+// share returns a copy of the state that can be changed independently, also by another goroutine. It writes to s, so
+// only the owner of s may call it.
 func (s *state) share() state {
 	c := *s
-	c.tree, c.ids, c.leases, c.past = s.tree.Copy(), s.ids.share(), s.leases.share(), s.past.share()
+	c.tree, c.ids, c.leases, c.history = s.tree.Copy(), s.ids.share(), s.leases.share(), s.history.share()
 	return c
 }
 
-// Map returns a map that continues this state, with a limit for [Map.LimitBytes]. Several goroutines
-// may call it at the same time.
+// Map returns a map that continues from this state. limit is as for [Map.LimitBytes]. Several goroutines may call Map
+// at the same time.
 func (v *View) Map(limit int64) *Map {
-	s := v.state // sharing changes only this copy
+	s := v.state
 	s.content = s.copy()
-	s.ids.sessions, s.ids.keys.byHash, s.ids.keys.bySeq = copyOf(s.ids.sessions), copyOf(s.ids.keys.byHash), copyOf(s.ids.keys.bySeq)
-	s.past.runs = copyOf(s.past.runs)
-	s.past.deleted = s.past.deleted.with(copyOfEntries)
-	s.ids.owner, s.past.newest = new(owner), slices.Clip(s.past.newest)
-	return &Map{state: s, limit: limit}
+	s.ids.owner = new(owner)
+	s.ids.sessions = copyOf(s.ids.sessions)
+	s.ids.keys.byHash = copyOf(s.ids.keys.byHash)
+	s.ids.keys.bySeq = copyOf(s.ids.keys.bySeq)
+	s.history.runs = copyOf(s.history.runs)
+	s.history.deletions = s.history.deletions.copyWith(copyOfEntries)
+	s.history.tail = slices.Clip(s.history.tail)
+	return &Map{state: s, maxBytes: limit}
 }
 
-// copy copies a content that does not change any more.
+// copy returns a changeable copy of c. The original must never change again.
 func (c content) copy() content {
-	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.ttl), copyOf(c.leases.keys)}}
+	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.byID), copyOf(c.leases.keys)}}
 }
 
-// copyOfEntries copies a tree that does not change any more. Its own method Copy would mark the
-// original.
+// copyOfEntries is [copyOf] for a tree of entries, which must not be nil.
 func copyOfEntries(tree *entries) *entries {
 	shared := *tree
 	return shared.Copy()
 }
 
-// copyOf copies a tree that does not change any more. Its own method Copy would mark the original.
+// copyOf returns a changeable copy of a tree that never changes again, or nil for nil. Unlike the tree's method Copy,
+// it does not write to the original, which other goroutines may be reading.
 func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	if tree == nil {
 		return nil
@@ -74,13 +98,13 @@ func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 // Header returns the header for answers from this state, without the node's name.
 func (v *View) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
 
-// Get returns the entry of a key.
+// Get returns the entry of a key, and whether the key exists.
 func (v *View) Get(key string) (*kv.Entry, bool) {
 	p, ok := v.get(key)
 	return p.entry(), ok
 }
 
-// Read executes a transaction that cannot write.
+// Read executes a transaction that cannot write. It refuses one that can, and one that returns more than [MaxRead].
 func (v *View) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
 		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
@@ -92,59 +116,76 @@ func (v *View) Read(t *kv.Txn) (kv.Outcome, error) {
 	if err != nil {
 		return kv.Outcome{}, err
 	}
-	r := runner{state: &v.state}
-	out := r.txn(t)
-	if err := r.tooMuch(); err != nil {
+	exec := executor{state: &v.state}
+	out := exec.txn(t)
+	if err := exec.checkReadLimit(); err != nil {
 		return kv.Outcome{}, err
 	}
 	return out, nil
 }
 
-// mostInPage is how many entries a page can have.
-const mostInPage = kv.PageBytes / kv.EntryCost
+// maxPageEntries is the most entries that fit into a page.
+const maxPageEntries = kv.PageBytes / kv.EntryCost
 
-// Range returns a page of a range, now or at an earlier revision.
+// Range returns one page of a range, at the view's revision or at the earlier one in r.At. The caller must have
+// checked r, and must have chosen a view that satisfies its level.
 func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	out := &kv.RangeResult{Header: v.Header()}
 	if r.Source == kv.FromStage {
 		return v.stage.page(r, out), nil
 	}
-	from := &source{revision: v.revision, leases: v.leases, entries: present{v.tree}, bytes: v.bytes, replaced: v.replaced}
+	source := &pageSource{
+		revision:      v.revision,
+		entries:       treeReader{v.tree},
+		leases:        v.leases,
+		bytes:         v.bytes,
+		replacedBytes: v.replacedBytes,
+	}
 	if r.At != 0 && r.At != v.revision {
-		if from = v.sources.take(r); from == nil {
-			if err := v.checkAt(r.At); err != nil {
+		source = v.sources.take(r)
+		if source == nil {
+			if err := v.checkRevision(r.At); err != nil {
 				return nil, err
 			}
-			from = &source{revision: r.At, leases: v.leases, single: true, bytes: v.bytes + v.past.bytes, replaced: v.replaced}
-			from.entries, out.Count = v.readEarlier(r.At, r.Key, r.End, min(cmp.Or(r.Limit, mostInPage), mostInPage))
+			source = &pageSource{
+				revision:      r.At,
+				leases:        v.leases,
+				exclusive:     true,
+				bytes:         v.bytes + v.history.bytes,
+				replacedBytes: v.replacedBytes,
+			}
+			limit := min(cmp.Or(r.Limit, maxPageEntries), maxPageEntries)
+			source.entries, out.Count = v.readAt(r.At, r.Key, r.End, limit)
 		}
 	}
-	full := fillPage(out, r, from.entries)
+	full := fillPage(out, r, source.entries)
 	if r.Source == kv.ForBackup {
-		out.Details = &kv.Details{TTLs: from.leases.times(out.Entries)}
+		out.Details = &kv.Details{TTLs: source.leases.ttls(out.Entries)}
 	}
 	if !out.More {
 		out.Count = len(out.Entries)
 		return out, nil
 	}
-	if p, ok := from.entries.(present); ok {
+	if p, ok := source.entries.(treeReader); ok {
 		out.Count = count(p.tree, r.Key, r.End)
 	}
 	if full {
-		v.sources.keep(from, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
+		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
 	out.ReadOn(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return v.Range(next) })
 	return out, nil
 }
 
-// fillPage sets the entries of a page, and reports whether it has no room for the next one.
+// fillPage sets out.Entries and out.More. It reports whether the size of the page ended it, so that the client will
+// ask for another page.
 func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender) (full bool) {
 	size := 0
 	from.ascend(r.Key, r.End, func(p *packed) bool {
 		e := p.entry()
 		size += e.Size()
 		full = len(out.Entries) > 0 && size > kv.PageBytes
-		if out.More = full || r.Limit > 0 && len(out.Entries) == r.Limit; out.More {
+		out.More = full || (r.Limit > 0 && len(out.Entries) == r.Limit)
+		if out.More {
 			return false
 		}
 		out.Entries = append(out.Entries, e)
@@ -153,110 +194,122 @@ func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender) (full bool
 	return full
 }
 
-// ascender calls fn with the entries from key up to end in order, until fn returns false.
+// ascender is an ordered set of entries. Its method behaves like the function [ascend].
 type ascender interface {
 	ascend(key, end string, fn func(*packed) bool)
 }
 
-// present is the tree of a view.
-type present struct{ tree *entries }
+// treeReader is the [ascender] for the present entries of a view.
+type treeReader struct{ tree *entries }
 
-func (p present) ascend(key, end string, fn func(*packed) bool) { ascend(p.tree, key, end, fn) }
+func (t treeReader) ascend(key, end string, fn func(*packed) bool) { ascend(t.tree, key, end, fn) }
 
 const (
-	// leastKept is how much memory the sources of a small map may keep, in bytes.
-	leastKept = 16 << 20
-	// keptFor is how long a source is kept after the last page was read from it.
-	keptFor = 10 * time.Second
+	// minSourceBytes is how much memory the sources may keep alive, however small the map is.
+	minSourceBytes = 16 << 20
+	// sourceIdleTimeout is how long a source is kept after the last page was read from it.
+	sourceIdleTimeout = 10 * time.Second
 	// maxSources bounds the sources of a map.
 	maxSources = 1000
 )
 
-// source is what the pages of an answer are read from: the state at a revision.
-type source struct {
+// pageSource is the state at one revision, from which the pages of a long answer are read.
+type pageSource struct {
 	revision kv.Revision
 	entries  ascender
 	leases   leases
-	// single: only one reader can use it, whose next page begins at next and reads up to end.
-	single    bool
+
+	// An exclusive source reads from the history with an [undoReader], which has a position. So it serves only the
+	// request for the range from next up to end. Any number of readers can use other sources at the same time.
+	exclusive bool
 	next, end string
-	bytes     int64 // of the state
-	own       int64 // bytes that it shares with no other source: of the changes that are undone
-	replaced  int64 // of the map, at that state
-	used      time.Time
+
+	bytes         int64 // the memory of the state
+	undoBytes     int64 // the memory of the undoReader, which no other source shares
+	replacedBytes int64 // state.replacedBytes of the view from which the source was made
+	lastUsed      time.Time
 }
 
-// sources are the states from which long answers are read. Without them, each page would have to undo all
-// changes since its revision. All sources together may keep twice the size of the map. Beyond that the oldest
-// states are forgotten, and the pages after them are read from the history.
-type sources struct {
-	mu    sync.Mutex // guards all fields, and those of each source that keep sets
-	list  []*source  // the oldest state first
-	timer *time.Timer
+// pageSources keeps the states from which long answers are being read.
+//
+// All pages of an answer show the revision of the first one, but each page is a request of its own and meets a newer
+// view. Without this cache, each page would have to undo all changes since that revision, and a compaction would end
+// the answer. The sources together may keep about twice the size of the map alive. Beyond that the oldest are
+// dropped, and their further pages are read from the history. See section 5 of pkg/kv/DESIGN.md.
+type pageSources struct {
+	mu    sync.Mutex    // guards list and timer, and next, end, undoBytes and lastUsed of each listed source
+	list  []*pageSource // the oldest state first
+	timer *time.Timer   // runs dropIdle; nil while list is empty
 }
 
-// take returns the source of a page; nil: there is none. A single one is kept no more.
-func (s *sources) take(r *kv.RangeRequest) *source {
+// take returns the source for a further page of an answer, or nil. It removes an exclusive source from the list, so
+// that no other goroutine can use it.
+func (p *pageSources) take(r *kv.RangeRequest) *pageSource {
 	if r.Node == "" {
-		return nil // the first page: a compaction may have forgotten the revision
+		return nil // a first page must fail if its revision is compacted, even if a source still has it
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.list, func(f *source) bool {
-		return f.revision == r.At && (!f.single || f.next == r.Key && f.end == r.End)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i := slices.IndexFunc(p.list, func(source *pageSource) bool {
+		return source.revision == r.At && (!source.exclusive || (source.next == r.Key && source.end == r.End))
 	})
 	if i < 0 {
 		return nil
 	}
-	f := s.list[i]
-	if f.single {
-		s.list = slices.Delete(s.list, i, i+1)
+	source := p.list[i]
+	if source.exclusive {
+		p.list = slices.Delete(p.list, i, i+1)
 	}
-	return f
+	return source
 }
 
-// keep keeps a source for the page from next up to end.
-func (s *sources) keep(f *source, next, end string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.list = slices.DeleteFunc(s.list, func(old *source) bool { return !f.single && !old.single && old.revision == f.revision })
-	at := len(s.list)
-	for at > 0 && s.list[at-1].replaced > f.replaced {
+// keep stores a source from which a page was just read. The next page will ask for the range from next up to end.
+func (p *pageSources) keep(source *pageSource, next, end string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.list = slices.DeleteFunc(p.list, func(old *pageSource) bool {
+		return !source.exclusive && !old.exclusive && old.revision == source.revision
+	})
+	at := len(p.list)
+	for at > 0 && p.list[at-1].replacedBytes > source.replacedBytes {
 		at--
 	}
-	s.list = slices.Insert(s.list, at, f)
-	f.next, f.end, f.used = next, end, time.Now()
-	if e, ok := f.entries.(*earlier); ok {
-		f.own = changeCost * int64(cap(e.undo))
+	p.list = slices.Insert(p.list, at, source)
+	source.next, source.end, source.lastUsed = next, end, time.Now()
+	if e, ok := source.entries.(*undoReader); ok {
+		source.undoBytes = changeCost * int64(cap(e.undo))
 	}
-	s.trim()
-	if s.timer == nil {
-		s.timer = time.AfterFunc(keptFor, s.forget)
+	p.trim()
+	if p.timer == nil {
+		p.timer = time.AfterFunc(sourceIdleTimeout, p.dropIdle)
 	}
 }
 
-// trim forgets the oldest states beyond the bounds. mu is held.
-func (s *sources) trim() {
-	newest := s.list[len(s.list)-1]
-	kept, newer := newest.bytes+newest.own, newest.replaced
-	for i := len(s.list) - 2; i >= 0; i-- {
-		old := s.list[i]
-		// What was replaced later is also in the next newer state that is kept.
-		kept += min(old.bytes, newer-old.replaced) + old.own
-		newer = old.replaced
-		if kept > max(leastKept, 2*newest.bytes) || len(s.list)-i > maxSources {
-			s.list = slices.Delete(s.list, 0, i+1)
+// trim drops the oldest sources until the rest are within the bounds for memory and number. The caller holds mu.
+func (p *pageSources) trim() {
+	newest := p.list[len(p.list)-1]
+	kept, newer := newest.bytes+newest.undoBytes, newest.replacedBytes
+	for i := len(p.list) - 2; i >= 0; i-- {
+		old := p.list[i]
+		// An older state shares with the next newer one all entries but those that were replaced between the two.
+		kept += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
+		newer = old.replacedBytes
+		if kept > max(minSourceBytes, 2*newest.bytes) || len(p.list)-i > maxSources {
+			p.list = slices.Delete(p.list, 0, i+1)
 			return
 		}
 	}
 }
 
-// forget forgets the sources that were not used for keptFor.
-func (s *sources) forget() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.list = slices.DeleteFunc(s.list, func(f *source) bool { return time.Since(f.used) >= keptFor })
-	if s.timer = nil; len(s.list) > 0 {
-		s.timer = time.AfterFunc(keptFor/2, s.forget)
+// dropIdle drops the sources that were not used for sourceIdleTimeout. It runs on the timer's goroutine.
+func (p *pageSources) dropIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.list = slices.DeleteFunc(p.list, func(source *pageSource) bool {
+		return time.Since(source.lastUsed) >= sourceIdleTimeout
+	})
+	p.timer = nil
+	if len(p.list) > 0 {
+		p.timer = time.AfterFunc(sourceIdleTimeout/2, p.dropIdle)
 	}
 }

@@ -20,7 +20,7 @@ import (
 func TestCloneChangesIndependently(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	c := m.View().Map(m.limit)
+	c := m.View().Map(m.maxBytes)
 	write(t, c, put("a", "2"), put("b", "2"))
 	write(t, m, del("a"))
 	require.Empty(t, contents(&m.state))
@@ -70,11 +70,11 @@ func TestViewsNeverChange(t *testing.T) {
 	var was [][]kv.Entry
 	for range 300 {
 		if txn := r.txn(1); txn.Check() == nil {
-			carry(t, m, txn)
+			execute(t, m, txn)
 		}
 		views, was = append(views, m.View()), append(was, contents(&m.state))
 		if r.IntN(50) == 0 {
-			m = m.View().Map(m.limit)
+			m = m.View().Map(m.maxBytes)
 		}
 	}
 	for i, v := range views {
@@ -194,7 +194,7 @@ func TestStatesThatAreReadInPages(t *testing.T) {
 			return err
 		}
 		for range 5 {
-			time.Sleep(keptFor - time.Millisecond)
+			time.Sleep(sourceIdleTimeout - time.Millisecond)
 			require.NoError(t, next(first), "one alone goes on")
 		}
 		second := begin(t, m.View())
@@ -212,7 +212,7 @@ func TestStatesThatAreReadInPages(t *testing.T) {
 		require.Equal(t, problem.Compacted, problem.CodeOf(next(first)))
 		require.NoError(t, next(second))
 		require.NoError(t, next(third))
-		time.Sleep(2 * keptFor)
+		time.Sleep(2 * sourceIdleTimeout)
 		synctest.Wait()
 		require.Empty(t, m.sources.list)
 		require.NoError(t, next(second), "the history has it")
@@ -256,7 +256,7 @@ func TestPagesOfAnEarlierRevision(t *testing.T) {
 		v := m.View()
 		_, err := v.Range(&kv.RangeRequest{End: kv.NoEnd, At: at})
 		require.NoError(t, err)
-		require.LessOrEqual(t, len(v.sources.list[0].entries.(*earlier).undo), 2*mostInPage, "a page does not sort the changes of all keys")
+		require.LessOrEqual(t, len(v.sources.list[0].entries.(*undoReader).undo), 2*maxPageEntries, "a page does not sort the changes of all keys")
 		v.sources.list = nil
 		read := func() {
 			r := &kv.RangeRequest{End: kv.NoEnd, At: at}
@@ -300,10 +300,10 @@ func TestManyReadersOfAnEarlierRevision(t *testing.T) {
 		}
 		size := 0
 		for _, f := range v.sources.list {
-			size += cap(f.entries.(*earlier).undo) * changeCost
+			size += cap(f.entries.(*undoReader).undo) * changeCost
 		}
-		require.Greater(t, size, leastKept/2)
-		require.LessOrEqual(t, size, leastKept)
+		require.Greater(t, size, minSourceBytes/2)
+		require.LessOrEqual(t, size, minSourceBytes)
 	})
 }
 

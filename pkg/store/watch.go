@@ -9,15 +9,20 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Events are the next events of a watch.
+// Events is the result of [View.Watch].
 type Events struct {
 	Found []kv.Event
-	Seen  kv.Revision // there are no others up to here
-	Kept  *Changes    // has the memory of Found
+	Seen  kv.Revision // the watch has no further events up to this revision
+	Kept  *Changes    // hold it while Found is in use, so that other watchers share the unpacked entries
 }
 
-// Watch returns the next events of a watch. They are those of one part of the changes, so that a watcher whose client is
-// slow has few. It looks at so many runs at most. buf is a buffer for them.
+// Watch returns the next events of a watch, or none if the runs that it searched have none. It searches at most limit
+// runs, and uses buf as scratch space for them. The errors are those of [View.Resume].
+//
+// Thousands of watchers may want the same changes, and one revision can have a million. If each watcher unpacked all
+// changes for itself, the memory would grow with both numbers. So changes are unpacked in parts of bounded size, and
+// Watch returns the events of only one part. A slow client therefore holds one part. A part refers to its unpacked
+// form by a weak pointer: watchers share it while any of them holds it, and then it is collected.
 func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
 	at, err := v.Resume(w, w.After)
 	if err != nil {
@@ -26,30 +31,34 @@ func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, er
 	*buf, out.Seen, err = v.Changes(at, limit, *buf)
 	defer clear(*buf)
 	for i, r := range *buf {
-		parts, place := r.split(), 0
+		parts := r.split()
+		place := 0 // how many changes in the watched range the earlier pieces of a large revision have
 		for k, p := range parts {
-			last := i == len(*buf)-1 && k == len(parts)-1
+			isLast := i == len(*buf)-1 && k == len(parts)-1
 			if p.last() <= at {
 				continue
 			}
-			if p.piece {
-				n := p.covered(w.Key, w.End)
-				if n == 0 || p.last() == w.After+1 && place+n <= w.Passed {
-					place += n
+			if p.isPiece {
+				n := p.countIn(w.Key, w.End)
+				if n == 0 || (p.last() == w.After+1 && place+n <= w.Passed) {
+					place += n // the piece has nothing that the watcher still needs
 					continue
 				}
 			}
-			open := p.open()
-			if out.Found = open.in(w, at); len(out.Found) == 0 {
+			unpacked := p.unpack()
+			out.Found = unpacked.eventsFor(w, at)
+			if len(out.Found) == 0 {
 				continue
 			}
-			if out.Kept = open; !last {
+			out.Kept = unpacked
+			if !isLast {
 				out.Seen = p.last()
 			}
-			if p.piece {
+			if p.isPiece {
 				e := &out.Found[0]
 				e.Place = place
-				if e.Partial = slices.ContainsFunc(parts[k+1:], func(p *part) bool { return p.covered(w.Key, w.End) > 0 }); e.Partial {
+				e.Partial = slices.ContainsFunc(parts[k+1:], func(p *part) bool { return p.countIn(w.Key, w.End) > 0 })
+				if e.Partial {
 					out.Seen = e.Revision - 1
 				}
 			}
@@ -59,114 +68,122 @@ func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, er
 	return out, err
 }
 
-// Changes returns the changes after a revision, at most so many runs, appended to
-// buf. They are all changes up to seen.
+// Changes returns the runs with changes after revision at: at most limit, in the memory of buf. They have all changes
+// up to revision seen. The first run may also have earlier ones. The error is that of [Compacted].
 func (v *View) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen kv.Revision, err error) {
 	if at >= v.revision {
-		return buf[:0], at, nil // another replica was ahead of this one
+		return buf[:0], at, nil // the watcher may come from a replica that was ahead of this one
 	}
-	if at+1 < v.past.from { // [View.Resume] may still know a later revision to begin with
-		return nil, at, Compacted(v.past.from)
+	if at+1 < v.history.from { // [View.Resume] may still know a later revision to begin with
+		return nil, at, Compacted(v.history.from)
 	}
-	runs, newest := v.past.since(at, limit, buf)
+	runs, tail := v.history.since(at, limit, buf)
 	if len(runs) == limit {
 		return runs, runs[limit-1].last(), nil
 	}
-	if len(newest) > 0 {
-		runs = append(runs, &v.newest)
+	if len(tail) > 0 {
+		runs = append(runs, &v.tail)
 	}
 	return runs, v.revision, nil
 }
 
-// Resume returns the revision from which the history tells a watch of all changes after the revision at. That
-// is a later one if at is before the history, and nothing in the range has changed between them. Otherwise the
-// error is that of [Compacted]. So it is for a new watch from before a compaction that a client asked for.
+// Resume returns the revision after which a watch must read the history, if it has seen everything up to at. Usually
+// that is at itself. If at is before the history and nothing in the watched range has changed in between, it is the
+// revision just before the history. Otherwise the error is that of [Compacted]. A new watch also gets that error if
+// it begins before a compaction that a client asked for.
 func (v *View) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
-	from := v.past.from
+	from := v.history.from
 	if at+1 >= from {
 		return at, nil
 	}
-	if w.Passed > 0 || !w.Resumed && at+1 < v.past.asked ||
-		at+1 < v.past.deleted.since || v.past.deleted.has(w.Key, w.End, at) || v.changedBefore(from, w.Key, w.End, at) {
+	switch {
+	case w.Passed > 0, // the rest of a revision is missing
+		!w.Resumed && at+1 < v.history.clientFrom,
+		at+1 < v.history.deletions.since, // a deletion may have been dropped
+		v.history.deletions.anyAfter(w.Key, w.End, at),
+		v.changedBefore(from, w.Key, w.End, at):
 		return at, Compacted(from)
 	}
 	return from - 1, nil
 }
 
-// changedBefore reports whether a key that existed at the beginning of the history had changed after the
-// revision at.
+// changedBefore reports whether a key of the range was written after revision at, but before the history begins at
+// from. Such an entry is still in the tree, or else a change in the history has replaced it.
 func (v *View) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
 	missed := func(p *packed) bool {
 		found = p.mod() > at && p.mod() < from
 		return !found
 	}
-	if v.ascend(key, end, missed); !found {
-		ascend(v.past.origins.of(v), key, end, missed)
+	v.ascend(key, end, missed)
+	if !found {
+		ascend(v.history.base.forView(v), key, end, missed)
 	}
 	return found
 }
 
-// origins has the entries at the beginning of the history of all keys that have changed since. Views with the same
-// beginning share it. The first watch that needs it makes it: to search the whole history for each of thousands of
-// watches takes minutes.
-type origins struct {
-	mu   sync.Mutex
-	keys *entries    // nil: not made yet; what is here never changes
-	seen kv.Revision // the changes up to here are in keys
+// baseEntries caches the entries from before the history that a change in the history has replaced or deleted. All
+// views with the same beginning of the history share it. The first watch that needs it builds it, and later ones
+// extend it. Searching the whole history for each of thousands of watches would take minutes.
+type baseEntries struct {
+	mu   sync.Mutex  // guards the fields below
+	tree *entries    // nil until it is needed; it is replaced and never changed, so readers need no lock
+	upTo kv.Revision // tree covers the changes up to this revision
 }
 
-// of returns the entries for a view.
-func (o *origins) of(v *View) *entries {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.keys != nil && o.seen >= v.revision {
-		return o.keys
+// forView returns a tree that covers at least the changes of v.
+func (b *baseEntries) forView(v *View) *entries {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.tree != nil && b.upTo >= v.revision {
+		return b.tree
 	}
 	next := newEntries()
-	if o.keys != nil {
-		next = copyOfEntries(o.keys)
+	if b.tree != nil {
+		next = copyOfEntries(b.tree)
 	}
 	add := func(changes []change) {
 		for _, c := range changes {
-			if c.before != nil && c.before.mod() < v.past.from {
+			if c.before != nil && c.before.mod() < v.history.from {
 				next.Set(c.before)
 			}
 		}
 	}
-	runs, newest := v.past.since(o.seen, math.MaxInt, nil)
+	runs, tail := v.history.since(b.upTo, math.MaxInt, nil)
 	for _, r := range runs {
 		add(r.changes)
 	}
-	add(newest)
-	o.keys, o.seen = next, v.revision
+	add(tail)
+	b.tree, b.upTo = next, v.revision
 	return next
 }
 
 // partChanges is how many changes of a large revision are unpacked together.
 const partChanges = 1024
 
-// part is a number of changes that are unpacked together: whole revisions, or a piece of a large one.
+// part is the unit in which the changes of a run are unpacked: whole revisions, or a piece of one large revision.
 type part struct {
-	run         *Run
-	changes     []change
-	piece       bool
-	least, most string // keys of a piece
+	run            *Run
+	changes        []change
+	isPiece        bool
+	minKey, maxKey string // the bounds of a piece's keys, by which most watchers can skip it
 
-	mu     sync.Mutex
-	opened weak.Pointer[Changes]
+	mu       sync.Mutex // guards unpacked
+	unpacked weak.Pointer[Changes]
 }
 
-// split returns the parts of a run.
+// split returns the parts of a run. Only the last revision of a run can be large, because a long tail becomes a run
+// before the next revision is added.
 func (r *Run) split() []*part {
 	r.once.Do(func() {
 		whole := r.changes
 		if len(whole) > 2*partChanges {
-			large := after(whole, r.last()-1)
+			large := changesAfter(whole, r.last()-1)
 			whole = whole[:len(whole)-len(large)]
 			for piece := range slices.Chunk(large, partChanges) {
-				p := &part{run: r, changes: piece, piece: true, least: piece[0].now.key(), most: piece[0].now.key()}
+				first := piece[0].after.key()
+				p := &part{run: r, changes: piece, isPiece: true, minKey: first, maxKey: first}
 				for _, c := range piece {
-					p.least, p.most = min(p.least, c.now.key()), max(p.most, c.now.key())
+					p.minKey, p.maxKey = min(p.minKey, c.after.key()), max(p.maxKey, c.after.key())
 				}
 				r.parts = append(r.parts, p)
 			}
@@ -178,105 +195,107 @@ func (r *Run) split() []*part {
 	return r.parts
 }
 
-// Keys returns the sorted keys of a run that has few changes, and the memory that keeps them. large tells that it has
-// more.
-func (r *Run) Keys() (keys []string, kept *Changes, large bool) {
+// Keys returns the changed keys of a run in sorted order, for [Touches]. While the caller holds shared, watchers need
+// not unpack the run again. If the run has too many changes to unpack them together, Keys only reports large.
+func (r *Run) Keys() (keys []string, shared *Changes, large bool) {
 	parts := r.split()
 	if len(parts) > 1 {
 		return nil, nil, true
 	}
-	kept = parts[0].open()
-	return kept.keys, kept, false
+	shared = parts[0].unpack()
+	return shared.keys, shared, false
 }
 
-func (r *Run) originals() *originals {
+// priorEntries returns the run's cache of that name, and builds it if no watcher holds it.
+func (r *Run) priorEntries() *priorEntries {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if o := r.before.Value(); o != nil {
+	if o := r.prior.Value(); o != nil {
 		return o
 	}
-	all := make(originals, len(r.changes))
+	all := make(priorEntries, len(r.changes))
 	for _, c := range r.changes {
-		at := changed{c.revision(), c.now.key()}
+		at := changeKey{c.revision(), c.after.key()}
 		if _, again := all[at]; !again {
 			all[at] = c.before
 		}
 	}
-	r.before = weak.Make(&all)
+	r.prior = weak.Make(&all)
 	return &all
 }
 
-// originals has what the keys of a run were before each revision. A transaction can change a key several times, and
-// watchers want what it was before the transaction.
-type originals map[changed]*packed
+// priorEntries has, for each revision and key of a run, the entry before that revision. One transaction can change a
+// key several times, and watchers want the entry from before the whole transaction.
+type priorEntries map[changeKey]*packed
 
-type changed struct {
+type changeKey struct {
 	at  kv.Revision
 	key string
 }
 
 func (p *part) last() kv.Revision { return p.changes[len(p.changes)-1].revision() }
 
-// covered returns how many changes of a piece are in a range.
-func (p *part) covered(key, end string) (n int) {
+// countIn returns how many changes of a piece are in a range, without unpacking them.
+func (p *part) countIn(key, end string) (n int) {
 	switch {
-	case kv.Covers(key, end, p.least) && kv.Covers(key, end, p.most):
+	case kv.Covers(key, end, p.minKey) && kv.Covers(key, end, p.maxKey):
 		return len(p.changes)
-	case key > p.most || end != "" && end != kv.NoEnd && end <= p.least:
+	case key > p.maxKey || (end != "" && end != kv.NoEnd && end <= p.minKey):
 		return 0
 	}
 	for _, c := range p.changes {
-		if kv.Covers(key, end, c.now.key()) {
+		if kv.Covers(key, end, c.after.key()) {
 			n++
 		}
 	}
 	return n
 }
 
-// open unpacks the changes.
-func (p *part) open() *Changes {
+// unpack returns the changes as events. It reuses an earlier result as long as any watcher holds that.
+func (p *part) unpack() *Changes {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if o := p.opened.Value(); o != nil {
-		return o
+	if unpacked := p.unpacked.Value(); unpacked != nil {
+		return unpacked
 	}
-	o := &Changes{keys: make([]string, len(p.changes))}
-	p.opened = weak.Make(o)
+	unpacked := &Changes{keys: make([]string, len(p.changes))}
+	p.unpacked = weak.Make(unpacked)
 	entries := make([]*kv.Entry, 2*len(p.changes))
-	now, before := entries[:len(p.changes):len(p.changes)], entries[len(p.changes):]
+	after, before := entries[:len(p.changes):len(p.changes)], entries[len(p.changes):]
 	begin := 0
 	for i, c := range p.changes {
-		now[i], before[i] = c.now.entry(), c.before.entry()
-		o.keys[i] = now[i].Key
-		if now[i].Mod != now[begin].Mod {
-			o.events = append(o.events, eventOf(now[begin:i:i], before[begin:i:i]))
+		after[i], before[i] = c.after.entry(), c.before.entry()
+		unpacked.keys[i] = after[i].Key
+		if after[i].Mod != after[begin].Mod {
+			unpacked.events = append(unpacked.events, eventOf(after[begin:i:i], before[begin:i:i]))
 			begin = i
 		}
-		if before[i] != nil && before[i].Mod == now[i].Mod {
-			if o.before == nil {
-				o.before = p.run.originals()
+		if before[i] != nil && before[i].Mod == after[i].Mod { // the transaction has changed this key before
+			if unpacked.prior == nil {
+				unpacked.prior = p.run.priorEntries()
 			}
-			before[i] = (*o.before)[changed{now[i].Mod, now[i].Key}].entry()
+			before[i] = (*unpacked.prior)[changeKey{after[i].Mod, after[i].Key}].entry()
 		}
 	}
-	o.events = append(o.events, eventOf(now[begin:], before[begin:]))
-	slices.Sort(o.keys)
-	return o
+	unpacked.events = append(unpacked.events, eventOf(after[begin:], before[begin:]))
+	slices.Sort(unpacked.keys)
+	return unpacked
 }
 
-func eventOf(now, before []*kv.Entry) kv.Event {
-	return kv.Event{Revision: now[0].Mod, Entries: now, Before: before}
+func eventOf(after, before []*kv.Entry) kv.Event {
+	return kv.Event{Revision: after[0].Mod, Entries: after, Before: before}
 }
 
-// Changes is what watchers need of some changes. It is immutable. They share it, as long as one of them keeps it.
+// Changes is the unpacked form of a part of the history. It is immutable. Watchers share it for as long as one of
+// them holds a pointer to it.
 type Changes struct {
-	keys   []string // that were changed, sorted: most watchers of a busy map need no more
+	keys   []string // the changed keys, sorted; they show most watchers of a busy map that no event concerns them
 	events []kv.Event
-	before *originals // keeps it for the next part
+	prior  *priorEntries // held only to keep the run's cache alive for the next part
 }
 
-// in returns the events of a watch after a revision.
-func (c *Changes) in(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
+// eventsFor returns the events after revision at, reduced to what the watch asks for.
+func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
 	if !Touches(c.keys, w.Key, w.End) {
 		return nil
 	}
@@ -287,32 +306,34 @@ func (c *Changes) in(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
 		if !w.Before {
 			e.Before = nil
 		}
-		if e = covered(e, w.Key, w.End); len(e.Entries) > 0 {
+		e = filterEvent(e, w.Key, w.End)
+		if len(e.Entries) > 0 {
 			events = append(events, e)
 		}
 	}
 	return events
 }
 
-// covered returns the part of an event in the range from key up to end.
-func covered(e kv.Event, key, end string) kv.Event {
+// filterEvent returns an event with only the changes of a range.
+func filterEvent(e kv.Event, key, end string) kv.Event {
 	outside := func(e *kv.Entry) bool { return !kv.Covers(key, end, e.Key) }
 	if !slices.ContainsFunc(e.Entries, outside) {
-		return e // all watchers share it
+		return e // no copy is needed, because events are immutable
 	}
-	part := kv.Event{Revision: e.Revision}
+	filtered := kv.Event{Revision: e.Revision}
 	for i, entry := range e.Entries {
 		if outside(entry) {
 			continue
 		}
-		if part.Entries = append(part.Entries, entry); e.Before != nil {
-			part.Before = append(part.Before, e.Before[i])
+		filtered.Entries = append(filtered.Entries, entry)
+		if e.Before != nil {
+			filtered.Before = append(filtered.Before, e.Before[i])
 		}
 	}
-	return part
+	return filtered
 }
 
-// Touches reports whether a range has one of the sorted keys.
+// Touches reports whether one of the sorted keys is in the range from key up to end.
 func Touches(keys []string, key, end string) bool {
 	i, _ := slices.BinarySearch(keys, key)
 	return i < len(keys) && kv.Covers(key, end, keys[i])

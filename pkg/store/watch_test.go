@@ -117,8 +117,8 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 		events := watched(t, v, w, 3)
 		var want []kv.Event
 		values := map[string]*kv.Entry{}
-		m.past.ascend(func(c change) bool {
-			now := c.now.entry()
+		m.history.ascend(func(c change) bool {
+			now := c.after.entry()
 			if !kv.Covers(w.Key, w.End, now.Key) {
 				return true
 			}
@@ -126,10 +126,12 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 				want = append(want, kv.Event{Revision: now.Mod})
 			}
 			e := &want[len(want)-1]
-			if e.Entries = append(e.Entries, now); w.Before {
+			e.Entries = append(e.Entries, now)
+			if w.Before {
 				e.Before = append(e.Before, values[now.Key])
 			}
-			if values[now.Key] = now; now.Deleted() {
+			values[now.Key] = now
+			if now.Deleted() {
 				delete(values, now.Key)
 			}
 			return true
