@@ -1,36 +1,15 @@
 package server
 
 import (
-	"crypto/rand"
 	"math"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/appnode/internal/datadir"
-	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/transport/wire"
 )
-
-// newTestNode returns a node that holds no map, and has not started.
-func newTestNode(t *testing.T) *node {
-	t.Helper()
-	fs := memdisk.New()
-	dir, err := datadir.Open(fs, "/node", rand.Reader)
-	require.NoError(t, err)
-	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs}, dir)
-	n.maps, err = openMaps(mapsOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
-	require.NoError(t, err)
-	n.serve(prometheus.NewRegistry())
-	return n
-}
 
 // An assignment that was under way for long changes nothing, whether a record is newer since
 // or only the settings.
@@ -73,21 +52,6 @@ func TestAnImpossibleNumberIsNotLearnt(t *testing.T) {
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		require.Nil(t, n.known.Load())
 	}
-}
-
-// The cluster says how often it wants to hear of its nodes: a node with an interval of its
-// own could be slower than its monitors expect.
-func TestTheHeartbeatIntervalIsTheClusters(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newTestNode(t)
-		require.Equal(t, firstInterval, n.untilNextHeartbeat())
-		settings := protocol.DefaultSettings()
-		settings.HeartbeatInterval = protocol.Duration(2 * time.Second)
-		n.learn(&wire.Assignment{Settings: settings})
-		require.Equal(t, 2*time.Second, n.untilNextHeartbeat())
-		n.learn(&wire.Assignment{})
-		require.Equal(t, protocol.MinHeartbeatInterval, n.untilNextHeartbeat())
-	})
 }
 
 func TestARecordIsFoundInAnyOrder(t *testing.T) {

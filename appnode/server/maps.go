@@ -22,6 +22,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// opening bounds the journals that are opened at the same time.
+const opening = 16
+
 // mapsOptions are what [openMaps] needs.
 type mapsOptions struct {
 	Dir          *datadir.Dir
@@ -54,6 +57,13 @@ type heldMap struct {
 	keptLogged bool                                         // only confirmSpares uses it
 }
 
+func (h *heldMap) close() error {
+	if h.journal == nil {
+		return nil
+	}
+	return h.journal.Close()
+}
+
 // heldMaps runs one replica for each map that this node holds. It opens a replica when the registry
 // makes the node a member of a map. It deletes the data of dropped maps, and of maps whose primary
 // has confirmed that other nodes hold them (release.go). Its methods may be called concurrently.
@@ -67,9 +77,6 @@ type heldMaps struct {
 	mu     sync.Mutex       // guards newest
 	newest *wire.Assignment // the registry's newest state
 }
-
-// opening bounds the journals that are opened at the same time.
-const opening = 16
 
 // openMaps reads the journals of all maps that were created in the data directory. [heldMaps.Run]
 // starts their replicas.
@@ -142,6 +149,15 @@ func (m *heldMaps) open(id protocol.MapID, name string, existing bool) (*heldMap
 	return h, nil
 }
 
+// Close closes the files of all maps. Run must have ended.
+func (m *heldMaps) Close() error {
+	var err error
+	for _, h := range m.All() {
+		err = errors.Join(err, h.close())
+	}
+	return err
+}
+
 // Get returns a map, nil if this node does not hold it.
 func (m *heldMaps) Get(id protocol.MapID) *heldMap { return (*m.all.Load())[id] }
 
@@ -150,17 +166,43 @@ func (m *heldMaps) All() []*heldMap {
 	return slices.SortedFunc(maps.Values(*m.all.Load()), func(a, b *heldMap) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// put stores a map. Only openMaps and Run change the set.
-func (m *heldMaps) put(h *heldMap) {
-	next := maps.Clone(*m.all.Load())
-	next[h.ID] = h
-	m.all.Store(&next)
+// Replicas returns the replicas that run here. A map with a corrupt journal has none.
+func (m *heldMaps) Replicas() (all []*replica.Replica) {
+	for _, h := range *m.all.Load() {
+		if h.Replica != nil {
+			all = append(all, h.Replica)
+		}
+	}
+	return all
 }
 
-func (m *heldMaps) remove(id protocol.MapID) {
-	next := maps.Clone(*m.all.Load())
-	delete(next, id)
-	m.all.Store(&next)
+// Alive returns an error if one of the replicas' goroutines hangs.
+func (m *heldMaps) Alive() error {
+	for _, h := range m.All() {
+		if h.Replica == nil {
+			continue // a corrupt one waits until it is not needed any more
+		}
+		if err := h.Replica.Alive(); err != nil {
+			return fmt.Errorf("map %s: %w", h.Name, err)
+		}
+	}
+	return nil
+}
+
+// MayExit returns true if no replica has anything left to hand over.
+func (m *heldMaps) MayExit() bool {
+	return !slices.ContainsFunc(m.Replicas(), func(r *replica.Replica) bool { return !r.MayExit() })
+}
+
+// CheckPlace returns an error that wraps disk.ErrGone if the next start would not find the data.
+func (m *heldMaps) CheckPlace() error {
+	err := m.opts.Dir.CheckPlace()
+	for _, r := range m.Replicas() {
+		if err == nil {
+			err = r.CheckPlace()
+		}
+	}
+	return err
 }
 
 // Assign applies the registry's state. decided is true if it is the leader's, and has this
@@ -365,20 +407,17 @@ func (m *heldMaps) end(h *heldMap) error {
 	return h.close()
 }
 
-func (h *heldMap) close() error {
-	if h.journal == nil {
-		return nil
-	}
-	return h.journal.Close()
+// put stores a map. Only openMaps and Run change the set.
+func (m *heldMaps) put(h *heldMap) {
+	next := maps.Clone(*m.all.Load())
+	next[h.ID] = h
+	m.all.Store(&next)
 }
 
-// Close closes the files of all maps. Run must have ended.
-func (m *heldMaps) Close() error {
-	var err error
-	for _, h := range m.All() {
-		err = errors.Join(err, h.close())
-	}
-	return err
+func (m *heldMaps) remove(id protocol.MapID) {
+	next := maps.Clone(*m.all.Load())
+	delete(next, id)
+	m.all.Store(&next)
 }
 
 // informReplica hands a replica what the registry says to all replicas.

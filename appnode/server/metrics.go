@@ -9,12 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// statusCollector reads the metrics from the node's status at each scrape. So no metrics remain
-// of removed nodes.
-type statusCollector struct {
-	n    *node
-	desc map[string]*prometheus.Desc
-}
+// journalBytes is the only counter among the status metrics.
+const journalBytes = "journal_written_bytes_total"
 
 // statusMetrics are the metrics of a node's status. Those of a replica have the label map;
 // those about another node have a label for its name.
@@ -52,6 +48,13 @@ var statusMetrics = []struct {
 	{"remembered_requests_limit", "The limit of remembered requests. Beyond it new sessions replace the oldest ones, and new keys are refused.", []string{"map", "kind"}},
 }
 
+// statusCollector reads the metrics from the node's status at each scrape. So no metrics remain
+// of removed nodes.
+type statusCollector struct {
+	n    *node
+	desc map[string]*prometheus.Desc
+}
+
 func newStatusCollector(n *node) *statusCollector {
 	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{journalBytes: prometheus.NewDesc(
 		"understudy_"+journalBytes, "Bytes of records written to the journal since the start.", []string{"map"}, nil)}}
@@ -61,24 +64,11 @@ func newStatusCollector(n *node) *statusCollector {
 	return c
 }
 
-// journalBytes is the only counter among the status metrics.
-const journalBytes = "journal_written_bytes_total"
-
 // Describe implements prometheus.Collector.
 func (c *statusCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range c.desc {
 		out <- d
 	}
-}
-
-// reading is one scrape.
-type reading struct {
-	*statusCollector
-	out chan<- prometheus.Metric
-}
-
-func (r reading) gauge(name string, v float64, labels ...string) {
-	r.out <- prometheus.MustNewConstMetric(r.desc[name], prometheus.GaugeValue, v, labels...)
 }
 
 // Collect implements prometheus.Collector.
@@ -96,6 +86,16 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 			r.ofReplica(g.Name, g.Role, own.Measures())
 		}
 	}
+}
+
+// reading is one scrape.
+type reading struct {
+	*statusCollector
+	out chan<- prometheus.Metric
+}
+
+func (r reading) gauge(name string, v float64, labels ...string) {
+	r.out <- prometheus.MustNewConstMetric(r.desc[name], prometheus.GaugeValue, v, labels...)
 }
 
 func (r reading) ofNode(hb wire.Heartbeat) {

@@ -1,14 +1,14 @@
-// Package server runs a node: a locked data directory with the replicas of its maps, the
-// heartbeats to the monitors, and the HTTP interface. paths.go has the paths that it adds to those
-// of package endpoint.
 package server
 
 import (
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"time"
 
 	"understudy.example/appnode/internal/replica"
+	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	protocolreplica "understudy.example/pkg/protocol/replication"
@@ -47,6 +47,9 @@ type Options struct {
 
 // Files is the file system of the data directory.
 type Files = disk.FS
+
+// Machine is the kernel's part of a virtual address.
+type Machine = vip.Machine
 
 // DefaultOptions returns the options for which the documented guarantees hold.
 func DefaultOptions() Options {
@@ -98,4 +101,25 @@ func (o Options) Validate() error {
 		return err
 	}
 	return o.checkVirtual()
+}
+
+// checkVirtual returns an error for a virtual address that cannot be right on any machine.
+func (o Options) checkVirtual() error {
+	if o.VirtualAddress == "" {
+		return nil
+	}
+	a, err := vip.Parse(o.VirtualAddress)
+	if err != nil {
+		return err
+	}
+	for _, address := range append([]string{o.Listen, o.Address()}, o.Monitors...) {
+		host, _, _ := net.SplitHostPort(address)
+		if ip, _ := netip.ParseAddr(host); ip.Unmap() == a.IP {
+			return fmt.Errorf("-virtual-address %s is also in -listen, -advertise or -monitors: those need addresses that stay on their machines, so choose a free one", a.IP)
+		}
+	}
+	if o.SecretFile == "" && !o.Insecure {
+		return fmt.Errorf("-virtual-address %s would accept requests from any machine without encryption: add -secret-file, or allow it with -insecure", a.IP)
+	}
+	return nil
 }

@@ -7,10 +7,16 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-chi/chi/v5"
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/access/accesstest"
+	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -54,4 +60,102 @@ func TestARingAsksForAHeartbeat(t *testing.T) {
 	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathRing, nil))
 	require.Equal(t, http.StatusNoContent, w.Code)
 	require.Len(t, bell, 1)
+}
+
+// Lists which callers may use each path of a node. A new path needs an entry.
+func TestAccess(t *testing.T) {
+	paths := map[accesstest.Audience][]string{
+		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
+		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
+		accesstest.Readers:  {"/metrics"},
+		accesstest.Status:   {"/status", "/heartbeat"},
+		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},
+		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
+		accesstest.Members:  {"/internal/assign"},
+		accesstest.Monitors: {"/internal/ring", "/internal/seal"},
+		accesstest.Nodes:    {"/internal/stream", "/internal/snapshot"},
+	}
+	accesstest.Check(t, routesOf(t, newTestNode(t).port), paths)
+}
+
+// routesOf lists the routes of a router as "METHOD /path".
+func routesOf(t *testing.T, router chi.Routes) (routes []string) {
+	t.Helper()
+	require.NoError(t, chi.Walk(router, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
+		routes = append(routes, method+" "+route)
+		return nil
+	}))
+	return routes
+}
+
+// The limit of connections leaves places for members, and knows them by these paths.
+func TestWhoIsAMember(t *testing.T) {
+	for path, caller := range map[string]access.Caller{
+		wire.PathProbe: access.Member, wire.PathClock: access.Member, wire.PathAssign: access.Member, wire.PathSeal: access.Member, wire.PathStream: access.Member,
+		wire.PathSnapshot: access.Member, wire.PathHeartbeat: access.Member, wire.PathRaft: access.Member,
+		wire.PathWatch: access.Client, rpc.Path: access.Client, "/livez": access.Checker,
+	} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody)
+		require.NoError(t, err)
+		r.Host = access.MemberHost
+		require.Equal(t, caller, access.CallerOf(r), path)
+		if r.Host = "192.0.2.7:80"; caller != access.Checker {
+			require.Equal(t, access.Outsider, access.CallerOf(r), path)
+		}
+	}
+}
+
+// fakeMonitor notes the requests that it gets besides those for its clock. It answers with its name, or
+// breaks the connection if it has none.
+func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) {
+	clock := web.NewClock(zerolog.Nop())
+	m := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == wire.PathClock {
+			clock.ServeHTTP(w, r)
+			return
+		}
+		if r.Host == access.MemberHost && r.Header["Origin"] == nil { // else a real one refuses it
+			got <- name + r.URL.Path
+		}
+		if name == "" {
+			panic(http.ErrAbortHandler)
+		}
+		_, _ = w.Write([]byte(name))
+	}))
+	t.Cleanup(m.Close)
+	return m.Listener.Addr().String()
+}
+
+// What the page reads may come from any monitor. An order that one may have received is not given to
+// another one.
+func TestRelay(t *testing.T) {
+	got := make(chan string, 9)
+	all := func() (paths []string) {
+		for len(got) > 0 {
+			paths = append(paths, <-got)
+		}
+		return paths
+	}
+	answer := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
+		n := newTestNode(t)
+		n.monitors, n.client = newMonitors(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
+		r := httptest.NewRequestWithContext(t.Context(), method, path, http.NoBody)
+		if method == http.MethodPost {
+			r = httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader("{}"))
+		}
+		r.Header.Set("Origin", "http://example.com")
+		w := httptest.NewRecorder()
+		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(api{n}.atMonitor)).ServeHTTP(w, r)
+		return w
+	}
+	const none = "127.0.0.1:1"
+	breaks, works := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
+	require.Equal(t, "m2", answer("GET", page.PathView, none, breaks, works).Body.String())
+	require.Equal(t, []string{page.PathView, "m2" + page.PathView}, all())
+	require.Equal(t, "m2", answer("POST", "/v1/switchover", none, works).Body.String())
+	require.Equal(t, []string{"m2/v1/switchover"}, all())
+	require.Contains(t, answer("POST", "/v1/switchover", none, breaks, works).Body.String(), problem.OutcomeUnknown)
+	require.Equal(t, []string{"/v1/switchover"}, all())
+	require.Equal(t, http.StatusServiceUnavailable, answer("POST", "/v1/switchover", none).Code)
+	require.Equal(t, http.StatusServiceUnavailable, answer("GET", page.PathView).Code)
 }

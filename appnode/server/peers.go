@@ -28,14 +28,8 @@ const (
 	streamFresh = 300 * time.Millisecond
 )
 
-// peerView is this node's view of another one. It is replaced, never modified.
-type peerView struct {
-	info wire.NodeInfo
-	// heard is the time of the last answer, zero for none, and said is that answer.
-	heard time.Time
-	said  *wire.Heartbeat
-	why   string // error of the last request; empty: it was answered
-}
+// askedEach is how many others a node asks on new connections.
+const askedEach = 3
 
 // peers holds this node's views of the others.
 type peers struct {
@@ -106,8 +100,54 @@ func (p *peers) askAll(ctx context.Context) {
 	p.keep(known)
 }
 
-// askedEach is how many others a node asks on new connections.
-const askedEach = 3
+func (p *peers) ask(ctx context.Context, info wire.NodeInfo) {
+	hb, err := p.heartbeatOf(ctx, info.Address)
+	if err == nil && hb.UUID != info.UUID {
+		err = fmt.Errorf("node %s uses this address", hb.Name)
+	}
+	if ctx.Err() == nil {
+		p.record(info, hb, err)
+	}
+}
+
+func (p *peers) heartbeatOf(ctx context.Context, address string) (*wire.Heartbeat, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	hb := new(wire.Heartbeat)
+	path := wire.PathProbe
+	if a := p.known.Load(); a != nil && a.HasManyMaps() {
+		path += "?only=default" // a view shows one map in any case
+	}
+	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
+		return nil, err
+	}
+	return hb, wire.CheckFormat(hb.V)
+}
+
+// record stores the result of a request.
+func (p *peers) record(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := p.seen[info.UUID]
+	s.info = info
+	if err == nil {
+		s.heard, s.said, s.why = time.Now(), hb, ""
+	} else {
+		s.why = err.Error()
+	}
+	p.seen[info.UUID] = s
+}
+
+// keep drops the nodes that are not in known.
+func (p *peers) keep(known map[protocol.UUID]bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for u := range p.seen {
+		if !known[u] {
+			delete(p.seen, u)
+		}
+	}
+}
 
 // nextOf returns the nodes that me asks on new connections: always the same ones, and each is
 // asked by as many.
@@ -162,16 +202,6 @@ func (p *peers) upSince(then time.Time, among []protocol.UUID) bool {
 	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.seen[u].heard.After(then) })
 }
 
-func (p *peers) ask(ctx context.Context, info wire.NodeInfo) {
-	hb, err := p.heartbeatOf(ctx, info.Address)
-	if err == nil && hb.UUID != info.UUID {
-		err = fmt.Errorf("node %s uses this address", hb.Name)
-	}
-	if ctx.Err() == nil {
-		p.record(info, hb, err)
-	}
-}
-
 // bootAt returns which boot of which data directory runs at an address.
 func (p *peers) bootAt(ctx context.Context, address string) (protocol.ReplicaBoot, error) {
 	hb, err := p.heartbeatOf(ctx, address)
@@ -181,41 +211,24 @@ func (p *peers) bootAt(ctx context.Context, address string) (protocol.ReplicaBoo
 	return protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}, nil
 }
 
-func (p *peers) heartbeatOf(ctx context.Context, address string) (*wire.Heartbeat, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
-	hb := new(wire.Heartbeat)
-	path := wire.PathProbe
-	if a := p.known.Load(); a != nil && a.HasManyMaps() {
-		path += "?only=default" // a view shows one map in any case
+// addTo adds this node's views of the others to its heartbeat.
+func (p *peers) addTo(hb *wire.Heartbeat, of []*replica.Replica) {
+	if nodes := p.known.nodes(); nodes != nil {
+		hb.Knows = make(map[string]protocol.UUID, len(nodes))
+		for _, info := range nodes {
+			if info.UUID != hb.UUID {
+				hb.Knows[info.Name] = info.UUID
+			}
+		}
 	}
-	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
-		return nil, err
-	}
-	return hb, wire.CheckFormat(hb.V)
-}
-
-// record stores the result of a request.
-func (p *peers) record(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	s := p.seen[info.UUID]
-	s.info = info
-	if err == nil {
-		s.heard, s.said, s.why = time.Now(), hb, ""
-	} else {
-		s.why = err.Error()
-	}
-	p.seen[info.UUID] = s
-}
-
-// keep drops the nodes that are not in known.
-func (p *peers) keep(known map[protocol.UUID]bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for u := range p.seen {
-		if !known[u] {
-			delete(p.seen, u)
+	hb.Closed = p.closed()
+	for _, s := range p.views(of) {
+		if hb.Sees == nil {
+			hb.Sees, hb.SeenMS = map[string]string{}, map[string]int64{}
+		}
+		hb.Sees[s.info.Name] = s.sees()
+		if !s.heard.IsZero() {
+			hb.SeenMS[s.info.Name] = time.Since(s.heard).Milliseconds()
 		}
 	}
 }
@@ -254,49 +267,20 @@ func withStream(seen []peerView, primary protocol.UUID, heard time.Time, infoOf 
 	return seen
 }
 
+// peerView is this node's view of another one. It is replaced, never modified.
+type peerView struct {
+	info wire.NodeInfo
+	// heard is the time of the last answer, zero for none, and said is that answer.
+	heard time.Time
+	said  *wire.Heartbeat
+	why   string // error of the last request; empty: it was answered
+}
+
 func (s peerView) sees() string {
 	if s.why == "" {
 		return wire.SeesUp
 	}
 	return wire.SeesDown
-}
-
-// addTo adds this node's views of the others to its heartbeat.
-func (p *peers) addTo(hb *wire.Heartbeat, of []*replica.Replica) {
-	if nodes := p.known.nodes(); nodes != nil {
-		hb.Knows = make(map[string]protocol.UUID, len(nodes))
-		for _, info := range nodes {
-			if info.UUID != hb.UUID {
-				hb.Knows[info.Name] = info.UUID
-			}
-		}
-	}
-	hb.Closed = p.closed()
-	for _, s := range p.views(of) {
-		if hb.Sees == nil {
-			hb.Sees, hb.SeenMS = map[string]string{}, map[string]int64{}
-		}
-		hb.Sees[s.info.Name] = s.sees()
-		if !s.heard.IsZero() {
-			hb.SeenMS[s.info.Name] = time.Since(s.heard).Milliseconds()
-		}
-	}
-}
-
-// Peers implements statusSource.
-func (n *node) Peers() []wire.Peer {
-	newest := newestOf(n.Status())
-	seen := n.peers.views(n.maps.Replicas())
-	for _, s := range seen {
-		if s.said != nil && newestOf(*s.said).Compare(newest) > 0 {
-			newest = newestOf(*s.said)
-		}
-	}
-	out := make([]wire.Peer, 0, len(seen))
-	for _, s := range seen {
-		out = append(out, s.peer(newest))
-	}
-	return out
 }
 
 func (s peerView) peer(newest protocol.Position) wire.Peer {
@@ -313,6 +297,22 @@ func (s peerView) peer(newest protocol.Position) wire.Peer {
 		p.LagRecords = max(0, int64(newest.Seq)-int64(g.Position.Seq))
 	}
 	return p
+}
+
+// Peers implements statusSource.
+func (n *node) Peers() []wire.Peer {
+	newest := newestOf(n.Status())
+	seen := n.peers.views(n.maps.Replicas())
+	for _, s := range seen {
+		if s.said != nil && newestOf(*s.said).Compare(newest) > 0 {
+			newest = newestOf(*s.said)
+		}
+	}
+	out := make([]wire.Peer, 0, len(seen))
+	for _, s := range seen {
+		out = append(out, s.peer(newest))
+	}
+	return out
 }
 
 func newestOf(hb wire.Heartbeat) (at protocol.Position) {

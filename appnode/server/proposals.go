@@ -19,6 +19,9 @@ import (
 // that got no answer.
 const proposeTimeout = 500 * time.Millisecond
 
+// proposing bounds the requests with proposals that are under way at the same time.
+const proposing = 32
+
 // proposals are the newest proposal of each primary here. One replaces an older one of its map,
 // which was based on an older record.
 type proposals struct {
@@ -47,9 +50,6 @@ func (p proposals) take() []protocol.ChangeInSync {
 	clear(p.next)
 	return out
 }
-
-// proposing bounds the requests with proposals that are under way at the same time.
-const proposing = 32
 
 // sendProposals sends the proposals of the primaries here, until ctx ends. Those that wait together share a
 // request: when a node dies, each of its maps needs one.

@@ -1,3 +1,6 @@
+// Package server runs a node: a locked data directory with the replicas of its maps, the
+// heartbeats to the monitors, and the HTTP interface. paths.go has the paths that it adds to those
+// of package endpoint.
 package server
 
 import (
@@ -5,17 +8,70 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"net/http"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/appnode/internal/replica"
+	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
+
+// node is a running node with one data directory. All fields but the atomic ones are set before
+// its goroutines start.
+type node struct {
+	opts   Options
+	log    zerolog.Logger
+	dir    *datadir.Dir
+	maps   *heldMaps // the replicas of this node
+	client *http.Client
+
+	known   known // the registry's newest state; replaced with knowing held
+	knowing sync.Mutex
+	probe   *disk.Probe
+	started time.Time
+	// stopping is true while this node hands over its role before it exits.
+	stopping atomic.Bool
+	// gone is true once the data directory was found deleted, renamed or replaced.
+	gone atomic.Bool
+	// answering is the number of monitors that answered the last heartbeat.
+	answering atomic.Int32
+	informed  atomic.Int32                  // monitors that have heard that this node stops
+	refusal   atomic.Pointer[problem.Error] // the monitors' last refusal; nil: the leader has accepted this node since
+	monitors  *monitors
+	users     *access.Users
+	stamp     atomic.Pointer[protocol.Stamp] // the newest one of the registry; replaced with knowing held
+	saved     *saved                         // only sendHeartbeats uses it
+	encoded   encodedHeartbeat
+	siblings  *replica.Siblings
+	news      wake.Signal // there may be a newer [node.view] of a map
+	requests  latencies   // that the replicas here have answered
+	waits     *tally.Counter
+	port      *endpoint.Endpoint
+
+	peers     *peers
+	proposals proposals
+	serving   wake.Bell // this node may have become a serving primary
+
+	virtual   *vip.Holder                        // nil without a virtual address
+	promotion atomic.Pointer[protocol.MapConfig] // see notePromotion
+}
 
 // Run runs a node until ctx ends, or returns why it cannot continue.
 func Run(ctx context.Context, o Options) (err error) {
@@ -67,6 +123,29 @@ func Run(ctx context.Context, o Options) (err error) {
 	return err
 }
 
+func newNode(o Options, dir *datadir.Dir) *node {
+	n := &node{
+		opts: o, dir: dir, started: time.Now(), waits: tally.NewCounter(), users: new(access.Users),
+		log: o.Log,
+		client: &http.Client{Transport: access.Transport(&http.Transport{
+			DialContext: o.Network.Dial, DisableCompression: true, MaxIdleConnsPerHost: proposing, IdleConnTimeout: time.Minute,
+			ResponseHeaderTimeout: web.ForwardTimeout,
+		})},
+		probe:     disk.NewProbe(o.Files, filepath.Join(o.Data, "probe")),
+		proposals: newProposals(),
+		siblings:  replica.NewSiblings(o.HistoryBytes),
+		serving:   wake.NewBell(),
+	}
+	n.known.self = wire.NodeInfo{Name: o.Name, UUID: dir.UUID(), Address: o.Address()}
+	var users protocol.Users
+	n.saved, users = readSaved(dir, o.Log)
+	n.monitors = newMonitors(o.Monitors, n.saved.monitors)
+	n.users.Set(users)
+	n.stamp.Store(new(n.saved.stamp))
+	n.peers = newPeers(&n.known, n.monitors, o.Network, n.client)
+	return n
+}
+
 // open opens the journals, and creates the replicas and the HTTP interface.
 func (n *node) open() error {
 	reg, err := n.opts.Metrics("appnode")
@@ -102,23 +181,80 @@ func (n *node) serve(metrics *prometheus.Registry) {
 	api{n}.route()
 }
 
-// reach adds to the options of a map's client what depends on the map.
-func (n *node) reach(o *reroute.Options) error {
-	id := o.Map
-	if err := n.known.missing(id); err != nil && (!n.isLoneFollower() || n.maps.Get(id) == nil) {
-		return err
-	}
-	o.View = func() (reroute.View, <-chan struct{}) { return n.view(id) }
-	o.Log = o.Log.With().Str("map", n.known.mapName(id)).Logger()
-	return nil
+// changed sends the replica's new status to monitors and members at once.
+func (n *node) changed() {
+	n.heartbeatNow()
+	n.news.Send()
+	n.serving.Ring()
 }
 
-// defaultSize returns the memory of the default map; 0 if it is not here.
-func (n *node) defaultSize() int64 {
-	for _, m := range n.Status().Maps {
-		if m.Map == protocol.DefaultMap {
-			return m.Bytes
+// replicaOf returns this node's replica of a map, or why it has none.
+func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
+	switch h := n.maps.Get(id); {
+	case h == nil:
+		return nil, problem.Errorf(problem.NotPrimary, "%s holds no copy of map %s", n.opts.Name, n.known.mapName(id))
+	case h.Replica == nil:
+		return nil, problem.Errorf(problem.NotPrimary, "the journal of %s for map %s is corrupt: %s", n.opts.Name, h.Name, h.Corrupt)
+	default:
+		return h.Replica, nil
+	}
+}
+
+// probeEvery is the interval of the disk probe.
+const probeEvery = time.Second
+
+// goneCheck is how often a node whose data is gone checks whether it may end.
+const goneCheck = 100 * time.Millisecond
+
+// probeDisk writes a small file in every interval, to detect a stalled disk even if there are
+// no writes. It runs apart from the heartbeats, so that they never wait for the disk.
+func (n *node) probeDisk(ctx context.Context) error {
+	for said := ""; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(wake.Until(probeEvery)):
+		}
+		err := n.probe.Write([]byte(time.Now().UTC().Format(time.RFC3339Nano)+"\n"), n.maps.CheckPlace)
+		if errors.Is(err, disk.ErrGone) {
+			return n.giveUp(ctx, err)
+		}
+		if text := fmt.Sprint(err); text != said { // repeated errors are logged once
+			said = text
+			if err != nil {
+				n.log.Warn().Err(err).Msg("disk probe failed")
+			}
+		}
+		for _, r := range n.maps.Replicas() {
+			r.CheckRoom()
+		}
+		if err := n.dir.Reserve().Fill(); err != nil && !disk.IsFull(err) {
+			n.log.Warn().Err(err).Msg("cannot keep disk space in reserve")
 		}
 	}
-	return 0
+}
+
+// giveUp ends this node with err once others have its maps, so that its next start can copy them.
+// Until then it takes no writes. If it has the last copy, that is in memory only, and can still be
+// read.
+func (n *node) giveUp(ctx context.Context, err error) error {
+	n.log.Error().Err(err).Msg("the data is gone: taking no more writes, and stopping once others have it")
+	n.gone.Store(true)
+	n.stopping.Store(true)
+	n.heartbeatNow()
+	for {
+		needed := false
+		for _, r := range n.maps.Replicas() {
+			r.Gone()
+			needed = needed || r.Record().IsInSync(n.dir.UUID())
+		}
+		if !needed {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(wake.Until(goneCheck)):
+		}
+	}
 }

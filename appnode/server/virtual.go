@@ -2,9 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"net"
-	"net/netip"
 	"slices"
 	"sync"
 
@@ -12,30 +9,6 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
-
-// Machine is the kernel's part of a virtual address.
-type Machine = vip.Machine
-
-// checkVirtual returns an error for a virtual address that cannot be right on any machine.
-func (o Options) checkVirtual() error {
-	if o.VirtualAddress == "" {
-		return nil
-	}
-	a, err := vip.Parse(o.VirtualAddress)
-	if err != nil {
-		return err
-	}
-	for _, address := range append([]string{o.Listen, o.Address()}, o.Monitors...) {
-		host, _, _ := net.SplitHostPort(address)
-		if ip, _ := netip.ParseAddr(host); ip.Unmap() == a.IP {
-			return fmt.Errorf("-virtual-address %s is also in -listen, -advertise or -monitors: those need addresses that stay on their machines, so choose a free one", a.IP)
-		}
-	}
-	if o.SecretFile == "" && !o.Insecure {
-		return fmt.Errorf("-virtual-address %s would accept requests from any machine without encryption: add -secret-file, or allow it with -insecure", a.IP)
-	}
-	return nil
-}
 
 // openVirtual returns the holder of the virtual address, or nil without one. It extends the
 // network's listener, so it must come before the encryption.

@@ -1,29 +1,20 @@
-// Package vip keeps an IP address on the machine of the default map's primary.
-//
-// The kernel gets the address with a short lifetime, which only an answered confirm round renews. So a
-// node that hangs, is killed or is cut off loses the address by itself. The promises about data do
-// not depend on this package: any node answers a request correctly, or not at all.
-//
-// decide.go decides, without a clock or a network. [Holder] carries that out on a [Machine].
 package vip
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"net/netip"
+	"slices"
 	"strings"
-	"time"
 )
+
+// maxInterface is the longest name of an interface on Linux, in bytes.
+const maxInterface = 15
 
 // Address is the value of -virtual-address.
 type Address struct {
 	IP        netip.Addr
 	Interface string // empty: the one that is in the address's network
 }
-
-// maxInterface is the longest name of an interface on Linux, in bytes.
-const maxInterface = 15
 
 // Parse reads "IP" or "IP@INTERFACE".
 func Parse(text string) (Address, error) {
@@ -40,25 +31,51 @@ func Parse(text string) (Address, error) {
 	return Address{ip.Unmap(), name}, nil
 }
 
-// Machine is the kernel's part of one virtual address. Its methods are called one at a time.
-type Machine interface {
-	// Listen opens the socket for connections to the address, which need not be here. The host of
-	// hostPort is the address, or stands for all addresses.
-	Listen(ctx context.Context, hostPort string) (net.Listener, error)
-	// Prepare removes the address if an earlier process has left it. Its error says why the address
-	// cannot be used here, and what to do.
-	Prepare() error
-	// Probe returns the hardware address of another machine that has the address, or "".
-	Probe(ctx context.Context) (string, error)
-	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not
-	// refused, so that the client's kernel tries again.
-	Admit(on bool) error
-	// Set adds the address, or begins its lifetime anew.
-	Set(lifetime time.Duration) error
-	// Announce tells the other machines of the network that the address is here. It follows a Set.
-	Announce() error
-	// Busy returns true if a connection to the address is being opened, is open, or has data to send.
-	Busy() bool
-	// Remove removes the address, if it is here.
-	Remove() error
+// card is a network interface of the machine.
+type card struct {
+	name      string
+	ethernet  bool           // it has ARP and neighbor discovery
+	addresses []netip.Prefix // without a virtual address that a node has set
+}
+
+// choose returns the index of the interface for the address, or why there is none.
+func (a Address) choose(cards []card) (int, error) {
+	var fit, names, networks []string
+	for _, c := range cards {
+		for _, p := range c.addresses {
+			switch {
+			case p.Addr() == a.IP:
+				return 0, fmt.Errorf("it is already an address of %s on this machine: remove it there, or choose a free one", c.name)
+			case p.Contains(a.IP) && isReserved(p, a.IP):
+				return 0, fmt.Errorf("it stands for the whole network %s: choose the address of a single machine", p.Masked())
+			case a.Interface == "" && p.Contains(a.IP):
+				fit = append(fit, c.name)
+			case c.ethernet && p.Addr().IsGlobalUnicast() && !slices.Contains(networks, p.Masked().String()):
+				networks = append(networks, p.Masked().String())
+			}
+		}
+		if c.name == a.Interface {
+			fit = append(fit, c.name)
+		}
+		names = append(names, c.name)
+	}
+	switch fit = slices.Compact(fit); {
+	case len(fit) == 0 && a.Interface != "":
+		return 0, fmt.Errorf("this machine has no interface %s: name one of %s", a.Interface, strings.Join(names, ", "))
+	case len(fit) == 0:
+		return 0, fmt.Errorf("it is in no network of this machine: add @INTERFACE, or choose an address in one of [%s]", strings.Join(networks, ", "))
+	case len(fit) > 1:
+		return 0, fmt.Errorf("several interfaces are in its network: add @%s", strings.Join(fit, " or @"))
+	}
+	i := slices.Index(names, fit[0])
+	if !cards[i].ethernet {
+		return 0, fmt.Errorf("%s has no ARP or neighbor discovery, so other machines would not find the address: choose one in an Ethernet network", fit[0])
+	}
+	return i, nil
+}
+
+// isReserved returns true for the first address of a network, and for the last one with IPv4.
+// Networks of two addresses have no such ones.
+func isReserved(network netip.Prefix, ip netip.Addr) bool {
+	return ip.BitLen()-network.Bits() > 1 && (ip == network.Masked().Addr() || ip.Is4() && !network.Contains(ip.Next()))
 }

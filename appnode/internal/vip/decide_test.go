@@ -38,12 +38,15 @@ func releasing(t *testing.T) *scene {
 	return s
 }
 
-func (s *scene) confirm() *scene      { s.confirmedIn, s.confirmed = s.facts.epoch, s.now; return s }
+func (s *scene) confirm() *scene { s.confirmedIn, s.confirmed = s.facts.epoch, s.now; return s }
+
 func (s *scene) hear(o Others) *scene { s.others, s.asked = o, s.now; return s }
+
 func (s *scene) wait(d time.Duration) *scene {
 	s.now = s.now.Add(d)
 	return s
 }
+
 func (s *scene) after(d time.Duration) effects { return s.step(s.facts, s.wait(d).now) }
 
 func TestTheWaitForTheOldHolder(t *testing.T) {

@@ -1,8 +1,17 @@
+// Package vip keeps an IP address on the machine of the default map's primary.
+//
+// The kernel gets the address with a short lifetime, which only an answered confirm round renews. So a
+// node that hangs, is killed or is cut off loses the address by itself. The promises about data do
+// not depend on this package: any node answers a request correctly, or not at all.
+//
+// decide.go decides, without a clock or a network. [Holder] carries that out on a [Machine].
 package vip
 
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +28,14 @@ import (
 // pollEvery is how often a moving address is looked after.
 const pollEvery = 10 * time.Millisecond
 
+const (
+	// prepareEvery is how often a machine that cannot use the address is tried again.
+	prepareEvery = time.Second
+	// strangerAfter is how long another machine must answer for the address to count as a stranger.
+	// It may be a node that is not known here yet, or whose address is about to expire.
+	strangerAfter = 4 * time.Second
+)
+
 // Node is what a holder needs of its node. The methods may be called concurrently.
 type Node interface {
 	// Epoch returns the epoch of the default map of which the node is the primary, or 0. The channel
@@ -33,6 +50,29 @@ type Node interface {
 	// Checked returns the address that SetChecked has stored, at this start or an earlier one.
 	Checked() string
 	SetChecked(address string)
+}
+
+// Machine is the kernel's part of one virtual address. Its methods are called one at a time.
+type Machine interface {
+	// Listen opens the socket for connections to the address, which need not be here. The host of
+	// hostPort is the address, or stands for all addresses.
+	Listen(ctx context.Context, hostPort string) (net.Listener, error)
+	// Prepare removes the address if an earlier process has left it. Its error says why the address
+	// cannot be used here, and what to do.
+	Prepare() error
+	// Probe returns the hardware address of another machine that has the address, or "".
+	Probe(ctx context.Context) (string, error)
+	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not
+	// refused, so that the client's kernel tries again.
+	Admit(on bool) error
+	// Set adds the address, or begins its lifetime anew.
+	Set(lifetime time.Duration) error
+	// Announce tells the other machines of the network that the address is here. It follows a Set.
+	Announce() error
+	// Busy returns true if a connection to the address is being opened, is open, or has data to send.
+	Busy() bool
+	// Remove removes the address, if it is here.
+	Remove() error
 }
 
 // Holder takes and releases the virtual address of a node.
@@ -95,6 +135,47 @@ func (h *Holder) Run(ctx context.Context, n Node) error {
 		h.follow(ctx, n)
 	}
 	return nil
+}
+
+// prepare waits until the address can be used here. It returns false if the node stops first.
+func (h *Holder) prepare(ctx context.Context, n Node) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(h.leaving, cancel)()
+	for began := time.Now(); ; {
+		user, err := h.check(ctx, n)
+		switch {
+		case ctx.Err() != nil:
+			return false
+		case err == nil && user == "":
+			h.showTrouble(nil)
+			return true
+		case err != nil:
+			h.showTrouble(err)
+		case time.Since(began) >= strangerAfter:
+			h.showTrouble(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: remove the address there, or choose another one", user))
+		}
+		if wake.Sleep(ctx, prepareEvery) != nil {
+			return false
+		}
+	}
+}
+
+// check returns the hardware address of a stranger that uses the address, or "". It looks for one
+// only at the first start with this address. Later the machine of a failed primary may still answer,
+// and that must not delay a takeover.
+func (h *Holder) check(ctx context.Context, n Node) (string, error) {
+	if err := h.machine.Prepare(); err != nil {
+		return "", err
+	}
+	if err := h.machine.Admit(false); err != nil || n.Checked() == h.address.IP.String() {
+		return "", err
+	}
+	if user, err := h.machine.Probe(ctx); err != nil || user != "" && !n.IsUsed() {
+		return user, err
+	}
+	n.SetChecked(h.address.IP.String())
+	return "", nil
 }
 
 // follow decides whenever something has changed, and carries that out.

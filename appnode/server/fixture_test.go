@@ -1,6 +1,7 @@
 package server
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
@@ -8,18 +9,34 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/internal/datadir"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
+
+// newTestNode returns a node that holds no map, and has not started.
+func newTestNode(t *testing.T) *node {
+	t.Helper()
+	fs := memdisk.New()
+	dir, err := datadir.Open(fs, "/node", rand.Reader)
+	require.NoError(t, err)
+	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs}, dir)
+	n.maps, err = openMaps(mapsOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
+	require.NoError(t, err)
+	n.serve(prometheus.NewRegistry())
+	return n
+}
 
 // fakeNode is a fake [statusSource] named app1, with its interface.
 type fakeNode struct {

@@ -1,7 +1,6 @@
 package vip
 
 import (
-	"net"
 	"net/netip"
 	"testing"
 
@@ -49,20 +48,6 @@ func TestTheInterfaceOfAnAddress(t *testing.T) {
 			require.Equal(t, want[1:], cards[i].name, text)
 		} else {
 			require.ErrorContains(t, err, want, text)
-		}
-	}
-}
-
-// Any machine of the network can send what a probe reads.
-func TestOnlyAWholeClaimNamesAUser(t *testing.T) {
-	mac := net.HardwareAddr{2, 0, 0, 0, 0, 9}
-	for _, ip := range []netip.Addr{netip.MustParseAddr("10.0.0.100"), netip.MustParseAddr("fd00::100")} {
-		claim := announcement(ip, mac).data
-		require.Equal(t, mac, userOf(ip, claim))
-		require.Nil(t, userOf(ip.Next(), claim))
-		require.Nil(t, userOf(ip, probe(ip, mac).data), "two nodes may start together")
-		for n := range claim {
-			require.Nil(t, userOf(ip, claim[:n:n]))
 		}
 	}
 }
