@@ -1,5 +1,5 @@
-// Command appnode runs a node of Understudy. It has copies of maps, and is the primary or a
-// standby of each.
+// Command appnode runs a node of Understudy. A node keeps copies of maps, and is the primary or a standby of
+// each. This package only parses the command line. Package server has the node itself.
 package main
 
 import (
@@ -15,28 +15,42 @@ import (
 )
 
 func main() {
-	daemon.SetTimerSlack(150 * time.Microsecond) // a node waits for its disk at each write
-	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "appnode", options, server.Run))
+	// A node syncs its disk at each write. With a large slack, other goroutines would wait longer meanwhile.
+	daemon.SetTimerSlack(150 * time.Microsecond)
+	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "appnode", parseOptions, server.Run))
 }
 
-// options parses the command line and the environment.
-func options(args []string, stderr *daemon.Output) (server.Options, error) {
+// parseOptions returns the options from the command line and the environment.
+func parseOptions(args []string, stderr *daemon.Output) (server.Options, error) {
 	o := server.DefaultOptions()
 	fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
-	monitors := fs.String("monitors", strings.Join(o.Monitors, ","), "`host:port,…` of one or more monitors, to begin with; the node learns of the others")
-	profile := fs.String("profile", "", "new clusters: JSON `file` with the first data and the read-only keys; the same for every node")
-	fs.IntVar(&o.Priority, "priority", o.Priority, "0 to 100: of several nodes that can take over, the one with the highest priority does; 0 for never")
-	fs.BoolVar(&o.Follower, "follower", false, "keep a copy of all maps that no write waits for, for example in another place; only client -failover -force promotes it")
-	fsync := fs.String("fsync", "always", "always: acknowledge a write after it is on the disk; none: a power failure may lose acknowledged writes")
-	fs.DurationVar(&o.HandOff, "hand-off", o.HandOff, "after SIGTERM: longest time to hand over to another node before this one stops, 0s to stop at once")
-	fs.StringVar(&o.VirtualAddress, "virtual-address", "", "`IP[@interface]` that the primary of the map default has, at the port of -listen; the same for every node. It needs CAP_NET_ADMIN and CAP_NET_RAW")
-	fs.Int64Var(&o.MaxBytes, "max-bytes", o.MaxBytes, "largest size of the map in memory, in bytes; beyond it writes are refused; 0 for no limit")
-	fs.Int64Var(&o.HistoryBytes, "history-bytes", o.HistoryBytes, "memory for earlier states of all maps, in bytes; they can be read and watched for ten minutes, or until this is full")
-	fs.Int64Var(&o.SnapshotBytes, "snapshot-bytes", o.SnapshotBytes, "bytes of journal between two snapshots; more if the map is larger")
+	monitors := fs.String("monitors", strings.Join(o.Monitors, ","),
+		"`host:port,…` of one or more monitors, to begin with; the node learns of the others")
+	profile := fs.String("profile", "",
+		"new clusters: JSON `file` with the first data and the read-only keys; the same for every node")
+	fs.IntVar(&o.Priority, "priority", o.Priority,
+		"0 to 100: of several nodes that can take over, the one with the highest priority does; 0 for never")
+	fs.BoolVar(&o.Follower, "follower", false,
+		"keep a copy of all maps that no write waits for, for example in another place; "+
+			"only client -failover -force promotes it")
+	fsync := fs.String("fsync", "always",
+		"always: acknowledge a write after it is on the disk; none: a power failure may lose acknowledged writes")
+	fs.DurationVar(&o.HandOff, "hand-off", o.HandOff,
+		"after SIGTERM: longest time to hand over to another node before this one stops, 0s to stop at once")
+	fs.StringVar(&o.VirtualAddress, "virtual-address", "",
+		"`IP[@interface]` that the primary of the map default has, at the port of -listen; the same for every node. "+
+			"It needs CAP_NET_ADMIN and CAP_NET_RAW")
+	fs.Int64Var(&o.MaxBytes, "max-bytes", o.MaxBytes,
+		"largest size of the map in memory, in bytes; beyond it writes are refused; 0 for no limit")
+	fs.Int64Var(&o.HistoryBytes, "history-bytes", o.HistoryBytes,
+		"memory for earlier states of all maps, in bytes; "+
+			"they can be read and watched for ten minutes, or until this is full")
+	fs.Int64Var(&o.SnapshotBytes, "snapshot-bytes", o.SnapshotBytes,
+		"bytes of journal between two snapshots; more if the map is larger")
 	if err := o.Parse(fs, "node", args, stderr); err != nil {
 		return o, err
 	}
-	o.Monitors = list(*monitors)
+	o.Monitors = splitList(*monitors)
 	switch *fsync {
 	case "always":
 	case "none":
@@ -51,20 +65,24 @@ func options(args []string, stderr *daemon.Output) (server.Options, error) {
 		}
 		o.Profile = text
 	}
-	o.Kill = func() { stderr.Close(); crash() }
+	o.Kill = func() {
+		stderr.Close() // writes the pending lines of the log
+		crash()
+	}
 	return o, nil
 }
 
 // crash ends this process at once, as kill -9 would.
 func crash() {
-	_ = syscall.Kill(syscall.Getpid(), syscall.SIGKILL) // it does not return
+	_ = syscall.Kill(syscall.Getpid(), syscall.SIGKILL) // the call does not return
 }
 
-// list splits a comma-separated flag.
-func list(s string) []string {
+// splitList splits the value of a flag at commas, and drops spaces and empty items.
+func splitList(s string) []string {
 	var out []string
 	for part := range strings.SplitSeq(s, ",") {
-		if part = strings.TrimSpace(part); part != "" {
+		part = strings.TrimSpace(part)
+		if part != "" {
 			out = append(out, part)
 		}
 	}

@@ -20,9 +20,31 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// assign applies the registry's state, from any monitor. decided is true if the leader sent it
-// in answer to a heartbeat of this process. Other states may be old.
-func (n *node) assign(a *wire.Assignment, decided bool) error {
+// An assignment ([wire.Assignment]) is the registry's state as the nodes get it: the configuration of each map, the
+// nodes, the monitors, the users and the settings.
+//
+// Assignments arrive in the answers to heartbeats, as pushes of the leading monitor, and from primaries
+// ([node.informMembers]). So several goroutines apply them at the same time, and they come late, twice or out of
+// order. The cached assignment never goes back: the registry's event number orders them, and the comparison and
+// the store happen under node.registryMu. The configurations are passed to the replicas after that mutex is
+// released, so a replica can get them out of order. That is safe, because it ignores older versions itself.
+//
+// Even the newest assignment here may be older than the registry. Nothing is deleted because an assignment lacks
+// it. See "What is stored where" in pkg/protocol/DESIGN.md.
+
+const (
+	// informInterval is how often a primary sends the registry's state to members that do not follow it.
+	informInterval = 500 * time.Millisecond
+	// informTimeout bounds the request to one such member.
+	informTimeout = 200 * time.Millisecond
+)
+
+// applyAssignment checks an assignment, caches it, and passes it on to the copies. A node that belongs to no
+// cluster yet joins that of the assignment. An assignment that is older than the cached one is ignored.
+//
+// fromLeader is true if the leading monitor sent it in answer to a heartbeat of this process. Any other assignment
+// may have been under way for a long time.
+func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if err := wire.CheckFormat(a.V); err != nil {
 		return err
 	}
@@ -35,7 +57,7 @@ func (n *node) assign(a *wire.Assignment, decided bool) error {
 	if err := n.opts.Program.CheckLevel(n.opts.Name, a.Level); err != nil {
 		return err
 	}
-	switch have := n.dir.Cluster(); have {
+	switch cluster := n.dir.Cluster(); cluster {
 	case a.Cluster:
 	case "", a.Former:
 		if err := n.dir.SetCluster(a.Cluster); err != nil {
@@ -45,22 +67,23 @@ func (n *node) assign(a *wire.Assignment, decided bool) error {
 		n.stamp.Store(new(protocol.Stamp))
 		n.log.Info().Str("cluster", a.Cluster).Msg("joined the cluster")
 	default:
-		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, and the assignment is for cluster %s", n.opts.Name, have, a.Cluster)
+		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, and the assignment is for cluster %s",
+			n.opts.Name, cluster, a.Cluster)
 	}
-	if !n.learn(a) {
+	if !n.cacheAssignment(a) {
 		return nil
 	}
-	// What was decided before this boot was registered may count on an earlier one.
-	me, _ := n.known.node(n.dir.UUID())
-	n.maps.Assign(a, decided && me.Boot == n.dir.Boot())
+	// Until the registry has registered this boot, its configurations may rely on the data of an earlier boot.
+	me, _ := n.registry.node(n.dir.UUID())
+	n.copies.Assign(a, fromLeader && me.Boot == n.dir.Boot())
 	return nil
 }
 
-// checkPossible refuses impossibly high numbers: such a state would count as the newest
-// forever.
+// checkPossible refuses an assignment with impossibly high numbers. These numbers only grow, so such an
+// assignment would count as the newest forever.
 func checkPossible(a *wire.Assignment, now time.Time) error {
-	for _, rec := range a.Maps {
-		if err := rec.CheckPossible(now); err != nil {
+	for _, config := range a.Maps {
+		if err := config.CheckPossible(now); err != nil {
 			return problem.Errorf(problem.BadRequest, "%s", err)
 		}
 	}
@@ -73,109 +96,110 @@ func checkPossible(a *wire.Assignment, now time.Time) error {
 	return nil
 }
 
-// learn stores a if it is not older than the known state, and reports whether it has.
-func (n *node) learn(a *wire.Assignment) bool {
-	n.knowing.Lock()
-	defer n.knowing.Unlock()
-	have := n.known.Load()
-	if have != nil && a.Event < have.Event {
+// cacheAssignment stores an assignment, and applies the parts that concern the whole node: monitors, users, stamp
+// and settings. It returns false and changes nothing if the cached assignment is newer.
+func (n *node) cacheAssignment(a *wire.Assignment) bool {
+	n.registryMu.Lock()
+	defer n.registryMu.Unlock()
+	previous := n.registry.Load()
+	if previous != nil && a.Event < previous.Event {
 		return false
 	}
-	n.known.Store(a)
+	n.registry.Store(a)
 	n.notePromotion()
-	defer n.news.Send()
-	n.monitors.list(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
+	defer n.viewChanged.Send()
+	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
 		n.users.Set(a.Users)
-		n.monitors.changed.Ring() // sendHeartbeats stores them
+		n.monitors.changed.Ring() // sendHeartbeats saves the users to disk
 		n.heartbeatNow()          // the order that changed a user waits for this heartbeat
 	}
 	if old := *n.stamp.Load(); a.Stamps.After(old) != old {
 		n.stamp.Store(new(a.Stamps.After(old)))
-		n.monitors.changed.Ring()
+		n.monitors.changed.Ring() // sendHeartbeats saves the stamp to disk
 	}
 	n.port.Maps.SetHold(time.Duration(a.Settings.Hold))
 	n.port.Maps.Keep(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
-	if have == nil || have.Event != a.Event { // every new boot is an event, and every change of the settings
-		for _, r := range n.maps.Replicas() {
-			informReplica(r, a)
+	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
+	if previous == nil || previous.Event != a.Event {
+		for _, r := range n.copies.Replicas() {
+			passClusterState(r, a)
 		}
 	}
 	return true
 }
 
-const (
-	// informEvery is how often a primary sends the registry's state to members that do not
-	// follow it.
-	informEvery = 500 * time.Millisecond
-	// informTimeout bounds one attempt.
-	informTimeout = 200 * time.Millisecond
-)
-
-// informMembers sends the registry's state to all members that do not follow their primary here. One
-// of them may be an earlier primary that cannot reach any monitor: without this message it
-// would not learn that it has been replaced.
+// informMembers sends the cached assignment to the members that do not follow a primary on this node, until ctx
+// ends. Such a member may be an earlier primary that cannot reach any monitor. Without this message it would not
+// learn that it has been replaced.
 func (n *node) informMembers(ctx context.Context) error {
 	for {
-		serving := n.serving
-		if a := n.known.Load(); a != nil && a.HasManyMaps() {
-			serving = nil // hundreds of maps may begin to serve, and each message has all
+		serving := n.servingChanged
+		if a := n.registry.Load(); a != nil && a.HasManyMaps() {
+			// Hundreds of maps may begin to serve one after the other, and each message contains all maps. So only
+			// the interval starts a round.
+			serving = nil
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(informEvery)):
+		case <-time.After(wake.Until(informInterval)):
 		case <-serving:
 		}
-		n.informAll(ctx)
-		_ = wake.Sleep(ctx, informEvery/2)
+		n.informMembersOnce(ctx)
+		_ = wake.Sleep(ctx, informInterval/2) // limits the rate if the status changes often
 	}
 }
 
-func (n *node) informAll(ctx context.Context) {
-	assignment := n.known.Load()
+// informMembersOnce sends the assignment to each member that does not follow, one after the other.
+func (n *node) informMembersOnce(ctx context.Context) {
+	assignment := n.registry.Load()
 	if assignment == nil {
 		return
 	}
 	behind := map[protocol.UUID]bool{}
-	for _, r := range n.maps.Replicas() {
+	for _, r := range n.copies.Replicas() {
 		r.NotFollowing(behind)
 	}
 	for u := range behind {
-		address, ok := n.known.addressOf(u)
+		address, ok := n.registry.addressOf(u)
 		if !ok || u == n.dir.UUID() {
 			continue
 		}
-		try, cancel := context.WithTimeout(ctx, informTimeout)
-		err := web.Call(try, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
+		attempt, cancel := context.WithTimeout(ctx, informTimeout)
+		err := web.Call(attempt, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
 		cancel()
 		if err != nil {
-			n.log.Debug().Err(err).Str("member", n.known.nameOf(u)).Msg("member not informed")
+			n.log.Debug().Err(err).Str("member", n.registry.nameOf(u)).Msg("member not informed")
 		}
 	}
 }
 
-// known is the registry's state as this node knows it. Its methods may be called concurrently.
-type known struct {
-	atomic.Pointer[wire.Assignment] // nil: none has come yet
-	self                            wire.NodeInfo
+// registryCache holds the newest assignment that this node has received, and answers questions about it. Load
+// returns nil until the first one arrives. A stored assignment is never modified, so the methods may be called
+// concurrently.
+type registryCache struct {
+	atomic.Pointer[wire.Assignment]
+	self wire.NodeInfo // this node, which the registry may not know yet
 }
 
-// record returns the record of a map that the registry sent last.
-func (k *known) record(id protocol.MapID) protocol.MapConfig {
-	if a := k.Load(); a != nil {
-		return recordOf(a, id)
+// config returns the configuration of a map, or the zero value if the map is not known.
+func (c *registryCache) config(id protocol.MapID) protocol.MapConfig {
+	if a := c.Load(); a != nil {
+		return configOf(a, id)
 	}
 	return protocol.MapConfig{}
 }
 
-// recordOf returns a map's record in an assignment. Every request looks its map up, and after each
-// change of the registry every waiting client does. Monitors send the maps in the order of their
-// ids; in another order the search may miss the map, so that all must be compared.
-func recordOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
+// configOf returns the configuration of a map in an assignment, or the zero value.
+//
+// Every request looks its map up, and after each change of the registry every waiting client does. So it tries a
+// binary search first: monitors send the maps in the order of their ids. If that misses, it compares all maps, so
+// that any other order works too.
+func configOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
 	i := sort.Search(len(a.Maps), func(i int) bool { return a.Maps[i].Map >= id })
 	if i == len(a.Maps) || a.Maps[i].Map != id {
-		i = slices.IndexFunc(a.Maps, func(rec protocol.MapConfig) bool { return rec.Map == id })
+		i = slices.IndexFunc(a.Maps, func(config protocol.MapConfig) bool { return config.Map == id })
 	}
 	if i < 0 {
 		return protocol.MapConfig{}
@@ -183,25 +207,27 @@ func recordOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
 	return a.Maps[i]
 }
 
-// nodes returns all registered nodes.
-func (k *known) nodes() []wire.NodeInfo {
-	if a := k.Load(); a != nil {
+// nodes returns all registered nodes. The caller must not modify the slice.
+func (c *registryCache) nodes() []wire.NodeInfo {
+	if a := c.Load(); a != nil {
 		return a.Nodes
 	}
 	return nil
 }
 
-// withSelf returns all nodes with this one, which the registry may not know yet, or at another address.
-func (k *known) withSelf() []wire.NodeInfo {
-	nodes, isSelf := k.nodes(), func(i wire.NodeInfo) bool { return i.UUID == k.self.UUID }
-	if i := slices.IndexFunc(nodes, isSelf); i >= 0 && nodes[i].Address == k.self.Address {
+// nodesWithSelf returns all nodes, including this one at its present address. The registry may not know this node
+// yet, or may list it at an earlier address.
+func (c *registryCache) nodesWithSelf() []wire.NodeInfo {
+	nodes := c.nodes()
+	isSelf := func(i wire.NodeInfo) bool { return i.UUID == c.self.UUID }
+	if i := slices.IndexFunc(nodes, isSelf); i >= 0 && nodes[i].Address == c.self.Address {
 		return nodes
 	}
-	return append([]wire.NodeInfo{k.self}, slices.DeleteFunc(slices.Clone(nodes), isSelf)...)
+	return append([]wire.NodeInfo{c.self}, slices.DeleteFunc(slices.Clone(nodes), isSelf)...)
 }
 
-func (k *known) node(u protocol.UUID) (wire.NodeInfo, bool) {
-	for _, i := range k.nodes() {
+func (c *registryCache) node(u protocol.UUID) (wire.NodeInfo, bool) {
+	for _, i := range c.nodes() {
 		if i.UUID == u {
 			return i, true
 		}
@@ -209,102 +235,116 @@ func (k *known) node(u protocol.UUID) (wire.NodeInfo, bool) {
 	return wire.NodeInfo{}, false
 }
 
-func (k *known) addressOf(u protocol.UUID) (string, bool) {
-	i, ok := k.node(u)
+func (c *registryCache) addressOf(u protocol.UUID) (string, bool) {
+	i, ok := c.node(u)
 	return i.Address, ok
 }
 
-func (k *known) nameOf(u protocol.UUID) string {
-	if u == k.self.UUID {
-		return k.self.Name
+// nameOf returns the name of a node, or its uuid if the node is not known.
+func (c *registryCache) nameOf(u protocol.UUID) string {
+	if u == c.self.UUID {
+		return c.self.Name
 	}
-	i, _ := k.node(u)
+	i, _ := c.node(u)
 	return cmp.Or(i.Name, string(u))
 }
 
-// mapName returns the name of a map, or its number if it has none here.
-func (k *known) mapName(id protocol.MapID) string {
-	return cmp.Or(k.record(id).Name, strconv.FormatUint(uint64(id), 10))
+// mapName returns the name of a map, or its id as text if the map is not known.
+func (c *registryCache) mapName(id protocol.MapID) string {
+	return cmp.Or(c.config(id).Name, strconv.FormatUint(uint64(id), 10))
 }
 
-// mapNamed returns the id of a map.
-func (k *known) mapNamed(name string) (protocol.MapID, error) {
-	a := k.Load()
+// mapNamed returns the id of a map. It returns an error for a map that does not exist, or that a restore still
+// hides from clients.
+func (c *registryCache) mapNamed(name string) (protocol.MapID, error) {
+	a := c.Load()
 	if a == nil {
-		return 0, k.unsure()
+		return 0, c.unknownMapError()
 	}
-	for _, rec := range a.Maps {
-		if rec.Name == name {
-			return rec.Map, rec.CheckVisible()
+	for _, config := range a.Maps {
+		if config.Name == name {
+			return config.Map, config.CheckVisible()
 		}
 	}
 	return 0, protocol.NoMap(name)
 }
 
-// missing returns why this node cannot serve requests for a map, or nil if it knows the map.
-// The default map is always there.
-func (k *known) missing(id protocol.MapID) error {
-	if a := k.Load(); a != nil && slices.Contains(a.Dropped, id) {
+// checkMap returns nil if this node knows a map, or else the error for a request to that map. The default map
+// always exists.
+func (c *registryCache) checkMap(id protocol.MapID) error {
+	if a := c.Load(); a != nil && slices.Contains(a.Dropped, id) {
 		return problem.Errorf(problem.NotFound, "the map was dropped")
 	}
-	if id != protocol.DefaultMap && k.record(id).Name == "" {
-		return k.unsure()
+	if id != protocol.DefaultMap && c.config(id).Name == "" {
+		return c.unknownMapError()
 	}
 	return nil
 }
 
-// unsure is the answer of a node that does not know a map yet. The map may exist.
-func (k *known) unsure() error {
-	return problem.RetryLater(problem.NoPrimary, "%s does not know this map yet: ask again in a moment", k.self.Name)
+// unknownMapError returns the error for a map that this node does not know yet. The map may exist, so the client
+// must try again and must not take it for missing.
+func (c *registryCache) unknownMapError() error {
+	return problem.RetryLater(problem.NoPrimary, "%s does not know this map yet: ask again in a moment", c.self.Name)
 }
 
-// saved is what this node keeps of the registry's state for its next start. One goroutine uses it.
-type saved struct {
-	dir      *datadir.Dir
-	log      zerolog.Logger
-	monitors []string         // their addresses
-	users    protocol.Version // of the users
-	stamp    protocol.Stamp
+// registryFiles stores the parts of the registry's state that a node needs at its next start, before any monitor
+// answers:
+//
+//   - The monitors' addresses, because those of the flag -monitors may be out of date.
+//   - The users, for logins, and to refill a registry that was rebuilt.
+//   - The stamp, which shows whether the monitors run on an old copy of the registry.
+//
+// The fields say what is on disk, so that only changes are written. It is not safe for concurrent use.
+type registryFiles struct {
+	dir          *datadir.Dir
+	log          zerolog.Logger
+	monitors     []string
+	usersVersion protocol.Version
+	stamp        protocol.Stamp
 }
 
-// readSaved returns what the last run has stored, and the users.
-func readSaved(dir *datadir.Dir, log zerolog.Logger) (*saved, protocol.Users) {
-	s := &saved{dir: dir, log: log}
+// loadRegistryFiles reads what the last run has stored, and returns the users too. A file that cannot be read is
+// only logged, because the monitors send its contents again.
+func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, protocol.Users) {
+	f := &registryFiles{dir: dir, log: log}
 	var err error
-	if s.monitors, err = dir.Monitors(); err != nil {
+	f.monitors, err = dir.Monitors()
+	if err != nil {
 		log.Warn().Err(err).Msg("cannot read the stored monitor addresses, using those of -monitors")
 	}
 	users, err := dir.Users()
 	if err != nil {
 		log.Warn().Err(err).Msg("cannot read the stored users: logins are refused here until a monitor answers")
 	}
-	s.users = users.Version
-	if s.stamp, err = dir.Stamp(); err != nil {
-		log.Warn().Err(err).Msg("cannot read the stored stamp of the registry: this node cannot show whether the monitors have an old copy")
+	f.usersVersion = users.Version
+	f.stamp, err = dir.Stamp()
+	if err != nil {
+		log.Warn().Err(err).
+			Msg("cannot read the stored stamp of the registry: this node cannot show whether the monitors have an old copy")
 	}
-	return s, users
+	return f, users
 }
 
-// keep stores what has changed. The users are for logins while no monitor answers, and for a new
-// registry. The stamp shows whether the monitors have an older copy.
-func (s *saved) keep(monitors []string, users protocol.Users, stamp protocol.Stamp) {
-	if !slices.Equal(monitors, s.monitors) {
-		s.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
-		if s.stored("monitors", s.dir.SetMonitors(monitors)) {
-			s.monitors = monitors
+// save writes the values that differ from those on disk. After a failed write, the next call tries again.
+func (f *registryFiles) save(monitors []string, users protocol.Users, stamp protocol.Stamp) {
+	if !slices.Equal(monitors, f.monitors) {
+		f.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
+		if f.checkStored("monitors", f.dir.SetMonitors(monitors)) {
+			f.monitors = monitors
 		}
 	}
-	if users.Version != s.users && s.stored("users", s.dir.SetUsers(users)) {
-		s.users = users.Version
+	if users.Version != f.usersVersion && f.checkStored("users", f.dir.SetUsers(users)) {
+		f.usersVersion = users.Version
 	}
-	if stamp != s.stamp && s.stored("stamp", s.dir.SetStamp(stamp)) {
-		s.stamp = stamp
+	if stamp != f.stamp && f.checkStored("stamp", f.dir.SetStamp(stamp)) {
+		f.stamp = stamp
 	}
 }
 
-func (s *saved) stored(what string, err error) bool {
+// checkStored reports whether a write has succeeded, and logs its error otherwise.
+func (f *registryFiles) checkStored(what string, err error) bool {
 	if err != nil {
-		s.log.Warn().Err(err).Str("what", what).Msg("cannot store what the registry says")
+		f.log.Warn().Err(err).Str("what", what).Msg("cannot store what the registry says")
 	}
 	return err == nil
 }

@@ -28,9 +28,9 @@ func TestAnOldWordIsNotLearnt(t *testing.T) {
 		{assignment(7, 19), false},
 	} {
 		n := newTestNode(t)
-		n.learn(newest)
-		n.learn(c.assignment)
-		require.Equal(t, c.learnt, n.known.Load() == c.assignment)
+		n.cacheAssignment(newest)
+		n.cacheAssignment(c.assignment)
+		require.Equal(t, c.learnt, n.registry.Load() == c.assignment)
 	}
 }
 
@@ -47,10 +47,10 @@ func TestAnImpossibleNumberIsNotLearnt(t *testing.T) {
 	} {
 		a.V, a.Cluster = wire.Format, "c-1"
 		n := newTestNode(t)
-		err := n.assign(a, true)
+		err := n.applyAssignment(a, true)
 		require.ErrorContains(t, err, "no cluster reaches", what)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-		require.Nil(t, n.known.Load())
+		require.Nil(t, n.registry.Load())
 	}
 }
 
@@ -61,11 +61,11 @@ func TestARecordIsFoundInAnyOrder(t *testing.T) {
 			a.Maps = append(a.Maps, protocol.MapConfig{Map: id, Version: protocol.Version(id + 1)})
 		}
 		for _, id := range ids {
-			require.Equal(t, protocol.Version(id+1), recordOf(a, id).Version, "%d in %v", id, ids)
+			require.Equal(t, protocol.Version(id+1), configOf(a, id).Version, "%d in %v", id, ids)
 		}
 		for _, id := range []protocol.MapID{1, 10} {
-			require.Zero(t, recordOf(a, id), "%d in %v", id, ids)
+			require.Zero(t, configOf(a, id), "%d in %v", id, ids)
 		}
 	}
-	require.Zero(t, recordOf(&wire.Assignment{}, 0))
+	require.Zero(t, configOf(&wire.Assignment{}, 0))
 }

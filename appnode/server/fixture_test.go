@@ -32,9 +32,9 @@ func newTestNode(t *testing.T) *node {
 	dir, err := datadir.Open(fs, "/node", rand.Reader)
 	require.NoError(t, err)
 	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs}, dir)
-	n.maps, err = openMaps(mapsOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
+	n.copies, err = openCopies(copyOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
 	require.NoError(t, err)
-	n.serve(prometheus.NewRegistry())
+	n.createPort(prometheus.NewRegistry())
 	return n
 }
 

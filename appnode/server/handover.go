@@ -9,34 +9,55 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// handOffCheck is how often a stopping node checks whether it may exit.
-const handOffCheck = 2 * time.Millisecond
+// A node that is asked to stop first hands over its roles. If it simply exited, no acknowledged write would be lost,
+// but clients would wait: for a failover where it is the primary, and for its removal from the in-sync set where it
+// is a standby.
+//
+// The node cannot move a role itself, because only the registry changes configurations. It sets node.stopping,
+// which its heartbeats report. The monitor then switches its primaries over to standbys, and has the node removed
+// from the in-sync sets. The node waits until the configurations of its replicas show that. All that needs the
+// heartbeats, the replicas and the port. So the node's goroutines do not run on the context that was given to
+// [Run]. Only the goroutine [node.stopAfterHandOver] watches that context, and it takes these steps:
+//
+//  1. It reports the stop, and waits briefly until the monitors have received that.
+//  2. It waits until the node may exit ([node.mayExit]), for at most [Options.HandOff].
+//  3. It releases the virtual address, whose open requests still need the rest of the node.
+//  4. It stops all other goroutines.
+//
+// The hand-over only saves waiting, and the protocol is safe without it. So each wait is bounded, and the node
+// gives up at once if no monitor answers. The goroutine holds no lock while it waits. It polls, because its
+// conditions depend on the heartbeat loops, the peers and every replica, and a node stops only once.
+//
+// See "Switchover" and "Removing standby B" in pkg/protocol/DESIGN.md.
 
-// These bound the wait until the monitors have heard that this node stops. That can take two round
-// trips, because a heartbeat may be under way, and a follower is far away.
 const (
-	announceWithin         = 100 * time.Millisecond
-	followerAnnounceWithin = time.Second
+	// handOverPollInterval is how often a stopping node checks whether it may exit.
+	handOverPollInterval = 2 * time.Millisecond
+	// announceTimeout bounds the wait until the monitors know that this node stops. That can take two round trips,
+	// because an earlier heartbeat may be under way.
+	announceTimeout = 100 * time.Millisecond
+	// followerAnnounceTimeout is the same for a follower, which may be far away.
+	followerAnnounceTimeout = time.Second
 )
 
-// handOver hands over this node's role when ctx ends, and then stops the other goroutines.
-func (n *node) handOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
-	return func(ending context.Context) error {
+// stopAfterHandOver returns the goroutine that hands over this node's roles when ctx ends, and then stops the
+// group. If the group ends first because of an error, there is no hand-over.
+func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
+	return func(groupCtx context.Context) error {
 		select {
-		case <-ending.Done():
+		case <-groupCtx.Done():
 		case <-ctx.Done():
-			n.leave(ending)
-			n.virtual.Leave() // its open requests need the rest of the node
+			n.handOverRoles(groupCtx)
+			n.virtual.Leave()
 			g.Stop()
 		}
 		return nil
 	}
 }
 
-// leave announces to the monitors that this node is stopping, and waits until no in-sync set
-// contains it. A primary is replaced by a standby first. So clients need not wait for a
-// failover. The wait is bounded, and skipped if no monitor answers.
-func (n *node) leave(ctx context.Context) {
+// handOverRoles reports to the monitors that this node is stopping, and waits until it may exit. It gives up after
+// [Options.HandOff], or when no monitor answers.
+func (n *node) handOverRoles(ctx context.Context) {
 	began := time.Now()
 	if n.opts.HandOff == 0 {
 		return
@@ -44,26 +65,26 @@ func (n *node) leave(ctx context.Context) {
 	needed := !n.mayExit(began)
 	n.stopping.Store(true)
 	n.heartbeatNow()
-	within := announceWithin
+	timeout := announceTimeout
 	if n.opts.Follower {
-		within = followerAnnounceWithin
+		timeout = followerAnnounceTimeout
 	}
-	// A monitor that does not know of the stop warns of a crash.
-	for n.informed.Load() < n.answering.Load() && time.Since(began) < within && ctx.Err() == nil {
-		time.Sleep(handOffCheck)
+	// Even a node without roles waits here. A monitor that does not know of the stop would warn of a crash.
+	for n.monitorsInformed.Load() < n.monitorsAnswering.Load() && time.Since(began) < timeout && ctx.Err() == nil {
+		time.Sleep(handOverPollInterval)
 	}
 	if !needed && n.mayExit(began) {
 		return
 	}
 	n.log.Info().Msg("stopping: handing over first")
-	ticker := time.NewTicker(handOffCheck)
+	ticker := time.NewTicker(handOverPollInterval)
 	defer ticker.Stop()
 	for !n.mayExit(began) {
 		switch waited := time.Since(began); {
-		case n.answering.Load() == 0:
+		case n.monitorsAnswering.Load() == 0:
 			n.log.Info().Msg("stopping without a hand-over: no monitor answers")
 			return
-		case waited >= n.opts.HandOff && !n.shares():
+		case waited >= n.opts.HandOff && !n.hasInSyncPeer():
 			n.log.Info().Dur("waited_ms", waited).Msg("stopping without a hand-over: no other node is in sync")
 			return
 		case waited >= n.opts.HandOff:
@@ -79,21 +100,25 @@ func (n *node) leave(ctx context.Context) {
 	n.log.Info().Dur("took_ms", time.Since(began)).Msg("handed over")
 }
 
-// shares returns true if a map has this node and another one in sync. The last node of a cluster that
-// is stopped has none.
-func (n *node) shares() bool {
-	return slices.ContainsFunc(n.maps.Replicas(), func(r *replica.Replica) bool {
-		inSync := r.Record().InSync
-		return len(inSync) > 1 && slices.Contains(inSync, n.dir.UUID())
-	})
+// mayExit reports whether this node, which began to stop at a certain time, can exit without making clients wait.
+//
+// It must have left every in-sync set that has other replicas. It also stays while it is the only replica in sync
+// of a map, and another member was up recently: that member is probably restarting, and can take over soon. So two
+// nodes that are restarted at the same moment stop one after the other.
+func (n *node) mayExit(began time.Time) bool {
+	awaitsMember := func(r *replica.Replica) bool {
+		config := r.Record()
+		isAlone := config.Primary.UUID == n.dir.UUID() && len(config.InSync) == 1
+		return isAlone && n.peers.anyHeardSince(began.Add(-n.opts.HandOff), config.Members)
+	}
+	return n.copies.MayExit() && !slices.ContainsFunc(n.copies.Replicas(), awaitsMember)
 }
 
-// mayExit returns true if clients will not miss this node, which began to stop at a certain time. It
-// has nothing to hand over, and no other node is about to return to a map that only this one serves.
-// So two nodes that are stopped at the same moment, to be started again, do that one after the other.
-func (n *node) mayExit(began time.Time) bool {
-	return n.maps.MayExit() && !slices.ContainsFunc(n.maps.Replicas(), func(r *replica.Replica) bool {
-		rec := r.Record()
-		return rec.Primary.UUID == n.dir.UUID() && len(rec.InSync) == 1 && n.peers.upSince(began.Add(-n.opts.HandOff), rec.Members)
+// hasInSyncPeer reports whether a map has both this node and another one in sync. If not, as for the last node of a
+// cluster that is shut down, a failed hand-over is no reason for a warning.
+func (n *node) hasInSyncPeer() bool {
+	return slices.ContainsFunc(n.copies.Replicas(), func(r *replica.Replica) bool {
+		inSync := r.Record().InSync
+		return len(inSync) > 1 && slices.Contains(inSync, n.dir.UUID())
 	})
 }

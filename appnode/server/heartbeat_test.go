@@ -16,12 +16,12 @@ import (
 func TestTheHeartbeatIntervalIsTheClusters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t)
-		require.Equal(t, firstInterval, n.untilNextHeartbeat())
+		require.Equal(t, initialHeartbeatInterval, n.untilNextHeartbeat())
 		settings := protocol.DefaultSettings()
 		settings.HeartbeatInterval = protocol.Duration(2 * time.Second)
-		n.learn(&wire.Assignment{Settings: settings})
+		n.cacheAssignment(&wire.Assignment{Settings: settings})
 		require.Equal(t, 2*time.Second, n.untilNextHeartbeat())
-		n.learn(&wire.Assignment{})
+		n.cacheAssignment(&wire.Assignment{})
 		require.Equal(t, protocol.MinHeartbeatInterval, n.untilNextHeartbeat())
 	})
 }

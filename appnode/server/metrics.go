@@ -9,11 +9,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// journalBytes is the only counter among the status metrics.
-const journalBytes = "journal_written_bytes_total"
+// journalBytesMetric is the only counter among the metrics of the status. All others are gauges.
+const journalBytesMetric = "journal_written_bytes_total"
 
-// statusMetrics are the metrics of a node's status. Those of a replica have the label map;
-// those about another node have a label for its name.
+// statusMetrics lists the gauges of a node's status, without the prefix "understudy_". Those of a replica have the
+// label map. Those about another node have a label with its name.
 var statusMetrics = []struct {
 	name, help string
 	labels     []string
@@ -37,117 +37,138 @@ var statusMetrics = []struct {
 
 	{"stream_connected", "At a primary: 1 while a standby is connected.", []string{"map", "standby"}},
 	{"replication_lag_records", "At a primary: records that a standby has not acknowledged.", []string{"map", "standby"}},
-	{"replication_lag_bytes", "At a primary: about how many bytes of the journal a standby has not acknowledged.", []string{"map", "standby"}},
-	{"replication_lag_seconds", "At a primary: age of the oldest record that a standby in sync has not acknowledged. The monitors have it for all copies.", []string{"map", "standby"}},
+	{
+		"replication_lag_bytes",
+		"At a primary: about how many bytes of the journal a standby has not acknowledged.",
+		[]string{"map", "standby"},
+	},
+	{
+		"replication_lag_seconds",
+		"At a primary: age of the oldest record that a standby in sync has not acknowledged. " +
+			"The monitors have it for all copies.",
+		[]string{"map", "standby"},
+	},
 
 	{"watchers", "Watches of committed changes that are open at this node.", []string{"map"}},
 	{"state_keys", "Keys of the map.", []string{"map"}},
 	{"state_bytes", "Memory that the map takes, as -max-bytes counts it.", []string{"map"}},
 	{"state_limit_bytes", "The limit of -max-bytes; absent if there is none.", []string{"map"}},
-	{"remembered_requests", "Sessions and idempotency keys whose answers are kept, so that each request is applied once.", []string{"map", "kind"}},
-	{"remembered_requests_limit", "The limit of remembered requests. Beyond it new sessions replace the oldest ones, and new keys are refused.", []string{"map", "kind"}},
+	{
+		"remembered_requests",
+		"Sessions and idempotency keys whose answers are kept, so that each request is applied once.",
+		[]string{"map", "kind"},
+	},
+	{
+		"remembered_requests_limit",
+		"The limit of remembered requests. Beyond it new sessions replace the oldest ones, and new keys are refused.",
+		[]string{"map", "kind"},
+	},
 }
 
-// statusCollector reads the metrics from the node's status at each scrape. So no metrics remain
-// of removed nodes.
+// statusCollector reads the metrics from the node's status at each scrape. Ordinary gauges would keep their series
+// after a node was removed or a map was dropped.
 type statusCollector struct {
 	n    *node
-	desc map[string]*prometheus.Desc
+	desc map[string]*prometheus.Desc // by the name without its prefix
 }
 
 func newStatusCollector(n *node) *statusCollector {
-	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{journalBytes: prometheus.NewDesc(
-		"understudy_"+journalBytes, "Bytes of records written to the journal since the start.", []string{"map"}, nil)}}
+	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{}}
+	c.desc[journalBytesMetric] = prometheus.NewDesc("understudy_"+journalBytesMetric,
+		"Bytes of records written to the journal since the start.", []string{"map"}, nil)
 	for _, m := range statusMetrics {
 		c.desc[m.name] = prometheus.NewDesc("understudy_"+m.name, m.help, m.labels, nil)
 	}
 	return c
 }
 
-// Describe implements prometheus.Collector.
+// Describe implements [prometheus.Collector].
 func (c *statusCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range c.desc {
 		out <- d
 	}
 }
 
-// Collect implements prometheus.Collector.
+// Collect implements [prometheus.Collector].
 func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
-	r := reading{c, out}
+	s := scrape{c, out}
 	hb := c.n.Status()
-	r.ofNode(hb)
-	for _, g := range hb.Maps {
-		r.gauge("is_primary", flag(g.Serving), g.Name)
-		r.gauge("epoch", float64(g.Epoch), g.Name)
-		r.gauge("journal_seq", float64(g.Position.Seq), g.Name)
-		r.gauge("commit_seq", float64(g.Commit.Seq), g.Name)
-		if own, err := c.n.replicaOf(g.Map); err == nil {
-			r.gauge("in_sync_replicas", float64(own.InSync()), g.Name)
-			r.ofReplica(g.Name, g.Role, own.Measures())
+	s.addNode(hb)
+	for _, report := range hb.Maps {
+		s.gauge("is_primary", boolValue(report.Serving), report.Name)
+		s.gauge("epoch", float64(report.Epoch), report.Name)
+		s.gauge("journal_seq", float64(report.Position.Seq), report.Name)
+		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
+		if local, err := c.n.replicaOf(report.Map); err == nil {
+			s.gauge("in_sync_replicas", float64(local.InSync()), report.Name)
+			s.addReplica(report.Name, report.Role, local.Measures())
 		}
 	}
 }
 
-// reading is one scrape.
-type reading struct {
+// scrape sends the metrics of one call of Collect.
+type scrape struct {
 	*statusCollector
 	out chan<- prometheus.Metric
 }
 
-func (r reading) gauge(name string, v float64, labels ...string) {
-	r.out <- prometheus.MustNewConstMetric(r.desc[name], prometheus.GaugeValue, v, labels...)
+func (s scrape) gauge(name string, v float64, labels ...string) {
+	s.out <- prometheus.MustNewConstMetric(s.desc[name], prometheus.GaugeValue, v, labels...)
 }
 
-func (r reading) ofNode(hb wire.Heartbeat) {
-	for _, s := range protocol.States() {
-		r.gauge("node_state", flag(hb.State == s), string(s))
+// addNode sends the metrics of the whole node.
+func (s scrape) addNode(hb wire.Heartbeat) {
+	for _, state := range protocol.States() {
+		s.gauge("node_state", boolValue(hb.State == state), string(state))
 	}
-	r.gauge("disk_unsynced_seconds", float64(hb.Disk.OldestUnsyncedMS)/1000)
-	r.gauge("disk_full", flag(hb.Disk.Full))
-	r.gauge("monitors", float64(r.n.monitors.inUse()))
-	r.gauge("monitors_answering", float64(r.n.answering.Load()))
+	s.gauge("disk_unsynced_seconds", float64(hb.Disk.OldestUnsyncedMS)/1000)
+	s.gauge("disk_full", boolValue(hb.Disk.Full))
+	s.gauge("monitors", float64(s.n.monitors.countUsed()))
+	s.gauge("monitors_answering", float64(s.n.monitorsAnswering.Load()))
 	for name, sees := range hb.Sees {
-		r.gauge("peer_up", flag(sees == wire.SeesUp), name)
+		s.gauge("peer_up", boolValue(sees == wire.SeesUp), name)
 	}
 	for name, ms := range hb.SeenMS {
-		r.gauge("peer_heard_age_seconds", float64(ms)/1000, name)
+		s.gauge("peer_heard_age_seconds", float64(ms)/1000, name)
 	}
 }
 
-func (r reading) ofReplica(name string, role protocol.Role, m replica.Measures) {
+// addReplica sends the metrics of the replica of the named map.
+func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) {
 	switch role {
 	case protocol.RolePrimary:
-		r.gauge("view_replicas", float64(m.View), name)
+		s.gauge("view_replicas", float64(m.View), name)
 	case protocol.RoleStandby:
-		r.gauge("upstream_connected", flag(m.Streams), name)
+		s.gauge("upstream_connected", boolValue(m.Streams), name)
 		if m.Heard >= 0 {
-			r.gauge("upstream_heard_age_seconds", m.Heard.Seconds(), name)
+			s.gauge("upstream_heard_age_seconds", m.Heard.Seconds(), name)
 		}
 	case protocol.RoleNone:
 	}
 	for _, l := range m.Lags {
-		standby := r.n.known.nameOf(l.UUID)
-		r.gauge("stream_connected", flag(l.Connected), name, standby)
-		r.gauge("replication_lag_records", float64(l.Records), name, standby)
-		r.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)
+		standby := s.n.registry.nameOf(l.UUID)
+		s.gauge("stream_connected", boolValue(l.Connected), name, standby)
+		s.gauge("replication_lag_records", float64(l.Records), name, standby)
+		s.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)
 		if l.InView {
-			r.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
+			s.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
 		}
 	}
-	r.gauge("watchers", float64(m.Watchers), name)
-	r.gauge("state_keys", float64(m.Keys), name)
-	r.gauge("state_bytes", float64(m.StateBytes), name)
+	s.gauge("watchers", float64(m.Watchers), name)
+	s.gauge("state_keys", float64(m.Keys), name)
+	s.gauge("state_bytes", float64(m.StateBytes), name)
 	if m.StateLimit > 0 {
-		r.gauge("state_limit_bytes", float64(m.StateLimit), name)
+		s.gauge("state_limit_bytes", float64(m.StateLimit), name)
 	}
-	r.gauge("remembered_requests", float64(m.Sessions), name, "session")
-	r.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
-	r.gauge("remembered_requests", float64(m.RequestKeys), name, "key")
-	r.gauge("remembered_requests_limit", store.MaxKeys, name, "key")
-	r.out <- prometheus.MustNewConstMetric(r.desc[journalBytes], prometheus.CounterValue, float64(m.JournalBytes), name)
+	s.gauge("remembered_requests", float64(m.Sessions), name, "session")
+	s.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
+	s.gauge("remembered_requests", float64(m.RequestKeys), name, "key")
+	s.gauge("remembered_requests_limit", store.MaxKeys, name, "key")
+	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
+		float64(m.JournalBytes), name)
 }
 
-func flag(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}

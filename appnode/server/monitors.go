@@ -11,47 +11,56 @@ import (
 )
 
 const (
-	// freshAnswer is the maximum age of a monitor's last answer for proposals to prefer it.
-	freshAnswer = 300 * time.Millisecond
-	// electionTime is longer than an election of the monitors takes.
-	electionTime = time.Second
+	// maxAnswerAge is how long after its last answer a monitor is preferred to silent ones.
+	maxAnswerAge = 300 * time.Millisecond
+	// electionTimeout is longer than an election of the monitors takes.
+	electionTimeout = time.Second
 )
 
-// monitors holds the addresses for heartbeats, and how each monitor answered. The registry
-// lists all monitors. The addresses of the flag -monitors are used at the first start, and
-// while no leader answers at the registry's addresses.
-type monitors struct {
-	first   []string  // of -monitors
-	changed wake.Bell // the registry has other monitors or users
+// monitorList holds the monitors' addresses, and how each monitor has answered. Its methods may be called
+// concurrently.
+//
+// There are two sources of addresses. Those that the registry lists always get heartbeats. Other addresses of the
+// flag -monitors get heartbeats only while no leader answers at a listed one. That is so at the first start, and
+// when the monitors have moved while this node was away.
+type monitorList struct {
+	fromFlag []string
+	// changed wakes [node.sendHeartbeats], because the registry has other monitors, other users or a new stamp.
+	changed wake.Bell
 
-	mu     sync.Mutex    // guards the fields below
-	every  time.Duration // heartbeat interval
-	listed []string      // the registry's list; replaced, never modified
-	heard  map[string]heardMonitor
-	bells  map[string]wake.Bell // send a heartbeat at once
+	mu       sync.Mutex               // guards the fields below
+	interval time.Duration            // between two heartbeats
+	listed   []string                 // the registry's addresses; replaced, never modified
+	answers  map[string]monitorAnswer // the last answer from each address
+	bells    map[string]wake.Bell     // wake the heartbeat loop of each address
 }
 
-type heardMonitor struct {
+// monitorAnswer says when a monitor answered a heartbeat, and whether it was the leader.
+type monitorAnswer struct {
 	at    time.Time
 	leads bool
 }
 
-// newMonitors returns the addresses of -monitors, and those stored at the last run.
-func newMonitors(first, listed []string) *monitors {
-	return &monitors{
-		first: first, listed: listed, changed: wake.NewBell(),
-		heard: map[string]heardMonitor{}, bells: map[string]wake.Bell{},
+// newMonitorList returns a list with the addresses of the flag -monitors, and those that the registry listed at the
+// last run.
+func newMonitorList(fromFlag, listed []string) *monitorList {
+	return &monitorList{
+		fromFlag: fromFlag,
+		listed:   listed,
+		changed:  wake.NewBell(),
+		answers:  map[string]monitorAnswer{},
+		bells:    map[string]wake.Bell{},
 	}
 }
 
-// list sets the registry's list. It ignores an empty one, which only an old record can have.
-// every is the heartbeat interval.
-func (m *monitors) list(addresses []string, every time.Duration) {
+// setListed stores the registry's addresses and its heartbeat interval. It ignores an empty list, which only an old
+// state of the registry can have.
+func (m *monitorList) setListed(addresses []string, interval time.Duration) {
 	next := slices.Compact(slices.Sorted(slices.Values(addresses)))
 	next = next[:min(len(next), wire.MaxMonitors)]
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.every = every
+	m.interval = interval
 	if len(next) == 0 || slices.Equal(next, m.listed) {
 		return
 	}
@@ -59,12 +68,13 @@ func (m *monitors) list(addresses []string, every time.Duration) {
 	m.changed.Ring()
 }
 
-// all returns the registry's addresses, followed by others of -monitors.
-func (m *monitors) all() (all, listed []string) {
+// all returns the registry's addresses followed by the other ones of -monitors, and also the registry's alone. The
+// caller may modify only the first slice.
+func (m *monitorList) all() (all, listed []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all = slices.Clone(m.listed)
-	for _, a := range m.first {
+	for _, a := range m.fromFlag {
 		if !slices.Contains(all, a) {
 			all = append(all, a)
 		}
@@ -72,39 +82,41 @@ func (m *monitors) all() (all, listed []string) {
 	return all, m.listed
 }
 
-// used returns true if heartbeats should go to an address now.
-func (m *monitors) used(address string) bool {
+// isUsed reports whether an address should get heartbeats now.
+func (m *monitorList) isUsed(address string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, func(a string) bool {
-		h := m.heard[a]
-		return h.leads && time.Since(h.at) < electionTime+m.every
-	})
+	leadsNow := func(listed string) bool {
+		answer := m.answers[listed]
+		return answer.leads && time.Since(answer.at) < electionTimeout+m.interval
+	}
+	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, leadsNow)
 }
 
-// inUse returns the number of addresses that get heartbeats now.
-func (m *monitors) inUse() int {
+// countUsed returns the number of addresses that get heartbeats now.
+func (m *monitorList) countUsed() int {
 	all, _ := m.all()
-	return len(slices.DeleteFunc(all, func(a string) bool { return !m.used(a) }))
+	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) }))
 }
 
-// answered records an answer, and whether the monitor leads.
-func (m *monitors) answered(address string, leads bool) {
+// noteAnswer notes that a monitor has just answered a heartbeat, and whether it leads.
+func (m *monitorList) noteAnswer(address string, leads bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.heard[address] = heardMonitor{time.Now(), leads}
+	m.answers[address] = monitorAnswer{time.Now(), leads}
 }
 
-// inOrder returns the monitors in the order for proposals: the leader first, silent ones last.
-func (m *monitors) inOrder() []string {
+// byPreference returns all addresses in the order in which a request should try them: the leader, then the other
+// monitors that answer, then the silent ones.
+func (m *monitorList) byPreference() []string {
 	all, _ := m.all()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	rank := func(address string) int {
-		switch h := m.heard[address]; {
-		case time.Since(h.at) > freshAnswer:
+		switch answer := m.answers[address]; {
+		case time.Since(answer.at) > maxAnswerAge:
 			return 2
-		case h.leads:
+		case answer.leads:
 			return 0
 		}
 		return 1
@@ -113,8 +125,8 @@ func (m *monitors) inOrder() []string {
 	return all
 }
 
-// begin returns a channel that asks for a heartbeat to an address at once.
-func (m *monitors) begin(address string) <-chan struct{} {
+// register returns the channel on which [monitorList.heartbeatNow] wakes the heartbeat loop of an address.
+func (m *monitorList) register(address string) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	bell := wake.NewBell()
@@ -122,19 +134,20 @@ func (m *monitors) begin(address string) <-chan struct{} {
 	return bell
 }
 
-// forget drops the state of an unused address.
-func (m *monitors) forget(address string) {
+// unregister drops the state of an address whose heartbeat loop has ended.
+func (m *monitorList) unregister(address string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.bells, address)
-	delete(m.heard, address)
+	delete(m.answers, address)
 }
 
-// heartbeatNow asks for a heartbeat to every monitor at once.
-func (m *monitors) heartbeatNow() {
+// heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so call [node.heartbeatNow] instead
+// after a change of the node's state.
+func (m *monitorList) heartbeatNow() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, c := range m.bells {
-		c.Ring()
+	for _, bell := range m.bells {
+		bell.Ring()
 	}
 }

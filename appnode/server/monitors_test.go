@@ -14,50 +14,50 @@ import (
 
 func TestAWishGoesToTheOneThatDecides(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMonitors([]string{"m1", "m2", "m3"}, nil)
-		require.Equal(t, []string{"m1", "m2", "m3"}, m.inOrder(), "nothing is known yet")
-		m.answered("m2", false)
-		m.answered("m3", true)
-		require.Equal(t, []string{"m3", "m2", "m1"}, m.inOrder())
-		time.Sleep(freshAnswer + 1)
-		m.answered("m2", false)
-		require.Equal(t, []string{"m2", "m1", "m3"}, m.inOrder(), "the leader is silent")
+		m := newMonitorList([]string{"m1", "m2", "m3"}, nil)
+		require.Equal(t, []string{"m1", "m2", "m3"}, m.byPreference(), "nothing is known yet")
+		m.noteAnswer("m2", false)
+		m.noteAnswer("m3", true)
+		require.Equal(t, []string{"m3", "m2", "m1"}, m.byPreference())
+		time.Sleep(maxAnswerAge + 1)
+		m.noteAnswer("m2", false)
+		require.Equal(t, []string{"m2", "m1", "m3"}, m.byPreference(), "the leader is silent")
 	})
 }
 
-// inUse lists the addresses that heartbeats go to.
-func inUse(m *monitors) []string {
+// countUsed lists the addresses that heartbeats go to.
+func inUse(m *monitorList) []string {
 	all, _ := m.all()
-	return slices.DeleteFunc(all, func(a string) bool { return !m.used(a) })
+	return slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) })
 }
 
 // The command line says where a node begins, and where it looks when it finds no leader.
 func TestTheRegistryListsTheMonitors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMonitors([]string{"old", "m1"}, nil)
+		m := newMonitorList([]string{"old", "m1"}, nil)
 		require.Equal(t, []string{"old", "m1"}, inUse(m))
-		m.answered("m1", true)
-		m.list([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
+		m.noteAnswer("m1", true)
+		m.setListed([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
 		<-m.changed
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
-		m.list(nil, 2*time.Second) // an old record has none
-		m.list([]string{"m1", "m2", "m3"}, 2*time.Second)
+		m.setListed(nil, 2*time.Second) // an old record has none
+		m.setListed([]string{"m1", "m2", "m3"}, 2*time.Second)
 		require.Empty(t, m.changed)
 
 		time.Sleep(2 * time.Second)
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m), "the next heartbeat is not due yet")
-		time.Sleep(electionTime)
-		m.answered("m2", false)
-		m.answered("old", true)
+		time.Sleep(electionTimeout)
+		m.noteAnswer("m2", false)
+		m.noteAnswer("old", true)
 		require.Equal(t, []string{"m1", "m2", "m3", "old"}, inUse(m), "the leader is known by another address")
-		require.Equal(t, 4, m.inUse())
-		m.answered("m2", true)
+		require.Equal(t, 4, m.countUsed())
+		m.noteAnswer("m2", true)
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
 	})
 }
 
 func TestTheListOfMonitorsIsBounded(t *testing.T) {
-	m := newMonitors([]string{"first"}, []string{"kept"})
+	m := newMonitorList([]string{"first"}, []string{"kept"})
 	all, listed := m.all()
 	require.Equal(t, []string{"kept", "first"}, all)
 	require.Equal(t, []string{"kept"}, listed)
@@ -65,7 +65,7 @@ func TestTheListOfMonitorsIsBounded(t *testing.T) {
 	for i := range 2 * wire.MaxMonitors {
 		many = append(many, fmt.Sprint(i))
 	}
-	m.list(many, 0)
+	m.setListed(many, 0)
 	all, _ = m.all()
 	require.Len(t, all, wire.MaxMonitors+1)
 }

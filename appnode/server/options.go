@@ -11,44 +11,51 @@ import (
 	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	protocolreplica "understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/disk"
 )
 
-// Options are the node's settings.
+// Options are the settings of a node. Begin with [DefaultOptions]. docs/settings.md describes their flags.
 type Options struct {
 	daemon.Options
-	Monitors []string // host:port of the monitors at the first start; later the registry lists them
-	// Profile is the default map's profile as JSON, in case the map is created here; nil for
-	// none.
-	Profile  []byte
-	Priority int // for a promotion: 0 (never) to 100
-	// Follower makes this node a copy of all maps that no write waits for. Priority does not count then.
+	// Monitors has the host:port of at least one monitor. The node learns the others from the registry.
+	Monitors []string
+	// Profile is the profile of the default map as JSON, or nil. It is used only if that map is created here.
+	Profile []byte
+	// Priority orders the candidates for a promotion, from 0 (never promoted) to 100. A follower ignores it.
+	Priority int
+	// Follower makes this node keep a copy of all maps that no write waits for.
 	Follower bool
-	// Fsync syncs every write to the disk before it counts as durable. Without it, a power
-	// failure may lose acknowledged writes.
-	Fsync         bool
-	MaxBytes      int64 // of each map in memory; 0: no limit
-	HistoryBytes  int64 // of memory for the earlier states of all maps
-	SnapshotBytes int64 // of a map's journal between two snapshots
-	SegmentBytes  int64 // of a file of a journal; 0: 16 MiB
-	// HandOff bounds how long a stopping node hands over its role; 0: it stops at once.
+	// Fsync syncs every write to the disk before it counts as durable. Without it, a power failure may lose
+	// acknowledged writes.
+	Fsync bool
+	// MaxBytes limits the memory of each map. 0 means no limit.
+	MaxBytes int64
+	// HistoryBytes limits the memory for the earlier states of all maps together.
+	HistoryBytes int64
+	// SnapshotBytes is how much a map's journal grows between two snapshots. It is at least 64 KiB.
+	SnapshotBytes int64
+	// SegmentBytes is the size of one file of a journal. 0 means 16 MiB.
+	SegmentBytes int64
+	// HandOff bounds how long a stopping node hands over its roles. It is at most a minute. With 0 the node stops
+	// without a hand-over.
 	HandOff time.Duration
-	// VirtualAddress is "IP" or "IP@INTERFACE": the primary of the default map has it. Empty: none.
+	// VirtualAddress is an address that the primary of the default map has, as "IP" or "IP@INTERFACE". It may be
+	// empty.
 	VirtualAddress string
 
-	// Tests replace these.
+	// Tests replace the fields below.
 	Files    Files
-	Protocol protocolreplica.Config
+	Protocol replication.Config
 	Kill     func()  // ends the process at once, as a crash would
-	Machine  Machine // nil: this one
+	Machine  Machine // nil means the kernel of this machine
 }
 
 // Files is the file system of the data directory.
 type Files = disk.FS
 
-// Machine is the kernel's part of a virtual address.
+// Machine sets and removes the virtual address on the node's machine.
 type Machine = vip.Machine
 
 // DefaultOptions returns the options for which the documented guarantees hold.
@@ -62,14 +69,14 @@ func DefaultOptions() Options {
 		SnapshotBytes: 64 << 20,
 		HandOff:       5 * time.Second,
 		Files:         disk.OS(),
-		Protocol:      protocolreplica.DefaultConfig(),
+		Protocol:      replication.DefaultConfig(),
 		Kill:          func() {},
 	}
 	o.Listen = "127.0.0.1:8081"
 	return o
 }
 
-// Validate checks every option, and the relations between them.
+// Validate checks every option, and the relations between them. Its errors are meant for the operator.
 func (o Options) Validate() error {
 	switch {
 	case o.Name == "":
@@ -103,7 +110,8 @@ func (o Options) Validate() error {
 	return o.checkVirtual()
 }
 
-// checkVirtual returns an error for a virtual address that cannot be right on any machine.
+// checkVirtual returns an error for a virtual address that cannot be right on any machine. Package vip checks
+// later whether it fits this one.
 func (o Options) checkVirtual() error {
 	if o.VirtualAddress == "" {
 		return nil
@@ -115,11 +123,13 @@ func (o Options) checkVirtual() error {
 	for _, address := range append([]string{o.Listen, o.Address()}, o.Monitors...) {
 		host, _, _ := net.SplitHostPort(address)
 		if ip, _ := netip.ParseAddr(host); ip.Unmap() == a.IP {
-			return fmt.Errorf("-virtual-address %s is also in -listen, -advertise or -monitors: those need addresses that stay on their machines, so choose a free one", a.IP)
+			return fmt.Errorf("-virtual-address %s is also in -listen, -advertise or -monitors: "+
+				"those need addresses that stay on their machines, so choose a free one", a.IP)
 		}
 	}
 	if o.SecretFile == "" && !o.Insecure {
-		return fmt.Errorf("-virtual-address %s would accept requests from any machine without encryption: add -secret-file, or allow it with -insecure", a.IP)
+		return fmt.Errorf("-virtual-address %s would accept requests from any machine without encryption: "+
+			"add -secret-file, or allow it with -insecure", a.IP)
 	}
 	return nil
 }

@@ -24,9 +24,9 @@ func TestWhatANodeSaysOfItself(t *testing.T) {
 	require.NoError(t, json.Unmarshal(n.do("GET", wire.PathProbe, "").Body.Bytes(), &heartbeat))
 	require.Equal(t, n.status, heartbeat)
 	for _, path := range []string{"/", "/status"} {
-		var body self
+		var body statusAnswer
 		require.NoError(t, json.Unmarshal(n.do("GET", path, "").Body.Bytes(), &body))
-		require.Equal(t, self{n.status, "10.0.0.2:8081", n.peers}, body)
+		require.Equal(t, statusAnswer{n.status, "10.0.0.2:8081", n.peers}, body)
 	}
 }
 

@@ -50,12 +50,12 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 		require.Equal(t, c.code, e.Code)
 		require.ErrorContains(t, e, c.words)
 	}
-	require.EqualValues(t, 7, n.known.Load().Event)
+	require.EqualValues(t, 7, n.registry.Load().Event)
 }
 
 func TestARingAsksForAHeartbeat(t *testing.T) {
 	n := newTestNode(t)
-	bell := n.monitors.begin("m1:8080")
+	bell := n.monitors.register("m1:8080")
 	w := httptest.NewRecorder()
 	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathRing, nil))
 	require.Equal(t, http.StatusNoContent, w.Code)
@@ -99,7 +99,8 @@ func TestWhoIsAMember(t *testing.T) {
 		require.NoError(t, err)
 		r.Host = access.MemberHost
 		require.Equal(t, caller, access.CallerOf(r), path)
-		if r.Host = "192.0.2.7:80"; caller != access.Checker {
+		r.Host = "192.0.2.7:80"
+		if caller != access.Checker {
 			require.Equal(t, access.Outsider, access.CallerOf(r), path)
 		}
 	}
@@ -138,14 +139,14 @@ func TestRelay(t *testing.T) {
 	}
 	answer := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
-		n.monitors, n.client = newMonitors(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
+		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
 		r := httptest.NewRequestWithContext(t.Context(), method, path, http.NoBody)
 		if method == http.MethodPost {
 			r = httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader("{}"))
 		}
 		r.Header.Set("Origin", "http://example.com")
 		w := httptest.NewRecorder()
-		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(api{n}.atMonitor)).ServeHTTP(w, r)
+		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(nodeAPI{n}.forwardToMonitor)).ServeHTTP(w, r)
 		return w
 	}
 	const none = "127.0.0.1:1"

@@ -19,56 +19,78 @@ import (
 )
 
 const (
-	// peerEvery is the interval of the requests to every other node.
-	peerEvery = time.Second
-	// peerTimeout bounds a request. A node that takes longer counts as down.
+	// peerInterval is the time between two polls of the other nodes.
+	peerInterval = time.Second
+	// peerTimeout bounds the request for a node's heartbeat. A node that takes longer counts as down.
 	peerTimeout = 500 * time.Millisecond
-	// streamFresh is the maximum age of the stream's last message for the primary to count as
-	// up. The primary sends confirms every 100 ms.
-	streamFresh = 300 * time.Millisecond
+	// maxStreamSilence is how long a primary counts as up after the last message of its replication stream. A
+	// primary sends a message at least every 100 ms.
+	maxStreamSilence = 300 * time.Millisecond
+	// maxDialTargets is how many other nodes this one checks on new connections.
+	maxDialTargets = 3
 )
 
-// askedEach is how many others a node asks on new connections.
-const askedEach = 3
-
-// peers holds this node's views of the others.
-type peers struct {
-	known    *known
-	monitors *monitors
+// peerWatcher keeps track of which other nodes this node can reach.
+//
+// A monitor alone cannot tell a dead node from a broken link between itself and that node. So each node reports
+// what it sees of the others in its heartbeats. The node also uses the results itself: for its status, for the
+// hand-over, and for the virtual address. It never changes a role because of them. There are three sources:
+//
+//   - Once a second it fetches the heartbeat of every other node, on connections that stay open.
+//   - A message on a replication stream shows that the primary is up. That is more recent than a poll.
+//   - Once a second it asks a few nodes on new connections. Open connections can go on working while a firewall or
+//     a full table refuses new ones, so polls do not show that clients are locked out. Each node has the same few
+//     targets in each round, because failures count only in a row, and new connections are expensive.
+//
+// The goroutine [peerWatcher.Run] makes all requests of a round at the same time, so that a dead node does not
+// delay the others, and waits for them before the next round. The mutex guards the results, and is never held
+// during a request or a call of a replica. So the heartbeats, which read the results, never wait for a peer. All
+// other methods may be called concurrently.
+//
+// See "A primary that is up, and of no use" in pkg/protocol/DESIGN.md.
+type peerWatcher struct {
+	registry *registryCache
+	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
 
-	mu   sync.Mutex // guards the fields below
-	seen map[protocol.UUID]peerView
-	// unanswered counts the newest questions on new connections that got no answer, in a row.
-	unanswered map[protocol.UUID]int
+	mu     sync.Mutex // guards the fields below
+	states map[protocol.UUID]peerState
+	// dialFailures counts, for each node, the requests on new connections that have failed in a row.
+	dialFailures map[protocol.UUID]int
 }
 
-func newPeers(k *known, m *monitors, network daemon.Network, client *http.Client) *peers {
-	return &peers{
-		known: k, monitors: m, network: network, client: client,
-		seen: map[protocol.UUID]peerView{}, unanswered: map[protocol.UUID]int{},
+func newPeerWatcher(
+	registry *registryCache, monitors *monitorList, network daemon.Network, client *http.Client,
+) *peerWatcher {
+	return &peerWatcher{
+		registry:     registry,
+		monitors:     monitors,
+		network:      network,
+		client:       client,
+		states:       map[protocol.UUID]peerState{},
+		dialFailures: map[protocol.UUID]int{},
 	}
 }
 
-// Run requests every other node's heartbeat once a second.
-func (p *peers) Run(ctx context.Context) error {
+// Run polls the other nodes in each interval, until ctx ends.
+func (p *peerWatcher) Run(ctx context.Context) error {
 	for {
-		p.learnNames()
+		p.resolveNames()
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(peerEvery)):
+		case <-time.After(wake.Until(peerInterval)):
 		}
-		p.askAll(ctx)
+		p.pollAll(ctx)
 	}
 }
 
-// learnNames resolves the host names of all monitors and nodes. So no request waits for a
-// resolver, and strangers do not keep them out.
-func (p *peers) learnNames() {
+// resolveNames resolves the host names of all monitors and nodes ahead of their use, so that no request waits for
+// a resolver. The port also recognizes these hosts then, so a flood of other connections does not lock them out.
+func (p *peerWatcher) resolveNames() {
 	addresses, _ := p.monitors.all()
-	for _, info := range p.known.nodes() {
+	for _, info := range p.registry.nodes() {
 		addresses = append(addresses, info.Address)
 	}
 	for _, address := range addresses {
@@ -76,47 +98,52 @@ func (p *peers) learnNames() {
 	}
 }
 
-// askAll asks all nodes at the same time, and waits for the answers.
-func (p *peers) askAll(ctx context.Context) {
-	nodes := p.known.nodes()
-	var asking sync.WaitGroup
-	known := map[protocol.UUID]bool{}
+// pollAll runs one round of requests, and waits for their results.
+func (p *peerWatcher) pollAll(ctx context.Context) {
+	nodes := p.registry.nodes()
+	var requests sync.WaitGroup
+	registered := map[protocol.UUID]bool{}
 	for _, info := range nodes {
-		if info.UUID != p.known.self.UUID {
-			known[info.UUID] = true
-			asking.Go(func() { p.ask(ctx, info) })
+		if info.UUID != p.registry.self.UUID {
+			registered[info.UUID] = true
+			requests.Go(func() { p.poll(ctx, info) })
 		}
 	}
-	next := nextOf(nodes, p.known.self.UUID)
-	p.asks(next)
-	for _, info := range next {
-		asking.Go(func() {
-			if answered := p.network.Reaches(ctx, info.Address); ctx.Err() == nil {
-				p.reached(info.UUID, answered)
+	targets := dialTargets(nodes, p.registry.self.UUID)
+	p.retainDialFailures(targets)
+	for _, info := range targets {
+		requests.Go(func() {
+			answered := p.network.Reaches(ctx, info.Address)
+			if ctx.Err() == nil {
+				p.noteDial(info.UUID, answered)
 			}
 		})
 	}
-	asking.Wait()
-	p.keep(known)
+	requests.Wait()
+	p.retainStates(registered)
 }
 
-func (p *peers) ask(ctx context.Context, info wire.NodeInfo) {
-	hb, err := p.heartbeatOf(ctx, info.Address)
+// poll fetches the heartbeat of one node, and stores the result. An answer from another data directory at that
+// address counts as a failure.
+func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
+	hb, err := p.fetchHeartbeat(ctx, info.Address)
 	if err == nil && hb.UUID != info.UUID {
 		err = fmt.Errorf("node %s uses this address", hb.Name)
 	}
 	if ctx.Err() == nil {
-		p.record(info, hb, err)
+		p.notePoll(info, hb, err)
 	}
 }
 
-func (p *peers) heartbeatOf(ctx context.Context, address string) (*wire.Heartbeat, error) {
+// fetchHeartbeat requests the present heartbeat of the node at an address. In a cluster with many maps it has only
+// the default map.
+func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
 	path := wire.PathProbe
-	if a := p.known.Load(); a != nil && a.HasManyMaps() {
-		path += "?only=default" // a view shows one map in any case
+	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
+		path += "?only=default" // the status of a peer shows only one map anyway
 	}
 	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
 		return nil, err
@@ -124,70 +151,70 @@ func (p *peers) heartbeatOf(ctx context.Context, address string) (*wire.Heartbea
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// record stores the result of a request.
-func (p *peers) record(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
+// notePoll stores the result of a poll. After a failure the node's last heartbeat is kept.
+func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.seen[info.UUID]
+	s := p.states[info.UUID]
 	s.info = info
 	if err == nil {
-		s.heard, s.said, s.why = time.Now(), hb, ""
+		s.lastHeard, s.heartbeat, s.failure = time.Now(), hb, ""
 	} else {
-		s.why = err.Error()
+		s.failure = err.Error()
 	}
-	p.seen[info.UUID] = s
+	p.states[info.UUID] = s
 }
 
-// keep drops the nodes that are not in known.
-func (p *peers) keep(known map[protocol.UUID]bool) {
+// retainStates drops the state of the nodes that are no longer registered.
+func (p *peerWatcher) retainStates(registered map[protocol.UUID]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for u := range p.seen {
-		if !known[u] {
-			delete(p.seen, u)
+	for u := range p.states {
+		if !registered[u] {
+			delete(p.states, u)
 		}
 	}
 }
 
-// nextOf returns the nodes that me asks on new connections: always the same ones, and each is
-// asked by as many.
-func nextOf(all []wire.NodeInfo, me protocol.UUID) []wire.NodeInfo {
+// dialTargets returns the nodes that the node me checks on new connections. These are the next ones in a ring that
+// is ordered by uuid. So they are the same in each round, and each node is checked by equally many others.
+func dialTargets(all []wire.NodeInfo, me protocol.UUID) []wire.NodeInfo {
 	all = slices.SortedFunc(slices.Values(all), func(a, b wire.NodeInfo) int { return cmp.Compare(a.UUID, b.UUID) })
 	i := slices.IndexFunc(all, func(n wire.NodeInfo) bool { return n.UUID == me })
 	if i < 0 {
-		return nil // it is not registered yet
+		return nil // this node is not registered yet
 	}
 	others := slices.Concat(all[i+1:], all[:i])
-	return others[:min(askedEach, len(others))]
+	return others[:min(maxDialTargets, len(others))]
 }
 
-// asks drops the outcomes for nodes that this one does not ask any more. No answer would ever
-// correct them.
-func (p *peers) asks(next []wire.NodeInfo) {
+// retainDialFailures drops the failures of the nodes that are no longer targets. No later answer would reset them,
+// so such a node would be reported as closed forever.
+func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.unanswered, func(u protocol.UUID, _ int) bool {
-		return !slices.ContainsFunc(next, func(n wire.NodeInfo) bool { return n.UUID == u })
+	maps.DeleteFunc(p.dialFailures, func(u protocol.UUID, _ int) bool {
+		return !slices.ContainsFunc(targets, func(n wire.NodeInfo) bool { return n.UUID == u })
 	})
 }
 
-// reached stores the outcome of a question on a new connection.
-func (p *peers) reached(u protocol.UUID, answered bool) {
+// noteDial stores the result of a request on a new connection.
+func (p *peerWatcher) noteDial(u protocol.UUID, answered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if answered {
-		delete(p.unanswered, u)
+		delete(p.dialFailures, u)
 	} else {
-		p.unanswered[u]++
+		p.dialFailures[u]++
 	}
 }
 
-// closed returns the names of the nodes that answer no new connections.
-func (p *peers) closed() (names []string) {
+// closedNames returns the sorted names of the nodes that do not answer on new connections.
+func (p *peerWatcher) closedNames() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for u, n := range p.unanswered {
-		if s, known := p.seen[u]; known && n >= protocol.ClosedAfter {
+	for u, failures := range p.dialFailures {
+		if s, known := p.states[u]; known && failures >= protocol.ClosedAfter {
 			names = append(names, s.info.Name)
 		}
 	}
@@ -195,25 +222,26 @@ func (p *peers) closed() (names []string) {
 	return names
 }
 
-// upSince returns true if another one of these nodes has answered since then.
-func (p *peers) upSince(then time.Time, among []protocol.UUID) bool {
+// anyHeardSince reports whether one of these nodes has answered a poll after a certain time. This node itself never
+// counts.
+func (p *peerWatcher) anyHeardSince(then time.Time, among []protocol.UUID) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.seen[u].heard.After(then) })
+	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.states[u].lastHeard.After(then) })
 }
 
-// bootAt returns which boot of which data directory runs at an address.
-func (p *peers) bootAt(ctx context.Context, address string) (protocol.ReplicaBoot, error) {
-	hb, err := p.heartbeatOf(ctx, address)
+// bootAt asks the node at an address which boot of which data directory it is.
+func (p *peerWatcher) bootAt(ctx context.Context, address string) (protocol.ReplicaBoot, error) {
+	hb, err := p.fetchHeartbeat(ctx, address)
 	if err != nil {
 		return protocol.ReplicaBoot{}, err
 	}
 	return protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}, nil
 }
 
-// addTo adds this node's views of the others to its heartbeat.
-func (p *peers) addTo(hb *wire.Heartbeat, of []*replica.Replica) {
-	if nodes := p.known.nodes(); nodes != nil {
+// addTo adds what this node knows and sees of the others to its heartbeat.
+func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
+	if nodes := p.registry.nodes(); nodes != nil {
 		hb.Knows = make(map[string]protocol.UUID, len(nodes))
 		for _, info := range nodes {
 			if info.UUID != hb.UUID {
@@ -221,104 +249,119 @@ func (p *peers) addTo(hb *wire.Heartbeat, of []*replica.Replica) {
 			}
 		}
 	}
-	hb.Closed = p.closed()
-	for _, s := range p.views(of) {
+	hb.Closed = p.closedNames()
+	for _, s := range p.snapshot(replicas) {
 		if hb.Sees == nil {
 			hb.Sees, hb.SeenMS = map[string]string{}, map[string]int64{}
 		}
-		hb.Sees[s.info.Name] = s.sees()
-		if !s.heard.IsZero() {
-			hb.SeenMS[s.info.Name] = time.Since(s.heard).Milliseconds()
+		hb.Sees[s.info.Name] = s.reachability()
+		if !s.lastHeard.IsZero() {
+			hb.SeenMS[s.info.Name] = time.Since(s.lastHeard).Milliseconds()
 		}
 	}
 }
 
-// views returns the views of all other nodes, by name. For the primary of one of these replicas, the
-// stream's last message may be newer than the last answer.
-func (p *peers) views(of []*replica.Replica) []peerView {
+// snapshot returns the states of the other nodes, sorted by name. It includes what the streams of these replicas
+// show about their primaries.
+func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	p.mu.Lock()
-	out := slices.Collect(maps.Values(p.seen))
+	out := slices.Collect(maps.Values(p.states))
 	p.mu.Unlock()
-	for _, r := range of {
+	for _, r := range replicas {
 		if primary, heard := r.PrimaryHeard(); !heard.IsZero() {
-			out = withStream(out, primary, heard, p.known.node)
+			out = withStream(out, primary, heard, p.registry.node)
 		}
 	}
-	slices.SortFunc(out, func(a, b peerView) int { return cmp.Compare(a.info.Name, b.info.Name) })
+	slices.SortFunc(out, func(a, b peerState) int { return cmp.Compare(a.info.Name, b.info.Name) })
 	return out
 }
 
-func withStream(seen []peerView, primary protocol.UUID, heard time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool)) []peerView {
-	i := slices.IndexFunc(seen, func(s peerView) bool { return s.info.UUID == primary })
+// withStream updates the state of a primary with the time of the last message on its stream. It adds the primary
+// to states if it has not been polled yet, and infoOf knows it.
+func withStream(
+	states []peerState, primary protocol.UUID, heard time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool),
+) []peerState {
+	i := slices.IndexFunc(states, func(s peerState) bool { return s.info.UUID == primary })
 	if i < 0 {
 		info, ok := infoOf(primary)
 		if !ok {
-			return seen
+			return states
 		}
-		seen, i = append(seen, peerView{info: info, why: "not asked yet"}), len(seen)
+		i = len(states)
+		states = append(states, peerState{info: info, failure: "not asked yet"})
 	}
-	s := &seen[i]
-	if heard.After(s.heard) {
-		s.heard = heard
+	s := &states[i]
+	if heard.After(s.lastHeard) {
+		s.lastHeard = heard
 	}
-	if time.Since(heard) < streamFresh {
-		s.why = ""
+	if time.Since(heard) < maxStreamSilence {
+		s.failure = ""
 	}
-	return seen
+	return states
 }
 
-// peerView is this node's view of another one. It is replaced, never modified.
-type peerView struct {
-	info wire.NodeInfo
-	// heard is the time of the last answer, zero for none, and said is that answer.
-	heard time.Time
-	said  *wire.Heartbeat
-	why   string // error of the last request; empty: it was answered
+// peerState is what this node has seen of another one. It is passed by value, and its heartbeat is never modified.
+type peerState struct {
+	info      wire.NodeInfo
+	lastHeard time.Time       // zero if the node has never answered
+	heartbeat *wire.Heartbeat // its last answer to a poll, or nil
+	failure   string          // why the last poll failed; empty if the node counts as up
 }
 
-func (s peerView) sees() string {
-	if s.why == "" {
+// reachability returns [wire.SeesUp] or [wire.SeesDown].
+func (p peerState) reachability() string {
+	if p.failure == "" {
 		return wire.SeesUp
 	}
 	return wire.SeesDown
 }
 
-func (s peerView) peer(newest protocol.Position) wire.Peer {
-	p := wire.Peer{Name: s.info.Name, UUID: s.info.UUID, Address: s.info.Address, Sees: s.sees(), AgeMS: -1, Why: s.why}
-	if !s.heard.IsZero() {
-		p.AgeMS = time.Since(s.heard).Milliseconds()
+// toWire returns the state as GET /status shows it. The lag is counted from the position newest. If the peer has
+// reported several maps, the last one is shown.
+func (p peerState) toWire(newest protocol.Position) wire.Peer {
+	out := wire.Peer{
+		Name:    p.info.Name,
+		UUID:    p.info.UUID,
+		Address: p.info.Address,
+		Sees:    p.reachability(),
+		AgeMS:   -1,
+		Why:     p.failure,
 	}
-	if s.said == nil {
-		return p
+	if !p.lastHeard.IsZero() {
+		out.AgeMS = time.Since(p.lastHeard).Milliseconds()
 	}
-	p.State = s.said.State
-	for _, g := range s.said.Maps {
-		p.Role, p.Epoch, p.At = g.Role, g.Epoch, g.Position
-		p.LagRecords = max(0, int64(newest.Seq)-int64(g.Position.Seq))
+	if p.heartbeat == nil {
+		return out
 	}
-	return p
-}
-
-// Peers implements statusSource.
-func (n *node) Peers() []wire.Peer {
-	newest := newestOf(n.Status())
-	seen := n.peers.views(n.maps.Replicas())
-	for _, s := range seen {
-		if s.said != nil && newestOf(*s.said).Compare(newest) > 0 {
-			newest = newestOf(*s.said)
-		}
-	}
-	out := make([]wire.Peer, 0, len(seen))
-	for _, s := range seen {
-		out = append(out, s.peer(newest))
+	out.State = p.heartbeat.State
+	for _, report := range p.heartbeat.Maps {
+		out.Role, out.Epoch, out.At = report.Role, report.Epoch, report.Position
+		out.LagRecords = max(0, int64(newest.Seq)-int64(report.Position.Seq))
 	}
 	return out
 }
 
-func newestOf(hb wire.Heartbeat) (at protocol.Position) {
-	for _, g := range hb.Maps {
-		if g.Position.Compare(at) > 0 {
-			at = g.Position
+// Peers implements [statusSource].
+func (n *node) Peers() []wire.Peer {
+	newest := newestPosition(n.Status())
+	seen := n.peers.snapshot(n.copies.Replicas())
+	for _, s := range seen {
+		if s.heartbeat != nil && newestPosition(*s.heartbeat).Compare(newest) > 0 {
+			newest = newestPosition(*s.heartbeat)
+		}
+	}
+	out := make([]wire.Peer, 0, len(seen))
+	for _, s := range seen {
+		out = append(out, s.toWire(newest))
+	}
+	return out
+}
+
+// newestPosition returns the highest position among the maps of a heartbeat.
+func newestPosition(hb wire.Heartbeat) (at protocol.Position) {
+	for _, report := range hb.Maps {
+		if report.Position.Compare(at) > 0 {
+			at = report.Position
 		}
 	}
 	return at

@@ -25,40 +25,40 @@ func said(name string, seq protocol.Seq) *wire.Heartbeat {
 
 func TestPeersAreSeenUpAndDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &peers{seen: map[protocol.UUID]peerView{}}
-		p.record(info("app2"), said("app2", 40), nil)
-		p.record(info("app3"), nil, errors.New("connection refused"))
+		p := &peerWatcher{states: map[protocol.UUID]peerState{}}
+		p.notePoll(info("app2"), said("app2", 40), nil)
+		p.notePoll(info("app3"), nil, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
-		two, three := p.seen["u-app2"], p.seen["u-app3"]
+		two, three := p.states["u-app2"], p.states["u-app3"]
 		require.Equal(t, wire.Peer{
 			Name: "app2", UUID: "u-app2", Address: "app2:8081", Sees: wire.SeesUp, AgeMS: 1500, State: protocol.StateStandby,
 			Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
-		}, two.peer(protocol.Position{Epoch: 3, Seq: 42}))
-		require.Zero(t, two.peer(protocol.Position{Epoch: 3, Seq: 39}).LagRecords, "nobody is behind one that is behind it")
+		}, two.toWire(protocol.Position{Epoch: 3, Seq: 42}))
+		require.Zero(t, two.toWire(protocol.Position{Epoch: 3, Seq: 39}).LagRecords, "nobody is behind one that is behind it")
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
-			three.peer(protocol.Position{}))
+			three.toWire(protocol.Position{}))
 
-		p.record(info("app2"), nil, errors.New("timeout"))
-		require.Equal(t, wire.SeesDown, p.seen["u-app2"].sees())
-		require.Equal(t, two.heard, p.seen["u-app2"].heard, "what it said last is kept")
-		p.keep(map[protocol.UUID]bool{"u-app2": true})
-		require.Len(t, p.seen, 1)
+		p.notePoll(info("app2"), nil, errors.New("timeout"))
+		require.Equal(t, wire.SeesDown, p.states["u-app2"].reachability())
+		require.Equal(t, two.lastHeard, p.states["u-app2"].lastHeard, "what it said last is kept")
+		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
+		require.Len(t, p.states, 1)
 	})
 }
 
 // A new node takes the place of one that was asked. What was found out about that one does not stay.
 func TestOnlyNodesThatAreAskedCountAsClosed(t *testing.T) {
 	nodes := []wire.NodeInfo{info("a"), info("b"), info("d"), info("e"), info("f")}
-	p := &peers{seen: map[protocol.UUID]peerView{}, unanswered: map[protocol.UUID]int{}}
-	p.record(info("e"), said("e", 1), nil)
-	p.asks(nextOf(nodes, "u-a"))
+	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
+	p.notePoll(info("e"), said("e", 1), nil)
+	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	for range protocol.ClosedAfter {
-		p.reached("u-e", false)
+		p.noteDial("u-e", false)
 	}
-	p.asks(nextOf(nodes, "u-a"))
-	require.Equal(t, []string{"e"}, p.closed())
-	p.asks(nextOf(append(nodes, info("c")), "u-a"))
-	require.Empty(t, p.closed())
+	p.retainDialFailures(dialTargets(nodes, "u-a"))
+	require.Equal(t, []string{"e"}, p.closedNames())
+	p.retainDialFailures(dialTargets(append(nodes, info("c")), "u-a"))
+	require.Empty(t, p.closedNames())
 }
 
 // The stream from the primary is looked at more closely than once a second.
@@ -67,13 +67,13 @@ func TestAStreamSaysMoreThanAQuestion(t *testing.T) {
 		known := func(u protocol.UUID) (wire.NodeInfo, bool) { return info("app1"), u == "u-app1" }
 		began := time.Now()
 		time.Sleep(time.Second)
-		asked := []peerView{{info: info("app1"), heard: began, why: "timeout"}}
+		asked := []peerState{{info: info("app1"), lastHeard: began, failure: "timeout"}}
 		fresh := withStream(asked, "u-app1", time.Now(), known)
-		require.Equal(t, wire.SeesUp, fresh[0].sees())
-		require.Equal(t, time.Now(), fresh[0].heard)
-		old := withStream([]peerView{{info: info("app1"), heard: began, why: "timeout"}}, "u-app1", began.Add(time.Millisecond), known)
-		require.Equal(t, wire.SeesDown, old[0].sees())
-		require.Equal(t, began.Add(time.Millisecond), old[0].heard)
+		require.Equal(t, wire.SeesUp, fresh[0].reachability())
+		require.Equal(t, time.Now(), fresh[0].lastHeard)
+		old := withStream([]peerState{{info: info("app1"), lastHeard: began, failure: "timeout"}}, "u-app1", began.Add(time.Millisecond), known)
+		require.Equal(t, wire.SeesDown, old[0].reachability())
+		require.Equal(t, began.Add(time.Millisecond), old[0].lastHeard)
 		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "also before it was asked")
 		require.Empty(t, withStream(nil, "u-app9", time.Now(), known))
 	})

@@ -15,106 +15,112 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// proposeTimeout bounds one attempt to send a proposal to a monitor. The replica repeats proposals
-// that got no answer.
-const proposeTimeout = 500 * time.Millisecond
+const (
+	// proposeTimeout bounds one request with proposals to one monitor.
+	proposeTimeout = 500 * time.Millisecond
+	// maxProposalRequests bounds the requests with proposals that are under way at the same time.
+	maxProposalRequests = 32
+)
 
-// proposing bounds the requests with proposals that are under way at the same time.
-const proposing = 32
-
-// proposals are the newest proposal of each primary here. One replaces an older one of its map,
-// which was based on an older record.
-type proposals struct {
-	wake wake.Bell
-	mu   *sync.Mutex // guards next
-	next map[protocol.MapID]protocol.ChangeInSync
+// proposalQueue holds the proposals that wait to be sent to the monitors. A proposal is a primary's request to
+// change the in-sync set of its map. The methods may be called concurrently.
+//
+// The queue keeps only the newest proposal of each map, which bounds it. It does not keep one that has failed: a
+// primary repeats its proposal until it gets a newer configuration. See "Changing the in-sync set" in
+// pkg/protocol/DESIGN.md.
+type proposalQueue struct {
+	added   wake.Bell   // wakes [node.sendProposals]
+	mu      *sync.Mutex // guards pending
+	pending map[protocol.MapID]protocol.ChangeInSync
 }
 
-func newProposals() proposals {
-	return proposals{wake.NewBell(), new(sync.Mutex), map[protocol.MapID]protocol.ChangeInSync{}}
+func newProposalQueue() proposalQueue {
+	return proposalQueue{wake.NewBell(), new(sync.Mutex), map[protocol.MapID]protocol.ChangeInSync{}}
 }
 
-// add queues a proposal. It does not block.
-func (p proposals) add(c protocol.ChangeInSync) {
-	p.mu.Lock()
-	p.next[c.Map] = c
-	p.mu.Unlock()
-	p.wake.Ring()
+// add queues a proposal in place of an earlier one for its map. It does not block.
+func (q proposalQueue) add(c protocol.ChangeInSync) {
+	q.mu.Lock()
+	q.pending[c.Map] = c
+	q.mu.Unlock()
+	q.added.Ring()
 }
 
-// take returns all proposals that wait.
-func (p proposals) take() []protocol.ChangeInSync {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	out := slices.Collect(maps.Values(p.next))
-	clear(p.next)
+// take empties the queue, and returns its proposals.
+func (q proposalQueue) take() []protocol.ChangeInSync {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	out := slices.Collect(maps.Values(q.pending))
+	clear(q.pending)
 	return out
 }
 
-// sendProposals sends the proposals of the primaries here, until ctx ends. Those that wait together share a
-// request: when a node dies, each of its maps needs one.
+// sendProposals sends the queued proposals until ctx ends. When a node dies, each of its maps needs a proposal. So
+// proposals that wait together share a request, if the cluster's feature level allows that.
 func (n *node) sendProposals(ctx context.Context) error {
 	var sending sync.WaitGroup
 	defer sending.Wait()
-	places := make(chan struct{}, proposing)
+	slots := make(chan struct{}, maxProposalRequests)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.proposals.wake:
+		case <-n.proposals.added:
 		}
 		size, pause := 1, time.Duration(0)
-		if a := n.known.Load(); a != nil && a.Level >= protocol.ChangesLevel {
+		if a := n.registry.Load(); a != nil && a.Level >= protocol.ChangesLevel {
 			size, pause = wire.MaxChanges, a.Pause()
 		}
 		for changes := range slices.Chunk(n.proposals.take(), size) {
 			select {
 			case <-ctx.Done():
 				return nil
-			case places <- struct{}{}:
+			case slots <- struct{}{}:
 			}
 			sending.Go(func() {
 				n.propose(ctx, changes)
-				<-places
+				<-slots
 			})
 		}
 		_ = wake.Sleep(ctx, pause)
 	}
 }
 
-// propose sends proposals to the monitors in one request. The results are new records, which come with
-// the answer or with a heartbeat's answer.
+// propose sends proposals in one request, to one monitor after the other until one answers. The results are new
+// configurations. They come with the answer, or else with the answer to a heartbeat.
 func (n *node) propose(ctx context.Context, changes []protocol.ChangeInSync) {
 	changes = slices.DeleteFunc(changes, func(c protocol.ChangeInSync) bool {
+		// A repeated proposal is obsolete if the first attempt was answered meanwhile.
 		r, err := n.replicaOf(c.Map)
-		return err == nil && r.Record().Version > c.Version // it was repeated, and the first one was answered meanwhile
+		return err == nil && r.Record().Version > c.Version
 	})
 	if len(changes) == 0 {
 		return
 	}
+	// A registry that is an old copy does not know the stamp, and refuses the change.
 	for i := range changes {
 		changes[i].Stamp = *n.stamp.Load()
 	}
 	proposal := wire.Proposal{V: wire.Format, Cluster: n.dir.Cluster(), Change: changes[0], More: changes[1:]}
-	for _, m := range n.monitors.inOrder() {
+	for _, m := range n.monitors.byPreference() {
 		var answer wire.ProposalAnswer
-		try, cancel := context.WithTimeout(ctx, proposeTimeout)
-		err := web.Call(try, n.client, http.MethodPost, m, wire.PathProposal, proposal, &answer)
+		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
+		err := web.Call(attempt, n.client, http.MethodPost, m, wire.PathProposal, proposal, &answer)
 		cancel()
 		if err == nil {
-			for _, rec := range append(answer.More, answer.Record) {
-				if r, err := n.replicaOf(rec.Map); err == nil {
-					r.Assign(rec)
+			for _, config := range append(answer.More, answer.Record) {
+				if r, err := n.replicaOf(config.Map); err == nil {
+					r.Assign(config)
 				}
 			}
 			if len(answer.More) < len(proposal.More) {
-				n.heartbeatNow() // some were refused, probably for an old version
+				n.heartbeatNow() // some proposals were refused, probably because their version is old
 			}
 			return
 		}
 		n.log.Debug().Err(err).Str("monitor", m).Msg("proposal failed")
 		if problem.CodeOf(err) == problem.StaleVersion {
-			n.heartbeatNow() // the heartbeat's answer has the newer record
+			n.heartbeatNow() // its answer has the newer configuration
 			return
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	protocolreplica "understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"
@@ -17,54 +17,50 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A node deletes a copy of a map that still exists in one place only: [heldMaps.release].
+// This file releases spare copies. A copy is spare if its map still exists, but the configuration no longer wants
+// it on this node. [copyManager.release] is the only place that deletes a copy of a map that still exists.
 //
-// The registry says when a copy may be unneeded, but it cannot say that the other copies exist. If all
-// their machines are lost together, no primary is left to change the in-sync set. So the goroutine
-// [node.confirmSpares] asks the primary, and stores the answer in the heldMap. [heldMaps.Run], which owns
-// the replicas, then stops the replica and decides again with the newest configuration. An answer counts
-// for one version only, so it is void if the node has become a member meanwhile.
+// The invariant is that a copy is deleted only if the wanted number of other replicas was up and in sync after
+// the copy became spare. The configuration alone cannot show that. If the machines of all replicas in sync are
+// lost together, no primary is left to change the in-sync set, and the spare copy is the last one. So the node
+// asks the primary:
 //
-// The questions have a goroutine of their own because a dead primary answers slowly, and Run must open
-// replicas meanwhile. They use only requests that release 0.1.0 answers.
+//  1. The goroutine [node.confirmSpares] makes a linearizable read at the primary, and then fetches its report. If
+//     both confirm the other replicas, it stores a confirmation in the mapCopy and wakes [copyManager.Run].
+//  2. Run, which alone stops and deletes copies, checks the confirmation against the newest assignment.
+//  3. Run stops the replica and checks again, because a running replica can get in sync at any moment.
+//  4. Run deletes the data. It sets the data aside instead if the copy may have writes that the primary lacks.
+//
+// No lock is held across these steps. Instead a confirmation counts for one version of the configuration only, so
+// it is void if the node has been a member meanwhile.
+//
+// The questions have a goroutine of their own, because a question to a dead primary takes long and Run must open
+// replicas meanwhile. They use only requests that release 0.1.0 answers. The rules themselves are those of
+// [replication.Spare]. See "Deleting a copy" in pkg/protocol/DESIGN.md.
 
 const (
-	// confirmPause is the time between two rounds of questions to the primaries.
-	confirmPause = 250 * time.Millisecond
-	// confirmTimeout bounds the reads at a primary, and then the request for its report. A former follower
-	// may be far away.
+	// confirmInterval is the least time between two rounds of questions to the primaries.
+	confirmInterval = 250 * time.Millisecond
+	// confirmTimeout bounds the reads at a primary, and then the request for its report. It is long, because this
+	// node may be a former follower and far away.
 	confirmTimeout = protocol.FollowerSilence
 )
 
-// isSpare returns true if the registry lists all wanted copies of a map at other nodes. A follower keeps its
-// copies: it is in no record for a moment after an adoption, and may need hours to load them again.
-func (m *heldMaps) isSpare(rec protocol.MapConfig, a *wire.Assignment) bool {
-	me := m.opts.Replica
-	return !me.Follower && !holds(rec, me.Me.UUID) && len(rec.InSync) >= a.Settings.WantCopies
-}
-
-// spare returns what the rules need to know about a copy.
-func (m *heldMaps) spare(h *heldMap, a *wire.Assignment) protocolreplica.Spare {
-	return protocolreplica.Spare{
-		UUID: m.opts.Replica.Me.UUID, Own: h.Replica.Status(), Config: recordOf(a, h.ID), WantCopies: a.Settings.WantCopies,
-	}
-}
-
-// confirmSpares asks the primaries about the copies that the registry does not need. While there is such
-// a copy, each answer of the leading monitor starts another round.
+// confirmSpares asks the primaries about the spare copies, until ctx ends. While there is such a copy, each answer
+// of the leading monitor starts another round.
 func (n *node) confirmSpares(ctx context.Context) error {
-	m := n.maps
+	m := n.copies
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-m.spares:
+		case <-m.sparesFound:
 		}
-		a := m.assignment()
-		byPrimary := map[protocol.UUID][]*heldMap{}
-		for _, rec := range a.Maps {
-			if h := m.Get(rec.Map); h != nil && h.Replica != nil && m.isSpare(rec, a) {
-				byPrimary[rec.Primary.UUID] = append(byPrimary[rec.Primary.UUID], h)
+		a := m.assignment() // not nil: Assign stores one when it rings
+		byPrimary := map[protocol.UUID][]*mapCopy{}
+		for _, config := range a.Maps {
+			if c := m.Get(config.Map); c != nil && c.Replica != nil && m.isSpare(config, a) {
+				byPrimary[config.Primary.UUID] = append(byPrimary[config.Primary.UUID], c)
 			}
 		}
 		var asking sync.WaitGroup
@@ -72,51 +68,51 @@ func (n *node) confirmSpares(ctx context.Context) error {
 			asking.Go(func() { n.confirmAt(ctx, primary, copies, a) })
 		}
 		asking.Wait()
-		_ = wake.Sleep(ctx, confirmPause)
+		_ = wake.Sleep(ctx, confirmInterval)
 	}
 }
 
-// confirmAt asks one node about all copies whose primary it is in a. One report serves them all, because
-// it has all maps of that node.
-func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, copies []*heldMap, a *wire.Assignment) {
-	address, _ := n.known.addressOf(primary) // without an address the reads fail
+// confirmAt asks one node about the spare copies of the maps whose primary it is in the assignment. It fetches the
+// node's report once, after all reads, because the report has all maps of that node.
+func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, copies []*mapCopy, a *wire.Assignment) {
+	address, _ := n.registry.addressOf(primary) // without an address the reads fail
 	errs := n.readAt(ctx, address, copies)
 	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return n.reportAt(ctx, address) })
-	for i, h := range copies {
+	for i, c := range copies {
 		err := errs[i]
 		var hb *wire.Heartbeat
 		if err == nil {
 			hb, err = report()
 		}
 		if err == nil {
-			err = n.maps.confirm(h, a, hb)
+			err = n.copies.acceptConfirmation(c, a, hb)
 		}
-		if err != nil && ctx.Err() == nil && !h.keptLogged {
-			h.keptLogged = true
-			n.log.Info().Str("map", h.Name).Str("primary", n.known.nameOf(primary)).Str("reason", err.Error()).
+		if err != nil && ctx.Err() == nil && !c.loggedKept {
+			c.loggedKept = true
+			n.log.Info().Str("map", c.Name).Str("primary", n.registry.nameOf(primary)).Str("reason", err.Error()).
 				Msg("keeping this copy of the map until the primary confirms the others")
 		}
 	}
 }
 
-// readAt makes a linearizable read of each map at an address, and returns the errors in the order of the
-// maps. An empty transaction is such a read. The reads run at the same time, so that a map without a
-// confirm round does not hold up the others.
-func (n *node) readAt(ctx context.Context, address string, copies []*heldMap) []error {
+// readAt makes a linearizable read of each map at an address, and returns the errors in the order of the copies. An
+// empty transaction is such a read. The reads run at the same time, so that a map whose confirm round hangs does
+// not hold up the others.
+func (n *node) readAt(ctx context.Context, address string, copies []*mapCopy) []error {
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), confirmTimeout)
 	defer cancel()
 	client := rpc.NewClient(rpc.ClientOptions{Dial: n.opts.Network.Dial, Address: address, Conns: 1})
 	defer client.Close()
 	errs := make([]error, len(copies))
 	var reading sync.WaitGroup
-	for i, h := range copies {
-		reading.Go(func() { _, errs[i] = client.Txn(ctx, &kv.Txn{Map: h.ID}) })
+	for i, c := range copies {
+		reading.Go(func() { _, errs[i] = client.Txn(ctx, &kv.Txn{Map: c.ID}) })
 	}
 	reading.Wait()
 	return errs
 }
 
-// reportAt returns the present report of the node at an address.
+// reportAt fetches the present report of the node at an address.
 func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
@@ -127,51 +123,74 @@ func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, e
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// confirm has Run release a copy, or returns why it must be kept. The node had a before it began the
-// read, and fetched the primary's report after the answer.
-func (m *heldMaps) confirm(h *heldMap, a *wire.Assignment, primary *wire.Heartbeat) error {
-	s := m.spare(h, a)
-	c := protocolreplica.Confirmation{
-		Asked: s.Config.Version, By: protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
-		Disk: primary.Disk, Report: primary.Map(h.ID),
+// isSpare reports whether the configuration wants no copy on this node, and has enough others in sync.
+//
+// The copies of a follower are never spare. After an adoption a follower is in no configuration for a moment, and
+// it might need hours to load its copies again.
+func (m *copyManager) isSpare(config protocol.MapConfig, a *wire.Assignment) bool {
+	o := m.opts.Replica
+	return !o.Follower && !needsCopy(config, o.Me.UUID) && len(config.InSync) >= a.Settings.WantCopies
+}
+
+// spareOf returns what the rules need to know about a copy.
+func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare {
+	return replication.Spare{
+		UUID:       m.opts.Replica.Me.UUID,
+		Own:        c.Replica.Status(),
+		Config:     configOf(a, c.ID),
+		WantCopies: a.Settings.WantCopies,
 	}
-	if err := s.CheckRelease(c); err != nil {
+}
+
+// acceptConfirmation asks Run to release a copy, or returns why the copy must be kept. The order of the evidence
+// matters: the caller had the assignment before it began the read, and fetched the primary's report after the
+// read was answered.
+func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary *wire.Heartbeat) error {
+	s := m.spareOf(c, a)
+	confirmation := replication.Confirmation{
+		Asked:  s.Config.Version,
+		By:     protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
+		Disk:   primary.Disk,
+		Report: primary.Map(c.ID),
+	}
+	if err := s.CheckRelease(confirmation); err != nil {
 		return err
 	}
-	h.confirmed.Store(&c)
-	m.wake.Ring()
+	c.confirmation.Store(&confirmation)
+	m.reconcileNeeded.Ring()
 	return nil
 }
 
-// release deletes a copy if the primary has confirmed the others. If the copy may have acknowledged writes
-// that they lack, it is set aside for the operator.
-func (m *heldMaps) release(h *heldMap) error {
-	c := h.confirmed.Swap(nil)
-	if c == nil {
+// release deletes a copy if it has a confirmation that is still valid. If the copy may have acknowledged writes that
+// the other replicas lack, it is set aside for the operator instead. Only Run calls it.
+func (m *copyManager) release(c *mapCopy) error {
+	confirmation := c.confirmation.Swap(nil)
+	if confirmation == nil {
 		return nil
 	}
-	if _, ok := m.releasable(h, *c); !ok {
+	if _, ok := m.recheck(c, *confirmation); !ok {
 		return nil
 	}
-	if err := m.end(h); err != nil {
+	if err := m.stopAndClose(c); err != nil {
 		return err
 	}
-	// Until it ended, the replica could take a newer configuration and get in sync again.
-	s, ok := m.releasable(h, *c)
+	// Until the replica ended, it could take a newer configuration and get in sync again.
+	s, ok := m.recheck(c, *confirmation)
 	if !ok {
-		return nil // follow opens it again
+		return nil // reconcile opens the copy again
 	}
-	if why := s.Loss(*c); why != "" {
-		m.opts.Log.Warn().Str("map", h.Name).Str("reason", why).Msg("other nodes hold all copies of the map, setting this one aside")
-		return m.opts.Dir.SetAside(h.ID, why, s.Config.Epoch)
+	if why := s.Loss(*confirmation); why != "" {
+		m.opts.Log.Warn().Str("map", c.Name).Str("reason", why).
+			Msg("other nodes hold all copies of the map, setting this one aside")
+		return m.opts.Dir.SetAside(c.ID, why, s.Config.Epoch)
 	}
-	m.opts.Log.Info().Str("map", h.Name).Msg("other nodes hold all copies of the map, deleting this one")
-	return m.opts.Dir.Release(h.ID, s.Config.Epoch)
+	m.opts.Log.Info().Str("map", c.Name).Msg("other nodes hold all copies of the map, deleting this one")
+	return m.opts.Dir.Release(c.ID, s.Config.Epoch)
 }
 
-// releasable reports whether a confirmation still holds for the registry's newest state.
-func (m *heldMaps) releasable(h *heldMap, c protocolreplica.Confirmation) (protocolreplica.Spare, bool) {
+// recheck reports whether a confirmation is still valid for the newest assignment.
+func (m *copyManager) recheck(c *mapCopy, confirmation replication.Confirmation) (replication.Spare, bool) {
 	a := m.assignment()
-	s := m.spare(h, a)
-	return s, s.CheckRelease(c) == nil
+	s := m.spareOf(c, a)
+	return s, s.CheckRelease(confirmation) == nil
 }

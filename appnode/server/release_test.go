@@ -36,20 +36,20 @@ func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
 				synctest.Wait()
 			}
 			assign(true)
-			require.NoError(t, m.follow(t.Context()))
+			require.NoError(t, m.reconcile(t.Context()))
 			assign(false)
 			h := m.Get(protocol.DefaultMap)
-			require.NoError(t, m.follow(t.Context()))
+			require.NoError(t, m.reconcile(t.Context()))
 			require.Same(t, h, m.Get(h.ID), "the registry alone deletes nothing")
 
 			primary := &wire.Heartbeat{NodeReport: protocol.NodeReport{
 				UUID: "A", Maps: []protocol.MapReport{{Serving: true, Version: a.Maps[0].Version}},
 			}}
-			require.NoError(t, m.confirm(h, a, primary))
+			require.NoError(t, m.acceptConfirmation(h, a, primary))
 			for _, member := range c.member {
 				assign(member)
 			}
-			require.NoError(t, m.follow(t.Context()))
+			require.NoError(t, m.reconcile(t.Context()))
 			require.Equal(t, c.kept, m.Get(h.ID) == h, name)
 			require.Equal(t, c.kept, len(m.opts.Dir.Maps()) == 1, name)
 		})
@@ -63,19 +63,19 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 		next.Event += a.Event
 	}
 	next.Settings.WantCopies = 1
-	rec := protocol.MapConfig{
+	config := protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: protocol.Version(next.Event), Epoch: 1,
 		Primary: protocol.ReplicaBoot{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
 	}
 	if member {
-		rec.Members = append(rec.Members, me)
+		config.Members = append(config.Members, me)
 	}
-	next.Maps = []protocol.MapConfig{rec}
+	next.Maps = []protocol.MapConfig{config}
 	return next
 }
 
-// newTestMaps returns the maps of a node that reaches no other process. The test calls follow in place of Run.
-func newTestMaps(t *testing.T) *heldMaps {
+// newTestMaps returns the maps of a node that reaches no other process. The test calls reconcile in place of Run.
+func newTestMaps(t *testing.T) *copyManager {
 	t.Helper()
 	o := DefaultOptions()
 	o.Name, o.Listen, o.Data, o.Files, o.Log = "app1", "app1:8081", "/node", memdisk.New(), zerolog.Nop()
@@ -86,9 +86,9 @@ func newTestMaps(t *testing.T) *heldMaps {
 	n := newNode(o, dir)
 	require.NoError(t, n.open())
 	t.Cleanup(func() {
-		for _, h := range n.maps.All() {
-			require.NoError(t, n.maps.end(h))
+		for _, h := range n.copies.All() {
+			require.NoError(t, n.copies.stopAndClose(h))
 		}
 	})
-	return n.maps
+	return n.copies
 }

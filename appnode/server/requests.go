@@ -15,63 +15,75 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// reach adds to the options of a map's client what depends on the map.
-func (n *node) reach(o *reroute.Options) error {
+// The port passes each request of a client to package reroute, which finds the map's primary and retries. This file
+// gives that package the two things that it needs from a node: a view of where the replicas of a map are
+// ([node.view]), and a way to call the replica here without the network ([localService]).
+
+// configureReroute completes the options of the reroute client for one map. It returns an error for a map that this
+// node does not know, because such a client would stay for as long as the node runs.
+func (n *node) configureReroute(o *reroute.Options) error {
 	id := o.Map
-	if err := n.known.missing(id); err != nil && (!n.isLoneFollower() || n.maps.Get(id) == nil) {
-		return err
+	if err := n.registry.checkMap(id); err != nil {
+		if !n.isLoneFollower() || n.copies.Get(id) == nil {
+			return err
+		}
 	}
 	o.View = func() (reroute.View, <-chan struct{}) { return n.view(id) }
-	o.Log = o.Log.With().Str("map", n.known.mapName(id)).Logger()
+	o.Log = o.Log.With().Str("map", n.registry.mapName(id)).Logger()
 	return nil
 }
 
-// view returns what this node knows of a map, and a channel that is closed when it may know more.
+// view returns where the primary and a standby of a map are, as far as this node knows. The channel is closed when
+// that may have changed.
 func (n *node) view(id protocol.MapID) (reroute.View, <-chan struct{}) {
-	changed, rec := n.news.Next(), n.known.record(id) // in this order, so that no change is missed
-	if h := n.maps.Get(id); h != nil && h.Replica != nil {
-		if own := h.Replica.Record(); own.Version > rec.Version { // the primary's stream may have brought a newer one
-			rec = own
+	changed := n.viewChanged.Next() // before the state is read, so that no change is missed
+	config := n.registry.config(id)
+	if c := n.copies.Get(id); c != nil && c.Replica != nil {
+		// The primary's stream may have brought the replica a newer configuration.
+		if local := c.Replica.Record(); local.Version > config.Version {
+			config = local
 		}
 	}
 	monitors, _ := n.monitors.all()
-	v := reroute.ViewOf(n.dir.Cluster(), rec, n.known.withSelf(), monitors)
-	for _, u := range slices.Concat(rec.InSync, rec.Members) {
+	v := reroute.ViewOf(n.dir.Cluster(), config, n.registry.nodesWithSelf(), monitors)
+	// The standby is this node if it is in sync, since that saves a round trip. Otherwise it is the first other
+	// replica in sync, or else the first member.
+	for _, u := range slices.Concat(config.InSync, config.Members) {
 		i := slices.IndexFunc(v.Nodes, func(i wire.NodeInfo) bool { return i.UUID == u })
-		if i < 0 || u == rec.Primary.UUID {
+		if i < 0 || u == config.Primary.UUID {
 			continue
 		}
-		if v.Standby.Name == "" || u == n.dir.UUID() && rec.IsInSync(u) { // nothing is nearer than this node
-			v.Standby = reroute.Target{Name: v.Nodes[i].Name, Address: v.Nodes[i].Address, Epoch: rec.Epoch}
+		if v.Standby.Name == "" || (u == n.dir.UUID() && config.IsInSync(u)) {
+			v.Standby = reroute.Target{Name: v.Nodes[i].Name, Address: v.Nodes[i].Address, Epoch: config.Epoch}
 		}
 	}
 	if why := n.refusal.Load(); why != nil && why.Code == problem.Forbidden {
-		v.Refused = why.Detail // it was removed, and gets no newer configuration
+		v.Refused = why.Detail // this node was removed, and gets no newer configuration
 	}
 	return v, changed
 }
 
-// mapNamed returns the id of a map.
+// mapNamed returns the id of a map. A lone follower has no assignment, so it looks among its copies.
 func (n *node) mapNamed(name string) (protocol.MapID, error) {
 	if n.isLoneFollower() {
-		for _, h := range n.maps.All() {
-			if h.Name == name {
-				return h.ID, nil
+		for _, c := range n.copies.All() {
+			if c.Name == name {
+				return c.ID, nil
 			}
 		}
 	}
-	return n.known.mapNamed(name)
+	return n.registry.mapNamed(name)
 }
 
-// isLoneFollower reports whether this is a follower that has reached no monitor since its start. It
-// answers stale reads from what it has: all other machines may be gone.
+// isLoneFollower reports whether this node is a follower that has received no assignment since its start, and is
+// not refused as removed. It answers stale reads from its copies, because all other machines may be gone.
 func (n *node) isLoneFollower() bool {
 	refusal := n.refusal.Load()
-	return n.opts.Follower && n.known.Load() == nil && (refusal == nil || refusal.Code != problem.Forbidden)
+	return n.opts.Follower && n.registry.Load() == nil && (refusal == nil || refusal.Code != problem.Forbidden)
 }
 
-// defaultSize returns the memory of the default map; 0 if it is not here.
-func (n *node) defaultSize() int64 {
+// defaultMapSize returns the memory of the default map in bytes, or 0 if this node has no copy of it.
+func (n *node) defaultMapSize() int64 {
 	for _, m := range n.Status().Maps {
 		if m.Map == protocol.DefaultMap {
 			return m.Bytes
@@ -80,110 +92,118 @@ func (n *node) defaultSize() int64 {
 	return 0
 }
 
-// own is this node's replica of a map, if it has one. It implements [reroute.Own].
-type own struct {
+// localService passes requests for one map to this node's replica, and implements [reroute.Own]. It looks the
+// replica up for each request, because copies are opened and deleted while the node runs.
+type localService struct {
 	node *node
 	id   protocol.MapID
 }
 
-// replica returns the replica, or why there is none.
-func (o own) replica() (*replica.Replica, error) {
-	r, err := o.node.replicaOf(o.id)
+// replica returns the replica, or why there is none. A dropped or unknown map takes precedence as the reason.
+func (s localService) replica() (*replica.Replica, error) {
+	r, err := s.node.replicaOf(s.id)
 	if err != nil {
-		return nil, cmp.Or(o.node.known.missing(o.id), err)
+		return nil, cmp.Or(s.node.registry.checkMap(s.id), err)
 	}
 	return r, nil
 }
 
 // Serves implements [reroute.Own].
-func (o own) Serves(ctx context.Context) error {
-	r, err := o.replica()
+func (s localService) Serves(ctx context.Context) error {
+	r, err := s.replica()
 	if err != nil {
 		return err
 	}
 	return r.Serves(ctx)
 }
 
-// Range implements [kv.Service]. A spare has no copy, and that of a removed node is old, so the
-// reroute client asks the primary then. Linearizable reads are confirmed by the primary anyway.
-// A read that names this node gets any copy: a spare may keep the last one.
-func (o own) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	r, err := o.replica()
+// Range implements [kv.Service].
+//
+// Linearizable reads are confirmed by the primary, so they go to any replica. Other reads are refused if the
+// configuration does not want this copy, because it no longer gets new records. Package reroute then asks the
+// primary. The exception is a read that names this node: a spare may have the last copy of a map.
+func (s localService) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
+	r, err := s.replica()
 	if err != nil {
 		return nil, err
 	}
-	named := q.Node == o.node.opts.Name && r.HasData()
-	if q.Level != kv.Linearizable && !named && !o.isValid(r) {
-		return nil, problem.Errorf(problem.NotPrimary, "%s has no valid copy of the data: it is not a member of the map", o.node.opts.Name)
+	named := q.Node == s.node.opts.Name && r.HasData()
+	if q.Level != kv.Linearizable && !named && !s.mayAnswerUnconfirmed(r) {
+		return nil, problem.Errorf(problem.NotPrimary, "%s has no valid copy of the data: it is not a member of the map",
+			s.node.opts.Name)
 	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
-	if q.Node == "" || (named && q.At == 0) { // else it is a further page, or [kv.Uncounted]
-		o.node.count(began, err)
+	// Further pages of a read, and reads with [kv.Uncounted], do not count as requests.
+	if q.Node == "" || (named && q.At == 0) {
+		s.node.countRequest(began, err)
 	}
 	return result, err
 }
 
-// isValid reports whether a copy may answer reads that the primary does not confirm.
-func (o own) isValid(r *replica.Replica) bool {
-	wanted := o.node.known.record(o.id).WantsCopy(o.node.dir.UUID())
-	if o.node.opts.Follower {
-		return r.HasData() && (wanted || o.node.isLoneFollower()) // its first load may take hours
+// mayAnswerUnconfirmed reports whether the copy may answer reads that the primary does not confirm.
+func (s localService) mayAnswerUnconfirmed(r *replica.Replica) bool {
+	wanted := s.node.registry.config(s.id).WantsCopy(s.node.dir.UUID())
+	if s.node.opts.Follower {
+		// The first load of a follower may take hours, and its copy is empty until then.
+		return r.HasData() && (wanted || s.node.isLoneFollower())
 	}
 	return wanted
 }
 
 // Txn implements [kv.Service].
-func (o own) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	r, err := o.replica()
+func (s localService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	r, err := s.replica()
 	if err != nil {
 		return nil, err
 	}
 	began := time.Now()
 	result, err := r.Txn(ctx, t)
-	if len(t.If)+len(t.Then)+len(t.Else) > 0 { // an empty one is a standby's question, whose read counts there
-		o.node.count(began, err)
+	// An empty transaction is a standby's question for one of its reads, and that read is counted at the standby.
+	if len(t.If)+len(t.Then)+len(t.Else) > 0 {
+		s.node.countRequest(began, err)
 	}
 	return result, err
 }
 
 // Lease implements [kv.Service].
-func (o own) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	own, err := o.replica()
+func (s localService) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	r, err := s.replica()
 	if err != nil {
 		return nil, err
 	}
 	began := time.Now()
-	result, err := own.Lease(ctx, r)
-	o.node.count(began, err)
+	result, err := r.Lease(ctx, q)
+	s.node.countRequest(began, err)
 	return result, err
 }
 
 // Watch implements [kv.Service].
-func (o own) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	r, err := o.replica()
+func (s localService) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+	r, err := s.replica()
 	if err != nil {
 		return nil, err
 	}
 	return r.Watch(ctx, w)
 }
 
-// latencies counts requests for the status. It is safe for concurrent use.
-type latencies [len(wire.Latencies{})]atomic.Uint64
-
-// count counts a request that a replica answers now. After an error it may be sent again, so its
-// sender counts it if it fails.
-func (n *node) count(began time.Time, err error) {
+// countRequest counts a request that a replica has just answered. A failed request is not counted here, because it
+// may be sent again. Its sender counts it if it fails for good.
+func (n *node) countRequest(began time.Time, err error) {
 	if err == nil {
 		took := time.Since(began)
-		n.requests[wire.LatencyOf(took)].Add(1)
+		n.latencies[wire.LatencyOf(took)].Add(1)
 		n.waits.Add(0, took)
 	}
 }
 
-func (l *latencies) read() (out wire.Latencies) {
-	for i := range l {
-		out[i] = l[i].Load()
+// latencyHistogram counts requests by their duration, in the buckets of [wire.Latencies]. It is safe for concurrent
+// use.
+type latencyHistogram [len(wire.Latencies{})]atomic.Uint64
+
+func (h *latencyHistogram) read() (out wire.Latencies) {
+	for i := range h {
+		out[i] = h[i].Load()
 	}
 	return out
 }

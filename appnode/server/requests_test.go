@@ -14,21 +14,21 @@ import (
 // A node passes requests on by what the registry has told it last.
 func TestANodeFindsTheOthers(t *testing.T) {
 	n := newTestNode(t)
-	n.monitors = newMonitors([]string{"m1:8080"}, nil)
-	n.known.self.Address = "app1:8081"
+	n.monitors = newMonitorList([]string{"m1:8080"}, nil)
+	n.registry.self.Address = "app1:8081"
 	me := n.dir.UUID()
 	none, changed := n.view(protocol.DefaultMap)
 	require.Zero(t, none.Primary)
 	require.Equal(t, []string{"m1:8080", "app1:8081"}, none.Processes(), "a monitor may know more")
 	require.Zero(t, none.Standby)
 
-	rec := protocol.MapConfig{
+	config := protocol.MapConfig{
 		Version: 3, Epoch: 2, Primary: protocol.ReplicaBoot{UUID: "u2"},
 		Members: []protocol.UUID{"u2", me, "u3"}, InSync: []protocol.UUID{"u2", "u3"},
 	}
 	nodes := []wire.NodeInfo{{Name: "app2", UUID: "u2", Address: "app2:8081"}, {Name: "app3", UUID: "u3", Address: "app3:8081"}}
 	learn := func() {
-		n.learn(&wire.Assignment{Event: uint64(rec.Version), Maps: []protocol.MapConfig{rec}, Nodes: nodes})
+		n.cacheAssignment(&wire.Assignment{Event: uint64(config.Version), Maps: []protocol.MapConfig{config}, Nodes: nodes})
 	}
 	learn()
 	<-changed
@@ -37,13 +37,13 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	require.Equal(t, []string{"m1:8080", "app1:8081", "app2:8081", "app3:8081"}, view.Processes())
 	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, view.Standby, "this one is not in sync")
 
-	rec.Version, rec.InSync = 4, []protocol.UUID{"u2", "u3", me}
+	config.Version, config.InSync = 4, []protocol.UUID{"u2", "u3", me}
 	learn()
 	<-changed
 	view, _ = n.view(protocol.DefaultMap)
 	require.Equal(t, "app1", view.Standby.Name, "nothing is nearer")
 
-	rec.Version, rec.Epoch, rec.Primary = 5, 3, protocol.ReplicaBoot{UUID: me, Boot: n.dir.Boot()}
+	config.Version, config.Epoch, config.Primary = 5, 3, protocol.ReplicaBoot{UUID: me, Boot: n.dir.Boot()}
 	learn()
 	nodes = append(nodes, wire.NodeInfo{Name: "app1", UUID: me, Address: "app1:80"}) // before this node moved
 	learn()
@@ -62,23 +62,23 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	requireCode := func(code problem.Code, id protocol.MapID, words string) {
 		t.Helper()
 		_, byPrimary := n.port.Maps.Of(id)
-		for _, err := range []error{byPrimary, own{n, id}.Serves(t.Context())} {
+		for _, err := range []error{byPrimary, localService{n, id}.Serves(t.Context())} {
 			require.Equal(t, code, problem.CodeOf(err))
 			require.ErrorContains(t, err, words)
 		}
 	}
 	const unsure = "app1 does not know this map yet: ask again in a moment"
-	_, err := n.known.mapNamed("orders")
+	_, err := n.registry.mapNamed("orders")
 	require.EqualError(t, err, unsure)
 	requireCode(problem.NoPrimary, 7, unsure)
 	require.Empty(t, n.port.Maps.All(), "a client would stay for as long as the node runs")
 
-	n.learn(&wire.Assignment{Maps: []protocol.MapConfig{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
-	id, err := n.known.mapNamed("orders")
+	n.cacheAssignment(&wire.Assignment{Maps: []protocol.MapConfig{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
+	id, err := n.registry.mapNamed("orders")
 	require.NoError(t, err)
 	require.EqualValues(t, 7, id)
-	require.Equal(t, problem.NotPrimary, problem.CodeOf(own{n, 7}.Serves(t.Context())))
-	_, err = n.known.mapNamed("users")
+	require.Equal(t, problem.NotPrimary, problem.CodeOf(localService{n, 7}.Serves(t.Context())))
+	_, err = n.registry.mapNamed("users")
 	require.Equal(t, problem.NotFound, problem.CodeOf(err))
 	requireCode(problem.NotFound, 8, "the map was dropped")
 	requireCode(problem.NoPrimary, 9, unsure)

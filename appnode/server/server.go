@@ -1,6 +1,18 @@
-// Package server runs a node: a locked data directory with the replicas of its maps, the
-// heartbeats to the monitors, and the HTTP interface. paths.go has the paths that it adds to those
-// of package endpoint.
+// Package server runs a node: the process that keeps copies of maps in one data directory. It connects the
+// replicas, which are in package replica, with the monitors, the other nodes and the clients.
+//
+// [Run] is the entry point, and [Options] are its settings. Read server.go first: it has the type node and
+// lists its goroutines. Each other file has one part of the node:
+//
+//   - assignment.go receives the registry's state, caches it, and passes it on.
+//   - copies.go opens, runs and closes the replicas. release.go deletes copies that are no longer needed.
+//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go.
+//   - proposals.go sends the primaries' requests to change an in-sync set.
+//   - peers.go watches the other nodes.
+//   - requests.go connects the requests of clients with the replicas.
+//   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
+//   - handover.go hands the node's roles over before it stops.
+//   - virtual.go connects the node with package vip.
 package server
 
 import (
@@ -33,47 +45,90 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// node is a running node with one data directory. All fields but the atomic ones are set before
-// its goroutines start.
+const (
+	// diskProbeInterval is the time between two writes of the disk probe.
+	diskProbeInterval = time.Second
+	// dataGoneInterval is how often a node whose data is gone checks whether it may exit.
+	dataGoneInterval = 100 * time.Millisecond
+)
+
+// node is a running node with one data directory.
+//
+// A node does not choose its roles. It reports its state to the monitors, receives the registry's state in
+// return, and passes the configuration of each map to the replica of that map. [Run] starts these goroutines
+// besides those of the port, and the first error of one of them stops all:
+//
+//	replicas         copyManager.Run         opens, runs and deletes the copies of maps
+//	spares           node.confirmSpares      asks primaries whether a copy here may be deleted
+//	heartbeats       node.sendHeartbeats     reports to each monitor, and applies the answers
+//	proposer         node.sendProposals      sends requests to change an in-sync set
+//	peers            peerWatcher.Run         polls the other nodes
+//	members          node.informMembers      sends the registry's state to members that do not follow
+//	disk probe       node.probeDisk          detects a stalled disk, or a deleted data directory
+//	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
+//	end              node.stopAfterHandOver  hands the roles over, and then stops the others
+//
+// One loop for all this would be simpler, but each task can wait for a disk or for a dead machine. A heartbeat
+// that waited behind such a task would make the monitors replace a healthy node. For the same reason there is no
+// lock for the whole node. The pointers to its parts are set before the goroutines start, and each part has its
+// own mutex or belongs to one goroutine. The registry's state and the set of copies are immutable values behind
+// atomic pointers, so a request reads them without a lock.
+//
+// Changes spread by wake-ups that carry no data (package wake). A goroutine that wakes reads the present state,
+// so it does not matter if several wake-ups become one.
+//
+// ARCHITECTURE.md shows the node among the other processes, and docs/internals.md lists all goroutines.
 type node struct {
-	opts   Options
-	log    zerolog.Logger
-	dir    *datadir.Dir
-	maps   *heldMaps // the replicas of this node
-	client *http.Client
+	opts      Options
+	log       zerolog.Logger
+	started   time.Time
+	dir       *datadir.Dir
+	diskProbe *disk.Probe
+	port      *endpoint.Endpoint // serves clients, monitors and other nodes
+	client    *http.Client       // for requests to monitors and other nodes
 
-	known   known // the registry's newest state; replaced with knowing held
-	knowing sync.Mutex
-	probe   *disk.Probe
-	started time.Time
-	// stopping is true while this node hands over its role before it exits.
+	copies    *copyManager
+	siblings  *replica.Siblings // what all replicas here share
+	monitors  *monitorList
+	peers     *peerWatcher
+	proposals proposalQueue
+	virtual   *vip.Holder // nil without a virtual address
+
+	// registryMu serializes [node.cacheAssignment], which replaces registry, users, stamp and promotion. Readers
+	// do not take it.
+	registryMu sync.Mutex
+	registry   registryCache
+	users      *access.Users
+	stamp      atomic.Pointer[protocol.Stamp]     // the newest stamp of the registry that this node has seen
+	promotion  atomic.Pointer[protocol.MapConfig] // see [node.notePromotion]
+	// registryFiles belongs to the goroutine [node.sendHeartbeats].
+	registryFiles *registryFiles
+
+	heartbeatCache heartbeatCache
+	// monitorsAnswering counts the monitors that answered the last heartbeat.
+	monitorsAnswering atomic.Int32
+	// monitorsInformed counts the monitors that have answered a heartbeat which said that this node is stopping.
+	monitorsInformed atomic.Int32
+	// refusal is the monitors' last refusal of a heartbeat. It is nil again once the leader accepts one.
+	refusal atomic.Pointer[problem.Error]
+
+	// stopping is true while this node hands over its roles before it exits.
 	stopping atomic.Bool
-	// gone is true once the data directory was found deleted, renamed or replaced.
-	gone atomic.Bool
-	// answering is the number of monitors that answered the last heartbeat.
-	answering atomic.Int32
-	informed  atomic.Int32                  // monitors that have heard that this node stops
-	refusal   atomic.Pointer[problem.Error] // the monitors' last refusal; nil: the leader has accepted this node since
-	monitors  *monitors
-	users     *access.Users
-	stamp     atomic.Pointer[protocol.Stamp] // the newest one of the registry; replaced with knowing held
-	saved     *saved                         // only sendHeartbeats uses it
-	encoded   encodedHeartbeat
-	siblings  *replica.Siblings
-	news      wake.Signal // there may be a newer [node.view] of a map
-	requests  latencies   // that the replicas here have answered
-	waits     *tally.Counter
-	port      *endpoint.Endpoint
+	// dataGone is true once the data directory was found deleted, renamed or replaced.
+	dataGone atomic.Bool
 
-	peers     *peers
-	proposals proposals
-	serving   wake.Bell // this node may have become a serving primary
+	// viewChanged signals that [node.view] may return something new for a map.
+	viewChanged wake.Signal
+	// servingChanged wakes [node.informMembers], because this node may have become a serving primary.
+	servingChanged wake.Bell
 
-	virtual   *vip.Holder                        // nil without a virtual address
-	promotion atomic.Pointer[protocol.MapConfig] // see notePromotion
+	latencies latencyHistogram // of the requests that the replicas here have answered
+	waits     *tally.Counter   // failed and slow requests
 }
 
-// Run runs a node until ctx ends, or returns why it cannot continue.
+// Run runs a node until ctx ends, or returns why the node cannot start or continue. After the end of ctx the
+// node first hands over its roles, for up to [Options.HandOff]. Run returns when its goroutines have ended and
+// the data directory is unlocked.
 func Run(ctx context.Context, o Options) (err error) {
 	if err := o.Validate(); err != nil {
 		return err
@@ -84,7 +139,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
 	o.Log = o.Log.With().Str("node", o.Name).Logger()
-	address, err := o.openVirtual()
+	virtual, err := o.openVirtual()
 	if err != nil {
 		return err
 	}
@@ -92,30 +147,33 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	n := newNode(o, dir)
-	n.virtual = address
+	n.virtual = virtual
 	log := n.log
-	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Boot()).Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
+	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Boot()).
+		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
 
 	if err := n.open(); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, n.maps.Close()) }()
+	defer func() { err = errors.Join(err, n.copies.Close()) }()
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
 		return err
 	}
+
+	// The goroutines must outlive ctx, because the hand-over needs them.
 	g := daemon.NewGroup(context.WithoutCancel(ctx), log)
-	g.Go("end", n.handOver(ctx, g))
+	g.Go("end", n.stopAfterHandOver(ctx, g))
 	n.port.Start(g, ln)
-	g.Go("replicas", n.maps.Run)
+	g.Go("replicas", n.copies.Run)
 	g.Go("spares", n.confirmSpares)
 	g.Go("heartbeats", n.sendHeartbeats)
 	g.Go("proposer", n.sendProposals)
 	g.Go("peers", n.peers.Run)
 	g.Go("members", n.informMembers)
 	g.Go("disk probe", n.probeDisk)
-	if address != nil {
-		g.Go("virtual address", func(ctx context.Context) error { return address.Run(ctx, holding{n}) })
+	if virtual != nil {
+		g.Go("virtual address", func(ctx context.Context) error { return virtual.Run(ctx, vipNode{n}) })
 	}
 	err = g.Wait()
 	n.client.CloseIdleConnections()
@@ -123,109 +181,145 @@ func Run(ctx context.Context, o Options) (err error) {
 	return err
 }
 
+// newNode returns a node with what its last run stored of the registry's state. It has no copies and no port
+// until [node.open].
 func newNode(o Options, dir *datadir.Dir) *node {
 	n := &node{
-		opts: o, dir: dir, started: time.Now(), waits: tally.NewCounter(), users: new(access.Users),
-		log: o.Log,
+		opts:      o,
+		log:       o.Log,
+		started:   time.Now(),
+		dir:       dir,
+		diskProbe: disk.NewProbe(o.Files, filepath.Join(o.Data, "probe")),
 		client: &http.Client{Transport: access.Transport(&http.Transport{
-			DialContext: o.Network.Dial, DisableCompression: true, MaxIdleConnsPerHost: proposing, IdleConnTimeout: time.Minute,
+			DialContext:           o.Network.Dial,
+			DisableCompression:    true,
+			MaxIdleConnsPerHost:   maxProposalRequests,
+			IdleConnTimeout:       time.Minute,
 			ResponseHeaderTimeout: web.ForwardTimeout,
 		})},
-		probe:     disk.NewProbe(o.Files, filepath.Join(o.Data, "probe")),
-		proposals: newProposals(),
-		siblings:  replica.NewSiblings(o.HistoryBytes),
-		serving:   wake.NewBell(),
+		siblings:       replica.NewSiblings(o.HistoryBytes),
+		proposals:      newProposalQueue(),
+		users:          new(access.Users),
+		servingChanged: wake.NewBell(),
+		waits:          tally.NewCounter(),
 	}
-	n.known.self = wire.NodeInfo{Name: o.Name, UUID: dir.UUID(), Address: o.Address()}
+	n.registry.self = wire.NodeInfo{Name: o.Name, UUID: dir.UUID(), Address: o.Address()}
 	var users protocol.Users
-	n.saved, users = readSaved(dir, o.Log)
-	n.monitors = newMonitors(o.Monitors, n.saved.monitors)
+	n.registryFiles, users = loadRegistryFiles(dir, o.Log)
+	n.monitors = newMonitorList(o.Monitors, n.registryFiles.monitors)
 	n.users.Set(users)
-	n.stamp.Store(new(n.saved.stamp))
-	n.peers = newPeers(&n.known, n.monitors, o.Network, n.client)
+	n.stamp.Store(new(n.registryFiles.stamp))
+	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client)
 	return n
 }
 
-// open opens the journals, and creates the replicas and the HTTP interface.
+// open opens the journals, and creates the replicas and the port. It does not start them.
 func (n *node) open() error {
-	reg, err := n.opts.Metrics("appnode")
-	measures, replicaErr := replica.NewMetrics(reg)
-	if err := errors.Join(err, replicaErr, reg.Register(newStatusCollector(n))); err != nil {
+	metrics, err := n.opts.Metrics("appnode")
+	replicaMetrics, replicaErr := replica.NewMetrics(metrics)
+	if err := errors.Join(err, replicaErr, metrics.Register(newStatusCollector(n))); err != nil {
 		return fmt.Errorf("register metrics: %w", err)
 	}
-	n.maps, err = openMaps(mapsOptions{
-		Dir: n.dir, Files: n.opts.Files, NoSync: !n.opts.Fsync, SegmentBytes: n.opts.SegmentBytes,
-		Profile: n.opts.Profile, Changed: n.changed, Log: n.log,
+	n.copies, err = openCopies(copyOptions{
+		Dir:          n.dir,
+		Files:        n.opts.Files,
+		NoSync:       !n.opts.Fsync,
+		SegmentBytes: n.opts.SegmentBytes,
+		Profile:      n.opts.Profile,
+		Changed:      n.statusChanged,
+		Log:          n.log,
 		Replica: replica.Options{
-			Name: n.opts.Name, Cluster: n.dir.Cluster, Me: protocol.ReplicaBoot{UUID: n.dir.UUID(), Boot: n.dir.Boot()},
-			Epochs: n.dir, Config: n.opts.Protocol, MaxBytes: n.opts.MaxBytes, SnapshotBytes: n.opts.SnapshotBytes, Follower: n.opts.Follower,
-			Dial: n.opts.Network.Dial, Address: n.known.addressOf, BootAt: n.peers.bootAt, NameOf: n.known.nameOf,
-			Propose: n.proposals.add, Changed: n.changed, Siblings: n.siblings, Metrics: measures, Log: n.log.With().Str("component", "replica").Logger(),
+			Name:          n.opts.Name,
+			Cluster:       n.dir.Cluster,
+			Me:            protocol.ReplicaBoot{UUID: n.dir.UUID(), Boot: n.dir.Boot()},
+			Epochs:        n.dir,
+			Config:        n.opts.Protocol,
+			MaxBytes:      n.opts.MaxBytes,
+			SnapshotBytes: n.opts.SnapshotBytes,
+			Follower:      n.opts.Follower,
+			Dial:          n.opts.Network.Dial,
+			Address:       n.registry.addressOf,
+			BootAt:        n.peers.bootAt,
+			NameOf:        n.registry.nameOf,
+			Propose:       n.proposals.add,
+			Changed:       n.statusChanged,
+			Siblings:      n.siblings,
+			Metrics:       replicaMetrics,
+			Log:           n.log.With().Str("component", "replica").Logger(),
 		},
 	})
 	if err != nil {
 		return err
 	}
-	n.serve(reg)
+	n.createPort(metrics)
 	return nil
 }
 
-// serve creates the port. Its client API is the same at every process and in every role.
-func (n *node) serve(metrics *prometheus.Registry) {
+// createPort creates the port with all its paths. Package endpoint provides the client API, which is the same at
+// every process and in every role.
+func (n *node) createPort(metrics *prometheus.Registry) {
 	n.port = endpoint.New(endpoint.Options{
-		Options: n.opts.Options, Users: n.users, Metrics: metrics, Waits: n.waits,
-		Reach: n.reach, Own: func(id protocol.MapID) reroute.Own { return own{n, id} }, MapNamed: n.mapNamed,
-		Size: n.defaultSize, Cluster: n.dir.Cluster,
+		Options:  n.opts.Options,
+		Users:    n.users,
+		Metrics:  metrics,
+		Waits:    n.waits,
+		Reach:    n.configureReroute,
+		Own:      func(id protocol.MapID) reroute.Own { return localService{n, id} },
+		MapNamed: n.mapNamed,
+		Size:     n.defaultMapSize,
+		Cluster:  n.dir.Cluster,
 	})
 	addStatusPaths(n.port.Router, n.users, n)
-	api{n}.route()
+	nodeAPI{n}.addPaths()
 }
 
-// changed sends the replica's new status to monitors and members at once.
-func (n *node) changed() {
+// statusChanged is called when the status of a replica or the set of copies has changed. It wakes the goroutines
+// that depend on them, so that a failover does not wait for the next interval of any of them.
+func (n *node) statusChanged() {
 	n.heartbeatNow()
-	n.news.Send()
-	n.serving.Ring()
+	n.viewChanged.Send()
+	n.servingChanged.Ring()
 }
 
-// replicaOf returns this node's replica of a map, or why it has none.
+// replicaOf returns this node's replica of a map. The error has the code [problem.NotPrimary] if there is no copy
+// here, or if its journal is corrupt.
 func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
-	switch h := n.maps.Get(id); {
-	case h == nil:
-		return nil, problem.Errorf(problem.NotPrimary, "%s holds no copy of map %s", n.opts.Name, n.known.mapName(id))
-	case h.Replica == nil:
-		return nil, problem.Errorf(problem.NotPrimary, "the journal of %s for map %s is corrupt: %s", n.opts.Name, h.Name, h.Corrupt)
+	switch c := n.copies.Get(id); {
+	case c == nil:
+		return nil, problem.Errorf(problem.NotPrimary, "%s holds no copy of map %s", n.opts.Name, n.registry.mapName(id))
+	case c.Replica == nil:
+		return nil, problem.Errorf(problem.NotPrimary, "the journal of %s for map %s is corrupt: %s",
+			n.opts.Name, c.Name, c.Corrupt)
 	default:
-		return h.Replica, nil
+		return c.Replica, nil
 	}
 }
 
-// probeEvery is the interval of the disk probe.
-const probeEvery = time.Second
-
-// goneCheck is how often a node whose data is gone checks whether it may end.
-const goneCheck = 100 * time.Millisecond
-
-// probeDisk writes a small file in every interval, to detect a stalled disk even if there are
-// no writes. It runs apart from the heartbeats, so that they never wait for the disk.
+// probeDisk writes a small file in every interval, so that a stalled disk is detected even if clients do not
+// write. The heartbeats only read how long that write has been waiting, so they never wait for the disk.
+//
+// Each round also checks that the data directory is still in its place, lets replicas find out that a full disk has
+// space again, and refills the reserve of disk space.
 func (n *node) probeDisk(ctx context.Context) error {
-	for said := ""; ; {
+	lastResult := "" // an error that repeats is logged once
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(probeEvery)):
+		case <-time.After(wake.Until(diskProbeInterval)):
 		}
-		err := n.probe.Write([]byte(time.Now().UTC().Format(time.RFC3339Nano)+"\n"), n.maps.CheckPlace)
+		contents := []byte(time.Now().UTC().Format(time.RFC3339Nano) + "\n")
+		err := n.diskProbe.Write(contents, n.copies.CheckDataExists)
 		if errors.Is(err, disk.ErrGone) {
-			return n.giveUp(ctx, err)
+			return n.stopAfterDataLoss(ctx, err)
 		}
-		if text := fmt.Sprint(err); text != said { // repeated errors are logged once
-			said = text
+		if text := fmt.Sprint(err); text != lastResult {
+			lastResult = text
 			if err != nil {
 				n.log.Warn().Err(err).Msg("disk probe failed")
 			}
 		}
-		for _, r := range n.maps.Replicas() {
+		for _, r := range n.copies.Replicas() {
 			r.CheckRoom()
 		}
 		if err := n.dir.Reserve().Fill(); err != nil && !disk.IsFull(err) {
@@ -234,17 +328,20 @@ func (n *node) probeDisk(ctx context.Context) error {
 	}
 }
 
-// giveUp ends this node with err once others have its maps, so that its next start can copy them.
-// Until then it takes no writes. If it has the last copy, that is in memory only, and can still be
-// read.
-func (n *node) giveUp(ctx context.Context, err error) error {
+// stopAfterDataLoss handles a data directory that was deleted, renamed or replaced while the node runs. The next
+// start would not find what is written now, so all replicas stop taking writes.
+//
+// The node does not exit at once, because its memory may have the last copy of a map. That copy can still be read,
+// and other nodes can load it. When no in-sync set contains this node any more, the function returns err, which
+// stops the node. Its next start copies the maps from the others.
+func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
 	n.log.Error().Err(err).Msg("the data is gone: taking no more writes, and stopping once others have it")
-	n.gone.Store(true)
+	n.dataGone.Store(true)
 	n.stopping.Store(true)
 	n.heartbeatNow()
 	for {
 		needed := false
-		for _, r := range n.maps.Replicas() {
+		for _, r := range n.copies.Replicas() {
 			r.Gone()
 			needed = needed || r.Record().IsInSync(n.dir.UUID())
 		}
@@ -254,7 +351,7 @@ func (n *node) giveUp(ctx context.Context, err error) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(goneCheck)):
+		case <-time.After(wake.Until(dataGoneInterval)):
 		}
 	}
 }

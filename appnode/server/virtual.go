@@ -10,8 +10,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// openVirtual returns the holder of the virtual address, or nil without one. It extends the
-// network's listener, so it must come before the encryption.
+// openVirtual returns the holder of the virtual address, or nil if the options have none. It wraps Network.Listen,
+// so that the listener also accepts connections to that address. It must be called before the encryption wraps
+// the listener, because the holder must know of connections that have not finished their handshake.
 func (o *Options) openVirtual() (*vip.Holder, error) {
 	if o.VirtualAddress == "" {
 		return nil, nil
@@ -23,92 +24,99 @@ func (o *Options) openVirtual() (*vip.Holder, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := vip.New(a, o.Machine, o.Log)
-	o.Network.Listen = h.Listen(o.Network.Listen)
-	return h, nil
+	holder := vip.New(a, o.Machine, o.Log)
+	o.Network.Listen = holder.Listen(o.Network.Listen)
+	return holder, nil
 }
 
-// notePromotion keeps the first record of each epoch of the default map. It says which nodes were up
-// at the promotion, and later records do not. knowing is held.
+// notePromotion keeps the first configuration that this node receives in each epoch of the default map. That one
+// says which nodes were in sync and up at the promotion, and later ones do not. The caller holds registryMu.
 func (n *node) notePromotion() {
-	if rec, last := n.known.record(protocol.DefaultMap), n.promotion.Load(); last == nil || last.Epoch != rec.Epoch {
-		n.promotion.Store(&rec)
+	config := n.registry.config(protocol.DefaultMap)
+	if last := n.promotion.Load(); last == nil || last.Epoch != config.Epoch {
+		n.promotion.Store(&config)
 	}
 }
 
-// holding implements [vip.Node].
-type holding struct{ *node }
+// vipNode implements [vip.Node]. It gives the holder of the virtual address the facts about the default map and the
+// other nodes. Package vip makes the decisions.
+type vipNode struct{ *node }
 
 // Epoch implements [vip.Node].
-func (n holding) Epoch() (protocol.Epoch, <-chan struct{}) {
-	changed := n.news.Next() // first, so that no change is missed
-	if h := n.maps.Get(protocol.DefaultMap); h != nil && h.Replica != nil {
-		return h.Replica.OwnEpoch(), changed
+func (v vipNode) Epoch() (protocol.Epoch, <-chan struct{}) {
+	changed := v.viewChanged.Next() // before the state is read, so that no change is missed
+	if c := v.copies.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
+		return c.Replica.OwnEpoch(), changed
 	}
 	return 0, changed
 }
 
 // Confirm implements [vip.Node].
-func (n holding) Confirm(ctx context.Context) error {
-	r, err := n.replicaOf(protocol.DefaultMap)
+func (v vipNode) Confirm(ctx context.Context) error {
+	r, err := v.replicaOf(protocol.DefaultMap)
 	if err != nil {
 		return err
 	}
 	return r.Confirm(ctx)
 }
 
-// Others implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the
-// last promotion. So a failover does not wait for the node that has failed.
-func (n holding) Others(ctx context.Context) vip.Others {
-	rec := n.known.record(protocol.DefaultMap)
-	if r, err := n.replicaOf(protocol.DefaultMap); err == nil && r.Record().Version > rec.Version {
-		rec = r.Record()
+// AskPeers implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the last promotion.
+// It leaves out nodes that were down then, so that a failover does not wait for the node that has failed.
+func (v vipNode) AskPeers(ctx context.Context) vip.Claim {
+	config := v.registry.config(protocol.DefaultMap)
+	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.Record().Version > config.Version {
+		config = r.Record()
 	}
-	nodes := n.known.nodes()
-	answers := make([]vip.Others, len(nodes)+1) // one more: there may be no nodes
+	nodes := v.registry.nodes()
+	answers := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice
 	var asking sync.WaitGroup
 	for i, info := range nodes {
-		first, u := n.promotion.Load(), info.UUID
-		if u != n.dir.UUID() && (u == rec.Primary.UUID || first != nil && first.IsInSync(u) && !first.IsDown(u)) {
-			asking.Go(func() { answers[i] = n.ask(ctx, info.Address, rec.IsInSync(u)) })
+		promotion, u := v.promotion.Load(), info.UUID
+		wasUp := promotion != nil && promotion.IsInSync(u) && !promotion.IsDown(u)
+		if u != v.dir.UUID() && (u == config.Primary.UUID || wasUp) {
+			asking.Go(func() { answers[i] = v.askPeer(ctx, info.Address, config.IsInSync(u)) })
 		}
 	}
 	asking.Wait()
 	return slices.Max(answers)
 }
 
-// ask asks one node. If it does not answer and has left the in-sync set, it has stopped or failed.
-func (n holding) ask(ctx context.Context, address string, inSync bool) vip.Others {
-	switch hb, err := n.peers.heartbeatOf(ctx, address); {
+// askPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
+// failed, so it has no claim.
+func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.Claim {
+	switch hb, err := v.peers.fetchHeartbeat(ctx, address); {
 	case err != nil && inSync:
-		return vip.Silent
-	case err != nil, !n.shares(hb):
-		return vip.None
+		return vip.ClaimUnknown
+	case err != nil, !v.claimsAddress(hb):
+		return vip.ClaimNone
 	case hb.VirtualAddress.State == wire.AddressHeld:
-		return vip.Held
+		return vip.ClaimHeld
 	}
-	return vip.Between
+	return vip.ClaimMoving
 }
 
-// shares returns true if another node has this one's virtual address, or is about to.
-func (n holding) shares(hb *wire.Heartbeat) bool {
-	return hb.VirtualAddress.Address == n.virtual.Status().Address && hb.VirtualAddress.State != wire.AddressAbsent
+// claimsAddress reports whether the node of a heartbeat awaits, holds or releases the same virtual address as this
+// node.
+func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
+	return hb.VirtualAddress.Address == v.virtual.Status().Address && hb.VirtualAddress.State != wire.AddressAbsent
 }
 
-// IsUsed implements [vip.Node].
-func (n holding) IsUsed() bool {
-	return slices.ContainsFunc(n.peers.views(nil), func(s peerView) bool { return s.why == "" && s.said != nil && n.shares(s.said) })
+// PeerHasAddress implements [vip.Node]. It uses the last polls, and sends no request.
+func (v vipNode) PeerHasAddress() bool {
+	return slices.ContainsFunc(v.peers.snapshot(nil), func(s peerState) bool {
+		return s.failure == "" && s.heartbeat != nil && v.claimsAddress(s.heartbeat)
+	})
 }
 
-// Checked implements [vip.Node].
-func (n holding) Checked() string {
-	address, _ := n.dir.VirtualAddress() // if the file is damaged, the address is checked again
+// CheckedAddress implements [vip.Node].
+func (v vipNode) CheckedAddress() string {
+	address, _ := v.dir.VirtualAddress() // if the file is damaged, the address is checked again
 	return address
 }
 
-// SetChecked implements [vip.Node].
-func (n holding) SetChecked(address string) {
-	if err := n.dir.SetVirtualAddress(address); err != nil {
-		n.log.Warn().Err(err).Msg("cannot store that the virtual address is free: the next start checks it again")
+// SetCheckedAddress implements [vip.Node].
+func (v vipNode) SetCheckedAddress(address string) {
+	if err := v.dir.SetVirtualAddress(address); err != nil {
+		v.log.Warn().Err(err).Msg("cannot store that the virtual address is free: the next start checks it again")
 	}
 }

@@ -14,7 +14,7 @@ func TestTheInterfaceOfAnAddress(t *testing.T) {
 		}
 		return all
 	}
-	cards := []card{
+	interfaces := []netInterface{
 		{"lo", false, in("127.0.0.1/8")},
 		{"eth0", true, in("10.0.0.1/24", "10.0.0.2/24", "fd00::1/64", "10.1.0.1/24")},
 		{"eth1", true, in("10.1.0.2/24", "10.2.0.1/31")},
@@ -41,11 +41,11 @@ func TestTheInterfaceOfAnAddress(t *testing.T) {
 		a, err := Parse(text)
 		i := 0
 		if err == nil {
-			i, err = a.choose(cards)
+			i, err = a.chooseInterface(interfaces)
 		}
 		if want[0] == '=' {
 			require.NoError(t, err, text)
-			require.Equal(t, want[1:], cards[i].name, text)
+			require.Equal(t, want[1:], interfaces[i].name, text)
 		} else {
 			require.ErrorContains(t, err, want, text)
 		}

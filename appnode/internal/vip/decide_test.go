@@ -9,94 +9,100 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// scene is a primary of epoch 1 that waits for the address.
-type scene struct {
+// fixture is a primary of epoch 1 that waits for the address.
+type fixture struct {
 	state
 	facts
 	now time.Time
 }
 
-func awaiting(t *testing.T) *scene {
-	s := &scene{facts: facts{epoch: 1}, now: time.Unix(1000, 0)}
-	require.Zero(t, s.after(0), "no round was answered")
-	require.Equal(t, wire.AddressAbsent, s.phase)
-	require.Zero(t, s.confirm().after(0))
-	require.Equal(t, wire.AddressAwaited, s.phase)
-	return s
+func awaiting(t *testing.T) *fixture {
+	f := &fixture{facts: facts{epoch: 1}, now: time.Unix(1000, 0)}
+	require.Zero(t, f.after(0), "no round was answered")
+	require.Equal(t, wire.AddressAbsent, f.phase)
+	require.Zero(t, f.confirm().after(0))
+	require.Equal(t, wire.AddressAwaited, f.phase)
+	return f
 }
 
-func holding(t *testing.T) *scene {
-	s := awaiting(t)
-	require.Equal(t, effects{admit: true, set: true, announce: true}, s.hear(None).after(0))
-	return s
+func holding(t *testing.T) *fixture {
+	f := awaiting(t)
+	require.Equal(t, effects{admit: true, set: true, announce: true}, f.hear(ClaimNone).after(0))
+	return f
 }
 
-func releasing(t *testing.T) *scene {
-	s := holding(t)
-	s.facts.epoch = 0
-	require.Equal(t, effects{refuse: true}, s.after(1))
-	return s
+func releasing(t *testing.T) *fixture {
+	f := holding(t)
+	f.facts.epoch = 0
+	require.Equal(t, effects{refuse: true}, f.after(1))
+	return f
 }
 
-func (s *scene) confirm() *scene { s.confirmedIn, s.confirmed = s.facts.epoch, s.now; return s }
-
-func (s *scene) hear(o Others) *scene { s.others, s.asked = o, s.now; return s }
-
-func (s *scene) wait(d time.Duration) *scene {
-	s.now = s.now.Add(d)
-	return s
+func (f *fixture) confirm() *fixture {
+	f.confirmedEpoch, f.confirmedAt = f.facts.epoch, f.now
+	return f
 }
 
-func (s *scene) after(d time.Duration) effects { return s.step(s.facts, s.wait(d).now) }
+func (f *fixture) hear(o Claim) *fixture {
+	f.claim, f.askedAt = o, f.now
+	return f
+}
+
+func (f *fixture) wait(d time.Duration) *fixture {
+	f.now = f.now.Add(d)
+	return f
+}
+
+func (f *fixture) after(d time.Duration) effects { return f.step(f.facts, f.wait(d).now) }
 
 func TestTheWaitForTheOldHolder(t *testing.T) {
-	for _, o := range []Others{Between, Silent, Held} {
-		s := awaiting(t)
-		require.Zero(t, s.wait(awaitFor-1).confirm().hear(o).after(0))
-		require.True(t, s.after(1).admit, "it is bounded")
+	for _, o := range []Claim{ClaimMoving, ClaimUnknown, ClaimHeld} {
+		f := awaiting(t)
+		require.Zero(t, f.wait(awaitTimeout-1).confirm().hear(o).after(0))
+		require.True(t, f.after(1).admit, "it is bounded")
 	}
-	s := awaiting(t)
-	s.asked = s.now.Add(-1)
-	require.Zero(t, s.after(0), "the answer is older than the wait")
-	require.Zero(t, s.hear(None).after(validFor), "the round is old")
-	s.facts.epoch = 2
-	require.Zero(t, s.after(0))
-	require.Zero(t, s.state)
+	f := awaiting(t)
+	f.askedAt = f.now.Add(-1)
+	require.Zero(t, f.after(0), "the answer is older than the wait")
+	require.Zero(t, f.hear(ClaimNone).after(maxAnswerAge), "the round is old")
+	f.facts.epoch = 2
+	require.Zero(t, f.after(0))
+	require.Zero(t, f.state)
 }
 
 func TestEachRoundRenewsOnce(t *testing.T) {
-	s := holding(t)
-	require.Zero(t, s.after(renewEvery))
-	require.True(t, s.confirm().after(validFor-1).set)
-	require.Zero(t, s.confirm().after(validFor), "the process was frozen after the round")
-	require.Equal(t, wire.AddressHeld, s.shown(s.set.Add(lifetime-1)))
-	require.Equal(t, wire.AddressAwaited, s.shown(s.set.Add(lifetime)))
+	f := holding(t)
+	require.Zero(t, f.after(renewInterval))
+	require.True(t, f.confirm().after(maxAnswerAge-1).set)
+	require.Zero(t, f.confirm().after(maxAnswerAge), "the process was frozen after the round")
+	require.Equal(t, wire.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
+	require.Equal(t, wire.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
 }
 
 func TestAnnouncements(t *testing.T) {
-	s := holding(t)
+	f := holding(t)
 	var announced []int
 	for i := 1; i <= 35; i++ {
-		if s.wait(renewEvery).confirm().after(0).announce {
+		if f.wait(renewInterval).confirm().after(0).announce {
 			announced = append(announced, i)
 		}
 	}
 	require.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 30}, announced)
-	require.True(t, s.wait(lifetime).confirm().after(0).announce, "it had expired")
+	require.True(t, f.wait(lifetime).confirm().after(0).announce, "it had expired")
 }
 
 func TestTheEndOfARelease(t *testing.T) {
-	s := releasing(t)
-	s.drained = true
-	require.Zero(t, s.after(drainLeast-1))
-	require.Equal(t, effects{remove: true}, s.after(1))
-	require.Zero(t, s.state)
+	f := releasing(t)
+	f.drained = true
+	require.Zero(t, f.after(minDrainDelay-1))
+	require.Equal(t, effects{remove: true}, f.after(1))
+	require.Zero(t, f.state)
 
-	s = releasing(t)
-	require.Equal(t, effects{set: true}, s.wait(renewEvery).hear(Between).after(0))
-	require.Zero(t, s.hear(Silent).after(drainFor-renewEvery-1), "the next primary may have it")
-	require.Equal(t, effects{remove: true}, s.after(1))
+	f = releasing(t)
+	require.Equal(t, effects{set: true}, f.wait(renewInterval).hear(ClaimMoving).after(0))
+	require.Zero(t, f.hear(ClaimUnknown).after(drainTimeout-renewInterval-1), "the next primary may have it")
+	require.Equal(t, effects{remove: true}, f.after(1))
 
-	require.Equal(t, effects{remove: true}, releasing(t).hear(Held).after(0))
-	require.Zero(t, releasing(t).hear(Between).after(validFor), "the answer is old")
+	require.Equal(t, effects{remove: true}, releasing(t).hear(ClaimHeld).after(0))
+	require.Zero(t, releasing(t).hear(ClaimMoving).after(maxAnswerAge), "the answer is old")
 }

@@ -1,10 +1,13 @@
-// Package vip keeps an IP address on the machine of the default map's primary.
+// Package vip keeps a virtual IP address on the machine of the default map's primary, so that clients need only
+// one address.
 //
-// The kernel gets the address with a short lifetime, which only an answered confirm round renews. So a
-// node that hangs, is killed or is cut off loses the address by itself. The promises about data do
-// not depend on this package: any node answers a request correctly, or not at all.
+// The kernel gets the address with a short lifetime, which only an answered confirm round renews. So a node that
+// hangs, is killed or is cut off loses the address by itself. The promises about data do not depend on this
+// package: any node answers a request correctly, or not at all.
 //
-// decide.go decides, without a clock or a network. [Holder] carries that out on a [Machine].
+// Read decide.go first. It decides when the address is taken and released, without a clock or a network. A [Holder]
+// collects the facts for that from its [Node], and carries the decisions out on a [Machine]. kernel_linux.go has
+// the real Machine. "A virtual address" in docs/operations.md describes what clients see.
 package vip
 
 import (
@@ -25,86 +28,102 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// pollEvery is how often a moving address is looked after.
-const pollEvery = 10 * time.Millisecond
-
 const (
-	// prepareEvery is how often a machine that cannot use the address is tried again.
-	prepareEvery = time.Second
-	// strangerAfter is how long another machine must answer for the address to count as a stranger.
-	// It may be a node that is not known here yet, or whose address is about to expire.
-	strangerAfter = 4 * time.Second
+	// pollInterval is how often the holder decides again, and asks the other nodes, while the address moves.
+	pollInterval = 10 * time.Millisecond
+	// prepareInterval is the time between two attempts on a machine that cannot use the address.
+	prepareInterval = time.Second
+	// conflictDelay is how long another machine must answer for the address before that is reported as a conflict.
+	// Until then it may be a node that is not known here yet, or one whose address is about to expire.
+	conflictDelay = 4 * time.Second
 )
 
-// Node is what a holder needs of its node. The methods may be called concurrently.
+// Node is what a [Holder] needs from its node. The methods may be called concurrently.
 type Node interface {
-	// Epoch returns the epoch of the default map of which the node is the primary, or 0. The channel
-	// is closed when that may have changed, or the primary may have begun to serve.
+	// Epoch returns the epoch in which the node is the primary of the default map, or 0. The channel is closed when
+	// that may have changed, or when the primary may have begun to serve.
 	Epoch() (protocol.Epoch, <-chan struct{})
-	// Confirm returns nil when a new confirm round of the default map is answered.
+	// Confirm waits for a new confirm round of the default map, and returns nil if it is answered.
 	Confirm(ctx context.Context) error
-	// Others asks the nodes that could have the address, or could wait for it.
-	Others(ctx context.Context) Others
-	// IsUsed returns true if another node of the cluster was seen with the address just now.
-	IsUsed() bool
-	// Checked returns the address that SetChecked has stored, at this start or an earlier one.
-	Checked() string
-	SetChecked(address string)
+	// AskPeers asks the other nodes that could have the address or wait for it, and returns their highest claim.
+	AskPeers(ctx context.Context) Claim
+	// PeerHasAddress reports whether another node of the cluster was just seen with a claim to the address.
+	PeerHasAddress() bool
+	// CheckedAddress returns the address that SetCheckedAddress has stored, at this start or an earlier one.
+	CheckedAddress() string
+	// SetCheckedAddress stores on disk that no machine outside the cluster was found with this address.
+	SetCheckedAddress(address string)
 }
 
-// Machine is the kernel's part of one virtual address. Its methods are called one at a time.
+// Machine does the work of the operating system for one virtual address. Its methods are called one at a time, and
+// Listen is called first.
 type Machine interface {
-	// Listen opens the socket for connections to the address, which need not be here. The host of
-	// hostPort is the address, or stands for all addresses.
+	// Listen opens the socket for connections to the address, even if the machine does not have the address now.
+	// The host of hostPort is the address, or stands for all addresses.
 	Listen(ctx context.Context, hostPort string) (net.Listener, error)
-	// Prepare removes the address if an earlier process has left it. Its error says why the address
-	// cannot be used here, and what to do.
+	// Prepare checks that the address can be used here, and removes it if an earlier process has left it. Its error
+	// tells the operator what to do.
 	Prepare() error
 	// Probe returns the hardware address of another machine that has the address, or "".
 	Probe(ctx context.Context) (string, error)
-	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not
-	// refused, so that the client's kernel tries again.
+	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not refused, so
+	// that the client's kernel tries again and reaches the next holder.
 	Admit(on bool) error
-	// Set adds the address, or begins its lifetime anew.
+	// Set adds the address with a lifetime, or begins its lifetime anew.
 	Set(lifetime time.Duration) error
-	// Announce tells the other machines of the network that the address is here. It follows a Set.
+	// Announce makes the other machines of the network send to this one. It is called only after a successful Set.
 	Announce() error
-	// Busy returns true if a connection to the address is being opened, is open, or has data to send.
+	// Busy reports whether a connection to the address is being opened, is open, or has data to send.
 	Busy() bool
-	// Remove removes the address, if it is here.
+	// Remove removes the address, if the machine has it.
 	Remove() error
 }
 
-// Holder takes and releases the virtual address of a node.
+// Holder takes and releases the virtual address of a node. Status and Leave may be called from any goroutine.
+//
+// It has three goroutines. The one that calls [Holder.Run] owns the [state], makes the decisions, and alone changes
+// the machine and the status. It must release the address promptly, so it leaves the waits for other nodes to the
+// other two: confirmLoop runs confirm rounds, and askLoop asks for the other nodes' claims. They store their
+// results in facts, under the mutex, and wake the first goroutine.
+//
+// Each result carries the time at which its question was sent, not the time of the answer. Otherwise an answer that
+// waited in a frozen process would look fresh. decide.go has the rules that depend on these times.
 type Holder struct {
 	address Address
 	machine Machine
-	conns   *httpd.VirtualConns
+	conns   *httpd.VirtualConns // the open connections to the address
 	log     zerolog.Logger
 	status  atomic.Pointer[wire.VirtualAddress] // only Run replaces it
 
-	leaving context.Context // ends with Leave
+	leaving context.Context // ends when Leave is called
 	leave   context.CancelFunc
-	left    chan struct{} // closed when the address is gone for good
-	news    wake.Bell     // facts has changed
-	ask     wake.Bell     // the others are to be asked
+	left    chan struct{} // is closed when Run has given up the address for good
+
+	factsChanged wake.Bell // wakes decideLoop
+	askNeeded    wake.Bell // wakes askLoop
 
 	mu    sync.Mutex // guards facts
 	facts facts
 }
 
-// New returns a holder that does nothing before [Holder.Run].
+// New returns a holder. The caller opens a listener through [Holder.Listen], and then calls [Holder.Run].
 func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	h := &Holder{
-		address: a, machine: m, conns: httpd.NewVirtualConns(a.IP), log: log.With().Stringer("virtual_address", a.IP).Logger(),
-		left: make(chan struct{}), news: wake.NewBell(), ask: wake.NewBell(),
+		address:      a,
+		machine:      m,
+		conns:        httpd.NewVirtualConns(a.IP),
+		log:          log.With().Stringer("virtual_address", a.IP).Logger(),
+		left:         make(chan struct{}),
+		factsChanged: wake.NewBell(),
+		askNeeded:    wake.NewBell(),
 	}
 	h.leaving, h.leave = context.WithCancel(context.Background())
 	h.status.Store(&wire.VirtualAddress{Address: a.IP.String()})
 	return h
 }
 
-// Status returns what the node says about the address. It never blocks. A nil holder has none.
+// Status returns the state of the address for the node's heartbeat. It never blocks. A nil holder returns the zero
+// value.
 func (h *Holder) Status() wire.VirtualAddress {
 	if h == nil {
 		return wire.VirtualAddress{}
@@ -112,7 +131,8 @@ func (h *Holder) Status() wire.VirtualAddress {
 	return *h.status.Load()
 }
 
-// Leave releases the address for good, as in a planned move, and waits for that. A nil holder has none.
+// Leave releases the address for good, and waits until it is gone. Open requests get time to finish, as in a planned
+// move. Run must have been started, or be about to start. A nil holder does nothing.
 func (h *Holder) Leave() {
 	if h != nil {
 		h.leave()
@@ -120,101 +140,114 @@ func (h *Holder) Leave() {
 	}
 }
 
-// Run looks after the address until ctx ends or Leave is called. Trouble with the address does not
-// end it: the node is still of use at its own. The listener must be open.
+// Run takes and releases the address until ctx ends or Leave is called. The listener must be open. Run always
+// returns nil: the node is still of use at its own address, so trouble only goes to the status and the log.
 func (h *Holder) Run(ctx context.Context, n Node) error {
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	defer close(h.left) // before the wait: a confirm round may last until the replica ends
+	var loops sync.WaitGroup
+	defer loops.Wait()
+	defer close(h.left) // runs before the wait, because a confirm round may last until the replica ends
 	defer h.conns.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if h.prepare(ctx, n) {
-		asking.Go(func() { h.confirm(ctx, n) })
-		asking.Go(func() { h.askOthers(ctx, n) })
-		h.follow(ctx, n)
+		loops.Go(func() { h.confirmLoop(ctx, n) })
+		loops.Go(func() { h.askLoop(ctx, n) })
+		h.decideLoop(ctx, n)
 	}
 	return nil
 }
 
-// prepare waits until the address can be used here. It returns false if the node stops first.
+// prepare waits until the address can be used on this machine. It returns false if the node stops first.
 func (h *Holder) prepare(ctx context.Context, n Node) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(h.leaving, cancel)()
-	for began := time.Now(); ; {
-		user, err := h.check(ctx, n)
+	began := time.Now()
+	for {
+		owner, err := h.checkMachine(ctx, n)
 		switch {
 		case ctx.Err() != nil:
 			return false
-		case err == nil && user == "":
-			h.showTrouble(nil)
+		case err == nil && owner == "":
+			h.publishTrouble(nil)
 			return true
 		case err != nil:
-			h.showTrouble(err)
-		case time.Since(began) >= strangerAfter:
-			h.showTrouble(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: remove the address there, or choose another one", user))
+			h.publishTrouble(err)
+		case time.Since(began) >= conflictDelay:
+			h.publishTrouble(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: "+
+				"remove the address there, or choose another one", owner))
 		}
-		if wake.Sleep(ctx, prepareEvery) != nil {
+		if wake.Sleep(ctx, prepareInterval) != nil {
 			return false
 		}
 	}
 }
 
-// check returns the hardware address of a stranger that uses the address, or "". It looks for one
-// only at the first start with this address. Later the machine of a failed primary may still answer,
-// and that must not delay a takeover.
-func (h *Holder) check(ctx context.Context, n Node) (string, error) {
+// checkMachine prepares the machine, and returns the hardware address of a machine outside the cluster that has the
+// virtual address, or "".
+//
+// It looks for such a machine only at the first start with this address. At later starts the machine of a failed
+// primary may still answer, and that must not delay a takeover.
+func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 	if err := h.machine.Prepare(); err != nil {
 		return "", err
 	}
-	if err := h.machine.Admit(false); err != nil || n.Checked() == h.address.IP.String() {
+	if err := h.machine.Admit(false); err != nil {
 		return "", err
 	}
-	if user, err := h.machine.Probe(ctx); err != nil || user != "" && !n.IsUsed() {
-		return user, err
+	if n.CheckedAddress() == h.address.IP.String() {
+		return "", nil
 	}
-	n.SetChecked(h.address.IP.String())
+	owner, err := h.machine.Probe(ctx)
+	if err != nil || (owner != "" && !n.PeerHasAddress()) {
+		return owner, err
+	}
+	n.SetCheckedAddress(h.address.IP.String())
 	return "", nil
 }
 
-// follow decides whenever something has changed, and carries that out.
-func (h *Holder) follow(ctx context.Context, n Node) {
+// decideLoop decides whenever the facts may have changed, and applies the effects. After Leave it acts as if the node
+// were no primary, and returns when the address is released. When ctx ends it removes the address without a drain.
+func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	var s state
-	for leaving := h.leaving.Done(); leaving != nil || s.phase != wire.AddressAbsent; {
+	leaving := h.leaving.Done() // nil once the loop has seen that Leave was called
+	for leaving != nil || s.phase != wire.AddressAbsent {
+		// Each call of Drain also closes the connections that have become idle.
 		drained := s.phase == wire.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
 		epoch, changed := n.Epoch()
 		if leaving == nil {
 			epoch = 0
 		}
-		f := h.note(func(f *facts) { f.epoch, f.drained = epoch, drained })
-		was := s.phase
-		h.do(&s, s.step(f, time.Now()))
-		var due <-chan time.Time
+		f := h.updateFacts(func(f *facts) { f.epoch, f.drained = epoch, drained })
+		previous := s.phase
+		h.apply(&s, s.step(f, time.Now()))
+
+		var timer <-chan time.Time
 		switch {
-		case s.phase != was:
-			continue
+		case s.phase != previous:
+			continue // the same facts may allow a step in the new phase
 		case s.isMoving():
-			h.ask.Ring()
-			due = time.After(pollEvery)
-		case s.has(time.Now()):
-			due = time.After(lifetime - time.Since(s.set)) // for the status
+			h.askNeeded.Ring()
+			timer = time.After(pollInterval)
+		case s.isLive(time.Now()):
+			timer = time.After(lifetime - time.Since(s.setAt)) // so that the status shows when the address expires
 		}
 		select {
 		case <-ctx.Done():
-			h.do(new(state), effects{remove: true})
+			h.apply(new(state), effects{remove: true})
 			return
 		case <-leaving:
 			leaving = nil
 		case <-changed:
-		case <-h.news:
-		case <-due:
+		case <-h.factsChanged:
+		case <-timer:
 		}
 	}
 }
 
-// do carries out a decision, and then shows its state.
-func (h *Holder) do(s *state, e effects) {
+// apply carries out the effects of a decision, and then publishes the state. In that order, another node sees the
+// address as released only when it is gone from this machine.
+func (h *Holder) apply(s *state, e effects) {
 	var err error
 	if e.admit {
 		h.conns.Resume()
@@ -223,8 +256,11 @@ func (h *Holder) do(s *state, e effects) {
 		err = h.machine.Admit(e.admit)
 	}
 	if e.set {
-		if failed := h.machine.Set(lifetime); failed != nil {
-			s.set, e.announce, err = time.Time{}, false, failed
+		if setErr := h.machine.Set(lifetime); setErr != nil {
+			// The address counts as expired, and the next confirm round tries again.
+			s.setAt = time.Time{}
+			e.announce = false
+			err = setErr
 		}
 	}
 	if e.announce {
@@ -235,12 +271,13 @@ func (h *Holder) do(s *state, e effects) {
 		err = h.machine.Remove()
 	}
 	if e != (effects{}) {
-		h.showTrouble(err)
+		h.publishTrouble(err)
 	}
-	h.showState(s.shown(time.Now()))
+	h.publishState(s.reportedPhase(time.Now()))
 }
 
-func (h *Holder) showState(next wire.AddressState) {
+// publishState stores the state in the status, and logs the changes that matter to an operator.
+func (h *Holder) publishState(next wire.AddressState) {
 	status := h.Status()
 	switch was := status.State; {
 	case next == was:
@@ -256,8 +293,9 @@ func (h *Holder) showState(next wire.AddressState) {
 	h.status.Store(&status)
 }
 
-// showTrouble shows why the address cannot be used; nil: it can. Repeated errors are logged once.
-func (h *Holder) showTrouble(err error) {
+// publishTrouble stores in the status why the address cannot be used. nil clears that. An error that repeats is
+// logged once.
+func (h *Holder) publishTrouble(err error) {
 	status, text := h.Status(), ""
 	if err != nil {
 		text = problem.Head(err.Error(), protocol.MaxTrouble)
@@ -269,53 +307,53 @@ func (h *Holder) showTrouble(err error) {
 	h.status.Store(&status)
 }
 
-// note changes the facts, and returns them.
-func (h *Holder) note(change func(*facts)) facts {
+// updateFacts changes the facts under the mutex, and returns a copy of them.
+func (h *Holder) updateFacts(change func(*facts)) facts {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	change(&h.facts)
 	return h.facts
 }
 
-// confirm begins a confirm round in each interval while the node is the primary, also if no client
-// needs one. A round may take long, so it runs apart from the decisions.
-func (h *Holder) confirm(ctx context.Context, n Node) {
-	var last protocol.Epoch
+// confirmLoop begins a confirm round in each interval while the node is the primary, even if no client needs one. In
+// a new epoch, and after a failed round, it does not wait for the interval if the node's state changes.
+func (h *Holder) confirmLoop(ctx context.Context, n Node) {
+	var confirmedEpoch protocol.Epoch // of the last round; 0 if that failed
 	var began time.Time
 	for ctx.Err() == nil {
 		epoch, changed := n.Epoch()
-		if epoch != 0 && (epoch != last || time.Since(began) >= renewEvery) {
-			last, began = 0, time.Now()
+		if epoch != 0 && (epoch != confirmedEpoch || time.Since(began) >= renewInterval) {
+			confirmedEpoch, began = 0, time.Now()
 			if n.Confirm(ctx) == nil {
-				last = epoch
-				h.note(func(f *facts) { f.confirmedIn, f.confirmed = epoch, began })
-				h.news.Ring()
+				confirmedEpoch = epoch
+				h.updateFacts(func(f *facts) { f.confirmedEpoch, f.confirmedAt = epoch, began })
+				h.factsChanged.Ring()
 			}
 		}
-		var due <-chan time.Time
+		var timer <-chan time.Time
 		if epoch != 0 {
-			due = time.After(renewEvery - time.Since(began))
+			timer = time.After(renewInterval - time.Since(began))
 		}
 		select {
 		case <-ctx.Done():
 		case <-changed:
-		case <-due:
+		case <-timer:
 		}
 	}
 }
 
-// askOthers asks the other nodes when the decisions need that, at most once in each pollEvery.
-func (h *Holder) askOthers(ctx context.Context, n Node) {
+// askLoop asks the other nodes for their claims when decideLoop needs them, at most once in each pollInterval.
+func (h *Holder) askLoop(ctx context.Context, n Node) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.ask:
+		case <-h.askNeeded:
 		}
 		asked := time.Now()
-		others := n.Others(ctx)
-		h.note(func(f *facts) { f.others, f.asked = others, asked })
-		h.news.Ring()
-		_ = wake.Sleep(ctx, pollEvery) // the select above sees the end
+		claim := n.AskPeers(ctx)
+		h.updateFacts(func(f *facts) { f.claim, f.askedAt = claim, asked })
+		h.factsChanged.Ring()
+		_ = wake.Sleep(ctx, pollInterval) // the select above handles the end of ctx
 	}
 }

@@ -17,23 +17,28 @@ import (
 )
 
 const (
-	// probes is how many questions look for another user of the address, and probeWait the wait for
-	// the answer to each.
-	probes    = 3
-	probeWait = 200 * time.Millisecond
+	// probeCount is how many packets ask whether another machine has the address.
+	probeCount = 3
+	// probeTimeout is the wait for an answer to each of them.
+	probeTimeout = 200 * time.Millisecond
 )
 
-// kernel is the [Machine] of Linux.
+// kernel is the [Machine] of Linux. It uses netlink for the address, a filter on the listener's socket to ignore new
+// connections, and a packet socket for announcements and probes.
+//
+// It never changes an address that an operator or another program has set. The address of a node is recognized by
+// its form ([kernel.isSetByNode]), so that works across restarts without any stored state.
 type kernel struct {
 	Address
-	link   netlink.Link    // nil: it must be looked up
-	socket syscall.RawConn // of the listener
+	link   netlink.Link    // the interface of the address; nil if it must be looked up
+	socket syscall.RawConn // the socket of the listener
 }
 
-// Kernel returns this machine.
+// Kernel returns the [Machine] that manages an address on this machine. It changes nothing yet.
 func Kernel(a Address) (Machine, error) { return &kernel{Address: a}, nil }
 
-// Prepare implements [Machine]. It uses both rights, so a standby knows before it has to take over.
+// Prepare implements [Machine]. It tries operations that need CAP_NET_ADMIN and CAP_NET_RAW, so that a standby
+// reports missing rights before it has to take over.
 func (k *kernel) Prepare() error {
 	if err := k.findLink(); err != nil {
 		return err
@@ -41,34 +46,37 @@ func (k *kernel) Prepare() error {
 	if err := k.Remove(); err != nil {
 		return err
 	}
-	wire, err := k.openWire()
+	file, err := k.openPacketSocket()
 	if err != nil {
 		return err
 	}
-	return wire.Close()
+	return file.Close()
 }
 
-// findLink looks up the interface of the address.
+// findLink looks up the interface of the address. After an error, k.link is nil.
 func (k *kernel) findLink() error {
 	k.link = nil
 	links, err := netlink.LinkList()
 	if err != nil {
-		return explain("list the interfaces", err)
+		return wrapError("list the interfaces", err)
 	}
 	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return explain("list the addresses", err)
+		return wrapError("list the addresses", err)
 	}
-	cards := make([]card, len(links))
+	interfaces := make([]netInterface, len(links))
 	for i, l := range links {
-		cards[i] = card{name: l.Attrs().Name, ethernet: l.Attrs().EncapType == "ether" && l.Attrs().RawFlags&unix.IFF_NOARP == 0}
+		interfaces[i] = netInterface{
+			name:       l.Attrs().Name,
+			isEthernet: l.Attrs().EncapType == "ether" && l.Attrs().RawFlags&unix.IFF_NOARP == 0,
+		}
 		for _, a := range addresses {
-			if a.LinkIndex == l.Attrs().Index && !k.isOurs(a) {
-				cards[i].addresses = append(cards[i].addresses, prefixOf(a))
+			if a.LinkIndex == l.Attrs().Index && !k.isSetByNode(a) {
+				interfaces[i].addresses = append(interfaces[i].addresses, prefixOf(a))
 			}
 		}
 	}
-	i, err := k.choose(cards)
+	i, err := k.chooseInterface(interfaces)
 	if err == nil {
 		k.link = links[i]
 	}
@@ -81,62 +89,67 @@ func prefixOf(a netlink.Addr) netip.Prefix {
 	return netip.PrefixFrom(ip.Unmap(), bits)
 }
 
-// isOurs returns true for the virtual address as a node sets it.
-func (k *kernel) isOurs(a netlink.Addr) bool {
+// isSetByNode reports whether a is the virtual address in the form in which a node sets it: without a network, and
+// with a short lifetime.
+func (k *kernel) isSetByNode(a netlink.Addr) bool {
 	return prefixOf(a) == netip.PrefixFrom(k.IP, k.IP.BitLen()) && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
 }
 
-// isForeign returns true if something else has set the address on the interface. A change would
-// shorten its lifetime or remove it.
+// isForeign reports whether something other than a node has set the address on the interface. Set would then shorten
+// its lifetime, and Remove would remove it.
 func (k *kernel) isForeign() bool {
-	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL) // a list that was interrupted must not stop a renewal
-	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return prefixOf(a).Addr() == k.IP && !k.isOurs(a) })
+	// The error is ignored, because an interrupted listing must not prevent a renewal.
+	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL)
+	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return prefixOf(a).Addr() == k.IP && !k.isSetByNode(a) })
 }
 
-// entry returns the address without a network, so that it changes no route.
-func (k *kernel) entry() *netlink.Addr {
+// netlinkAddr returns the address without a network, so that adding it changes no route.
+func (k *kernel) netlinkAddr() *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: k.IP.AsSlice(), Mask: net.CIDRMask(k.IP.BitLen(), k.IP.BitLen())}}
 }
 
-// Set implements [Machine].
+// Set implements [Machine]. The lifetime is rounded down to whole seconds.
 func (k *kernel) Set(lifetime time.Duration) error {
 	if k.link == nil || k.isForeign() {
-		if err := k.findLink(); err != nil { // it also refuses a foreign address
+		if err := k.findLink(); err != nil { // fails for a foreign address
 			return err
 		}
 	}
-	a := k.entry()
+	a := k.netlinkAddr()
 	a.ValidLft = int(lifetime.Seconds())
 	if k.IP.Is4() {
 		a.PreferedLft = a.ValidLft
 	} else {
-		// Duplicate detection would take a second, and fail while a frozen holder has the address. It is
-		// not preferred, or this machine's own connections would come from it, and break when it moves.
+		// Duplicate detection is off: it would take a second, and fail while a frozen holder has the address. The
+		// preferred lifetime stays 0. Otherwise this machine's own connections would come from the address, and
+		// break when it moves.
 		a.Flags = unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE
 	}
 	err := netlink.AddrReplace(k.link, a)
 	if err != nil {
-		k.link = nil // it may have been made anew
+		k.link = nil // the interface may have been created anew
 	}
-	return explain("set the address", err)
+	return wrapError("set the address", err)
 }
 
 // Remove implements [Machine].
 func (k *kernel) Remove() error {
 	if k.link == nil || k.isForeign() {
-		return nil // the node's own expires, if it is there
+		return nil // if the node has set the address too, that entry expires by itself
 	}
-	err := netlink.AddrDel(k.link, k.entry())
+	err := netlink.AddrDel(k.link, k.netlinkAddr())
 	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
 		return nil
 	}
-	return explain("change addresses", err)
+	return wrapError("change addresses", err)
 }
 
-// Busy implements [Machine]. A kernel that cannot list its sockets has none.
+// Busy implements [Machine]. It asks the kernel, because that also knows connections that are not accepted yet, and
+// closed ones with unsent data. If the kernel cannot list its sockets, Busy returns false.
 func (k *kernel) Busy() bool {
 	var local unix.Sockaddr
-	_ = k.socket.Control(func(fd uintptr) { local, _ = unix.Getsockname(int(fd)) }) // nil once it is closed
+	// If the listener is closed, local stays nil and no socket matches.
+	_ = k.socket.Control(func(fd uintptr) { local, _ = unix.Getsockname(int(fd)) })
 	family, port := uint8(unix.AF_INET), 0
 	switch a := local.(type) {
 	case *unix.SockaddrInet4:
@@ -151,56 +164,67 @@ func (k *kernel) Busy() bool {
 	})
 }
 
-// Listen implements [Machine]. It needs no rights.
+// Listen implements [Machine]. It needs no special rights.
 func (k *kernel) Listen(ctx context.Context, hostPort string) (net.Listener, error) {
 	config := net.ListenConfig{Control: func(_, _ string, socket syscall.RawConn) error {
-		return control(socket, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1) }) // also for IPv6
+		// IP_FREEBIND allows binding to an address that the machine does not have. It also applies to IPv6.
+		return control(socket, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1) })
 	}}
-	config.SetMultipathTCP(false) // such a socket takes no filter
+	config.SetMultipathTCP(false) // a multipath socket does not accept the filter of Admit
 	ln, err := config.Listen(ctx, "tcp", hostPort)
 	if err != nil {
 		return nil, fmt.Errorf("listen for -virtual-address: %w", err)
 	}
-	if k.socket, err = ln.(*net.TCPListener).SyscallConn(); err != nil {
+	k.socket, err = ln.(*net.TCPListener).SyscallConn()
+	if err != nil {
 		return nil, errors.Join(err, ln.Close())
 	}
 	return ln, nil
 }
 
+// control calls do with the file descriptor of a socket.
 func control(socket syscall.RawConn, do func(fd int) error) (err error) {
-	failed := socket.Control(func(fd uintptr) { err = do(int(fd)) })
-	return errors.Join(failed, err)
+	controlErr := socket.Control(func(fd uintptr) { err = do(int(fd)) })
+	return errors.Join(controlErr, err)
 }
 
-// Admit implements [Machine].
+// Admit implements [Machine]. Closing the listener instead would make the kernel refuse new connections, and their
+// clients would fail.
 func (k *kernel) Admit(on bool) error {
-	return explain("filter new connections", control(k.socket, func(fd int) error {
+	return wrapError("filter new connections", control(k.socket, func(fd int) error {
 		if on {
 			return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
 		}
 		filter := dropSYN(k.IP)
-		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+		program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program)
 	}))
 }
 
-// dropSYN returns a socket filter that drops the first packet of each connection to ip.
+// dropSYN returns a socket filter in classic BPF that drops the first packet of each connection to ip.
+//
+// The filter compares fields of the packet one after the other: the TCP flags, the IP version, and each word of the
+// destination address. It keeps the packet at the first field that differs, and drops it if all match. So open
+// connections go on, and so do new ones to the machine's other addresses.
 func dropSYN(ip netip.Addr) []unix.SockFilter {
 	const (
-		header   = 1<<32 - 0x100000 // SKF_NET_OFF: offsets from here on are in the IP header, others in that of TCP
-		flags    = 13
+		// header is SKF_NET_OFF. Offsets from there on are in the IP header, and smaller ones in the TCP header.
+		header   = 1<<32 - 0x100000
+		flags    = 13 // the offset of the flags in the TCP header
 		syn, ack = 0x02, 0x10
 	)
 	type field struct {
 		size               uint16
 		offset, mask, want uint32
 	}
-	version, destination := uint32(4), uint32(16)
+	version, destination := uint32(4), uint32(16) // destination is an offset in the IP header
 	if ip.Is6() {
 		version, destination = 6, 24
 	}
 	fields := []field{{unix.BPF_B, flags, syn | ack, syn}, {unix.BPF_B, header, 0xf0, version << 4}}
 	for i := uint32(0); i < uint32(ip.BitLen()/8); i += 4 {
-		fields = append(fields, field{unix.BPF_W, header + destination + i, 1<<32 - 1, binary.BigEndian.Uint32(ip.AsSlice()[i:])})
+		word := binary.BigEndian.Uint32(ip.AsSlice()[i:])
+		fields = append(fields, field{unix.BPF_W, header + destination + i, 1<<32 - 1, word})
 	}
 	var filter []unix.SockFilter
 	for _, f := range fields {
@@ -208,95 +232,103 @@ func dropSYN(ip netip.Addr) []unix.SockFilter {
 			unix.SockFilter{Code: unix.BPF_LD | f.size | unix.BPF_ABS, K: f.offset},
 			unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: f.mask},
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: f.want, Jt: 1},
-			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1}, // it differs: keep the packet
+			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1}, // the field differs: keep the packet
 		)
 	}
-	return append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K})
+	return append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}) // all fields match: drop the packet
 }
 
 // Announce implements [Machine].
 func (k *kernel) Announce() error {
-	link, err := netlink.LinkByIndex(k.link.Attrs().Index) // the hardware address of a bridge or a bond can change
+	// The interface is read again, because the hardware address of a bridge or a bond can change.
+	link, err := netlink.LinkByIndex(k.link.Attrs().Index)
 	if err != nil {
-		return explain("look up "+k.link.Attrs().Name, err)
+		return wrapError("look up "+k.link.Attrs().Name, err)
 	}
 	k.link = link
-	wire, err := k.openWire()
+	file, err := k.openPacketSocket()
 	if err != nil {
 		return err
 	}
-	return errors.Join(k.send(wire, announcement(k.IP, k.link.Attrs().HardwareAddr)), wire.Close())
+	return errors.Join(k.send(file, announcement(k.IP, k.link.Attrs().HardwareAddr)), file.Close())
 }
 
 // Probe implements [Machine].
 func (k *kernel) Probe(ctx context.Context) (string, error) {
-	wire, err := k.openWire()
+	file, err := k.openPacketSocket()
 	if err != nil {
 		return "", err
 	}
-	defer wire.Close()
+	defer file.Close()
 	received := make([]byte, 128)
-	for i := 0; i < probes && ctx.Err() == nil; i++ {
-		if err := errors.Join(k.send(wire, probe(k.IP, k.link.Attrs().HardwareAddr)), wire.SetReadDeadline(time.Now().Add(probeWait))); err != nil {
+	for i := 0; i < probeCount && ctx.Err() == nil; i++ {
+		sendErr := k.send(file, probe(k.IP, k.link.Attrs().HardwareAddr))
+		deadlineErr := file.SetReadDeadline(time.Now().Add(probeTimeout))
+		if err := errors.Join(sendErr, deadlineErr); err != nil {
 			return "", err
 		}
 		for {
-			n, err := wire.Read(received)
+			n, err := file.Read(received)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break
-			} else if err != nil {
-				return "", explain("read on "+k.link.Attrs().Name, err)
 			}
-			if user := userOf(k.IP, received[:n]); user != nil {
-				return user.String(), nil
+			if err != nil {
+				return "", wrapError("read on "+k.link.Attrs().Name, err)
+			}
+			if owner := ownerOf(k.IP, received[:n]); owner != nil {
+				return owner.String(), nil
 			}
 		}
 	}
 	return "", ctx.Err()
 }
 
-// openWire opens a socket for packets of ARP or IPv6 on the interface.
-func (k *kernel) openWire() (*os.File, error) {
+// openPacketSocket opens a socket on the interface for the packets of ARP, or for those of IPv6.
+func (k *kernel) openPacketSocket() (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, explain("open a packet socket", err)
+		return nil, wrapError("open a packet socket", err)
 	}
-	wire := os.NewFile(uintptr(fd), "packet socket")
-	if err := unix.Bind(fd, k.on(nil)); err != nil {
-		return nil, errors.Join(explain("bind a packet socket", err), wire.Close())
+	file := os.NewFile(uintptr(fd), "packet socket")
+	if err := unix.Bind(fd, k.linkAddress(nil)); err != nil {
+		return nil, errors.Join(wrapError("bind a packet socket", err), file.Close())
 	}
-	return wire, nil
+	return file, nil
 }
 
-// on returns a hardware address on the interface, for sockets.
-func (k *kernel) on(mac net.HardwareAddr) *unix.SockaddrLinklayer {
+// linkAddress returns the socket address of a hardware address on the interface. mac is nil for binding.
+func (k *kernel) linkAddress(mac net.HardwareAddr) *unix.SockaddrLinklayer {
 	kind := uint16(unix.ETH_P_ARP)
 	if k.IP.Is6() {
 		kind = unix.ETH_P_IPV6
 	}
 	a := &unix.SockaddrLinklayer{
-		Protocol: binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, kind)), Ifindex: k.link.Attrs().Index, Halen: uint8(len(mac)),
+		Protocol: binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, kind)), // in network byte order
+		Ifindex:  k.link.Attrs().Index,
+		Halen:    uint8(len(mac)),
 	}
 	copy(a.Addr[:], mac)
 	return a
 }
 
-func (k *kernel) send(wire *os.File, p packet) error {
-	socket, err := wire.SyscallConn()
+// send sends a packet on a socket of openPacketSocket.
+func (k *kernel) send(file *os.File, p packet) error {
+	socket, err := file.SyscallConn()
 	if err == nil {
-		err = control(socket, func(fd int) error { return unix.Sendto(fd, p.data, 0, k.on(p.to)) })
+		err = control(socket, func(fd int) error { return unix.Sendto(fd, p.data, 0, k.linkAddress(p.to)) })
 	}
-	return explain("send on "+k.link.Attrs().Name, err)
+	return wrapError("send on "+k.link.Attrs().Name, err)
 }
 
-// explain says what was being done, and what to do if rights are missing. A unit of systemd without
-// them does not allow the kinds of sockets either.
-func explain(doing string, err error) error {
+// wrapError adds to an error what was being done. If rights are missing, it says how to grant them instead. That
+// includes EAFNOSUPPORT, because a systemd unit without the drop-in does not allow these kinds of sockets either.
+func wrapError(doing string, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EAFNOSUPPORT):
-		return fmt.Errorf("no right to %s: the node needs CAP_NET_ADMIN and CAP_NET_RAW. For systemd, add the drop-in /usr/share/understudy/virtual-address.conf", doing)
+		return fmt.Errorf("no right to %s: the node needs CAP_NET_ADMIN and CAP_NET_RAW. "+
+			"For systemd, add the drop-in /usr/share/understudy/virtual-address.conf", doing)
 	}
 	return fmt.Errorf("%s: %w", doing, err)
 }

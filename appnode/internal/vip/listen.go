@@ -9,91 +9,97 @@ import (
 	"understudy.example/pkg/daemon/httpd"
 )
 
-// Listen opens a listener on the node's address. The result is that of [daemon.Network].
+// Listen is the type of the function with which a daemon opens its listener.
 type Listen = func(ctx context.Context, hostPort string) (net.Listener, error)
 
-// Listen returns a function like own, whose listener also has the connections to the virtual
-// address, at the same port.
-func (h *Holder) Listen(own Listen) Listen {
+// Listen wraps the function that opens the node's listener. The new listener also accepts connections to the virtual
+// address at the same port, and registers them so that they can be drained.
+//
+// If the node listens on all addresses, one socket serves both purposes, and the machine opens it. Otherwise the
+// virtual address gets a second socket.
+func (h *Holder) Listen(listen Listen) Listen {
 	return func(ctx context.Context, hostPort string) (net.Listener, error) {
 		if host, _, _ := net.SplitHostPort(hostPort); host == "" || net.ParseIP(host).IsUnspecified() {
 			all, err := h.machine.Listen(ctx, hostPort)
 			if err != nil {
 				return nil, err
 			}
-			return join(h.conns, all), nil
+			return newMultiListener(h.conns, all), nil
 		}
-		first, err := own(ctx, hostPort)
+		first, err := listen(ctx, hostPort)
 		if err != nil {
 			return nil, err
 		}
-		_, port, _ := net.SplitHostPort(first.Addr().String()) // a listener has one
+		_, port, _ := net.SplitHostPort(first.Addr().String()) // the address of a listener always has a port
 		second, err := h.machine.Listen(ctx, net.JoinHostPort(h.address.IP.String(), port))
 		if err != nil {
 			return nil, errors.Join(err, first.Close())
 		}
-		return join(h.conns, first, second), nil
+		return newMultiListener(h.conns, first, second), nil
 	}
 }
 
-// joined is several listeners as one, with the address of the first.
-type joined struct {
-	all     []net.Listener
-	arrived chan arrival
-	ctx     context.Context // ends with Close
-	cancel  context.CancelFunc
-	wait    sync.WaitGroup
+// multiListener joins several listeners into one, which has the address of the first. A goroutine for each listener
+// accepts its connections, and passes them to Accept.
+type multiListener struct {
+	listeners []net.Listener
+	accepted  chan acceptResult
+	ctx       context.Context // ends with Close
+	cancel    context.CancelFunc
+	accepting sync.WaitGroup
 }
 
-type arrival struct {
+type acceptResult struct {
 	conn net.Conn
 	err  error
 }
 
-func join(conns *httpd.VirtualConns, all ...net.Listener) *joined {
-	j := &joined{all: all, arrived: make(chan arrival)}
-	j.ctx, j.cancel = context.WithCancel(context.Background())
-	for _, ln := range all {
-		j.wait.Go(func() { j.accept(ln, conns) })
+func newMultiListener(conns *httpd.VirtualConns, listeners ...net.Listener) *multiListener {
+	l := &multiListener{listeners: listeners, accepted: make(chan acceptResult)}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	for _, ln := range listeners {
+		l.accepting.Go(func() { l.accept(ln, conns) })
 	}
-	return j
+	return l
 }
 
-func (j *joined) accept(ln net.Listener, conns *httpd.VirtualConns) {
-	for j.ctx.Err() == nil {
+// accept passes on the connections of one listener until Close. It passes on errors too. The channel has no buffer,
+// so the caller of Accept decides whether and when to go on after an error.
+func (l *multiListener) accept(ln net.Listener, conns *httpd.VirtualConns) {
+	for l.ctx.Err() == nil {
 		conn, err := ln.Accept()
 		if err == nil {
 			conn = conns.Track(conn)
 		}
 		select {
-		case j.arrived <- arrival{conn, err}: // after an error the caller decides how to go on, and when
-		case <-j.ctx.Done():
+		case l.accepted <- acceptResult{conn, err}:
+		case <-l.ctx.Done():
 			if err == nil {
-				_ = conn.Close() // the node stops
+				_ = conn.Close() // the node is stopping
 			}
 		}
 	}
 }
 
 // Accept implements [net.Listener].
-func (j *joined) Accept() (net.Conn, error) {
+func (l *multiListener) Accept() (net.Conn, error) {
 	select {
-	case a := <-j.arrived:
+	case a := <-l.accepted:
 		return a.conn, a.err
-	case <-j.ctx.Done():
+	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
-// Close implements [net.Listener].
-func (j *joined) Close() (err error) {
-	j.cancel()
-	for _, ln := range j.all {
+// Close implements [net.Listener]. It waits for the goroutines.
+func (l *multiListener) Close() (err error) {
+	l.cancel()
+	for _, ln := range l.listeners {
 		err = errors.Join(err, ln.Close())
 	}
-	j.wait.Wait()
+	l.accepting.Wait()
 	return err
 }
 
 // Addr implements [net.Listener].
-func (j *joined) Addr() net.Addr { return j.all[0].Addr() }
+func (l *multiListener) Addr() net.Addr { return l.listeners[0].Addr() }
