@@ -35,6 +35,11 @@ type diskProbe struct {
 	err     atomic.Pointer[error] // result of the last write
 }
 
+func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
+	file := filepath.Join(dir, "probe")
+	return &diskProbe{Probe: disk.NewProbe(disk.OS(), file), file: file, log: filepath.Join(dir, consensus.LogFile), reserve: reserve}
+}
+
 // Run probes the disk until ctx ends. It calls failed after each failed write.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
 	for {
@@ -59,6 +64,14 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 	}
 }
 
+// ready checks the registry's file, and fills the reserve.
+func (d *diskProbe) ready() error {
+	if err := d.place(); err != nil {
+		return err
+	}
+	return d.reserve.Fill()
+}
+
 // place returns an error if the registry's file is no longer the one that was opened. The next start
 // would not find what this process has written.
 func (d *diskProbe) place() error {
@@ -67,14 +80,6 @@ func (d *diskProbe) place() error {
 		return nil
 	}
 	return disk.CheckPlace(disk.OS(), "disk probe", d.log, d.opened)
-}
-
-// ready checks the registry's file, and fills the reserve.
-func (d *diskProbe) ready() error {
-	if err := d.place(); err != nil {
-		return err
-	}
-	return d.reserve.Fill()
 }
 
 // Err returns why the disk cannot be written, or nil.
@@ -86,9 +91,4 @@ func (d *diskProbe) Err() error {
 		return *err
 	}
 	return nil
-}
-
-func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
-	file := filepath.Join(dir, "probe")
-	return &diskProbe{Probe: disk.NewProbe(disk.OS(), file), file: file, log: filepath.Join(dir, consensus.LogFile), reserve: reserve}
 }

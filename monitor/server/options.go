@@ -1,12 +1,14 @@
-// Package server runs a monitor: the registry, the coordinator with the failover rules, and the
-// HTTP interface. paths.go has the paths that it adds to those
-// of package endpoint. The rules themselves are in pkg/protocol/failover.
 package server
 
 import (
+	"errors"
 	"fmt"
 	"net"
+	"net/url"
+	"slices"
 	"strings"
+
+	"github.com/rs/zerolog"
 
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/daemon"
@@ -33,6 +35,13 @@ type Options struct {
 
 // Peer is a monitor with its name and host:port.
 type Peer = consensus.Peer
+
+// Hook configures the reports of events to the outside. Empty: there are none.
+type Hook struct {
+	Command string // run by the shell; gets the event as JSON on its standard input
+	URL     string // called with the event as JSON
+	Secret  []byte // signs the webhook's body
+}
 
 // ParsePeers parses a list of the form m1=host:port,m2=host:port.
 func ParsePeers(text string) ([]Peer, error) {
@@ -114,4 +123,28 @@ func (o Options) advertised() string {
 		}
 	}
 	return o.Advertise
+}
+
+func (h Hook) validate() error {
+	if h.URL == "" {
+		if len(h.Secret) > 0 {
+			return errors.New("-webhook-secret-file belongs to -webhook: give the URL as well")
+		}
+		return nil
+	}
+	if u, err := url.Parse(h.URL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		return errors.New("-webhook is not a URL such as https://example.org/understudy") // it may have a token
+	}
+	return nil
+}
+
+// logIgnoredFlags logs the given flags that have no effect, because the cluster has other
+// settings.
+func (o Options) logIgnoredFlags(cluster protocol.Settings, log zerolog.Logger) {
+	for _, d := range o.Settings.Differences(cluster) {
+		if slices.Contains(o.Given, d[0]) {
+			log.Warn().Str("flag", "-"+d[0]).Str("value", d[1]).Str("cluster", d[2]).
+				Msg("a flag has no effect, because the cluster has its own value: change it with client -set")
+		}
+	}
 }

@@ -2,15 +2,22 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"net/http"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -102,4 +109,155 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Options("/", live)
 	r.Get(page.Path, page.Index(a.users, index(o.Orders)))
 	r.Get(page.PathView, a.view)
+}
+
+// reply answers with the result of get as JSON, or with its error.
+func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		v, err := get(w, r)
+		a.Done(w, r, v, err)
+	}
+}
+
+// show answers with the result of get.
+func show[A any](a *api, get func() A) http.HandlerFunc {
+	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get(), nil })
+}
+
+// result answers with the result of get, which may fail.
+func result[A any](a *api, get func() (A, error)) http.HandlerFunc {
+	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get() })
+}
+
+// maps answers with the maps that the user may read.
+func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
+	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapView) bool { return a.users.MayRead(r.Context(), m.Map) != nil }), nil
+}
+
+// oneMap gives the same answer to a user for all maps that it may not read, whether they are there
+// or not.
+func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
+	name, err := endpoint.Name(r)
+	if err != nil {
+		return nil, err
+	}
+	view, err := a.coordinator.MapView(name)
+	if err == nil {
+		err = protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
+	}
+	id := view.Map
+	if problem.CodeOf(err) == problem.NotFound {
+		id = protocol.NoMapID
+	}
+	if refusal := a.users.MayRead(r.Context(), id); refusal != nil && (err == nil || id == protocol.NoMapID) {
+		return nil, refusal
+	}
+	return view, err
+}
+
+// view answers with what the page shows. The leader knows that best. While no leader is known, this
+// monitor says what it has heard itself.
+func (a *api) view(w http.ResponseWriter, r *http.Request) {
+	status := a.coordinator.Cluster()
+	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
+		a.membership.AtLeader(http.HandlerFunc(a.view)).ServeHTTP(w, r)
+		return
+	}
+	may := page.RightsOf(r.Context(), a.users)
+	v := page.NewView(a.Process.Name, status, may)
+	if may.All { // the requests are those to all maps
+		v.Hour = a.requests.summary()
+	}
+	a.Answer(w, r, http.StatusOK, v)
+}
+
+// live answers while the process runs.
+func live(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "alive") }
+
+// ready answers 200 if this monitor can do its work now.
+func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
+	if err := a.coordinator.Ready(); err != nil {
+		text(w, http.StatusServiceUnavailable, "not ready: "+err.Error())
+		return
+	}
+	text(w, http.StatusOK, "ready")
+}
+
+// noCopy answers those that look for a copy of a map: monitors have none.
+func (a *api) noCopy(w http.ResponseWriter, _ *http.Request) {
+	text(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it has no copy, but passes requests on")
+}
+
+func text(w http.ResponseWriter, status int, sentence string) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(status)
+	_, _ = fmt.Fprintln(w, sentence) // the client may have disconnected
+}
+
+// waited counts what the Go library reports, as if this monitor had seen it.
+func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
+	seen, err := endpoint.ReadOrder[wire.Waited](w, r)
+	if err == nil {
+		err = seen.Check()
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.requests.own.Add(seen.Failed, time.Duration(seen.LongestUS)*time.Microsecond)
+	return seen, nil
+}
+
+// entry is a line of the index.
+type entry struct{ methods, path, does string }
+
+func entries() []entry {
+	return []entry{
+		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: that replica's copy"},
+		{"GET", "/v1/kv", "a page of keys: ?prefix=&after=&limit="},
+		{"GET PUT DELETE", "/v1/kv/*", "one key"},
+		{"GET", wire.PathWatch, "the keys that begin with ?prefix=, and every change from now on; ?since=REVISION: every change after that"},
+		{"GET", wire.PathMaps, "the status of all maps"},
+		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
+		{"GET PUT PATCH DELETE", wire.PathMaps + "/{map}/*", "state, kv and watch of a map, as /v1/state, /v1/kv and /v1/watch are those of the default map"},
+		{"GET", "/v1/cluster", "nodes, maps, monitors and settings now"},
+		{"GET", "/v1/history", "the cluster's history"},
+		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},
+		{"GET", "/v1/explain", "which nodes could take over, and why others could not"},
+		{"GET", wire.PathAdopt, "the nodes' last reports, from which a lost registry could be rebuilt"},
+		{"POST", "/v1/freeze", "stop this monitor's process for a while: {for}"},
+		{"GET", wire.PathUsers, "all users"},
+		{"GET", wire.PathClock, "this process's clock, for Understudy-Deadline: RUN.MS"},
+		{"GET", "/livez", "200 while the process runs"},
+		{"GET", "/readyz", "200 while this monitor can do its work, else 503 and why"},
+		{"GET", "/health", "200 if this process could answer a read now, else 503, as in etcd"},
+		{"GET", "/primary", "503: monitors have no copy of a map"},
+		{"GET", "/replica", "the same"},
+		{"GET", "/standby", "the same"},
+		{"GET", "/read-only", "the same"},
+		{"GET", page.PathView, "what the page shows that browsers get at /"},
+		{"GET", page.PathData, "the keys that it shows"},
+		{"GET", page.Files, "the scripts and styles of that page"},
+		{"POST", wire.PathWaited, "for the Go library: its failed and slow requests, which the page counts"},
+		{"GET", "/metrics", "metrics for Prometheus"},
+		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
+		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},
+		{"POST", wire.PathMeet, "for monitors: exchange descriptions"},
+		{"POST", wire.PathJoin, "for monitors: join the registry"},
+		{"GET", rpc.Path, "for other processes and the Go library: client requests, on an upgraded connection"},
+		{"GET", wire.PathRaft, "for monitors: the registry's stream"},
+	}
+}
+
+// index lists the paths.
+func index(orders string) http.HandlerFunc {
+	var b strings.Builder
+	b.WriteString("Understudy monitor\n\n")
+	for _, e := range entries() {
+		fmt.Fprintf(&b, "%-15s %-29s %s\n", e.methods, e.path, e.does)
+	}
+	b.WriteString("\nOrders\n\n" + orders)
+	return func(w http.ResponseWriter, _ *http.Request) {
+		text(w, http.StatusOK, strings.TrimSuffix(b.String(), "\n"))
+	}
 }

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"net"
@@ -13,117 +12,17 @@ import (
 	"time"
 
 	"github.com/go-chi/chi/v5"
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/monitor/internal/orders"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/access/accesstest"
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
-
-// fakeCoordinator is a fake [apiCoordinator] that answers every call with err, or well.
-type fakeCoordinator struct {
-	err      error
-	conns    []any
-	closed   chan any
-	beats    []*wire.Heartbeat
-	proposed []*wire.Proposal
-	news
-}
-
-func (c *fakeCoordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error) {
-	c.conns, c.beats = append(c.conns, conn), append(c.beats, hb)
-	return &wire.Assignment{V: wire.Format, Cluster: "c1"}, c.err
-}
-
-func (c *fakeCoordinator) ConnClosed(conn any) {
-	if c.closed != nil {
-		c.closed <- conn
-	}
-}
-
-func (c *fakeCoordinator) Propose(_ context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
-	c.proposed = append(c.proposed, p)
-	return wire.ProposalAnswer{V: wire.Format, Record: protocol.MapConfig{Version: 8}}, c.err
-}
-
-func (c *fakeCoordinator) Cluster() wire.Cluster {
-	return wire.Cluster{Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
-}
-
-func (c *fakeCoordinator) History() wire.History {
-	return wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "founded"}}}
-}
-
-func (c *fakeCoordinator) Explain() (wire.Explain, error) {
-	return wire.Explain{Cluster: "c1", Leads: true, Maps: []wire.Explanation{}}, nil
-}
-
-func (c *fakeCoordinator) Witnesses() (wire.Witnesses, error) {
-	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, c.err
-}
-
-func (c *fakeCoordinator) Users() wire.Users {
-	return wire.Users{Users: []wire.UserView{{UserOrder: wire.UserOrder{Name: "ann", Can: protocol.MayRead}, Passwords: 1}}}
-}
-
-func (c *fakeCoordinator) MapView(name string) (wire.MapView, error) {
-	return wire.MapView{Map: 7, Name: name}, c.err
-}
-
-func (c *fakeCoordinator) Ready() error { return c.err }
-
-// named answers with its own name and the path, like a part behind the interface.
-func named(name string) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write([]byte(name + " " + r.Method + " " + r.RequestURI))
-	})
-}
-
-func newAPI(c *fakeCoordinator) *endpoint.Router {
-	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft")})
-}
-
-func route(process daemon.Options, o apiOptions) *endpoint.Router {
-	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
-	o.Orders, o.Requests = orders.Index(), newRequests(func() map[string]wire.Waits { return nil })
-	addPaths(r, o)
-	orders.Route(r, orders.Options{Membership: new(voters)}) // the tests call none
-	return r
-}
-
-// voters let every order be carried out here.
-type voters struct{ orders.Membership }
-
-func (voters) AtLeader(next http.Handler) http.Handler { return next }
-
-func ask(t *testing.T, h http.Handler, method, path, body string, header ...string) *httptest.ResponseRecorder {
-	t.Helper()
-	r := httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader(body))
-	for i := 0; i < len(header); i += 2 {
-		r.Header.Set(header[i], header[i+1])
-	}
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, r)
-	return w
-}
-
-func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
-	t.Helper()
-	require.Equal(t, status, w.Code, w.Body)
-	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
-	var b web.ErrorBody
-	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
-	require.Equal(t, code, b.Code)
-	require.Equal(t, status, b.Status)
-	require.Contains(t, b.Detail, words)
-}
 
 const beat = `{"v":1,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
 
@@ -288,4 +187,109 @@ func FuzzDecodeHeartbeat(f *testing.F) {
 		require.NotEmpty(t, hb.Name)
 		require.NotEmpty(t, hb.UUID)
 	})
+}
+
+// Lists which callers may use each path of a monitor. A new path needs an entry.
+func TestAccess(t *testing.T) {
+	paths := map[accesstest.Audience][]string{
+		accesstest.Open: {"OPTIONS /", "/livez", "/readyz", "/health", "/primary", "/replica", "/standby", "/read-only"},
+		accesstest.Users: {
+			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/watch", "/v1/maps/{map}/*",
+			"GET /v1/maps", "GET /v1/maps/{name}", "/v1/events", "/v1/waited",
+			"/", "/page/*", "/page/view", "/page/data",
+		},
+		accesstest.Readers: {"/metrics", "/v1/cluster", "/v1/history", "/v1/explain", "GET /v1/adopt"},
+		accesstest.Admins: {
+			"/v1/adopt", "/v1/backup", "/v1/restore", "/v1/switchover", "/v1/failover", "/v1/config", "/v1/freeze",
+			"/v1/nodes/{name}", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze", "/v1/nodes/{name}/moved",
+			"/v1/monitors", "/v1/monitors/{name}", "/v1/maps", "/v1/maps/{name}", "/v1/users", "/v1/users/{name}", "/v1/users/{name}/password",
+		},
+		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
+		accesstest.Members:  {"/internal/proposal"},
+		accesstest.Monitors: {"/internal/raft", "/internal/monitor/meet", "/internal/monitor/join"},
+		accesstest.Nodes:    {"/internal/heartbeat"},
+	}
+	accesstest.Check(t, routesOf(t, newAPI(new(fakeCoordinator))), paths)
+}
+
+// routesOf lists the routes of a router as "METHOD /path".
+func routesOf(t *testing.T, router chi.Routes) (routes []string) {
+	t.Helper()
+	require.NoError(t, chi.Walk(router, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
+		routes = append(routes, method+" "+route)
+		return nil
+	}))
+	return routes
+}
+
+// A node's certificate names its data directory and its start. Another node's heartbeat or
+// proposal comes by mistake, for example over a connection of an earlier start.
+func TestANodeSpeaksForItselfAlone(t *testing.T) {
+	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "aa"}}
+	other, earlier := app1, app1
+	other.Name, other.UUID = "app2", "u2"
+	earlier.Boot.Nonce = "ab"
+	for _, peer := range []access.Peer{app1, other, earlier, {}} {
+		c := new(fakeCoordinator)
+		api := newAPI(c)
+		from := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			api.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
+		})
+		_, err := sender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
+		w := httptest.NewRecorder()
+		from.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathProposal,
+			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}}}`)))
+		if peer == app1 || !peer.Encrypted {
+			require.NoError(t, err)
+			require.Equal(t, http.StatusOK, w.Code, w.Body)
+			continue
+		}
+		require.Equal(t, problem.Forbidden, problem.CodeOf(err))
+		require.ErrorContains(t, err, "a heartbeat of app1 came from "+peer.Name)
+		require.Equal(t, http.StatusForbidden, w.Code, w.Body)
+		require.Empty(t, c.beats)
+		require.Empty(t, c.proposed)
+	}
+}
+
+func TestEveryChangeOfAProposalMustBeItsSenders(t *testing.T) {
+	c := new(fakeCoordinator)
+	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "aa"}}
+	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
+		w := httptest.NewRecorder()
+		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
+			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}},
+				"more":[{"map":7,"primary":{"uuid":"`+more+`","boot":"1-aa"}}]}`)))
+		require.Equal(t, status, w.Code, w.Body)
+	}
+	require.Len(t, c.proposed, 1)
+}
+
+// A user with rights for one map cannot find out which others there are.
+func TestAUserSeesOneMap(t *testing.T) {
+	users := new(access.Users)
+	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Map: new(protocol.MapID(7))}, {Name: "bob", Can: protocol.MayRead, Map: new(protocol.MapID(8))}}})
+	c := new(fakeCoordinator)
+	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft"), Users: users})
+	get := func(user string) int {
+		ctx, err := access.For(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), user)
+		require.NoError(t, err)
+		w := httptest.NewRecorder()
+		api.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", wire.PathMaps+"/orders", http.NoBody))
+		return w.Code
+	}
+	require.Equal(t, http.StatusOK, get("ann"))
+	require.Equal(t, http.StatusForbidden, get("bob"))
+	c.err = problem.Errorf(problem.NotFound, "there is no such map")
+	require.Equal(t, http.StatusForbidden, get("bob"))
+	require.Equal(t, http.StatusNotFound, get("root"))
+}
+
+func TestWhatOperatorsAsk(t *testing.T) {
+	api := newAPI(new(fakeCoordinator))
+	require.JSONEq(t, `{"users":[{"name":"ann","can":"read","passwords":1}]}`, ask(t, api, "GET", wire.PathUsers, "").Body.String())
+	require.Contains(t, ask(t, api, "GET", wire.PathAdopt, "").Body.String(), `"heard":[{"name":"app1"`)
+	require.Contains(t, ask(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
+	require.Equal(t, "clients GET /v1/maps/orders/kv/k", ask(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
+	requireProblem(t, ask(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NotFound, `there is no map "users": create it with`)
 }

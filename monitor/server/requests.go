@@ -3,10 +3,8 @@ package server
 import (
 	"cmp"
 	"context"
-	"net/http"
 	"time"
 
-	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
@@ -53,17 +51,4 @@ func (r *requests) run(ctx context.Context) error {
 func (r *requests) summary() *tally.Summary {
 	r.gather()
 	return new(r.hour.Summary())
-}
-
-// waited counts what the Go library reports, as if this monitor had seen it.
-func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
-	seen, err := endpoint.ReadOrder[wire.Waited](w, r)
-	if err == nil {
-		err = seen.Check()
-	}
-	if err != nil {
-		return nil, err
-	}
-	a.requests.own.Add(seen.Failed, time.Duration(seen.LongestUS)*time.Microsecond)
-	return seen, nil
 }

@@ -1,3 +1,6 @@
+// Package server runs a monitor: the registry, the coordinator with the failover rules, and the
+// HTTP interface. paths.go has the paths that it adds to those
+// of package endpoint. The rules themselves are in pkg/protocol/failover.
 package server
 
 import (
@@ -6,11 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
 	"understudy.example/monitor/internal/consensus"
@@ -19,12 +22,28 @@ import (
 	"understudy.example/monitor/internal/orders"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/secure"
+)
+
+// reserveBytes is the disk reserve of the registry: enough for hundreds of failovers.
+const reserveBytes = 1 << 20
+
+// namesEvery is how often the addresses of new nodes are resolved.
+const namesEvery = 2 * time.Second
+
+const (
+	// healthEvery is how often the monitor looks whether the cluster is well, for its log.
+	healthEvery = 5 * time.Second
+	// loggedProblems bounds the problems in a line. Each of 1,000 maps can have one.
+	loggedProblems = 5
 )
 
 // Run runs a monitor until ctx ends, or returns why it cannot continue.
@@ -96,37 +115,6 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	return err
 }
 
-// reserveBytes is the disk reserve of the registry: enough for hundreds of failovers.
-const reserveBytes = 1 << 20
-
-// namesEvery is how often the addresses of new nodes are resolved.
-const namesEvery = 2 * time.Second
-
-// learnNames resolves the host names of all nodes and monitors. So a failover does not wait for
-// a resolver, and strangers do not keep them out.
-func (m *monitor) learnNames(ctx context.Context, learn func(address string)) error {
-	for {
-		for _, n := range m.registry.State().Nodes {
-			learn(n.Address)
-		}
-		for _, address := range m.membership.Addresses() {
-			learn(address)
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(wake.Until(namesEvery)):
-		}
-	}
-}
-
-// handOver transfers the leadership to another monitor, if this one leads.
-func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
-	if err := m.registry.HandOver(ctx, ""); err != nil {
-		log.Debug().Err(err).Msg("leadership not handed over")
-	}
-}
-
 // monitor holds the parts of a running monitor.
 type monitor struct {
 	disk        *diskProbe
@@ -196,13 +184,105 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 	return m, nil
 }
 
-// logIgnoredFlags logs the given flags that have no effect, because the cluster has other
-// settings.
-func (o Options) logIgnoredFlags(cluster protocol.Settings, log zerolog.Logger) {
-	for _, d := range o.Settings.Differences(cluster) {
-		if slices.Contains(o.Given, d[0]) {
-			log.Warn().Str("flag", "-"+d[0]).Str("value", d[1]).Str("cluster", d[2]).
-				Msg("a flag has no effect, because the cluster has its own value: change it with client -set")
+// serve creates the port.
+func (m *monitor) serve(o Options, metrics *prometheus.Registry) {
+	m.measures = newClientMetrics(metrics, m.coordinator.Nodes)
+	m.port = endpoint.New(endpoint.Options{
+		Options: o.Options, Users: m.users, Metrics: metrics, Waits: m.requests.own,
+		Reach: m.reach, MapNamed: m.coordinator.MapNamed, Observe: m.measures.observe,
+		Cluster: func() string { return m.registry.State().Cluster }, Size: func() int64 {
+			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // without a map, its size is 0
+			return view.Size.Bytes
+		},
+	})
+	m.measures.gauges(metrics, m.port)
+	m.set(o.Settings)
+}
+
+// reach adds to the options of a map's client what depends on the map.
+func (m *monitor) reach(o *reroute.Options) error {
+	id := o.Map
+	name, ok := m.coordinator.MapName(id)
+	if !ok {
+		return problem.Errorf(problem.NotFound, "there is no map %d", id)
+	}
+	o.View = func() (reroute.View, <-chan struct{}) { return m.coordinator.View(id) }
+	o.Log = o.Log.With().Str("map", name).Logger()
+	o.Reopened = func(r reroute.Reopening) { m.coordinator.Reopened(id, r) }
+	o.Resent = m.measures.resent
+	return nil
+}
+
+// set applies the cluster's settings. It is called after each change of the registry, and ends the
+// clients of dropped maps, too.
+func (m *monitor) set(s protocol.Settings) {
+	m.port.Maps.Keep(func(id protocol.MapID) bool {
+		_, there := m.coordinator.MapName(id)
+		return there
+	})
+	m.port.Maps.SetHold(time.Duration(s.Hold))
+	m.port.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
+}
+
+// newHook returns the hook that reports the coordinator's events.
+func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook.Hook {
+	return hook.New(hook.Options{
+		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret,
+		Latest: func() (string, []registry.HistoryEvent, <-chan struct{}) {
+			_, history, changed := m.coordinator.Latest()
+			return m.registry.State().Cluster, history, changed
+		},
+		Leads: m.registry.Leader, Dial: dial, Metrics: m.hooks, Log: log.With().Str("component", "hook").Logger(),
+	})
+}
+
+// handOver transfers the leadership to another monitor, if this one leads.
+func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
+	if err := m.registry.HandOver(ctx, ""); err != nil {
+		log.Debug().Err(err).Msg("leadership not handed over")
+	}
+}
+
+// learnNames resolves the host names of all nodes and monitors. So a failover does not wait for
+// a resolver, and strangers do not keep them out.
+func (m *monitor) learnNames(ctx context.Context, learn func(address string)) error {
+	for {
+		for _, n := range m.registry.State().Nodes {
+			learn(n.Address)
+		}
+		for _, address := range m.membership.Addresses() {
+			learn(address)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(wake.Until(namesEvery)):
 		}
 	}
+}
+
+// logHealth logs what the page says while the cluster is not well. A process that is missing after a
+// start or a stop is no warning elsewhere, so it must become one here if it stays away.
+func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
+	var unwell daemon.Lasting
+	for wake.Sleep(ctx, wake.Until(healthEvery)) == nil {
+		if leader := m.registry.LeaderName(); leader != name && leader != "" {
+			unwell.End() // the leader knows it best, and logs it
+			continue
+		}
+		switch v := page.NewView(name, m.coordinator.Cluster(), page.Everything()); {
+		case ctx.Err() != nil:
+		case v.Health != page.Well:
+			level := zerolog.WarnLevel
+			if v.Health == page.Failure {
+				level = zerolog.ErrorLevel // "failover refused" is an info if the primary has stopped, or was never heard
+			}
+			// The texts of problems have times in them, so only their number makes a new line.
+			unwell.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
+				Strs("problems", v.Problems[:min(len(v.Problems), loggedProblems)]).Msg("the cluster is not well")
+		case unwell.End():
+			log.Info().Str("summary", v.Summary).Msg("the cluster is well")
+		}
+	}
+	return nil
 }

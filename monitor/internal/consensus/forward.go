@@ -85,19 +85,3 @@ func (p *Membership) awaitLeader(ctx context.Context) (address string, ok bool) 
 		}
 	}
 }
-
-// awaitOther waits until another monitor leads. After a transfer of the leadership, this
-// monitor may still appear as the leader for a moment.
-func (p *Membership) awaitOther(ctx context.Context) (address string, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, leaderWait)
-	defer cancel()
-	for {
-		address, name := p.Store.leaderAddress(), p.Store.LeaderName()
-		if address != "" && name != "" && name != p.Name && !p.Store.Leader() {
-			return address, true
-		}
-		if wake.Sleep(ctx, leaderPoll) != nil {
-			return "", false
-		}
-	}
-}

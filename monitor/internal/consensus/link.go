@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -62,9 +63,6 @@ func newLink(o Options, self raft.ServerID) *link {
 	return l
 }
 
-// Link accepts the connections of other monitors' registries.
-func (r *Store) Link() http.Handler { return r.link }
-
 // transport returns Raft's transport. Closing it closes the link.
 func (l *link) transport(log hclog.Logger) *paced {
 	return &paced{ctx: l.ctx, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -91,14 +89,26 @@ func (l *link) setPlaces(places map[raft.ServerID]string) {
 	l.places = places
 }
 
-// raftAddress returns a voter's address, ID@host:port.
-func raftAddress(id, address string) raft.ServerAddress {
-	return raft.ServerAddress(id + "@" + address)
-}
-
-// hostPort returns the host:port of a voter's address.
-func hostPort(a raft.ServerAddress) string {
-	return string(a[strings.LastIndexByte(string(a), '@')+1:])
+// Dial implements [raft.StreamLayer].
+func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	id, _, ok := strings.Cut(string(address), "@")
+	if !ok {
+		return nil, fmt.Errorf("voter address %q is not of the form ID@host:port", address)
+	}
+	l.mu.Lock()
+	part, place := l.part, cmp.Or(l.places[raft.ServerID(id)], hostPort(address))
+	l.mu.Unlock()
+	if !part {
+		return nil, errNoPart
+	}
+	ctx, cancel := context.WithTimeout(l.ctx, timeout)
+	defer cancel()
+	path := wire.PathRaft + "?" + queryTo + "=" + id
+	c, reader, err := frame.Dial(ctx, l.dial, place, path, upgradeTo)
+	if err != nil {
+		return nil, fmt.Errorf("reach voter %s: %w", address, err)
+	}
+	return l.track(&conn{Conn: c, ahead: reader})
 }
 
 // ServeHTTP accepts an upgrade.
@@ -129,26 +139,14 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Dial implements [raft.StreamLayer].
-func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	id, _, ok := strings.Cut(string(address), "@")
-	if !ok {
-		return nil, fmt.Errorf("voter address %q is not of the form ID@host:port", address)
+// Accept implements [net.Listener].
+func (l *link) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.incoming:
+		return c, nil
+	case <-l.ctx.Done():
+		return nil, net.ErrClosed
 	}
-	l.mu.Lock()
-	part, place := l.part, cmp.Or(l.places[raft.ServerID(id)], hostPort(address))
-	l.mu.Unlock()
-	if !part {
-		return nil, errNoPart
-	}
-	ctx, cancel := context.WithTimeout(l.ctx, timeout)
-	defer cancel()
-	path := wire.PathRaft + "?" + queryTo + "=" + id
-	c, reader, err := frame.Dial(ctx, l.dial, place, path, upgradeTo)
-	if err != nil {
-		return nil, fmt.Errorf("reach voter %s: %w", address, err)
-	}
-	return l.track(&conn{Conn: c, ahead: reader})
 }
 
 // track registers an open connection, so that Close closes it.
@@ -167,16 +165,6 @@ func (l *link) forget(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
-}
-
-// Accept implements [net.Listener].
-func (l *link) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.incoming:
-		return c, nil
-	case <-l.ctx.Done():
-		return nil, net.ErrClosed
-	}
 }
 
 // Close implements [net.Listener]. It closes every connection.
@@ -206,3 +194,38 @@ func (voterAddr) Network() string { return "tcp" }
 
 // String implements [net.Addr].
 func (a voterAddr) String() string { return string(a) }
+
+// raftAddress returns a voter's address, ID@host:port.
+func raftAddress(id, address string) raft.ServerAddress {
+	return raft.ServerAddress(id + "@" + address)
+}
+
+// hostPort returns the host:port of a voter's address.
+func hostPort(a raft.ServerAddress) string {
+	return string(a[strings.LastIndexByte(string(a), '@')+1:])
+}
+
+// conn is an upgraded connection. Read first returns the bytes that arrived together with the
+// upgrade.
+type conn struct {
+	net.Conn
+	link  *link
+	ahead *bufio.Reader // nil once it is empty; only the reader uses it
+}
+
+// Read implements [net.Conn].
+func (c *conn) Read(b []byte) (int, error) {
+	if c.ahead != nil {
+		if n := c.ahead.Buffered(); n > 0 {
+			return c.ahead.Read(b[:min(n, len(b))])
+		}
+		c.ahead = nil // releases its buffer
+	}
+	return c.Conn.Read(b)
+}
+
+// Close implements [net.Conn].
+func (c *conn) Close() error {
+	c.link.forget(c)
+	return c.Conn.Close()
+}

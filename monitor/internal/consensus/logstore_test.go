@@ -1,12 +1,19 @@
 package consensus
 
 import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 )
 
 func TestWritePause(t *testing.T) {
@@ -32,4 +39,251 @@ func TestOnlyAWriteRightAfterAnotherWaits(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 		require.Zero(t, write(3))
 	})
+}
+
+// someRegistry returns a closed directory with n notes.
+func someRegistry(t *testing.T, n int) string {
+	t.Helper()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(dir))
+		for i := range n {
+			_, err := r.Apply(t.Context(), note(i))
+			require.NoError(t, err)
+		}
+		require.NoError(t, r.Close())
+	})
+	return dir
+}
+
+func TestDamagedIdentity(t *testing.T) {
+	dir := someRegistry(t, 1)
+	for name, c := range map[string]struct{ text, want string }{
+		"cut off":        {`{"format":1,"na`, "damaged"},
+		"without uuid":   {`{"format":1,"name":"m1"}`, "must hold a name and a uuid"},
+		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			store, err := openStore(t.Context(), Options{Dir: dir})
+			require.NoError(t, err)
+			require.NoError(t, store.Set([]byte(keyIdentity), []byte(c.text)))
+			require.NoError(t, store.Close())
+			_, err = Open(t.Context(), testOptions(dir))
+			require.ErrorContains(t, err, c.want)
+		})
+	}
+}
+
+// A log without an identity was written by another release.
+func TestALogWithoutAnIdentity(t *testing.T) {
+	dir := t.TempDir()
+	store, err := openStore(t.Context(), Options{Dir: dir})
+	require.NoError(t, err)
+	require.NoError(t, store.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop}))
+	require.NoError(t, store.Close())
+	_, err = Open(t.Context(), testOptions(dir))
+	require.ErrorContains(t, err, "another release wrote it")
+}
+
+func TestCutOffLog(t *testing.T) {
+	dir := someRegistry(t, 3)
+	path := filepath.Join(dir, LogFile)
+	whole, err := os.ReadFile(path)
+	require.NoError(t, err)
+	for size := 1; size < len(whole); size += 4096 - 7 {
+		require.NoError(t, os.WriteFile(path, whole[:size], 0o600))
+		openDamaged(t, dir, fmt.Sprintf("cut at %d", size), 3)
+	}
+}
+
+func TestOverwrittenLog(t *testing.T) {
+	dir := someRegistry(t, 3)
+	path := filepath.Join(dir, LogFile)
+	whole, err := os.ReadFile(path)
+	require.NoError(t, err)
+	refused := 0
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 60 {
+		garbled := append([]byte(nil), whole...)
+		at := random.IntN(len(whole))
+		for i := at; i < min(at+1+random.IntN(64), len(whole)); i++ {
+			garbled[i] = byte(random.Uint32())
+		}
+		require.NoError(t, os.WriteFile(path, garbled, 0o600))
+		if openDamaged(t, dir, fmt.Sprintf("overwritten at %d", at), 3) {
+			refused++
+		}
+	}
+	require.Positive(t, refused)
+}
+
+// openDamaged opens a damaged directory and reads the log. Either the directory is
+// refused with a reason, or the log has every note.
+func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
+	t.Helper()
+	store, err := openStore(t.Context(), Options{Dir: dir})
+	if err != nil {
+		require.ErrorContains(t, err, dir, what)
+		return true
+	}
+	defer func() { _ = store.Close() }() // a part that was not read may be damaged
+	if err := guard(func() error { return checkLog(store, protocol.Program{}) }); err != nil {
+		return true
+	}
+	m := newMachine(protocol.Program{}, func(registry.Registry) {})
+	first, err := store.FirstIndex()
+	require.NoError(t, err, what)
+	last, err := store.LastIndex()
+	require.NoError(t, err, what)
+	for i := first; i <= last; i++ {
+		var l raft.Log
+		require.NoError(t, store.GetLog(i, &l), what)
+		if l.Type == raft.LogCommand {
+			m.Apply(&l)
+		}
+	}
+	require.NoError(t, m.err(), what)
+	require.Equal(t, upTo(want), notes(*m.state.Load()), what)
+	return false
+}
+
+func TestUnreadableEntryIsFatal(t *testing.T) {
+	for name, data := range map[string][]byte{
+		"short":           {format, 0},
+		"another format":  entry(t, 9, `{}`),
+		"no JSON":         entry(t, format, `{"note":`),
+		"wrong checksum":  append(entry(t, format, `{}`), ' '),
+		"a later command": entry(t, format, `{"split_map":{}}`),
+		"a later field":   entry(t, format, `{"note":{"urgent":true}}`),
+		"a later level":   entry(t, format, `{"raise_level":1}`),
+		"wrong JSON type": entry(t, format, `[]`),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := openLeading(t, testOptions(t.TempDir()))
+				before, err := r.Apply(t.Context(), note(0))
+				require.NoError(t, err)
+				require.NoError(t, r.raft.Apply(data, 0).Error())
+				<-r.Failed()
+				require.ErrorContains(t, r.Err(), "log entry")
+
+				_, err = r.Apply(t.Context(), note(1))
+				require.ErrorIs(t, err, r.Err())
+				require.Equal(t, before, r.State(), "nothing is applied beyond the entry")
+				require.Error(t, r.raft.Snapshot().Error(), "the log with the entry is kept")
+				require.NoError(t, r.Close())
+				require.False(t, r.Leader())
+
+				_, err = Open(t.Context(), r.opt)
+				require.ErrorContains(t, err, "read log entry")
+			})
+		})
+	}
+}
+
+// entry returns a log entry with a valid checksum.
+func entry(t *testing.T, version byte, body string) []byte {
+	t.Helper()
+	data, err := encodeCommand(registry.Command{})
+	require.NoError(t, err)
+	sum := checksum([]byte(body))
+	copy(data, []byte{version, byte(sum >> 24), byte(sum >> 16), byte(sum >> 8), byte(sum)})
+	return append(data[:entryHeader], body...)
+}
+
+// A monitor that lost its log, or a snapshot that the log needs, becomes a new voter.
+func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
+	for name, c := range map[string]struct {
+		lost  []string
+		isNew bool
+	}{
+		"nothing is lost":          {nil, false},
+		"the log is lost":          {[]string{LogFile}, true},
+		"the snapshots are lost":   {[]string{snapshotDir}, true},
+		"the snapshots are old":    {[]string{"newest"}, true},
+		"everything is lost":       {[]string{LogFile, snapshotDir}, true},
+		"there was no snapshot":    {[]string{"none"}, false},
+		"and its log is lost, too": {[]string{"none", LogFile}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				r := openLeading(t, testOptions(dir))
+				id, cluster := r.id(), r.State().Cluster
+				_, err := r.Apply(t.Context(), note(1))
+				require.NoError(t, err)
+				if len(c.lost) == 0 || c.lost[0] != "none" {
+					require.NoError(t, r.raft.Snapshot().Error())
+					require.NoError(t, r.store.DeleteRange(1, 3)) // as after the log was truncated
+				}
+				require.NoError(t, r.Close())
+				for _, file := range c.lost {
+					if file == "newest" {
+						require.NoError(t, os.RemoveAll(filepath.Join(dir, snapshotDir)))
+						require.NoError(t, os.Mkdir(filepath.Join(dir, snapshotDir), 0o700))
+					}
+					require.NoError(t, os.RemoveAll(filepath.Join(dir, file)))
+				}
+				r = openLeading(t, testOptions(dir))
+				defer func() { require.NoError(t, r.Close()) }()
+				require.Equal(t, c.isNew, id != r.id())
+				require.Equal(t, c.isNew, cluster != r.State().Cluster)
+			})
+		})
+	}
+}
+
+// SetAside keeps the old data, also if it is called again.
+func TestSetAside(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for range 2 {
+			r := openLeading(t, testOptions(dir))
+			require.NoError(t, r.Close())
+			require.NoError(t, SetAside(dir))
+			time.Sleep(time.Millisecond)
+		}
+		logs, err := filepath.Glob(filepath.Join(dir, asideDir, "*", LogFile))
+		require.NoError(t, err)
+		require.Len(t, logs, 2)
+		left, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		require.Len(t, left, 1)
+	})
+}
+
+func TestANewerSnapshotIsNotPassedOver(t *testing.T) {
+	for newer, says := range map[string]string{
+		`{"format":2,"registry":[]}`:            "has format 2, and this release reads format 1: install",
+		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
+		`{"format":1,"registry":{"level":1}}`:   "the cluster uses feature level 1",
+	} {
+		o := testOptions(someRegistry(t, 1))
+		snapshots, err := openSnapshots(o)
+		require.NoError(t, err)
+		for i, text := range []string{`{"format":1,"registry":{}}`, newer} {
+			sink, err := snapshots.Create(raft.SnapshotVersionMax, uint64(i+1), 1, raft.Configuration{}, 1, nil)
+			require.NoError(t, err)
+			_, err = sink.Write([]byte(text))
+			require.NoError(t, err)
+			require.NoError(t, sink.Close())
+		}
+		_, err = Open(t.Context(), o)
+		require.ErrorContains(t, err, says)
+		kept, err := os.ReadDir(filepath.Join(o.Dir, snapshotDir))
+		require.NoError(t, err)
+		require.Len(t, kept, 2)
+	}
+}
+
+func TestANewerLogIsNotSetAside(t *testing.T) {
+	o := testOptions(someRegistry(t, 1))
+	store, err := openStore(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":2,"name":{}}`)))
+	require.NoError(t, store.DeleteRange(1, 2)) // this version finds no snapshot of them
+	require.NoError(t, store.Close())
+	_, err = Open(t.Context(), o)
+	require.ErrorContains(t, err, "install the version that wrote it")
+	require.NoDirExists(t, filepath.Join(o.Dir, asideDir))
 }

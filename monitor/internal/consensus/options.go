@@ -10,7 +10,6 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/disk"
@@ -31,12 +30,6 @@ const (
 	commitTimeout = 250 * time.Millisecond
 )
 
-// ApplyTimeout bounds [Store.Apply] if the context allows more.
-const ApplyTimeout = 2 * time.Second
-
-// lockTimeout bounds the wait for a data directory that another process uses.
-const lockTimeout = time.Second
-
 // The log is truncated every snapshotEvery entries. Twice as many entries stay behind the
 // newest snapshot. So the log reaches back to the previous snapshot, in case the newest is
 // damaged.
@@ -44,16 +37,6 @@ const (
 	snapshotEvery   = 1024
 	trailingLogs    = 2 * snapshotEvery
 	retainSnapshots = 2
-)
-
-// The errors of [Store.Apply], besides refusals.
-var (
-	// ErrNotLeader means that another monitor leads, or none. The command was not applied.
-	ErrNotLeader error = problem.Errorf(problem.NoLeader, "this monitor does not lead the registry")
-	// ErrOutcomeUnknown means that the command may have been applied, or may still be.
-	ErrOutcomeUnknown error = problem.Errorf(problem.OutcomeUnknown, "the registry may or may not have applied the change: check client -status before you repeat the order")
-	// ErrClosed means that the registry has been closed. The command was not applied.
-	ErrClosed error = problem.Errorf(problem.Overloaded, "the registry is closed")
 )
 
 // Peer is a monitor of the flag -peers.

@@ -1,10 +1,12 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,70 +21,6 @@ import (
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
-
-// lagging is a registry that has won an election and has not applied its log
-// yet.
-type lagging struct {
-	mu    sync.Mutex // guards the fields below
-	other string     // monitor that leads, if it is not this one
-	state registry.Registry
-	leads bool
-}
-
-func (l *lagging) State() registry.Registry {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state
-}
-
-func (l *lagging) Leader() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.leads
-}
-
-func (l *lagging) LeaderName() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return cmp.Or(l.other, "m1")
-}
-
-func (l *lagging) ledBy(other string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.other = other
-}
-
-func (l *lagging) catchUp(epoch protocol.Epoch) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.state, l.leads = at(epoch), true
-}
-
-func (l *lagging) Apply(context.Context, registry.Command) (registry.Registry, error) {
-	return l.State(), nil
-}
-func (l *lagging) HandOver(context.Context, string) error { return nil }
-func (l *lagging) Informed() bool                         { return false }
-func (l *lagging) Term() uint64                           { return 2 }
-
-// alone is the membership of a single monitor.
-type alone struct{}
-
-func (alone) Views(leader string) []wire.MonitorView {
-	return []wire.MonitorView{{Name: "m1", Leader: leader == "m1", Reachable: true}}
-}
-func (alone) Addresses() []string                                              { return nil }
-func (alone) Voter() bool                                                      { return true }
-func (alone) Waiting() string                                                  { return "" }
-func (alone) AskHears(context.Context, func(string, map[string]time.Duration)) {}
-
-func at(epoch protocol.Epoch) registry.Registry {
-	return registry.Registry{
-		Cluster: "c", Settings: protocol.DefaultSettings(),
-		Maps: map[protocol.MapID]protocol.MapConfig{0: {Epoch: epoch, Version: protocol.Version(epoch)}},
-	}
-}
 
 // While a monitor replays its log, it knows a state of the past: it shows nothing of it,
 // and refuses no node because of it.
@@ -183,4 +121,102 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 		require.EqualValues(t, 3, seen())
 		require.NoError(t, c.do(func(time.Time) { require.EqualValues(t, 4, seen()) }))
 	})
+}
+
+// Each state of the registry costs work for each map. So a monitor with many maps reads fewer of
+// them, and still the last one soon.
+func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reg := &lagging{state: at(1), leads: true}
+		changeTo := func(version protocol.Version) {
+			next := at(1)
+			next.Nodes = map[string]registry.NodeEntry{}
+			for i := range 3 {
+				name := fmt.Sprint("app", i)
+				next.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Address: name + ":1"}
+			}
+			for id := range protocol.MapID(protocol.MaxMaps) {
+				next.Maps[id] = protocol.MapConfig{Map: id, Epoch: 1, Version: version}
+			}
+			reg.mu.Lock()
+			defer reg.mu.Unlock()
+			reg.state = next
+		}
+		changeTo(1)
+		measures, err := NewMetrics(prometheus.NewRegistry())
+		require.NoError(t, err)
+		var reads atomic.Int64
+		var version atomic.Uint64
+		c := New(Options{
+			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
+			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("no network") },
+			Applied: func(r registry.Registry) {
+				reads.Add(1)
+				version.Store(uint64(r.Maps[0].Version))
+			},
+			Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { require.NoError(t, c.Run(ctx)) })
+		for v := range protocol.Version(100) {
+			time.Sleep(time.Millisecond)
+			changeTo(v + 2)
+			c.RegistryChanged()
+		}
+		time.Sleep(longestPause)
+		synctest.Wait()
+		require.EqualValues(t, 101, version.Load())
+		require.Less(t, reads.Load(), int64(20))
+		cancel()
+		running.Wait()
+	})
+}
+
+// BenchmarkCluster is what the page costs the leading monitor each second, with 100 maps of two
+// copies on nine nodes. Heartbeats wait meanwhile.
+func BenchmarkCluster(b *testing.B) {
+	const nodes, maps = 9, 100
+	reg := &lagging{state: at(1), leads: true}
+	reg.state.Nodes = map[string]registry.NodeEntry{}
+	beats := make([]wire.Heartbeat, nodes)
+	boot := protocol.Boot{Count: 1, Nonce: "aa"}
+	for i := range beats {
+		name, id := fmt.Sprint("app", i), protocol.UUID(fmt.Sprint("u", i))
+		address := name + ":8081"
+		beats[i] = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Boot: boot, Address: address}}
+		reg.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: id, Boot: boot, Address: address, Priority: 50}
+	}
+	for i := range protocol.MapID(maps) {
+		first, second := &beats[i%nodes], &beats[(i+1)%nodes]
+		members := []protocol.UUID{first.UUID, second.UUID}
+		reg.state.Maps[i] = protocol.MapConfig{
+			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3, Primary: protocol.ReplicaBoot{UUID: first.UUID, Boot: boot}, InSync: members, Members: members,
+			Addresses: map[protocol.UUID]string{first.UUID: first.Address, second.UUID: second.Address},
+		}
+		status := protocol.MapReport{Map: i, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 9}}
+		second.Maps = append(second.Maps, status)
+		status.Serving = true
+		first.Maps = append(first.Maps, status)
+	}
+	measures, err := NewMetrics(prometheus.NewRegistry())
+	require.NoError(b, err)
+	c := New(Options{
+		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+	})
+	c.begin(b.Context())
+	defer c.timer.Stop()
+	for i := range beats {
+		_, err := c.Heartbeat(nil, &beats[i])
+		require.NoError(b, err)
+	}
+	time.Sleep(2 * time.Duration(reg.state.Settings.HeartbeatExpiry)) // the monitor has learnt
+	for i := range beats {
+		_, err := c.Heartbeat(nil, &beats[i])
+		require.NoError(b, err)
+	}
+	for b.Loop() {
+		require.Len(b, c.Cluster().Maps, maps)
+	}
 }

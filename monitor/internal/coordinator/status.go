@@ -1,6 +1,9 @@
 package coordinator
 
 import (
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -10,6 +13,9 @@ import (
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
+
+// unsure is why a monitor that has just started cannot say that there is no such map.
+const unsure = "this monitor does not know the cluster yet: ask again in a moment"
 
 // Cluster returns the cluster's status. While this monitor has not applied all earlier commands, it
 // names no leader: others have a newer state.
@@ -73,6 +79,130 @@ func witnessesOf(heard []failover.Witness) []wire.Witness {
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)
+	}
+	return out
+}
+
+// Explain returns for every map which nodes could take over, and what would happen if its
+// primary failed now.
+func (c *Coordinator) Explain() (wire.Explain, error) {
+	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.Waiting()}
+	leader := c.opts.Registry.LeaderName()
+	err := c.do(func(now time.Time) {
+		c.monitor.RegistryStuck(c.stuck(leader))
+		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leads
+		for id := range c.reg.Maps {
+			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.monitor.Explain(id, now)))
+		}
+	})
+	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
+	return out, err
+}
+
+func explanation(rec protocol.MapConfig, x failover.Explanation) wire.Explanation {
+	out := wire.Explanation{
+		Map: rec.Map, Name: rec.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
+		IfPrimaryDied: wire.IfPrimaryDied{
+			Candidate: x.Candidate, Reason: x.Reason, Loss: x.Loss,
+			CrashedMS: x.Crashed.Milliseconds(), SilentMS: x.Silent.Milliseconds(),
+		},
+		Nodes: []wire.NodeProspect{},
+	}
+	for _, n := range x.Nodes {
+		out.Nodes = append(out.Nodes, wire.NodeProspect{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Can, Why: n.Why})
+	}
+	return out
+}
+
+// Hears returns the age of each node's last heartbeat to this monitor, in milliseconds.
+func (c *Coordinator) Hears() map[string]int64 {
+	heard := map[string]int64{}
+	// a stopping monitor returns an empty map
+	_ = c.do(func(now time.Time) {
+		for _, n := range c.monitor.Nodes() {
+			if !n.Down && !n.LastHeartbeat.IsZero() {
+				heard[n.Entry.Name] = now.Sub(n.LastHeartbeat).Milliseconds()
+			}
+		}
+	})
+	return heard
+}
+
+// Ready returns why this monitor cannot do its work now, or nil.
+func (c *Coordinator) Ready() error {
+	leader, why := c.opts.Registry.LeaderName(), ""
+	err := c.do(func(now time.Time) {
+		if why = c.stuck(leader); why == "" {
+			why = c.monitor.WhyLearning(now)
+		}
+	})
+	switch {
+	case err != nil:
+		return err
+	case why != "":
+		return errors.New(why)
+	case !c.opts.Registry.Leader() && !c.opts.Registry.Informed():
+		return errors.New("this monitor has not caught up with the leader yet")
+	case !c.opts.Membership.Voter(): // a rolling restart must wait: this monitor does not count for the majority
+		return errors.New("this monitor has no vote yet: the leader is taking it in")
+	}
+	return nil
+}
+
+// stuck returns why the registry cannot change now, or "". leader is the leading monitor's name
+// as known here. c.mu is held.
+func (c *Coordinator) stuck(leader string) string {
+	if why := c.opts.Membership.Waiting(); why != "" {
+		return why
+	}
+	if leader == "" || leader == c.opts.Name && !c.leads {
+		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
+	}
+	if err := c.opts.Disk(); err != nil && leader == c.opts.Name {
+		return fmt.Sprintf("monitor %s cannot write to its disk: make room on it (%v)", c.opts.Name, err)
+	}
+	return ""
+}
+
+// MapNamed returns the id of a map.
+func (a agreed) MapNamed(name string) (protocol.MapID, error) {
+	if rec, err := a.registry.State().MapNamed(name); err == nil {
+		return rec.Map, rec.CheckVisible()
+	}
+	if !a.caughtUp() {
+		return 0, problem.Errorf(problem.NoLeader, "%s", unsure)
+	}
+	rec, err := a.registry.State().MapNamed(name) // it may have caught up since
+	if err != nil {
+		return 0, protocol.NoMap(name)
+	}
+	return rec.Map, rec.CheckVisible()
+}
+
+// MapName returns the name of a map, and whether there is one. The default map always is.
+func (a agreed) MapName(id protocol.MapID) (string, bool) {
+	rec, ok := a.registry.State().Maps[id]
+	if id == protocol.DefaultMap {
+		return protocol.DefaultMapName, true
+	}
+	return rec.Name, ok
+}
+
+// Nodes returns the names of all nodes.
+func (a agreed) Nodes() []string { return slices.Sorted(maps.Keys(a.registry.State().Nodes)) }
+
+// Users returns all users.
+func (a agreed) Users() wire.Users {
+	reg := a.registry.State()
+	out := wire.Users{Users: []wire.UserView{}}
+	for _, u := range reg.Users.List {
+		view := wire.UserView{UserOrder: wire.UserOrder{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
+		if u.Map != nil {
+			if view.Map = reg.Maps[*u.Map].Name; view.Map == "" {
+				view.Map = fmt.Sprintf("%d (dropped)", *u.Map)
+			}
+		}
+		out.Users = append(out.Users, view)
 	}
 	return out
 }

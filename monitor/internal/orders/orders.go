@@ -21,6 +21,47 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// Registry is what the monitors have agreed on. Its methods may be called concurrently.
+type Registry interface {
+	State() registry.Registry
+	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
+}
+
+// Coordinator runs the monitor's rules. Its methods may be called concurrently.
+type Coordinator interface {
+	// Event runs fn as one event of the rules. fn must not block.
+	Event(fn func(m *failover.Monitor, now time.Time)) error
+	// Change changes a primary. begin gives the order to the rules and returns its number.
+	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error)
+	// Latest returns the primary of every map, and a channel that is closed at the next change. It is
+	// nil after the monitor has stopped.
+	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
+	// Cluster returns the current status.
+	Cluster() wire.Cluster
+	// Witnesses returns the last report of every node, including refused ones.
+	Witnesses() (wire.Witnesses, error)
+	// Call sends an order to a process, which does not carry it out after limit.
+	Call(ctx context.Context, limit time.Duration, address, path string, message, answer any) error
+}
+
+// Membership manages the monitors. Its methods may be called concurrently.
+type Membership interface {
+	// AtLeader runs next at the leading monitor.
+	AtLeader(next http.Handler) http.Handler
+	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
+	Add(ctx context.Context, o wire.MonitorOrder) error
+	Remove(ctx context.Context, name string) error
+	// AddressOf returns the host:port of a monitor.
+	AddressOf(name string) (string, bool)
+}
+
+// Options are what [Route] needs.
+type Options struct {
+	Registry    Registry
+	Coordinator Coordinator
+	Membership  Membership
+}
+
 // row is an order: where it arrives, and what it does.
 type row struct {
 	method, path string
@@ -81,47 +122,6 @@ func Index() string {
 		fmt.Fprintf(&b, "%-15s %-29s %s\n", r.method, r.path, r.does)
 	}
 	return b.String()
-}
-
-// Registry is what the monitors have agreed on. Its methods may be called concurrently.
-type Registry interface {
-	State() registry.Registry
-	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
-}
-
-// Coordinator runs the monitor's rules. Its methods may be called concurrently.
-type Coordinator interface {
-	// Event runs fn as one event of the rules. fn must not block.
-	Event(fn func(m *failover.Monitor, now time.Time)) error
-	// Change changes a primary. begin gives the order to the rules and returns its number.
-	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error)
-	// Latest returns the primary of every map, and a channel that is closed at the next change. It is
-	// nil after the monitor has stopped.
-	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
-	// Cluster returns the current status.
-	Cluster() wire.Cluster
-	// Witnesses returns the last report of every node, including refused ones.
-	Witnesses() (wire.Witnesses, error)
-	// Call sends an order to a process, which does not carry it out after limit.
-	Call(ctx context.Context, limit time.Duration, address, path string, message, answer any) error
-}
-
-// Membership manages the monitors. Its methods may be called concurrently.
-type Membership interface {
-	// AtLeader runs next at the leading monitor.
-	AtLeader(next http.Handler) http.Handler
-	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
-	Add(ctx context.Context, o wire.MonitorOrder) error
-	Remove(ctx context.Context, name string) error
-	// AddressOf returns the host:port of a monitor.
-	AddressOf(name string) (string, bool)
-}
-
-// Options are what [Route] needs.
-type Options struct {
-	Registry    Registry
-	Coordinator Coordinator
-	Membership  Membership
 }
 
 // Route adds the paths of all orders to r.

@@ -1,0 +1,133 @@
+package consensus
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// several opens a registry that several monitors create together.
+func several(t *testing.T, dir string) *Store {
+	t.Helper()
+	o := testOptions(dir)
+	o.Peers = []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
+	r, err := Open(t.Context(), o)
+	require.NoError(t, err)
+	return r
+}
+
+func self(r *Store) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
+
+func TestOneOfSeveralIsNotBornByItself(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r := several(t, dir)
+		time.Sleep(time.Minute)
+		require.False(t, r.born())
+		require.Empty(t, r.members())
+		require.False(t, r.Leader())
+		require.False(t, r.Informed())
+		require.Empty(t, r.State().Cluster)
+		require.Empty(t, r.leaderAddress())
+
+		require.NoError(t, r.create([]Member{self(r)}))
+		require.True(t, r.born())
+		require.Error(t, r.create([]Member{self(r)}), "there is one birth")
+		time.Sleep(2 * time.Second)
+		require.True(t, r.Leader())
+		require.False(t, r.Informed(), "it leads, and follows nobody")
+		require.Equal(t, "m1", r.members()[0].Name)
+		require.NoError(t, r.Close())
+		require.ErrorIs(t, r.create([]Member{self(r)}), ErrClosed)
+	})
+	synctest.Test(t, func(t *testing.T) {
+		r := several(t, dir)
+		require.True(t, r.born(), "it remembers")
+		require.NoError(t, r.Close())
+	})
+}
+
+// A crash between the two writes of a creation leaves a term without a log, which is
+// removed. Any other term stays, because other monitors may know it.
+func TestHalfABirthIsForgotten(t *testing.T) {
+	for name, test := range map[string]struct {
+		term, vote uint64
+		born       bool
+	}{
+		"nothing":           {},
+		"half a birth":      {term: 1},
+		"it voted":          {term: 2, vote: 2, born: true},
+		"it heard of terms": {term: 7, born: true},
+		"it voted in one":   {term: 1, vote: 1, born: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			store, err := openStore(t.Context(), Options{Dir: dir})
+			require.NoError(t, err)
+			if test.term > 0 {
+				require.NoError(t, store.SetUint64([]byte(keyTerm), test.term))
+			}
+			if test.vote > 0 {
+				require.NoError(t, store.SetUint64([]byte(keyVoteTerm), test.vote))
+			}
+			require.NoError(t, store.Close())
+			synctest.Test(t, func(t *testing.T) {
+				r := several(t, dir)
+				require.Equal(t, test.born, r.born())
+				require.NoError(t, r.Close())
+			})
+		})
+	}
+}
+
+func TestNobodyToHandOverTo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(t.TempDir()))
+		defer func() { require.NoError(t, r.Close()) }()
+		require.ErrorContains(t, r.HandOver(t.Context(), ""), "no other voter")
+		require.True(t, r.Leader())
+	})
+}
+
+func TestWhatAVoterHolds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := openLeading(t, testOptions(dir))
+		_, err := r.Apply(t.Context(), note(1))
+		require.NoError(t, err)
+		held := r.held()
+		require.Positive(t, held.Term)
+		require.Positive(t, held.Entry)
+		require.NoError(t, r.Close())
+
+		r = openLeading(t, testOptions(dir))
+		defer func() { require.NoError(t, r.Close()) }()
+		require.True(t, r.holds(held), "over a restart")
+		require.False(t, r.holds(wire.Held{Term: 1, Entry: 1000}))
+		require.False(t, r.holds(wire.Held{Term: 1000, Entry: 1}))
+	})
+}
+
+// What the other monitors had is kept over a restart: the highest values, and only
+// those of members.
+func TestWhatOthersHeld(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r := several(t, dir)
+		require.NoError(t, r.create([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
+		require.Empty(t, r.knownLogs())
+		require.NoError(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}}))
+		require.NoError(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 3, Entry: 5}}))
+		require.NoError(t, r.Close())
+		require.ErrorIs(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 4}}), ErrClosed)
+	})
+	synctest.Test(t, func(t *testing.T) {
+		r := several(t, dir)
+		require.Equal(t, map[string]wire.Held{"m2-x": {Term: 3, Entry: 9}}, r.knownLogs())
+		require.NoError(t, r.Close())
+	})
+}

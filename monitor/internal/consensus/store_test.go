@@ -1,0 +1,483 @@
+package consensus
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/largest"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestLifeInABubble(t *testing.T) {
+	dir := t.TempDir()
+	var first registry.Registry
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(dir))
+		require.True(t, r.Leader())
+		require.Equal(t, "m1", r.LeaderName())
+		require.Positive(t, r.Term())
+		require.Len(t, r.State().Cluster, 32)
+		require.Equal(t, protocol.DefaultSettings(), r.State().Settings)
+
+		after, err := r.Apply(t.Context(), register("app1"))
+		require.NoError(t, err)
+		require.Contains(t, after.Nodes, "app1")
+		require.Equal(t, after, r.State())
+		require.False(t, after.History[len(after.History)-1].At.IsZero(), "a zero At is filled in")
+		first = after
+		require.NoError(t, r.Close())
+		require.False(t, r.Leader())
+		require.NoError(t, r.Close(), "a second Close does nothing")
+	})
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(dir))
+		requireSameJSON(t, first, r.State())
+		require.NoError(t, r.Close())
+	})
+}
+
+func TestRefusalIsTold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(t.TempDir()))
+		defer func() { require.NoError(t, r.Close()) }()
+		before := r.State()
+		after, err := r.Apply(t.Context(), registry.Command{Promote: &registry.Promote{Version: 7}})
+		var refusal *problem.Error
+		require.ErrorAs(t, err, &refusal)
+		require.Equal(t, problem.StaleVersion, refusal.Code)
+		require.Equal(t, before, after)
+
+		_, err = r.Apply(t.Context(), registry.Command{Found: &registry.Found{Cluster: "other", Settings: protocol.DefaultSettings()}})
+		require.ErrorAs(t, err, &refusal)
+		require.Equal(t, problem.WrongCluster, refusal.Code)
+	})
+}
+
+func TestApplyThatCannotSucceed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOptions(t.TempDir())
+		r, err := Open(t.Context(), o)
+		require.NoError(t, err)
+		_, err = r.Apply(t.Context(), note(0))
+		require.ErrorIs(t, err, ErrNotLeader, "before the first election")
+		require.Empty(t, r.LeaderName())
+
+		time.Sleep(2 * time.Second) // virtual time: the election is over
+		require.True(t, r.Leader())
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err = r.Apply(ctx, note(0))
+		require.ErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, ErrOutcomeUnknown, "it was never sent")
+
+		require.NoError(t, r.Close())
+		_, err = r.Apply(t.Context(), note(0))
+		require.ErrorIs(t, err, ErrClosed)
+		require.Empty(t, notes(r.State()))
+	})
+}
+
+func TestApplyIsBoundedWhenTheStateMachineIsStuck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		o := testOptions(t.TempDir())
+		o.OnChange = func(s registry.Registry) {
+			if len(notes(s)) == 1 {
+				<-release
+			}
+		}
+		r := openLeading(t, o)
+		start := time.Now()
+		_, err := r.Apply(context.Background(), note(0))
+		require.ErrorIs(t, err, ErrOutcomeUnknown)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, ApplyTimeout, time.Since(start))
+
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		start = time.Now()
+		_, err = r.Apply(ctx, note(1))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, 300*time.Millisecond, time.Since(start))
+
+		close(release)
+		require.NoError(t, r.Close())
+		require.Equal(t, upTo(2), notes(r.State()), "what was under way is finished before the close")
+	})
+}
+
+func TestChangesArriveInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		var seen []uint64
+		o := testOptions(dir)
+		o.OnChange = func(s registry.Registry) { seen = append(seen, s.NextID) }
+		for _, last := range []int{21, 41} { // the second time, the first 21 are replayed from the log in batches
+			seen = nil
+			r := openLeading(t, o)
+			for i := range 20 {
+				_, err := r.Apply(t.Context(), note(i))
+				require.NoError(t, err)
+			}
+			require.NoError(t, r.Close())
+			require.IsIncreasing(t, seen)
+			require.GreaterOrEqual(t, len(seen), 21)
+			for i, id := range seen[len(seen)-21:] { // the state at the start, and one after each note
+				require.EqualValues(t, last-20+i, id)
+			}
+		}
+	})
+}
+
+func TestLeadershipIsToldOnceEach(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var told []bool
+		o := testOptions(t.TempDir())
+		o.OnLeader = func(l bool) { told = append(told, l) }
+		r := openLeading(t, o)
+		require.NoError(t, r.Close())
+		require.Equal(t, []bool{true, false}, told)
+	})
+}
+
+func TestManyAppliersAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := openLeading(t, testOptions(t.TempDir()))
+		const each = 25
+		errs := make(chan error, 4*each)
+		for w := range 4 {
+			go func() {
+				for i := range each {
+					after, err := r.Apply(context.Background(), note(w*each+i))
+					if err == nil && len(notes(after)) == 0 {
+						err = fmt.Errorf("note %d is not in the state after it", i)
+					}
+					errs <- err
+				}
+			}()
+		}
+		for range 4 * each {
+			require.NoError(t, <-errs)
+		}
+		require.Len(t, notes(r.State()), 4*each)
+		require.NoError(t, r.Close())
+	})
+}
+
+func TestOpenRefuses(t *testing.T) {
+	t.Run("a directory in use", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			r := openLeading(t, testOptions(dir))
+			defer func() { require.NoError(t, r.Close()) }()
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			_, err := Open(ctx, testOptions(dir))
+			require.ErrorContains(t, err, "another process uses the data directory "+dir)
+		})
+	})
+	t.Run("another monitor's directory", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			r := openLeading(t, testOptions(dir))
+			require.NoError(t, r.Close())
+			o := testOptions(dir)
+			o.Name = "m2"
+			_, err := Open(t.Context(), o)
+			require.ErrorContains(t, err, `belongs to monitor "m1", not to "m2"`)
+			r = openLeading(t, testOptions(dir)) // the failed attempt has released the directory
+			require.NoError(t, r.Close())
+		})
+	})
+	t.Run("options that make no sense", func(t *testing.T) {
+		o := testOptions(t.TempDir())
+		o.Name = ""
+		_, err := Open(t.Context(), o)
+		require.ErrorContains(t, err, "name")
+		o = testOptions(t.TempDir())
+		o.Settings.Retries = 0
+		_, err = Open(t.Context(), o)
+		require.ErrorContains(t, err, "retries 0")
+	})
+	t.Run("a path that is a file", func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "file")
+		require.NoError(t, os.WriteFile(path, nil, 0o600))
+		_, err := Open(t.Context(), testOptions(path))
+		require.ErrorContains(t, err, "create data directory")
+	})
+}
+
+// The data directory may exist already, readable for all, as systemd makes it.
+func TestOthersCannotReadSnapshots(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), snapshotDir)
+	require.NoError(t, os.Mkdir(dir, 0o755))
+	for range 2 {
+		require.NoError(t, makePrivate(dir))
+		info, err := os.Stat(dir)
+		require.NoError(t, err)
+		require.Equal(t, os.FileMode(0o700), info.Mode().Perm())
+		require.NoError(t, os.Remove(dir))
+	}
+}
+
+// A follower is up to date when its state includes the newest committed command.
+// Entries without a command never reach the state.
+func TestTheNewestCommandInTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := openLeading(t, testOptions(dir))
+		_, err := r.Apply(t.Context(), note(1))
+		require.NoError(t, err)
+		newest := r.raft.CommitIndex()
+		require.NoError(t, r.raft.Barrier(0).Error())
+		require.Greater(t, r.raft.CommitIndex(), newest)
+		require.Equal(t, newest, r.lastCommand(r.raft.CommitIndex()))
+		require.Equal(t, newest, r.machine.applied.Load())
+
+		require.NoError(t, r.raft.Snapshot().Error())
+		require.NoError(t, r.raft.Barrier(0).Error())
+		require.Zero(t, r.lastCommand(r.raft.CommitIndex()), "the snapshot holds it")
+		require.NoError(t, r.Close())
+
+		r = openLeading(t, testOptions(dir))
+		require.Zero(t, r.lastCommand(r.raft.CommitIndex()), "also after a restart")
+		require.False(t, r.Informed(), "it leads")
+		require.NoError(t, r.Close())
+	})
+}
+
+func requireSameJSON(t *testing.T, want, got registry.Registry) {
+	t.Helper()
+	w, err := json.Marshal(want)
+	require.NoError(t, err)
+	g, err := json.Marshal(got)
+	require.NoError(t, err)
+	require.JSONEq(t, string(w), string(g))
+}
+
+func copyDir(t *testing.T, from string) string {
+	t.Helper()
+	to := t.TempDir()
+	require.NoError(t, os.CopyFS(to, os.DirFS(from)))
+	return to
+}
+
+// A copy of an idle directory has the same content as the directory of a killed
+// process.
+func TestAcknowledgedIsThereInACopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := openLeading(t, testOptions(dir))
+		var copies []string
+		for i := range 3 {
+			_, err := r.Apply(t.Context(), note(i))
+			require.NoError(t, err)
+			copies = append(copies, copyDir(t, dir))
+		}
+		cluster := r.State().Cluster
+		require.NoError(t, r.Close())
+		for i, c := range copies {
+			again := openLeading(t, testOptions(c))
+			require.Equal(t, cluster, again.State().Cluster)
+			require.Equal(t, upTo(i+1), notes(again.State()))
+			require.NoError(t, again.Close())
+		}
+	})
+}
+
+// childDir is an environment variable for a child process of
+// TestAcknowledgedSurvivesKill: the directory in which it writes until it is killed.
+const childDir = "UNDERSTUDY_TEST_REGISTRY_DIR"
+
+func TestAcknowledgedSurvivesKill(t *testing.T) {
+	if dir := os.Getenv(childDir); dir != "" {
+		writeForEver(t, dir)
+	}
+	t.Parallel()
+	dir := t.TempDir()
+	acked := 0
+	for round := range 2 {
+		acked = killWhileWriting(t, dir, time.Duration(round*7)*time.Millisecond)
+		synctest.Test(t, func(t *testing.T) {
+			r := openLeading(t, testOptions(dir))
+			got := notes(r.State())
+			require.GreaterOrEqual(t, len(got), acked, "an acknowledged command was lost")
+			require.Equal(t, upTo(len(got)), got)
+			require.NoError(t, r.Close())
+		})
+	}
+	require.Positive(t, acked)
+}
+
+// writeForEver applies numbered notes, from the first missing one on, and prints how
+// many are acknowledged.
+func writeForEver(t *testing.T, dir string) {
+	r := openLeading(t, testOptions(dir))
+	for i := len(notes(r.State())); i < registry.MaxHistory/2; i++ {
+		_, err := r.Apply(t.Context(), note(i))
+		require.NoError(t, err)
+		fmt.Printf("acked %d\n", i+1)
+	}
+	select {} // until killed
+}
+
+// killWhileWriting kills a writing process some time after its tenth acknowledgement,
+// and returns the number of acknowledged notes.
+func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestAcknowledgedSurvivesKill$")
+	cmd.Env = append(os.Environ(), childDir+"="+dir)
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	lines := bufio.NewScanner(out)
+	for n := 0; lines.Scan(); {
+		if _, err := fmt.Sscanf(lines.Text(), "acked %d", &acked); err != nil {
+			continue
+		}
+		if n++; n == 10 {
+			time.AfterFunc(after, func() { _ = cmd.Process.Kill() })
+		}
+	}
+	require.Error(t, cmd.Wait(), "the child runs until it is killed")
+	return acked
+}
+
+func TestInterruptedBootstrapIsCompleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		store, err := openStore(t.Context(), Options{Dir: dir})
+		require.NoError(t, err)
+		_, err = openIdentity(testOptions(dir).withDefaults(), store)
+		require.NoError(t, err)
+		require.NoError(t, store.SetUint64([]byte("CurrentTerm"), 1)) // what Raft's bootstrap writes first
+		require.NoError(t, store.Close())
+		r := openLeading(t, testOptions(dir))
+		require.NotEmpty(t, r.State().Cluster)
+		require.NoError(t, r.Close())
+	})
+}
+
+func TestSnapshots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := openLeading(t, testOptions(dir))
+		for i := range 2 {
+			_, err := r.Apply(t.Context(), note(i))
+			require.NoError(t, err)
+			require.NoError(t, r.raft.Snapshot().Error())
+		}
+		want, err := r.Apply(t.Context(), note(2))
+		require.NoError(t, err)
+		require.NoError(t, r.Close())
+		files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
+		require.NoError(t, err)
+		require.Len(t, files, 2)
+
+		for damaged := range 3 { // none, the newest, both
+			if damaged > 0 {
+				path := files[len(files)-damaged]
+				require.NoError(t, os.WriteFile(path, []byte(`{"format":1,"registry":{}}`), 0o600))
+			}
+			if damaged == 2 {
+				_, err = Open(t.Context(), testOptions(dir))
+				require.ErrorContains(t, err, "snapshots")
+				break
+			}
+			r = openLeading(t, testOptions(dir))
+			requireSameJSON(t, want, r.State())
+			require.NoError(t, r.Close())
+		}
+	})
+}
+
+func TestSnapshotOfAnotherFormat(t *testing.T) {
+	m := newMachine(protocol.Program{}, func(registry.Registry) {})
+	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":1}`)), "format 1")
+	require.ErrorContains(t, m.Restore(fileOf(t, `{"form`)), "not valid")
+	require.NoError(t, m.Restore(fileOf(t, `{"format":1,"registry":{"cluster":"c"}}`)))
+	require.Equal(t, "c", m.state.Load().Cluster)
+	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":9,"registry":{}}`)), "format 9")
+	require.ErrorContains(t, m.err(), "format 9")
+}
+
+func fileOf(t *testing.T, text string) *os.File {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "f")
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	f, err := os.Open(path)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = f.Close() })
+	return f
+}
+
+// What a monitor cannot read again ends it at each start.
+func TestTheLargestRegistryIsReadAgain(t *testing.T) {
+	testsize.FullOnly(t)
+	reg := largest.Registry(t)
+	adopt := &registry.Adopt{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
+	for _, n := range reg.Nodes {
+		adopt.Nodes = append(adopt.Nodes, n)
+	}
+	for id, r := range reg.Maps {
+		adopt.Maps = append(adopt.Maps, registry.AdoptMap{Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Primary: r.Primary, Members: r.Members})
+	}
+	for _, c := range []registry.Command{
+		{Adopt: adopt},
+		{TakeUsers: &reg.Users},
+		{Register: &registry.Register{Node: reg.Nodes[largest.Name(0)], Committed: reg.Committed}},
+	} {
+		data, err := encodeCommand(c)
+		require.NoError(t, err)
+		got, err := decodeCommand(data, protocol.Program{Level: math.MaxUint32})
+		require.NoError(t, err)
+		require.Equal(t, c, got)
+	}
+
+	var file bytes.Buffer
+	require.NoError(t, encodeSnapshot(&file, reg))
+	got, err := decodeSnapshot(&file, protocol.Program{Level: math.MaxUint32})
+	require.NoError(t, err)
+	require.Len(t, got.History, registry.MaxHistory)
+	require.Equal(t, reg.History[0], got.History[0])
+	require.Equal(t, reg.Maps, got.Maps)
+	require.Equal(t, reg.Users, got.Users)
+}
+
+func TestCommandsAreBounded(t *testing.T) {
+	empty, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{}})
+	require.NoError(t, err)
+	room := maxCommand - (len(empty) - entryHeader)
+	for _, n := range []int{room - 1, room} {
+		_, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
+		require.NoError(t, err)
+	}
+	_, err = encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", room+1)}})
+	require.ErrorContains(t, err, "the command has 4194305 bytes, and at most 4194304 are possible")
+}
+
+// Every failover waits for an Apply. The aim is at most 2 ms.
+func BenchmarkApply(b *testing.B) {
+	r := openLeading(b, testOptions(b.TempDir()))
+	for i := 0; b.Loop(); i++ {
+		_, err := r.Apply(b.Context(), note(i))
+		require.NoError(b, err)
+	}
+	require.NoError(b, r.Close())
+}

@@ -1,0 +1,107 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	protocolregistry "understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+// versionOne is a registry in which each map is at version 1.
+type versionOne struct {
+	lagging
+	applied atomic.Int64
+}
+
+func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Registry, error) {
+	change := c.ChangeInSync
+	if change.Version != 1 {
+		return v.State(), problem.Errorf(problem.StaleVersion, "map %d is at version 1", change.Map)
+	}
+	v.applied.Add(1)
+	return registry.Registry{Maps: map[protocol.MapID]protocol.MapConfig{change.Map: {Map: change.Map, Version: 2}}}, nil
+}
+
+// proposeVersions proposes a change of the maps 0, 1, 2 and so on, each on the given version.
+func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAnswer, int, error) {
+	var changes []protocol.ChangeInSync
+	for i, version := range versions {
+		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
+	}
+	reg := &versionOne{lagging: lagging{state: at(1)}}
+	answer, err := New(Options{Registry: reg}).Propose(t.Context(),
+		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
+	return answer, int(reg.applied.Load()), err
+}
+
+func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
+	answer, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
+	require.NoError(t, err)
+	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, answer.Record)
+	require.Equal(t, []protocol.MapConfig{{Map: 3, Version: 2}}, answer.More)
+
+	_, _, err = proposeVersions(t, []protocol.Version{0, 0})
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
+}
+
+func TestTheChangesOfAProposalAreBounded(t *testing.T) {
+	for _, count := range []int{wire.MaxChanges - 1, wire.MaxChanges, wire.MaxChanges + 1} {
+		versions := make([]protocol.Version, count)
+		for i := range versions {
+			versions[i] = 1
+		}
+		answer, applied, err := proposeVersions(t, versions)
+		if count > wire.MaxChanges {
+			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+			require.Zero(t, applied)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, count, applied)
+		require.Len(t, answer.More, count-1)
+	}
+}
+
+// A monitor that stops keeps nobody waiting for the end of a change.
+func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		measures, err := NewMetrics(prometheus.NewRegistry())
+		require.NoError(t, err)
+		c := New(Options{
+			Name: "m1", Membership: alone{}, Registry: &lagging{state: at(1), leads: true}, Config: failover.DefaultConfig(),
+			Dial:    func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+			Applied: func(protocolregistry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		})
+		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }
+		ctx, cancel := context.WithCancel(t.Context())
+		result := make(chan error, 1)
+		go func() { result <- c.Run(ctx) }()
+		answer := make(chan error, 1)
+		go func() {
+			_, err := c.Change(t.Context(), accepted)
+			answer <- err
+		}()
+		time.Sleep(50 * time.Millisecond)
+		began := time.Now()
+		cancel()
+		require.NoError(t, <-result)
+		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(<-answer))
+		require.Zero(t, time.Since(began))
+		_, err = c.Change(t.Context(), accepted)
+		require.ErrorIs(t, err, ErrStopped)
+	})
+}

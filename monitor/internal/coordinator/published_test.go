@@ -1,0 +1,163 @@
+package coordinator
+
+import (
+	"context"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestNewsAreToldOnce(t *testing.T) {
+	reg := &lagging{state: at(29), leads: true}
+	measures, err := NewMetrics(prometheus.NewRegistry())
+	require.NoError(t, err)
+	c := New(Options{
+		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+	})
+	_, _, changed := c.Latest()
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { require.NoError(t, c.Run(ctx)) })
+	requireChange(t, changed)
+
+	primaries, history, changed := c.Latest()
+	require.Len(t, primaries, 1)
+	primary := primaries[0]
+	require.EqualValues(t, 29, primary.Epoch)
+	require.EqualValues(t, 29, primary.Version)
+	require.Equal(t, "c", primary.Cluster)
+	require.Empty(t, primary.Name, "its node is not known")
+	require.Empty(t, history)
+	require.NoError(t, c.do(func(time.Time) {}))
+	select {
+	case <-changed:
+		t.Fatal("there were no other news")
+	default:
+	}
+
+	reg.mu.Lock()
+	reg.state.History = []registry.HistoryEvent{{ID: 7}}
+	reg.mu.Unlock()
+	c.RegistryChanged()
+	requireChange(t, changed)
+	_, history, changed = c.Latest()
+	require.EqualValues(t, 7, history[0].ID)
+
+	cancel()
+	running.Wait()
+	requireChange(t, changed)
+	primaries, _, changed = c.Latest()
+	require.EqualValues(t, 29, primaries[0].Epoch)
+	require.Nil(t, changed, "there will be no other")
+}
+
+func requireChange(t *testing.T, changed <-chan struct{}) {
+	t.Helper()
+	select {
+	case <-changed:
+	case <-time.After(5 * time.Second):
+		t.Fatal("nothing has changed")
+	}
+}
+
+func TestEachMapHasItsOwnView(t *testing.T) {
+	boot := protocol.Boot{Count: 1, Nonce: "b"}
+	reg := at(3)
+	reg.Nodes = map[string]registry.NodeEntry{}
+	for id, name := range map[protocol.MapID]string{0: "app1", 7: "app2"} {
+		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
+		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaBoot{UUID: protocol.UUID(name), Boot: boot}}
+	}
+	measures, err := NewMetrics(prometheus.NewRegistry())
+	require.NoError(t, err)
+	c := New(Options{
+		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+	})
+	c.reg, c.monitor = reg, failover.New(c.opts.Config, reg, time.Now())
+	c.publish()
+	first, unchanged := c.View(0)
+	require.Equal(t, wire.PrimaryEvent{Cluster: "c", MapName: "of app1", Name: "app1", Address: "app1:1", Epoch: 3, Version: 3}, first.Primary)
+	second, changed := c.View(7)
+	require.Equal(t, "app2:1", second.Primary.Address)
+	primaries, _, _ := c.Latest()
+	require.Len(t, primaries, 2)
+	require.Equal(t, "of app2", primaries[1].MapName)
+
+	delete(reg.Maps, 7)
+	c.publish()
+	requireChange(t, changed)
+	second, _ = c.View(7)
+	require.Zero(t, second)
+	select {
+	case <-unchanged:
+		t.Fatal("the other map has the same primary")
+	default:
+	}
+}
+
+// A standby may be read from while it is in the in-sync set, means to stay there,
+// and is heard.
+func TestWhoMayBeReadFrom(t *testing.T) {
+	boot := protocol.Boot{Count: 1, Nonce: "b"}
+	reg := at(3)
+	reg.Nodes = map[string]registry.NodeEntry{}
+	names := []string{"app1", "app2", "app3", "app4", "app5", "app6"}
+	for _, name := range names {
+		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
+	}
+	rec := reg.Maps[0]
+	rec.Primary = protocol.ReplicaBoot{UUID: "app1", Boot: boot}
+	rec.Members = []protocol.UUID{"app1", "app2", "app3", "app4", "app5"}
+	rec.InSync = []protocol.UUID{"app1", "app2", "app4", "app5"}
+	rec.Leaving = []protocol.UUID{"app4"}
+	reg.Maps[0] = rec
+
+	measures, err := NewMetrics(prometheus.NewRegistry())
+	require.NoError(t, err)
+	c := New(Options{
+		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+	})
+	now := time.Now()
+	c.reg = reg
+	c.monitor = failover.New(c.opts.Config, reg, now)
+	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
+		require.NoError(t, c.monitor.Heard(protocol.NodeReport{
+			Cluster: "c", Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1",
+			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 3, Seq: seq}}},
+		}, now))
+	}
+	c.publish()
+	first, changed := c.View(protocol.DefaultMap)
+	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}}, first.InSync)
+	require.Equal(t, reroute.Target{Name: "app4", Address: "app4:1", Epoch: 3}, first.Standby, "the most advanced of those in sync")
+	require.Equal(t, names, c.Nodes())
+	require.Len(t, first.Processes(), len(names), "any node may know the way to the primary")
+
+	rec.Leaving, rec.Version = nil, 4
+	reg.Maps[0] = rec
+	c.reg = reg
+	c.publish()
+	requireChange(t, changed)
+	second, _ := c.View(protocol.DefaultMap)
+	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}, {Name: "app4", Address: "app4:1", Epoch: 3}}, second.InSync)
+
+	rec.Members, rec.InSync, rec.Version = []protocol.UUID{"app1", "app6"}, []protocol.UUID{"app1"}, 5
+	reg.Maps[0] = rec
+	c.publish()
+	third, _ := c.View(protocol.DefaultMap)
+	require.Zero(t, third.Standby, "app6 is empty, and the others are no members")
+}

@@ -1,0 +1,106 @@
+package orders
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
+// that stop all writes.
+func configure(ctx context.Context, o *order) (any, error) {
+	patch, err := web.ReadBody(o.w, o.r, wire.MaxOrder, nil)
+	if err != nil {
+		return nil, err
+	}
+	o.detail = protocol.Line(string(patch), protocol.MaxDetail)
+	old := o.Registry.State().Settings
+	next, err := patched(old, patch)
+	if err != nil {
+		return nil, err
+	}
+	reg, err := o.apply(ctx, registry.Command{SetConfig: &registry.SetConfig{Settings: next, Over: &old, Force: o.flag("force")}})
+	out := wire.Configured{Settings: next}
+	if want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers); want > have {
+		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
+	}
+	return out, err
+}
+
+// patched returns the settings with the changes of an operator.
+func patched(s protocol.Settings, patch []byte) (protocol.Settings, error) {
+	dec := json.NewDecoder(bytes.NewReader(patch))
+	dec.DisallowUnknownFields()
+	err := dec.Decode(&s)
+	wrong, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
+	switch {
+	case err == nil && dec.More():
+		err = errors.New("there is text after the JSON object")
+	case errors.Is(err, io.EOF):
+		err = errors.New("the request is empty")
+	case mistyped:
+		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(wrong.Field, "what names them"), wrong.Value)
+	}
+	if err != nil {
+		err = problem.Errorf(problem.BadRequest, "the settings are not valid: %v; client -settings shows all", err)
+	}
+	return s, err
+}
+
+// adopt rebuilds a lost registry from the nodes.
+func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
+	var cmd *registry.Adopt
+	heard, err := o.Coordinator.Witnesses()
+	if err != nil {
+		return nil, err
+	}
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		var err error
+		cmd, err = m.Adoption(failover.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
+		return registry.Command{Adopt: cmd}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := wire.Adopted{Node: c.Node, Cluster: cmd.Cluster, Loss: cmd.Loss, Heard: heard.Heard, Maps: []protocol.MapConfig{}}
+	for _, g := range cmd.Maps {
+		out.Maps = append(out.Maps, reg.Maps[g.Map])
+	}
+	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
+	out.Serving = o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool {
+		for _, g := range cmd.Maps {
+			if !o.serves(g.Map, g.Epoch) {
+				return false
+			}
+		}
+		return true
+	})
+	return out, nil
+}
+
+// addMonitor adds a monitor that is running.
+func addMonitor(ctx context.Context, o *order, c wire.MonitorOrder) (any, error) {
+	err := o.Membership.Add(ctx, c)
+	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
+}
+
+// removeMonitor removes a monitor. The answer leaves it out, even if this monitor has not seen the
+// change yet.
+func removeMonitor(ctx context.Context, o *order) (any, error) {
+	err := o.Membership.Remove(ctx, o.name)
+	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorView) bool { return m.Name == o.name })
+	return wire.Monitors{Monitors: left}, err
+}

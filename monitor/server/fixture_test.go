@@ -1,0 +1,120 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/monitor/internal/orders"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fakeCoordinator is a fake [apiCoordinator] that answers every call with err, or well.
+type fakeCoordinator struct {
+	err      error
+	conns    []any
+	closed   chan any
+	beats    []*wire.Heartbeat
+	proposed []*wire.Proposal
+	news
+}
+
+func (c *fakeCoordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error) {
+	c.conns, c.beats = append(c.conns, conn), append(c.beats, hb)
+	return &wire.Assignment{V: wire.Format, Cluster: "c1"}, c.err
+}
+
+func (c *fakeCoordinator) ConnClosed(conn any) {
+	if c.closed != nil {
+		c.closed <- conn
+	}
+}
+
+func (c *fakeCoordinator) Propose(_ context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
+	c.proposed = append(c.proposed, p)
+	return wire.ProposalAnswer{V: wire.Format, Record: protocol.MapConfig{Version: 8}}, c.err
+}
+
+func (c *fakeCoordinator) Cluster() wire.Cluster {
+	return wire.Cluster{Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
+}
+
+func (c *fakeCoordinator) History() wire.History {
+	return wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "founded"}}}
+}
+
+func (c *fakeCoordinator) Explain() (wire.Explain, error) {
+	return wire.Explain{Cluster: "c1", Leads: true, Maps: []wire.Explanation{}}, nil
+}
+
+func (c *fakeCoordinator) Witnesses() (wire.Witnesses, error) {
+	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, c.err
+}
+
+func (c *fakeCoordinator) Users() wire.Users {
+	return wire.Users{Users: []wire.UserView{{UserOrder: wire.UserOrder{Name: "ann", Can: protocol.MayRead}, Passwords: 1}}}
+}
+
+func (c *fakeCoordinator) MapView(name string) (wire.MapView, error) {
+	return wire.MapView{Map: 7, Name: name}, c.err
+}
+
+func (c *fakeCoordinator) Ready() error { return c.err }
+
+// named answers with its own name and the path, like a part behind the interface.
+func named(name string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = w.Write([]byte(name + " " + r.Method + " " + r.RequestURI))
+	})
+}
+
+func newAPI(c *fakeCoordinator) *endpoint.Router {
+	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft")})
+}
+
+func route(process daemon.Options, o apiOptions) *endpoint.Router {
+	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
+	o.Orders, o.Requests = orders.Index(), newRequests(func() map[string]wire.Waits { return nil })
+	addPaths(r, o)
+	orders.Route(r, orders.Options{Membership: new(voters)}) // the tests call none
+	return r
+}
+
+// voters let every order be carried out here.
+type voters struct{ orders.Membership }
+
+func (voters) AtLeader(next http.Handler) http.Handler { return next }
+
+func ask(t *testing.T, h http.Handler, method, path, body string, header ...string) *httptest.ResponseRecorder {
+	t.Helper()
+	r := httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader(body))
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return w
+}
+
+func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+	t.Helper()
+	require.Equal(t, status, w.Code, w.Body)
+	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
+	var b web.ErrorBody
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
+	require.Equal(t, code, b.Code)
+	require.Equal(t, status, b.Status)
+	require.Contains(t, b.Detail, words)
+}

@@ -1,0 +1,121 @@
+package server
+
+import (
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"understudy.example/pkg/daemon/endpoint"
+)
+
+// clientMetrics measure clients' requests.
+type clientMetrics struct {
+	requests *prometheus.CounterVec
+	duration *prometheus.HistogramVec
+	reads    *prometheus.CounterVec
+	again    *prometheus.CounterVec
+	nodes    func() []string // names of the cluster's nodes
+	known    sync.Map        // names of nodes that have a counter
+}
+
+func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientMetrics {
+	m := &clientMetrics{
+		nodes: nodes,
+		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "understudy_proxy_requests_total",
+			Help: "Requests of the client API that this monitor answered, by operation and HTTP status.",
+		}, []string{"op", "code"}),
+		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "understudy_proxy_request_duration_seconds",
+			Help:    "Time from a request's arrival to the end of its answer, by operation.",
+			Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 14), // 0.1 ms to 15 s
+		}, []string{"op"}),
+		reads: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "understudy_proxy_reads_total",
+			Help: "Reads through this monitor, by the node that answered.",
+		}, []string{"node"}),
+		again: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "understudy_proxy_reads_resent_total",
+			Help: "Reads that were repeated at the primary because a standby did not answer in time, by standby.",
+		}, []string{"node"}),
+	}
+	reg.MustRegister(m.requests, m.duration, m)
+	return m
+}
+
+// observe records an answered request.
+func (m *clientMetrics) observe(op string, status int, node string, took time.Duration) {
+	m.requests.WithLabelValues(op, statusText(status)).Inc()
+	m.duration.WithLabelValues(op).Observe(took.Seconds())
+	if node != "" && (op == "get" || op == "list" || op == "state") {
+		m.reads.WithLabelValues(node).Inc()
+		m.note(node)
+	}
+}
+
+// resent counts a read that was sent to the primary because a standby did not answer in time.
+func (m *clientMetrics) resent(standby string) {
+	m.again.WithLabelValues(standby).Inc()
+	m.note(standby)
+}
+
+// note records that a node has a counter. Call it after the counter was increased: if Collect
+// removes the node in between, the next Collect finds it again.
+func (m *clientMetrics) note(node string) {
+	if _, known := m.known.Load(node); !known {
+		m.known.Store(node, nil)
+	}
+}
+
+// Describe implements prometheus.Collector, for the counters by node.
+func (m *clientMetrics) Describe(out chan<- *prometheus.Desc) {
+	m.reads.Describe(out)
+	m.again.Describe(out)
+}
+
+// Collect implements prometheus.Collector. It drops the counters of removed nodes.
+func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
+	now := map[string]bool{}
+	for _, name := range m.nodes() {
+		now[name] = true
+	}
+	m.known.Range(func(name, _ any) bool {
+		if !now[name.(string)] {
+			m.known.Delete(name)
+			m.reads.DeleteLabelValues(name.(string))
+			m.again.DeleteLabelValues(name.(string))
+		}
+		return true
+	})
+	m.reads.Collect(out)
+	m.again.Collect(out)
+}
+
+// statusText formats a status without an allocation in the common cases.
+func statusText(status int) string {
+	switch status {
+	case 200:
+		return "200"
+	case 204:
+		return "204"
+	}
+	return strconv.Itoa(status)
+}
+
+// gauges registers the metrics that are read at each scrape.
+func (m *clientMetrics) gauges(reg prometheus.Registerer, port *endpoint.Endpoint) {
+	gauge := func(name, help string, value func() float64) {
+		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))
+	}
+	gauge("held_requests", "Requests that wait at this monitor for a primary.", func() float64 {
+		held := 0
+		for _, c := range port.Maps.All() {
+			held += c.Held()
+		}
+		return float64(held)
+	})
+	gauge("body_bytes", "Memory that pending requests use at this monitor, in bytes.", func() float64 { return float64(port.Memory.Used()) })
+	gauge("watchers", "Open watches at this monitor.", func() float64 { return float64(port.Clients.Watches()) })
+}

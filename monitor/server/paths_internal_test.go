@@ -1,0 +1,159 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/wire"
+)
+
+// members is a fake [apiMembership] that notes what the leader alone is asked.
+type members struct {
+	err      error
+	atLeader []string
+	met      []wire.MonitorSelf
+	joined   []wire.MonitorSelf
+}
+
+func (p *members) AtLeader(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.atLeader = append(p.atLeader, r.Method+" "+r.URL.Path)
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (p *members) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
+
+func (p *members) Meet(who wire.MonitorSelf) wire.MonitorSelf {
+	p.met = append(p.met, who)
+	return p.Self()
+}
+
+func (p *members) Join(_ context.Context, who wire.MonitorSelf) error {
+	p.joined = append(p.joined, who)
+	return p.err
+}
+
+func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
+	p := new(members)
+	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
+	for _, call := range [][2]string{
+		{"GET", "/v1/explain"},
+		{"POST", wire.PathProposal},
+		{"POST", wire.PathJoin},
+	} {
+		p.atLeader = nil
+		ask(t, a, call[0], call[1], "{}")
+		require.Equal(t, []string{call[0] + " " + call[1]}, p.atLeader)
+	}
+	p.atLeader = nil
+	for _, call := range [][2]string{
+		{"GET", "/v1/cluster"},
+		{"GET", "/v1/history"},
+		{"GET", "/readyz"},
+		{"POST", wire.PathMeet},
+		{"GET", wire.PathRaft},
+		{"PUT", "/v1/kv/k"},
+		{"GET", "/v1/state"},
+	} {
+		ask(t, a, call[0], call[1], "{}")
+	}
+	require.Empty(t, p.atLeader, "every monitor does this itself")
+}
+
+func TestMonitorsMeetAndJoin(t *testing.T) {
+	p := new(members)
+	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
+	require.Equal(t, http.StatusOK, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`).Code)
+	require.Equal(t, "m2-x", p.joined[0].ID)
+	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
+
+	w := ask(t, a, "POST", wire.PathMeet, `{"v":1,"name":"m2","id":"m2-x"}`)
+	require.Contains(t, w.Body.String(), `"name":"m1"`)
+	require.Equal(t, "m2-x", p.met[0].ID)
+	requireProblem(t, ask(t, a, "POST", wire.PathMeet, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
+
+	p.err = problem.Errorf(problem.DuplicateNode, "another monitor named m2")
+	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
+}
+
+// BenchmarkHeartbeat is one heartbeat of a registered node and its answer, from
+// socket to core and back, both ends included.
+func BenchmarkHeartbeat(b *testing.B) {
+	l, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(b, err)
+	o := DefaultOptions()
+	o.Data, o.Listen = b.TempDir(), l.Addr().String()
+	o.Settings.WantCopies = 1
+	require.NoError(b, l.Close())
+	ctx, stop := context.WithCancel(b.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- Run(ctx, o) }()
+	defer func() { stop(); require.NoError(b, <-ended) }()
+
+	for _, c := range []struct {
+		name    string
+		maps    int
+		changed bool // between two heartbeats
+	}{{"1 map", 1, false}, {"1000 maps", protocol.MaxMaps, false}, {"1000 maps, written to", protocol.MaxMaps, true}} {
+		b.Run(c.name, func(b *testing.B) { benchmarkHeartbeat(b, o.Listen, c.maps, c.changed) })
+	}
+}
+
+func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
+	s := &heartbeat.Sender{Dial: new(net.Dialer).DialContext, Monitor: monitor, Timeout: 10 * time.Second}
+	defer s.Close()
+	hb := wire.Heartbeat{
+		V: wire.Format, Sees: map[string]string{"app2": wire.SeesUp, "app3": wire.SeesUp},
+		NodeReport: protocol.NodeReport{
+			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Boot: protocol.Boot{Count: 1, Nonce: "00c0ffee"},
+			Address: "127.0.0.1:9", Priority: 50, SeenMS: map[string]int64{"app2": 12, "app3": 345},
+		},
+	}
+	held := protocol.NodeReport{State: protocol.StateStandby}
+	var m heartbeat.Message
+	stale, round := true, 0
+	beat := func() (*wire.Assignment, error) {
+		var err error
+		if stale || changed {
+			m.Maps = &protocol.NodeReport{State: held.State, Maps: slices.Clone(held.Maps)}
+			round++
+			for i := range m.Maps.Maps {
+				m.Maps.Maps[i].Keys += round
+			}
+			stale = false
+		}
+		hb.Sent = time.Now()
+		m.Beat, err = json.Marshal(hb)
+		require.NoError(b, err)
+		return s.Send(b.Context(), m)
+	}
+	require.Eventually(b, func() bool {
+		assignment, err := beat()
+		return err == nil && len(assignment.Nodes) == 1
+	}, 10*time.Second, 10*time.Millisecond)
+	at := protocol.Position{Epoch: 3, Seq: 1042}
+	for i := range maps {
+		held.Maps = append(held.Maps, protocol.MapReport{Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Role: protocol.RoleStandby, State: protocol.StateStandby, Epoch: 3, Version: 57, Position: at, Durable: 1042, Commit: at, Keys: 210, Bytes: 65536})
+	}
+	stale = true
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := beat(); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

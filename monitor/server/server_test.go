@@ -1,0 +1,149 @@
+package server
+
+import (
+	"context"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/monitor/internal/coordinator"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	protocolmonitor "understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+)
+
+// found is closed when a text is written to the log.
+type found struct {
+	text string
+	seen chan struct{}
+	once atomic.Bool
+}
+
+func (f *found) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), f.text) && !f.once.Swap(true) {
+		close(f.seen)
+	}
+	return len(line), nil
+}
+
+// A monitor whose rules hang still accepts connections. Its watchdog must see it all the same.
+// Bubbles have no such locks, so this is real time.
+func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, ln.Close())
+	log := &found{text: `"will_be_ended":true`, seen: make(chan struct{})}
+	said := make(chan string, 1000)
+	o := DefaultOptions()
+	o.Listen, o.Data, o.Log = ln.Addr().String(), t.TempDir(), zerolog.New(log)
+	o.SecretFile = filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(o.SecretFile, []byte(secure.NewLine()), 0o600))
+	o.Supervisor = daemon.Supervisor{Watchdog: 2 * time.Second, Notify: func(m string) error { said <- m; return nil }}
+	require.NoError(t, o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}))
+
+	port, err := o.Network.Listen(t.Context(), o.Listen)
+	require.NoError(t, err)
+	m, err := open(t.Context(), o)
+	require.NoError(t, err)
+	g := daemon.NewGroup(t.Context(), o.Log)
+	g.Go("coordinator", m.coordinator.Run)
+	m.port.Start(g, port)
+	defer func() {
+		g.Stop()
+		require.NoError(t, g.Wait())
+		require.NoError(t, m.registry.Close())
+	}()
+	require.Equal(t, "READY=1", <-said)
+	for range 3 {
+		require.Equal(t, "WATCHDOG=1", <-said)
+	}
+
+	hangs, goOn := make(chan struct{}), make(chan struct{})
+	go func() {
+		_ = m.coordinator.Event(func(*protocolmonitor.Monitor, time.Time) { close(hangs); <-goOn })
+	}()
+	<-hangs
+	for len(said) > 0 {
+		<-said
+	}
+	<-log.seen
+	require.LessOrEqual(t, len(said), 1, "an answer may have been on its way")
+	close(goOn)
+	for range 3 {
+		require.Equal(t, "WATCHDOG=1", <-said)
+	}
+}
+
+// maps is a registry that has only maps.
+type maps map[protocol.MapID]protocol.MapConfig
+
+func (m maps) State() registry.Registry { return registry.Registry{Cluster: "c1", Maps: m} }
+
+func (m maps) Apply(context.Context, registry.Command) (registry.Registry, error) {
+	return m.State(), nil
+}
+
+func (m maps) HandOver(context.Context, string) error { return nil }
+
+func (m maps) Leader() bool { return true }
+
+func (m maps) Informed() bool { return true }
+
+func (m maps) LeaderName() string { return "m1" }
+
+func (m maps) Term() uint64 { return 1 }
+
+// The clients of dropped maps would else look for a primary for as long as the monitor runs.
+func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
+	known := maps{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
+	c := coordinator.New(coordinator.Options{Name: "m1", Registry: known, Log: zerolog.Nop()})
+	m := &monitor{coordinator: c, requests: newRequests(nil)}
+	m.serve(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
+	ctx, cancel := context.WithCancel(t.Context())
+	defer func() {
+		cancel()
+		require.NoError(t, m.port.Maps.Run(ctx))
+	}()
+	_, err := m.port.Maps.Of(7)
+	require.NoError(t, err)
+	m.set(protocol.DefaultSettings())
+	require.Len(t, m.port.Maps.All(), 1)
+	delete(known, 7)
+	m.set(protocol.DefaultSettings())
+	require.Empty(t, m.port.Maps.All())
+	_, err = m.port.Maps.Of(7)
+	require.Equal(t, problem.NotFound, problem.CodeOf(err))
+}
+
+// A node that was removed would else be shown for as long as the monitor runs.
+func TestNothingIsKeptOfRemovedNodes(t *testing.T) {
+	reg, nodes := prometheus.NewRegistry(), []string{"app1", "app2"}
+	m := newClientMetrics(reg, func() []string { return nodes })
+	m.observe("get", 200, "app1", time.Millisecond)
+	m.observe("get", 404, "app2", time.Millisecond)
+	m.observe("put", 204, "app2", time.Millisecond) // no read
+	m.observe("get", 503, "", time.Millisecond)     // nobody answered
+	m.resent("app2")
+	count := func() int {
+		n, err := testutil.GatherAndCount(reg, "understudy_proxy_reads_total", "understudy_proxy_reads_resent_total")
+		require.NoError(t, err)
+		return n
+	}
+	require.Equal(t, 3, count())
+	nodes = []string{"app1"}
+	require.Equal(t, 1, count())
+	require.InDelta(t, 1, testutil.ToFloat64(m.reads.WithLabelValues("app1")), 0)
+}
