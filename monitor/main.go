@@ -1,5 +1,7 @@
 // Command monitor runs a monitor of Understudy. It watches the nodes, promotes a standby when
 // the primary of a map fails, and forwards client requests to the primaries.
+//
+// This file only parses the flags. Package server runs the monitor.
 package main
 
 import (
@@ -14,7 +16,7 @@ import (
 )
 
 func main() {
-	daemon.SetTimerSlack(time.Millisecond) // a monitor rarely waits for its disk
+	daemon.SetTimerSlack(time.Millisecond) // A monitor rarely waits for its disk: see SetTimerSlack.
 	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "monitor", options, server.Run))
 }
 
@@ -23,33 +25,40 @@ func options(args []string, stderr *daemon.Output) (server.Options, error) {
 	o := server.DefaultOptions()
 	s := &o.Settings
 	fs := flag.NewFlagSet("monitor", flag.ContinueOnError)
-	fs.Func("peers", "all monitors that create the registry together, including this one, as `NAME=host:port,…` (default: this one alone)", func(text string) (err error) {
-		o.Peers, err = server.ParsePeers(text)
-		return err
-	})
-	fs.StringVar(&o.Hook.Command, "hook-command", "", "shell `command` to run when the primary changes, and when no spare can replace a missing member")
+	fs.Func("peers",
+		"all monitors that create the registry together, including this one, as `NAME=host:port,…` (default: this one alone)",
+		func(text string) (err error) {
+			o.Peers, err = server.ParsePeers(text)
+			return err
+		})
+	fs.StringVar(&o.Hook.Command, "hook-command", "",
+		"shell `command` to run when the primary changes, and when no spare can replace a missing member")
 	fs.StringVar(&o.Hook.URL, "webhook", "", "`URL` to call for the same events")
-	secret := fs.String("webhook-secret-file", "", "`file` with the secret that signs the webhook's requests")
-	means := map[string]string{}
+	secretFile := fs.String("webhook-secret-file", "", "`file` with the secret that signs the webhook's requests")
+
+	// The flags of the cluster's settings take their help from the list that client -settings shows.
+	help := map[string]string{}
 	for _, known := range s.List() {
-		means[known.Name] = "new clusters: " + known.Meaning
+		help[known.Name] = "new clusters: " + known.Meaning
 	}
-	fs.DurationVar((*time.Duration)(&s.HeartbeatInterval), "heartbeat-interval", time.Duration(s.HeartbeatInterval), means["heartbeat-interval"])
-	fs.DurationVar((*time.Duration)(&s.HeartbeatExpiry), "heartbeat-expiry", time.Duration(s.HeartbeatExpiry), means["heartbeat-expiry"])
-	fs.IntVar(&s.Retries, "retries", s.Retries, means["retries"])
-	fs.DurationVar((*time.Duration)(&s.RetryInterval), "retry-interval", time.Duration(s.RetryInterval), means["retry-interval"])
-	fs.IntVar(&s.WantCopies, "want-copies", s.WantCopies, means["want-copies"])
-	fs.IntVar(&s.MinCopies, "min-copies", s.MinCopies, means["min-copies"])
-	fs.StringVar(&s.Topology, "topology", s.Topology, means["topology"])
-	fs.DurationVar((*time.Duration)(&s.ReplaceAfter), "replace-after", time.Duration(s.ReplaceAfter), means["replace-after"])
-	fs.StringVar(&s.Reads, "reads", s.Reads, means["reads"])
-	fs.DurationVar((*time.Duration)(&s.Hold), "hold", time.Duration(s.Hold), means["hold"])
+	durationVar := func(d *time.Duration, name string) { fs.DurationVar(d, name, *d, help[name]) }
+	durationVar((*time.Duration)(&s.HeartbeatInterval), "heartbeat-interval")
+	durationVar((*time.Duration)(&s.HeartbeatExpiry), "heartbeat-expiry")
+	fs.IntVar(&s.Retries, "retries", s.Retries, help["retries"])
+	durationVar((*time.Duration)(&s.RetryInterval), "retry-interval")
+	fs.IntVar(&s.WantCopies, "want-copies", s.WantCopies, help["want-copies"])
+	fs.IntVar(&s.MinCopies, "min-copies", s.MinCopies, help["min-copies"])
+	fs.StringVar(&s.Topology, "topology", s.Topology, help["topology"])
+	durationVar((*time.Duration)(&s.ReplaceAfter), "replace-after")
+	fs.StringVar(&s.Reads, "reads", s.Reads, help["reads"])
+	durationVar((*time.Duration)(&s.Hold), "hold")
+
 	if err := o.Parse(fs, "monitor", args, stderr); err != nil {
 		return o, err
 	}
-	fs.Visit(func(f *flag.Flag) { o.Given = append(o.Given, f.Name) })
-	if *secret != "" {
-		text, err := os.ReadFile(*secret)
+	fs.Visit(func(f *flag.Flag) { o.GivenFlags = append(o.GivenFlags, f.Name) })
+	if *secretFile != "" {
+		text, err := os.ReadFile(*secretFile)
 		if err != nil {
 			return o, fmt.Errorf("read the webhook's secret: %w", err)
 		}

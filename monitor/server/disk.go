@@ -17,35 +17,43 @@ import (
 )
 
 const (
-	// probeEvery is the interval of the disk probe.
-	probeEvery = 10 * time.Second
-	// probeBytes is the size of the probe: more than the registry writes for a failover.
+	// probeInterval is the time between two probes of the disk.
+	probeInterval = 10 * time.Second
+	// probeBytes is the size of a probe. It is more than the registry writes for a failover.
 	probeBytes = 64 << 10
-	// probeLate is how long a write may take before the disk counts as failed.
-	probeLate = 2 * time.Second
+	// probeTimeout is how long a write may take before the disk counts as failed.
+	probeTimeout = 2 * time.Second
 )
 
-// diskProbe detects that the registry's disk cannot be written, before a failover needs it.
+// diskProbe detects that the registry's disk cannot be written, before a failover needs it. An idle registry rarely
+// writes, so the probe writes a file of its own. Err may be called concurrently with Run.
 type diskProbe struct {
 	*disk.Probe
-	file    string
-	log     string                // the registry's file
-	opened  fs.FileInfo           // of log; nil: it was not there yet
-	reserve *disk.Reserve         // disk space for the registry
-	err     atomic.Pointer[error] // result of the last write
+	file    string                // the path that the probe writes
+	logFile string                // the path of the registry's log
+	logInfo fs.FileInfo           // logFile as the probe first found it, or nil
+	reserve *disk.Reserve         // the disk space that is kept for the registry
+	err     atomic.Pointer[error] // the result of the last probe
 }
 
 func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
 	file := filepath.Join(dir, "probe")
-	return &diskProbe{Probe: disk.NewProbe(disk.OS(), file), file: file, log: filepath.Join(dir, consensus.LogFile), reserve: reserve}
+	return &diskProbe{
+		Probe:   disk.NewProbe(disk.OS(), file),
+		file:    file,
+		logFile: filepath.Join(dir, consensus.LogFile),
+		reserve: reserve,
+	}
 }
 
-// Run probes the disk until ctx ends. It calls failed after each failed write.
+// Run probes the disk until ctx ends, and calls failed after each failed probe. A full disk is no failure while the
+// reserve has enough space for a failover.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
 	for {
-		err := d.Write(make([]byte, probeBytes), d.ready)
+		err := d.Write(make([]byte, probeBytes), d.prepare)
 		if err == nil || disk.IsFull(err) {
-			_ = os.Remove(d.file) // the next write needs room again, and the registry all that is left
+			// Overwriting the file would succeed on a full disk, and the registry needs the space that is left.
+			_ = os.Remove(d.file)
 		}
 		if disk.IsFull(err) && d.reserve.Size() >= probeBytes {
 			log.Error().Err(err).Msg("the disk is full, and only the registry's reserve is left: make room")
@@ -59,32 +67,32 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(probeEvery)):
+		case <-time.After(wake.Until(probeInterval)):
 		}
 	}
 }
 
-// ready checks the registry's file, and fills the reserve.
-func (d *diskProbe) ready() error {
-	if err := d.place(); err != nil {
+// prepare runs before each write of the probe. It checks the registry's log, and refills the reserve.
+func (d *diskProbe) prepare() error {
+	if err := d.checkLogFile(); err != nil {
 		return err
 	}
 	return d.reserve.Fill()
 }
 
-// place returns an error if the registry's file is no longer the one that was opened. The next start
-// would not find what this process has written.
-func (d *diskProbe) place() error {
-	if d.opened == nil {
-		d.opened, _ = os.Stat(d.log) // if it fails, the next probe tries it again
+// checkLogFile returns an error if the registry's log was deleted or replaced. Writes to the open file would still
+// succeed, but the next start would not find them.
+func (d *diskProbe) checkLogFile() error {
+	if d.logInfo == nil {
+		d.logInfo, _ = os.Stat(d.logFile) // If this fails, the next probe tries again.
 		return nil
 	}
-	return disk.CheckPlace(disk.OS(), "disk probe", d.log, d.opened)
+	return disk.CheckPlace(disk.OS(), "disk probe", d.logFile, d.logInfo)
 }
 
 // Err returns why the disk cannot be written, or nil.
 func (d *diskProbe) Err() error {
-	if waiting := d.Waiting(); waiting > probeLate {
+	if waiting := d.Waiting(); waiting > probeTimeout {
 		return fmt.Errorf("%s: no answer for %s", d.file, waiting.Round(time.Second))
 	}
 	if err := d.err.Load(); err != nil {

@@ -30,13 +30,13 @@ func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
 		require.Empty(t, files)
 
 		require.NoError(t, os.Mkdir(filepath.Join(dir, "probe"), 0o700)) // nothing can be written there
-		time.Sleep(probeEvery)
+		time.Sleep(probeInterval)
 		synctest.Wait()
 		require.ErrorContains(t, d.Err(), "probe")
 		require.Equal(t, 1, failures)
 
 		require.NoError(t, os.Remove(filepath.Join(dir, "probe")))
-		time.Sleep(probeEvery)
+		time.Sleep(probeInterval)
 		synctest.Wait()
 		require.NoError(t, d.Err())
 		require.Equal(t, 1, failures)
@@ -55,13 +55,13 @@ func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
 		go func() { _ = d.Run(ctx, zerolog.Nop(), func() {}) }()
 		synctest.Wait()
 		require.NoError(t, d.Err())
-		time.Sleep(probeEvery)
+		time.Sleep(probeInterval)
 		synctest.Wait()
 		require.NoError(t, d.Err())
 
 		require.NoError(t, os.Rename(dir, dir+"2"))
 		require.NoError(t, os.CopyFS(dir, os.DirFS(dir+"2")))
-		time.Sleep(probeEvery)
+		time.Sleep(probeInterval)
 		synctest.Wait()
 		require.ErrorIs(t, d.Err(), disk.ErrGone)
 	})

@@ -19,8 +19,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Limits of an event stream.
+// These are the limits of an event stream.
 const (
+	// A subscriber chooses the interval of the keep-alive comments within these bounds.
 	minKeepAlive = 100 * time.Millisecond
 	maxKeepAlive = 10 * time.Second // also the default
 	// eventTimeout bounds each write. A slower subscriber is disconnected; it can connect again
@@ -35,8 +36,8 @@ type subscription struct {
 	keepAlive time.Duration
 }
 
-// subscriptionOf reads the parameters. Last-Event-ID takes precedence over since: browsers send
-// it when they reconnect to the same URL.
+// subscriptionOf reads the parameters of a request for events. Last-Event-ID takes precedence over since, because
+// browsers send that header when they reconnect to the same URL.
 func subscriptionOf(r *http.Request) (subscription, error) {
 	s := subscription{keepAlive: maxKeepAlive}
 	query, err := url.ParseQuery(r.URL.RawQuery)
@@ -45,7 +46,8 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 	}
 	for name := range query {
 		if name != "since" && name != wire.QueryKeepAlive {
-			return s, problem.Errorf(problem.BadRequest, "unknown parameter %q: use since and %s", name, wire.QueryKeepAlive)
+			return s, problem.Errorf(problem.BadRequest,
+				"unknown parameter %q: use since and %s", name, wire.QueryKeepAlive)
 		}
 	}
 	name, text := "since", query.Get("since")
@@ -54,138 +56,148 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 	}
 	if text != "" {
 		s.resume = true
-		if s.since, err = strconv.ParseUint(text, 10, 64); err != nil {
-			return s, problem.Errorf(problem.BadRequest, "%s is %q: it must be the id of an event, a number", name, text)
+		s.since, err = strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			return s, problem.Errorf(problem.BadRequest,
+				"%s is %q: it must be the id of an event, a number", name, text)
 		}
 	}
 	if text := query.Get(wire.QueryKeepAlive); text != "" {
 		s.keepAlive, err = time.ParseDuration(text)
 		if err != nil || s.keepAlive < minKeepAlive || s.keepAlive > maxKeepAlive {
-			return s, problem.Errorf(problem.BadRequest, "%s is %q: it must be a duration from %s to %s", wire.QueryKeepAlive, text, minKeepAlive, maxKeepAlive)
+			return s, problem.Errorf(problem.BadRequest,
+				"%s is %q: it must be a duration from %s to %s", wire.QueryKeepAlive, text, minKeepAlive, maxKeepAlive)
 		}
 	}
 	return s, nil
 }
 
-// events answers GET /v1/events.
+// events answers GET /v1/events with server-sent events: first the primary of each map, and then every change of a
+// primary and every new event of the history.
 func (a *api) events(w http.ResponseWriter, r *http.Request) {
 	sub, err := subscriptionOf(r)
 	if err != nil {
 		a.Fail(w, r, err)
 		return
 	}
-	now := latestOf(a.coordinator)
-	if len(now.primaries) == 0 {
+	state := latestState(a.coordinator)
+	if len(state.primaries) == 0 {
 		a.Fail(w, r, problem.Errorf(problem.NoLeader, "%s", cmp.Or(a.coordinator.Cluster().Unknown, wire.NotKnown)))
 		return
 	}
 	h := w.Header()
 	h.Set("Content-Type", web.EventsType)
 	h.Set("Cache-Control", "no-store")
-	h.Set("X-Accel-Buffering", "no") // stops reverse proxies from buffering
-	h.Set("Connection", "close")     // the write deadline would affect later requests
+	h.Set("X-Accel-Buffering", "no") // Reverse proxies must not buffer the stream.
+	h.Set("Connection", "close")     // The write deadline would affect later requests.
 	w.WriteHeader(http.StatusOK)
 	if r.Method == http.MethodHead {
 		return
 	}
-	t := eventWriter{
-		w: w, to: http.NewResponseController(w), sent: sub.since, primaries: map[protocol.MapID]wire.PrimaryEvent{},
-		history: a.users.MayReadAll(r.Context()) == nil, shows: func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
+	writer := eventWriter{
+		out:          w,
+		controller:   http.NewResponseController(w),
+		lastID:       sub.since,
+		primaries:    map[protocol.MapID]wire.PrimaryEvent{},
+		showsHistory: a.users.MayReadAll(r.Context()) == nil,
+		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
 	}
-	if err := t.run(r.Context(), a.coordinator, now, sub); err != nil {
+	if err := writer.run(r.Context(), a.coordinator, state, sub); err != nil {
 		a.Process.Log.Debug().Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber lost")
 	}
 }
 
-// eventWriter sends events to one subscriber. A slow subscriber misses intermediate states of
-// the primary, but no event of the history.
+// eventWriter sends events to one subscriber, in the goroutine of its request. There is no queue: the writer
+// compares the coordinator's latest state with what it has sent. So a slow subscriber costs no memory and delays
+// nothing. It misses intermediate states of a primary, but no event that the history still has.
 type eventWriter struct {
-	w         http.ResponseWriter
-	to        *http.ResponseController
-	history   bool                                 // the subscriber may see the history
-	shows     func(protocol.MapID) bool            // it may see this map
-	primaries map[protocol.MapID]wire.PrimaryEvent // as last sent
-	sent      uint64                               // id of the newest history event that was sent
-	buf       []byte
+	out          http.ResponseWriter
+	controller   *http.ResponseController
+	showsHistory bool                                 // the subscriber may see the history
+	showsMap     func(protocol.MapID) bool            // reports whether the subscriber may see a map
+	primaries    map[protocol.MapID]wire.PrimaryEvent // what was last sent for each map
+	lastID       uint64                               // the id of the newest history event that was sent or skipped
+	buf          []byte                               // events that flush has not written yet
 }
 
-// latest is the result of [apiCoordinator].Latest.
-type latest struct {
+// clusterState is the result of [apiCoordinator].Latest.
+type clusterState struct {
 	primaries []wire.PrimaryEvent
 	history   []registry.HistoryEvent
 	changed   <-chan struct{}
 }
 
-func latestOf(c apiCoordinator) (n latest) {
+func latestState(c apiCoordinator) (n clusterState) {
 	n.primaries, n.history, n.changed = c.Latest()
 	return n
 }
 
 // run sends events until the subscriber disconnects or the monitor stops.
-func (t *eventWriter) run(ctx context.Context, c apiCoordinator, now latest, sub subscription) error {
-	if !sub.resume && len(now.history) > 0 {
-		t.sent = now.history[len(now.history)-1].ID
+func (w *eventWriter) run(ctx context.Context, c apiCoordinator, state clusterState, sub subscription) error {
+	if !sub.resume && len(state.history) > 0 {
+		w.lastID = state.history[len(state.history)-1].ID
 	}
-	if err := t.sendPrimaries(now.primaries); err != nil {
+	if err := w.sendPrimaries(state.primaries); err != nil {
 		return err
 	}
-	quiet := time.NewTicker(sub.keepAlive)
-	defer quiet.Stop()
+	keepAlive := time.NewTicker(sub.keepAlive)
+	defer keepAlive.Stop()
 	for {
-		if err := t.send(now.primaries, now.history); err != nil {
+		if err := w.send(state.primaries, state.history); err != nil {
 			return err
 		}
-		if now.changed == nil {
+		if state.changed == nil {
 			return nil
 		}
-		quiet.Reset(sub.keepAlive)
+		keepAlive.Reset(sub.keepAlive)
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-now.changed:
-		case <-quiet.C:
-			t.buf = web.AppendComment(t.buf, "keep-alive")
+		case <-state.changed:
+		case <-keepAlive.C:
+			w.buf = web.AppendComment(w.buf, "keep-alive")
 		}
-		now = latestOf(c)
+		state = latestState(c)
 	}
 }
 
 // send sends the events that the subscriber has not received yet.
-func (t *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.HistoryEvent) error {
-	from, _ := slices.BinarySearchFunc(history, t.sent+1, func(e registry.HistoryEvent, id uint64) int {
+func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.HistoryEvent) error {
+	from, _ := slices.BinarySearchFunc(history, w.lastID+1, func(e registry.HistoryEvent, id uint64) int {
 		return cmp.Compare(e.ID, id)
 	})
 	for _, e := range history[from:] {
-		t.sent = e.ID
-		if t.history {
-			if err := t.add(wire.EventHistory, e); err != nil {
+		w.lastID = e.ID
+		if w.showsHistory {
+			if err := w.add(wire.EventHistory, e); err != nil {
 				return err
 			}
 		}
-		if e.Kind != "map-dropped" || !t.shows(e.Map) {
+		if e.Kind != "map-dropped" || !w.showsMap(e.Map) {
 			continue
 		}
-		delete(t.primaries, e.Map)
-		dropped := wire.PrimaryEvent{Cluster: primaries[0].Cluster, Map: e.Map, MapName: e.MapName, Dropped: true} // the default map is always there
-		if err := t.add(wire.EventPrimary, dropped); err != nil {
+		delete(w.primaries, e.Map)
+		// primaries is not empty, because the default map cannot be dropped.
+		dropped := wire.PrimaryEvent{Cluster: primaries[0].Cluster, Map: e.Map, MapName: e.MapName, Dropped: true}
+		if err := w.add(wire.EventPrimary, dropped); err != nil {
 			return err
 		}
 	}
-	if err := t.sendPrimaries(primaries); err != nil {
+	if err := w.sendPrimaries(primaries); err != nil {
 		return err
 	}
-	return t.flush()
+	return w.flush()
 }
 
-// sendPrimaries sends what has changed of the primaries. A map may be missing that was not
-// dropped: the registry may have been replaced.
-func (t *eventWriter) sendPrimaries(now []wire.PrimaryEvent) error {
-	for _, p := range now {
-		if p == t.primaries[p.Map] || !t.shows(p.Map) {
+// sendPrimaries adds an event for each primary that has changed. It does not report a missing map as dropped,
+// because the registry may have been replaced. Only the history proves a drop.
+func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
+	for _, p := range primaries {
+		if p == w.primaries[p.Map] || !w.showsMap(p.Map) {
 			continue
 		}
-		t.primaries[p.Map] = p
-		if err := t.add(wire.EventPrimary, p); err != nil {
+		w.primaries[p.Map] = p
+		if err := w.add(wire.EventPrimary, p); err != nil {
 			return err
 		}
 	}
@@ -193,29 +205,31 @@ func (t *eventWriter) sendPrimaries(now []wire.PrimaryEvent) error {
 }
 
 // add appends an event to the buffer.
-func (t *eventWriter) add(name string, v any) error {
+func (w *eventWriter) add(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode an event: %w", err)
 	}
-	t.buf = web.AppendEvent(t.buf, strconv.FormatUint(t.sent, 10), name, text)
+	w.buf = web.AppendEvent(w.buf, strconv.FormatUint(w.lastID, 10), name, text)
 	return nil
 }
 
-func (t *eventWriter) flush() error {
-	if len(t.buf) == 0 {
+// flush writes the buffered events to the subscriber, within eventTimeout.
+func (w *eventWriter) flush() error {
+	if len(w.buf) == 0 {
 		return nil
 	}
-	if err := t.to.SetWriteDeadline(time.Now().Add(eventTimeout)); err != nil && !errors.Is(err, http.ErrNotSupported) {
+	err := w.controller.SetWriteDeadline(time.Now().Add(eventTimeout))
+	if err != nil && !errors.Is(err, http.ErrNotSupported) {
 		return fmt.Errorf("set the write deadline: %w", err)
 	}
-	_, err := t.w.Write(t.buf)
+	_, err = w.out.Write(w.buf)
 	if err == nil {
-		err = t.to.Flush()
+		err = w.controller.Flush()
 	}
 	if err != nil {
 		return fmt.Errorf("send events: %w", err)
 	}
-	t.buf = t.buf[:0]
+	w.buf = w.buf[:0]
 	return nil
 }

@@ -25,8 +25,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// news is what a fake coordinator tells.
-type news struct {
+// fakeEvents is what a fake coordinator tells.
+type fakeEvents struct {
 	mu        sync.Mutex // guards the fields below
 	primaries []wire.PrimaryEvent
 	history   []registry.HistoryEvent
@@ -35,42 +35,42 @@ type news struct {
 }
 
 // Latest implements [apiCoordinator].
-func (n *news) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.asked++
-	return n.primaries, n.history, n.changed
+func (f *fakeEvents) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.asked++
+	return f.primaries, f.history, f.changed
 }
 
 // now changes what is told.
-func (n *news) now(change func(n *news)) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	last := n.changed
-	n.changed = make(chan struct{})
-	change(n)
+func (f *fakeEvents) now(change func(n *fakeEvents)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	last := f.changed
+	f.changed = make(chan struct{})
+	change(f)
 	if last != nil {
 		close(last)
 	}
 }
 
-func happened(ids ...uint64) func(*news) {
-	return func(n *news) {
+func happened(ids ...uint64) func(*fakeEvents) {
+	return func(n *fakeEvents) {
 		for _, id := range ids {
 			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: id, Kind: "note"})
 		}
 	}
 }
 
-func leads(name string, epoch protocol.Epoch) func(*news) {
-	return func(n *news) {
+func leads(name string, epoch protocol.Epoch) func(*fakeEvents) {
+	return func(n *fakeEvents) {
 		n.primaries = []wire.PrimaryEvent{{Cluster: "c1", MapName: "default", Name: name, Address: name + ":8081", Epoch: epoch, Version: 7, Serving: true}}
 	}
 }
 
-// newsroom is a server in a bubble whose coordinator knows app1 as the primary,
+// fixture is a server in a bubble whose coordinator knows app1 as the primary,
 // and events 1 to 3.
-type newsroom struct {
+type fixture struct {
 	t      *testing.T
 	net    *memnet.Net
 	fake   *fakeCoordinator
@@ -78,9 +78,9 @@ type newsroom struct {
 	stop   context.CancelFunc
 }
 
-func inNewsroom(t *testing.T, fn func(t *testing.T, n *newsroom)) {
+func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		n := &newsroom{t: t, net: memnet.New(1), fake: new(fakeCoordinator), served: make(chan error, 1)}
+		n := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), served: make(chan error, 1)}
 		n.fake.now(leads("app1", 1))
 		n.fake.now(happened(1, 2, 3))
 		ln, err := n.net.Host("m1").Listen(t.Context(), "m1:8080")
@@ -91,7 +91,7 @@ func inNewsroom(t *testing.T, fn func(t *testing.T, n *newsroom)) {
 			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second})
 		}()
 		defer func() {
-			n.fake.now(func(n *news) { n.changed = nil })
+			n.fake.now(func(n *fakeEvents) { n.changed = nil })
 			cancel()
 			require.NoError(t, <-n.served)
 			n.net.Close()
@@ -107,21 +107,21 @@ type subscriber struct {
 	body *web.EventReader
 }
 
-func (n *newsroom) subscribe(query string, header ...string) *subscriber {
-	n.t.Helper()
-	conn, err := n.net.Host("client").Dial(n.t.Context(), "tcp", "m1:8080")
-	require.NoError(n.t, err)
+func (f *fixture) subscribe(query string, header ...string) *subscriber {
+	f.t.Helper()
+	conn, err := f.net.Host("client").Dial(f.t.Context(), "tcp", "m1:8080")
+	require.NoError(f.t, err)
 	text := "GET /v1/events" + query + " HTTP/1.1\r\nHost: m1\r\n"
 	for i := 0; i < len(header); i += 2 {
 		text += header[i] + ": " + header[i+1] + "\r\n"
 	}
 	_, err = fmt.Fprint(conn, text+"\r\n")
-	require.NoError(n.t, err)
+	require.NoError(f.t, err)
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
-	require.NoError(n.t, err)
-	require.Equal(n.t, http.StatusOK, res.StatusCode)
-	require.Equal(n.t, web.EventsType, res.Header.Get("Content-Type"))
-	return &subscriber{n.t, conn, web.NewEventReader(res.Body, 1<<20)}
+	require.NoError(f.t, err)
+	require.Equal(f.t, http.StatusOK, res.StatusCode)
+	require.Equal(f.t, web.EventsType, res.Header.Get("Content-Type"))
+	return &subscriber{f.t, conn, web.NewEventReader(res.Body, 1<<20)}
 }
 
 // next returns the next event as "id name data", a comment as "".
@@ -135,12 +135,12 @@ func (s *subscriber) next() string {
 const app1 = `{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"app1:8081","epoch":1,"version":7,"serving":true}`
 
 func TestASubscriberIsToldThePresentAndThenWhatChanges(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next(), "and no old history")
 		n.fake.now(happened(4))
 		require.Contains(t, s.next(), "4 history {\"id\":4,")
-		n.fake.now(func(f *news) {
+		n.fake.now(func(f *fakeEvents) {
 			happened(5, 6)(f)
 			leads("app2", 2)(f)
 		})
@@ -153,9 +153,9 @@ func TestASubscriberIsToldThePresentAndThenWhatChanges(t *testing.T) {
 
 // A subscriber is told the primary of each map, and then only of those that changed.
 func TestASubscriberIsToldOfAllMaps(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
-		has := func(others ...wire.PrimaryEvent) func(*news) {
-			return func(n *news) { n.primaries = append(n.primaries[:1:1], others...) }
+	withFixture(t, func(t *testing.T, n *fixture) {
+		has := func(others ...wire.PrimaryEvent) func(*fakeEvents) {
+			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], others...) }
 		}
 		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
 		n.fake.now(has(orders))
@@ -170,7 +170,7 @@ func TestASubscriberIsToldOfAllMaps(t *testing.T) {
 		n.fake.now(has(orders)) // the registry was replaced by an older one, and then by a newer one
 		synctest.Wait()
 		n.fake.now(has(orders, users))
-		n.fake.now(func(n *news) {
+		n.fake.now(func(n *fakeEvents) {
 			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
 			has(users)(n)
 		})
@@ -183,7 +183,7 @@ func TestASubscriberIsToldOfAllMaps(t *testing.T) {
 }
 
 func TestASubscriberGoesOnWhereItWas(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		for _, s := range []*subscriber{n.subscribe("?since=1"), n.subscribe("?since=3", web.HeaderLastEventID, "1")} {
 			require.Equal(t, "1 primary "+app1, s.next())
 			require.Contains(t, s.next(), "2 history ")
@@ -200,7 +200,7 @@ func TestASubscriberGoesOnWhereItWas(t *testing.T) {
 }
 
 func TestAQuietStreamShowsThatItLives(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		for query, every := range map[string]time.Duration{"": 10 * time.Second, "?keepalive=500ms": 500 * time.Millisecond} {
 			s := n.subscribe(query)
 			s.next()
@@ -215,11 +215,11 @@ func TestAQuietStreamShowsThatItLives(t *testing.T) {
 }
 
 func TestSubscribersAreLetGoWhenTheMonitorStops(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
 		s.next()
 		began := time.Now()
-		n.fake.now(func(f *news) {
+		n.fake.now(func(f *fakeEvents) {
 			happened(4)(f)
 			f.changed = nil
 		})
@@ -232,12 +232,12 @@ func TestSubscribersAreLetGoWhenTheMonitorStops(t *testing.T) {
 }
 
 func TestASubscriberThatDoesNotReadIsCut(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
 		s.next()
 		began := time.Now()
 		for id := uint64(4); ; id++ {
-			n.fake.now(func(f *news) {
+			n.fake.now(func(f *fakeEvents) {
 				f.history = []registry.HistoryEvent{{ID: id, Detail: strings.Repeat("x", 1<<18)}}
 			})
 			synctest.Wait()
@@ -256,7 +256,7 @@ func TestASubscriberThatDoesNotReadIsCut(t *testing.T) {
 }
 
 func TestManySubscribers(t *testing.T) {
-	inNewsroom(t, func(t *testing.T, n *newsroom) {
+	withFixture(t, func(t *testing.T, n *fixture) {
 		var all []*subscriber
 		for range 300 {
 			s := n.subscribe("")

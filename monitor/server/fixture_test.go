@@ -28,7 +28,7 @@ type fakeCoordinator struct {
 	closed   chan any
 	beats    []*wire.Heartbeat
 	proposed []*wire.Proposal
-	news
+	fakeEvents
 }
 
 func (c *fakeCoordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error) {
@@ -81,12 +81,12 @@ func named(name string) http.Handler {
 }
 
 func newAPI(c *fakeCoordinator) *endpoint.Router {
-	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft")})
+	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft")})
 }
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
-	o.Orders, o.Requests = orders.Index(), newRequests(func() map[string]wire.Waits { return nil })
+	o.Orders, o.Requests = orders.Index(), newRequestTally(func() map[string]wire.Waits { return nil })
 	addPaths(r, o)
 	orders.Route(r, orders.Options{Membership: new(voters)}) // the tests call none
 	return r

@@ -10,14 +10,14 @@ import (
 	"understudy.example/pkg/daemon/endpoint"
 )
 
-// clientMetrics measure clients' requests.
+// clientMetrics measure the clients' requests that this monitor answers. Its methods may be called concurrently.
 type clientMetrics struct {
 	requests *prometheus.CounterVec
 	duration *prometheus.HistogramVec
 	reads    *prometheus.CounterVec
-	again    *prometheus.CounterVec
-	nodes    func() []string // names of the cluster's nodes
-	known    sync.Map        // names of nodes that have a counter
+	resends  *prometheus.CounterVec
+	nodes    func() []string // returns the names of the cluster's nodes
+	counted  sync.Map        // its keys are the names of the nodes that have a series in reads or resends
 }
 
 func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientMetrics {
@@ -36,7 +36,7 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 			Name: "understudy_proxy_reads_total",
 			Help: "Reads through this monitor, by the node that answered.",
 		}, []string{"node"}),
-		again: prometheus.NewCounterVec(prometheus.CounterOpts{
+		resends: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_proxy_reads_resent_total",
 			Help: "Reads that were repeated at the primary because a standby did not answer in time, by standby.",
 		}, []string{"node"}),
@@ -51,46 +51,47 @@ func (m *clientMetrics) observe(op string, status int, node string, took time.Du
 	m.duration.WithLabelValues(op).Observe(took.Seconds())
 	if node != "" && (op == "get" || op == "list" || op == "state") {
 		m.reads.WithLabelValues(node).Inc()
-		m.note(node)
+		m.markCounted(node)
 	}
 }
 
 // resent counts a read that was sent to the primary because a standby did not answer in time.
 func (m *clientMetrics) resent(standby string) {
-	m.again.WithLabelValues(standby).Inc()
-	m.note(standby)
+	m.resends.WithLabelValues(standby).Inc()
+	m.markCounted(standby)
 }
 
-// note records that a node has a counter. Call it after the counter was increased: if Collect
-// removes the node in between, the next Collect finds it again.
-func (m *clientMetrics) note(node string) {
-	if _, known := m.known.Load(node); !known {
-		m.known.Store(node, nil)
+// markCounted records that a node has a series, so that Collect can delete it after the node's removal. It must be
+// called after the counter was increased. In the other order, a Collect in between would forget the node, and the
+// series would stay forever.
+func (m *clientMetrics) markCounted(node string) {
+	if _, known := m.counted.Load(node); !known {
+		m.counted.Store(node, nil)
 	}
 }
 
 // Describe implements prometheus.Collector, for the counters by node.
 func (m *clientMetrics) Describe(out chan<- *prometheus.Desc) {
 	m.reads.Describe(out)
-	m.again.Describe(out)
+	m.resends.Describe(out)
 }
 
 // Collect implements prometheus.Collector. It drops the counters of removed nodes.
 func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
-	now := map[string]bool{}
+	exists := map[string]bool{}
 	for _, name := range m.nodes() {
-		now[name] = true
+		exists[name] = true
 	}
-	m.known.Range(func(name, _ any) bool {
-		if !now[name.(string)] {
-			m.known.Delete(name)
+	m.counted.Range(func(name, _ any) bool {
+		if !exists[name.(string)] {
+			m.counted.Delete(name)
 			m.reads.DeleteLabelValues(name.(string))
-			m.again.DeleteLabelValues(name.(string))
+			m.resends.DeleteLabelValues(name.(string))
 		}
 		return true
 	})
 	m.reads.Collect(out)
-	m.again.Collect(out)
+	m.resends.Collect(out)
 }
 
 // statusText formats a status without an allocation in the common cases.
@@ -104,8 +105,8 @@ func statusText(status int) string {
 	return strconv.Itoa(status)
 }
 
-// gauges registers the metrics that are read at each scrape.
-func (m *clientMetrics) gauges(reg prometheus.Registerer, port *endpoint.Endpoint) {
+// registerGauges registers the metrics that are read at each scrape.
+func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint.Endpoint) {
 	gauge := func(name, help string, value func() float64) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))
 	}
@@ -116,6 +117,8 @@ func (m *clientMetrics) gauges(reg prometheus.Registerer, port *endpoint.Endpoin
 		}
 		return float64(held)
 	})
-	gauge("body_bytes", "Memory that pending requests use at this monitor, in bytes.", func() float64 { return float64(port.Memory.Used()) })
+	gauge("body_bytes", "Memory that pending requests use at this monitor, in bytes.", func() float64 {
+		return float64(port.Memory.Used())
+	})
 	gauge("watchers", "Open watches at this monitor.", func() float64 { return float64(port.Clients.Watches()) })
 }

@@ -13,30 +13,31 @@ import (
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	protocolmonitor "understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/transport/wire"
 )
 
 // Options are the monitor's settings.
 type Options struct {
 	daemon.Options
-	// Peers are all monitors that create the registry together, including this one. Empty: this
-	// one creates it alone, and others may be added later.
+	// Peers are all monitors that found the registry together, including this one. If it is empty, this monitor founds
+	// the registry alone, and others may be added later.
 	Peers []Peer
-	// Settings are those of a new cluster. An existing cluster keeps its own: then a warning is
-	// logged for each different setting that Given names by its flag.
+	// Settings are those of a new cluster. An existing cluster keeps its own.
 	Settings protocol.Settings
-	Given    []string
+	// GivenFlags names the flags that the operator has set. A warning is logged for each one whose setting differs
+	// from the cluster's.
+	GivenFlags []string
 	// Hook reports changes of the primary, and missing spares, to the outside.
 	Hook Hook
 
-	Protocol protocolmonitor.Config // tests replace it
+	Protocol failover.Config // the constants of the failover rules; only tests change them
 }
 
 // Peer is a monitor with its name and host:port.
 type Peer = consensus.Peer
 
-// Hook configures the reports of events to the outside. Empty: there are none.
+// Hook configures the reports of events to other programs. The zero value reports nothing.
 type Hook struct {
 	Command string // run by the shell; gets the event as JSON on its standard input
 	URL     string // called with the event as JSON
@@ -58,7 +59,11 @@ func ParsePeers(text string) ([]Peer, error) {
 
 // DefaultOptions returns the options for which the documented guarantees hold.
 func DefaultOptions() Options {
-	o := Options{Options: daemon.DefaultOptions(), Settings: protocol.DefaultSettings(), Protocol: protocolmonitor.DefaultConfig()}
+	o := Options{
+		Options:  daemon.DefaultOptions(),
+		Settings: protocol.DefaultSettings(),
+		Protocol: failover.DefaultConfig(),
+	}
 	o.Name, o.Listen = "m1", "127.0.0.1:8080"
 	return o
 }
@@ -78,7 +83,8 @@ func (o Options) Validate() error {
 	return o.Options.Validate("monitor")
 }
 
-// validatePeers checks the list of monitors.
+// validatePeers checks -peers: its names and addresses are valid and unique, and it lists this monitor at an
+// address where it can be reached.
 func (o Options) validatePeers() error {
 	if len(o.Peers) > wire.MaxMonitors {
 		return fmt.Errorf("-peers has %d monitors: at most %d are possible", len(o.Peers), wire.MaxMonitors)
@@ -93,9 +99,11 @@ func (o Options) validatePeers() error {
 		case seen[p.Name] || seen[p.Address]:
 			return fmt.Errorf("peer %s=%s is listed twice", p.Name, p.Address)
 		case p.Name == o.Name && o.Advertise != "" && o.Advertise != p.Address:
-			return fmt.Errorf("-peers has %s at %s, but -advertise is %s: use the same address", p.Name, p.Address, o.Advertise)
+			return fmt.Errorf("-peers has %s at %s, but -advertise is %s: use the same address",
+				p.Name, p.Address, o.Advertise)
 		case p.Name == o.Name && o.Advertise == "" && !mayReach(p.Address, o.Listen):
-			return fmt.Errorf("-peers has %s at %s, but -listen is %s: use the same address, or add -advertise %s if connections to it arrive here", p.Name, p.Address, o.Listen, p.Address)
+			return fmt.Errorf("-peers has %s at %s, but -listen is %s: use the same address, or add -advertise %s if connections to it arrive here",
+				p.Name, p.Address, o.Listen, p.Address)
 		}
 		seen[p.Name], seen[p.Address] = true, true
 	}
@@ -105,14 +113,14 @@ func (o Options) validatePeers() error {
 	return nil
 }
 
-// mayReach returns false if no connection to an address can arrive at listen without something
-// that passes it on. A host name may stand for any address.
+// mayReach reports whether a connection to address can arrive at listen without a proxy or a translation of
+// addresses. In doubt it returns true: a host name may stand for any address.
 func mayReach(address, listen string) bool {
 	to, port, _ := net.SplitHostPort(address)
 	on, listens, err := net.SplitHostPort(listen)
 	a, b := net.ParseIP(to), net.ParseIP(on)
 	sameHost := a == nil || b == nil || b.IsUnspecified() || a.Equal(b)
-	return err != nil || port == listens && sameHost // CheckListen reports the error
+	return err != nil || (port == listens && sameHost) // An invalid -listen is reported by another check.
 }
 
 // advertised returns -advertise or, without it, this monitor's address in -peers.
@@ -132,8 +140,9 @@ func (h Hook) validate() error {
 		}
 		return nil
 	}
-	if u, err := url.Parse(h.URL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return errors.New("-webhook is not a URL such as https://example.org/understudy") // it may have a token
+	if u, err := url.Parse(h.URL); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
+		// The error does not quote the URL, which may contain a token.
+		return errors.New("-webhook is not a URL such as https://example.org/understudy")
 	}
 	return nil
 }
@@ -142,8 +151,9 @@ func (h Hook) validate() error {
 // settings.
 func (o Options) logIgnoredFlags(cluster protocol.Settings, log zerolog.Logger) {
 	for _, d := range o.Settings.Differences(cluster) {
-		if slices.Contains(o.Given, d[0]) {
-			log.Warn().Str("flag", "-"+d[0]).Str("value", d[1]).Str("cluster", d[2]).
+		name, given, actual := d[0], d[1], d[2]
+		if slices.Contains(o.GivenFlags, name) {
+			log.Warn().Str("flag", "-"+name).Str("value", given).Str("cluster", actual).
 				Msg("a flag has no effect, because the cluster has its own value: change it with client -set")
 		}
 	}

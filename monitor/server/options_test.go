@@ -18,7 +18,7 @@ func TestAFlagWithoutEffectIsLogged(t *testing.T) {
 	o := DefaultOptions()
 	cluster := o.Settings
 	cluster.MinCopies, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
-	o.Given = []string{"name", "min-copies", "hold", "want-copies"}
+	o.GivenFlags = []string{"name", "min-copies", "hold", "want-copies"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
 	require.Equal(t, 2, strings.Count(text.String(), "a flag has no effect"))
 	require.Contains(t, text.String(), `"flag":"-min-copies","value":"1","cluster":"2"`)

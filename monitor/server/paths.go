@@ -21,21 +21,20 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// apiCoordinator answers the requests. Its methods may be called concurrently.
+// apiCoordinator is what the handlers need of the coordinator. Its methods may be called concurrently.
 type apiCoordinator interface {
 	// Heartbeat processes a heartbeat and returns the registry's state. It never waits for a
 	// disk. conn identifies the connection.
 	Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error)
-	// ConnClosed tells that a connection for heartbeats was closed. It does not block.
+	// ConnClosed reports that a connection for heartbeats was closed.
 	ConnClosed(conn any)
 	// Propose applies a primary's proposal to the registry.
 	Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error)
 	// Cluster returns the current status, and History the past events.
 	Cluster() wire.Cluster
 	History() wire.History
-	// Latest returns the primary and the history, oldest event first, which must not be
-	// modified. The channel is closed at the next change, and nil after the monitor has
-	// stopped.
+	// Latest returns the primary of every map, and the history with its oldest event first. They must not be
+	// modified. The channel is closed at the next change, and is nil after the monitor has stopped.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
 	// Explain returns which nodes could take over, and why others could not.
 	Explain() (wire.Explain, error)
@@ -43,12 +42,13 @@ type apiCoordinator interface {
 	Witnesses() (wire.Witnesses, error)
 	// MapView returns the status of a map by its name.
 	MapView(name string) (wire.MapView, error)
+	// Users returns all users, without their passwords.
 	Users() wire.Users
 	// Ready returns why this monitor cannot do its work now, or nil.
 	Ready() error
 }
 
-// apiMembership manages the monitors. Its methods may be called concurrently.
+// apiMembership is what the handlers need of the membership. Its methods may be called concurrently.
 type apiMembership interface {
 	// AtLeader runs next at the leading monitor.
 	AtLeader(next http.Handler) http.Handler
@@ -63,32 +63,34 @@ type apiMembership interface {
 type apiOptions struct {
 	Coordinator apiCoordinator
 	Membership  apiMembership
-	Raft        http.Handler  // accepts the registry's connections
-	Users       *access.Users // tells which maps a user may see; nil: all
-	Requests    *requests
-	Orders      string // lines of the index about operators' orders
+	Raft        http.Handler  // accepts Raft's connections from other monitors
+	Users       *access.Users // decides which maps a user may see; nil allows all
+	Requests    *requestTally
+	Orders      string // the lines that the index has for operators' orders
 }
 
-// api has the handlers.
+// api has the handlers of the paths that only a monitor serves. Those for nodes and other monitors are in
+// paths_internal.go, and the event stream is in events.go.
 type api struct {
 	*endpoint.Router
 	users       *access.Users
 	coordinator apiCoordinator
 	membership  apiMembership
-	requests    *requests
-	beats       heartbeat.Receiver
+	requests    *requestTally
+	receiver    heartbeat.Receiver
 }
 
-// addPaths adds the paths to r.
+// addPaths adds a monitor's paths to r, except the orders. A new path also needs a line in indexEntries, and its
+// permission in pkg/transport/access/permissions.go.
 func addPaths(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	r.Hint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
-	r.Get("/v1/cluster", show(a, a.coordinator.Cluster))
-	r.Get("/v1/history", show(a, a.coordinator.History))
+	r.Get("/v1/cluster", serveValue(a, a.coordinator.Cluster))
+	r.Get("/v1/history", serveValue(a, a.coordinator.History))
 	r.Get(wire.PathMaps, a.reply(a.maps))
 	r.Get(wire.PathMaps+"/{name}", a.reply(a.oneMap))
-	r.Get(wire.PathUsers, show(a, a.coordinator.Users))
+	r.Get(wire.PathUsers, serveValue(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
 	r.Post(wire.PathWaited, a.reply(a.waited))
 	r.Post(wire.PathMeet, a.reply(a.meet))
@@ -97,8 +99,8 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 		r.Use(a.membership.AtLeader)
 		r.Post(wire.PathJoin, a.reply(a.join))
 		r.Post(wire.PathProposal, a.reply(a.propose))
-		r.Get("/v1/explain", result(a, a.coordinator.Explain))
-		r.Get(wire.PathAdopt, result(a, a.coordinator.Witnesses))
+		r.Get("/v1/explain", serveResult(a, a.coordinator.Explain))
+		r.Get(wire.PathAdopt, serveResult(a, a.coordinator.Witnesses))
 	})
 
 	r.Check("/livez", live)
@@ -111,7 +113,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Get(page.PathView, a.view)
 }
 
-// reply answers with the result of get as JSON, or with its error.
+// reply returns a handler that answers with the result of get as JSON, or with its error.
 func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := get(w, r)
@@ -119,23 +121,25 @@ func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) h
 	}
 }
 
-// show answers with the result of get.
-func show[A any](a *api, get func() A) http.HandlerFunc {
+// serveValue is reply for a function that needs no request and cannot fail.
+func serveValue[A any](a *api, get func() A) http.HandlerFunc {
 	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get(), nil })
 }
 
-// result answers with the result of get, which may fail.
-func result[A any](a *api, get func() (A, error)) http.HandlerFunc {
+// serveResult is reply for a function that needs no request.
+func serveResult[A any](a *api, get func() (A, error)) http.HandlerFunc {
 	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get() })
 }
 
 // maps answers with the maps that the user may read.
 func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
-	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapView) bool { return a.users.MayRead(r.Context(), m.Map) != nil }), nil
+	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapView) bool {
+		return a.users.MayRead(r.Context(), m.Map) != nil
+	}), nil
 }
 
-// oneMap gives the same answer to a user for all maps that it may not read, whether they are there
-// or not.
+// oneMap answers with the status of one map. A user who is limited to a map gets the same refusal for every other
+// name, whether that map exists or not. Otherwise the user could find out the names of other maps.
 func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	name, err := endpoint.Name(r)
 	if err != nil {
@@ -155,8 +159,8 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	return view, err
 }
 
-// view answers with what the page shows. The leader knows that best. While no leader is known, this
-// monitor says what it has heard itself.
+// view answers with what the browser page shows. The leader has the best view, so the request is forwarded to it.
+// While no leader is known, this monitor answers with its own view: the page matters most then.
 func (a *api) view(w http.ResponseWriter, r *http.Request) {
 	status := a.coordinator.Cluster()
 	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
@@ -165,37 +169,37 @@ func (a *api) view(w http.ResponseWriter, r *http.Request) {
 	}
 	may := page.RightsOf(r.Context(), a.users)
 	v := page.NewView(a.Process.Name, status, may)
-	if may.All { // the requests are those to all maps
+	if may.All { // The tally covers the requests to all maps.
 		v.Hour = a.requests.summary()
 	}
 	a.Answer(w, r, http.StatusOK, v)
 }
 
 // live answers while the process runs.
-func live(w http.ResponseWriter, _ *http.Request) { text(w, http.StatusOK, "alive") }
+func live(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "alive") }
 
 // ready answers 200 if this monitor can do its work now.
 func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
 	if err := a.coordinator.Ready(); err != nil {
-		text(w, http.StatusServiceUnavailable, "not ready: "+err.Error())
+		writeText(w, http.StatusServiceUnavailable, "not ready: "+err.Error())
 		return
 	}
-	text(w, http.StatusOK, "ready")
+	writeText(w, http.StatusOK, "ready")
 }
 
-// noCopy answers those that look for a copy of a map: monitors have none.
+// noCopy answers a load balancer that looks for a primary or a standby. A monitor is neither.
 func (a *api) noCopy(w http.ResponseWriter, _ *http.Request) {
-	text(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it has no copy, but passes requests on")
+	writeText(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it has no copy, but passes requests on")
 }
 
-func text(w http.ResponseWriter, status int, sentence string) {
+func writeText(w http.ResponseWriter, status int, sentence string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintln(w, sentence) // the client may have disconnected
+	_, _ = fmt.Fprintln(w, sentence) // An error means that the client has disconnected.
 }
 
-// waited counts what the Go library reports, as if this monitor had seen it.
+// waited receives the Go library's report of its failed and slow requests. They count as this monitor's own.
 func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	seen, err := endpoint.ReadOrder[wire.Waited](w, r)
 	if err == nil {
@@ -204,15 +208,15 @@ func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.requests.own.Add(seen.Failed, time.Duration(seen.LongestUS)*time.Microsecond)
+	a.requests.local.Add(seen.Failed, time.Duration(seen.LongestUS)*time.Microsecond)
 	return seen, nil
 }
 
-// entry is a line of the index.
-type entry struct{ methods, path, does string }
+// indexEntry is a line of the index, the list of paths that GET / shows.
+type indexEntry struct{ methods, path, summary string }
 
-func entries() []entry {
-	return []entry{
+func indexEntries() []indexEntry {
+	return []indexEntry{
 		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: that replica's copy"},
 		{"GET", "/v1/kv", "a page of keys: ?prefix=&after=&limit="},
 		{"GET PUT DELETE", "/v1/kv/*", "one key"},
@@ -249,15 +253,15 @@ func entries() []entry {
 	}
 }
 
-// index lists the paths.
+// index returns the handler that lists all paths as text. orders has the lines for the operators' orders.
 func index(orders string) http.HandlerFunc {
 	var b strings.Builder
 	b.WriteString("Understudy monitor\n\n")
-	for _, e := range entries() {
-		fmt.Fprintf(&b, "%-15s %-29s %s\n", e.methods, e.path, e.does)
+	for _, e := range indexEntries() {
+		fmt.Fprintf(&b, "%-15s %-29s %s\n", e.methods, e.path, e.summary)
 	}
 	b.WriteString("\nOrders\n\n" + orders)
 	return func(w http.ResponseWriter, _ *http.Request) {
-		text(w, http.StatusOK, strings.TrimSuffix(b.String(), "\n"))
+		writeText(w, http.StatusOK, strings.TrimSuffix(b.String(), "\n"))
 	}
 }

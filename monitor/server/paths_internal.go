@@ -11,22 +11,25 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// token identifies a connection that carries heartbeats. It is not empty, because empty values
-// may share one address.
-type token struct{ _ byte }
+// connID identifies a connection that carries heartbeats, by its address in memory. It has a field, because values
+// of size zero may share one address.
+type connID struct{ _ byte }
 
 // heartbeats receives a node's heartbeats on one connection. The rules use the end of the
 // connection as an early sign of a failure.
 func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
-	conn, peer := new(token), access.PeerOf(r.Context())
-	upgraded := a.beats.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
+	conn, peer := new(connID), access.PeerOf(r.Context())
+	upgraded := a.receiver.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
 		hb, err := decodeHeartbeat(beat)
 		if err != nil {
 			return nil, err
 		}
-		if sender := (access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}); peer.Encrypted && peer != sender {
+		// On an encrypted connection the sender is known, and a node may report only about itself.
+		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
+		if peer.Encrypted && peer != sender {
 			return nil, problem.Errorf(problem.Forbidden, "a heartbeat of %s came from %s", hb.Name, peer.Name)
 		}
+		// The message may have only the changes. The receiver has merged them into the connection's whole lists.
 		hb.State, hb.Maps, hb.Dropped = maps.State, maps.Maps, maps.Dropped
 		return a.coordinator.Heartbeat(conn, hb)
 	})
@@ -39,7 +42,7 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 // send.
 func decodeHeartbeat(data []byte) (*wire.Heartbeat, error) {
 	hb := new(wire.Heartbeat)
-	if err := decode(data, hb, &hb.V); err != nil {
+	if err := decodeMessage(data, hb, &hb.V); err != nil {
 		return nil, err
 	}
 	if err := protocol.CheckNode(hb.Name, hb.UUID, hb.Boot, hb.Address); err != nil {
@@ -48,10 +51,11 @@ func decodeHeartbeat(data []byte) (*wire.Heartbeat, error) {
 	return hb, nil
 }
 
-// propose applies a primary's proposal to the registry.
+// propose applies a primary's proposal to the registry. A node may propose only the changes of which it is the
+// primary.
 func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	p := new(wire.Proposal)
-	if err := read(w, r, p, &p.V); err != nil {
+	if err := readMessage(w, r, p, &p.V); err != nil {
 		return nil, err
 	}
 	peer := access.PeerOf(r.Context())
@@ -66,18 +70,18 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 // meet exchanges descriptions with another monitor.
 func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
 	var who wire.MonitorSelf
-	if err := read(w, r, &who, &who.V); err != nil {
+	if err := readMessage(w, r, &who, &who.V); err != nil {
 		return nil, err
 	}
 	self := a.membership.Meet(who)
-	self.Waits = a.requests.own.Read()
+	self.Waits = a.requests.local.Read()
 	return self, nil
 }
 
 // join admits a monitor that asks for it.
 func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 	var who wire.MonitorSelf
-	if err := read(w, r, &who, &who.V); err != nil {
+	if err := readMessage(w, r, &who, &who.V); err != nil {
 		return nil, err
 	}
 	if err := a.membership.Join(r.Context(), who); err != nil {
@@ -86,18 +90,18 @@ func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 	return a.membership.Self(), nil
 }
 
-// read reads a message, and decodes it as decode does.
-func read(w http.ResponseWriter, r *http.Request, message any, v *int) error {
+// readMessage reads the request's body, and decodes it as decodeMessage does.
+func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
 	data, err := web.ReadBody(w, r, wire.MaxOrder, nil)
 	if err != nil {
 		return err
 	}
-	return decode(data, message, v)
+	return decodeMessage(data, message, v)
 }
 
-// decode decodes a message and checks its format version, which ends up in v. If the message is
-// invalid, a different version is the more useful error.
-func decode(data []byte, message any, v *int) error {
+// decodeMessage decodes a message and checks its format version. v must point to the message's field V. If the
+// message is invalid and has another version, the error names the version, which is the likely cause.
+func decodeMessage(data []byte, message any, v *int) error {
 	err := json.Unmarshal(data, message)
 	if err == nil {
 		return wire.CheckFormat(*v)
@@ -106,8 +110,8 @@ func decode(data []byte, message any, v *int) error {
 		V *int `json:"v"`
 	}
 	if json.Unmarshal(data, &version) == nil && version.V != nil {
-		if other := wire.CheckFormat(*version.V); other != nil {
-			return other
+		if err := wire.CheckFormat(*version.V); err != nil {
+			return err
 		}
 	}
 	return problem.Errorf(problem.BadRequest, "the message is not valid: %v", err)

@@ -20,35 +20,35 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// members is a fake [apiMembership] that notes what the leader alone is asked.
-type members struct {
+// fakeMembership is a fake [apiMembership] that notes what the leader alone is asked.
+type fakeMembership struct {
 	err      error
 	atLeader []string
 	met      []wire.MonitorSelf
 	joined   []wire.MonitorSelf
 }
 
-func (p *members) AtLeader(next http.Handler) http.Handler {
+func (f *fakeMembership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.atLeader = append(p.atLeader, r.Method+" "+r.URL.Path)
+		f.atLeader = append(f.atLeader, r.Method+" "+r.URL.Path)
 		next.ServeHTTP(w, r)
 	})
 }
 
-func (p *members) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
+func (f *fakeMembership) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
 
-func (p *members) Meet(who wire.MonitorSelf) wire.MonitorSelf {
-	p.met = append(p.met, who)
-	return p.Self()
+func (f *fakeMembership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
+	f.met = append(f.met, who)
+	return f.Self()
 }
 
-func (p *members) Join(_ context.Context, who wire.MonitorSelf) error {
-	p.joined = append(p.joined, who)
-	return p.err
+func (f *fakeMembership) Join(_ context.Context, who wire.MonitorSelf) error {
+	f.joined = append(f.joined, who)
+	return f.err
 }
 
 func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
-	p := new(members)
+	p := new(fakeMembership)
 	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
 	for _, call := range [][2]string{
 		{"GET", "/v1/explain"},
@@ -75,7 +75,7 @@ func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
 }
 
 func TestMonitorsMeetAndJoin(t *testing.T) {
-	p := new(members)
+	p := new(fakeMembership)
 	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
 	require.Equal(t, http.StatusOK, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`).Code)
 	require.Equal(t, "m2-x", p.joined[0].ID)

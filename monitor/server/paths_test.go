@@ -29,7 +29,7 @@ const beat = `{"v":1,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.
 func TestHeartbeat(t *testing.T) {
 	c := new(fakeCoordinator)
 	c.closed = make(chan any, 2)
-	send := sender(t, route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft")}))
+	send := sender(t, route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft")}))
 	for range 2 {
 		a, err := send.Send(t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &protocol.NodeReport{State: protocol.StateStandby}})
 		require.NoError(t, err)
@@ -270,7 +270,7 @@ func TestAUserSeesOneMap(t *testing.T) {
 	users := new(access.Users)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Map: new(protocol.MapID(7))}, {Name: "bob", Can: protocol.MayRead, Map: new(protocol.MapID(8))}}})
 	c := new(fakeCoordinator)
-	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(members), Raft: named("raft"), Users: users})
+	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft"), Users: users})
 	get := func(user string) int {
 		ctx, err := access.For(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), user)
 		require.NoError(t, err)

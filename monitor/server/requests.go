@@ -10,45 +10,46 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// requests has the last hour's requests of the whole cluster, for the page. Each monitor counts for
-// itself, so the next leader has them too. Its methods may be called concurrently.
-type requests struct {
+// requestTally counts the whole cluster's client requests of the last hour, for the page. Each monitor keeps its
+// own tally, so the next leader has one too. Its methods may be called concurrently.
+type requestTally struct {
 	hour   *tally.Hour
-	own    *tally.Counter
-	others func() map[string]wire.Waits // by monitor
+	local  *tally.Counter               // the failed and slow requests at this monitor
+	others func() map[string]wire.Waits // returns those at the other monitors, by name
 }
 
-func newRequests(others func() map[string]wire.Waits) *requests {
-	r := &requests{hour: tally.NewHour(), own: tally.NewCounter(), others: others}
-	r.hour.Hear("", 0, r.own.Read()) // the first report adds nothing
+func newRequestTally(others func() map[string]wire.Waits) *requestTally {
+	r := &requestTally{hour: tally.NewHour(), local: tally.NewCounter(), others: others}
+	r.hour.Hear("", 0, r.local.Read()) // The first report of a process only sets its baseline.
 	return r
 }
 
-// heard counts what a node reports. Version 0.1.0 reports only its answers.
-func (r *requests) heard(hb *wire.Heartbeat) {
+// addHeartbeat adds the requests that a node reports. A node of version 0.1.0 reports only how many it has
+// answered, so the count of its starts stands in for the id of its run.
+func (r *requestTally) addHeartbeat(hb *wire.Heartbeat) {
 	w := hb.Waits
 	w.Run = cmp.Or(w.Run, int64(hb.Boot.Count))
 	r.hour.Hear("node "+hb.Name, hb.Requests.Sum(), w)
 }
 
-// gather counts what the monitors have seen.
-func (r *requests) gather() {
-	r.hour.Hear("", 0, r.own.Read())
+// gather adds the failed and slow requests of all monitors.
+func (r *requestTally) gather() {
+	r.hour.Hear("", 0, r.local.Read())
 	for name, w := range r.others() {
 		r.hour.Hear("monitor "+name, 0, w)
 	}
 }
 
-// run gathers each second, until ctx ends.
-func (r *requests) run(ctx context.Context) error {
+// run calls gather once a second, until ctx ends.
+func (r *requestTally) run(ctx context.Context) error {
 	for wake.Sleep(ctx, wake.Until(time.Second)) == nil {
 		r.gather()
 	}
 	return nil
 }
 
-// summary returns the hour until now.
-func (r *requests) summary() *tally.Summary {
+// summary returns the counts of the last hour.
+func (r *requestTally) summary() *tally.Summary {
 	r.gather()
 	return new(r.hour.Summary())
 }

@@ -31,11 +31,11 @@ func TestTheLimitsOfWhatTheLibraryReports(t *testing.T) {
 }
 
 func TestTheAnswersOfAnOlderNodeCount(t *testing.T) {
-	r := newRequests(func() map[string]wire.Waits { return nil })
+	r := newRequestTally(func() map[string]wire.Waits { return nil })
 	for _, at := range [][2]uint64{{1, 100}, {1, 110}, {2, 5}} {
 		hb := wire.Heartbeat{Requests: wire.Latencies{3: at[1]}}
 		hb.Boot.Count = at[0]
-		r.heard(&hb)
+		r.addHeartbeat(&hb)
 	}
 	require.EqualValues(t, 15, r.summary().Requests)
 }

@@ -1,6 +1,10 @@
-// Package server runs a monitor: the registry, the coordinator with the failover rules, and the
-// HTTP interface. paths.go has the paths that it adds to those
-// of package endpoint. The rules themselves are in pkg/protocol/failover.
+// Package server runs a monitor. It connects the monitor's parts, and serves its HTTP paths:
+//   - Package consensus replicates the registry among the monitors.
+//   - Package coordinator runs the failover rules, which are in pkg/protocol/failover.
+//   - Package orders carries out the orders of operators, and package hook reports failovers to other programs.
+//   - Package endpoint serves the clients' requests, as it does in a node.
+//
+// Read server.go first: [Run] starts every part, with [Options]. paths.go lists the paths that only a monitor has.
 package server
 
 import (
@@ -33,32 +37,33 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// reserveBytes is the disk reserve of the registry: enough for hundreds of failovers.
+// reserveBytes is the disk space that is kept for the registry's log. It is enough for hundreds of failovers.
 const reserveBytes = 1 << 20
 
-// namesEvery is how often the addresses of new nodes are resolved.
-const namesEvery = 2 * time.Second
+// resolveInterval is the time between two passes of resolveNames.
+const resolveInterval = 2 * time.Second
 
 const (
-	// healthEvery is how often the monitor looks whether the cluster is well, for its log.
-	healthEvery = 5 * time.Second
-	// loggedProblems bounds the problems in a line. Each of 1,000 maps can have one.
-	loggedProblems = 5
+	// healthInterval is the time between two checks of the cluster's health, for the log.
+	healthInterval = 5 * time.Second
+	// maxLoggedProblems bounds the problems in one log line. Each of 1,000 maps can have one.
+	maxLoggedProblems = 5
 )
 
-// Run runs a monitor until ctx ends, or returns why it cannot continue.
+// Run runs a monitor until ctx ends, or returns why it cannot continue. If the data directory turns out to be an
+// old copy, Run sets its log aside and starts again as a new monitor, which joins the others.
 func Run(ctx context.Context, o Options) error {
 	if err := o.Validate(); err != nil {
 		return err
 	}
-	outside := o.Network.Dial
+	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
 	o.Advertise, o.Log = o.advertised(), o.Log.With().Str("monitor", o.Name).Logger()
 	if err := o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}); err != nil {
 		return err
 	}
 	for {
 		err := runOnce(ctx, o, outside)
-		if !errors.Is(err, consensus.ErrWentBack) {
+		if !errors.Is(err, consensus.ErrLogRewound) {
 			return err
 		}
 		if len(o.Peers) < 2 {
@@ -71,8 +76,8 @@ func Run(ctx context.Context, o Options) error {
 	}
 }
 
-// runOnce runs the monitor until it stops, or must continue as a new voter. outside connects to
-// programs that are no part of the cluster.
+// runOnce opens the monitor's parts and runs their goroutines, until ctx ends or one of them fails. outside
+// connects to programs that are no part of the cluster.
 func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	log := o.Log
 	ln, err := o.Network.Listen(ctx, o.Listen)
@@ -83,7 +88,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
-	defer func() { err = errors.Join(err, m.registry.Close()) }()
+	defer func() { err = errors.Join(err, m.store.Close()) }()
 	log.Info().Str("address", o.Address()).Str("data", o.Data).Msg("monitor starting")
 
 	g := daemon.NewGroup(ctx, log)
@@ -91,14 +96,15 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	m.port.Start(g, ln)
 	g.Go("membership", m.membership.Run)
 	g.Go("requests", m.requests.run)
-	g.Go("names", func(ctx context.Context) error { return m.learnNames(ctx, o.Network.Learn) })
+	g.Go("names", func(ctx context.Context) error { return m.resolveNames(ctx, o.Network.Learn) })
 	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
 	g.Go("hook", m.newHook(o, outside, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
 		return m.disk.Run(ctx, log, func() { m.handOver(ctx, log) })
 	})
 	g.Go("leadership", func(ctx context.Context) error {
-		<-ctx.Done() // another monitor leads while this one finishes its requests
+		// A monitor that stops hands the leadership over, so that the others need not wait for an election timeout.
+		<-ctx.Done()
 		m.handOver(context.WithoutCancel(ctx), log)
 		return nil
 	})
@@ -106,8 +112,8 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-m.registry.Failed():
-			return fmt.Errorf("the registry cannot go on: %w", m.registry.Err())
+		case <-m.store.Failed():
+			return fmt.Errorf("the registry cannot go on: %w", m.store.Err())
 		}
 	})
 	err = g.Wait()
@@ -118,22 +124,23 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 // monitor holds the parts of a running monitor.
 type monitor struct {
 	disk        *diskProbe
-	registry    *consensus.Store
+	store       *consensus.Store
 	membership  *consensus.Membership
 	coordinator *coordinator.Coordinator
-	hooks       *hook.Metrics
+	hookMetrics *hook.Metrics
 
-	port     *endpoint.Endpoint
-	users    *access.Users
-	measures *clientMetrics
-	requests *requests
+	port          *endpoint.Endpoint
+	users         *access.Users
+	clientMetrics *clientMetrics
+	requests      *requestTally
 }
 
+// open opens the store, and creates and connects the other parts. The caller starts them, and must close m.store.
 func open(ctx context.Context, o Options) (*monitor, error) {
 	log := o.Log
 	metrics, err := o.Metrics("monitor")
-	measures, coordinatorErr := coordinator.NewMetrics(metrics)
-	hooks, hookErr := hook.NewMetrics(metrics, o.Hook.Command != "", o.Hook.URL != "")
+	coordinatorMetrics, coordinatorErr := coordinator.NewMetrics(metrics)
+	hookMetrics, hookErr := hook.NewMetrics(metrics, o.Hook.Command != "", o.Hook.URL != "")
 	if err := errors.Join(err, coordinatorErr, hookErr); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
@@ -141,66 +148,96 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &monitor{hooks: hooks, users: new(access.Users), disk: newDiskProbe(o.Data, reserve)}
-	// The registry starts first, because the coordinator needs it. Earlier changes do not count: the
-	// coordinator reads the newest state when it starts.
+	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: newDiskProbe(o.Data, reserve)}
+	// The store reports changes before the coordinator exists, which needs the store. These reports can be dropped,
+	// because the coordinator reads the newest state when it starts.
 	var started atomic.Pointer[coordinator.Coordinator]
 	changed := func() {
 		if c := started.Load(); c != nil {
 			c.RegistryChanged()
 		}
 	}
-	m.registry, err = consensus.Open(ctx, consensus.Options{
-		Name: o.Name, Address: o.Address(), Dir: o.Data, Reserve: reserve, Peers: o.Peers, Settings: o.Settings, Program: o.Program,
-		Dial: o.Network.Dial, Encryption: o.EncryptionStatus, Hears: func() map[string]int64 { return m.coordinator.Hears() },
-		OnChange: func(registry.Registry) { changed() }, OnLeader: func(bool) { changed() },
-		Log: log.With().Str("component", "registry").Logger(),
+	m.store, err = consensus.Open(ctx, consensus.Options{
+		Name:          o.Name,
+		Address:       o.Address(),
+		Dir:           o.Data,
+		Reserve:       reserve,
+		Peers:         o.Peers,
+		Settings:      o.Settings,
+		Program:       o.Program,
+		Dial:          o.Network.Dial,
+		Encryption:    o.EncryptionStatus,
+		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },
+		OnChange:      func(registry.Registry) { changed() },
+		OnLeader:      func(bool) { changed() },
+		Log:           log.With().Str("component", "registry").Logger(),
 	})
 	if err != nil {
 		return nil, err
 	}
-	m.membership = consensus.NewMembership(m.registry)
-	m.requests = newRequests(m.membership.Waits)
+	m.membership = consensus.NewMembership(m.store)
+	m.requests = newRequestTally(m.membership.Waits)
 	var compared sync.Once
-	o.Protocol.Stamp = rand.Text()
+	o.Protocol.Stamp = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
 	m.coordinator = coordinator.New(coordinator.Options{
-		Name: o.Name, Address: o.Address(), Registry: m.registry, Membership: m.membership, Config: o.Protocol, Dial: o.Network.Dial, Reaches: o.Network.Reaches,
-		Applied: func(r registry.Registry) {
+		Name:       o.Name,
+		Address:    o.Address(),
+		Store:      m.store,
+		Membership: m.membership,
+		Config:     o.Protocol,
+		Dial:       o.Network.Dial,
+		Reaches:    o.Network.Reaches,
+		OnRegistry: func(r registry.Registry) {
 			compared.Do(func() { o.logIgnoredFlags(r.Settings, log) })
 			m.users.Set(r.Users)
-			m.set(r.Settings)
+			m.applySettings(r.Settings)
 		},
-		Heard: m.requests.heard, Disk: m.disk.Err, Metrics: measures, Log: log.With().Str("component", "coordinator").Logger(),
+		OnHeartbeat: m.requests.addHeartbeat,
+		DiskErr:     m.disk.Err,
+		Metrics:     coordinatorMetrics,
+		Log:         log.With().Str("component", "coordinator").Logger(),
 	})
-	m.serve(o, metrics)
+	m.openPort(o, metrics)
 	addPaths(m.port.Router, apiOptions{
-		Coordinator: m.coordinator, Membership: m.membership, Raft: m.registry.Link(), Users: m.users, Requests: m.requests, Orders: orders.Index(),
+		Coordinator: m.coordinator,
+		Membership:  m.membership,
+		Raft:        m.store.Link(),
+		Users:       m.users,
+		Requests:    m.requests,
+		Orders:      orders.Index(),
 	})
-	orders.Route(m.port.Router, orders.Options{Registry: m.registry, Coordinator: m.coordinator, Membership: m.membership})
+	orders.Route(m.port.Router, orders.Options{Store: m.store, Coordinator: m.coordinator, Membership: m.membership})
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {
-		return nil, errors.Join(fmt.Errorf("register metrics: %w", err), m.registry.Close())
+		return nil, errors.Join(fmt.Errorf("register metrics: %w", err), m.store.Close())
 	}
 	started.Store(m.coordinator)
 	return m, nil
 }
 
-// serve creates the port.
-func (m *monitor) serve(o Options, metrics *prometheus.Registry) {
-	m.measures = newClientMetrics(metrics, m.coordinator.Nodes)
+// openPort creates the endpoint that serves the clients' requests, and its metrics. It does not listen yet.
+func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
+	m.clientMetrics = newClientMetrics(metrics, m.coordinator.Nodes)
 	m.port = endpoint.New(endpoint.Options{
-		Options: o.Options, Users: m.users, Metrics: metrics, Waits: m.requests.own,
-		Reach: m.reach, MapNamed: m.coordinator.MapNamed, Observe: m.measures.observe,
-		Cluster: func() string { return m.registry.State().Cluster }, Size: func() int64 {
-			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // without a map, its size is 0
+		Options:  o.Options,
+		Users:    m.users,
+		Metrics:  metrics,
+		Waits:    m.requests.local,
+		Reach:    m.configureReroute,
+		MapNamed: m.coordinator.MapNamed,
+		Observe:  m.clientMetrics.observe,
+		Cluster:  func() string { return m.store.State().Cluster },
+		Size: func() int64 {
+			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // After an error the size is 0.
 			return view.Size.Bytes
 		},
 	})
-	m.measures.gauges(metrics, m.port)
-	m.set(o.Settings)
+	m.clientMetrics.registerGauges(metrics, m.port)
+	m.applySettings(o.Settings)
 }
 
-// reach adds to the options of a map's client what depends on the map.
-func (m *monitor) reach(o *reroute.Options) error {
+// configureReroute completes the options of the reroute client for the map o.Map. That client learns the map's
+// primary from the coordinator.
+func (m *monitor) configureReroute(o *reroute.Options) error {
 	id := o.Map
 	name, ok := m.coordinator.MapName(id)
 	if !ok {
@@ -209,16 +246,16 @@ func (m *monitor) reach(o *reroute.Options) error {
 	o.View = func() (reroute.View, <-chan struct{}) { return m.coordinator.View(id) }
 	o.Log = o.Log.With().Str("map", name).Logger()
 	o.Reopened = func(r reroute.Reopening) { m.coordinator.Reopened(id, r) }
-	o.Resent = m.measures.resent
+	o.Resent = m.clientMetrics.resent
 	return nil
 }
 
-// set applies the cluster's settings. It is called after each change of the registry, and ends the
-// clients of dropped maps, too.
-func (m *monitor) set(s protocol.Settings) {
+// applySettings applies the cluster's settings to the endpoint, and closes the reroute clients of dropped maps. It
+// is called after each change of the registry, with the coordinator's mutex held.
+func (m *monitor) applySettings(s protocol.Settings) {
 	m.port.Maps.Keep(func(id protocol.MapID) bool {
-		_, there := m.coordinator.MapName(id)
-		return there
+		_, exists := m.coordinator.MapName(id)
+		return exists
 	})
 	m.port.Maps.SetHold(time.Duration(s.Hold))
 	m.port.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
@@ -230,24 +267,28 @@ func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook
 		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret,
 		Latest: func() (string, []registry.HistoryEvent, <-chan struct{}) {
 			_, history, changed := m.coordinator.Latest()
-			return m.registry.State().Cluster, history, changed
+			return m.store.State().Cluster, history, changed
 		},
-		Leads: m.registry.Leader, Dial: dial, Metrics: m.hooks, Log: log.With().Str("component", "hook").Logger(),
+		IsLeader: m.store.IsLeader,
+		Dial:     dial,
+		Metrics:  m.hookMetrics,
+		Log:      log.With().Str("component", "hook").Logger(),
 	})
 }
 
 // handOver transfers the leadership to another monitor, if this one leads.
 func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
-	if err := m.registry.HandOver(ctx, ""); err != nil {
+	if err := m.store.HandOver(ctx, ""); err != nil {
 		log.Debug().Err(err).Msg("leadership not handed over")
 	}
 }
 
-// learnNames resolves the host names of all nodes and monitors. So a failover does not wait for
-// a resolver, and strangers do not keep them out.
-func (m *monitor) learnNames(ctx context.Context, learn func(address string)) error {
+// resolveNames resolves the host names of all nodes and monitors in advance, until ctx ends. So a failover does not
+// wait for a resolver. The port also learns which addresses belong to the cluster, so that a flood of other
+// connections does not keep them out.
+func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) error {
 	for {
-		for _, n := range m.registry.State().Nodes {
+		for _, n := range m.store.State().Nodes {
 			learn(n.Address)
 		}
 		for _, address := range m.membership.Addresses() {
@@ -256,30 +297,33 @@ func (m *monitor) learnNames(ctx context.Context, learn func(address string)) er
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(namesEvery)):
+		case <-time.After(wake.Until(resolveInterval)):
 		}
 	}
 }
 
-// logHealth logs what the page says while the cluster is not well. A process that is missing after a
-// start or a stop is no warning elsewhere, so it must become one here if it stays away.
+// logHealth logs the page's summary while the cluster is not well, until ctx ends. Other code does not warn of a
+// process that is missing after a start or a stop, because that is normal for a while. This is the warning if it
+// stays away.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
 	var unwell daemon.Lasting
-	for wake.Sleep(ctx, wake.Until(healthEvery)) == nil {
-		if leader := m.registry.LeaderName(); leader != name && leader != "" {
-			unwell.End() // the leader knows it best, and logs it
+	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
+		if leader := m.store.LeaderName(); leader != name && leader != "" {
+			unwell.End() // The leader has the better view, and logs it.
 			continue
 		}
 		switch v := page.NewView(name, m.coordinator.Cluster(), page.Everything()); {
-		case ctx.Err() != nil:
+		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
 		case v.Health != page.Well:
 			level := zerolog.WarnLevel
 			if v.Health == page.Failure {
-				level = zerolog.ErrorLevel // "failover refused" is an info if the primary has stopped, or was never heard
+				// This may be the only error in the log. The rules log a refused failover as an info if the primary was
+				// stopped, or has never sent a heartbeat.
+				level = zerolog.ErrorLevel
 			}
 			// The texts of problems have times in them, so only their number makes a new line.
 			unwell.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
-				Strs("problems", v.Problems[:min(len(v.Problems), loggedProblems)]).Msg("the cluster is not well")
+				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("the cluster is not well")
 		case unwell.End():
 			log.Info().Str("summary", v.Summary).Msg("the cluster is well")
 		}

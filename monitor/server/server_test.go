@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	protocolmonitor "understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -64,7 +64,7 @@ func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
 	defer func() {
 		g.Stop()
 		require.NoError(t, g.Wait())
-		require.NoError(t, m.registry.Close())
+		require.NoError(t, m.store.Close())
 	}()
 	require.Equal(t, "READY=1", <-said)
 	for range 3 {
@@ -73,7 +73,7 @@ func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
 
 	hangs, goOn := make(chan struct{}), make(chan struct{})
 	go func() {
-		_ = m.coordinator.Event(func(*protocolmonitor.Monitor, time.Time) { close(hangs); <-goOn })
+		_ = m.coordinator.RunEvent(func(*failover.Monitor, time.Time) { close(hangs); <-goOn })
 	}()
 	<-hangs
 	for len(said) > 0 {
@@ -87,31 +87,31 @@ func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
 	}
 }
 
-// maps is a registry that has only maps.
-type maps map[protocol.MapID]protocol.MapConfig
+// fakeStore is a registry that has only maps.
+type fakeStore map[protocol.MapID]protocol.MapConfig
 
-func (m maps) State() registry.Registry { return registry.Registry{Cluster: "c1", Maps: m} }
+func (f fakeStore) State() registry.Registry { return registry.Registry{Cluster: "c1", Maps: f} }
 
-func (m maps) Apply(context.Context, registry.Command) (registry.Registry, error) {
-	return m.State(), nil
+func (f fakeStore) Apply(context.Context, registry.Command) (registry.Registry, error) {
+	return f.State(), nil
 }
 
-func (m maps) HandOver(context.Context, string) error { return nil }
+func (f fakeStore) HandOver(context.Context, string) error { return nil }
 
-func (m maps) Leader() bool { return true }
+func (f fakeStore) IsLeader() bool { return true }
 
-func (m maps) Informed() bool { return true }
+func (f fakeStore) CaughtUpWithLeader() bool { return true }
 
-func (m maps) LeaderName() string { return "m1" }
+func (f fakeStore) LeaderName() string { return "m1" }
 
-func (m maps) Term() uint64 { return 1 }
+func (f fakeStore) Term() uint64 { return 1 }
 
 // The clients of dropped maps would else look for a primary for as long as the monitor runs.
 func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
-	known := maps{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
-	c := coordinator.New(coordinator.Options{Name: "m1", Registry: known, Log: zerolog.Nop()})
-	m := &monitor{coordinator: c, requests: newRequests(nil)}
-	m.serve(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
+	known := fakeStore{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
+	c := coordinator.New(coordinator.Options{Name: "m1", Store: known, Log: zerolog.Nop()})
+	m := &monitor{coordinator: c, requests: newRequestTally(nil)}
+	m.openPort(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() {
 		cancel()
@@ -119,10 +119,10 @@ func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
 	}()
 	_, err := m.port.Maps.Of(7)
 	require.NoError(t, err)
-	m.set(protocol.DefaultSettings())
+	m.applySettings(protocol.DefaultSettings())
 	require.Len(t, m.port.Maps.All(), 1)
 	delete(known, 7)
-	m.set(protocol.DefaultSettings())
+	m.applySettings(protocol.DefaultSettings())
 	require.Empty(t, m.port.Maps.All())
 	_, err = m.port.Maps.Of(7)
 	require.Equal(t, problem.NotFound, problem.CodeOf(err))

@@ -14,25 +14,24 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// format is the version of commands and snapshots on disk.
+// format is the version of commands, snapshots and the identity on disk.
 const format = 1
 
-// A log entry is one byte of format, the CRC-32C of the rest, and the command as JSON. The
-// log's file has no checksums of its own, and a flipped bit may leave valid JSON with another
-// meaning.
+// entryHeader is the size of what precedes a command's JSON in a log entry: one byte of format, and the CRC-32C of
+// the JSON. bbolt has no checksums for its data, and a flipped bit may leave valid JSON with another meaning.
 const entryHeader = 1 + 4
 
-// maxCommand bounds a command as JSON, in bytes. Raft sends each in one message, within a time that
-// does not grow with it.
-const maxCommand = 4 << 20
+// maxCommandBytes bounds a command as JSON. Raft sends a command in one message, and the timeout of a message does
+// not grow with its size.
+const maxCommandBytes = 4 << 20
 
 func encodeCommand(c registry.Command) ([]byte, error) {
 	body, err := json.Marshal(c)
 	if err != nil {
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
-	if len(body) > maxCommand {
-		return nil, fmt.Errorf("the command has %d bytes, and at most %d are possible", len(body), maxCommand)
+	if len(body) > maxCommandBytes {
+		return nil, fmt.Errorf("the command has %d bytes, and at most %d are possible", len(body), maxCommandBytes)
 	}
 	out := make([]byte, 0, entryHeader+len(body))
 	out = append(out, format)
@@ -40,21 +39,23 @@ func encodeCommand(c registry.Command) ([]byte, error) {
 	return append(out, body...), nil
 }
 
-func decodeCommand(data []byte, by protocol.Program) (c registry.Command, err error) {
+// decodeCommand decodes a log entry. It also fails if the command raises the feature level above what program
+// knows.
+func decodeCommand(data []byte, program protocol.Program) (c registry.Command, err error) {
 	if len(data) < entryHeader {
 		return c, fmt.Errorf("the command has %d bytes and needs at least %d", len(data), entryHeader)
 	}
 	if data[0] != format {
-		return c, otherFormat("the command", int(data[0]))
+		return c, formatError("the command", int(data[0]))
 	}
 	body := data[entryHeader:]
 	if checksum(body) != binary.BigEndian.Uint32(data[1:]) {
 		return c, errors.New("the command's checksum does not match: the disk or the file is damaged")
 	}
-	if err := decodeAll("the command", body, &c); err != nil {
+	if err := decodeStrict("the command", body, &c); err != nil {
 		return c, err
 	}
-	if err := by.CheckLevel("this monitor", c.RaiseLevel); err != nil {
+	if err := program.CheckLevel("this monitor", c.RaiseLevel); err != nil {
 		return c, err
 	}
 	return c, nil
@@ -72,7 +73,9 @@ func encodeSnapshot(w io.Writer, state registry.Registry) error {
 	return json.NewEncoder(w).Encode(snapshotFile{Format: format, Registry: &state})
 }
 
-func decodeSnapshot(r io.Reader, by protocol.Program) (registry.Registry, error) {
+// decodeSnapshot decodes a snapshot. If a newer version wrote it, the error has the code
+// [problem.UnsupportedVersion].
+func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, error) {
 	data, err := io.ReadAll(r)
 	if err != nil {
 		return registry.Registry{}, fmt.Errorf("read the registry snapshot: %w", err)
@@ -81,28 +84,30 @@ func decodeSnapshot(r io.Reader, by protocol.Program) (registry.Registry, error)
 		return registry.Registry{}, err
 	}
 	var f snapshotFile
-	if err := decodeAll("the registry snapshot", data, &f); err != nil {
+	if err := decodeStrict("the registry snapshot", data, &f); err != nil {
 		return registry.Registry{}, err
 	}
 	if f.Format != format || f.Registry == nil {
-		return registry.Registry{}, fmt.Errorf("the registry snapshot is not valid: it must hold a registry of format %d", format)
+		return registry.Registry{}, fmt.Errorf("the registry snapshot is not valid: it must hold a registry of format %d",
+			format)
 	}
-	if err := by.CheckLevel("this monitor", f.Registry.Level); err != nil {
+	if err := program.CheckLevel("this monitor", f.Registry.Level); err != nil {
 		return registry.Registry{}, err
 	}
 	return *f.Registry, nil
 }
 
-// decodeAll refuses fields that this program does not know. A monitor that ignored one would reach
-// another state than the others, and leave the field out of its next snapshot.
-func decodeAll(what string, data []byte, v any) error {
+// decodeStrict decodes JSON, and refuses fields that this program does not know. A monitor that ignored one would
+// reach another state than the others, and leave the field out of its next snapshot. what names the data in errors.
+func decodeStrict(what string, data []byte, v any) error {
 	if !json.Valid(data) {
 		return fmt.Errorf("%s is not valid JSON", what)
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {
-		return problem.Errorf(problem.UnsupportedVersion, "%s is of a newer version (%v): install the version that wrote it", what, err)
+		return problem.Errorf(problem.UnsupportedVersion,
+			"%s is of a newer version (%v): install the version that wrote it", what, err)
 	}
 	return nil
 }
@@ -113,11 +118,12 @@ func checkFormat(what string, data []byte) error {
 		Format int `json:"format"`
 	}{format}
 	if json.Unmarshal(data, &head) == nil && head.Format != format {
-		return otherFormat(what, head.Format)
+		return formatError(what, head.Format)
 	}
 	return nil
 }
 
-func otherFormat(what string, has int) error {
-	return problem.Errorf(problem.UnsupportedVersion, "%s has format %d, and this release reads format %d: install the version that wrote it", what, has, format)
+func formatError(what string, has int) error {
+	return problem.Errorf(problem.UnsupportedVersion,
+		"%s has format %d, and this release reads format %d: install the version that wrote it", what, has, format)
 }

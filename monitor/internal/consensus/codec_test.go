@@ -81,8 +81,8 @@ func TestTranslate(t *testing.T) {
 		{raft.ErrLeadershipLost, ErrOutcomeUnknown, problem.OutcomeUnknown},
 		{errors.New("no space left on device"), ErrOutcomeUnknown, problem.OutcomeUnknown},
 	} {
-		require.ErrorIs(t, translate(c.raft), c.want)
-		require.Equal(t, c.code, problem.CodeOf(translate(c.raft)))
+		require.ErrorIs(t, translateError(c.raft), c.want)
+		require.Equal(t, c.code, problem.CodeOf(translateError(c.raft)))
 	}
 }
 

@@ -78,8 +78,8 @@ func upTo(n int) (out []string) {
 	return out
 }
 
-// scene is monitors on a network, each with its registry on a disk.
-type scene struct {
+// fixture is monitors on a network, each with its registry on a disk.
+type fixture struct {
 	t    *testing.T
 	net  *memnet.Net
 	dirs map[string]string // by host
@@ -94,9 +94,9 @@ type process struct {
 	ended  chan error         // what Run returned
 }
 
-func play(t *testing.T, fn func(t *testing.T, s *scene)) {
+func withFixture(t *testing.T, fn func(t *testing.T, s *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t: t, net: memnet.New(1), dirs: map[string]string{}, on: map[string]*process{}}
+		s := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, on: map[string]*process{}}
 		defer s.net.Close()
 		defer func() {
 			for host := range s.on {
@@ -108,47 +108,47 @@ func play(t *testing.T, fn func(t *testing.T, s *scene)) {
 }
 
 // start starts a monitor on the host of its name, with the flag -peers.
-func (s *scene) start(name string, peers ...string) *process {
-	s.t.Helper()
-	p := s.open(name, name, peers...)
-	s.run(p)
+func (f *fixture) start(name string, peers ...string) *process {
+	f.t.Helper()
+	p := f.open(name, name, peers...)
+	f.run(p)
 	return p
 }
 
 // open is start without [Membership.Run], on any host.
-func (s *scene) open(host, name string, peers ...string) *process {
-	s.t.Helper()
+func (f *fixture) open(host, name string, peers ...string) *process {
+	f.t.Helper()
 	var list []Peer
 	for _, p := range peers {
 		list = append(list, Peer{p, p + ":80"})
 	}
-	return s.openWith(host, name, list)
+	return f.openWith(host, name, list)
 }
 
-func (s *scene) openWith(host, name string, peers []Peer) *process {
-	s.t.Helper()
-	if s.dirs[host] == "" {
-		s.dirs[host] = s.t.TempDir()
+func (f *fixture) openWith(host, name string, peers []Peer) *process {
+	f.t.Helper()
+	if f.dirs[host] == "" {
+		f.dirs[host] = f.t.TempDir()
 	}
-	h, o := s.net.Host(host), testOptions(s.dirs[host])
+	h, o := f.net.Host(host), testOptions(f.dirs[host])
 	o.Name, o.Address, o.Dial = name, host+":80", h.Dial
 	o.Encryption = func() *wire.Encryption { return nil }
-	o.Hears = func() map[string]int64 { return map[string]int64{"app1": 20} }
+	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
 	o.Peers = peers
-	r, err := Open(s.t.Context(), o)
-	require.NoError(s.t, err)
+	r, err := Open(f.t.Context(), o)
+	require.NoError(f.t, err)
 	p := &process{Membership: NewMembership(r), stop: func() {}, ended: make(chan error, 1)}
-	ln, err := h.Listen(s.t.Context(), host+":80")
-	require.NoError(s.t, err)
+	ln, err := h.Listen(f.t.Context(), host+":80")
+	require.NoError(f.t, err)
 	p.server = &http.Server{Handler: p.port(host), ReadHeaderTimeout: time.Second}
 	go func() { _ = p.server.Serve(ln) }()
-	s.on[host] = p
+	f.on[host] = p
 	return p
 }
 
-func (s *scene) run(p *process) {
+func (f *fixture) run(p *process) {
 	var ctx context.Context
-	ctx, p.stop = context.WithCancel(s.t.Context())
+	ctx, p.stop = context.WithCancel(f.t.Context())
 	go func() { p.ended <- p.Run(ctx) }()
 }
 
@@ -183,44 +183,44 @@ func (p *process) port(host string) http.Handler {
 }
 
 // end stops the monitor on a host.
-func (s *scene) end(host string) {
-	p := s.on[host]
-	delete(s.on, host)
+func (f *fixture) end(host string) {
+	p := f.on[host]
+	delete(f.on, host)
 	p.stop()
-	require.NoError(s.t, p.Store.Close())
+	require.NoError(f.t, p.Store.Close())
 	_ = p.server.Close()
 	synctest.Wait()
 }
 
 // wipe deletes the disk of a host.
-func (s *scene) wipe(host string) { s.dirs[host] = "" }
+func (f *fixture) wipe(host string) { f.dirs[host] = "" }
 
 // three starts the monitors m1 to m3, which have agreed, with m1 leading. It returns half-way between
 // two rounds: rounds fall on fixed moments of the clock, and what a test does at such a moment would
 // race with them.
-func three(s *scene) (m1, m2, m3 *process) {
+func three(s *fixture) (m1, m2, m3 *process) {
 	return s.several("m1", "m2", "m3")["m1"], s.on["m2"], s.on["m3"]
 }
 
-func (s *scene) several(names ...string) map[string]*process {
-	s.t.Helper()
+func (f *fixture) several(names ...string) map[string]*process {
+	f.t.Helper()
 	for _, name := range names {
-		s.start(name, names...)
+		f.start(name, names...)
 	}
-	time.Sleep(2*roundEvery + roundEvery/2)
-	require.True(s.t, s.on["m1"].Store.Leader())
-	return s.on
+	time.Sleep(2*roundInterval + roundInterval/2)
+	require.True(f.t, f.on["m1"].Store.IsLeader())
+	return f.on
 }
 
 // silence ends all messages of Raft. So no monitor leads, though all answer.
-func (s *scene) silence() {
-	for _, p := range s.on {
+func (f *fixture) silence() {
+	for _, p := range f.on {
 		p.stop()
-		p.Store.link.takePart(false)
+		p.Store.link.setEnabled(false)
 	}
 	time.Sleep(time.Second)
-	for _, p := range s.on {
-		require.False(s.t, p.Store.Leader())
+	for _, p := range f.on {
+		require.False(f.t, p.Store.IsLeader())
 	}
 }
 
@@ -234,19 +234,19 @@ func (p *process) voters() (out []string) {
 	return out
 }
 
-func (s *scene) ask(at, path string, header ...string) (int, string) {
-	s.t.Helper()
-	client := &http.Client{Transport: &http.Transport{DialContext: s.net.Host("client").Dial, DisableKeepAlives: true}}
-	req, err := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "http://"+at+":80"+path, strings.NewReader("{}"))
-	require.NoError(s.t, err)
+func (f *fixture) ask(at, path string, header ...string) (int, string) {
+	f.t.Helper()
+	client := &http.Client{Transport: &http.Transport{DialContext: f.net.Host("client").Dial, DisableKeepAlives: true}}
+	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodPost, "http://"+at+":80"+path, strings.NewReader("{}"))
+	require.NoError(f.t, err)
 	for i := 0; i+1 < len(header); i += 2 {
 		req.Header.Set(header[i], header[i+1])
 	}
 	res, err := client.Do(req)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	return res.StatusCode, string(text)
 }
 

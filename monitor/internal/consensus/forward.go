@@ -14,73 +14,94 @@ import (
 )
 
 const (
-	// leaderWait bounds the wait for an election.
-	leaderWait = time.Second
-	leaderPoll = 10 * time.Millisecond
-	// maxSender bounds the text that names the sender of a forwarded request, in bytes.
-	maxSender = 200
+	// leaderTimeout bounds the wait for an election, during which the leader is looked up every leaderPollInterval.
+	leaderTimeout      = time.Second
+	leaderPollInterval = 10 * time.Millisecond
+	// maxSenderBytes bounds the text that names the sender of a forwarded request, in bytes.
+	maxSenderBytes = 200
 )
 
-// AtLeader runs next if this monitor leads, and otherwise forwards the request to the leader. A
-// request is forwarded only once.
-func (p *Membership) AtLeader(next http.Handler) http.Handler {
+// AtLeader returns a handler that runs next if this monitor leads, and otherwise forwards the request to the
+// leader.
+//
+// An operator may send an order to any monitor, but it must take effect at most once: a repeated switchover would
+// move the primary again. Orders have no ids by which a leader could recognize a repetition. So the obvious way, to
+// retry after any error until some leader answers, is wrong. These rules apply instead:
+//   - A request makes at most one hop. A forwarded one has the header [wire.HeaderForwarded]. If its receiver does
+//     not lead, it refuses the request. So two monitors that each take the other for the leader cannot pass it in
+//     circles.
+//   - A request is sent again only if no leader can have acted on it: it only reads, or the attempt failed before
+//     it was sent. [web.Forward] returns an error in just these cases. If the connection breaks later, the client
+//     gets outcome_unknown, and the operator decides.
+//   - An order expires. [web.Forward] gives it a deadline on the leader's own clock. So a leader that was frozen
+//     does not carry out an order long after its sender has given up.
+//
+// The wait for a leader and all attempts to reach one share leaderTimeout. An attempt that has begun is not cut
+// short by it. Everything runs in the request's goroutine, and no lock is held.
+//
+// next can still find that the leadership was lost a moment ago. [Store.Apply] then fails, and nothing repeats the
+// request.
+func (m *Membership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		through := r.Header.Get(wire.HeaderForwarded)
-		if !p.Store.Leader() {
+		if !m.Store.IsLeader() {
+			// The body is kept in memory, because a second attempt, or next, must be able to read it again.
 			body, err := web.ReadBody(w, r, wire.MaxOrder, nil)
 			if err != nil {
 				web.WriteError(w, err)
 				return
 			}
 			r.Body = web.WholeBody(body)
-			if done := p.forward(w, r, through); done {
+			if done := m.forward(w, r, through); done {
 				return
 			}
 		}
 		if through != "" {
-			r.RemoteAddr = protocol.Line(through, maxSender) // for logs and the history
+			r.RemoteAddr = protocol.Line(through, maxSenderBytes) // Logs and the history name the original sender.
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// forward sends a request to the leader. It returns false if this monitor leads.
-func (p *Membership) forward(w http.ResponseWriter, r *http.Request, through string) (done bool) {
+// forward sends a request to the leader, and writes the answer or an error to w. through is the request's header
+// [wire.HeaderForwarded]. If this monitor becomes the leader meanwhile, forward writes nothing and returns false.
+func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through string) (done bool) {
 	out := r.Clone(r.Context())
-	out.Header.Set(wire.HeaderForwarded, r.RemoteAddr+" through "+p.Name)
-	ctx, cancel := context.WithTimeout(r.Context(), leaderWait)
+	out.Header.Set(wire.HeaderForwarded, r.RemoteAddr+" through "+m.Name)
+	ctx, cancel := context.WithTimeout(r.Context(), leaderTimeout)
 	defer cancel()
 	for {
-		address, ok := p.awaitLeader(ctx)
+		address, ok := m.awaitLeader(ctx)
 		switch {
-		case p.Store.Leader():
+		case m.Store.IsLeader():
 			return false
-		case !ok && p.Waiting() != "":
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", p.Waiting()))
+		case !ok && m.WhyWaiting() != "":
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", m.WhyWaiting()))
 			return true
 		case !ok:
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %s", p.Name,
-				cmp.Or(p.lost(), "wait for an election, or make sure that a majority of the monitors runs and is connected")))
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %s", m.Name,
+				cmp.Or(m.whyMajorityLost(), "wait for an election, or make sure that a majority of the monitors runs and is connected")))
 			return true
 		case through != "":
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", p.Name))
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))
 			return true
 		}
-		if web.Forward(p.client, w, out, address) == nil {
+		if web.Forward(m.client, w, out, address) == nil {
 			return true
 		}
-		_ = wake.Sleep(ctx, leaderPoll) // the leader did not receive the request, so it can be sent to the next one
+		// No leader has acted on the request, so it can be sent again. When ctx ends, awaitLeader ends the loop.
+		_ = wake.Sleep(ctx, leaderPollInterval)
 	}
 }
 
-// awaitLeader waits until a leader is known, which may be this monitor.
-func (p *Membership) awaitLeader(ctx context.Context) (address string, ok bool) {
+// awaitLeader waits until another monitor is known to lead, or this one is ready to. ok is false if ctx has ended.
+func (m *Membership) awaitLeader(ctx context.Context) (address string, ok bool) {
 	for {
-		address = p.Store.leaderAddress()
-		if p.Store.Leader() || address != "" && p.Store.LeaderName() != p.Name {
+		address = m.Store.leaderAddress()
+		if m.Store.IsLeader() || (address != "" && m.Store.LeaderName() != m.Name) {
 			return address, ctx.Err() == nil
 		}
-		if wake.Sleep(ctx, leaderPoll) != nil {
+		if wake.Sleep(ctx, leaderPollInterval) != nil {
 			return "", false
 		}
 	}

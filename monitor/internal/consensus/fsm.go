@@ -13,109 +13,113 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// machine is the state machine that Raft drives. Raft calls ApplyBatch, Snapshot and Restore from
-// one goroutine, in the order of the log.
-type machine struct {
+// fsm is the state machine that Raft drives. Raft calls ApplyBatch, Snapshot and Restore from one goroutine, in the
+// order of the log. Other goroutines read the atomic fields.
+type fsm struct {
 	program  protocol.Program
-	state    atomic.Pointer[registry.Registry]
-	applied  atomic.Uint64 // index of the newest command in state
+	state    atomic.Pointer[registry.Registry] // replaced, never modified
+	applied  atomic.Uint64                     // the log index of the newest command that ApplyBatch has applied
 	onChange func(registry.Registry)
 	failure  atomic.Pointer[error] // set once, before failed is closed
 	failed   chan struct{}
 }
 
-// outcome is the result of a command.
+// outcome is the result of a command, which Raft returns to [Store.Apply].
 type outcome struct {
-	state   registry.Registry // after the command's batch: see [registry.FirstBatch]
-	refusal error
-	err     error
+	state   registry.Registry // the state after the command's batch: see [registry.FirstBatch]
+	refusal error             // why the registry refused the command
+	err     error             // why the state machine has failed; it did not apply the command
 }
 
-func newMachine(program protocol.Program, onChange func(registry.Registry)) *machine {
-	m := &machine{program: program, onChange: onChange, failed: make(chan struct{})}
-	m.state.Store(&registry.Registry{})
-	return m
+func newFSM(program protocol.Program, onChange func(registry.Registry)) *fsm {
+	f := &fsm{program: program, onChange: onChange, failed: make(chan struct{})}
+	f.state.Store(&registry.Registry{})
+	return f
 }
 
 // Apply implements [raft.FSM].
-func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
+func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements [raft.BatchingFSM]. The commands of a failover share one new state, because each
-// state is a copy of all maps. A command that cannot be read stops the machine for good: if it were
-// skipped, this monitor's state would silently differ from the others'.
-func (m *machine) ApplyBatch(logs []*raft.Log) []any {
-	commands, places := m.decode(logs)
-	next, changed := *m.state.Load(), false
-	outcomes := slices.Repeat([]any{outcome{state: next, err: m.err()}}, len(logs))
+// ApplyBatch implements [raft.BatchingFSM]. The commands of a failover share one new state, because each state is a
+// copy of all maps.
+//
+// A command that cannot be read stops the state machine for good. If it were skipped, this monitor's state would
+// silently differ from the others'.
+func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
+	commands, indexes := f.decode(logs)
+	next, changed := *f.state.Load(), false
+	// Raft needs a result for every entry. Those that are not applied below keep this one.
+	outcomes := slices.Repeat([]any{outcome{state: next, err: f.err()}}, len(logs))
 	for done := 0; done < len(commands); {
 		var refusals []error
 		next, refusals = next.ApplyAll(registry.FirstBatch(commands[done:])...)
 		for _, refusal := range refusals {
-			outcomes[places[done]] = outcome{state: next, refusal: refusal}
+			outcomes[indexes[done]] = outcome{state: next, refusal: refusal}
 			changed = changed || refusal == nil
 			done++
 		}
 	}
 	if len(commands) > 0 {
-		m.state.Store(&next)
-		m.applied.Store(logs[places[len(places)-1]].Index)
+		f.state.Store(&next)
+		f.applied.Store(logs[indexes[len(indexes)-1]].Index)
 	}
 	if changed {
-		m.onChange(next)
+		f.onChange(next)
 	}
 	return outcomes
 }
 
-// decode returns the commands before the first one that cannot be read, and their places in logs.
-func (m *machine) decode(logs []*raft.Log) (commands []registry.Command, places []int) {
+// decode returns the commands before the first one that cannot be read, and their indexes in the slice logs.
+func (f *fsm) decode(logs []*raft.Log) (commands []registry.Command, indexes []int) {
 	for i, l := range logs {
-		if l.Type != raft.LogCommand || m.err() != nil { // a batch also has the changes of Raft's members
+		if l.Type != raft.LogCommand || f.err() != nil { // A batch also has changes of Raft's configuration.
 			continue
 		}
-		c, err := decodeCommand(l.Data, m.program)
+		c, err := decodeCommand(l.Data, f.program)
 		if err != nil {
-			m.fail(fmt.Errorf("log entry %d of the registry: %w", l.Index, err))
+			f.fail(fmt.Errorf("log entry %d of the registry: %w", l.Index, err))
 			break
 		}
-		commands, places = append(commands, c), append(places, i)
+		commands, indexes = append(commands, c), append(indexes, i)
 	}
-	return commands, places
+	return commands, indexes
 }
 
-// Snapshot implements [raft.FSM]. It fails on a failed machine: a snapshot would delete the log
-// entry that could not be read.
-func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
-	if err := m.err(); err != nil {
+// Snapshot implements [raft.FSM]. It fails after the state machine has failed: a snapshot would let Raft delete the
+// log entry that could not be read.
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	if err := f.err(); err != nil {
 		return nil, err
 	}
-	return snapshot{*m.state.Load()}, nil
+	return snapshot{*f.state.Load()}, nil
 }
 
-// Restore implements [raft.FSM]. A snapshot of a newer version stops the machine: Raft would take it for
-// damaged, and go back to the one before.
-func (m *machine) Restore(source io.ReadCloser) error {
-	if err := m.err(); err != nil {
+// Restore implements [raft.FSM]. A snapshot of a newer version stops the state machine. After a mere error, Raft
+// would take the snapshot for damaged and go back to the one before.
+func (f *fsm) Restore(source io.ReadCloser) error {
+	if err := f.err(); err != nil {
 		return err
 	}
-	state, err := decodeSnapshot(source, m.program)
+	state, err := decodeSnapshot(source, f.program)
 	if problem.CodeOf(err) == problem.UnsupportedVersion {
-		m.fail(err)
+		f.fail(err)
 	}
 	if err != nil {
 		return err
 	}
-	m.state.Store(&state)
-	m.onChange(state)
+	f.state.Store(&state)
+	f.onChange(state)
 	return nil
 }
 
-func (m *machine) fail(err error) {
-	m.failure.Store(&err)
-	close(m.failed)
+// fail stops the state machine for good. It must be called at most once.
+func (f *fsm) fail(err error) {
+	f.failure.Store(&err)
+	close(f.failed)
 }
 
-func (m *machine) err() error {
-	if p := m.failure.Load(); p != nil {
+func (f *fsm) err() error {
+	if p := f.failure.Load(); p != nil {
 		return *p
 	}
 	return nil
@@ -127,7 +131,7 @@ type snapshot struct{ state registry.Registry }
 // Persist implements [raft.FSMSnapshot].
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if err := encodeSnapshot(sink, s.state); err != nil {
-		_ = sink.Cancel() // the first error counts
+		_ = sink.Cancel() // The error of the write is the one to report.
 		return fmt.Errorf("write registry snapshot: %w", err)
 	}
 	if err := sink.Close(); err != nil {

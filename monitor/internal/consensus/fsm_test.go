@@ -19,7 +19,7 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 	}
 	note := registry.Command{Note: &registry.HistoryEvent{Kind: "note"}}
 	changes := 0
-	m := newMachine(protocol.Program{}, func(registry.Registry) { changes++ })
+	m := newFSM(protocol.Program{}, func(registry.Registry) { changes++ })
 	got := m.ApplyBatch([]*raft.Log{
 		entry(1, note),
 		{Index: 2, Type: raft.LogConfiguration, Data: []byte("members")},
@@ -61,7 +61,7 @@ func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
 		logs = append(logs, &raft.Log{Index: uint64(i + 1), Data: data})
 	}
 	var versions []protocol.Version
-	for _, got := range newMachine(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
+	for _, got := range newFSM(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
 		require.NoError(t, got.(outcome).refusal)
 		versions = append(versions, got.(outcome).state.Maps[7].Version)
 	}

@@ -10,11 +10,11 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// keyIdentity is the log's key for the monitor's identity.
+// keyIdentity is the key of the monitor's identity in Raft's stable store.
 const keyIdentity = "Monitor"
 
-// identity identifies a voter. It is stored in the log itself: a monitor that lost its log gets
-// a new identity, so it cannot vote again in a term that it has forgotten.
+// identity identifies a voter. It is stored in the same file as the log and the votes, so it is lost with them. A
+// monitor that lost its log gets a new identity, and cannot vote again in a term that it has forgotten.
 type identity struct {
 	Format int    `json:"format"`
 	Name   string `json:"name"`
@@ -46,22 +46,25 @@ func openIdentity(o Options, store *logStore) (identity, error) {
 	}
 	switch {
 	case id.Format != format:
-		return id, otherFormat(LogFile, id.Format)
+		return id, formatError(LogFile, id.Format)
 	case id.Name == "" || id.UUID == "":
 		return id, fmt.Errorf("the identity in %s is damaged: it must hold a name and a uuid", LogFile)
 	case id.Name != o.Name:
-		return id, fmt.Errorf("the data directory %s belongs to monitor %q, not to %q: use that name or another directory", o.Dir, id.Name, o.Name)
+		return id, fmt.Errorf("the data directory %s belongs to monitor %q, not to %q: use that name or another directory",
+			o.Dir, id.Name, o.Name)
 	}
 	return id, nil
 }
 
+// createIdentity gives an empty log a new identity.
 func createIdentity(o Options, store *logStore) (identity, error) {
 	last, err := store.LastIndex()
 	if err != nil {
 		return identity{}, fmt.Errorf("read registry log: %w", err)
 	}
 	if last > 0 {
-		return identity{}, fmt.Errorf("%s has no identity, because another release wrote it: start this monitor with an empty data directory", LogFile)
+		return identity{}, fmt.Errorf("%s has no identity, because another release wrote it: start this monitor with an empty data directory",
+			LogFile)
 	}
 	uuid, err := randomID(o.Rand)
 	if err != nil {

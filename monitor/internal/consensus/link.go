@@ -22,71 +22,83 @@ import (
 )
 
 const (
-	// upgradeTo is the name in the Upgrade header.
-	upgradeTo = "understudy-raft-1"
+	// upgradeProtocol is the value of the Upgrade header.
+	upgradeProtocol = "understudy-raft-1"
 	// rpcTimeout bounds a connection attempt, and a message with its answer.
 	rpcTimeout = 500 * time.Millisecond
-	// idleConns is the number of idle connections kept for each voter.
-	idleConns = 3
-	// queryTo is the query parameter for the intended voter.
+	// maxIdleConns is the number of idle connections kept for each voter.
+	maxIdleConns = 3
+	// queryTo is the query parameter that has the Raft id of the intended voter.
 	queryTo = "to"
 )
 
-// errNoPart is returned while this voter is disabled.
-var errNoPart = errors.New("this monitor does not vote yet: it first checks its log with the other monitors")
+// errLinkDisabled is the error of Dial while the link is disabled.
+var errLinkDisabled = errors.New("this monitor does not vote yet: it first checks its log with the other monitors")
 
-// link carries Raft's messages between monitors over their HTTP port. Each connection starts as an
-// HTTP upgrade that names the intended voter. link implements [http.Handler] for that, and
-// [raft.StreamLayer].
+// link carries Raft's messages between monitors over their HTTP port, so that Raft needs no port, encryption or
+// login of its own. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade, and
+// [raft.StreamLayer] for Raft's network transport.
 //
-// A voter's address has the form ID@host:port. A monitor that lost its disk has a new id at the
-// old address. It refuses connections for the old id: otherwise it could vote twice in a term
-// that it has forgotten.
+// The invariant is that a message reaches only the voter for which it is meant, and only while that voter may vote.
+// A plain TCP transport cannot ensure that, because it delivers to any process at the address:
+//   - A monitor that lost its disk has a new id at the old address. If it answered for the old id, it could vote
+//     twice in a term that it has forgotten. So a voter's Raft address has the form ID@host:port, the upgrade names
+//     the id, and ServeHTTP refuses any id but its own.
+//   - A monitor on an old copy of its directory has the right id, but has forgotten votes too. Raft cannot be
+//     paused, so the link is the switch: while it is disabled, it has no connections in either direction. It starts
+//     disabled, and [Membership] enables it after it has checked the log.
+//
+// Raft can record a new address only through a leader, and cannot elect one if all monitors have moved. So Dial
+// prefers the addresses that Membership has found (setMoved) to those in Raft's configuration.
+//
+// Raft's goroutines call Dial and Accept. The HTTP server's goroutines call ServeHTTP, which passes each connection
+// to Accept through incoming. mu is not held during a dial or an upgrade. That is why track checks again, under mu,
+// that the link is enabled: no connection can slip past setEnabled or Close.
 type link struct {
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	self     raft.ServerID
 	address  string // host:port under which the others reach this monitor
 	incoming chan net.Conn
 	ctx      context.Context // ends with Close
-	end      context.CancelFunc
+	cancel   context.CancelFunc
 
-	mu     sync.Mutex               // guards the fields below
-	part   bool                     // this voter is enabled
-	places map[raft.ServerID]string // current host:port of voters that have moved
-	conns  map[*conn]struct{}       // open connections
+	mu      sync.Mutex // guards the fields below
+	enabled bool
+	moved   map[raft.ServerID]string // the current host:port of voters that have moved
+	conns   map[*conn]struct{}       // all open connections
 }
 
-// newLink returns the link of a voter. It carries nothing until [link.takePart] has been called.
+// newLink returns the link of a voter, disabled.
 func newLink(o Options, self raft.ServerID) *link {
 	l := &link{dial: o.Dial, self: self, address: o.Address, incoming: make(chan net.Conn), conns: map[*conn]struct{}{}}
-	l.ctx, l.end = context.WithCancel(context.Background())
+	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
 }
 
-// transport returns Raft's transport. Closing it closes the link.
-func (l *link) transport(log hclog.Logger) *paced {
-	return &paced{ctx: l.ctx, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Logger: log, Stream: l, MaxPool: idleConns, Timeout: rpcTimeout,
+// newTransport returns Raft's transport over this link. Closing the transport closes the link.
+func (l *link) newTransport(log hclog.Logger) *pacedTransport {
+	return &pacedTransport{ctx: l.ctx, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Logger: log, Stream: l, MaxPool: maxIdleConns, Timeout: rpcTimeout,
 	})}
 }
 
-// takePart enables or disables this voter. A disabled voter neither votes, nor asks for votes,
-// nor acknowledges entries.
-func (l *link) takePart(part bool) {
+// setEnabled enables or disables the link. Disabling closes all connections, so this monitor no longer votes, asks
+// for votes, or acknowledges entries.
+func (l *link) setEnabled(enabled bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.part = part
-	if !part {
+	l.enabled = enabled
+	if !enabled {
 		l.closeAll()
 	}
 }
 
-// setPlaces sets the current host:port, by id, of voters that have moved. The map must not be
+// setMoved sets the current host:port, by id, of voters that have moved. The map must not be
 // modified afterwards.
-func (l *link) setPlaces(places map[raft.ServerID]string) {
+func (l *link) setMoved(moved map[raft.ServerID]string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.places = places
+	l.moved = moved
 }
 
 // Dial implements [raft.StreamLayer].
@@ -96,46 +108,47 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 		return nil, fmt.Errorf("voter address %q is not of the form ID@host:port", address)
 	}
 	l.mu.Lock()
-	part, place := l.part, cmp.Or(l.places[raft.ServerID(id)], hostPort(address))
+	enabled, target := l.enabled, cmp.Or(l.moved[raft.ServerID(id)], hostPort(address))
 	l.mu.Unlock()
-	if !part {
-		return nil, errNoPart
+	if !enabled {
+		return nil, errLinkDisabled
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, timeout)
 	defer cancel()
 	path := wire.PathRaft + "?" + queryTo + "=" + id
-	c, reader, err := frame.Dial(ctx, l.dial, place, path, upgradeTo)
+	c, reader, err := frame.Dial(ctx, l.dial, target, path, upgradeProtocol)
 	if err != nil {
 		return nil, fmt.Errorf("reach voter %s: %w", address, err)
 	}
-	return l.track(&conn{Conn: c, ahead: reader})
+	return l.track(&conn{Conn: c, buffered: reader})
 }
 
-// ServeHTTP accepts an upgrade.
+// ServeHTTP upgrades a request of another monitor, and passes the connection to Raft.
 func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
-	part := l.part
+	enabled := l.enabled
 	l.mu.Unlock()
 	switch to := r.URL.Query().Get(queryTo); {
-	case !part || l.ctx.Err() != nil:
+	case !enabled || l.ctx.Err() != nil:
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is just starting or stopping"))
 		return
 	case to != string(l.self):
-		web.WriteError(w, problem.Errorf(problem.WrongCluster, "this monitor is %s and the connection is meant for %s", l.self, to))
+		web.WriteError(w, problem.Errorf(problem.WrongCluster,
+			"this monitor is %s and the connection is meant for %s", l.self, to))
 		return
 	}
-	c, reader, err := frame.Accept(w, r, upgradeTo)
+	c, reader, err := frame.Accept(w, r, upgradeProtocol)
 	if err != nil {
-		return // frame.Accept has answered the request
+		return // frame.Accept has answered the request.
 	}
-	tracked, err := l.track(&conn{Conn: c, ahead: reader})
+	tracked, err := l.track(&conn{Conn: c, buffered: reader})
 	if err != nil {
 		return
 	}
 	select {
 	case l.incoming <- tracked:
 	case <-l.ctx.Done():
-		_ = tracked.Close() // Raft accepts no more connections
+		_ = tracked.Close() // Raft accepts no more connections.
 	}
 }
 
@@ -149,11 +162,12 @@ func (l *link) Accept() (net.Conn, error) {
 	}
 }
 
-// track registers an open connection, so that Close closes it.
+// track registers an open connection, so that closeAll finds it. If the link was disabled or closed meanwhile, it
+// closes the connection instead.
 func (l *link) track(c *conn) (*conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ctx.Err() != nil || !l.part {
+	if l.ctx.Err() != nil || !l.enabled {
 		return nil, errors.Join(net.ErrClosed, c.Conn.Close())
 	}
 	c.link = l
@@ -161,7 +175,7 @@ func (l *link) track(c *conn) (*conn, error) {
 	return c, nil
 }
 
-func (l *link) forget(c *conn) {
+func (l *link) untrack(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
@@ -171,12 +185,12 @@ func (l *link) forget(c *conn) {
 func (l *link) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.end()
+	l.cancel()
 	l.closeAll()
 	return nil
 }
 
-// closeAll closes every connection. l.mu is held.
+// closeAll closes every connection. The caller holds l.mu.
 func (l *link) closeAll() {
 	for c := range l.conns {
 		_ = c.Conn.Close()
@@ -187,6 +201,7 @@ func (l *link) closeAll() {
 // Addr implements [net.Listener]. It returns this voter's address, ID@host:port.
 func (l *link) Addr() net.Addr { return voterAddr(raftAddress(string(l.self), l.address)) }
 
+// voterAddr is a voter's Raft address as a [net.Addr].
 type voterAddr string
 
 // Network implements [net.Addr].
@@ -195,12 +210,12 @@ func (voterAddr) Network() string { return "tcp" }
 // String implements [net.Addr].
 func (a voterAddr) String() string { return string(a) }
 
-// raftAddress returns a voter's address, ID@host:port.
+// raftAddress returns a voter's Raft address, ID@host:port.
 func raftAddress(id, address string) raft.ServerAddress {
 	return raft.ServerAddress(id + "@" + address)
 }
 
-// hostPort returns the host:port of a voter's address.
+// hostPort returns the host:port of a voter's Raft address.
 func hostPort(a raft.ServerAddress) string {
 	return string(a[strings.LastIndexByte(string(a), '@')+1:])
 }
@@ -209,23 +224,23 @@ func hostPort(a raft.ServerAddress) string {
 // upgrade.
 type conn struct {
 	net.Conn
-	link  *link
-	ahead *bufio.Reader // nil once it is empty; only the reader uses it
+	link     *link
+	buffered *bufio.Reader // nil once it is drained; only Read uses it
 }
 
 // Read implements [net.Conn].
 func (c *conn) Read(b []byte) (int, error) {
-	if c.ahead != nil {
-		if n := c.ahead.Buffered(); n > 0 {
-			return c.ahead.Read(b[:min(n, len(b))])
+	if c.buffered != nil {
+		if n := c.buffered.Buffered(); n > 0 {
+			return c.buffered.Read(b[:min(n, len(b))])
 		}
-		c.ahead = nil // releases its buffer
+		c.buffered = nil // This frees the buffer.
 	}
 	return c.Conn.Read(b)
 }
 
 // Close implements [net.Conn].
 func (c *conn) Close() error {
-	c.link.forget(c)
+	c.link.untrack(c)
 	return c.Conn.Close()
 }

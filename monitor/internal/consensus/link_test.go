@@ -19,7 +19,7 @@ import (
 // host is the HTTP port of a monitor with a link.
 type host struct {
 	link      *link
-	transport *paced
+	transport *pacedTransport
 	server    *http.Server
 }
 
@@ -29,10 +29,10 @@ func serve(t *testing.T, n *memnet.Net, name string, self raft.ServerID) *host {
 	ln, err := at.Listen(t.Context(), name+":80")
 	require.NoError(t, err)
 	h := &host{link: newLink(Options{Address: name + ":80", Dial: at.Dial}, self)}
-	h.transport = h.link.transport(hclog.NewNullLogger())
+	h.transport = h.link.newTransport(hclog.NewNullLogger())
 	h.server = &http.Server{Handler: h.link, ReadHeaderTimeout: time.Second}
 	go func() { _ = h.server.Serve(ln) }()
-	h.link.takePart(true)
+	h.link.setEnabled(true)
 	return h
 }
 
@@ -68,7 +68,7 @@ func TestMessagesGoToTheVoterThatTheyAreMeantFor(t *testing.T) {
 		defer a.close()
 		defer b.close()
 		defer starting.close()
-		starting.link.takePart(false)
+		starting.link.setEnabled(false)
 		require.Equal(t, raft.ServerAddress("m1-a@a:80"), a.transport.LocalAddr())
 		require.Equal(t, "a:80", hostPort(a.transport.LocalAddr()))
 
@@ -108,16 +108,16 @@ func TestWhoTakesNoPart(t *testing.T) {
 		_, err := vote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 
-		b.link.takePart(false)
+		b.link.setEnabled(false)
 		_, err = vote(a, "m2-b", address, 1)
 		require.Error(t, err)
 		_, err = vote(a, "m2-b", address, 1)
 		require.Equal(t, problem.NoLeader, problem.CodeOf(err))
-		b.link.takePart(true)
-		a.link.takePart(false)
+		b.link.setEnabled(true)
+		a.link.setEnabled(false)
 		_, err = vote(a, "m2-b", address, 1)
-		require.ErrorIs(t, err, errNoPart)
-		a.link.takePart(true)
+		require.ErrorIs(t, err, errLinkDisabled)
+		a.link.setEnabled(true)
 		_, err = vote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 	})
@@ -138,7 +138,7 @@ func TestAVoterIsReachedWhereItIs(t *testing.T) {
 		go b.grant(answering)
 		_, err := vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
-		a.link.setPlaces(map[raft.ServerID]string{"m2-b": "b:80"})
+		a.link.setMoved(map[raft.ServerID]string{"m2-b": "b:80"})
 		_, err = vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.NoError(t, err)
 	})
@@ -185,10 +185,10 @@ func TestMessagesAreBounded(t *testing.T) {
 		}
 		return out
 	}
-	require.Empty(t, batchOf(nil))
-	require.Len(t, batchOf(of(maxBatch-1, 1)), 2)
-	require.Len(t, batchOf(of(maxBatch, 1)), 1)
-	require.Len(t, batchOf(of(maxBatch+1, 1)), 1, "an entry cannot be divided")
+	require.Empty(t, limitBatch(nil))
+	require.Len(t, limitBatch(of(maxBatchBytes-1, 1)), 2)
+	require.Len(t, limitBatch(of(maxBatchBytes, 1)), 1)
+	require.Len(t, limitBatch(of(maxBatchBytes+1, 1)), 1, "an entry cannot be divided")
 }
 
 func TestCloseEndsEveryConnection(t *testing.T) {

@@ -10,41 +10,43 @@ import (
 	"github.com/rs/zerolog"
 )
 
-// raftLogger returns a logger for Raft that writes to log. It lowers Raft's info messages to
-// debug, because this package logs the important transitions itself.
+// raftLogger returns a logger for Raft that writes to log. It lowers Raft's info messages to debug, because this
+// package logs the important transitions itself.
 func raftLogger(log zerolog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&sink{log, log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})})
+	l.RegisterSink(&logSink{log, log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})})
 	return l
 }
 
-// sink implements [hclog.SinkAdapter].
-type sink struct {
-	log    zerolog.Logger
-	seldom zerolog.Logger // writes one line a minute
+// logSink writes Raft's messages to zerolog. It implements [hclog.SinkAdapter].
+type logSink struct {
+	log     zerolog.Logger
+	sampled zerolog.Logger // writes at most one line a minute
 }
 
-// Raft warns of every election, and many times a second of a monitor that is not there. Each start and
-// stop has both. The monitor itself warns if there is no leader, or a monitor stays away.
+// Raft warns of every election, and many times a second of a monitor that is down. Both are normal at each start
+// and stop, so these messages get a lower level. The monitor has its own warnings for a missing leader and for a
+// monitor that stays away. unreachableMessages are still logged once a minute, because they name the network's
+// error.
 var (
-	unreached = regexp.MustCompile(`^failed to (heartbeat to|make requestVote RPC)`) // these say why
-	routine   = regexp.MustCompile(`^(heartbeat timeout reached|Election timeout reached|no known peers|not part of stable configuration|` +
+	unreachableMessages = regexp.MustCompile(`^failed to (heartbeat to|make requestVote RPC)`)
+	routineMessages     = regexp.MustCompile(`^(heartbeat timeout reached|Election timeout reached|no known peers|not part of stable configuration|` +
 		`rejecting (pre-)?vote request|duplicate requestVote|new leader elected|peer has newer term|` +
 		`appendEntries rejected|previous log term mis-match|clearing log suffix|` +
 		`failed to (contact|appendEntries to|(start )?pipeline|get previous log|decode incoming command|flush response))`)
 )
 
 // Accept implements [hclog.SinkAdapter].
-func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
+func (s *logSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	e := s.event(level, msg)
 	for i := 0; i+1 < len(args); i += 2 {
-		e = e.Interface(fmt.Sprint(args[i]), plain(args[i+1]))
+		e = e.Interface(fmt.Sprint(args[i]), formatArg(args[i+1]))
 	}
 	e.Str("raft", msg).Msg("raft message")
 }
 
-// plain formats an argument as Raft would.
-func plain(v any) any {
+// formatArg formats an argument as Raft would.
+func formatArg(v any) any {
 	switch v := v.(type) {
 	case error:
 		return v.Error()
@@ -56,13 +58,15 @@ func plain(v any) any {
 	return v
 }
 
-func (s *sink) event(level hclog.Level, msg string) *zerolog.Event {
-	switch {
-	case level < hclog.Warn:
-	case unreached.MatchString(msg):
-		return s.seldom.Info()
-	case routine.MatchString(msg):
-		return s.log.Debug()
+// event begins the log line for a message of Raft, at the level that the message deserves.
+func (s *logSink) event(level hclog.Level, msg string) *zerolog.Event {
+	if level >= hclog.Warn {
+		switch {
+		case unreachableMessages.MatchString(msg):
+			return s.sampled.Info()
+		case routineMessages.MatchString(msg):
+			return s.log.Debug()
+		}
 	}
 	switch level {
 	case hclog.Error:

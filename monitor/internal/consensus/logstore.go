@@ -23,42 +23,42 @@ import (
 const LogFile = "registry.db"
 
 const (
-	snapshotDir = "snapshots" // Raft's own name for it
-	asideDir    = "aside"     // earlier logs, never deleted
+	snapshotDir = "snapshots" // Raft's snapshot store chooses this name.
+	asideDir    = "aside"     // SetAside moves logs here. They are never deleted.
 )
 
-// Keys that Raft uses in its stable store.
+// These are keys that Raft uses in its stable store, and does not export.
 const (
 	keyTerm     = "CurrentTerm"
 	keyVoteTerm = "LastVoteTerm"
 )
 
-// lockTimeout bounds the wait for a data directory that another process uses.
+// lockTimeout bounds the wait for a data directory that another process has locked.
 const lockTimeout = time.Second
 
-// logStore is Raft's log. It writes with the help of the disk reserve: on a full disk no node
-// could be promoted otherwise.
+// logStore is Raft's log and stable store, in one bbolt file. Every write may use the disk reserve. Otherwise no
+// standby could be promoted while the monitors' disks are full.
 type logStore struct {
 	*raftboltdb.BoltStore
 	reserve *disk.Reserve
 
 	// Only Raft's main goroutine uses the fields below.
-	pause   func() time.Duration // the least time between two writes of entries; nil: none
-	written time.Time            // when the last such write ended
+	pause     func() time.Duration // returns the least time between two writes of entries; may be nil
+	lastWrite time.Time            // when the last such write ended
 }
 
-// openWhole opens the log in the data directory. If a part of the log is missing, it sets the
-// rest aside and creates a new log.
-func openWhole(ctx context.Context, o Options) (*logStore, error) {
-	store, err := openStore(ctx, o)
+// openCompleteLog opens the log in the data directory. If a part of the log is missing, it sets the rest aside and
+// creates a new log. The monitor then has a new identity, and receives the registry from the others.
+func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
+	store, err := openLog(ctx, o)
 	if err != nil {
 		return nil, err
 	}
 	var lost string
-	err = guard(func() error {
+	err = catchDamage(func() error {
 		snapshots, err := openSnapshots(o)
 		if err == nil {
-			lost, err = missing(store, snapshots)
+			lost, err = whatIsMissing(store, snapshots)
 		}
 		return err
 	})
@@ -72,11 +72,11 @@ func openWhole(ctx context.Context, o Options) (*logStore, error) {
 	if err := SetAside(o.Dir); err != nil {
 		return nil, err
 	}
-	return openStore(ctx, o)
+	return openLog(ctx, o)
 }
 
-// openStore opens Raft's log and locks the directory for this process.
-func openStore(ctx context.Context, o Options) (*logStore, error) {
+// openLog opens Raft's log and locks the directory for this process.
+func openLog(ctx context.Context, o Options) (*logStore, error) {
 	dir := o.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
@@ -84,7 +84,7 @@ func openStore(ctx context.Context, o Options) (*logStore, error) {
 	options := &bbolt.Options{Timeout: lockWait(ctx), FreelistType: bbolt.FreelistMapType}
 	path := filepath.Join(dir, LogFile)
 	store := &logStore{reserve: o.Reserve}
-	err := guard(func() (err error) {
+	err := catchDamage(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
 			return err
 		}
@@ -105,19 +105,20 @@ func openStore(ctx context.Context, o Options) (*logStore, error) {
 	return store, nil
 }
 
+// lockWait returns how long bbolt may wait for the file's lock.
 func lockWait(ctx context.Context) time.Duration {
 	wait := lockTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline))
 	}
-	return max(wait, time.Nanosecond) // 0 would wait forever
+	return max(wait, time.Nanosecond) // With 0, bbolt would wait forever.
 }
 
 // checkFile reads the whole database without writing, to detect damage before anything uses it.
 func checkFile(path string, options bbolt.Options) (err error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) || (err == nil && info.Size() == 0) {
-		return nil // it will be created
+		return nil // The caller creates the database.
 	}
 	if err != nil {
 		return err
@@ -138,8 +139,8 @@ func checkFile(path string, options bbolt.Options) (err error) {
 	})
 }
 
-// missing returns which part of the log is missing in the directory, or "".
-func missing(store *logStore, snapshots raft.SnapshotStore) (string, error) {
+// whatIsMissing describes the gap if the log and the snapshots do not fit together. Otherwise it returns "".
+func whatIsMissing(store *logStore, snapshots raft.SnapshotStore) (string, error) {
 	first, err := store.FirstIndex()
 	if err != nil {
 		return "", fmt.Errorf("read registry log: %w", err)
@@ -149,10 +150,11 @@ func missing(store *logStore, snapshots raft.SnapshotStore) (string, error) {
 		return "", fmt.Errorf("list snapshots: %w", err)
 	}
 	id, err := store.Get([]byte(keyIdentity))
-	if other := checkFormat(LogFile, id); other != nil {
-		return "", other // another version may keep its snapshots elsewhere
+	if err := checkFormat(LogFile, id); err != nil {
+		return "", err // Another version may keep its snapshots elsewhere, so nothing may be set aside.
 	}
-	switch isNew := errors.Is(err, raftboltdb.ErrKeyNotFound); {
+	isNew := errors.Is(err, raftboltdb.ErrKeyNotFound)
+	switch {
 	case err != nil && !isNew:
 		return "", fmt.Errorf("read identity: %w", err)
 	case isNew && first == 0 && len(list) > 0:
@@ -163,9 +165,9 @@ func missing(store *logStore, snapshots raft.SnapshotStore) (string, error) {
 	return "", nil
 }
 
-// SetAside moves the log and its snapshots into "aside" in the data directory, so that the
-// monitor starts as a new one. The directory must not be open. The log is moved first: [Open]
-// moves snapshots that have no log.
+// SetAside moves the log and its snapshots into the folder "aside" of the data directory, so that the monitor
+// starts as a new one. The store must be closed. The log is moved first. If a crash follows, [Open] finds snapshots
+// without a log, and completes the move.
 func SetAside(dir string) error {
 	to := filepath.Join(dir, asideDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
 	if err := os.MkdirAll(to, 0o700); err != nil {
@@ -198,8 +200,8 @@ func openSnapshots(o Options) (raft.SnapshotStore, error) {
 	return snapshots, nil
 }
 
-// makePrivate creates a directory that others cannot read. Raft would let them read the snapshots, which
-// have the users with the hashes of their passwords.
+// makePrivate creates a directory that other users cannot read, or restricts an existing one. Raft would let them
+// read the snapshots, which contain the hashes of the passwords.
 func makePrivate(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -220,8 +222,9 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// guard runs f, and returns a panic or a memory fault of a mapped file as an error.
-func guard(f func() error) (err error) {
+// catchDamage runs f, and turns a panic or a memory fault into an error. bbolt maps its file into memory, and
+// reacts to damage in either way.
+func catchDamage(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -231,9 +234,9 @@ func guard(f func() error) (err error) {
 	return f()
 }
 
-// checkLog reads every entry of the log, to find damage at the start instead of during a
+// checkRewound reads every entry of the log, to find damage at the start instead of during a
 // failover.
-func checkLog(logs raft.LogStore, by protocol.Program) error {
+func checkLog(logs raft.LogStore, program protocol.Program) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read registry log: %w", err)
@@ -250,49 +253,52 @@ func checkLog(logs raft.LogStore, by protocol.Program) error {
 		if entry.Type != raft.LogCommand {
 			continue
 		}
-		if _, err := decodeCommand(entry.Data, by); err != nil {
+		if _, err := decodeCommand(entry.Data, program); err != nil {
 			return fmt.Errorf("read log entry %d of the registry: %w", i, err)
 		}
 	}
 	return nil
 }
 
-// bootstrap turns an empty directory into a cluster of one voter.
-func bootstrap(conf *raft.Config, store *logStore, snapshots raft.SnapshotStore, transport raft.Transport) error {
+// bootstrapAlone turns an empty directory into a Raft cluster of one voter. It leaves an existing cluster as it is.
+func bootstrapAlone(conf *raft.Config, store *logStore, snapshots raft.SnapshotStore, transport raft.Transport) error {
 	voter := raft.Server{ID: conf.LocalID, Address: transport.LocalAddr()}
-	err := raft.BootstrapCluster(conf, store, unborn{store}, snapshots, transport, raft.Configuration{Servers: []raft.Server{voter}})
+	voters := raft.Configuration{Servers: []raft.Server{voter}}
+	err := raft.BootstrapCluster(conf, store, termlessStore{store}, snapshots, transport, voters)
 	if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap raft: %w", err)
 	}
 	return nil
 }
 
-// unborn hides a term that has no log. A bootstrap writes the term first, so a crash between
-// the two steps would otherwise block every later bootstrap. No election can have taken place
-// in that term, because there were no voters.
-type unborn struct{ raft.StableStore }
+// termlessStore hides the stored term from Raft's bootstrap. A bootstrap writes the term and then the log, and
+// refuses to run if either exists. So a crash between the two writes would block every later bootstrap. No election
+// can have taken place in that term, because there were no voters.
+type termlessStore struct{ raft.StableStore }
 
 // GetUint64 implements [raft.StableStore].
-func (unborn) GetUint64([]byte) (uint64, error) { return 0, raftboltdb.ErrKeyNotFound }
+func (termlessStore) GetUint64([]byte) (uint64, error) { return 0, raftboltdb.ErrKeyNotFound }
 
-// forgetHalfBirth undoes a creation that a crash interrupted after the term was written.
-// Without a log and a vote, no other monitor has entered the first term.
-func forgetHalfBirth(store *logStore) error {
+// undoPartialBootstrap resets the term if a crash interrupted [Store.bootstrap] between the term and the log.
+// Otherwise the term would count as Raft state, and the registry could never be founded. The reset is safe: in the
+// first term, a monitor without a log and without a vote has promised nothing.
+func undoPartialBootstrap(store *logStore) error {
 	last, err := store.LastIndex()
 	if err != nil || last > 0 {
 		return err
 	}
-	term, err := number(store, keyTerm)
+	term, err := readUint64(store, keyTerm)
 	if err != nil || term != 1 {
 		return err
 	}
-	if vote, err := number(store, keyVoteTerm); err != nil || vote > 0 {
+	if vote, err := readUint64(store, keyVoteTerm); err != nil || vote > 0 {
 		return err
 	}
 	return store.SetUint64([]byte(keyTerm), 0)
 }
 
-func number(store *logStore, key string) (uint64, error) {
+// readUint64 returns a number from Raft's stable store, or 0 if the key is missing.
+func readUint64(store *logStore, key string) (uint64, error) {
 	n, err := store.GetUint64([]byte(key))
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return 0, nil
@@ -303,12 +309,13 @@ func number(store *logStore, key string) (uint64, error) {
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements [raft.LogStore]. Commands that arrive during the pause share the next write.
+// StoreLogs implements [raft.LogStore]. It first waits until the pause after the last write is over. Commands that
+// arrive meanwhile share the next write.
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
 	if s.pause != nil {
-		time.Sleep(time.Until(s.written.Add(s.pause())))
+		time.Sleep(time.Until(s.lastWrite.Add(s.pause())))
 	}
-	defer func() { s.written = time.Now() }()
+	defer func() { s.lastWrite = time.Now() }()
 	return s.reserve.Do(func() error { return s.BoltStore.StoreLogs(entries) })
 }
 

@@ -24,7 +24,7 @@ func TestWritePause(t *testing.T) {
 
 func TestOnlyAWriteRightAfterAnotherWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, err := openStore(t.Context(), testOptions(t.TempDir()).withDefaults())
+		store, err := openLog(t.Context(), testOptions(t.TempDir()).withDefaults())
 		require.NoError(t, err)
 		defer store.Close()
 		store.pause = func() time.Duration { return 20 * time.Millisecond }
@@ -64,7 +64,7 @@ func TestDamagedIdentity(t *testing.T) {
 		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			store, err := openStore(t.Context(), Options{Dir: dir})
+			store, err := openLog(t.Context(), Options{Dir: dir})
 			require.NoError(t, err)
 			require.NoError(t, store.Set([]byte(keyIdentity), []byte(c.text)))
 			require.NoError(t, store.Close())
@@ -77,7 +77,7 @@ func TestDamagedIdentity(t *testing.T) {
 // A log without an identity was written by another release.
 func TestALogWithoutAnIdentity(t *testing.T) {
 	dir := t.TempDir()
-	store, err := openStore(t.Context(), Options{Dir: dir})
+	store, err := openLog(t.Context(), Options{Dir: dir})
 	require.NoError(t, err)
 	require.NoError(t, store.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop}))
 	require.NoError(t, store.Close())
@@ -121,16 +121,16 @@ func TestOverwrittenLog(t *testing.T) {
 // refused with a reason, or the log has every note.
 func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 	t.Helper()
-	store, err := openStore(t.Context(), Options{Dir: dir})
+	store, err := openLog(t.Context(), Options{Dir: dir})
 	if err != nil {
 		require.ErrorContains(t, err, dir, what)
 		return true
 	}
 	defer func() { _ = store.Close() }() // a part that was not read may be damaged
-	if err := guard(func() error { return checkLog(store, protocol.Program{}) }); err != nil {
+	if err := catchDamage(func() error { return checkLog(store, protocol.Program{}) }); err != nil {
 		return true
 	}
-	m := newMachine(protocol.Program{}, func(registry.Registry) {})
+	m := newFSM(protocol.Program{}, func(registry.Registry) {})
 	first, err := store.FirstIndex()
 	require.NoError(t, err, what)
 	last, err := store.LastIndex()
@@ -172,9 +172,9 @@ func TestUnreadableEntryIsFatal(t *testing.T) {
 				require.Equal(t, before, r.State(), "nothing is applied beyond the entry")
 				require.Error(t, r.raft.Snapshot().Error(), "the log with the entry is kept")
 				require.NoError(t, r.Close())
-				require.False(t, r.Leader())
+				require.False(t, r.IsLeader())
 
-				_, err = Open(t.Context(), r.opt)
+				_, err = Open(t.Context(), r.opts)
 				require.ErrorContains(t, err, "read log entry")
 			})
 		})
@@ -214,7 +214,7 @@ func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
 				require.NoError(t, err)
 				if len(c.lost) == 0 || c.lost[0] != "none" {
 					require.NoError(t, r.raft.Snapshot().Error())
-					require.NoError(t, r.store.DeleteRange(1, 3)) // as after the log was truncated
+					require.NoError(t, r.logs.DeleteRange(1, 3)) // as after the log was truncated
 				}
 				require.NoError(t, r.Close())
 				for _, file := range c.lost {
@@ -278,7 +278,7 @@ func TestANewerSnapshotIsNotPassedOver(t *testing.T) {
 
 func TestANewerLogIsNotSetAside(t *testing.T) {
 	o := testOptions(someRegistry(t, 1))
-	store, err := openStore(t.Context(), o)
+	store, err := openLog(t.Context(), o)
 	require.NoError(t, err)
 	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":2,"name":{}}`)))
 	require.NoError(t, store.DeleteRange(1, 2)) // this version finds no snapshot of them

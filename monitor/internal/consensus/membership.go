@@ -23,177 +23,208 @@ import (
 )
 
 const (
-	// roundEvery is the interval between two rounds, and birthEvery the interval before the
-	// registry exists.
-	roundEvery = 2 * time.Second
-	birthEvery = 50 * time.Millisecond
-	// searchEvery is the interval while there is no leader: the other monitors may have new
-	// addresses.
-	searchEvery = 200 * time.Millisecond
-	// askTimeout bounds a request to another monitor.
-	askTimeout = 300 * time.Millisecond
-	// joinEvery is the interval between two requests to join, and joinTimeout bounds each of
-	// them.
-	joinEvery   = 500 * time.Millisecond
+	// roundInterval is the time between two rounds while all is well.
+	roundInterval = 2 * time.Second
+	// foundingInterval is that time while this monitor is in no registry yet.
+	foundingInterval = 50 * time.Millisecond
+	// searchInterval is that time while there is no leader: the other monitors may have new addresses.
+	searchInterval = 200 * time.Millisecond
+	// joinInterval is the least time between two requests to join.
+	joinInterval = 500 * time.Millisecond
+
+	// meetTimeout bounds an exchange of descriptions with another monitor.
+	meetTimeout = 300 * time.Millisecond
+	// joinTimeout bounds a request to join, for which the leader commits several entries.
 	joinTimeout = 5 * time.Second
 )
 
-// ErrWentBack is returned by [Membership.Run] if another monitor has seen this one's log
-// further ahead: this monitor runs on an older copy of its data directory. It may have
-// forgotten votes and acknowledged entries, so it must not vote. Only a new monitor can replace
-// it.
-var ErrWentBack = errors.New("this monitor's registry log is older than before")
+// ErrLogRewound is returned by [Membership.Run] if another monitor has seen this one's log further ahead. This
+// monitor then runs on an older copy of its data directory, and must never vote again. The caller can close the
+// store, call [SetAside], and start as a new monitor.
+var ErrLogRewound = errors.New("this monitor's registry log is older than before")
 
-// Membership connects a monitor with the others. Its methods may be called concurrently.
+// Membership keeps this monitor among the voters of the registry. Its methods may be called concurrently.
+//
+// Raft assumes that a voter never forgets a vote or an entry, and that a cluster is bootstrapped once. But disks
+// are lost, or restored from backups, and the monitor restarts with the same flags. If it simply carried on under
+// its name, it could vote twice in a term, or help elect a leader that lacks committed entries. If it bootstrapped
+// from -peers whenever its directory is empty, there could be two registries. Either can give a map two primaries.
+//
+// So the monitors also talk outside Raft. In each round, [Membership.Run] exchanges descriptions
+// ([wire.MonitorSelf]) with all others, and acts on the answers:
+//   - Founding. Only the monitor with the lowest name bootstraps Raft, and only after all monitors of -peers have
+//     answered that they have no Raft state. The others receive the log from it.
+//   - A lost log. The Raft id is stored in the log ([identity]), so an empty directory has a new id, and the [link]
+//     refuses messages for the old one. The monitor asks to join, and the leader replaces the old voter of that
+//     name.
+//   - A rewound log. An old copy of the directory still has the valid id. So each monitor stores how far the
+//     others' logs have come, and sends that along. A monitor that falls short of it disables its link, and Run
+//     returns [ErrLogRewound]. The link stays disabled until the first round is over, so that the check precedes
+//     any vote. That round does not wait for monitors that are down, and the check misses what happened after their
+//     last round.
+//   - A new address. A round tries the address in Raft's configuration and that of -peers, and gives the link the
+//     one that works. So monitors that have all moved can elect a leader, which then records the new addresses.
+//
+// Run has one goroutine. The other exported methods run in their callers' goroutines, mostly HTTP handlers.
+// changeLock is held for a whole change of the voters or of the feature level, including its network calls. mu is
+// held only briefly, and is taken before the link's mutex.
+//
+// Founding, joining and removing are in membership_change.go. docs/operations.md, "Monitors", has the operator's
+// side.
 type Membership struct {
 	Options
 	Store  *Store
 	client *http.Client
-	// changing is a lock: only one change of the voters may run at a time.
-	changing chan struct{}
+	// changeLock is a mutex for which a caller can wait with a context: see lockChange.
+	changeLock chan struct{}
+	rewound    chan struct{} // closed after rewoundErr has been set
 
-	mu          sync.Mutex // guards the fields below
-	heard       map[string]answer
-	logged      string // the last message of logOnce
-	waiting     string // the last message of logWaiting
-	wentBackErr error  // set once, before wentBack is closed; see [ErrWentBack]
-
-	wentBack chan struct{}
+	mu         sync.Mutex        // guards the fields below
+	lastRound  map[string]answer // by monitor name; replaced, never modified
+	lastLogged string            // the reason that logOnce logged last
+	waitReason string            // the result of WhyWaiting
+	rewoundErr error             // set at most once; wraps ErrLogRewound
 }
 
-// NewMembership returns the membership of the monitor that has opened r. [Membership.Run] starts it.
-func NewMembership(r *Store) *Membership {
+// NewMembership returns the membership of the monitor that has opened s. [Membership.Run] starts it.
+func NewMembership(s *Store) *Membership {
+	transport := access.Transport(&http.Transport{
+		DialContext:           s.opts.Dial,
+		DisableCompression:    true,
+		MaxIdleConnsPerHost:   4,
+		IdleConnTimeout:       time.Minute,
+		ResponseHeaderTimeout: web.ForwardTimeout,
+	})
 	return &Membership{
-		Options: r.opt, Store: r, changing: make(chan struct{}, 1), heard: map[string]answer{}, wentBack: make(chan struct{}),
-		client: &http.Client{Transport: access.Transport(&http.Transport{
-			DialContext: r.opt.Dial, DisableCompression: true, MaxIdleConnsPerHost: 4, IdleConnTimeout: time.Minute,
-			ResponseHeaderTimeout: web.ForwardTimeout,
-		})},
+		Options:    s.opts,
+		Store:      s,
+		client:     &http.Client{Transport: transport},
+		changeLock: make(chan struct{}, 1),
+		rewound:    make(chan struct{}),
+		lastRound:  map[string]answer{},
 	}
 }
 
-// Run keeps this monitor in the registry until ctx ends, or fails with [ErrWentBack]. The
-// monitor votes only after it has asked the others how far its log had come.
-func (p *Membership) Run(ctx context.Context) error {
-	defer p.client.CloseIdleConnections()
-	joined := time.Time{}
+// Run keeps this monitor in the registry until ctx ends. Its only error wraps [ErrLogRewound].
+func (m *Membership) Run(ctx context.Context) error {
+	defer m.client.CloseIdleConnections()
+	lastJoin := time.Time{}
 	for {
-		p.round(ctx)
-		p.takePart()
-		p.raiseLevel(ctx)
-		switch {
-		case !p.Store.born() && p.begin():
-		case p.member() || time.Since(joined) < joinEvery:
-		default:
-			p.join(ctx)
-			joined = time.Now()
+		m.runRound(ctx)
+		m.enableVoting()
+		m.raiseLevel(ctx)
+		founded := !m.Store.hasRaftState() && m.tryToFound()
+		if !founded && !m.isVoterAtAddress() && time.Since(lastJoin) >= joinInterval {
+			m.askToJoin(ctx)
+			lastJoin = time.Now()
 		}
-		wait := wake.Until(roundEvery)
+		wait := wake.Until(roundInterval)
 		switch {
-		case !p.Store.born():
-			wait = birthEvery
-		case p.Store.LeaderName() == "":
-			wait = searchEvery
-			if lost := p.lost(); lost != "" {
-				p.logOnce(p.Log.Error(), lost, "no leader can be elected")
+		case !m.Store.hasRaftState():
+			wait = foundingInterval
+		case m.Store.LeaderName() == "":
+			wait = searchInterval
+			if lost := m.whyMajorityLost(); lost != "" {
+				m.logOnce(m.Log.Error(), lost, "no leader can be elected")
 			}
-		case !p.member():
-			wait = joinEvery
+		case !m.isVoterAtAddress():
+			wait = joinInterval
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-p.wentBack:
-			return p.wentBackErr
+		case <-m.rewound:
+			return m.rewoundErr
 		case <-time.After(wait):
 		}
 	}
 }
 
-// other is another monitor with its possible addresses.
-type other struct {
+// remote is another monitor, with the addresses at which it may be found.
+type remote struct {
 	name string
-	id   string // of its log; empty: any
-	// addresses has the address in the registry first, then that of the command line if it
-	// differs.
+	id   string // its Raft id; empty if only -peers names the monitor
+	// addresses has the address in Raft's configuration, if any, and then that of -peers if it differs.
 	addresses []string
 }
 
-// others returns all other known monitors, by name.
-func (p *Membership) others() []other {
-	var out []other
-	for _, m := range p.Store.members() {
-		if m.Name != p.Name {
-			out = append(out, other{m.Name, m.ID, []string{m.Address}})
+// others returns the other monitors, sorted by name. They are those of Raft's configuration. Only before this
+// monitor is in a registry are they those of -peers, which may still list a monitor that was removed since.
+func (m *Membership) others() []remote {
+	var out []remote
+	for _, member := range m.Store.members() {
+		if member.Name != m.Name {
+			out = append(out, remote{member.Name, member.ID, []string{member.Address}})
 		}
 	}
-	begun := len(out) > 0 || p.Store.born()
-	for _, o := range p.Peers {
-		i := slices.IndexFunc(out, func(k other) bool { return k.name == o.Name })
+	founded := len(out) > 0 || m.Store.hasRaftState()
+	for _, o := range m.Peers {
+		i := slices.IndexFunc(out, func(k remote) bool { return k.name == o.Name })
 		switch {
-		case o.Name == p.Name:
+		case o.Name == m.Name:
 		case i >= 0 && out[i].addresses[0] != o.Address:
 			out[i].addresses = append(out[i].addresses, o.Address)
-		case !begun: // it has not joined a registry yet
-			out = append(out, other{name: o.Name, addresses: []string{o.Address}})
+		case !founded:
+			out = append(out, remote{name: o.Name, addresses: []string{o.Address}})
 		}
 	}
-	slices.SortStableFunc(out, func(a, b other) int { return cmp.Compare(a.name, b.name) })
-	return slices.CompactFunc(out, func(a, b other) bool { return a.name == b.name })
+	slices.SortStableFunc(out, func(a, b remote) int { return cmp.Compare(a.name, b.name) })
+	return slices.CompactFunc(out, func(a, b remote) bool { return a.name == b.name })
 }
 
-// answer is the result of asking another monitor.
+// answer is the result of an exchange of descriptions with another monitor.
 type answer struct {
 	self    wire.MonitorSelf
-	address string // where it was asked
+	address string // the host:port that was asked
 	err     error
 }
 
-// from returns true if the monitor with this id has answered; "" stands for any. Another one at its
-// address, such as itself with a new disk, does not have its vote.
-func (a answer) from(id string) bool {
+// isFrom reports whether the monitor with this Raft id has answered; "" stands for any id. Another monitor at its
+// address, even one of the same name with a new disk, does not have its vote.
+func (a answer) isFrom(id string) bool {
 	return a.err == nil && a.self.ID != "" && (id == "" || a.self.ID == id)
 }
 
-// round asks every other monitor for its state and address.
-func (p *Membership) round(ctx context.Context) {
-	others := p.others()
+// runRound exchanges descriptions with all other monitors at the same time. It keeps their answers, stores the
+// progress of their logs, and gives the link the addresses of voters that have moved.
+func (m *Membership) runRound(ctx context.Context) {
+	others := m.others()
 	heard := make(map[string]answer, len(others))
-	places := map[raft.ServerID]string{}
-	var mu sync.Mutex // guards heard and places
+	moved := map[raft.ServerID]string{}
+	var mu sync.Mutex // guards heard and moved
 	var asking sync.WaitGroup
 	for _, o := range others {
 		asking.Go(func() {
-			a := p.find(ctx, o)
+			a := m.locate(ctx, o)
 			mu.Lock()
 			defer mu.Unlock()
 			heard[o.name] = a
 			if a.err == nil && a.self.ID == o.id && a.address != o.addresses[0] {
-				places[raft.ServerID(o.id)] = a.address
+				moved[raft.ServerID(o.id)] = a.address
 			}
 		})
 	}
 	asking.Wait()
-	p.Store.link.setPlaces(places)
-	p.mu.Lock()
-	p.heard = heard
-	p.mu.Unlock()
-	p.remember(heard)
+	m.Store.link.setMoved(moved)
+	m.mu.Lock()
+	m.lastRound = heard
+	m.mu.Unlock()
+	m.saveProgress(heard)
 }
 
-// find asks a monitor at all its possible addresses at the same time. It prefers the answer of
-// the right log, then of the right name.
-func (p *Membership) find(ctx context.Context, o other) answer {
+// locate asks a monitor at all its possible addresses at the same time, and returns the best answer. That is the
+// one with the expected Raft id, or else one with the expected name.
+func (m *Membership) locate(ctx context.Context, o remote) answer {
 	answers := make([]answer, len(o.addresses))
 	var asking sync.WaitGroup
 	for i, address := range o.addresses {
 		asking.Go(func() {
-			self, err := p.meet(ctx, address)
+			self, err := m.meet(ctx, address)
 			answers[i] = answer{self, address, err}
 		})
 	}
 	asking.Wait()
-	misfit := func(a answer) int {
+	rank := func(a answer) int {
 		switch {
 		case a.err != nil:
 			return 3
@@ -204,155 +235,169 @@ func (p *Membership) find(ctx context.Context, o other) answer {
 		}
 		return 2
 	}
-	return slices.MinFunc(answers, func(a, b answer) int { return cmp.Compare(misfit(a), misfit(b)) })
+	return slices.MinFunc(answers, func(a, b answer) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
-// meet exchanges descriptions with the monitor at an address.
-func (p *Membership) meet(ctx context.Context, address string) (wire.MonitorSelf, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// meet sends this monitor's description to an address, and returns the description of the monitor there.
+func (m *Membership) meet(ctx context.Context, address string) (wire.MonitorSelf, error) {
+	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
 	defer cancel()
 	var self wire.MonitorSelf
-	err := p.call(ctx, http.MethodPost, address, wire.PathMeet, p.introduction(), &self)
+	err := m.call(ctx, http.MethodPost, address, wire.PathMeet, m.introduction(), &self)
 	if err == nil {
 		err = wire.CheckFormat(self.V)
 	}
 	if err == nil {
-		p.checkLog(self)
+		m.checkRewound(self)
 	}
 	return self, err
 }
 
-// call sends a message, or none if it is nil, to another monitor, and decodes the answer into
-// out.
-func (p *Membership) call(ctx context.Context, method, address, path string, message, out any) error {
-	err := web.Call(ctx, p.client, method, address, path, message, out)
+// call sends a message to another monitor, and decodes the answer into out. message may be nil. Every error has a
+// code.
+func (m *Membership) call(ctx context.Context, method, address, path string, message, out any) error {
+	err := web.Call(ctx, m.client, method, address, path, message, out)
 	if err != nil && problem.CodeOf(err) == "" {
 		return problem.Errorf(problem.NoLeader, "%s does not answer: %v", address, err)
 	}
 	return err
 }
 
-// answers returns the results of the last round.
-func (p *Membership) answers() map[string]answer {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.heard
+// answers returns the results of the last round, by monitor name. The map must not be modified.
+func (m *Membership) answers() map[string]answer {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.lastRound
 }
 
-// Meet processes the description of another monitor, and returns this one's.
-func (p *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
-	p.checkLog(who)
-	return p.Self()
+// Meet is the receiving side of meet: it checks another monitor's description, and returns this one's.
+func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
+	m.checkRewound(who)
+	return m.Self()
 }
 
 // Self describes this monitor.
-func (p *Membership) Self() wire.MonitorSelf {
-	self := p.introduction()
-	self.Hears = p.Hears()
+func (m *Membership) Self() wire.MonitorSelf {
+	self := m.introduction()
+	self.Hears = m.HeartbeatAges()
 	return self
 }
 
-// introduction is [Membership.Self] without the ages of heartbeats.
-func (p *Membership) introduction() wire.MonitorSelf {
+// introduction is [Membership.Self] without the ages of the nodes' heartbeats, which only answers carry.
+func (m *Membership) introduction() wire.MonitorSelf {
 	return wire.MonitorSelf{
-		V: wire.Format, Name: p.Name, ID: p.Store.id(), Address: p.Address, Program: p.Program,
-		Born: p.Store.born(), Peers: p.names(), Cluster: p.Store.State().Cluster,
-		Leader: p.Store.LeaderName(), Held: p.Store.held(), Known: p.Store.knownLogs(), Encryption: p.Encryption(),
+		V:          wire.Format,
+		Name:       m.Name,
+		ID:         m.Store.id(),
+		Address:    m.Address,
+		Program:    m.Program,
+		Born:       m.Store.hasRaftState(),
+		Peers:      m.peerNames(),
+		Cluster:    m.Store.State().Cluster,
+		Leader:     m.Store.LeaderName(),
+		Held:       m.Store.progress(),
+		Known:      m.Store.seenProgress(),
+		Encryption: m.Encryption(),
 	}
 }
 
-// names returns the names of the monitors that create the registry together.
-func (p *Membership) names() []string {
+// peerNames returns the names in -peers, sorted.
+func (m *Membership) peerNames() []string {
 	var out []string
-	for _, o := range p.Peers {
+	for _, o := range m.Peers {
 		out = append(out, o.Name)
 	}
 	slices.Sort(out)
 	return out
 }
 
-// checkLog compares this monitor's log with what another monitor has seen of it.
-func (p *Membership) checkLog(who wire.MonitorSelf) {
-	h, known := who.Known[p.Store.id()]
-	if !known || p.Store.holds(h) {
+// checkRewound compares this monitor's log with the progress that another monitor has stored for it. If the log
+// falls short, it disables the link for good and ends Run.
+func (m *Membership) checkRewound(who wire.MonitorSelf) {
+	h, known := who.Known[m.Store.id()]
+	if !known || m.Store.hasReached(h) {
 		return
 	}
-	mine := p.Store.held()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.wentBackErr == nil {
-		p.wentBackErr = fmt.Errorf("%w: %s has seen it at entry %d in term %d, and it is in term %d now", ErrWentBack, who.Name, h.Entry, h.Term, mine.Term)
-		p.Store.link.takePart(false)
-		close(p.wentBack)
+	mine := m.Store.progress()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.rewoundErr == nil {
+		m.rewoundErr = fmt.Errorf("%w: %s has seen it at entry %d in term %d, and it is in term %d now",
+			ErrLogRewound, who.Name, h.Entry, h.Term, mine.Term)
+		m.Store.link.setEnabled(false)
+		close(m.rewound)
 	}
 }
 
-// takePart lets this monitor vote, unless its log went back.
-func (p *Membership) takePart() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.wentBackErr == nil {
-		p.Store.link.takePart(true)
+// enableVoting enables the link, unless the log is rewound. It holds mu, so that it cannot undo a concurrent
+// checkRewound.
+func (m *Membership) enableVoting() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.rewoundErr == nil {
+		m.Store.link.setEnabled(true)
 	}
 }
 
-// remember stores how far the others' logs have come, to detect one that goes back.
-func (p *Membership) remember(heard map[string]answer) {
+// saveProgress stores how far the logs of the answering monitors have come, for their checkRewound.
+func (m *Membership) saveProgress(heard map[string]answer) {
 	held := map[string]wire.Held{}
 	for _, a := range heard {
 		if a.err == nil {
 			held[a.self.ID] = a.self.Held
 		}
 	}
-	if err := p.Store.keepLogs(held); err != nil {
-		p.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
+	if err := m.Store.saveProgress(held); err != nil {
+		m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
 	}
 }
 
-// lost returns a message if a majority of the voters lost their logs: no leader can ever be
-// elected then. Otherwise it returns "".
-func (p *Membership) lost() string {
-	var without []string
-	voters, heard := 1, p.answers()
-	for _, o := range p.others() {
+// whyMajorityLost returns advice for the operator if so many voters have lost their logs that the rest is no
+// majority. No leader can ever be elected then, so none can admit them again. Otherwise it returns "".
+func (m *Membership) whyMajorityLost() string {
+	var lostLog []string
+	voters, heard := 1, m.answers()
+	for _, o := range m.others() {
 		voters++
 		if a := heard[o.name]; o.id != "" && a.err == nil && a.self.Name == o.name && a.self.ID != o.id {
-			without = append(without, o.name)
+			lostLog = append(lostLog, o.name)
 		}
 	}
-	if 2*len(without) < voters {
+	if 2*len(lostLog) < voters {
 		return ""
 	}
-	return fmt.Sprintf("%v have lost their logs, and the other monitors are no majority without them: stop all monitors, start them with empty data directories, and rebuild the registry from the nodes with client -adopt", without)
+	return fmt.Sprintf("%v have lost their logs, and the other monitors are no majority without them: stop all monitors, start them with empty data directories, and rebuild the registry from the nodes with client -adopt",
+		lostLog)
 }
 
-// raiseLevel turns on the features that all monitors and nodes know, if this monitor leads.
-func (p *Membership) raiseLevel(ctx context.Context) {
-	if !p.Store.Leader() || p.Store.State().Level == p.Program.Level {
+// raiseLevel raises the cluster's feature level to the highest one that all monitors and nodes know. It does
+// nothing unless this monitor leads.
+func (m *Membership) raiseLevel(ctx context.Context) {
+	if !m.Store.IsLeader() || m.Store.State().Level == m.Program.Level {
 		return
 	}
-	end, err := p.lockChange(ctx) // so that no older monitor is admitted meanwhile
+	unlock, err := m.lockChange(ctx) // No monitor of an older release may be admitted meanwhile.
 	if err != nil {
 		return
 	}
-	defer end()
-	state := p.Store.State()
-	next := state.NextLevel(p.commonLevel())
+	defer unlock()
+	state := m.Store.State()
+	next := state.NextLevel(m.commonLevel())
 	if next == state.Level {
 		return
 	}
-	if _, err := p.Store.Apply(ctx, registry.Command{RaiseLevel: next}); err != nil {
-		p.Log.Warn().Err(err).Msg("feature level not raised") // the next round tries again
+	if _, err := m.Store.Apply(ctx, registry.Command{RaiseLevel: next}); err != nil {
+		m.Log.Warn().Err(err).Msg("feature level not raised") // The next round tries again.
 		return
 	}
-	p.Log.Info().Uint32("feature_level", uint32(next)).Msg("feature level raised")
+	m.Log.Info().Uint32("feature_level", uint32(next)).Msg("feature level raised")
 }
 
-// commonLevel returns the highest level that all monitors know; 0 if one has not answered in the last
-// round.
-func (p *Membership) commonLevel() protocol.Level {
-	level, heard := p.Program.Level, p.answers()
-	for _, o := range p.others() {
+// commonLevel returns the highest feature level that all monitors know. It is 0 if one of them has not answered in
+// the last round.
+func (m *Membership) commonLevel() protocol.Level {
+	level, heard := m.Program.Level, m.answers()
+	for _, o := range m.others() {
 		a := heard[o.name]
 		if a.err != nil || a.self.ID != o.id {
 			return 0
@@ -362,85 +407,95 @@ func (p *Membership) commonLevel() protocol.Level {
 	return level
 }
 
-// Voter returns true if this monitor has a vote, as far as it knows. The address does not matter:
-// the others may reach it at one that is not its own.
-func (p *Membership) Voter() bool {
-	id := p.Store.id()
-	return slices.ContainsFunc(p.Store.members(), func(m Member) bool { return m.ID == id && m.Voter })
+// IsVoter reports whether this monitor has a vote, as far as it knows. The recorded address does not matter: the
+// others may reach it at an address that is not its own.
+func (m *Membership) IsVoter() bool {
+	id := m.Store.id()
+	return slices.ContainsFunc(m.Store.members(), func(member Member) bool { return member.ID == id && member.Voter })
 }
 
-// member returns true if this monitor is a voter at its current address, as far as it knows.
-func (p *Membership) member() bool {
-	id := p.Store.id()
-	return slices.ContainsFunc(p.Store.members(), func(m Member) bool {
-		return m.ID == id && m.Voter && m.Address == p.Options.Address
+// isVoterAtAddress reports whether this monitor is a voter and recorded at its current address, as far as it knows.
+func (m *Membership) isVoterAtAddress() bool {
+	id := m.Store.id()
+	return slices.ContainsFunc(m.Store.members(), func(member Member) bool {
+		return member.ID == id && member.Voter && member.Address == m.Options.Address
 	})
 }
 
-// Waiting returns why this monitor is in no registry yet; "" if it is in one.
-func (p *Membership) Waiting() string {
-	if p.Store.born() {
+// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
+func (m *Membership) WhyWaiting() string {
+	if m.Store.hasRaftState() {
 		return ""
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.waiting
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.waitReason
 }
 
-// logWaiting logs why this monitor is in no registry yet.
-func (p *Membership) logWaiting(why string) {
-	p.logOnce(p.Log.Info(), why, "not in a registry yet")
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.waiting = "monitor " + p.Name + " is in no cluster yet: " + why
+// logWaiting logs why this monitor is in no registry yet, and keeps the reason for WhyWaiting.
+func (m *Membership) logWaiting(why string) {
+	m.logOnce(m.Log.Info(), why, "not in a registry yet")
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.waitReason = "monitor " + m.Name + " is in no cluster yet: " + why
 }
 
-func (p *Membership) logOnce(line *zerolog.Event, why, text string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.logged != why {
+// logOnce writes a log line, unless its reason is that of the previous call. Most rounds find the same reason
+// again.
+func (m *Membership) logOnce(line *zerolog.Event, why, text string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.lastLogged != why {
 		line.Str("because", why).Msg(text)
 	}
-	p.logged = why
+	m.lastLogged = why
 }
 
 // Addresses returns the host:port of each monitor in the registry, including this one.
-func (p *Membership) Addresses() []string {
+func (m *Membership) Addresses() []string {
 	var out []string
-	for _, m := range p.Store.members() {
-		out = append(out, m.Address)
+	for _, member := range m.Store.members() {
+		out = append(out, member.Address)
 	}
 	return out
 }
 
-// AddressOf returns the host:port of a monitor.
-func (p *Membership) AddressOf(name string) (string, bool) {
-	if name == p.Name {
-		return p.Options.Address, true
+// AddressOf returns the host:port of the named monitor, and whether that monitor is known.
+func (m *Membership) AddressOf(name string) (string, bool) {
+	if name == m.Name {
+		return m.Options.Address, true
 	}
-	for _, o := range p.others() {
+	for _, o := range m.others() {
 		if o.name == name {
-			return p.addressOf(o), true
+			return m.addressOf(o), true
 		}
 	}
 	return "", false
 }
 
-// addressOf returns the address that answered last, or else the registry's.
-func (p *Membership) addressOf(o other) string {
-	if a := p.answers()[o.name]; a.err == nil && a.address != "" {
+// addressOf returns the address at which o answered in the last round, or else its first one.
+func (m *Membership) addressOf(o remote) string {
+	if a := m.answers()[o.name]; a.err == nil && a.address != "" {
 		return a.address
 	}
 	return o.addresses[0]
 }
 
-// Views describes all monitors for the status.
-func (p *Membership) Views(leader string) []wire.MonitorView {
-	out := []wire.MonitorView{{Name: p.Name, Address: p.Address, Leader: leader == p.Name, Reachable: true, Program: p.Program, Encryption: p.Encryption()}}
-	heard := p.answers()
-	for _, o := range p.others() {
-		v := wire.MonitorView{Name: o.name, Address: p.addressOf(o), Leader: leader == o.name}
-		if a := heard[o.name]; a.from(o.id) {
+// Views describes all monitors for the status, including this one, sorted by name. leader is the name of the
+// monitor to mark as the leader.
+func (m *Membership) Views(leader string) []wire.MonitorView {
+	out := []wire.MonitorView{{
+		Name:       m.Name,
+		Address:    m.Address,
+		Leader:     leader == m.Name,
+		Reachable:  true,
+		Program:    m.Program,
+		Encryption: m.Encryption(),
+	}}
+	heard := m.answers()
+	for _, o := range m.others() {
+		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
+		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
 		}
 		out = append(out, v)
@@ -449,10 +504,11 @@ func (p *Membership) Views(leader string) []wire.MonitorView {
 	return out
 }
 
-// Waits returns what the other monitors have counted, by name.
-func (p *Membership) Waits() map[string]wire.Waits {
+// Waits returns the counts of failed and slow client requests that the other monitors reported in the last round,
+// by monitor name.
+func (m *Membership) Waits() map[string]wire.Waits {
 	out := map[string]wire.Waits{}
-	for name, a := range p.answers() {
+	for name, a := range m.answers() {
 		if a.err == nil && a.self.Name == name {
 			out[name] = a.self.Waits
 		}
@@ -460,22 +516,23 @@ func (p *Membership) Waits() map[string]wire.Waits {
 	return out
 }
 
-// AskHears asks every other monitor for the age of each node's last heartbeat. It calls tell
-// for each answer. The ages include the time of the request, so they are never too low.
-func (p *Membership) AskHears(ctx context.Context, tell func(peer string, ago map[string]time.Duration)) {
+// AskHeartbeatAges asks all other monitors for the age of each node's last heartbeat. It calls report for each
+// answer, possibly concurrently, and returns after the last. The ages include the time that the request took, so
+// they are never too low.
+func (m *Membership) AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration)) {
 	var asking sync.WaitGroup
-	for _, o := range p.others() {
+	for _, o := range m.others() {
 		asking.Go(func() {
 			asked := time.Now()
-			a := p.find(ctx, o)
+			a := m.locate(ctx, o)
 			if a.err != nil {
-				return // no evidence for the suspect
+				return // A monitor that does not answer is no evidence that a node is up.
 			}
 			ago := make(map[string]time.Duration, len(a.self.Hears))
 			for node, ms := range a.self.Hears {
 				ago[node] = time.Duration(ms)*time.Millisecond + time.Since(asked)
 			}
-			tell(o.name, ago)
+			report(o.name, ago)
 		})
 	}
 	asking.Wait()

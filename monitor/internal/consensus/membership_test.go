@@ -16,15 +16,15 @@ import (
 )
 
 func TestTheLowestNameBeginsOnceAllAreThere(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1 := s.start("m1", "m1", "m2", "m3")
 		m2 := s.start("m2", "m1", "m2", "m3")
 		time.Sleep(time.Minute)
-		require.False(t, m1.Store.born(), "m3 has not been heard")
-		require.Contains(t, m1.Waiting(), "monitor m3 at m3:80 has not answered yet")
+		require.False(t, m1.Store.hasRaftState(), "m3 has not been heard")
+		require.Contains(t, m1.WhyWaiting(), "monitor m3 at m3:80 has not answered yet")
 		m3 := s.start("m3", "m1", "m2", "m3")
 		time.Sleep(2 * time.Second)
-		require.Empty(t, m1.Waiting())
+		require.Empty(t, m1.WhyWaiting())
 		require.NotEmpty(t, m1.Store.State().Cluster)
 		for _, p := range []*process{m1, m2, m3} {
 			require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, p.voters())
@@ -34,26 +34,26 @@ func TestTheLowestNameBeginsOnceAllAreThere(t *testing.T) {
 }
 
 func TestNobodyBeginsWhereThatCouldBeASecondBirth(t *testing.T) {
-	for name, prepare := range map[string]func(s *scene){
-		"one is born":              func(s *scene) { s.start("m2") },
-		"one was told of others":   func(s *scene) { s.start("m2", "m1", "m2", "m3") },
-		"one is another by name":   func(s *scene) { s.run(s.open("m2", "m9", "m1", "m2")) },
-		"one does not answer":      func(s *scene) { s.start("m2", "m1", "m2"); s.net.CutBoth("m1", "m2") },
-		"one answers, and it ends": func(*scene) {},
+	for name, prepare := range map[string]func(s *fixture){
+		"one is born":              func(s *fixture) { s.start("m2") },
+		"one was told of others":   func(s *fixture) { s.start("m2", "m1", "m2", "m3") },
+		"one is another by name":   func(s *fixture) { s.run(s.open("m2", "m9", "m1", "m2")) },
+		"one does not answer":      func(s *fixture) { s.start("m2", "m1", "m2"); s.net.CutBoth("m1", "m2") },
+		"one answers, and it ends": func(*fixture) {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
+			withFixture(t, func(t *testing.T, s *fixture) {
 				prepare(s)
 				m1 := s.start("m1", "m1", "m2")
 				time.Sleep(time.Minute)
-				require.False(t, m1.Store.born())
+				require.False(t, m1.Store.hasRaftState())
 			})
 		})
 	}
 }
 
 func TestTheLeaderAnswersWhoeverIsAsked(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		three(s)
 		_, text := s.ask("m1", "/order")
 		require.Contains(t, text, "m1 was asked by client")
@@ -73,12 +73,12 @@ func TestTheLeaderAnswersWhoeverIsAsked(t *testing.T) {
 		status, text = s.ask("m2", "/order")
 		require.Equal(t, http.StatusServiceUnavailable, status)
 		require.Contains(t, text, "no_leader")
-		require.LessOrEqual(t, time.Since(began), leaderWait+10*time.Millisecond)
+		require.LessOrEqual(t, time.Since(began), leaderTimeout+10*time.Millisecond)
 	})
 }
 
 func TestARequestWaitsForAnElection(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		three(s)
 		s.net.Crash("m1")
 		began := time.Now()
@@ -89,13 +89,13 @@ func TestARequestWaitsForAnElection(t *testing.T) {
 }
 
 func TestOneThatLostItsDiskIsTakenIn(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, m3 := three(s)
 		before := m3.Store.id()
 		s.end("m3")
 		s.wipe("m3")
 		m3 = s.start("m3", "m1", "m2", "m3")
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		require.NotEqual(t, before, m3.Store.id())
 		require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, m3.voters())
 		require.Equal(t, m1.Store.members(), m3.Store.members())
@@ -106,22 +106,22 @@ func TestOneThatLostItsDiskIsTakenIn(t *testing.T) {
 // One that was taken out, and goes on running, says so: what another one says that knows of no leader
 // is no news.
 func TestOneThatWasTakenOutSaysSo(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m := s.several("m1", "m2", "m3", "m4")
 		require.NoError(t, m["m1"].Remove(t.Context(), "m2"))
 		s.net.CutBoth("m3", "m1")
 		s.net.CutBoth("m3", "m4")
-		time.Sleep(2*roundEvery + leaderWait)
+		time.Sleep(2*roundInterval + leaderTimeout)
 		require.Empty(t, m["m3"].Store.LeaderName())
 		m2 := m["m2"]
 		m2.mu.Lock()
 		defer m2.mu.Unlock()
-		require.Contains(t, m2.logged, "m2 does not belong to the monitors")
+		require.Contains(t, m2.lastLogged, "m2 does not belong to the monitors")
 	})
 }
 
 func TestWhoIsTakenIn(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		leader, _, _ := three(s)
 		ctx := t.Context()
 		m4 := s.start("m4", "m1", "m2", "m3", "m4")
@@ -149,13 +149,13 @@ func TestWhoIsTakenIn(t *testing.T) {
 		require.Equal(t, problem.DuplicateNode, problem.CodeOf(leader.Join(ctx, who)))
 		who.ID = "m3-lie"
 		require.Equal(t, problem.BadRequest, problem.CodeOf(leader.Join(ctx, who)), "another answers there")
-		require.Equal(t, problem.NoLeader, problem.CodeOf(noLeader(errors.New("the leadership was lost"))))
+		require.Equal(t, problem.NoLeader, problem.CodeOf(asNoLeader(errors.New("the leadership was lost"))))
 		require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80", "m4@m4:80"}, leader.voters())
 	})
 }
 
 func TestAMajorityStays(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		ctx := t.Context()
 		require.Equal(t, problem.NotFound, problem.CodeOf(m1.Remove(ctx, "m9")))
@@ -170,7 +170,7 @@ func TestAMajorityStays(t *testing.T) {
 
 // Of four monitors one is down. Each of the others could go, but not two of them.
 func TestTwoThatAreRemovedAtOnceAreRemovedInTurn(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1 := s.several("m1", "m2", "m3", "m4")["m1"]
 		s.end("m4")
 		codes := make(chan problem.Code, 2)
@@ -184,7 +184,7 @@ func TestTwoThatAreRemovedAtOnceAreRemovedInTurn(t *testing.T) {
 
 // One that is still being taken in answers, and has no vote.
 func TestANewcomerIsNoPartOfTheMajority(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		id := s.open("m4", "m4", "m1", "m4").Store.id()
 		require.NoError(t, m1.Store.raft.AddNonvoter(raft.ServerID(id), raftAddress(id, "m4:80"), 0, time.Second).Error())
@@ -198,42 +198,42 @@ func TestANewcomerIsNoPartOfTheMajority(t *testing.T) {
 // A monitor that lost its disk and is started without -peers begins a cluster of its own. It answers
 // under the old name and address, and has no vote.
 func TestAnotherMonitorAtTheAddressDoesNotCount(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		s.end("m3")
 		s.wipe("m3")
 		s.start("m3")
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		require.Equal(t, wire.MonitorView{Name: "m3", Address: "m3:80"}, m1.Views("m1")[2])
 		require.Equal(t, problem.WouldLoseData, problem.CodeOf(m1.Remove(t.Context(), "m2")))
 
 		s.end("m3")
 		s.wipe("m3")
 		s.start("m3", "m1", "m2", "m3")
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		require.True(t, m1.Views("m1")[2].Reachable)
 	})
 }
 
 // The leader that is to go hands over, and has its successor remove it.
 func TestALeaderHasItsSuccessorRemoveIt(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, m2, _ := three(s)
 		require.NoError(t, m1.Remove(t.Context(), "m1"))
 		time.Sleep(time.Second)
 		require.Equal(t, []string{"m2@m2:80", "m3@m3:80"}, m2.voters())
 	})
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		s.silence()
 		began := time.Now()
 		require.Equal(t, problem.NoLeader, problem.CodeOf(m1.Remove(t.Context(), "m1")))
-		require.LessOrEqual(t, time.Since(began), leaderWait+askTimeout)
+		require.LessOrEqual(t, time.Since(began), leaderTimeout+meetTimeout)
 	})
 }
 
 func TestViewsAndWhatOthersHear(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		s.net.CutBoth("m1", "m3")
 		time.Sleep(3 * time.Second)
@@ -244,7 +244,7 @@ func TestViewsAndWhatOthersHear(t *testing.T) {
 		}, m1.Views("m1"))
 		heard := map[string]time.Duration{}
 		var mu sync.Mutex
-		m1.AskHears(t.Context(), func(peer string, ago map[string]time.Duration) {
+		m1.AskHeartbeatAges(t.Context(), func(peer string, ago map[string]time.Duration) {
 			mu.Lock()
 			defer mu.Unlock()
 			heard[peer] = ago["app1"]
@@ -261,9 +261,9 @@ func TestViewsAndWhatOthersHear(t *testing.T) {
 
 // A monitor that has voted, and has no log yet.
 func TestThoseItWasToBeginWithAreNoneAnyMore(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.dirs["m2"] = t.TempDir()
-		store, err := openStore(t.Context(), Options{Dir: s.dirs["m2"]})
+		store, err := openLog(t.Context(), Options{Dir: s.dirs["m2"]})
 		require.NoError(t, err)
 		require.NoError(t, store.SetUint64([]byte(keyTerm), 7))
 		require.NoError(t, store.Close())
@@ -275,17 +275,17 @@ func TestMonitorsAreBoundedInNumber(t *testing.T) {
 	var members []Member
 	for i := range wire.MaxMonitors {
 		name := fmt.Sprint("m", i)
-		require.NoError(t, checkRoom(members, name))
+		require.NoError(t, checkMonitorLimit(members, name))
 		members = append(members, Member{Name: name})
 	}
-	require.NoError(t, checkRoom(members, "m7"), "it is there already, and has lost its disk")
-	require.ErrorContains(t, checkRoom(members, "m64"), "there are 64 monitors, and no more are possible: remove one first")
+	require.NoError(t, checkMonitorLimit(members, "m7"), "it is there already, and has lost its disk")
+	require.ErrorContains(t, checkMonitorLimit(members, "m64"), "there are 64 monitors, and no more are possible: remove one first")
 }
 
 // All monitors have new addresses, which only the command line knows. Where m2 was, m3 is
 // now, and where m3 was, another one of its name.
 func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		was := map[string]string{"m1": "old1", "m2": "m3", "m3": "old3"}
 		var peers []Peer
 		for _, name := range []string{"m1", "m2", "m3"} {
@@ -295,7 +295,7 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 			p := s.openWith(was[p.Name], p.Name, peers)
 			s.run(p)
 		}
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		cluster := s.on["old1"].Store.State().Cluster
 		require.NotEmpty(t, cluster)
 		disks := map[string]string{}
@@ -308,7 +308,7 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 			s.start(name, "m1", "m2", "m3")
 		}
 		s.open("old3", "m3")
-		time.Sleep(3 * roundEvery)
+		time.Sleep(3 * roundInterval)
 		for _, name := range []string{"m1", "m2", "m3"} {
 			p := s.on[name]
 			require.Equal(t, []string{"m1@m1:80", "m2@m2:80", "m3@m3:80"}, p.voters())
@@ -323,7 +323,7 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 	})
 }
 
-// wentBack waits until a monitor says that its log went back.
+// rewound waits until a monitor says that its log went back.
 func (p *process) wentBack() error {
 	select {
 	case err := <-p.ended:
@@ -337,12 +337,12 @@ func (p *process) takesPart() bool {
 	l := p.Store.link
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.part
+	return l.enabled
 }
 
 // A monitor holds less than another has known it to hold: it gives no vote any more.
 func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, m3 := three(s)
 		s.end("m2")
 		old := copyOf(t, s.dirs["m2"])
@@ -351,12 +351,12 @@ func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
 			_, err := m1.Store.Apply(t.Context(), note(1))
 			require.NoError(t, err)
 		}
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		s.end("m2")
 		s.dirs["m2"] = old
 		m2 := s.start("m2", "m1", "m2", "m3")
 		err := m2.wentBack()
-		require.ErrorIs(t, err, ErrWentBack)
+		require.ErrorIs(t, err, ErrLogRewound)
 		require.ErrorContains(t, err, "has seen it at entry")
 		require.False(t, m2.takesPart())
 		require.True(t, m1.takesPart())
@@ -371,7 +371,7 @@ func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
 
 // Most of the monitors have lost their disks. No waiting helps, and the answer says so.
 func TestAMajorityHasLostItsLogs(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		three(s)
 		for _, name := range []string{"m1", "m2", "m3"} {
 			s.end(name)
@@ -382,7 +382,7 @@ func TestAMajorityHasLostItsLogs(t *testing.T) {
 		for _, name := range []string{"m1", "m2", "m3"} {
 			s.start(name, "m1", "m2", "m3")
 		}
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		status, text := s.ask("m3", "/order")
 		require.Equal(t, 503, status)
 		require.Contains(t, text, string(problem.NoLeader))
@@ -392,15 +392,15 @@ func TestAMajorityHasLostItsLogs(t *testing.T) {
 }
 
 func TestARemovedMonitorIsNotTakenInAgain(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, _ := three(s)
 		require.NoError(t, m1.Remove(t.Context(), "m3"))
 		s.end("m3")
 		s.wipe("m3")
 		m3 := s.start("m3", "m1", "m2", "m3")
 		require.Equal(t, problem.Forbidden, problem.CodeOf(m1.Join(t.Context(), m3.Self())))
-		time.Sleep(2 * roundEvery)
+		time.Sleep(2 * roundInterval)
 		require.Equal(t, []string{"m1@m1:80", "m2@m2:80"}, m1.voters())
-		require.False(t, m3.Store.born())
+		require.False(t, m3.Store.hasRaftState())
 	})
 }

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Raft's timeouts. They are part of the promised failover time when a leading monitor and a
-// primary fail together: a monitor's failure is detected after the heartbeat timeout.
+// These are Raft's timeouts. They are part of the promised failover time if the leading monitor and a primary fail
+// together: the other monitors notice the leader's failure only after heartbeatTimeout.
 const (
 	heartbeatTimeout = 300 * time.Millisecond
 	electionTimeout  = 300 * time.Millisecond
@@ -26,47 +26,45 @@ const (
 	// its leadership.
 	leaseTimeout = 250 * time.Millisecond
 	// commitTimeout is the interval of the empty messages to each follower. Changes reach
-	// followers earlier: see spread.go.
+	// followers earlier: see [Store.announceCommits].
 	commitTimeout = 250 * time.Millisecond
 )
 
-// The log is truncated every snapshotEvery entries. Twice as many entries stay behind the
-// newest snapshot. So the log reaches back to the previous snapshot, in case the newest is
-// damaged.
+// Raft takes a snapshot and truncates its log after snapshotThreshold new entries. It keeps twice as many entries
+// before the snapshot. So the log reaches back to the previous snapshot, in case the newest one is damaged.
 const (
-	snapshotEvery   = 1024
-	trailingLogs    = 2 * snapshotEvery
-	retainSnapshots = 2
+	snapshotThreshold = 1024
+	trailingLogs      = 2 * snapshotThreshold
+	retainSnapshots   = 2
 )
 
-// Peer is a monitor of the flag -peers.
+// Peer is one item of the flag -peers: a monitor's name and its host:port.
 type Peer struct{ Name, Address string }
 
-// Options are what [Open] needs.
+// Options configure a [Store] and its [Membership].
 type Options struct {
 	Name string // the monitor's name; a data directory belongs to one name
 	Dir  string // the data directory; it is created if missing
-	// Reserve keeps disk space for the log. It may be nil.
+	// Reserve is disk space that is released for the log when the disk is full. It may be nil.
 	Reserve *disk.Reserve
-	// Peers are the monitors that create the registry together, including this one. Without others, an
-	// empty directory becomes a registry of one voter at once.
+	// Peers are the monitors that found the registry together, including this one. If there are no others, an empty
+	// directory becomes a registry of one voter at once.
 	Peers   []Peer
 	Address string // host:port under which the others reach this monitor
 	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	// Hears returns the age of each node's last heartbeat, in milliseconds.
-	Hears func() map[string]int64
-	// Encryption describes how this monitor is reached.
+	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
+	HeartbeatAges func() map[string]int64
+	// Encryption returns the state of this monitor's encryption, for the status.
 	Encryption func() *wire.Encryption
 
-	Program  protocol.Program  // of this monitor
-	Settings protocol.Settings // of a new cluster; an existing registry keeps its own
+	Program  protocol.Program  // this monitor's version and feature level
+	Settings protocol.Settings // used only for a new cluster: an existing registry keeps its own
 	Log      zerolog.Logger
-	Rand     io.Reader // for the cluster id and the directory's uuid; nil: crypto/rand
+	Rand     io.Reader // the source of the cluster id and the log's uuid; nil means crypto/rand
 
-	// OnChange receives the new state after each batch of the log, also of those replayed at the start.
-	// OnLeader is called when this monitor starts to lead, with all earlier commands applied,
-	// and when it stops. Both may be called before Open returns. They must not block, and must
-	// not call Apply or Close. Neither is called concurrently with itself.
+	// OnChange receives each new state, also while the log is replayed at the start. OnLeader is called whenever the
+	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block,
+	// and must not call Apply or Close. Neither is called concurrently with itself.
 	OnChange func(registry.Registry)
 	OnLeader func(leads bool)
 }

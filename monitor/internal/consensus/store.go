@@ -1,11 +1,12 @@
-// Package consensus keeps the monitors in agreement on the record of nodes, maps and settings,
-// [registry.Store]. [Store] is this monitor's copy: a Raft state machine with its log in the
-// monitor's data directory. A single monitor is a cluster of one voter. [Membership] creates the
-// registry together with the other monitors, joins it as a new voter after a disk was lost, and
-// forwards requests to the leader.
+// Package consensus replicates the registry ([registry.Registry]) among the monitors, with hashicorp/raft. It has
+// two main types:
+//   - [Store] is this monitor's copy of the registry: a Raft state machine, with its log in the data directory.
+//     Read store.go first.
+//   - [Membership] keeps this monitor among Raft's voters. It founds the registry with the other monitors, joins it
+//     again after the loss of a disk, and forwards requests to the leader. Read membership.go next.
 //
-// A command is acknowledged after a majority has written it to disk. Every returned state
-// contains only such commands.
+// A single monitor is a Raft cluster of one voter. In this package, "leader" and "follower" are Raft's roles of a
+// monitor.
 package consensus
 
 import (
@@ -28,110 +29,138 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// ApplyTimeout bounds [Store.Apply] if the context allows more.
+// ApplyTimeout bounds [Store.Apply], even if the caller's context allows more time.
 const ApplyTimeout = 2 * time.Second
 
-// The errors of [Store.Apply], besides refusals.
+// These are the errors of [Store.Apply], besides the registry's refusals.
 var (
 	// ErrNotLeader means that another monitor leads, or none. The command was not applied.
 	ErrNotLeader error = problem.Errorf(problem.NoLeader, "this monitor does not lead the registry")
 	// ErrOutcomeUnknown means that the command may have been applied, or may still be.
-	ErrOutcomeUnknown error = problem.Errorf(problem.OutcomeUnknown, "the registry may or may not have applied the change: check client -status before you repeat the order")
-	// ErrClosed means that the registry has been closed. The command was not applied.
+	ErrOutcomeUnknown error = problem.Errorf(problem.OutcomeUnknown,
+		"the registry may or may not have applied the change: check client -status before you repeat the order")
+	// ErrClosed means that the store has been closed. The command was not applied.
 	ErrClosed error = problem.Errorf(problem.Overloaded, "the registry is closed")
 )
 
-// commandsAtOnce bounds the commands in one write to the log, and in one new state. A failover has several
-// commands for each map.
-const commandsAtOnce = 256
+// maxCommandsPerWrite bounds the commands in one write to the log, and so in one batch of the state machine. It is
+// well above Raft's default, because a failover has several commands for each map.
+const maxCommandsPerWrite = 256
 
-// leadRetry is the pause between a new leader's attempts to apply the earlier log.
-const leadRetry = 50 * time.Millisecond
+// takeOverRetryDelay is the pause between two attempts of a new leader to apply the earlier log.
+const takeOverRetryDelay = 50 * time.Millisecond
 
-// Store is an open registry. All methods may be called concurrently.
+// Store is this monitor's copy of the registry. All methods may be called concurrently.
+//
+// Raft orders the commands, and commits one when a majority of the monitors has it on disk. The state machine
+// ([fsm]) applies committed commands, and publishes each result as a new value that never changes. So [Store.State]
+// needs no lock, and never shows a command that could still be lost.
+//
+// A state is committed, but it is not always recent. A monitor that has just started replays its log, and passes
+// through states that were replaced long ago. Raft's own role does not tell when that is over: a newly elected
+// leader may not have applied its predecessor's last commands. A failover that is decided on such a state would
+// rest on an old in-sync set. So callers first ask one of two questions, and only then read the state:
+//   - [Store.IsLeader] turns true only after a barrier has passed through the log.
+//   - [Store.CaughtUpWithLeader] compares what the state machine has applied with what Raft knows to be committed.
+//
+// Neither is a lease: another monitor may have been elected a moment ago. That is safe, because a deposed leader
+// cannot commit, and the registry refuses a change that was decided on an older version (pkg/protocol/DESIGN.md,
+// section 3).
+//
+// Besides Raft's goroutines, two run until Close: watchLeadership, the only writer of leading, and announceCommits.
+// Each request to Raft waits in a short goroutine of its own, because Raft's futures take no context. Close must
+// let these finish before it shuts Raft down, or some would wait forever. pending counts them, and mu ensures that
+// none is added after Close has begun. mu is never held during a call to Raft.
+//
+// The methods that concern the voters are in store_members.go.
 type Store struct {
-	opt      Options
-	identity identity
-	machine  *machine
-	raft     *raft.Raft
-	store    *logStore
-	leads    atomic.Bool
-	known    atomic.Pointer[map[string]wire.Held] // replaced, never changed
-	commands atomic.Pointer[lastCommand]          // replaced, never changed
-
+	opts      Options
+	identity  identity
+	fsm       *fsm
+	raft      *raft.Raft
+	logs      *logStore
 	link      *link
-	transport *paced
+	transport *pacedTransport
 
-	changed wake.Bell          // wakes spread
-	stop    context.CancelFunc // ends the two goroutines below
-	watched sync.WaitGroup     // watch and spread
+	leading atomic.Bool // the result of IsLeader
+	// The values behind these two pointers are replaced, never modified.
+	seen         atomic.Pointer[map[string]wire.Held] // the result of seenProgress
+	commandCache atomic.Pointer[commandIndex]         // the last result of lastCommandIndex
 
-	mu      sync.Mutex // guards closed and pending.Add
+	changed wake.Bell          // wakes announceCommits after the state has changed
+	stop    context.CancelFunc // ends watchLeadership and announceCommits
+	loops   sync.WaitGroup     // waits for these two
+
+	mu      sync.Mutex // guards closed, and calls of pending.Add
 	closed  bool
-	pending sync.WaitGroup // futures that Raft has not answered yet
+	pending sync.WaitGroup // counts the operations on Raft and its log that Close must wait for
 }
 
-// Open opens the registry in o.Dir, or creates it. It fails if another process uses the
-// directory, if the directory belongs to another monitor, or if a file is damaged. It never
-// repairs a file by dropping data. If the log or a snapshot that it needs is missing, Open sets
-// the rest aside and continues as a new monitor. It does not wait for a leader.
+// Open opens the store in o.Dir, or creates it. It does not wait for a leader, and Raft exchanges no messages until
+// [Membership.Run] allows it.
+//
+// Open fails if another process uses the directory, if the directory belongs to another monitor, or if a file is
+// damaged. It never repairs a file by dropping data. If the log or a snapshot that it needs is missing, Open sets
+// the rest aside and continues as a new monitor.
 func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
-	store, err := openWhole(ctx, o)
+	logs, err := openCompleteLog(ctx, o)
 	if err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
-	r := &Store{opt: o, store: store, changed: wake.NewBell()}
-	r.machine = newMachine(o.Program, func(state registry.Registry) {
-		r.changed.Ring()
+	s := &Store{opts: o, logs: logs, changed: wake.NewBell()}
+	s.fsm = newFSM(o.Program, func(state registry.Registry) {
+		s.changed.Ring()
 		o.OnChange(state)
 	})
-	store.pause = func() time.Duration { return writePause(len(r.State().Maps)) }
-	// The libraries may panic on a damaged file.
-	if err := guard(r.start); err != nil {
-		return nil, fmt.Errorf("open registry in %s: %w", o.Dir, errors.Join(err, store.Close()))
+	logs.pause = func() time.Duration { return writePause(len(s.State().Maps)) }
+	// Raft and bbolt may panic on a damaged file.
+	if err := catchDamage(s.start); err != nil {
+		return nil, fmt.Errorf("open registry in %s: %w", o.Dir, errors.Join(err, logs.Close()))
 	}
-	watch, stop := context.WithCancel(context.Background())
-	r.stop = stop
-	r.watched.Go(func() { r.watch(watch) })
-	r.watched.Go(func() { r.spread(watch) })
-	return r, nil
+	loopCtx, stop := context.WithCancel(context.Background())
+	s.stop = stop
+	s.loops.Go(func() { s.watchLeadership(loopCtx) })
+	s.loops.Go(func() { s.announceCommits(loopCtx) })
+	return s, nil
 }
 
-// start reads the directory and starts Raft.
-func (r *Store) start() (err error) {
-	if err := checkLog(r.store, r.opt.Program); err != nil {
+// start checks the log, reads this monitor's identity, and starts Raft. A monitor without peers becomes the only
+// voter of a new registry here. Several monitors found theirs later, in [Membership.tryToFound].
+func (s *Store) start() (err error) {
+	if err := checkLog(s.logs, s.opts.Program); err != nil {
 		return err
 	}
-	if r.identity, err = openIdentity(r.opt, r.store); err != nil {
-		return err
-	}
-	if err := r.loadKnown(); err != nil {
-		return err
-	}
-	logger := raftLogger(r.opt.Log)
-	snapshots, err := openSnapshots(r.opt)
+	s.identity, err = openIdentity(s.opts, s.logs)
 	if err != nil {
 		return err
 	}
-	conf := raftConfig(r.identity.raftID())
+	if err := s.loadProgress(); err != nil {
+		return err
+	}
+	logger := raftLogger(s.opts.Log)
+	snapshots, err := openSnapshots(s.opts)
+	if err != nil {
+		return err
+	}
+	conf := raftConfig(s.identity.raftID())
 	conf.Logger = logger
-	r.link = newLink(r.opt, r.identity.raftID())
-	r.transport = r.link.transport(logger)
-	if len(r.opt.Peers) > 1 {
-		err = forgetHalfBirth(r.store)
+	s.link = newLink(s.opts, s.identity.raftID())
+	s.transport = s.link.newTransport(logger)
+	if len(s.opts.Peers) > 1 {
+		err = undoPartialBootstrap(s.logs)
 	} else {
-		err = bootstrap(conf, r.store, snapshots, r.transport)
+		err = bootstrapAlone(conf, s.logs, snapshots, s.transport)
 	}
 	if err == nil {
-		r.raft, err = raft.NewRaft(conf, r.machine, r.store, r.store, snapshots, r.transport)
-		err = errors.Join(err, r.machine.err())
+		s.raft, err = raft.NewRaft(conf, s.fsm, s.logs, s.logs, snapshots, s.transport)
+		err = errors.Join(err, s.fsm.err())
 	}
 	if err != nil {
-		_ = r.transport.Close()
+		_ = s.transport.Close()
 		return fmt.Errorf("start raft: %w", err)
 	}
 	return nil
@@ -144,130 +173,132 @@ func raftConfig(id raft.ServerID) *raft.Config {
 	conf.ElectionTimeout = electionTimeout
 	conf.LeaderLeaseTimeout = leaseTimeout
 	conf.CommitTimeout = commitTimeout
-	conf.MaxAppendEntries = commandsAtOnce
-	conf.SnapshotThreshold = snapshotEvery
+	conf.MaxAppendEntries = maxCommandsPerWrite
+	conf.SnapshotThreshold = snapshotThreshold
 	conf.TrailingLogs = trailingLogs
 	conf.NoLegacyTelemetry = true
 	return conf
 }
 
-// writePause returns the least time between two writes to the log: 1 ms for each 50 maps. Each write is followed by
-// a copy of all maps. Without the pause, a failover of hundreds of maps would have as many writes.
+// writePause returns the least time between two writes to the log: 1 ms for each 50 maps. After each write the
+// state machine copies all maps. Without the pause, a failover of hundreds of maps would cause hundreds of such
+// copies.
 func writePause(maps int) time.Duration { return time.Duration(maps/50) * time.Millisecond }
 
-// Close stops Raft and releases the directory. It first waits until pending commands are
-// answered.
-func (r *Store) Close() error {
-	r.mu.Lock()
-	again := r.closed
-	r.closed = true
-	r.mu.Unlock()
-	if again {
+// Close waits until Raft has answered the pending commands, stops Raft, and releases the directory. Further calls
+// do nothing.
+func (s *Store) Close() error {
+	s.mu.Lock()
+	wasClosed := s.closed
+	s.closed = true
+	s.mu.Unlock()
+	if wasClosed {
 		return nil
 	}
-	r.stop()
-	r.watched.Wait()
-	// Wait before the shutdown: Raft never answers a future that waits for the state machine
-	// when it stops.
-	r.pending.Wait()
-	ended := r.raft.Shutdown()
-	_ = r.transport.Close() // so that no call waits for an answer
-	return errors.Join(ended.Error(), r.store.Close())
+	s.stop()
+	s.loops.Wait()
+	// This wait must come first. Once Raft shuts down, it never answers a future that is queued for the state machine.
+	s.pending.Wait()
+	ended := s.raft.Shutdown()
+	_ = s.transport.Close() // Otherwise the shutdown would wait for the answers of other monitors.
+	return errors.Join(ended.Error(), s.logs.Close())
 }
 
-// Failed is closed if a committed command cannot be read; [Store.Err] returns the reason.
-// The state stays as it was before that command, and the process must end.
-func (r *Store) Failed() <-chan struct{} { return r.machine.failed }
+// Failed returns a channel that is closed if a committed command or a snapshot of a newer version cannot be read.
+// The state then stays as it was, and the process must end. [Store.Err] returns the reason.
+func (s *Store) Failed() <-chan struct{} { return s.fsm.failed }
 
-// Err returns why the registry failed, or nil.
-func (r *Store) Err() error { return r.machine.err() }
+// Err returns why the store has failed, or nil.
+func (s *Store) Err() error { return s.fsm.err() }
 
-// Link accepts the connections of other monitors' registries.
-func (r *Store) Link() http.Handler { return r.link }
+// Link returns the handler that accepts Raft's connections from other monitors.
+func (s *Store) Link() http.Handler { return s.link }
 
 // State returns the newest applied state, which must not be modified. It never blocks. Its
 // Cluster is empty until the registry has been created.
-func (r *Store) State() registry.Registry { return *r.machine.state.Load() }
+func (s *Store) State() registry.Registry { return *s.fsm.state.Load() }
 
-// Leader returns true while this monitor leads and has applied all earlier commands.
-func (r *Store) Leader() bool { return r.leads.Load() }
+// IsLeader reports whether this monitor leads and has applied the commands of all earlier leaders.
+func (s *Store) IsLeader() bool { return s.leading.Load() }
 
 // LeaderName returns the name of the monitor that leads, or "" while none is known.
-func (r *Store) LeaderName() string {
-	_, id := r.raft.LeaderWithID()
+func (s *Store) LeaderName() string {
+	_, id := s.raft.LeaderWithID()
 	return monitorName(id)
 }
 
-// leaderAddress returns the leading monitor's host:port, or "".
-func (r *Store) leaderAddress() string {
-	address, _ := r.raft.LeaderWithID()
+// leaderAddress returns the leader's host:port, or "" while no leader is known.
+func (s *Store) leaderAddress() string {
+	address, _ := s.raft.LeaderWithID()
 	return hostPort(address)
 }
 
 // Term returns Raft's current term.
-func (r *Store) Term() uint64 { return r.raft.CurrentTerm() }
+func (s *Store) Term() uint64 { return s.raft.CurrentTerm() }
 
-// Informed returns true if this monitor follows a live leader, and its state holds every
-// command that it knows to be committed. Raft's own count of applied entries is too early: it
-// includes entries that still wait for the state machine.
-func (r *Store) Informed() bool {
-	_, leader := r.raft.LeaderWithID()
-	committed := r.raft.CommitIndex()
-	return r.raft.State() == raft.Follower && leader != "" && committed > 0 &&
-		r.machine.applied.Load() >= r.lastCommand(committed)
+// CaughtUpWithLeader reports whether this monitor follows a live leader, and its state holds every command that it
+// knows to be committed. It is false at the leader itself.
+//
+// Raft's AppliedIndex would answer too early: it includes entries that are still queued for the state machine.
+func (s *Store) CaughtUpWithLeader() bool {
+	_, leader := s.raft.LeaderWithID()
+	committed := s.raft.CommitIndex()
+	return s.raft.State() == raft.Follower && leader != "" && committed > 0 &&
+		s.fsm.applied.Load() >= s.lastCommandIndex(committed)
 }
 
-// lastCommand is the newest command at or before an entry of the log.
-type lastCommand struct{ entry, command uint64 }
+// commandIndex pairs the index of a log entry with the index of the newest command at or before it.
+type commandIndex struct{ entry, command uint64 }
 
-// lastCommand returns the index of the newest command at or before an entry of the log. It
-// returns 0 if that command is in a snapshot, which the state always includes.
-func (r *Store) lastCommand(entry uint64) uint64 {
-	if known := r.commands.Load(); known != nil && known.entry == entry {
+// lastCommandIndex returns the index of the newest command at or before an entry of the log. The two differ because
+// barriers and changes of the voters are entries too, which the state machine does not count. It returns 0 if that
+// command is in a snapshot, which the state always includes.
+//
+// The last result is cached, because every heartbeat of a node asks for it.
+func (s *Store) lastCommandIndex(entry uint64) uint64 {
+	if known := s.commandCache.Load(); known != nil && known.entry == entry {
 		return known.command
 	}
-	snapshot, _ := strconv.ParseUint(r.raft.Stats()["last_snapshot_index"], 10, 64)
-	found := lastCommand{entry: entry}
+	snapshot, _ := strconv.ParseUint(s.raft.Stats()["last_snapshot_index"], 10, 64)
+	found := commandIndex{entry: entry}
 	for i := entry; i > snapshot; i-- {
 		var l raft.Log
-		if r.store.GetLog(i, &l) != nil {
-			break // truncated after a newer snapshot
+		if s.logs.GetLog(i, &l) != nil {
+			break // A newer snapshot has replaced the entry meanwhile.
 		}
 		if l.Type == raft.LogCommand {
 			found.command = i
 			break
 		}
 	}
-	r.commands.Store(&found)
+	s.commandCache.Store(&found)
 	return found.command
 }
 
-// Apply applies c and returns the state right after it. It sets a zero c.At to the current
-// time, and waits at most [ApplyTimeout].
+// Apply commits c and returns the state right after it. It sets a zero c.At to the current time, and waits at most
+// [ApplyTimeout]. The commands of a failover are applied in batches, so their state may include later commands of
+// the same batch: see [registry.FirstBatch].
 //
-// After a command of a failover, the state may also have later ones of these: see [registry.FirstBatch].
-//
-// If the registry refused the command, the error says why in a [problem.Error]. Otherwise the error
-// wraps [ErrNotLeader], [ErrClosed] or [ErrOutcomeUnknown].
-// After a timeout the outcome is unknown too.
-func (r *Store) Apply(ctx context.Context, c registry.Command) (registry.Registry, error) {
+// If the registry refuses the command, the error is a [problem.Error] that says why. If Raft does not commit it,
+// the error wraps [ErrNotLeader], [ErrClosed] or [ErrOutcomeUnknown]. After a timeout the outcome is unknown.
+func (s *Store) Apply(ctx context.Context, c registry.Command) (registry.Registry, error) {
 	if c.At.IsZero() {
 		c.At = time.Now()
 	}
 	data, err := encodeCommand(c)
 	if err != nil {
-		return r.State(), fmt.Errorf("apply command: %w", err)
+		return s.State(), fmt.Errorf("apply command: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
 	var answer any
-	err = r.await(ctx, func(timeout time.Duration) raft.Future {
-		return r.raft.Apply(data, timeout)
+	err = s.await(ctx, func(timeout time.Duration) raft.Future {
+		return s.raft.Apply(data, timeout)
 	}, func(f raft.Future) {
 		answer = f.(raft.ApplyFuture).Response()
 	})
 	if err != nil {
-		return r.State(), fmt.Errorf("apply command: %w", err)
+		return s.State(), fmt.Errorf("apply command: %w", err)
 	}
 	out := answer.(outcome)
 	switch {
@@ -279,18 +310,18 @@ func (r *Store) Apply(ctx context.Context, c registry.Command) (registry.Registr
 	return out.state, nil
 }
 
-// await calls Raft and waits for its answer until ctx ends. use is called with the answered
-// future before await returns, but not after an error.
-func (r *Store) await(ctx context.Context, ask func(time.Duration) raft.Future, use func(raft.Future)) error {
+// await calls submit, and waits until Raft has answered the returned future or ctx ends. submit gets the time that
+// is left. If the future succeeds, await passes it to use before it returns.
+func (s *Store) await(ctx context.Context, submit func(time.Duration) raft.Future, use func(raft.Future)) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if !r.begin() {
+	if !s.addPending() {
 		return ErrClosed
 	}
 	timeout := ApplyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		timeout = max(time.Until(deadline), time.Nanosecond) // 0 would wait forever
+		timeout = max(time.Until(deadline), time.Nanosecond) // With 0, Raft would wait forever.
 	}
 	type answered struct {
 		future raft.Future
@@ -298,14 +329,14 @@ func (r *Store) await(ctx context.Context, ask func(time.Duration) raft.Future, 
 	}
 	done := make(chan answered, 1)
 	go func() {
-		defer r.pending.Done()
-		f := ask(timeout)
+		defer s.pending.Done()
+		f := submit(timeout)
 		done <- answered{f, f.Error()}
 	}()
 	select {
 	case a := <-done:
 		if a.err != nil {
-			return translate(a.err)
+			return translateError(a.err)
 		}
 		use(a.future)
 		return nil
@@ -314,19 +345,20 @@ func (r *Store) await(ctx context.Context, ask func(time.Duration) raft.Future, 
 	}
 }
 
-// begin counts a pending request. It returns false if the registry is closed.
-func (r *Store) begin() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.closed {
+// addPending counts an operation that Close must wait for. It returns false if the store is closed. Otherwise the
+// caller must call s.pending.Done.
+func (s *Store) addPending() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
 		return false
 	}
-	r.pending.Add(1)
+	s.pending.Add(1)
 	return true
 }
 
-// translate maps Raft's errors to those of this package.
-func translate(err error) error {
+// translateError maps Raft's errors to those of this package.
+func translateError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return ErrNotLeader
@@ -339,81 +371,84 @@ func translate(err error) error {
 	return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 }
 
-// watch tracks the leadership until ctx ends or the registry fails.
-func (r *Store) watch(ctx context.Context) {
-	defer r.setLeads(false)
+// watchLeadership keeps s.leading up to date, until ctx ends or the store fails.
+func (s *Store) watchLeadership(ctx context.Context) {
+	defer s.setLeading(false)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-r.machine.failed:
-			r.opt.Log.Error().Err(r.machine.err()).Msg("registry failed")
+		case <-s.fsm.failed:
+			s.opts.Log.Error().Err(s.fsm.err()).Msg("registry failed")
 			return
-		case leads := <-r.raft.LeaderCh():
-			// Losing the leadership and winning it again may show only as a second "true".
-			r.setLeads(false)
-			r.setLeads(leads && r.takeOver(ctx))
+		case leads := <-s.raft.LeaderCh():
+			// The channel keeps only its newest value. So a second "true" means that the leadership was lost and won
+			// again, and another leader may have added commands in between.
+			s.setLeading(false)
+			s.setLeading(leads && s.takeOver(ctx))
 		}
 	}
 }
 
-// setLeads publishes a change of the leadership. Only watch calls it.
-func (r *Store) setLeads(leads bool) {
-	if r.leads.Swap(leads) != leads {
-		r.opt.Log.Info().Bool("leads", leads).Uint64("term", r.Term()).Msg("registry leadership changed")
-		r.opt.OnLeader(leads)
+// setLeading publishes a change of the leadership. Only watchLeadership calls it.
+func (s *Store) setLeading(leads bool) {
+	if s.leading.Swap(leads) != leads {
+		s.opts.Log.Info().Bool("leads", leads).Uint64("term", s.Term()).Msg("registry leadership changed")
+		s.opts.OnLeader(leads)
 	}
 }
 
-// takeOver applies all earlier commands, and creates the cluster in an empty registry. It
-// returns true if this monitor still leads afterwards.
-func (r *Store) takeOver(ctx context.Context) bool {
-	for r.raft.State() == raft.Leader && ctx.Err() == nil && r.machine.err() == nil {
-		err := r.prepare(ctx)
+// takeOver repeats prepareToLead until it succeeds. It returns false if this monitor loses the leadership first, or
+// stops.
+func (s *Store) takeOver(ctx context.Context) bool {
+	for s.raft.State() == raft.Leader && ctx.Err() == nil && s.fsm.err() == nil {
+		err := s.prepareToLead(ctx)
 		if err == nil {
 			return true
 		}
-		r.opt.Log.Warn().Err(err).Msg("this monitor was elected, but cannot lead yet")
+		s.opts.Log.Warn().Err(err).Msg("this monitor was elected, but cannot lead yet")
 		select {
-		case <-time.After(leadRetry):
+		case <-time.After(takeOverRetryDelay):
 		case <-ctx.Done():
 		}
 	}
 	return false
 }
 
-func (r *Store) prepare(ctx context.Context) error {
+// prepareToLead does what a newly elected leader must do before it decides anything. It applies all earlier
+// commands, founds the cluster in an empty registry, and records its own address if that has changed.
+func (s *Store) prepareToLead(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
-	err := r.await(ctx, r.raft.Barrier, func(raft.Future) {})
+	err := s.await(ctx, s.raft.Barrier, func(raft.Future) {})
 	switch {
 	case err != nil:
 		return fmt.Errorf("apply earlier commands: %w", err)
-	case r.machine.err() != nil:
-		return r.machine.err()
+	case s.fsm.err() != nil:
+		return s.fsm.err()
 	}
-	if r.State().Cluster == "" {
-		if err := r.found(ctx); err != nil {
+	if s.State().Cluster == "" {
+		if err := s.foundCluster(ctx); err != nil {
 			return err
 		}
 	}
-	return r.correctAddress(ctx)
+	return s.updateAddress(ctx)
 }
 
-// found sets the cluster id and the settings of an empty registry.
-func (r *Store) found(ctx context.Context) error {
-	id, err := randomID(r.opt.Rand)
+// foundCluster gives an empty registry its cluster id and its first settings.
+func (s *Store) foundCluster(ctx context.Context) error {
+	id, err := randomID(s.opts.Rand)
 	if err != nil {
 		return fmt.Errorf("make a cluster id: %w", err)
 	}
-	_, err = r.Apply(ctx, registry.Command{Found: &registry.Found{Cluster: id, Settings: r.opt.Settings}})
+	_, err = s.Apply(ctx, registry.Command{Found: &registry.Found{Cluster: id, Settings: s.opts.Settings}})
 	if problem.CodeOf(err) == problem.WrongCluster {
-		return nil // an earlier attempt succeeded, but its answer was lost
+		return nil // An earlier attempt succeeded, but its answer was lost.
 	}
 	if err != nil {
 		return fmt.Errorf("found the cluster: %w", err)
 	}
-	r.opt.Log.Info().Str("cluster", id).Msg("cluster founded")
+	s.opts.Log.Info().Str("cluster", id).Msg("cluster founded")
 	return nil
 }
 
@@ -426,22 +461,22 @@ func randomID(source io.Reader) (string, error) {
 	return hex.EncodeToString(b[:]), nil
 }
 
-// spread makes followers learn of each commit at once. Raft tells them that an entry is
-// committed only with the next entry, or after the commit timeout. So each change is followed
-// by an empty entry.
-func (r *Store) spread(ctx context.Context) {
+// announceCommits makes the followers learn of each commit at once, until ctx ends. Raft reports a commit to them
+// only with the next entry, or after commitTimeout. Until then they would send clients to the old primary. So the
+// leader appends an empty entry after each change.
+func (s *Store) announceCommits(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-r.changed:
+		case <-s.changed:
 		}
-		if r.raft.State() != raft.Leader || len(r.raft.GetConfiguration().Configuration().Servers) < 2 {
+		if s.raft.State() != raft.Leader || len(s.raft.GetConfiguration().Configuration().Servers) < 2 {
 			continue
 		}
 		bounded, cancel := context.WithTimeout(ctx, ApplyTimeout)
-		if err := r.await(bounded, r.raft.Barrier, func(raft.Future) {}); err != nil {
-			r.opt.Log.Debug().Err(err).Msg("followers learn of a change late")
+		if err := s.await(bounded, s.raft.Barrier, func(raft.Future) {}); err != nil {
+			s.opts.Log.Debug().Err(err).Msg("followers learn of a change late")
 		}
 		cancel()
 	}

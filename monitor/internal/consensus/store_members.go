@@ -17,18 +17,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// handOverWithin bounds a transfer of the leadership.
-const handOverWithin = time.Second
+// handOverTimeout bounds a transfer of the leadership.
+const handOverTimeout = time.Second
 
-// keyKnown is the log's key for how far the other voters' logs have come.
-const keyKnown = "Known"
+// keyProgress is the key in Raft's stable store under which [Store.saveProgress] writes.
+const keyProgress = "Known"
 
-// Member is a monitor that belongs to the registry.
+// Member is a monitor in Raft's configuration.
 type Member struct {
 	Name    string
-	ID      string // name and uuid of its data directory
+	ID      string // its Raft id: the name, and the uuid of its log
 	Address string // host:port
-	Voter   bool   // false while it is being added
+	Voter   bool   // false while the monitor is being added
 }
 
 func memberOf(s raft.Server) Member {
@@ -38,139 +38,160 @@ func memberOf(s raft.Server) Member {
 	}
 }
 
-// id returns the id of this voter.
-func (r *Store) id() string { return string(r.identity.raftID()) }
+// id returns this monitor's Raft id.
+func (s *Store) id() string { return string(s.identity.raftID()) }
 
-// members returns the registry's monitors by name. It is empty before the registry is created.
-func (r *Store) members() []Member {
-	f := r.raft.GetConfiguration() // answered at once
+// members returns the monitors in Raft's newest configuration, sorted by id. The list is empty until this monitor
+// has founded or joined a registry.
+func (s *Store) members() []Member {
+	f := s.raft.GetConfiguration() // This future does not block.
 	if f.Error() != nil {
 		return nil
 	}
 	var out []Member
-	for _, s := range f.Configuration().Servers {
-		out = append(out, memberOf(s))
+	for _, server := range f.Configuration().Servers {
+		out = append(out, memberOf(server))
 	}
 	slices.SortFunc(out, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 
-// born returns true if this monitor belongs to a registry, or ever did: it has a log or a term.
-// It is false after a monitor lost its disk.
-func (r *Store) born() bool { return r.raft.CurrentTerm() > 0 || r.raft.LastIndex() > 0 }
+// hasRaftState reports whether this monitor belongs to a registry, or ever did: it has a log or a term. It is false
+// again after the loss of the disk. Messages call this "born".
+func (s *Store) hasRaftState() bool { return s.raft.CurrentTerm() > 0 || s.raft.LastIndex() > 0 }
 
-// create creates a registry of several monitors: it writes the voters, including this one, to
-// the empty log. Only one monitor may call it, when all are known not to be [Store.born].
-// Later calls fail.
-func (r *Store) create(voters []Member) error {
+// bootstrap founds a registry of several monitors: it writes the voters, including this one, to the empty log. Only
+// one monitor may call it, and only if none of the voters has Raft state. Later calls fail.
+func (s *Store) bootstrap(voters []Member) error {
 	var conf raft.Configuration
 	for _, m := range voters {
 		conf.Servers = append(conf.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raftAddress(m.ID, m.Address)})
 	}
-	if !r.begin() {
+	if !s.addPending() {
 		return ErrClosed
 	}
-	defer r.pending.Done()
-	if err := r.raft.BootstrapCluster(conf).Error(); err != nil {
+	defer s.pending.Done()
+	if err := s.raft.BootstrapCluster(conf).Error(); err != nil {
 		return fmt.Errorf("create the registry: %w", err)
 	}
 	return nil
 }
 
-// admit makes m a voter and removes all others of its name: a monitor that lost its disk has a
-// new id. Each step is committed before the next, so that a new leader can continue after any
-// of them. Only the leader can admit voters.
-func (r *Store) admit(ctx context.Context, m Member) error {
-	have := r.members()
-	at := slices.IndexFunc(have, func(h Member) bool { return h.ID == m.ID })
-	others := slices.DeleteFunc(slices.Clone(have), func(h Member) bool { return h.Name != m.Name || h.ID == m.ID })
-	if at >= 0 && have[at].Voter && have[at].Address == m.Address && len(others) == 0 {
+// addVoter makes m a voter, and removes all other members of its name: a monitor that lost its disk returns with a
+// new id. Each step is committed before the next, so a new leader can continue after any of them. Only the leader
+// can call it.
+func (s *Store) addVoter(ctx context.Context, m Member) error {
+	members := s.members()
+	i := slices.IndexFunc(members, func(other Member) bool { return other.ID == m.ID })
+	replaced := slices.DeleteFunc(slices.Clone(members), func(other Member) bool {
+		return other.Name != m.Name || other.ID == m.ID
+	})
+	if i >= 0 && members[i].Voter && members[i].Address == m.Address && len(replaced) == 0 {
 		return nil
 	}
-	id := raft.ServerID(m.ID)
-	if at < 0 {
-		// Two voters of one name would raise the majority, and the old one may be dead. So the
-		// old one is removed first; until then the new one is a non-voter that keeps the name
-		// in the registry.
-		if err := r.change(ctx, "take in "+m.Name, func(d time.Duration) raft.Future { return r.raft.AddNonvoter(id, raftAddress(m.ID, m.Address), 0, d) }); err != nil {
+	id, address := raft.ServerID(m.ID), raftAddress(m.ID, m.Address)
+	if i < 0 {
+		// Two voters of one name would raise the majority, although the old one is probably dead. So the new one gets
+		// its vote last. Until then it is a non-voter, which keeps the name among the members: if this leader fails
+		// half-way, the next one still lets the monitor join.
+		err := s.changeMembers(ctx, "take in "+m.Name, func(timeout time.Duration) raft.Future {
+			return s.raft.AddNonvoter(id, address, 0, timeout)
+		})
+		if err != nil {
 			return err
 		}
 	}
-	for _, old := range others {
-		if err := r.change(ctx, "remove the earlier "+m.Name, func(d time.Duration) raft.Future { return r.raft.RemoveServer(raft.ServerID(old.ID), 0, d) }); err != nil {
+	for _, old := range replaced {
+		err := s.changeMembers(ctx, "remove the earlier "+m.Name, func(timeout time.Duration) raft.Future {
+			return s.raft.RemoveServer(raft.ServerID(old.ID), 0, timeout)
+		})
+		if err != nil {
 			return err
 		}
 	}
-	err := r.change(ctx, "make "+m.Name+" a voter", func(d time.Duration) raft.Future { return r.raft.AddVoter(id, raftAddress(m.ID, m.Address), 0, d) })
+	err := s.changeMembers(ctx, "make "+m.Name+" a voter", func(timeout time.Duration) raft.Future {
+		return s.raft.AddVoter(id, address, 0, timeout)
+	})
 	if err != nil {
 		return err
 	}
-	return r.remember(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
+	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
 }
 
-// dismiss removes every voter of a name. Only the leader can call it, and not for itself.
-func (r *Store) dismiss(ctx context.Context, name string) error {
-	for _, m := range r.members() {
+// removeVoter removes every member of a name. Only the leader can call it, and not for itself.
+func (s *Store) removeVoter(ctx context.Context, name string) error {
+	for _, m := range s.members() {
 		if m.Name != name {
 			continue
 		}
-		if err := r.change(ctx, "remove "+name, func(d time.Duration) raft.Future { return r.raft.RemoveServer(raft.ServerID(m.ID), 0, d) }); err != nil {
+		err := s.changeMembers(ctx, "remove "+name, func(timeout time.Duration) raft.Future {
+			return s.raft.RemoveServer(raft.ServerID(m.ID), 0, timeout)
+		})
+		if err != nil {
 			return err
 		}
 	}
-	return r.remember(ctx, "monitor-removed", "monitor "+name+" was removed")
+	return s.addHistory(ctx, "monitor-removed", "monitor "+name+" was removed")
 }
 
-// correctAddress updates this voter's address in the registry. Only the leader can call it.
-func (r *Store) correctAddress(ctx context.Context) error {
-	self, address := r.identity.raftID(), r.transport.LocalAddr()
-	for _, s := range r.raft.GetConfiguration().Configuration().Servers {
-		if s.ID != self || s.Address == address {
+// updateAddress records this monitor's address in Raft's configuration, if it has changed. Only the leader can call
+// it. A follower that has moved asks to join again instead.
+func (s *Store) updateAddress(ctx context.Context) error {
+	self, address := s.identity.raftID(), s.transport.LocalAddr()
+	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
+		if server.ID != self || server.Address == address {
 			continue
 		}
-		err := r.change(ctx, "correct the address of this monitor", func(d time.Duration) raft.Future { return r.raft.AddVoter(self, address, 0, d) })
+		err := s.changeMembers(ctx, "correct the address of this monitor", func(timeout time.Duration) raft.Future {
+			return s.raft.AddVoter(self, address, 0, timeout)
+		})
 		if err != nil {
 			return err
 		}
 		m := memberOf(raft.Server{ID: self, Address: address})
-		return r.remember(ctx, "monitor-moved", fmt.Sprintf("monitor %s is at %s", m.Name, m.Address))
+		return s.addHistory(ctx, "monitor-moved", fmt.Sprintf("monitor %s is at %s", m.Name, m.Address))
 	}
 	return nil
 }
 
-func (r *Store) change(ctx context.Context, what string, ask func(time.Duration) raft.Future) error {
+// changeMembers waits until Raft has committed one change of its configuration. what describes the change in the
+// log line and in the error.
+func (s *Store) changeMembers(ctx context.Context, what string, submit func(time.Duration) raft.Future) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
-	if err := r.await(ctx, ask, func(raft.Future) {}); err != nil {
+	if err := s.await(ctx, submit, func(raft.Future) {}); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	r.opt.Log.Info().Str("change", what).Msg("monitors changed")
+	s.opts.Log.Info().Str("change", what).Msg("monitors changed")
 	return nil
 }
 
-func (r *Store) remember(ctx context.Context, kind, detail string) error {
-	_, err := r.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})
+// addHistory adds an event to the cluster's history.
+func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
+	_, err := s.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})
 	return err
 }
 
-// HandOver transfers the leadership to the named voter, or to the most advanced one if to is
-// "". It returns after this monitor has stopped leading. It does nothing if this monitor does
-// not lead.
-func (r *Store) HandOver(ctx context.Context, to string) error {
-	if r.raft.State() != raft.Leader {
+// HandOver transfers the leadership to the named voter, or to the most advanced one if to is "". It waits for the
+// transfer for up to a second. It does nothing if this monitor does not lead.
+func (s *Store) HandOver(ctx context.Context, to string) error {
+	if s.raft.State() != raft.Leader {
 		return nil
 	}
-	voters := slices.DeleteFunc(r.members(), func(m Member) bool { return !m.Voter || m.ID == r.id() || to != "" && m.Name != to })
+	voters := slices.DeleteFunc(s.members(), func(m Member) bool {
+		return !m.Voter || m.ID == s.id() || (to != "" && m.Name != to)
+	})
 	if len(voters) == 0 {
 		return errors.New("no other voter can lead")
 	}
-	ctx, cancel := context.WithTimeout(ctx, handOverWithin)
+	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
-	err := r.await(ctx, func(time.Duration) raft.Future {
+	err := s.await(ctx, func(time.Duration) raft.Future {
 		if to == "" {
-			return r.raft.LeadershipTransfer()
+			return s.raft.LeadershipTransfer()
 		}
-		return r.raft.LeadershipTransferToServer(raft.ServerID(voters[0].ID), raftAddress(voters[0].ID, voters[0].Address))
+		next := voters[0]
+		return s.raft.LeadershipTransferToServer(raft.ServerID(next.ID), raftAddress(next.ID, next.Address))
 	}, func(raft.Future) {})
 	if err != nil {
 		return fmt.Errorf("hand the leadership over: %w", err)
@@ -178,28 +199,31 @@ func (r *Store) HandOver(ctx context.Context, to string) error {
 	return nil
 }
 
-// held returns how far this voter's log has come: its term, and the newest entry that it knows
-// to be committed. Neither decreases, unless the log is replaced by an older copy.
-func (r *Store) held() wire.Held {
-	return wire.Held{Term: r.raft.CurrentTerm(), Entry: r.raft.CommitIndex()}
+// progress returns how far this monitor's log has come: its term, and the newest entry that it knows to be
+// committed. The other monitors store it, to detect a rewound log later: see [Membership].
+func (s *Store) progress() wire.Held {
+	return wire.Held{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
 }
 
-// holds returns true if this voter's log is at least as far as h.
-func (r *Store) holds(h wire.Held) bool {
-	return r.raft.CurrentTerm() >= h.Term && r.raft.LastIndex() >= h.Entry
+// hasReached reports whether this monitor's log is at least as far as h, an earlier result of progress. Only an
+// older copy of the log can fall short: a term never decreases, and Raft never removes a committed entry from the
+// end. It compares the last index, because Raft forgets the commit index at a restart.
+func (s *Store) hasReached(h wire.Held) bool {
+	return s.raft.CurrentTerm() >= h.Term && s.raft.LastIndex() >= h.Entry
 }
 
-// knownLogs returns how far each other voter's log had come, by voter id. It must not be modified.
-func (r *Store) knownLogs() map[string]wire.Held { return *r.known.Load() }
+// seenProgress returns the furthest progress that each other member has reported, by Raft id. The map must not be
+// modified.
+func (s *Store) seenProgress() map[string]wire.Held { return *s.seen.Load() }
 
-// keepLogs stores how far other voters' logs have come. It keeps the maximum for each voter,
-// and drops former members. Only one call may run at a time.
-func (r *Store) keepLogs(heard map[string]wire.Held) error {
-	before, members := r.knownLogs(), r.members()
+// saveProgress stores the progress that other members have reported. It keeps the maximum for each member, and
+// drops former members. It writes only if something has changed. Only one call may run at a time.
+func (s *Store) saveProgress(heard map[string]wire.Held) error {
+	before, members := s.seenProgress(), s.members()
 	next := map[string]wire.Held{}
 	for _, all := range []map[string]wire.Held{before, heard} {
 		for id, h := range all {
-			if id != r.id() && slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
+			if id != s.id() && slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
 				next[id] = wire.Held{Term: max(next[id].Term, h.Term), Entry: max(next[id].Entry, h.Entry)}
 			}
 		}
@@ -211,26 +235,27 @@ func (r *Store) keepLogs(heard map[string]wire.Held) error {
 	if err != nil {
 		return fmt.Errorf("encode what others hold: %w", err)
 	}
-	if !r.begin() {
+	if !s.addPending() {
 		return ErrClosed
 	}
-	defer r.pending.Done()
-	if err := r.store.Set([]byte(keyKnown), data); err != nil {
+	defer s.pending.Done()
+	if err := s.logs.Set([]byte(keyProgress), data); err != nil {
 		return fmt.Errorf("write what others hold: %w", err)
 	}
-	r.known.Store(&next)
+	s.seen.Store(&next)
 	return nil
 }
 
-func (r *Store) loadKnown() error {
+// loadProgress reads what saveProgress has stored in earlier runs.
+func (s *Store) loadProgress() error {
 	known := map[string]wire.Held{}
-	data, err := r.store.Get([]byte(keyKnown))
+	data, err := s.logs.Get([]byte(keyProgress))
 	if err == nil {
 		err = json.Unmarshal(data, &known)
 	}
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return fmt.Errorf("read what others hold: %w", err)
 	}
-	r.known.Store(&known)
+	s.seen.Store(&known)
 	return nil
 }

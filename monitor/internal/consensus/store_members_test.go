@@ -27,26 +27,26 @@ func TestOneOfSeveralIsNotBornByItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := several(t, dir)
 		time.Sleep(time.Minute)
-		require.False(t, r.born())
+		require.False(t, r.hasRaftState())
 		require.Empty(t, r.members())
-		require.False(t, r.Leader())
-		require.False(t, r.Informed())
+		require.False(t, r.IsLeader())
+		require.False(t, r.CaughtUpWithLeader())
 		require.Empty(t, r.State().Cluster)
 		require.Empty(t, r.leaderAddress())
 
-		require.NoError(t, r.create([]Member{self(r)}))
-		require.True(t, r.born())
-		require.Error(t, r.create([]Member{self(r)}), "there is one birth")
+		require.NoError(t, r.bootstrap([]Member{self(r)}))
+		require.True(t, r.hasRaftState())
+		require.Error(t, r.bootstrap([]Member{self(r)}), "there is one birth")
 		time.Sleep(2 * time.Second)
-		require.True(t, r.Leader())
-		require.False(t, r.Informed(), "it leads, and follows nobody")
+		require.True(t, r.IsLeader())
+		require.False(t, r.CaughtUpWithLeader(), "it leads, and follows nobody")
 		require.Equal(t, "m1", r.members()[0].Name)
 		require.NoError(t, r.Close())
-		require.ErrorIs(t, r.create([]Member{self(r)}), ErrClosed)
+		require.ErrorIs(t, r.bootstrap([]Member{self(r)}), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
 		r := several(t, dir)
-		require.True(t, r.born(), "it remembers")
+		require.True(t, r.hasRaftState(), "it remembers")
 		require.NoError(t, r.Close())
 	})
 }
@@ -66,7 +66,7 @@ func TestHalfABirthIsForgotten(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			store, err := openStore(t.Context(), Options{Dir: dir})
+			store, err := openLog(t.Context(), Options{Dir: dir})
 			require.NoError(t, err)
 			if test.term > 0 {
 				require.NoError(t, store.SetUint64([]byte(keyTerm), test.term))
@@ -77,7 +77,7 @@ func TestHalfABirthIsForgotten(t *testing.T) {
 			require.NoError(t, store.Close())
 			synctest.Test(t, func(t *testing.T) {
 				r := several(t, dir)
-				require.Equal(t, test.born, r.born())
+				require.Equal(t, test.born, r.hasRaftState())
 				require.NoError(t, r.Close())
 			})
 		})
@@ -89,7 +89,7 @@ func TestNobodyToHandOverTo(t *testing.T) {
 		r := openLeading(t, testOptions(t.TempDir()))
 		defer func() { require.NoError(t, r.Close()) }()
 		require.ErrorContains(t, r.HandOver(t.Context(), ""), "no other voter")
-		require.True(t, r.Leader())
+		require.True(t, r.IsLeader())
 	})
 }
 
@@ -99,16 +99,16 @@ func TestWhatAVoterHolds(t *testing.T) {
 		r := openLeading(t, testOptions(dir))
 		_, err := r.Apply(t.Context(), note(1))
 		require.NoError(t, err)
-		held := r.held()
+		held := r.progress()
 		require.Positive(t, held.Term)
 		require.Positive(t, held.Entry)
 		require.NoError(t, r.Close())
 
 		r = openLeading(t, testOptions(dir))
 		defer func() { require.NoError(t, r.Close()) }()
-		require.True(t, r.holds(held), "over a restart")
-		require.False(t, r.holds(wire.Held{Term: 1, Entry: 1000}))
-		require.False(t, r.holds(wire.Held{Term: 1000, Entry: 1}))
+		require.True(t, r.hasReached(held), "over a restart")
+		require.False(t, r.hasReached(wire.Held{Term: 1, Entry: 1000}))
+		require.False(t, r.hasReached(wire.Held{Term: 1000, Entry: 1}))
 	})
 }
 
@@ -118,16 +118,16 @@ func TestWhatOthersHeld(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		r := several(t, dir)
-		require.NoError(t, r.create([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
-		require.Empty(t, r.knownLogs())
-		require.NoError(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}}))
-		require.NoError(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 3, Entry: 5}}))
+		require.NoError(t, r.bootstrap([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
+		require.Empty(t, r.seenProgress())
+		require.NoError(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}}))
+		require.NoError(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 3, Entry: 5}}))
 		require.NoError(t, r.Close())
-		require.ErrorIs(t, r.keepLogs(map[string]wire.Held{"m2-x": {Term: 4}}), ErrClosed)
+		require.ErrorIs(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 4}}), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
 		r := several(t, dir)
-		require.Equal(t, map[string]wire.Held{"m2-x": {Term: 3, Entry: 9}}, r.knownLogs())
+		require.Equal(t, map[string]wire.Held{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
 		require.NoError(t, r.Close())
 	})
 }

@@ -29,7 +29,7 @@ func TestLifeInABubble(t *testing.T) {
 	var first registry.Registry
 	synctest.Test(t, func(t *testing.T) {
 		r := openLeading(t, testOptions(dir))
-		require.True(t, r.Leader())
+		require.True(t, r.IsLeader())
 		require.Equal(t, "m1", r.LeaderName())
 		require.Positive(t, r.Term())
 		require.Len(t, r.State().Cluster, 32)
@@ -42,7 +42,7 @@ func TestLifeInABubble(t *testing.T) {
 		require.False(t, after.History[len(after.History)-1].At.IsZero(), "a zero At is filled in")
 		first = after
 		require.NoError(t, r.Close())
-		require.False(t, r.Leader())
+		require.False(t, r.IsLeader())
 		require.NoError(t, r.Close(), "a second Close does nothing")
 	})
 	synctest.Test(t, func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestApplyThatCannotSucceed(t *testing.T) {
 		require.Empty(t, r.LeaderName())
 
 		time.Sleep(2 * time.Second) // virtual time: the election is over
-		require.True(t, r.Leader())
+		require.True(t, r.IsLeader())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err = r.Apply(ctx, note(0))
@@ -247,17 +247,17 @@ func TestTheNewestCommandInTheLog(t *testing.T) {
 		newest := r.raft.CommitIndex()
 		require.NoError(t, r.raft.Barrier(0).Error())
 		require.Greater(t, r.raft.CommitIndex(), newest)
-		require.Equal(t, newest, r.lastCommand(r.raft.CommitIndex()))
-		require.Equal(t, newest, r.machine.applied.Load())
+		require.Equal(t, newest, r.lastCommandIndex(r.raft.CommitIndex()))
+		require.Equal(t, newest, r.fsm.applied.Load())
 
 		require.NoError(t, r.raft.Snapshot().Error())
 		require.NoError(t, r.raft.Barrier(0).Error())
-		require.Zero(t, r.lastCommand(r.raft.CommitIndex()), "the snapshot holds it")
+		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "the snapshot holds it")
 		require.NoError(t, r.Close())
 
 		r = openLeading(t, testOptions(dir))
-		require.Zero(t, r.lastCommand(r.raft.CommitIndex()), "also after a restart")
-		require.False(t, r.Informed(), "it leads")
+		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "also after a restart")
+		require.False(t, r.CaughtUpWithLeader(), "it leads")
 		require.NoError(t, r.Close())
 	})
 }
@@ -351,7 +351,8 @@ func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int)
 		if _, err := fmt.Sscanf(lines.Text(), "acked %d", &acked); err != nil {
 			continue
 		}
-		if n++; n == 10 {
+		n++
+		if n == 10 {
 			time.AfterFunc(after, func() { _ = cmd.Process.Kill() })
 		}
 	}
@@ -362,7 +363,7 @@ func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int)
 func TestInterruptedBootstrapIsCompleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		store, err := openStore(t.Context(), Options{Dir: dir})
+		store, err := openLog(t.Context(), Options{Dir: dir})
 		require.NoError(t, err)
 		_, err = openIdentity(testOptions(dir).withDefaults(), store)
 		require.NoError(t, err)
@@ -408,7 +409,7 @@ func TestSnapshots(t *testing.T) {
 }
 
 func TestSnapshotOfAnotherFormat(t *testing.T) {
-	m := newMachine(protocol.Program{}, func(registry.Registry) {})
+	m := newFSM(protocol.Program{}, func(registry.Registry) {})
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":1}`)), "format 1")
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"form`)), "not valid")
 	require.NoError(t, m.Restore(fileOf(t, `{"format":1,"registry":{"cluster":"c"}}`)))
@@ -463,7 +464,7 @@ func TestTheLargestRegistryIsReadAgain(t *testing.T) {
 func TestCommandsAreBounded(t *testing.T) {
 	empty, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{}})
 	require.NoError(t, err)
-	room := maxCommand - (len(empty) - entryHeader)
+	room := maxCommandBytes - (len(empty) - entryHeader)
 	for _, n := range []int{room - 1, room} {
 		_, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
 		require.NoError(t, err)

@@ -54,7 +54,7 @@ func TestTheLargestMessagesAreRead(t *testing.T) {
 	t.Run("answer to a probe", func(t *testing.T) {
 		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(text) }))
 		defer node.Close()
-		c := &caller{probes: node.Client()}
+		c := &caller{probeClient: node.Client()}
 		got, err := c.getHeartbeat(t.Context(), strings.TrimPrefix(node.URL, "http://"))
 		require.NoError(t, err)
 		require.Len(t, got.Maps, len(beat.Maps))

@@ -1,16 +1,18 @@
-// Package coordinator runs the monitor's rules ([failover.Monitor]). It feeds them
-// heartbeats, probe results and time. It carries their decisions to the registry, and the
-// registry's state to the nodes.
+// Package coordinator runs the monitor's rules ([failover.Monitor]), which know no clock, disk or network. It feeds
+// them heartbeats, probe results, the registry and the time, and it carries out their decisions.
 //
-// There is no event loop: each caller runs the rules itself, under one mutex. That saves a
-// goroutine switch for every heartbeat.
+// Read coordinator.go first: it has [Coordinator], and the step in which every event runs. The other files have:
+//   - events.go: what arrives from nodes and operators.
+//   - effects.go: what the rules ask for, such as probes and commands to the registry.
+//   - push.go: how a new configuration reaches the nodes.
+//   - published.go: the state that client requests read without a lock.
+//   - status.go and metrics.go: what operators see.
 package coordinator
 
 import (
 	"context"
 	"errors"
 	"net"
-	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,38 +24,39 @@ import (
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
 
 const (
-	// tickAgain is the time until the next tick after the rules made a decision.
-	tickAgain = time.Millisecond
-	// tickPerNode bounds the rate of ticks. Each tick looks at all nodes for each map, so the
-	// pause grows with their number.
-	tickPerNode = 10 * time.Microsecond
-	// longestPause bounds that pause. After a longer one the rules would take this process for
-	// suspended.
-	longestPause = 50 * time.Millisecond
-	// armAhead avoids resetting the timer for every heartbeat. A heartbeat only moves deadlines
-	// later, so the timer stays unless it fires within this time.
-	armAhead = 40 * time.Millisecond
+	// minTickDelay is the time until the timer fires if a step has left work for it.
+	minTickDelay = time.Millisecond
+	// pausePerNodeAndMap gives the pause between two ticks. A tick looks at all nodes for each map, so the pause grows
+	// with the product of the two numbers.
+	pausePerNodeAndMap = 10 * time.Microsecond
+	// maxPause bounds that pause. After a longer one, the rules would conclude that this process was suspended.
+	maxPause = 50 * time.Millisecond
+	// rearmWindow saves a reset of the timer for most heartbeats. A heartbeat without news only moves deadlines later.
+	// So the timer is left alone, unless it would fire within this time.
+	rearmWindow = 40 * time.Millisecond
 )
 
 // ErrStopped is returned after the coordinator has stopped.
 var ErrStopped = errors.New("the monitor is stopping")
 
-// Registry is the replicated record of nodes, maps and settings. Its methods may be called
-// concurrently.
-type Registry interface {
+// Store is this monitor's copy of the registry. Its methods may be called concurrently.
+type Store interface {
+	// State returns the newest applied state, which must not be modified.
 	State() registry.Registry
+	// Apply commits a command, and returns the state after it.
 	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
-	// Leader returns true while this monitor leads and has applied all earlier commands.
-	Leader() bool
-	// Informed returns true while this monitor follows a live leader and has applied every
-	// command that it knows to be committed.
-	Informed() bool
+	// IsLeader reports whether this monitor leads and has applied all earlier commands.
+	IsLeader() bool
+	// CaughtUpWithLeader reports whether another monitor leads, and this one has applied every command that it knows
+	// to be committed.
+	CaughtUpWithLeader() bool
+	// LeaderName returns the name of the leading monitor, or "" while none is known.
 	LeaderName() string
+	// Term returns Raft's current term.
 	Term() uint64
 	// HandOver transfers the leadership to the named monitor.
 	HandOver(ctx context.Context, to string) error
@@ -65,143 +68,171 @@ type Membership interface {
 	Views(leader string) []wire.MonitorView
 	// Addresses returns the host:port of each monitor in the registry.
 	Addresses() []string
-	// AskHears asks the other monitors for the age of each node's last heartbeat. It calls
-	// tell for each answer.
-	AskHears(ctx context.Context, tell func(peer string, ago map[string]time.Duration))
-	// Waiting returns why this monitor is in no registry yet; "" if it is in one.
-	Waiting() string
-	// Voter returns true if this monitor counts for the majority, as far as it knows.
-	Voter() bool
+	// AskHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
+	// answer.
+	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
+	// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
+	WhyWaiting() string
+	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
+	IsVoter() bool
 }
 
 // Options are the dependencies of a coordinator.
 type Options struct {
-	Name     string // of this monitor
-	Address  string
-	Registry Registry
-	Config   failover.Config
-	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
-	// Reaches returns true if the process at an address answers on a new connection. It takes
-	// less than a second. nil: no process is asked.
-	Reaches    func(ctx context.Context, address string) bool
+	Name       string // this monitor's name
+	Address    string // this monitor's host:port
+	Store      Store
 	Membership Membership
-	// Applied is called with the registry after each change, once it has a cluster. It must not
-	// block.
-	Applied func(registry.Registry)
-	// Heard is called with each heartbeat of a registered node. It must not block. It may be nil.
-	Heard func(*wire.Heartbeat)
-	// Disk returns why the registry's disk cannot be written, or nil.
-	Disk    func() error
+	Config     failover.Config
+	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
+	// Reaches reports whether the process at an address answers on a new connection. It gives up within a second. If
+	// it is nil, nodes are not checked in this way.
+	Reaches func(ctx context.Context, address string) bool
+	// DiskErr returns why the store's disk cannot be written, or nil. It must not block.
+	DiskErr func() error
+
+	// OnRegistry receives each state of the registry that the coordinator reads, once the cluster is founded.
+	// OnHeartbeat receives each heartbeat of a registered node, and may be nil. Both run with the coordinator's mutex
+	// held, so they must not block or submit an event.
+	OnRegistry  func(registry.Registry)
+	OnHeartbeat func(*wire.Heartbeat)
+
 	Metrics *Metrics
 	Log     zerolog.Logger
 }
 
 // Coordinator runs the monitor's rules. Its exported methods may be called concurrently.
+//
+// The rules are not safe for concurrent use, and events come from many goroutines. An event loop would cost a
+// goroutine switch for every heartbeat. So there is none: the goroutine that has an event takes mu and runs
+// [Coordinator.step] itself. Run only adds the events that have no other goroutine: the timer, a change of the
+// registry, and the periodic check of the nodes.
+//
+// A step never waits for the network or for a write to the disk, because heartbeats would queue up behind it and
+// healthy nodes would look dead. A decision that needs either starts a worker goroutine, whose result comes back as
+// another event. Reads and writes of clients do not take mu: they use the published [snapshot].
+//
+// The rules see only states of the registry that were current. While the store replays its log, reg keeps its last
+// value, and the nodes get an empty assignment.
+//
+// With many maps, a step can be expensive. Reading the registry, a tick and a snapshot each look at all maps, and a
+// failover of a thousand maps changes the registry hundreds of times. Doing all three for each change would starve
+// the heartbeats. So an event always reaches the rules at once, but the expensive work is paced:
+//   - The registry is read again no earlier than nextRefresh. Only orders and status requests ignore that pause.
+//   - A step ticks and publishes no earlier than pauseUntil, which is at most maxPause away.
+//   - Work that was put off is not lost. It stays marked in registryDirty, needsPublish or the rules' TickDue, and
+//     the step sets the timer to come back for it.
+//
+// In a small cluster the pauses are zero or a few microseconds. pkg/protocol/DESIGN.md has the rules in section 11,
+// and what many maps change in section 12.
 type Coordinator struct {
-	opts Options
-	log  zerolog.Logger
-	agreed
-	caller
-	published
+	opts   Options
+	log    zerolog.Logger
+	caller *caller
 
-	begun chan struct{} // closed when Run has started
-	done  chan struct{} // closed when Run accepts no more events
-	// work has the goroutines of probes, pushes and the like. Each is short. They start with mu held,
-	// before Run has ended, which waits for them.
-	work sync.WaitGroup
-	// registryMoved is set when the registry or its leader changed and refresh has not run
-	// yet. changed wakes Run to call refresh; capacity 1.
-	registryMoved atomic.Bool
-	changed       wake.Bell
-	reopened      chan reopened // for the next event: one of their own would judge all maps for each
-	timer         *time.Timer   // fires at the rules' next deadline
+	started chan struct{} // closed when Run has started
+	done    chan struct{} // closed when Run accepts no more events
+	// workers counts the short goroutines of probes, pushes and the like. They are started only with mu held and
+	// stopped false, so Run can wait for all of them.
+	workers sync.WaitGroup
 
-	// The values behind these pointers are replaced, never modified.
-	assignment atomic.Pointer[wire.Assignment] // the registry's state for the nodes
-	relayed    atomic.Pointer[wire.Assignment] // the same, as a follower sends it
-	none       *wire.Assignment                // empty: sent while this monitor may be out of date
+	// These three fields take news from callers that must not wait for mu. The next step picks it up.
+	registryDirty atomic.Bool    // the registry or its leader has changed since the last refresh
+	reopenings    chan reopening // see Reopened
+	wakeRun       wake.Bell      // makes Run do a step, in case no other event comes
 
-	mu         sync.Mutex // guards the fields below
-	ctx        context.Context
-	stopped    bool
-	monitor    *failover.Monitor
-	reg        registry.Registry
-	leads      bool           // this monitor leads, and reg holds all earlier commands
-	behind     bool           // reg is old: the registry has not caught up yet
-	current    map[string]any // by node: the connection of its newest heartbeat
-	conns      map[any]sender
-	heartbeats map[string]*received // by node: its newest heartbeat, for the status
-	orders     map[uint64]chan result
-	askNext    string             // the first node that askNodes asks next
-	pushes     map[string]*pushes // by node: those under way
-	stale      bool               // the published state needs an update
-	timerAt    time.Time          // when the timer fires
-	refreshAt  time.Time          // the earliest time at which a report reads the registry again
-	notBefore  time.Time          // the earliest time of the next tick and published state
+	// These fields are written with mu held, and read without it. The values are replaced, never modified.
+	published         atomic.Pointer[snapshot]
+	assignment        atomic.Pointer[wire.Assignment] // reg in the form that nodes receive
+	relayedAssignment atomic.Pointer[wire.Assignment] // the same, as a monitor sends it that does not lead
+	emptyAssignment   *wire.Assignment                // constant; sent while this monitor may be out of date
+
+	mu      sync.Mutex      // guards the fields below
+	ctx     context.Context // Run's context; set once, before any worker starts
+	stopped bool
+	rules   *failover.Monitor
+
+	reg        registry.Registry // the state of the registry that the rules have
+	leading    bool              // this monitor leads, and reg holds all earlier commands
+	catchingUp bool              // the store was not current at the last refresh, so reg may be old
+
+	newestConn  map[string]any                // by node: the connection of its newest heartbeat
+	connOwners  map[any]connOwner             // by connection: the node that sends heartbeats on it
+	heartbeats  map[string]*receivedHeartbeat // by node: its newest heartbeat, for the status
+	pushes      map[string]*pushState         // by node: the pushes under way
+	orders      map[uint64]chan orderResult   // by order number: where ChangePrimary waits
+	nextChecked string                        // the node with which the next checkNodes begins
+
+	timer        *time.Timer // makes Run tick
+	timerAt      time.Time   // when the timer fires
+	needsPublish bool        // the published snapshot may be out of date
+	nextRefresh  time.Time   // the earliest time at which a step reads the registry again
+	pauseUntil   time.Time   // the earliest time at which a step ticks and publishes again
 }
 
 // New returns a coordinator. [Coordinator.Run] starts it.
 func New(o Options) *Coordinator {
 	c := &Coordinator{
-		opts: o, log: o.Log, agreed: agreed{o.Registry}, caller: caller{probes: &http.Client{Transport: access.Transport(&http.Transport{DialContext: o.Dial, DisableKeepAlives: true, DisableCompression: true})}, client: &http.Client{Transport: access.Transport(&http.Transport{
-			DialContext: o.Dial, DisableCompression: true, MaxIdleConnsPerHost: pushing, MaxConnsPerHost: pushing, IdleConnTimeout: time.Minute,
-		})}},
-		begun:      make(chan struct{}),
-		done:       make(chan struct{}),
-		changed:    wake.NewBell(),
-		reopened:   make(chan reopened, protocol.MaxMaps),
-		current:    map[string]any{},
-		conns:      map[any]sender{},
-		heartbeats: map[string]*received{},
-		orders:     map[uint64]chan result{},
-		pushes:     map[string]*pushes{},
+		opts:            o,
+		log:             o.Log,
+		caller:          newCaller(o.Dial),
+		started:         make(chan struct{}),
+		done:            make(chan struct{}),
+		reopenings:      make(chan reopening, protocol.MaxMaps),
+		wakeRun:         wake.NewBell(),
+		emptyAssignment: &wire.Assignment{V: wire.Format},
+		newestConn:      map[string]any{},
+		connOwners:      map[any]connOwner{},
+		heartbeats:      map[string]*receivedHeartbeat{},
+		pushes:          map[string]*pushState{},
+		orders:          map[uint64]chan orderResult{},
 	}
-	c.latest.Store(&latest{changed: make(chan struct{}), news: make(chan struct{})})
-	c.none = &wire.Assignment{V: wire.Format}
-	c.assignment.Store(c.none)
-	c.relayed.Store(c.none)
+	c.published.Store(&snapshot{changed: make(chan struct{}), eventsChanged: make(chan struct{})})
+	c.assignment.Store(c.emptyAssignment)
+	c.relayedAssignment.Store(c.emptyAssignment)
 	return c
 }
 
-// Run runs the rules until ctx ends.
+// Run runs the rules until ctx ends, and then waits for its workers. It must be called once, and always returns
+// nil.
 func (c *Coordinator) Run(ctx context.Context) error {
-	defer c.probes.CloseIdleConnections()
-	defer c.client.CloseIdleConnections()
-	defer c.work.Wait()
-	defer c.end()
-	c.begin(ctx)
+	defer c.caller.closeIdleConnections()
+	defer c.workers.Wait()
+	defer c.stop()
+	c.start(ctx)
 	defer c.timer.Stop()
-	ask := time.NewTimer(wake.Until(failover.ReachEvery))
-	defer ask.Stop()
+	check := time.NewTimer(wake.Until(failover.ReachEvery))
+	defer check.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-c.changed:
-			if !c.postponed() {
-				c.step(func(time.Time) {})
+		case <-c.wakeRun:
+			if !c.postponeRefresh() {
+				c.step(func(time.Time) {}) // Every step picks up the news by itself.
 			}
 		case <-c.timer.C:
 			c.step(c.tick)
-		case <-ask.C:
-			c.step(c.askNodes)
-			ask.Reset(wake.Until(failover.ReachEvery))
+		case <-check.C:
+			c.step(c.checkNodes)
+			check.Reset(wake.Until(failover.ReachEvery))
 		}
 	}
 }
 
-func (c *Coordinator) begin(ctx context.Context) {
+// start creates the rules, reads the registry for the first time, and lets waiting events in.
+func (c *Coordinator) start(ctx context.Context) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ctx, c.timer = ctx, time.NewTimer(0)
-	c.monitor = failover.New(c.opts.Config, c.reg, now)
+	c.rules = failover.New(c.opts.Config, c.reg, now)
 	c.refresh(now)
-	close(c.begun)
+	close(c.started)
 }
 
-// end refuses all later events.
-func (c *Coordinator) end() {
+// stop refuses all later events, and ends the subscriptions.
+func (c *Coordinator) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -209,30 +240,34 @@ func (c *Coordinator) end() {
 	close(c.done)
 }
 
-// RegistryChanged reports a new state of the registry, or a new leader. It does not block.
+// RegistryChanged reports that the registry has a new state, or that this monitor has gained or lost the
+// leadership. It does not block.
 func (c *Coordinator) RegistryChanged() {
-	c.registryMoved.Store(true)
-	c.changed.Ring()
+	c.registryDirty.Store(true)
+	c.wakeRun.Ring()
 }
 
-// Event runs fn as one event of the rules. fn must not block.
-func (c *Coordinator) Event(fn func(m *failover.Monitor, now time.Time)) error {
-	return c.do(func(now time.Time) { fn(c.monitor, now) })
+// RunEvent runs fn as one event of the rules, which have the newest state of the registry. fn runs with the
+// coordinator's mutex held: it must not block, and must not keep m. After the coordinator has stopped, RunEvent
+// returns [ErrStopped] and does not run fn.
+func (c *Coordinator) RunEvent(fn func(m *failover.Monitor, now time.Time)) error {
+	return c.submitFresh(func(now time.Time) { fn(c.rules, now) })
 }
 
-// do is report for an order or a question: fn sees the newest state of the registry.
-func (c *Coordinator) do(fn func(now time.Time)) error {
-	return c.report(func(now time.Time) {
-		c.readRegistry(now)
+// submitFresh is submit for orders and status requests. It reads the registry first, even during the pause, so that
+// an operator sees the result of the previous order.
+func (c *Coordinator) submitFresh(fn func(now time.Time)) error {
+	return c.submit(func(now time.Time) {
+		c.refreshIfChanged(now)
 		fn(now)
 	})
 }
 
-// report runs fn as one event, with the mutex held. It waits until Run has started, and returns
-// [ErrStopped] after Run has ended.
-func (c *Coordinator) report(fn func(now time.Time)) error {
+// submit runs fn as one event, with c.mu held. It waits until Run has started, and returns [ErrStopped] after Run
+// has ended.
+func (c *Coordinator) submit(fn func(now time.Time)) error {
 	select {
-	case <-c.begun:
+	case <-c.started:
 	case <-c.done:
 	}
 	if !c.step(fn) {
@@ -241,11 +276,11 @@ func (c *Coordinator) report(fn func(now time.Time)) error {
 	return nil
 }
 
-// notify is report for events that a stopped coordinator may drop.
-func (c *Coordinator) notify(fn func(now time.Time)) { _ = c.report(fn) }
+// submitOrDrop is submit for events that no longer matter once the coordinator has stopped.
+func (c *Coordinator) submitOrDrop(fn func(now time.Time)) { _ = c.submit(fn) }
 
-// step runs one event and carries out the decisions that follow. It returns false after Run has
-// ended.
+// step takes c.mu, runs one event, and starts the work that the rules decide on. After Run has ended, it does
+// nothing and returns false. [Coordinator] explains the pauses.
 func (c *Coordinator) step(event func(now time.Time)) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -253,115 +288,120 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 		return false
 	}
 	now := time.Now()
-	c.monitor.Awake(now)
-	// Read the registry first: a node's heartbeat may refer to a record that this monitor has
-	// not read yet. Waking Run is not enough, because Run may be waiting for the mutex.
-	// With many maps that takes so long that heartbeats would queue up, so it has a pause. The rules
-	// wait for a record that a node already has.
-	if !now.Before(c.refreshAt) {
-		c.readRegistry(now)
+	c.rules.Awake(now)
+	// Read the registry before the event: a heartbeat may refer to a configuration that the rules do not have yet.
+	// This cannot be left to Run, which may still be waiting for the mutex. During the pause a heartbeat can overtake
+	// the registry all the same. The rules then wait for the configuration that the node reports.
+	if !now.Before(c.nextRefresh) {
+		c.refreshIfChanged(now)
 	}
-	for range len(c.reopened) {
-		r := <-c.reopened
-		c.monitor.Answered(r.id, r.Target.Epoch, r.First, r.Held, now)
+	for range len(c.reopenings) {
+		r := <-c.reopenings
+		c.rules.Answered(r.id, r.Target.Epoch, r.First, r.Held, now)
 	}
 	event(now)
-	due := c.monitor.TickDue()
-	if due && !now.Before(c.notBefore) {
+	due := c.rules.TickDue()
+	if due && !now.Before(c.pauseUntil) {
 		c.tick(now)
 	}
-	c.carryOut(c.ctx)
-	if c.stale && !now.Before(c.notBefore) {
+	c.runEffects(c.ctx)
+	if c.needsPublish && !now.Before(c.pauseUntil) {
 		c.publish()
-		c.notBefore = time.Now().Add(min(longestPause, tickPerNode*time.Duration(len(c.reg.Nodes)*max(1, len(c.reg.Maps)))))
+		pause := pausePerNodeAndMap * time.Duration(len(c.reg.Nodes)*max(1, len(c.reg.Maps)))
+		c.pauseUntil = time.Now().Add(min(maxPause, pause))
 	}
-	c.stale = c.stale || c.registryMoved.Load() // the timer comes back for it
-	c.arm(now, due || c.stale)
+	// If a change of the registry is still unread, the timer must come back for it.
+	c.needsPublish = c.needsPublish || c.registryDirty.Load()
+	c.armTimer(now, due || c.needsPublish)
 	return true
 }
 
-// tick runs the rules that depend on time alone.
+// tick lets the rules decide about all maps. The caller holds c.mu.
 func (c *Coordinator) tick(now time.Time) {
-	c.monitor.Tick(now)
-	c.stale = true
+	c.rules.Tick(now)
+	c.needsPublish = true
 }
 
-// arm sets the timer to the rules' next deadline. c.mu is held.
-func (c *Coordinator) arm(now time.Time, due bool) {
-	if !due && c.timerAt.Sub(now) > armAhead {
+// armTimer sets the timer to the rules' next deadline, or sooner if work was put off, but never into the pause. due
+// says that the deadline may have moved closer. The caller holds c.mu.
+func (c *Coordinator) armTimer(now time.Time, due bool) {
+	if !due && c.timerAt.Sub(now) > rearmWindow {
 		return
 	}
-	c.timerAt = c.monitor.NextTick()
-	if c.monitor.TickDue() || c.stale {
-		c.timerAt = now.Add(tickAgain)
+	c.timerAt = c.rules.NextTick()
+	if c.rules.TickDue() || c.needsPublish {
+		c.timerAt = now.Add(minTickDelay)
 	}
-	if c.timerAt.Before(c.notBefore) {
-		c.timerAt = c.notBefore
+	if c.timerAt.Before(c.pauseUntil) {
+		c.timerAt = c.pauseUntil
 	}
 	c.timer.Reset(max(0, c.timerAt.Sub(now)))
 }
 
-// postponed makes the timer read the registry's next state, if the pause after the last tick is not
-// over. A failover of many maps changes the registry hundreds of times, and each state has all maps.
-func (c *Coordinator) postponed() bool {
+// postponeRefresh reports whether Run should skip the step for a change of the registry, because the pause lasts
+// for at least minTickDelay. It then sets the timer to the end of the pause, where one step reads all changes
+// together.
+func (c *Coordinator) postponeRefresh() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	if c.notBefore.Sub(now) < tickAgain {
+	if c.pauseUntil.Sub(now) < minTickDelay {
 		return false
 	}
-	c.timerAt = c.notBefore
+	c.timerAt = c.pauseUntil
 	c.timer.Reset(c.timerAt.Sub(now))
 	return true
 }
 
-// readRegistry reads the registry's state if there is a newer one. c.mu is held.
-func (c *Coordinator) readRegistry(now time.Time) {
-	if c.registryMoved.Swap(false) || c.behind && c.caughtUp() {
+// refreshIfChanged calls refresh if the registry has changed, or if the store has caught up. Catching up need not
+// change the state, so RegistryChanged may not report it. The caller holds c.mu.
+func (c *Coordinator) refreshIfChanged(now time.Time) {
+	if c.registryDirty.Swap(false) || (c.catchingUp && c.storeIsCurrent()) {
 		c.refresh(now)
-		c.refreshAt = time.Now().Add(c.assignment.Load().Pause())
+		c.nextRefresh = time.Now().Add(c.assignment.Load().Pause())
 	}
 }
 
-// refresh reads the registry's newest state, and sends it to the nodes if a map record or a user
-// changed.
-// c.mu is held.
+// refresh reads the registry's newest state, gives it to the rules, and publishes it. The leader also pushes it to
+// the nodes if they need it at once. The caller holds c.mu.
 func (c *Coordinator) refresh(now time.Time) {
 	before := c.reg
-	led := c.leads
-	c.leads = c.opts.Registry.Leader()
-	// Read the state after caughtUp: then it holds everything that caughtUp vouched for.
-	if c.behind = !c.caughtUp(); !c.behind {
-		c.reg = c.opts.Registry.State()
+	wasLeading := c.leading
+	c.leading = c.opts.Store.IsLeader()
+	// The order matters. A state that was read before the check could be one from the replay of the log.
+	c.catchingUp = !c.storeIsCurrent()
+	if !c.catchingUp {
+		c.reg = c.opts.Store.State()
 	}
 	a := assignmentOf(c.reg)
-	a.Leads = c.leads
+	a.Leads = c.leading
 	a.Monitors = c.opts.Membership.Addresses()
 	c.assignment.Store(a)
-	other := *a
-	other.Leads = false
-	c.relayed.Store(&other)
-	c.stale = true
-	c.monitor.Registry(c.reg, now)
-	c.monitor.Lead(c.leads, now)
-	push := c.leads && !led || !slices.Equal(c.reg.Dropped, before.Dropped) || c.reg.Users.Version != before.Users.Version
-	for id, rec := range c.reg.Maps {
-		push = push || rec.Version != before.Maps[id].Version
+	relayed := *a
+	relayed.Leads = false
+	c.relayedAssignment.Store(&relayed)
+	c.needsPublish = true
+	c.rules.Registry(c.reg, now)
+	c.rules.Lead(c.leading, now)
+	push := (c.leading && !wasLeading) ||
+		!slices.Equal(c.reg.Dropped, before.Dropped) ||
+		c.reg.Users.Version != before.Users.Version
+	for id, cfg := range c.reg.Maps {
+		push = push || cfg.Version != before.Maps[id].Version
 	}
 	c.publish()
-	if c.reg.Cluster != "" { // earlier, the settings of the command line apply
-		c.opts.Applied(c.reg)
+	if c.reg.Cluster != "" { // Until then, the settings of the command line apply.
+		c.opts.OnRegistry(c.reg)
 	}
-	if push && c.leads {
+	if push && c.leading {
 		for name := range c.reg.Nodes {
 			c.pushTo(name)
 		}
 	}
 }
 
-// agreed answers from what the monitors have agreed on, without the rules.
-type agreed struct{ registry Registry }
-
-// caughtUp returns true if the registry's state is recent. While this monitor replays its log,
-// the state is old, and the rules must not use it.
-func (a agreed) caughtUp() bool { return a.registry.Leader() || a.registry.Informed() }
+// storeIsCurrent reports whether the store's state is recent. While this monitor replays its log or knows no
+// leader, the state may be old, and the rules must not get it.
+func (c *Coordinator) storeIsCurrent() bool {
+	return c.opts.Store.IsLeader() || c.opts.Store.CaughtUpWithLeader()
+}

@@ -25,13 +25,13 @@ import (
 // While a monitor replays its log, it knows a state of the past: it shows nothing of it,
 // and refuses no node because of it.
 func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
-	reg := &lagging{state: at(29)}
+	reg := &fakeStore{state: at(29)}
 	reg.state.History = []registry.HistoryEvent{{ID: 3}}
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -73,30 +73,30 @@ func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
 // may know the new record already.
 func TestAHeartbeatDoesNotOvertakeTheRegistry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &lagging{state: at(1), leads: true}
+		reg := &fakeStore{state: at(1), leads: true}
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
-		c.begin(t.Context())
+		c.start(t.Context())
 		defer c.timer.Stop()
 		reg.catchUp(2)
 		c.RegistryChanged()
-		<-c.changed
+		<-c.wakeRun
 		c.step(func(time.Time) { require.EqualValues(t, 2, c.reg.Maps[0].Epoch) })
 	})
 }
 
 func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &lagging{state: at(1), leads: true}
+		reg := &fakeStore{state: at(1), leads: true}
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		go func() { _ = c.Run(t.Context()) }()
 		seen := func() protocol.Epoch { return c.assignment.Load().Maps[0].Epoch }
@@ -110,16 +110,16 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 			reg.state = next
 			reg.mu.Unlock()
 			c.RegistryChanged()
-			c.notify(func(time.Time) {})
+			c.submitOrDrop(func(time.Time) {})
 		}
 		reportAfter(2)
 		reportAfter(3)
 		require.EqualValues(t, 2, seen())
-		time.Sleep(c.assignment.Load().Pause() + longestPause)
+		time.Sleep(c.assignment.Load().Pause() + maxPause)
 		require.EqualValues(t, 3, seen(), "without another event")
 		reportAfter(4)
 		require.EqualValues(t, 3, seen())
-		require.NoError(t, c.do(func(time.Time) { require.EqualValues(t, 4, seen()) }))
+		require.NoError(t, c.submitFresh(func(time.Time) { require.EqualValues(t, 4, seen()) }))
 	})
 }
 
@@ -127,7 +127,7 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 // them, and still the last one soon.
 func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &lagging{state: at(1), leads: true}
+		reg := &fakeStore{state: at(1), leads: true}
 		changeTo := func(version protocol.Version) {
 			next := at(1)
 			next.Nodes = map[string]registry.NodeEntry{}
@@ -148,13 +148,13 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 		var reads atomic.Int64
 		var version atomic.Uint64
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
 			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("no network") },
-			Applied: func(r registry.Registry) {
+			OnRegistry: func(r registry.Registry) {
 				reads.Add(1)
 				version.Store(uint64(r.Maps[0].Version))
 			},
-			Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup
@@ -164,7 +164,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 			changeTo(v + 2)
 			c.RegistryChanged()
 		}
-		time.Sleep(longestPause)
+		time.Sleep(maxPause)
 		synctest.Wait()
 		require.EqualValues(t, 101, version.Load())
 		require.Less(t, reads.Load(), int64(20))
@@ -177,7 +177,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 // copies on nine nodes. Heartbeats wait meanwhile.
 func BenchmarkCluster(b *testing.B) {
 	const nodes, maps = 9, 100
-	reg := &lagging{state: at(1), leads: true}
+	reg := &fakeStore{state: at(1), leads: true}
 	reg.state.Nodes = map[string]registry.NodeEntry{}
 	beats := make([]wire.Heartbeat, nodes)
 	boot := protocol.Boot{Count: 1, Nonce: "aa"}
@@ -202,10 +202,10 @@ func BenchmarkCluster(b *testing.B) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(b, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
-	c.begin(b.Context())
+	c.start(b.Context())
 	defer c.timer.Stop()
 	for i := range beats {
 		_, err := c.Heartbeat(nil, &beats[i])

@@ -18,68 +18,70 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Bounds of the shell's waits.
 const (
-	pushDeadline = 500 * time.Millisecond
-	// pushing bounds the connections to a node. After a failover of many maps, their primaries may
-	// be sealed at the same time.
-	pushing       = 8
-	applyDeadline = 2 * time.Second
+	// pushTimeout bounds a push to a node, and a question to the other monitors.
+	pushTimeout = 500 * time.Millisecond
+	// applyTimeout bounds a command to the registry.
+	applyTimeout = 2 * time.Second
 )
 
-// maxAsked bounds the nodes that are asked in one second. With encryption, each question takes
-// about a millisecond of a processor, and heartbeats must not wait for that.
-const maxAsked = 100
+// maxChecksPerRound bounds the nodes that checkNodes asks in one second. With encryption, each new connection takes
+// about a millisecond of CPU time, and heartbeats must not wait for that.
+const maxChecksPerRound = 100
 
-// carryOut carries out the rules' decisions. c.mu is held.
-func (c *Coordinator) carryOut(ctx context.Context) {
-	for _, e := range c.monitor.Effects() {
+// runEffects carries out the decisions that the rules have made since the last call. The caller holds c.mu, so
+// every effect that can block runs in a worker. A worker gets copies of what it needs from the guarded fields.
+func (c *Coordinator) runEffects(ctx context.Context) {
+	for _, e := range c.rules.Effects() {
 		switch e.Kind {
 		case failover.EffectProbe:
 			brief := c.assignment.Load().HasManyMaps()
-			c.work.Go(func() { c.probe(ctx, e, brief) })
+			c.workers.Go(func() { c.probe(ctx, e, brief) })
 		case failover.EffectPropose:
 			if m := e.Command.SetMembers; m != nil && m.Kind == registry.KindReplaced {
-				c.opts.Metrics.replacing()
+				c.opts.Metrics.countReplacement()
 			}
-			c.work.Go(func() { c.propose(ctx, e) })
+			c.workers.Go(func() { c.propose(ctx, e) })
 		case failover.EffectLog:
 			logEvent(c.log, c.reg, e)
 		case failover.EffectFailover:
 			logFailover(c.log, c.reg.MapName(e.Report.Map), e.Report)
-			c.opts.Metrics.failover(e.Report)
+			c.opts.Metrics.countFailover(e.Report)
 		case failover.EffectAnswered:
 			logFirstAnswer(c.log, c.reg.MapName(e.Report.Map), e.Report)
-			c.opts.Metrics.answered(e.Report)
+			c.opts.Metrics.observeFirstAnswer(e.Report)
 		case failover.EffectSeal:
 			cluster := c.reg.Cluster
-			c.work.Go(func() { c.seal(ctx, e, cluster) })
+			c.workers.Go(func() { c.seal(ctx, e, cluster) })
 		case failover.EffectOrderDone:
 			if e.Text != "" {
-				c.opts.Metrics.aborted()
+				c.opts.Metrics.countAbort()
 			}
 			c.orderDone(e)
 		case failover.EffectAskPeers:
-			c.work.Go(func() { c.askPeers(ctx, e.Node) })
+			c.workers.Go(func() { c.askPeers(ctx, e.Node) })
 		case failover.EffectYield:
-			c.work.Go(func() { c.yield(ctx, e) })
+			c.workers.Go(func() { c.yield(ctx, e) })
 		}
 	}
 }
 
-// probe requests a node's heartbeat on a new connection. It sends the registry's state along,
-// so that the node learns this monitor's address. A brief probe does not: the state has many maps,
-// and the node is probably dead. If it answers and sends no heartbeats, it gets a push.
+// probe requests a node's heartbeat on a new connection, and gives the outcome to the rules.
+//
+// Normally it sends the assignment along, so that the node learns this monitor's address. A brief probe does not,
+// because the assignment has many maps and the node is probably dead. If such a node answers and sends this monitor
+// no heartbeats, it gets a push afterwards.
 func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.Within)
 	defer cancel()
 	var hb *wire.Heartbeat
 	var err error
 	if !brief {
-		hb, err = c.assign(ctx, c.probes, e.Address, c.assigned())
+		hb, err = c.caller.assign(ctx, c.caller.probeClient, e.Address, c.currentAssignment())
 	}
-	if brief || problem.CodeOf(err) != "" { // a code: the node is alive, but refuses this cluster's state
-		hb, err = c.getHeartbeat(ctx, e.Address)
+	// An error with a code means that the node is alive, but refuses this cluster's assignment.
+	if brief || problem.CodeOf(err) != "" {
+		hb, err = c.caller.getHeartbeat(ctx, e.Address)
 	}
 	outcome := failover.ProbeAnswered
 	var report protocol.NodeReport
@@ -93,83 +95,90 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 		outcome = failover.ProbeSilent
 	}
 	if err == nil && hb.Name != e.Node {
-		outcome = failover.ProbeRefused // another node uses the address now
+		outcome = failover.ProbeRefused // Another node uses the address now.
 	}
-	c.notify(func(now time.Time) {
-		c.monitor.ProbeDone(e.Node, e.Probe, outcome, report, now)
+	c.submitOrDrop(func(now time.Time) {
+		c.rules.ProbeDone(e.Node, e.Probe, outcome, report, now)
 		if outcome == failover.ProbeAnswered {
-			c.keep(hb)
-			if _, registered := c.reg.Nodes[e.Node]; brief && registered && c.leads && !c.monitor.GetsHeartbeats(e.Node, now) {
+			c.storeHeartbeat(hb)
+			_, registered := c.reg.Nodes[e.Node]
+			if brief && registered && c.leading && !c.rules.GetsHeartbeats(e.Node, now) {
 				c.pushTo(e.Node)
 			}
 		}
 	})
 }
 
-// propose applies a command to the registry. The rules see the result in the registry's next
-// state.
+// propose applies a command of the rules to the registry. It reports nothing back: the rules see the result in the
+// registry's next state.
 func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
-	ctx, cancel := context.WithTimeout(ctx, applyDeadline)
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
-	if _, err := c.opts.Registry.Apply(ctx, e.Command); err != nil && ctx.Err() == nil {
+	if _, err := c.opts.Store.Apply(ctx, e.Command); err != nil && ctx.Err() == nil {
 		c.log.Warn().Err(err).Str("subject", e.Node).Msg("the registry did not apply the command")
 	}
 }
 
-// seal asks the primary to stop writing, so that a standby can take over.
+// seal asks the primary to stop writing for a switchover, and gives the rules the position at which its journal
+// ends.
 func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster string) {
 	a := failover.SealAnswer{Map: e.Map, Order: e.Order}
 	var answer wire.SealAnswer
-	err := c.Call(ctx, sealDeadline, e.Address, wire.PathSeal, wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}, &answer)
+	order := wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
+	err := c.caller.sendOrder(ctx, sealTimeout, e.Address, wire.PathSeal, order, &answer)
 	if err == nil {
 		a.Position, err = answer.Position, wire.CheckFormat(answer.V)
 	}
 	if err != nil {
 		a.Err = err.Error()
 	}
-	c.notify(func(now time.Time) { c.monitor.SealAnswered(a, now) })
+	c.submitOrDrop(func(now time.Time) { c.rules.SealAnswered(a, now) })
 }
 
-// askPeers asks the other monitors whether they receive heartbeats of a suspected node.
+// askPeers asks the other monitors when they last received a heartbeat of a suspected node, and gives their answers
+// to the rules.
 func (c *Coordinator) askPeers(ctx context.Context, node string) {
-	ctx, cancel := context.WithTimeout(ctx, pushDeadline)
+	ctx, cancel := context.WithTimeout(ctx, pushTimeout)
 	defer cancel()
-	c.opts.Membership.AskHears(ctx, func(peer string, ago map[string]time.Duration) {
+	c.opts.Membership.AskHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
 		if heard, ok := ago[node]; ok {
-			c.notify(func(now time.Time) { c.monitor.PeerHears(peer, node, heard, now) })
+			c.submitOrDrop(func(now time.Time) { c.rules.PeerHears(peer, node, heard, now) })
 		}
 	})
 }
 
-// yield records the reason in the history, then transfers the leadership to another monitor.
+// yield transfers the leadership to the monitor that the rules have chosen. It first records the reason in the
+// history, which only a leader can do.
 func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
-	if err := c.opts.Registry.HandOver(ctx, e.Peer); err != nil {
+	if err := c.opts.Store.HandOver(ctx, e.Peer); err != nil {
 		c.log.Warn().Err(err).Str("to", e.Peer).Msg("leadership not handed over")
 	}
 }
 
-// askNodes asks the nodes on new connections, in turn if there are more than maxAsked. Only the
-// leader decides by the answers. c.mu is held.
-func (c *Coordinator) askNodes(time.Time) {
-	if !c.leads || c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
+// checkNodes asks the nodes whether they answer on a new connection. Heartbeats cannot show that, because their
+// connection exists already (pkg/protocol/DESIGN.md, "A primary that is up, and of no use"). If there are more than
+// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader checks. The caller holds
+// c.mu.
+func (c *Coordinator) checkNodes(time.Time) {
+	if !c.leading || c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
 		return
 	}
 	names := slices.Sorted(maps.Keys(c.reg.Nodes))
-	next, _ := slices.BinarySearch(names, c.askNext)
-	for range min(maxAsked, len(names)) {
+	next, _ := slices.BinarySearch(names, c.nextChecked)
+	for range min(maxChecksPerRound, len(names)) {
 		name := names[next%len(names)]
 		address := c.reg.Nodes[name].Address
-		c.work.Go(func() {
+		c.workers.Go(func() {
 			answered := c.opts.Reaches(c.ctx, address)
-			c.notify(func(now time.Time) { c.monitor.Reached(name, answered, now) })
+			c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, answered, now) })
 		})
 		next++
 	}
-	c.askNext = names[next%len(names)]
+	c.nextChecked = names[next%len(names)]
 }
 
-// logEvent writes one log line for the operator.
+// logEvent writes a log line that the rules ask for.
 func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	var line *zerolog.Event
 	switch e.Level {
@@ -195,8 +204,10 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	line.Msg(e.Text)
 }
 
+// logFailover logs a completed change of the primary, with the time to each of its steps.
 func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
-	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("from", f.From).Str("to", f.To).Str("cause", f.Cause)
+	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).
+		Str("from", f.From).Str("to", f.To).Str("cause", f.Cause)
 	timeline := f.Timeline()
 	for _, step := range []string{"suspected", "declared", "asked", "sealed", "committed", "accepted", "serving"} {
 		if ms, ok := timeline[step]; ok {
@@ -207,6 +218,7 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 }
 
 func logFirstAnswer(log zerolog.Logger, mapName string, f failover.Failover) {
-	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
+	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).
+		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
 		Msg("the new primary has answered its first request")
 }

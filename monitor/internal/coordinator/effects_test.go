@@ -20,10 +20,10 @@ import (
 
 // A large cluster has no more questions a second than a small one, and every node has its turn.
 func TestTheQuestionsToNodesAreBounded(t *testing.T) {
-	for _, nodes := range []int{1, maxAsked, maxAsked + 1, registry.MaxNodes} {
+	for _, nodes := range []int{1, maxChecksPerRound, maxChecksPerRound + 1, registry.MaxNodes} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				reg := &lagging{state: at(1), leads: true}
+				reg := &fakeStore{state: at(1), leads: true}
 				reg.state.Nodes = map[string]registry.NodeEntry{}
 				for i := range nodes {
 					name := fmt.Sprint("app", i)
@@ -34,7 +34,7 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 				measures, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
+					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
 					Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
 					Reaches: func(_ context.Context, address string) bool {
 						mu.Lock()
@@ -42,22 +42,22 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 						asked[address]++
 						return true
 					},
-					Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 				})
-				c.begin(t.Context())
+				c.start(t.Context())
 				defer c.timer.Stop()
-				defer c.work.Wait()
-				rounds := (nodes + maxAsked - 1) / maxAsked
+				defer c.workers.Wait()
+				rounds := (nodes + maxChecksPerRound - 1) / maxChecksPerRound
 				for i := range rounds {
 					c.mu.Lock()
-					c.askNodes(time.Now())
+					c.checkNodes(time.Now())
 					c.mu.Unlock()
 					synctest.Wait()
 					sum := 0
 					for _, n := range asked {
 						sum += n
 					}
-					require.Equal(t, (i+1)*min(nodes, maxAsked), sum)
+					require.Equal(t, (i+1)*min(nodes, maxChecksPerRound), sum)
 				}
 				require.Len(t, asked, nodes)
 			})

@@ -15,33 +15,35 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// received is a heartbeat with what only the status shows.
-type received struct {
+// receivedHeartbeat is a node's newest heartbeat, with two values that only the status shows.
+type receivedHeartbeat struct {
 	message *wire.Heartbeat
 	skew    time.Duration // the node's wall clock minus this monitor's
-	count   uint64        // of heartbeats since the node's start, with this one
+	count   uint64        // how many heartbeats of this boot have arrived here, including this one
 }
 
-// sender is the node that sends its heartbeats on a connection.
-type sender struct {
+// connOwner is the boot of a node that sends its heartbeats on a connection.
+type connOwner struct {
 	name string
 	boot protocol.Boot
 }
 
-// Heartbeat processes a node's heartbeat and returns the registry's newest state.
+// Heartbeat gives a node's heartbeat to the rules, and returns the assignment with which to answer it. conn is any
+// comparable value that identifies the connection to [Coordinator.ConnClosed], or nil. The error is [ErrStopped],
+// or says why the rules refuse the node. The coordinator keeps hb, so the caller must not modify it afterwards.
 func (c *Coordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error) {
 	report := hb.NodeReport
-	if hb.Cluster == "" { // only for nodes without a cluster: Views takes a lock
+	if hb.Cluster == "" { // The count matters only for a node without a cluster, and Views takes a lock.
 		report.StrayMonitors = hb.Monitors - len(c.opts.Membership.Views(""))
 	}
 	var refusal error
-	err := c.report(func(now time.Time) {
-		refusal = c.monitor.Heard(report, now)
+	err := c.submit(func(now time.Time) {
+		refusal = c.rules.Heard(report, now)
 		if refusal == nil && conn != nil {
-			c.current[hb.Name] = conn
-			c.conns[conn] = sender{hb.Name, hb.Boot}
+			c.newestConn[hb.Name] = conn
+			c.connOwners[conn] = connOwner{hb.Name, hb.Boot}
 		}
-		c.keep(hb)
+		c.storeHeartbeat(hb)
 	})
 	if err != nil {
 		return nil, err
@@ -49,72 +51,83 @@ func (c *Coordinator) Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment,
 	if refusal != nil {
 		return nil, refusal
 	}
-	return c.assigned(), nil
+	return c.currentAssignment(), nil
 }
 
-// keep stores a registered node's heartbeat for the status. c.mu is held.
-func (c *Coordinator) keep(hb *wire.Heartbeat) {
-	if n, ok := c.reg.Nodes[hb.Name]; ok && n.UUID == hb.UUID && n.Boot == hb.Boot {
-		if order := func(a, b protocol.MapReport) int { return cmp.Compare(a.Map, b.Map) }; !slices.IsSortedFunc(hb.Maps, order) {
-			slices.SortFunc(hb.Maps, order) // for NodeReport.Map
-		}
-		last, now := c.heartbeats[hb.Name], &received{message: hb, skew: hb.Sent.Sub(time.Now().Round(0)), count: 1}
-		c.stale = c.stale || last == nil || positionsChanged(last.message, hb)
-		if last != nil && last.message.Boot == hb.Boot {
-			now.count += last.count
-		}
-		c.heartbeats[hb.Name] = now
-		if c.opts.Heard != nil {
-			c.opts.Heard(hb)
-		}
+// storeHeartbeat keeps a heartbeat for the status, if it comes from the registered boot of a node. The caller holds
+// c.mu.
+func (c *Coordinator) storeHeartbeat(hb *wire.Heartbeat) {
+	n, ok := c.reg.Nodes[hb.Name]
+	if !ok || n.UUID != hb.UUID || n.Boot != hb.Boot {
+		return
+	}
+	byID := func(a, b protocol.MapReport) int { return cmp.Compare(a.Map, b.Map) }
+	if !slices.IsSortedFunc(hb.Maps, byID) {
+		slices.SortFunc(hb.Maps, byID) // NodeReport.Map needs this order.
+	}
+	last := c.heartbeats[hb.Name]
+	next := &receivedHeartbeat{message: hb, skew: hb.Sent.Sub(time.Now().Round(0)), count: 1}
+	c.needsPublish = c.needsPublish || last == nil || positionsChanged(last.message, hb)
+	if last != nil && last.message.Boot == hb.Boot {
+		next.count += last.count
+	}
+	c.heartbeats[hb.Name] = next
+	if c.opts.OnHeartbeat != nil {
+		c.opts.OnHeartbeat(hb)
 	}
 }
 
-// positionsChanged returns true if a journal has grown between two heartbeats: the best standby
-// to read from may be another one.
-func positionsChanged(before, now *wire.Heartbeat) bool {
-	return !slices.EqualFunc(before.Maps, now.Maps, func(a, b protocol.MapReport) bool { return a.Position == b.Position })
+// positionsChanged reports whether the end of a journal has moved between two heartbeats. Another standby may then
+// be the best one to read from.
+func positionsChanged(before, after *wire.Heartbeat) bool {
+	return !slices.EqualFunc(before.Maps, after.Maps, func(a, b protocol.MapReport) bool {
+		return a.Position == b.Position
+	})
 }
 
-// ConnClosed reports the end of a connection that carried heartbeats. The rules ignore it if
-// the node has already opened a newer connection.
+// ConnClosed reports the end of a connection that carried heartbeats, which is the first sign of a crash. It is
+// ignored if the node already uses a newer connection, or if this monitor is stopping and so closes the connections
+// itself.
 func (c *Coordinator) ConnClosed(conn any) {
-	c.notify(func(now time.Time) {
-		b, ok := c.conns[conn]
-		delete(c.conns, conn)
-		if ok && c.current[b.name] == conn && c.ctx.Err() == nil { // a monitor that stops closes them itself
-			delete(c.current, b.name)
-			c.monitor.ConnClosed(b.name, b.boot, now)
+	c.submitOrDrop(func(now time.Time) {
+		owner, ok := c.connOwners[conn]
+		delete(c.connOwners, conn)
+		if ok && c.newestConn[owner.name] == conn && c.ctx.Err() == nil {
+			delete(c.newestConn, owner.name)
+			c.rules.ConnClosed(owner.name, owner.boot, now)
 		}
 	})
 }
 
-// Propose applies the changes in a node's proposal to the registry.
+// Propose applies the changes of in-sync sets that a node proposes as the primary of its maps. The registry decides
+// each change by itself, without the rules. The answer has the new configuration for each accepted change. If none
+// is accepted, Propose returns the error of the first.
 func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
 	if err := wire.CheckFormat(p.V); err != nil {
 		return wire.ProposalAnswer{}, err
 	}
-	if have := c.opts.Registry.State().Cluster; p.Cluster != have {
-		return wire.ProposalAnswer{}, problem.Errorf(problem.WrongCluster, "the proposal is for cluster %s, and this monitor belongs to cluster %s", p.Cluster, have)
+	if have := c.opts.Store.State().Cluster; p.Cluster != have {
+		return wire.ProposalAnswer{}, problem.Errorf(problem.WrongCluster,
+			"the proposal is for cluster %s, and this monitor belongs to cluster %s", p.Cluster, have)
 	}
 	changes := p.Changes()
 	if len(changes) > wire.MaxChanges {
 		return wire.ProposalAnswer{}, problem.Errorf(problem.BadRequest,
 			"the proposal has %d changes: send at most %d in one", len(changes), wire.MaxChanges)
 	}
-	records, errs := make([]protocol.MapConfig, len(changes)), make([]error, len(changes))
+	configs, errs := make([]protocol.MapConfig, len(changes)), make([]error, len(changes))
 	var applying sync.WaitGroup
 	for i := range changes {
-		applying.Go(func() { // commands that wait together share a write to the log
-			reg, err := c.opts.Registry.Apply(ctx, registry.Command{ChangeInSync: &changes[i]})
-			records[i], errs[i] = reg.Maps[changes[i].Map], err
+		applying.Go(func() { // Commands that wait together share a write to the log.
+			reg, err := c.opts.Store.Apply(ctx, registry.Command{ChangeInSync: &changes[i]})
+			configs[i], errs[i] = reg.Maps[changes[i].Map], err
 		})
 	}
 	applying.Wait()
-	accepted := records[:0]
+	accepted := configs[:0]
 	for i, err := range errs {
 		if err == nil {
-			accepted = append(accepted, records[i])
+			accepted = append(accepted, configs[i])
 		}
 	}
 	if len(accepted) == 0 {
@@ -123,49 +136,57 @@ func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.Propo
 	return wire.ProposalAnswer{V: wire.Format, Record: accepted[0], More: accepted[1:]}, nil
 }
 
-// reopened is the first answer of a map's primary.
-type reopened struct {
+// reopening is the first answer that a map's primary gave to this monitor's clients after an interruption.
+type reopening struct {
 	id protocol.MapID
 	reroute.Reopening
 }
 
-// Reopened reports the first answer of a primary after an interruption. It does not block: the
-// reroute client calls it while requests wait.
+// Reopened reports the first answer of a primary after an interruption, which completes the timeline of a failover.
+// It does not block, because the reroute client calls it while requests wait. The report is queued for the next
+// step: a step of its own for each map would each time decide about all maps.
 func (c *Coordinator) Reopened(id protocol.MapID, r reroute.Reopening) {
 	select {
-	case c.reopened <- reopened{id, r}:
-		c.changed.Ring()
-	default: // the report of the failover is written without this time
+	case c.reopenings <- reopening{id, r}:
+		c.wakeRun.Ring()
+	default: // The queue is full. The failover is then reported without this time.
 	}
 }
 
-// Limits of operators' orders.
 const (
-	// orderDeadline bounds a change of the primary. The rules abort it earlier.
-	orderDeadline = 10 * time.Second
-	sealDeadline  = 3 * time.Second
+	// orderTimeout bounds the wait for a change of the primary. The rules abort the change earlier.
+	orderTimeout = 10 * time.Second
+	// sealTimeout bounds the request that makes the old primary stop writing in a switchover.
+	sealTimeout = 3 * time.Second
 )
 
-// result is the outcome of an order.
-type result struct {
-	report failover.Failover
-	why    string // why it was aborted; empty: it was carried out
+// orderResult is the outcome of an order to change a primary.
+type orderResult struct {
+	report      failover.Failover
+	abortReason string // empty if the order was carried out
 }
 
-// Change changes a primary. begin gives the order to the rules, as one event, and returns its number.
-// Change waits for its result, for up to 10 s.
-func (c *Coordinator) Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error) {
-	ctx, cancel := context.WithTimeout(ctx, orderDeadline)
+// ChangePrimary starts a switchover or a failover, and waits up to 10 s for its result. begin runs as one event: it
+// gives the order to the rules, and returns the order's number or the rules' refusal.
+//
+// If ctx has ended before the event runs, the order is not started. If the wait ends early, the change may still
+// complete, and the error has the code [problem.OutcomeUnknown].
+func (c *Coordinator) ChangePrimary(
+	ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error),
+) (failover.Failover, error) {
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
-	done := make(chan result, 1)
+	done := make(chan orderResult, 1)
 	var order uint64
 	var refusal error
-	err := c.do(func(now time.Time) {
+	err := c.submitFresh(func(now time.Time) {
 		if ctx.Err() != nil {
-			refusal = problem.Errorf(problem.NoLeader, "the order was read after its sender had given up, and is not carried out")
+			refusal = problem.Errorf(problem.NoLeader,
+				"the order was read after its sender had given up, and is not carried out")
 			return
 		}
-		if order, refusal = begin(c.monitor, now); refusal == nil {
+		order, refusal = begin(c.rules, now)
+		if refusal == nil {
 			c.orders[order] = done
 		}
 	})
@@ -176,23 +197,31 @@ func (c *Coordinator) Change(ctx context.Context, begin func(m *failover.Monitor
 		return failover.Failover{}, refusal
 	}
 	select {
-	case e := <-done:
-		if e.why != "" {
-			return failover.Failover{}, problem.Errorf(problem.StaleVersion, "aborted: %s", e.why)
+	case result := <-done:
+		if result.abortReason != "" {
+			return failover.Failover{}, problem.Errorf(problem.StaleVersion, "aborted: %s", result.abortReason)
 		}
-		return e.report, nil
-	case <-c.done: // no result will come
-		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown, "this monitor stops before the change is complete: see client -history for its outcome")
+		return result.report, nil
+	case <-c.done:
+		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown,
+			"this monitor stops before the change is complete: see client -history for its outcome")
 	case <-ctx.Done():
-		c.notify(func(time.Time) { delete(c.orders, order) })
-		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown, "the change is still under way: see client -history for its outcome")
+		c.submitOrDrop(func(time.Time) { delete(c.orders, order) })
+		return failover.Failover{}, problem.Errorf(problem.OutcomeUnknown,
+			"the change is still under way: see client -history for its outcome")
 	}
 }
 
-// orderDone delivers the result of an order. c.mu is held.
+// orderDone passes the result of an order to ChangePrimary, if that still waits. The caller holds c.mu.
 func (c *Coordinator) orderDone(e failover.Effect) {
 	if done := c.orders[e.Order]; done != nil {
-		done <- result{e.Report, e.Text}
+		done <- orderResult{e.Report, e.Text}
 		delete(c.orders, e.Order)
 	}
+}
+
+// Call sends an order to a node or a monitor, and decodes the answer into out, unless out is nil. The receiver does not
+// carry out an order that it reads after the timeout. Every error is a [problem.Error].
+func (c *Coordinator) Call(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
+	return c.caller.sendOrder(ctx, timeout, address, path, message, out)
 }

@@ -23,7 +23,7 @@ import (
 
 // versionOne is a registry in which each map is at version 1.
 type versionOne struct {
-	lagging
+	fakeStore
 	applied atomic.Int64
 }
 
@@ -42,8 +42,8 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAn
 	for i, version := range versions {
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
 	}
-	reg := &versionOne{lagging: lagging{state: at(1)}}
-	answer, err := New(Options{Registry: reg}).Propose(t.Context(),
+	reg := &versionOne{fakeStore: fakeStore{state: at(1)}}
+	answer, err := New(Options{Store: reg}).Propose(t.Context(),
 		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
 	return answer, int(reg.applied.Load()), err
 }
@@ -82,9 +82,9 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: &lagging{state: at(1), leads: true}, Config: failover.DefaultConfig(),
-			Dial:    func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
-			Applied: func(protocolregistry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: at(1), leads: true}, Config: failover.DefaultConfig(),
+			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+			OnRegistry: func(protocolregistry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }
 		ctx, cancel := context.WithCancel(t.Context())
@@ -92,7 +92,7 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		go func() { result <- c.Run(ctx) }()
 		answer := make(chan error, 1)
 		go func() {
-			_, err := c.Change(t.Context(), accepted)
+			_, err := c.ChangePrimary(t.Context(), accepted)
 			answer <- err
 		}()
 		time.Sleep(50 * time.Millisecond)
@@ -101,7 +101,7 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		require.NoError(t, <-result)
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(<-answer))
 		require.Zero(t, time.Since(began))
-		_, err = c.Change(t.Context(), accepted)
+		_, err = c.ChangePrimary(t.Context(), accepted)
 		require.ErrorIs(t, err, ErrStopped)
 	})
 }

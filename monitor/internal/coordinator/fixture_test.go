@@ -11,69 +11,69 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// lagging is a registry that has won an election and has not applied its log
+// fakeStore is a registry that has won an election and has not applied its log
 // yet.
-type lagging struct {
+type fakeStore struct {
 	mu    sync.Mutex // guards the fields below
 	other string     // monitor that leads, if it is not this one
 	state registry.Registry
 	leads bool
 }
 
-func (l *lagging) State() registry.Registry {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state
+func (f *fakeStore) State() registry.Registry {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state
 }
 
-func (l *lagging) Leader() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.leads
+func (f *fakeStore) IsLeader() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.leads
 }
 
-func (l *lagging) LeaderName() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return cmp.Or(l.other, "m1")
+func (f *fakeStore) LeaderName() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return cmp.Or(f.other, "m1")
 }
 
-func (l *lagging) ledBy(other string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.other = other
+func (f *fakeStore) ledBy(other string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.other = other
 }
 
-func (l *lagging) catchUp(epoch protocol.Epoch) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.state, l.leads = at(epoch), true
+func (f *fakeStore) catchUp(epoch protocol.Epoch) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state, f.leads = at(epoch), true
 }
 
-func (l *lagging) Apply(context.Context, registry.Command) (registry.Registry, error) {
-	return l.State(), nil
+func (f *fakeStore) Apply(context.Context, registry.Command) (registry.Registry, error) {
+	return f.State(), nil
 }
 
-func (l *lagging) HandOver(context.Context, string) error { return nil }
+func (f *fakeStore) HandOver(context.Context, string) error { return nil }
 
-func (l *lagging) Informed() bool { return false }
+func (f *fakeStore) CaughtUpWithLeader() bool { return false }
 
-func (l *lagging) Term() uint64 { return 2 }
+func (f *fakeStore) Term() uint64 { return 2 }
 
-// alone is the membership of a single monitor.
-type alone struct{}
+// fakeMembership is the membership of a single monitor.
+type fakeMembership struct{}
 
-func (alone) Views(leader string) []wire.MonitorView {
+func (fakeMembership) Views(leader string) []wire.MonitorView {
 	return []wire.MonitorView{{Name: "m1", Leader: leader == "m1", Reachable: true}}
 }
 
-func (alone) Addresses() []string { return nil }
+func (fakeMembership) Addresses() []string { return nil }
 
-func (alone) Voter() bool { return true }
+func (fakeMembership) IsVoter() bool { return true }
 
-func (alone) Waiting() string { return "" }
+func (fakeMembership) WhyWaiting() string { return "" }
 
-func (alone) AskHears(context.Context, func(string, map[string]time.Duration)) {}
+func (fakeMembership) AskHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 
 func at(epoch protocol.Epoch) registry.Registry {
 	return registry.Registry{

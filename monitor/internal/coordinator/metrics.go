@@ -32,45 +32,46 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 			Buckets: []float64{.01, .02, .05, .075, .1, .15, .2, .25, .3, .5, .75, 1, 1.5, 2, 5, 10, 30},
 		}, []string{"kind", "phase"}),
 	}
-	for _, reason := range reasons {
+	for _, reason := range failoverReasons {
 		m.failovers.WithLabelValues(reason, "complete")
 	}
 	m.failovers.WithLabelValues("planned", "aborted")
 	return m, errors.Join(reg.Register(m.failovers), reg.Register(m.replaced), reg.Register(m.durations))
 }
 
-// reasons lists the causes of a failover. Each counter exists from the start, so that its first
-// increment shows as a rise from 0.
-var reasons = []string{
-	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt", "primary-closed", "primary-disk", "primary-busy", "primary-full",
+// failoverReasons lists the causes of a change of the primary. Each counter exists from the start, so that its
+// first increment shows as a rise from 0.
+var failoverReasons = []string{
+	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt",
+	"primary-closed", "primary-disk", "primary-busy", "primary-full",
 	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-balance", "operator",
 }
 
-func (m *Metrics) failover(f failover.Failover) {
+func (m *Metrics) countFailover(f failover.Failover) {
 	m.failovers.WithLabelValues(f.Cause, "complete").Inc()
 	for phase, ms := range f.Timeline() {
 		m.durations.WithLabelValues(f.Kind, phase).Observe(ms / 1000)
 	}
 }
 
-// answered records the time until the first answer, as clients of this monitor saw it.
-func (m *Metrics) answered(f failover.Failover) {
+// observeFirstAnswer records the time until the first answer, as clients of this monitor saw it.
+func (m *Metrics) observeFirstAnswer(f failover.Failover) {
 	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
 }
 
-func (m *Metrics) replacing() { m.replaced.Inc() }
+func (m *Metrics) countReplacement() { m.replaced.Inc() }
 
-func (m *Metrics) aborted() { m.failovers.WithLabelValues("planned", "aborted").Inc() }
+func (m *Metrics) countAbort() { m.failovers.WithLabelValues("planned", "aborted").Inc() }
 
-// statusCollector reads the metrics from the cluster's state at each scrape. So no metrics
-// remain of removed nodes and monitors.
+// statusCollector computes its metrics from the cluster's status at each scrape. So no series remain of removed
+// nodes, maps and monitors.
 type statusCollector struct {
 	c    *Coordinator
 	desc map[string]*prometheus.Desc
 }
 
-// statusMetrics describe the cluster as this monitor sees it. The values of a follower may be
-// slightly old: prefer the monitor with is_leader 1.
+// statusMetrics describe the cluster as this monitor sees it. The values of a monitor that does not lead may be
+// slightly old, so queries should prefer the monitor with is_leader 1.
 var statusMetrics = []struct {
 	name, help string
 	labels     []string
@@ -101,7 +102,7 @@ var statusMetrics = []struct {
 	{"replication_lag_seconds", "Age of the oldest of these records.", []string{"map", "node"}},
 }
 
-// NewCollector returns the metrics of the cluster's state.
+// NewCollector returns a collector of the metrics that describe the cluster's status.
 func NewCollector(c *Coordinator) prometheus.Collector {
 	s := &statusCollector{c: c, desc: map[string]*prometheus.Desc{}}
 	for _, m := range statusMetrics {
@@ -117,64 +118,64 @@ func (s *statusCollector) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// reading is one scrape.
-type reading struct {
+// scrape is one call of Collect.
+type scrape struct {
 	*statusCollector
 	out chan<- prometheus.Metric
 }
 
-func (r reading) gauge(name string, v float64, labels ...string) {
-	r.out <- prometheus.MustNewConstMetric(r.desc[name], prometheus.GaugeValue, v, labels...)
+func (s scrape) gauge(name string, v float64, labels ...string) {
+	s.out <- prometheus.MustNewConstMetric(s.desc[name], prometheus.GaugeValue, v, labels...)
 }
 
 // Collect implements prometheus.Collector.
 func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
-	r, view := reading{s, out}, s.c.Cluster()
-	r.gauge("is_leader", flag(view.Leader == s.c.opts.Name))
-	r.gauge("has_leader", flag(view.Leader != ""))
-	r.gauge("registry_term", float64(view.Term))
+	sc, view := scrape{s, out}, s.c.Cluster()
+	sc.gauge("is_leader", boolValue(view.Leader == s.c.opts.Name))
+	sc.gauge("has_leader", boolValue(view.Leader != ""))
+	sc.gauge("registry_term", float64(view.Term))
 	for _, m := range view.Monitors {
-		r.gauge("monitor_reachable", flag(m.Reachable), m.Name)
+		sc.gauge("monitor_reachable", boolValue(m.Reachable), m.Name)
 	}
-	r.gauge("failover_paused", flag(view.Settings.Paused))
-	r.gauge("wanted_copies", float64(view.Settings.WantCopies))
-	r.gauge("min_copies", float64(view.Settings.MinCopies))
-	r.gauge("differing_views", float64(len(view.Differences())))
-	if len(view.Maps) == 0 { // no node has joined, or the registry was lost
-		r.gauge("has_primary", 0, protocol.DefaultMapName)
-		r.gauge("failover_possible", 0, protocol.DefaultMapName)
+	sc.gauge("failover_paused", boolValue(view.Settings.Paused))
+	sc.gauge("wanted_copies", float64(view.Settings.WantCopies))
+	sc.gauge("min_copies", float64(view.Settings.MinCopies))
+	sc.gauge("differing_views", float64(len(view.Differences())))
+	if len(view.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
+		sc.gauge("has_primary", 0, protocol.DefaultMapName)
+		sc.gauge("failover_possible", 0, protocol.DefaultMapName)
 	}
-	for _, g := range view.Maps {
-		r.gauge("has_primary", flag(g.Serving), g.Name)
-		r.gauge("failover_possible", flag(g.Failover.Possible), g.Name)
-		r.gauge("epoch", float64(g.Epoch), g.Name)
-		r.gauge("in_sync_replicas", float64(len(g.InSync)), g.Name)
-		r.gauge("members", float64(len(g.Members)), g.Name)
-		r.gauge("spares", float64(len(g.Spares)), g.Name)
+	for _, m := range view.Maps {
+		sc.gauge("has_primary", boolValue(m.Serving), m.Name)
+		sc.gauge("failover_possible", boolValue(m.Failover.Possible), m.Name)
+		sc.gauge("epoch", float64(m.Epoch), m.Name)
+		sc.gauge("in_sync_replicas", float64(len(m.InSync)), m.Name)
+		sc.gauge("members", float64(len(m.Members)), m.Name)
+		sc.gauge("spares", float64(len(m.Spares)), m.Name)
 	}
 	for _, n := range view.Nodes {
-		r.ofNode(n)
+		sc.collectNode(n)
 	}
 }
 
-func (r reading) ofNode(n wire.NodeView) {
+func (s scrape) collectNode(n wire.NodeView) {
 	for _, st := range protocol.States() {
-		r.gauge("node_state", flag(n.State == st), n.Name, string(st))
+		s.gauge("node_state", boolValue(n.State == st), n.Name, string(st))
 	}
-	r.gauge("node_maintenance", flag(n.Maintenance), n.Name)
-	r.gauge("node_closed", flag(n.Closed != ""), n.Name)
+	s.gauge("node_maintenance", boolValue(n.Maintenance), n.Name)
+	s.gauge("node_closed", boolValue(n.Closed != ""), n.Name)
 	if n.HeartbeatAgeMS >= 0 {
-		r.gauge("heartbeat_age_seconds", float64(n.HeartbeatAgeMS)/1000, n.Name)
-		r.gauge("clock_skew_seconds", float64(n.ClockSkewMS)/1000, n.Name)
+		s.gauge("heartbeat_age_seconds", float64(n.HeartbeatAgeMS)/1000, n.Name)
+		s.gauge("clock_skew_seconds", float64(n.ClockSkewMS)/1000, n.Name)
 	}
-	for _, g := range n.Maps {
-		r.gauge("replication_lag_records", float64(g.LagRecords), g.Name, n.Name)
-		r.gauge("replication_lag_bytes", float64(g.LagBytes), g.Name, n.Name)
-		r.gauge("replication_lag_seconds", float64(g.CopiesBehindMS)/1000, g.Name, n.Name)
+	for _, m := range n.Maps {
+		s.gauge("replication_lag_records", float64(m.LagRecords), m.Name, n.Name)
+		s.gauge("replication_lag_bytes", float64(m.LagBytes), m.Name, n.Name)
+		s.gauge("replication_lag_seconds", float64(m.CopiesBehindMS)/1000, m.Name, n.Name)
 	}
 }
 
-func flag(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}

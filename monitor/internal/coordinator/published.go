@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"slices"
-	"sync/atomic"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
@@ -12,82 +11,90 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// published has the cluster's state for those who read it without the coordinator's mutex.
-type published struct{ latest atomic.Pointer[latest] }
-
-// latest is the newest state. It is replaced, never modified.
-type latest struct {
+// snapshot is the state of the cluster for readers that must not wait for the coordinator's mutex: client requests,
+// event streams and hooks. It is replaced, never modified.
+//
+// A reader gets a value together with a channel, which is closed when the value is out of date. So it cannot miss a
+// change between reading and waiting, and the coordinator needs no list of readers. There are three kinds of
+// channels, so that a change of one map does not wake the waiting requests of all others. [Coordinator.publish]
+// carries a channel over to the next snapshot if its value is unchanged, and closes the others after it has stored
+// that snapshot.
+type snapshot struct {
 	cluster   string
 	history   []registry.HistoryEvent // shared with the registry
-	primaries []wire.PrimaryEvent     // of all maps, the default one first
-	views     map[protocol.MapID]*view
+	primaries []wire.PrimaryEvent     // one for each map, the default map first
+	views     map[protocol.MapID]*routeView
 	nodes     []wire.NodeInfo
 	monitors  []string
-	changed   chan struct{} // closed when there is a newer state
-	// news is closed when primaries or history are others. It is nil after the coordinator has stopped.
-	news chan struct{}
+	// changed is closed when there is a newer snapshot. Requests for a map that has no view yet wait on it.
+	changed chan struct{}
+	// eventsChanged is closed when cluster, primaries or history change. It is nil after the coordinator has stopped.
+	eventsChanged chan struct{}
 }
 
-// view is the state of one map for its reroute client.
-type view struct {
+// routeView tells the reroute client of one map where to send requests.
+type routeView struct {
 	reroute.View
-	changed chan struct{} // closed when there is a newer view
+	changed chan struct{} // closed when the map has a newer view, or was dropped
 }
 
-func (v *view) equal(o *view) bool {
+func (v *routeView) equal(o *routeView) bool {
 	return v.Primary == o.Primary && v.Standby == o.Standby && slices.Equal(v.InSync, o.InSync)
 }
 
-// View returns what is known of a map, and a channel that is closed at the next change.
-func (p *published) View(id protocol.MapID) (reroute.View, <-chan struct{}) {
-	now := p.latest.Load()
-	if v := now.views[id]; v != nil {
+// View returns where the requests for a map can go, and a channel that is closed when that changes. The view of an
+// unknown map is empty. View does not block.
+func (c *Coordinator) View(id protocol.MapID) (reroute.View, <-chan struct{}) {
+	current := c.published.Load()
+	if v := current.views[id]; v != nil {
 		return v.View, v.changed
 	}
-	return reroute.View{}, now.changed
+	return reroute.View{}, current.changed
 }
 
-// Latest returns the primary of every map and the history, oldest event first. Both are shared
-// and must not be modified. The channel is closed at the next change, and nil after the
-// coordinator has stopped. A slow subscriber may miss intermediate primaries, but no event of
-// the history.
-func (p *published) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
-	now := p.latest.Load()
-	return now.primaries, now.history, now.news
+// Latest returns the primary of every map, and the history with its oldest event first. Both are shared and must
+// not be modified. The channel is closed at the next change, and is nil after the coordinator has stopped. A slow
+// subscriber may miss intermediate primaries, but no event that the history still has. Latest does not block.
+func (c *Coordinator) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
+	current := c.published.Load()
+	return current.primaries, current.history, current.eventsChanged
 }
 
 // History returns the cluster's history.
-func (p *published) History() wire.History {
-	now := p.latest.Load()
-	h := wire.History{Cluster: now.cluster, Events: now.history}
+func (c *Coordinator) History() wire.History {
+	current := c.published.Load()
+	h := wire.History{Cluster: current.cluster, Events: current.history}
 	if h.Events == nil {
 		h.Events = []registry.HistoryEvent{}
 	}
 	return h
 }
 
-// publish publishes the newest state. c.mu is held.
+// publish replaces the snapshot, and wakes the readers whose part of it has changed. The caller holds c.mu.
 func (c *Coordinator) publish() {
-	c.stale = false
-	c.update(c.reg, c.monitor.Nodes(), c.assignment.Load().Monitors)
-}
-
-// update publishes the newest state, and wakes those who wait for what has changed. Only one call may run
-// at a time.
-func (p *published) update(reg registry.Registry, nodes []failover.NodeState, monitors []string) {
-	last := p.latest.Load()
-	next := &latest{
-		cluster: reg.Cluster, history: reg.History, views: make(map[protocol.MapID]*view, len(reg.Maps)), monitors: monitors,
-		primaries: slices.Grow([]wire.PrimaryEvent(nil), len(reg.Maps)), changed: make(chan struct{}), news: last.news,
+	c.needsPublish = false
+	nodes := c.rules.Nodes()
+	last := c.published.Load()
+	next := &snapshot{
+		cluster:       c.reg.Cluster,
+		history:       c.reg.History,
+		primaries:     slices.Grow([]wire.PrimaryEvent(nil), len(c.reg.Maps)),
+		views:         make(map[protocol.MapID]*routeView, len(c.reg.Maps)),
+		monitors:      c.assignment.Load().Monitors,
+		changed:       make(chan struct{}),
+		eventsChanged: last.eventsChanged,
 	}
 	for _, n := range nodes {
-		next.nodes = append(next.nodes, wire.NodeInfo{Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address})
+		next.nodes = append(next.nodes, wire.NodeInfo{
+			Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address,
+		})
 	}
+	// Every view has the lists of nodes and monitors, so a change of these renews all views.
 	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
-	for _, id := range last.orderOf(reg) {
-		v, had := next.viewOf(reg.Maps[id], nodes), last.views[id]
-		if had != nil && !moved && v.equal(had) {
-			v = had
+	for _, id := range last.mapOrder(c.reg) {
+		v, before := next.viewOf(c.reg.Maps[id], nodes), last.views[id]
+		if before != nil && !moved && v.equal(before) {
+			v = before
 		} else {
 			v.changed = make(chan struct{})
 		}
@@ -95,29 +102,32 @@ func (p *published) update(reg registry.Registry, nodes []failover.NodeState, mo
 		next.primaries = append(next.primaries, v.Primary)
 	}
 	protocol.SortMaps(next.primaries, func(p wire.PrimaryEvent) string { return p.MapName })
-	old := []chan struct{}{last.changed}
-	if next.cluster != last.cluster || !slices.Equal(next.primaries, last.primaries) || newestID(next.history) != newestID(last.history) {
-		next.news = make(chan struct{})
-		old = append(old, last.news)
+
+	superseded := []chan struct{}{last.changed}
+	if next.cluster != last.cluster ||
+		!slices.Equal(next.primaries, last.primaries) ||
+		newestID(next.history) != newestID(last.history) {
+		next.eventsChanged = make(chan struct{})
+		superseded = append(superseded, last.eventsChanged)
 	}
-	for id, had := range last.views {
-		if next.views[id] != had {
-			old = append(old, had.changed)
+	for id, before := range last.views {
+		if next.views[id] != before {
+			superseded = append(superseded, before.changed)
 		}
 	}
-	p.latest.Store(next)
-	for _, changed := range old {
+	c.published.Store(next)
+	for _, changed := range superseded {
 		close(changed)
 	}
 }
 
-// publishEnd ends all subscriptions.
-func (p *published) publishEnd() {
-	last := p.latest.Load()
+// publishEnd wakes the callers of Latest for the last time. The caller holds c.mu.
+func (c *Coordinator) publishEnd() {
+	last := c.published.Load()
 	next := *last
-	next.news = nil
-	p.latest.Store(&next)
-	close(last.news)
+	next.eventsChanged = nil
+	c.published.Store(&next)
+	close(last.eventsChanged)
 }
 
 func newestID(history []registry.HistoryEvent) uint64 {
@@ -127,63 +137,66 @@ func newestID(history []registry.HistoryEvent) uint64 {
 	return history[len(history)-1].ID
 }
 
-// orderOf returns the registry's maps in the order of l, and then the new ones. To sort 1,000 maps is
-// fast only if they are almost in order.
-func (l *latest) orderOf(reg registry.Registry) []protocol.MapID {
+// mapOrder returns the ids of the registry's maps: first those that s has, in its order, and then the new ones.
+// Sorting 1,000 maps for each snapshot is fast enough only if they are almost in order already.
+func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 	ids := make([]protocol.MapID, 0, len(reg.Maps))
-	for i := range l.primaries {
-		id := l.primaries[i].Map
+	for i := range s.primaries {
+		id := s.primaries[i].Map
 		if _, ok := reg.Maps[id]; ok {
 			ids = append(ids, id)
 		}
 	}
 	for id := range reg.Maps {
-		if l.views[id] == nil {
+		if s.views[id] == nil {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// viewOf returns the state of a map: what its record and the nodes' reports say.
-func (l *latest) viewOf(rec protocol.MapConfig, nodes []failover.NodeState) *view {
-	v := &view{View: reroute.ViewOf(l.cluster, rec, l.nodes, l.monitors)}
+// viewOf combines a map's configuration with the nodes' reports: whether the primary serves, which standbys in sync
+// are up, and which standby is the best to read from.
+func (s *snapshot) viewOf(cfg protocol.MapConfig, nodes []failover.NodeState) *routeView {
+	v := &routeView{View: reroute.ViewOf(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
 		n := &nodes[i]
-		g := n.Report.Map(rec.Map)
-		at := reroute.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: rec.Epoch}
+		report := n.Report.Map(cfg.Map)
+		at := reroute.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: cfg.Epoch}
 		switch {
-		case n.Entry.UUID == rec.Primary.UUID:
-			v.Primary.Serving = serves(rec, n)
+		case n.Entry.UUID == cfg.Primary.UUID:
+			v.Primary.Serving = serves(cfg, n)
 			continue
 		case n.Down || n.Heard.IsZero():
 			continue
-		case !rec.IsInSync(n.Entry.UUID) && (!rec.IsMember(n.Entry.UUID) || g.Position.Seq == 0):
-			continue // a spare or a new member has no copy, and that of a removed node is old
-		case standby == nil || better(rec, n, standby):
+		case !cfg.IsInSync(n.Entry.UUID) && (!cfg.IsMember(n.Entry.UUID) || report.Position.Seq == 0):
+			continue // A spare or a new member has no copy, and the copy of a removed node is old.
+		case standby == nil || isBetterStandby(cfg, n, standby):
 			v.Standby, standby = at, n
 		}
-		if rec.IsInSync(n.Entry.UUID) && !rec.IsLeaving(n.Entry.UUID) {
+		if cfg.IsInSync(n.Entry.UUID) && !cfg.IsLeaving(n.Entry.UUID) {
 			v.InSync = append(v.InSync, at)
 		}
 	}
 	return v
 }
 
-// serves returns true if the primary of a record, which is on n, serves.
-func serves(rec protocol.MapConfig, n *failover.NodeState) bool {
-	g := n.Report.Map(rec.Map)
-	return n.Entry.Boot == rec.Primary.Boot && g.Serving && g.Epoch == rec.Epoch && !n.Down && n.Closed == ""
+// serves reports whether the primary of cfg serves, as far as the monitor knows. n is the primary's node.
+func serves(cfg protocol.MapConfig, n *failover.NodeState) bool {
+	report := n.Report.Map(cfg.Map)
+	return n.Entry.Boot == cfg.Primary.Boot && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.Closed == ""
 }
 
-// better returns true if a is the better standby to read from: in sync first, then by position.
-func better(rec protocol.MapConfig, a, b *failover.NodeState) bool {
+// isBetterStandby reports whether a is a better standby to read from than b. One in sync is better, and then the
+// one with the longer journal.
+func isBetterStandby(cfg protocol.MapConfig, a, b *failover.NodeState) bool {
 	rank := func(n *failover.NodeState) int {
-		if rec.IsInSync(n.Entry.UUID) {
+		if cfg.IsInSync(n.Entry.UUID) {
 			return 1
 		}
 		return 0
 	}
-	return cmp.Or(cmp.Compare(rank(a), rank(b)), a.Report.Map(rec.Map).Position.Compare(b.Report.Map(rec.Map).Position)) > 0
+	byPosition := a.Report.Map(cfg.Map).Position.Compare(b.Report.Map(cfg.Map).Position)
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), byPosition) > 0
 }

@@ -19,12 +19,12 @@ import (
 )
 
 func TestNewsAreToldOnce(t *testing.T) {
-	reg := &lagging{state: at(29), leads: true}
+	reg := &fakeStore{state: at(29), leads: true}
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	_, _, changed := c.Latest()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -40,7 +40,7 @@ func TestNewsAreToldOnce(t *testing.T) {
 	require.Equal(t, "c", primary.Cluster)
 	require.Empty(t, primary.Name, "its node is not known")
 	require.Empty(t, history)
-	require.NoError(t, c.do(func(time.Time) {}))
+	require.NoError(t, c.submitFresh(func(time.Time) {}))
 	select {
 	case <-changed:
 		t.Fatal("there were no other news")
@@ -83,10 +83,10 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
-	c.reg, c.monitor = reg, failover.New(c.opts.Config, reg, time.Now())
+	c.reg, c.rules = reg, failover.New(c.opts.Config, reg, time.Now())
 	c.publish()
 	first, unchanged := c.View(0)
 	require.Equal(t, wire.PrimaryEvent{Cluster: "c", MapName: "of app1", Name: "app1", Address: "app1:1", Epoch: 3, Version: 3}, first.Primary)
@@ -118,24 +118,24 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	for _, name := range names {
 		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
 	}
-	rec := reg.Maps[0]
-	rec.Primary = protocol.ReplicaBoot{UUID: "app1", Boot: boot}
-	rec.Members = []protocol.UUID{"app1", "app2", "app3", "app4", "app5"}
-	rec.InSync = []protocol.UUID{"app1", "app2", "app4", "app5"}
-	rec.Leaving = []protocol.UUID{"app4"}
-	reg.Maps[0] = rec
+	cfg := reg.Maps[0]
+	cfg.Primary = protocol.ReplicaBoot{UUID: "app1", Boot: boot}
+	cfg.Members = []protocol.UUID{"app1", "app2", "app3", "app4", "app5"}
+	cfg.InSync = []protocol.UUID{"app1", "app2", "app4", "app5"}
+	cfg.Leaving = []protocol.UUID{"app4"}
+	reg.Maps[0] = cfg
 
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: alone{}, Registry: &lagging{state: reg}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 	})
 	now := time.Now()
 	c.reg = reg
-	c.monitor = failover.New(c.opts.Config, reg, now)
+	c.rules = failover.New(c.opts.Config, reg, now)
 	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
-		require.NoError(t, c.monitor.Heard(protocol.NodeReport{
+		require.NoError(t, c.rules.Heard(protocol.NodeReport{
 			Cluster: "c", Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1",
 			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}, now))
@@ -147,16 +147,16 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	require.Equal(t, names, c.Nodes())
 	require.Len(t, first.Processes(), len(names), "any node may know the way to the primary")
 
-	rec.Leaving, rec.Version = nil, 4
-	reg.Maps[0] = rec
+	cfg.Leaving, cfg.Version = nil, 4
+	reg.Maps[0] = cfg
 	c.reg = reg
 	c.publish()
 	requireChange(t, changed)
 	second, _ := c.View(protocol.DefaultMap)
 	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}, {Name: "app4", Address: "app4:1", Epoch: 3}}, second.InSync)
 
-	rec.Members, rec.InSync, rec.Version = []protocol.UUID{"app1", "app6"}, []protocol.UUID{"app1"}, 5
-	reg.Maps[0] = rec
+	cfg.Members, cfg.InSync, cfg.Version = []protocol.UUID{"app1", "app6"}, []protocol.UUID{"app1"}, 5
+	reg.Maps[0] = cfg
 	c.publish()
 	third, _ := c.View(protocol.DefaultMap)
 	require.Zero(t, third.Standby, "app6 is empty, and the others are no members")

@@ -47,20 +47,20 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
 			}
 		}
-		reg := &lagging{state: at(1), leads: true}
+		reg := &fakeStore{state: at(1), leads: true}
 		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
 			Dial: func(context.Context, string, string) (net.Conn, error) {
 				here, there := net.Pipe()
 				go serve(there)
 				return here, nil
 			},
-			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
-		c.begin(t.Context())
+		c.start(t.Context())
 		for epoch := protocol.Epoch(2); epoch <= 50; epoch++ {
 			time.Sleep(time.Millisecond)
 			reg.catchUp(epoch)
@@ -71,10 +71,10 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 			c.step(func(time.Time) {})
 		}
 		time.Sleep(200 * time.Millisecond)
-		c.end()
-		c.work.Wait()
+		c.stop()
+		c.workers.Wait()
 		c.timer.Stop()
-		c.client.CloseIdleConnections()
+		c.caller.client.CloseIdleConnections()
 		synctest.Wait()
 		close(got)
 		var versions []protocol.Version
@@ -105,7 +105,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
-				reg := &lagging{state: at(1), leads: true}
+				reg := &fakeStore{state: at(1), leads: true}
 				reg.state.Level, reg.state.Nodes = tc.level, map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
 					reg.state.Maps[id] = protocol.MapConfig{Map: id}
@@ -113,11 +113,11 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 				measures, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
-					Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 				})
 				var paths []string
-				c.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+				c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
 					paths = append(paths, r.URL.Path)
 					if r.URL.Path != ring || tc.status == 0 {
 						return nil, net.ErrClosed
@@ -126,18 +126,18 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 					w.WriteHeader(tc.status)
 					return w.Result(), nil
 				})
-				c.begin(t.Context())
+				c.start(t.Context())
 				defer c.timer.Stop()
-				c.work.Wait()
+				c.workers.Wait()
 				paths = nil
 				c.mu.Lock()
 				if tc.beats {
 					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
-					require.NoError(t, c.monitor.Heard(report, time.Now()))
+					require.NoError(t, c.rules.Heard(report, time.Now()))
 				}
 				c.pushTo(node.Name)
 				c.mu.Unlock()
-				c.work.Wait()
+				c.workers.Wait()
 				require.Equal(t, tc.want, paths)
 			})
 		})
@@ -152,29 +152,29 @@ func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return
 func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
-		reg := &lagging{state: at(1), leads: true}
+		reg := &fakeStore{state: at(1), leads: true}
 		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 		measures, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: alone{}, Registry: reg, Config: failover.DefaultConfig(),
-			Applied: func(registry.Registry) {}, Disk: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		var paths []string
-		c.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+		c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
 			paths = append(paths, r.URL.Path)
 			report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
 			w := httptest.NewRecorder()
 			err := json.NewEncoder(w).Encode(wire.Heartbeat{V: wire.Format, NodeReport: report})
 			return w.Result(), err
 		})
-		c.probes.Transport = c.client.Transport
-		c.begin(t.Context())
+		c.caller.probeClient.Transport = c.caller.client.Transport
+		c.start(t.Context())
 		defer c.timer.Stop()
-		c.work.Wait()
+		c.workers.Wait()
 		paths = nil
 		c.probe(t.Context(), failover.Effect{Node: node.Name, Address: node.Address, Within: time.Second}, true)
-		c.work.Wait()
+		c.workers.Wait()
 		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
 	})
 }

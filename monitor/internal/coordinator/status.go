@@ -14,18 +14,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// unsure is why a monitor that has just started cannot say that there is no such map.
-const unsure = "this monitor does not know the cluster yet: ask again in a moment"
+// clusterUnknown is the error text for a map that is missing from a state that may be old. To answer "no such map"
+// would be wrong if the map was created later.
+const clusterUnknown = "this monitor does not know the cluster yet: ask again in a moment"
 
-// Cluster returns the cluster's status. While this monitor has not applied all earlier commands, it
-// names no leader: others have a newer state.
+// Cluster returns the cluster's status. While this monitor has not applied all earlier commands, the status names
+// no leader, because other monitors have a newer state.
 func (c *Coordinator) Cluster() wire.Cluster {
-	leader := c.opts.Registry.LeaderName()
-	out := wire.Cluster{Term: c.opts.Registry.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
+	leader := c.opts.Store.LeaderName()
+	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
 	// After the coordinator has stopped, only the monitors are listed.
-	_ = c.do(func(now time.Time) {
-		c.monitor.RegistryStuck(c.stuck(leader))
-		if c.behind || leader == c.opts.Name && !c.leads {
+	_ = c.submitFresh(func(now time.Time) {
+		c.rules.RegistryStuck(c.whyStuck(leader))
+		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
 			leader = ""
 		}
 		out.Cluster, out.Settings, out.Level = c.reg.Cluster, c.reg.Settings, c.reg.Level
@@ -39,20 +40,22 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		out.Refused = s.refused()
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
-	out.Leader, out.Unknown = leader, c.opts.Membership.Waiting()
+	out.Leader, out.Unknown = leader, c.opts.Membership.WhyWaiting()
 	out.Monitors = c.opts.Membership.Views(leader)
 	return out
 }
 
-// MapView returns the status of a map.
+// MapView returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
+// has the code [problem.NoLeader].
 func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
 	var refusal error
-	err = c.do(func(now time.Time) {
-		var rec protocol.MapConfig
-		if rec, refusal = c.reg.MapNamed(name); refusal == nil {
-			view = c.status(now).mapView(rec.Map)
-		} else if c.behind || c.reg.Cluster == "" {
-			refusal = problem.Errorf(problem.NoLeader, "%s", unsure)
+	err = c.submitFresh(func(now time.Time) {
+		var cfg protocol.MapConfig
+		cfg, refusal = c.reg.MapNamed(name)
+		if refusal == nil {
+			view = c.status(now).mapView(cfg.Map)
+		} else if c.catchingUp || c.reg.Cluster == "" {
+			refusal = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 		}
 	})
 	if err == nil && refusal != nil {
@@ -64,8 +67,8 @@ func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
 // Witnesses returns the last report of every node, including refused ones.
 func (c *Coordinator) Witnesses() (wire.Witnesses, error) {
 	var out wire.Witnesses
-	err := c.do(func(now time.Time) {
-		out = wire.Witnesses{Cluster: c.reg.Cluster, Heard: witnessesOf(c.monitor.Witnesses(now))}
+	err := c.submitFresh(func(now time.Time) {
+		out = wire.Witnesses{Cluster: c.reg.Cluster, Heard: witnessesOf(c.rules.Witnesses(now))}
 	})
 	return out, err
 }
@@ -86,22 +89,22 @@ func witnessesOf(heard []failover.Witness) []wire.Witness {
 // Explain returns for every map which nodes could take over, and what would happen if its
 // primary failed now.
 func (c *Coordinator) Explain() (wire.Explain, error) {
-	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.Waiting()}
-	leader := c.opts.Registry.LeaderName()
-	err := c.do(func(now time.Time) {
-		c.monitor.RegistryStuck(c.stuck(leader))
-		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leads
+	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.WhyWaiting()}
+	leader := c.opts.Store.LeaderName()
+	err := c.submitFresh(func(now time.Time) {
+		c.rules.RegistryStuck(c.whyStuck(leader))
+		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
 		for id := range c.reg.Maps {
-			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.monitor.Explain(id, now)))
+			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
 		}
 	})
 	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
 }
 
-func explanation(rec protocol.MapConfig, x failover.Explanation) wire.Explanation {
+func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanation {
 	out := wire.Explanation{
-		Map: rec.Map, Name: rec.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
+		Map: cfg.Map, Name: cfg.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
 		IfPrimaryDied: wire.IfPrimaryDied{
 			Candidate: x.Candidate, Reason: x.Reason, Loss: x.Loss,
 			CrashedMS: x.Crashed.Milliseconds(), SilentMS: x.Silent.Milliseconds(),
@@ -114,12 +117,12 @@ func explanation(rec protocol.MapConfig, x failover.Explanation) wire.Explanatio
 	return out
 }
 
-// Hears returns the age of each node's last heartbeat to this monitor, in milliseconds.
-func (c *Coordinator) Hears() map[string]int64 {
+// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds. It leaves out nodes
+// that are down. After the coordinator has stopped, the result is empty.
+func (c *Coordinator) HeartbeatAges() map[string]int64 {
 	heard := map[string]int64{}
-	// a stopping monitor returns an empty map
-	_ = c.do(func(now time.Time) {
-		for _, n := range c.monitor.Nodes() {
+	_ = c.submitFresh(func(now time.Time) {
+		for _, n := range c.rules.Nodes() {
 			if !n.Down && !n.LastHeartbeat.IsZero() {
 				heard[n.Entry.Name] = now.Sub(n.LastHeartbeat).Milliseconds()
 			}
@@ -128,12 +131,13 @@ func (c *Coordinator) Hears() map[string]int64 {
 	return heard
 }
 
-// Ready returns why this monitor cannot do its work now, or nil.
+// Ready returns why this monitor cannot do its work now, or nil. It answers /readyz.
 func (c *Coordinator) Ready() error {
-	leader, why := c.opts.Registry.LeaderName(), ""
-	err := c.do(func(now time.Time) {
-		if why = c.stuck(leader); why == "" {
-			why = c.monitor.WhyLearning(now)
+	leader, why := c.opts.Store.LeaderName(), ""
+	err := c.submitFresh(func(now time.Time) {
+		why = c.whyStuck(leader)
+		if why == "" {
+			why = c.rules.WhyLearning(now)
 		}
 	})
 	switch {
@@ -141,64 +145,67 @@ func (c *Coordinator) Ready() error {
 		return err
 	case why != "":
 		return errors.New(why)
-	case !c.opts.Registry.Leader() && !c.opts.Registry.Informed():
+	case !c.opts.Store.IsLeader() && !c.opts.Store.CaughtUpWithLeader():
 		return errors.New("this monitor has not caught up with the leader yet")
-	case !c.opts.Membership.Voter(): // a rolling restart must wait: this monitor does not count for the majority
+	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
 		return errors.New("this monitor has no vote yet: the leader is taking it in")
 	}
 	return nil
 }
 
-// stuck returns why the registry cannot change now, or "". leader is the leading monitor's name
-// as known here. c.mu is held.
-func (c *Coordinator) stuck(leader string) string {
-	if why := c.opts.Membership.Waiting(); why != "" {
+// whyStuck returns why the registry cannot change now, or "". leader is the name of the leading monitor, as far as
+// this one knows. The caller holds c.mu.
+func (c *Coordinator) whyStuck(leader string) string {
+	if why := c.opts.Membership.WhyWaiting(); why != "" {
 		return why
 	}
-	if leader == "" || leader == c.opts.Name && !c.leads {
+	if leader == "" || (leader == c.opts.Name && !c.leading) {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
 	}
-	if err := c.opts.Disk(); err != nil && leader == c.opts.Name {
+	if err := c.opts.DiskErr(); err != nil && leader == c.opts.Name {
 		return fmt.Sprintf("monitor %s cannot write to its disk: make room on it (%v)", c.opts.Name, err)
 	}
 	return ""
 }
 
-// MapNamed returns the id of a map.
-func (a agreed) MapNamed(name string) (protocol.MapID, error) {
-	if rec, err := a.registry.State().MapNamed(name); err == nil {
-		return rec.Map, rec.CheckVisible()
+// MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads
+// the store and does not take the coordinator's mutex, so client requests may call it.
+func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
+	if cfg, err := c.opts.Store.State().MapNamed(name); err == nil {
+		return cfg.Map, cfg.CheckVisible()
 	}
-	if !a.caughtUp() {
-		return 0, problem.Errorf(problem.NoLeader, "%s", unsure)
+	if !c.storeIsCurrent() {
+		return 0, problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 	}
-	rec, err := a.registry.State().MapNamed(name) // it may have caught up since
+	cfg, err := c.opts.Store.State().MapNamed(name) // The store may have caught up since the first attempt.
 	if err != nil {
 		return 0, protocol.NoMap(name)
 	}
-	return rec.Map, rec.CheckVisible()
+	return cfg.Map, cfg.CheckVisible()
 }
 
-// MapName returns the name of a map, and whether there is one. The default map always is.
-func (a agreed) MapName(id protocol.MapID) (string, bool) {
-	rec, ok := a.registry.State().Maps[id]
+// MapName returns the name of a map, and whether the map exists. The default map always exists. MapName does not
+// take the coordinator's mutex.
+func (c *Coordinator) MapName(id protocol.MapID) (string, bool) {
+	cfg, ok := c.opts.Store.State().Maps[id]
 	if id == protocol.DefaultMap {
 		return protocol.DefaultMapName, true
 	}
-	return rec.Name, ok
+	return cfg.Name, ok
 }
 
-// Nodes returns the names of all nodes.
-func (a agreed) Nodes() []string { return slices.Sorted(maps.Keys(a.registry.State().Nodes)) }
+// Nodes returns the names of all registered nodes, sorted.
+func (c *Coordinator) Nodes() []string { return slices.Sorted(maps.Keys(c.opts.Store.State().Nodes)) }
 
-// Users returns all users.
-func (a agreed) Users() wire.Users {
-	reg := a.registry.State()
+// Users returns all users, without their passwords.
+func (c *Coordinator) Users() wire.Users {
+	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserView{}}
 	for _, u := range reg.Users.List {
 		view := wire.UserView{UserOrder: wire.UserOrder{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
 		if u.Map != nil {
-			if view.Map = reg.Maps[*u.Map].Name; view.Map == "" {
+			view.Map = reg.Maps[*u.Map].Name
+			if view.Map == "" {
 				view.Map = fmt.Sprintf("%d (dropped)", *u.Map)
 			}
 		}
@@ -207,22 +214,22 @@ func (a agreed) Users() wire.Users {
 	return out
 }
 
-// status describes the cluster at one moment. It is only valid while c.mu is held.
+// status builds the views of maps and nodes for one moment. It is valid only while Coordinator.mu is held.
 type status struct {
 	reg        registry.Registry
-	monitor    *failover.Monitor
+	rules      *failover.Monitor
 	nodes      []failover.NodeState
-	heartbeats map[string]*received
+	heartbeats map[string]*receivedHeartbeat
 	now        time.Time
 }
 
-// status returns the present status. c.mu is held.
+// status returns the status at now. The caller holds c.mu.
 func (c *Coordinator) status(now time.Time) status {
-	return status{c.reg, c.monitor, c.monitor.Nodes(), c.heartbeats, now}
+	return status{c.reg, c.rules, c.rules.Nodes(), c.heartbeats, now}
 }
 
 func (s status) mapView(id protocol.MapID) wire.MapView {
-	rec := s.reg.Maps[id]
+	cfg := s.reg.Maps[id]
 	names := func(us []protocol.UUID) []string {
 		out := make([]string, 0, len(us))
 		for _, u := range us {
@@ -231,31 +238,33 @@ func (s status) mapView(id protocol.MapID) wire.MapView {
 		slices.Sort(out)
 		return out
 	}
-	prospect := s.monitor.Prospect(id, s.now)
+	prospect := s.rules.Prospect(id, s.now)
 	v := wire.MapView{
-		Map: id, Name: rec.Name, Hidden: rec.Hidden, Epoch: rec.Epoch, Version: rec.Version,
-		InSync: names(rec.InSync), Leaving: names(rec.Leaving), Members: names(rec.Members), Spares: s.spares(id),
+		Map: id, Name: cfg.Name, Hidden: cfg.Hidden, Epoch: cfg.Epoch, Version: cfg.Version,
+		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
 		Failover: wire.FailoverView{
 			Possible: prospect.Candidate != "", Candidate: prospect.Candidate, Reason: prospect.Reason, Loss: prospect.Loss,
 			CrashedMS: prospect.Crashed.Milliseconds(), SilentMS: prospect.Silent.Milliseconds(),
 		},
 	}
-	if rec.Epoch == 0 {
+	if cfg.Epoch == 0 { // The map has never had a primary.
 		return v
 	}
-	v.Primary = s.reg.NameOf(rec.Primary.UUID)
-	if i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == rec.Primary.UUID }); i >= 0 {
-		v.Serving = serves(rec, &s.nodes[i])
+	v.Primary = s.reg.NameOf(cfg.Primary.UUID)
+	i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == cfg.Primary.UUID })
+	if i >= 0 {
+		v.Serving = serves(cfg, &s.nodes[i])
 	}
 	if hb := s.heartbeats[v.Primary]; hb != nil {
-		g := hb.message.Map(id)
-		v.Size = wire.MapSize{Keys: g.Keys, Bytes: g.Bytes, Writes: g.Position.Seq}
+		report := hb.message.Map(id)
+		v.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
 	}
 	return v
 }
 
+// spares returns the spares of a map. The list is never nil, so that its JSON is not null.
 func (s status) spares(id protocol.MapID) []string {
-	if spares := s.monitor.Spares(id, s.now); spares != nil {
+	if spares := s.rules.Spares(id, s.now); spares != nil {
 		return spares
 	}
 	return []string{}
@@ -263,10 +272,21 @@ func (s status) spares(id protocol.MapID) []string {
 
 func (s status) nodeView(n failover.NodeState) wire.NodeView {
 	v := wire.NodeView{
-		Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address, Program: n.Entry.Program, State: n.Report.State,
-		Maintenance: n.Entry.Maintenance, Removed: n.Entry.Removed, Closed: n.Closed, HeartbeatAgeMS: -1, Maps: []wire.NodeMapView{}, Sees: map[string]string{},
+		Name:           n.Entry.Name,
+		UUID:           n.Entry.UUID,
+		Boot:           n.Entry.Boot,
+		Address:        n.Entry.Address,
+		Program:        n.Entry.Program,
+		State:          n.Report.State,
+		Maintenance:    n.Entry.Maintenance,
+		Removed:        n.Entry.Removed,
+		Closed:         n.Closed,
+		HeartbeatAgeMS: -1,
+		Maps:           []wire.NodeMapView{},
+		Sees:           map[string]string{},
 	}
-	if v.Follower = n.Entry.Follower || n.Report.Follower; v.Follower && !n.Entry.Follower {
+	v.Follower = n.Entry.Follower || n.Report.Follower
+	if v.Follower && !n.Entry.Follower {
 		if err := s.reg.MayFollow(n.Entry.Name); err != nil {
 			v.NotFollowing = err.Error()
 		}
@@ -282,41 +302,52 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 		return v
 	}
 	v.Disk, v.ClockSkewMS, v.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
-	v.Encryption, v.Heartbeats, v.Requests, v.AllowKill = hb.message.Encryption, hb.count, hb.message.Requests, hb.message.AllowKill
-	if v.VirtualAddress = hb.message.VirtualAddress; v.State == protocol.StateUnreachable {
-		v.VirtualAddress.State = wire.AddressAbsent // its last report is old
+	v.Encryption, v.AllowKill = hb.message.Encryption, hb.message.AllowKill
+	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
+	v.VirtualAddress = hb.message.VirtualAddress
+	if v.State == protocol.StateUnreachable {
+		v.VirtualAddress.State = wire.AddressAbsent // The node's last report is out of date.
 	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees
 	}
-	for _, g := range hb.message.Maps {
-		v.Maps = append(v.Maps, s.nodeMapView(n, g))
+	for _, report := range hb.message.Maps {
+		v.Maps = append(v.Maps, s.nodeMapView(n, report))
 	}
 	protocol.SortMaps(v.Maps, func(m wire.NodeMapView) string { return m.Name })
 	return v
 }
 
-func (s status) nodeMapView(n failover.NodeState, g protocol.MapReport) wire.NodeMapView {
-	v := wire.NodeMapView{Map: g.Map, Name: g.Name, Role: g.Role, State: g.State, Position: g.Position, Trouble: g.Trouble}
+// nodeMapView describes a node's replica of one map. The rules know the lag of a copy that is catching up. The lag
+// of any other copy is computed from the heartbeats of the node and the primary.
+func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wire.NodeMapView {
+	v := wire.NodeMapView{
+		Map:      report.Map,
+		Name:     report.Name,
+		Role:     report.Role,
+		State:    report.State,
+		Position: report.Position,
+		Trouble:  report.Trouble,
+	}
 	switch {
 	case n.Down:
-		v.Role, v.State, v.Trouble = protocol.RoleNone, protocol.StateUnreachable, "" // its last report is old
-	case g.Upstream != "":
-		v.Upstream = s.reg.NameOf(g.Upstream)
+		v.Role, v.State, v.Trouble = protocol.RoleNone, protocol.StateUnreachable, "" // The report is out of date.
+	case report.Upstream != "":
+		v.Upstream = s.reg.NameOf(report.Upstream)
 	}
-	rec := s.reg.Maps[g.Map]
-	if rec.WantsCopy(n.Entry.UUID) && !rec.IsInSync(n.Entry.UUID) {
-		lag := s.monitor.Lag(g.Map, n.Entry.Name, s.now)
+	cfg := s.reg.Maps[report.Map]
+	if cfg.WantsCopy(n.Entry.UUID) && !cfg.IsInSync(n.Entry.UUID) {
+		lag := s.rules.Lag(report.Map, n.Entry.Name, s.now)
 		v.LagRecords, v.LagBytes, v.CopiesBehindMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
 		return v
 	}
-	primary := s.heartbeats[s.reg.NameOf(rec.Primary.UUID)]
-	if primary == nil || n.Entry.UUID == rec.Primary.UUID {
+	primary := s.heartbeats[s.reg.NameOf(cfg.Primary.UUID)]
+	if primary == nil || n.Entry.UUID == cfg.Primary.UUID {
 		return v
 	}
-	pg := primary.message.Map(g.Map)
-	v.LagRecords = max(0, int64(pg.Position.Seq)-int64(g.Position.Seq))
-	for _, p := range pg.Peers {
+	primaryReport := primary.message.Map(report.Map)
+	v.LagRecords = max(0, int64(primaryReport.Position.Seq)-int64(report.Position.Seq))
+	for _, p := range primaryReport.Peers {
 		if p.UUID == n.Entry.UUID {
 			v.CopiesBehindMS = p.BehindMS
 		}
@@ -326,8 +357,8 @@ func (s status) nodeMapView(n failover.NodeState, g protocol.MapReport) wire.Nod
 
 // refused returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
 func (s status) refused() []wire.Witness {
-	return witnessesOf(slices.DeleteFunc(s.monitor.Witnesses(s.now), func(w failover.Witness) bool {
+	return witnessesOf(slices.DeleteFunc(s.rules.Witnesses(s.now), func(w failover.Witness) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
-		return registered && w.Program.Level >= s.reg.Level || !w.There
+		return (registered && w.Program.Level >= s.reg.Level) || !w.There
 	}))
 }

@@ -1,6 +1,6 @@
-// Package hook reports events to the outside: it runs a command, or calls a signed webhook, for
-// every change of the primary, and when no spare can replace a missing member. It reads the
-// events from the history, so the cluster never waits for it.
+// Package hook reports events to programs outside the cluster. It runs a command, or calls a signed webhook, for
+// every change of a primary, and when no spare can replace a missing member. [Hook] reads the events from the
+// cluster's history in a goroutine of its own, so a failover never waits for it.
 package hook
 
 import (
@@ -19,7 +19,6 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"slices"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -29,27 +28,27 @@ import (
 )
 
 const (
-	// tryTimeout bounds one attempt. There are up to tries attempts, with pauses that start at
-	// firstPause and double.
-	tryTimeout = 5 * time.Second
-	tries      = 4
-	firstPause = time.Second
-	// freshFor is the maximum age of an event. A new leader reads the whole history, and older
-	// events were reported by its predecessor.
-	freshFor = time.Minute
+	// attemptTimeout bounds one run of the command, or one call of the webhook.
+	attemptTimeout = 5 * time.Second
+	// maxAttempts bounds the attempts for one event. The delay between them starts at firstRetryDelay, and doubles.
+	maxAttempts     = 4
+	firstRetryDelay = time.Second
+	// maxEventAge is the age above which an event is not reported. A monitor that starts reads the whole history, and
+	// would otherwise report all of it again.
+	maxEventAge = time.Minute
 )
 
-// HeaderSignature is the header for "sha256=" and the HMAC-SHA256 of the body under the
-// webhook's secret, in hexadecimal digits.
+// HeaderSignature is the header that signs a webhook's request. Its value is "sha256=" and the HMAC-SHA256 of the
+// body under the webhook's secret, in hexadecimal digits.
 const HeaderSignature = "Understudy-Signature"
 
 // Event is the JSON message of a hook: the standard input of a command, the body of a webhook.
 type Event struct {
 	V       int            `json:"v"`
-	ID      uint64         `json:"id"` // of the event in the history: a repeated event has the same id
+	ID      uint64         `json:"id"` // the id in the history; a repeated event has the same id
 	Event   string         `json:"event"`
 	Cluster string         `json:"cluster"`
-	Map     string         `json:"map"` // its name
+	Map     string         `json:"map"` // the map's name
 	Epoch   protocol.Epoch `json:"epoch"`
 	Node    string         `json:"node"`
 	Detail  string         `json:"detail"`
@@ -60,33 +59,36 @@ type Event struct {
 
 // Options are the dependencies of a [Hook].
 type Options struct {
-	Command string // run by the shell; empty: none
-	URL     string // of a webhook; empty: none
-	Secret  []byte // signs the webhook's body
+	Command string // a command for /bin/sh, or empty
+	URL     string // the webhook's URL, or empty
+	Secret  []byte // the key that signs the webhook's body; without one it is not signed
 	// Latest returns the cluster's id, the history, and a channel that is closed at the next
 	// change. The channel is nil after the monitor has stopped.
 	Latest func() (cluster string, history []registry.HistoryEvent, changed <-chan struct{})
-	// Leads returns true if this monitor leads. Only the leader reports events.
-	Leads   func() bool
-	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	Metrics *Metrics
-	Log     zerolog.Logger
+	// IsLeader reports whether this monitor leads. Only the leader reports events.
+	IsLeader func() bool
+	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	Metrics  *Metrics
+	Log      zerolog.Logger
 }
 
-// Hook reports events. Run it in one goroutine.
+// Hook reports the events of the history to a command, a webhook, or both.
 type Hook struct {
 	opts   Options
 	client *http.Client
 }
 
-// New returns a hook.
+// New returns a hook. [Hook.Run] starts it.
 func New(o Options) *Hook {
 	return &Hook{opts: o, client: &http.Client{Transport: &http.Transport{DialContext: o.Dial, DisableKeepAlives: true}}}
 }
 
-// Run reports events in order until ctx ends or the monitor stops. The leader at the time of an
-// event reports it. A restarted leader may report the last minute again, under the same ids. An
-// event is lost if the leader fails while it reports it.
+// Run reports events in order, one at a time, until ctx ends or the monitor stops. It must be called once, and
+// always returns nil.
+//
+// Every monitor reads the events, and the one that leads at that moment reports them. The monitors do not record
+// what was reported. So a restarted leader may report the last minute again, under the same ids, and an event is
+// lost if the leader fails while it reports it.
 func (h *Hook) Run(ctx context.Context) error {
 	if h.opts.Command == "" && h.opts.URL == "" {
 		return nil
@@ -95,11 +97,11 @@ func (h *Hook) Run(ctx context.Context) error {
 	for {
 		cluster, history, changed := h.opts.Latest()
 		for _, e := range history {
-			if e.ID > seen && isReported(e.Kind) && time.Since(e.At) < freshFor && h.opts.Leads() {
+			if e.ID > seen && isReported(e.Kind) && time.Since(e.At) < maxEventAge && h.opts.IsLeader() {
 				h.deliver(ctx, eventOf(cluster, e))
 			}
 		}
-		seen = max(seen, newest(history))
+		seen = max(seen, newestID(history))
 		if changed == nil {
 			return nil
 		}
@@ -111,7 +113,7 @@ func (h *Hook) Run(ctx context.Context) error {
 	}
 }
 
-func newest(history []registry.HistoryEvent) uint64 {
+func newestID(history []registry.HistoryEvent) uint64 {
 	if len(history) == 0 {
 		return 0
 	}
@@ -119,12 +121,26 @@ func newest(history []registry.HistoryEvent) uint64 {
 }
 
 func isReported(kind string) bool {
-	return slices.Contains([]string{registry.KindFailover, registry.KindSwitchover, registry.KindOverride, registry.KindNoSpare}, kind)
+	switch kind {
+	case registry.KindFailover, registry.KindSwitchover, registry.KindOverride, registry.KindNoSpare:
+		return true
+	}
+	return false
 }
 
 func eventOf(cluster string, e registry.HistoryEvent) Event {
-	name := cmp.Or(e.MapName, protocol.DefaultMapName)
-	return Event{V: 1, ID: e.ID, Event: e.Kind, Cluster: cluster, Map: name, Epoch: e.Epoch, Node: e.Node, Detail: e.Detail, At: e.At, DurationMS: registry.DurationMS(e.TimelineMS)}
+	return Event{
+		V:          1,
+		ID:         e.ID,
+		Event:      e.Kind,
+		Cluster:    cluster,
+		Map:        cmp.Or(e.MapName, protocol.DefaultMapName),
+		Epoch:      e.Epoch,
+		Node:       e.Node,
+		Detail:     e.Detail,
+		At:         e.At,
+		DurationMS: registry.DurationMS(e.TimelineMS),
+	}
 }
 
 // deliver sends an event to all configured hooks.
@@ -135,30 +151,30 @@ func (h *Hook) deliver(ctx context.Context, e Event) {
 		return
 	}
 	if h.opts.Command != "" {
-		h.retry(ctx, e, hookCommand, func(ctx context.Context) error { return h.run(ctx, e, body) })
+		h.retry(ctx, e, hookCommand, func(ctx context.Context) error { return h.runCommand(ctx, e, body) })
 	}
 	if h.opts.URL != "" {
-		h.retry(ctx, e, hookWebhook, func(ctx context.Context) error { return h.post(ctx, body) })
+		h.retry(ctx, e, hookWebhook, func(ctx context.Context) error { return h.callWebhook(ctx, body) })
 	}
 }
 
-// retry calls do until it succeeds or the attempts are used up.
-func (h *Hook) retry(ctx context.Context, e Event, what string, do func(context.Context) error) {
-	log := h.opts.Log.With().Str("hook", what).Str("event", e.Event).Uint64("id", e.ID).Logger()
-	pause := firstPause
+// retry calls do until it succeeds or the attempts are used up. kind names the hook in the log and the metrics.
+func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.Context) error) {
+	log := h.opts.Log.With().Str("hook", kind).Str("event", e.Event).Uint64("id", e.ID).Logger()
+	delay := firstRetryDelay
 	for n := 1; ; n++ {
-		bounded, cancel := context.WithTimeout(ctx, tryTimeout)
+		bounded, cancel := context.WithTimeout(ctx, attemptTimeout)
 		err := do(bounded)
 		cancel()
 		switch {
 		case err == nil:
-			h.opts.Metrics.delivered(what)
+			h.opts.Metrics.delivered(kind)
 			log.Info().Msg("hook delivered")
 			return
 		case ctx.Err() != nil:
 			return
-		case n == tries:
-			h.opts.Metrics.dropped(what)
+		case n == maxAttempts:
+			h.opts.Metrics.dropped(kind)
 			log.Error().Err(err).Int("tries", n).Msg("hook given up")
 			return
 		}
@@ -166,20 +182,25 @@ func (h *Hook) retry(ctx context.Context, e Event, what string, do func(context.
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(pause):
+		case <-time.After(delay):
 		}
-		h.opts.Metrics.retried(what)
-		pause *= 2
+		h.opts.Metrics.retried(kind)
+		delay *= 2
 	}
 }
 
-// run runs the command. The event is on its standard input and in its environment.
-func (h *Hook) run(ctx context.Context, e Event, body []byte) error {
+// runCommand runs the command. The event is on its standard input and in its environment.
+func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", h.opts.Command)
-	cmd.Env = append(os.Environ(), "UNDERSTUDY_EVENT="+e.Event, "UNDERSTUDY_MAP="+e.Map, "UNDERSTUDY_NODE="+e.Node, "UNDERSTUDY_DETAIL="+e.Detail)
+	cmd.Env = append(os.Environ(),
+		"UNDERSTUDY_EVENT="+e.Event,
+		"UNDERSTUDY_MAP="+e.Map,
+		"UNDERSTUDY_NODE="+e.Node,
+		"UNDERSTUDY_DETAIL="+e.Detail,
+	)
 	cmd.Stdin = bytes.NewReader(body)
-	cmd.WaitDelay = time.Second // a grandchild may hold the pipe open
-	var out head
+	cmd.WaitDelay = time.Second // A child of the command may keep the output's pipe open.
+	var out outputHead
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
@@ -190,17 +211,18 @@ func (h *Hook) run(ctx context.Context, e Event, body []byte) error {
 	return nil
 }
 
-// head keeps the first bytes of a command's output.
-type head struct{ text []byte }
+// outputHead keeps the first bytes of a command's output for the error message, and discards the rest.
+type outputHead struct{ text []byte }
 
 // Write implements io.Writer.
-func (t *head) Write(b []byte) (int, error) {
-	const most = 500
-	t.text = append(t.text, b[:min(len(b), most-min(most, len(t.text)))]...)
+func (o *outputHead) Write(b []byte) (int, error) {
+	const limit = 500
+	o.text = append(o.text, b[:min(len(b), limit-min(limit, len(o.text)))]...)
 	return len(b), nil
 }
 
-func (h *Hook) post(ctx context.Context, body []byte) error {
+// callWebhook posts an event to the webhook. Any status but 2xx is an error.
+func (h *Hook) callWebhook(ctx context.Context, body []byte) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, h.opts.URL, bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -210,14 +232,14 @@ func (h *Hook) post(ctx context.Context, body []byte) error {
 		req.Header.Set(HeaderSignature, Sign(h.opts.Secret, body))
 	}
 	res, err := h.client.Do(req)
-	if of, ok := errors.AsType[*url.Error](err); ok {
-		err = of.Err // without the URL, which may have a token
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err // The URL may contain a token, so it must not reach the log.
 	}
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	_, _ = io.Copy(io.Discard, io.LimitReader(res.Body, 64<<10)) // only the status counts
+	_, _ = io.Copy(io.Discard, io.LimitReader(res.Body, 64<<10)) // Only the status counts.
 	if res.StatusCode < 200 || res.StatusCode > 299 {
 		return errors.New("the webhook answers " + res.Status)
 	}

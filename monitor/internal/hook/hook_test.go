@@ -25,56 +25,56 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// news is a history that grows.
-type news struct {
+// fakeHistory is a history that grows.
+type fakeHistory struct {
 	mu      sync.Mutex // guards the fields below
 	history []registry.HistoryEvent
 	changed chan struct{}
 	ended   bool
 }
 
-func newNews(kinds ...string) *news {
-	n := &news{changed: make(chan struct{})}
+func newFakeHistory(kinds ...string) *fakeHistory {
+	n := &fakeHistory{changed: make(chan struct{})}
 	for _, k := range kinds {
 		n.history = append(n.history, registry.HistoryEvent{ID: uint64(len(n.history) + 1), Kind: k, Node: "app1"})
 	}
 	return n
 }
 
-func (n *news) happens(kind, node string) { n.happensTo("", kind, node) }
+func (f *fakeHistory) happens(kind, node string) { f.happensTo("", kind, node) }
 
 // happensTo has an event of a map. The history does not name the default map.
-func (n *news) happensTo(mapName, kind, node string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.history = append(n.history, registry.HistoryEvent{
-		ID: uint64(len(n.history) + 1), At: time.Now(), Kind: kind, MapName: mapName, Node: node, Epoch: 3, Detail: "as it was",
+func (f *fakeHistory) happensTo(mapName, kind, node string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.history = append(f.history, registry.HistoryEvent{
+		ID: uint64(len(f.history) + 1), At: time.Now(), Kind: kind, MapName: mapName, Node: node, Epoch: 3, Detail: "as it was",
 	})
-	close(n.changed)
-	n.changed = make(chan struct{})
+	close(f.changed)
+	f.changed = make(chan struct{})
 }
 
-func (n *news) ends() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.ended = true
-	close(n.changed)
+func (f *fakeHistory) ends() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.ended = true
+	close(f.changed)
 }
 
-func (n *news) now() (string, []registry.HistoryEvent, <-chan struct{}) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.ended {
-		return "c-1", n.history, nil
+func (f *fakeHistory) now() (string, []registry.HistoryEvent, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.ended {
+		return "c-1", f.history, nil
 	}
-	return "c-1", n.history, n.changed
+	return "c-1", f.history, f.changed
 }
 
 func yes() bool { return true }
 
-func options(t *testing.T, n *news) Options {
+func options(t *testing.T, n *fakeHistory) Options {
 	t.Helper()
-	return Options{Latest: n.now, Leads: yes, Dial: new(net.Dialer).DialContext, Metrics: measures(t), Log: zerolog.Nop()}
+	return Options{Latest: n.now, IsLeader: yes, Dial: new(net.Dialer).DialContext, Metrics: measures(t), Log: zerolog.Nop()}
 }
 
 func measures(t *testing.T) *Metrics {
@@ -104,7 +104,7 @@ func TestTheWebhookIsTold(t *testing.T) {
 		}
 	}))
 	defer srv.Close()
-	n := newNews(registry.KindFailover) // from before this monitor started to lead
+	n := newFakeHistory(registry.KindFailover) // from before this monitor started to lead
 	o := options(t, n)
 	o.URL, o.Secret = srv.URL, []byte("secret")
 	start(t, o)
@@ -130,9 +130,9 @@ func TestTheWebhookIsTold(t *testing.T) {
 
 // The log must not show the URL: with many services, its path is the password.
 func TestTheURLIsNotLogged(t *testing.T) {
-	o := options(t, newNews())
+	o := options(t, newFakeHistory())
 	o.URL = "http://127.0.0.1:1/services/token"
-	err := New(o).post(t.Context(), nil)
+	err := New(o).callWebhook(t.Context(), nil)
 	require.Error(t, err)
 	require.NotContains(t, err.Error(), "token")
 }
@@ -144,7 +144,7 @@ func TestSignature(t *testing.T) {
 
 func TestTheCommandIsRun(t *testing.T) {
 	dir := t.TempDir()
-	n := newNews()
+	n := newFakeHistory()
 	o := options(t, n)
 	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP at $UNDERSTUDY_NODE" >> "` + dir + `/new" && mv "` + dir + `/new" "` + dir + `/told"`
 	start(t, o)
@@ -166,22 +166,22 @@ func TestACommandGetsEveryTextOfTheHistory(t *testing.T) {
 		require.NoError(t, err)
 		e := eventOf("c", reg.History[0])
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})
-		require.NoError(t, h.run(t.Context(), e, []byte("{}")))
+		require.NoError(t, h.runCommand(t.Context(), e, []byte("{}")))
 	}
 }
 
 func TestACommandThatFailsSaysWhy(t *testing.T) {
 	h := New(Options{Command: "echo it is broken >&2; exit 3"})
-	err := h.run(t.Context(), Event{}, nil)
+	err := h.runCommand(t.Context(), Event{}, nil)
 	require.ErrorContains(t, err, "exit status 3: it is broken")
 	h.opts.Command = "sleep 60"
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	require.ErrorIs(t, h.run(ctx, Event{}, nil), context.DeadlineExceeded)
+	require.ErrorIs(t, h.runCommand(ctx, Event{}, nil), context.DeadlineExceeded)
 }
 
 func TestOutputIsBounded(t *testing.T) {
-	var out head
+	var out outputHead
 	for range 1000 {
 		n, err := out.Write([]byte("0123456789"))
 		require.NoError(t, err)
@@ -194,10 +194,10 @@ func TestOnlyTheLeaderTells(t *testing.T) {
 	var asked atomic.Int32
 	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
 	defer srv.Close()
-	n := newNews()
+	n := newFakeHistory()
 	o := options(t, n)
 	o.URL = srv.URL
-	o.Leads = func() bool { return false }
+	o.IsLeader = func() bool { return false }
 	n.happens(registry.KindFailover, "app2")
 	n.ends()
 	require.NoError(t, New(o).Run(t.Context()), "it ends with the news")
@@ -227,7 +227,8 @@ func TestTriesAreBounded(t *testing.T) {
 		counted(0, 1, 3)
 		n := 0
 		h.retry(t.Context(), Event{}, "test", func(context.Context) error {
-			if n++; n < 3 {
+			n++
+			if n < 3 {
 				return errors.New("not yet")
 			}
 			return nil
@@ -260,11 +261,11 @@ func TestAWebhookThatRefuses(t *testing.T) {
 	srv := httptest.NewServer(http.NotFoundHandler())
 	defer srv.Close()
 	h := New(Options{URL: srv.URL, Dial: new(net.Dialer).DialContext})
-	require.ErrorContains(t, h.post(t.Context(), nil), "404")
+	require.ErrorContains(t, h.callWebhook(t.Context(), nil), "404")
 	h.opts.URL = "http://127.0.0.1:1"
-	require.Error(t, h.post(t.Context(), nil))
+	require.Error(t, h.callWebhook(t.Context(), nil))
 	h.opts.URL = ":"
-	require.Error(t, h.post(t.Context(), nil))
+	require.Error(t, h.callWebhook(t.Context(), nil))
 }
 
 func TestAnEventHasTheDurationOfTheHistory(t *testing.T) {

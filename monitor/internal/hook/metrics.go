@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// The values of the labels.
+// These are the values of the metrics' labels.
 const (
 	hookCommand = "command"
 	hookWebhook = "webhook"
@@ -31,8 +31,8 @@ func NewMetrics(reg prometheus.Registerer, command, webhook bool) (*Metrics, err
 			Name: "understudy_hook_retries_total", Help: "Repeated attempts to deliver an event to a hook.",
 		}, []string{"hook"}),
 	}
-	for hook, there := range map[string]bool{hookCommand: command, hookWebhook: webhook} {
-		if there { // the counters exist from the start, so that the first event shows as a rise from 0
+	for hook, configured := range map[string]bool{hookCommand: command, hookWebhook: webhook} {
+		if configured { // The counters exist from the start, so that the first event shows as a rise from 0.
 			m.events.WithLabelValues(hook, resultOK)
 			m.events.WithLabelValues(hook, resultFailed)
 			m.retries.WithLabelValues(hook)
@@ -42,5 +42,7 @@ func NewMetrics(reg prometheus.Registerer, command, webhook bool) (*Metrics, err
 }
 
 func (m *Metrics) delivered(hook string) { m.events.WithLabelValues(hook, resultOK).Inc() }
-func (m *Metrics) dropped(hook string)   { m.events.WithLabelValues(hook, resultFailed).Inc() }
-func (m *Metrics) retried(hook string)   { m.retries.WithLabelValues(hook).Inc() }
+
+func (m *Metrics) dropped(hook string) { m.events.WithLabelValues(hook, resultFailed).Inc() }
+
+func (m *Metrics) retried(hook string) { m.retries.WithLabelValues(hook).Inc() }

@@ -14,26 +14,27 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// inventory lists what belongs into a backup. It is an order, so that the log shows who has read the
-// hashes of the passwords.
+// inventory lists what belongs into a backup. It changes nothing. It is an order all the same, so that the log
+// shows which operator has read the hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
 	var refusal error
-	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) }); err != nil {
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) })
+	if err != nil {
 		return nil, err
 	}
 	if refusal != nil {
 		return nil, refusal
 	}
-	reg := o.Registry.State()
+	reg := o.Store.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
-	for id, rec := range reg.Maps {
-		source := wire.MapSource{Map: id, Name: rec.Name}
-		for _, u := range rec.InSync {
-			if u != rec.Primary.UUID {
-				source.Standbys = append(source.Standbys, rec.Addresses[u])
+	for id, cfg := range reg.Maps {
+		source := wire.MapSource{Map: id, Name: cfg.Name}
+		for _, u := range cfg.InSync {
+			if u != cfg.Primary.UUID {
+				source.Standbys = append(source.Standbys, cfg.Addresses[u])
 			}
 		}
-		if !rec.Hidden {
+		if !cfg.Hidden {
 			out.Maps = append(out.Maps, source)
 		}
 	}
@@ -41,51 +42,62 @@ func inventory(_ context.Context, o *order) (any, error) {
 	return out, nil
 }
 
-// beginRestore creates a hidden map, or begins a new epoch in a map that is there.
-func beginRestore(ctx context.Context, o *order, c wire.BeginRestore) (any, error) {
-	if most := kv.EpochAbove(kv.MaxRestored); c.Epoch > most {
-		return nil, problem.Errorf(problem.BadRequest, "a restore cannot begin in epoch %d: the highest is %d", c.Epoch, most)
+// beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an
+// existing one (pkg/protocol/DESIGN.md, "Restoring").
+func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, error) {
+	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
+		return nil, problem.Errorf(problem.BadRequest,
+			"a restore cannot begin in epoch %d: the highest is %d", msg.Epoch, highest)
 	}
-	o.detail = protocol.Line(c.Name, protocol.MaxDetail)
-	if c.Create {
-		if left, _ := o.Registry.State().MapNamed(c.Name); left.Hidden {
-			if _, err := endRestore(ctx, o, wire.EndRestore{Maps: []protocol.MapID{left.Map}, Abort: true}); err != nil {
+	o.detail = protocol.Line(msg.Name, protocol.MaxDetail)
+	if msg.Create {
+		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
+		if leftover, _ := o.Store.State().MapNamed(msg.Name); leftover.Hidden {
+			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
+			if _, err := endRestore(ctx, o, abort); err != nil {
 				return nil, err
 			}
-			o.await(ctx, followTimeout, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(left.Map, left.Primary.UUID) })
+			o.await(ctx, nodesTimeout, func(m *failover.Monitor, _ time.Time) bool {
+				return !m.Holds(leftover.Map, leftover.Primary.UUID)
+			})
 		}
-		return o.createMap(ctx, c.Name, max(c.Epoch, 1))
+		return o.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
 	}
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		cmd, err := m.RaiseEpoch(c.Name, o.by, c.Epoch, now)
+		cmd, err := m.RaiseEpoch(msg.Name, o.operator, msg.Epoch, now)
 		return registry.Command{RaiseEpoch: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	rec, _ := reg.MapNamed(c.Name)
-	if !o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool { return o.serves(rec.Map, rec.Epoch) }) {
-		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary in epoch %d yet: try again in a moment", c.Name, rec.Epoch)
+	cfg, _ := reg.MapNamed(msg.Name)
+	if !o.await(ctx, nodesTimeout, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
+		return nil, problem.Errorf(problem.NoPrimary,
+			"map %s has no primary in epoch %d yet: try again in a moment", msg.Name, cfg.Epoch)
 	}
-	return wire.MapChanged{Name: c.Name, Map: rec.Map, Serving: true}, nil
+	return wire.MapChanged{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
 }
 
-// endRestore waits until the nodes know the maps and the users: before that, they refuse them.
-func endRestore(ctx context.Context, o *order, c wire.EndRestore) (any, error) {
-	if len(c.Maps) > protocol.MaxMaps {
-		return nil, problem.Errorf(problem.BadRequest, "the order names %d maps: a cluster has at most %d", len(c.Maps), protocol.MaxMaps)
+// endRestore makes restored maps visible and sets the saved users and settings, or drops the hidden maps if the
+// restore is aborted. It waits until the nodes know the maps and the users, because they refuse requests for them
+// until then.
+func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error) {
+	if len(msg.Maps) > protocol.MaxMaps {
+		return nil, problem.Errorf(problem.BadRequest,
+			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
-	reg, err := o.apply(ctx, registry.Command{EndRestore: &registry.EndRestore{Maps: c.Maps, Saved: c.Saved, Abort: c.Abort, By: o.by}})
+	end := &registry.EndRestore{Maps: msg.Maps, Saved: msg.Saved, Abort: msg.Abort, By: o.operator}
+	reg, err := o.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {
 		return nil, err
 	}
 	behind := func(n failover.NodeState) bool {
-		return !n.Down && slices.ContainsFunc(c.Maps, func(id protocol.MapID) bool {
+		return !n.Down && slices.ContainsFunc(msg.Maps, func(id protocol.MapID) bool {
 			return n.Report.Holds(id) && n.Report.Map(id).Version < reg.Maps[id].Version
 		})
 	}
 	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) bool {
-		_, known := withoutUsers(m.Nodes(), reg.Users.Version)
+		_, known := nodesWithOldUsers(m.Nodes(), reg.Users.Version)
 		return known && !slices.ContainsFunc(m.Nodes(), behind)
 	})
 	return struct{}{}, nil

@@ -27,21 +27,25 @@ func configure(ctx context.Context, o *order) (any, error) {
 		return nil, err
 	}
 	o.detail = protocol.Line(string(patch), protocol.MaxDetail)
-	old := o.Registry.State().Settings
-	next, err := patched(old, patch)
+	old := o.Store.State().Settings
+	next, err := applyPatch(old, patch)
 	if err != nil {
 		return nil, err
 	}
-	reg, err := o.apply(ctx, registry.Command{SetConfig: &registry.SetConfig{Settings: next, Over: &old, Force: o.flag("force")}})
+	// With Over, the registry refuses the command if another order has changed the settings meanwhile.
+	set := &registry.SetConfig{Settings: next, Over: &old, Force: o.queryFlag("force")}
+	reg, err := o.apply(ctx, registry.Command{SetConfig: set})
 	out := wire.Configured{Settings: next}
-	if want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers); want > have {
+	want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers)
+	if want > have {
 		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
 	}
 	return out, err
 }
 
-// patched returns the settings with the changes of an operator.
-func patched(s protocol.Settings, patch []byte) (protocol.Settings, error) {
+// applyPatch returns s with the fields that the JSON object patch names. It refuses unknown fields, so that a
+// misspelt setting is not ignored.
+func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	dec := json.NewDecoder(bytes.NewReader(patch))
 	dec.DisallowUnknownFields()
 	err := dec.Decode(&s)
@@ -60,8 +64,9 @@ func patched(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	return s, err
 }
 
-// adopt rebuilds a lost registry from the nodes.
-func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
+// adopt rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
+// (pkg/protocol/DESIGN.md, "Adoption").
+func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
 	var cmd *registry.Adopt
 	heard, err := o.Coordinator.Witnesses()
 	if err != nil {
@@ -69,20 +74,27 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 	}
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		var err error
-		cmd, err = m.Adoption(failover.AdoptOrder{Node: c.Node, Reason: c.Reason, By: o.by, Force: c.Force}, now)
+		request := failover.AdoptOrder{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
+		cmd, err = m.Adoption(request, now)
 		return registry.Command{Adopt: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	out := wire.Adopted{Node: c.Node, Cluster: cmd.Cluster, Loss: cmd.Loss, Heard: heard.Heard, Maps: []protocol.MapConfig{}}
-	for _, g := range cmd.Maps {
-		out.Maps = append(out.Maps, reg.Maps[g.Map])
+	out := wire.Adopted{
+		Node:    msg.Node,
+		Cluster: cmd.Cluster,
+		Loss:    cmd.Loss,
+		Heard:   heard.Heard,
+		Maps:    []protocol.MapConfig{},
+	}
+	for _, adopted := range cmd.Maps {
+		out.Maps = append(out.Maps, reg.Maps[adopted.Map])
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
-	out.Serving = o.await(ctx, followTimeout, func(*failover.Monitor, time.Time) bool {
-		for _, g := range cmd.Maps {
-			if !o.serves(g.Map, g.Epoch) {
+	out.Serving = o.await(ctx, nodesTimeout, func(*failover.Monitor, time.Time) bool {
+		for _, adopted := range cmd.Maps {
+			if !o.serves(adopted.Map, adopted.Epoch) {
 				return false
 			}
 		}
@@ -92,8 +104,8 @@ func adopt(ctx context.Context, o *order, c wire.AdoptOrder) (any, error) {
 }
 
 // addMonitor adds a monitor that is running.
-func addMonitor(ctx context.Context, o *order, c wire.MonitorOrder) (any, error) {
-	err := o.Membership.Add(ctx, c)
+func addMonitor(ctx context.Context, o *order, msg wire.MonitorOrder) (any, error) {
+	err := o.Membership.Add(ctx, msg)
 	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
 }
 

@@ -25,9 +25,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// cluster has the real rules and the real registry. Its nodes follow each change at once. It
-// implements [Registry], [Coordinator] and [Membership].
-type cluster struct {
+// fixture has the real rules and the real registry. Its nodes follow each change at once. It
+// implements [Store], [Coordinator] and [Membership].
+type fixture struct {
 	*endpoint.Router
 	t     *testing.T
 	rules *failover.Monitor
@@ -41,11 +41,11 @@ type cluster struct {
 	monitors []string // changes
 }
 
-// newCluster returns a cluster of the nodes app1 to app3, with app1 as the primary of the default map,
+// newFixture returns a cluster of the nodes app1 to app3, with app1 as the primary of the default map,
 // app2 as its standby, and app3 as a spare.
-func newCluster(t *testing.T) *cluster {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	c := &cluster{t: t, now: time.Now()}
+	c := &fixture{t: t, now: time.Now()}
 	settings := protocol.DefaultSettings()
 	settings.WantCopies = 2
 	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
@@ -63,155 +63,155 @@ func newCluster(t *testing.T) *cluster {
 	}
 	require.Len(t, c.reg.Maps[0].InSync, 2)
 	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), Calls: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
-	Route(c.Router, Options{Registry: c, Coordinator: c, Membership: c})
+	Route(c.Router, Options{Store: c, Coordinator: c, Membership: c})
 	return c
 }
 
-func (c *cluster) applies(cmd registry.Command) {
-	c.t.Helper()
-	_, err := c.Apply(c.t.Context(), cmd)
-	require.NoError(c.t, err)
+func (f *fixture) applies(cmd registry.Command) {
+	f.t.Helper()
+	_, err := f.Apply(f.t.Context(), cmd)
+	require.NoError(f.t, err)
 }
 
 // follow makes the nodes take the newest configuration, and the primaries take all members in sync
 // that may be.
-func (c *cluster) follow() {
-	for _, id := range slices.Sorted(maps.Keys(c.reg.Maps)) {
-		rec := c.reg.Maps[id]
-		change := protocol.ChangeInSync{Map: id, Version: rec.Version, Epoch: rec.Epoch, Primary: rec.Primary}
-		for _, n := range c.reg.Nodes {
-			if n.UUID == rec.Primary.UUID || rec.MayAdd(n.UUID) {
+func (f *fixture) follow() {
+	for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
+		cfg := f.reg.Maps[id]
+		change := protocol.ChangeInSync{Map: id, Version: cfg.Version, Epoch: cfg.Epoch, Primary: cfg.Primary}
+		for _, n := range f.reg.Nodes {
+			if n.UUID == cfg.Primary.UUID || cfg.MayAdd(n.UUID) {
 				change.InSync = append(change.InSync, n.UUID)
-				if !rec.IsInSync(n.UUID) {
+				if !cfg.IsInSync(n.UUID) {
 					change.Added = append(change.Added, protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
 				}
 			}
 		}
-		if !c.lag && rec.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(rec.InSync)) {
-			c.applies(registry.Command{ChangeInSync: &change})
+		if !f.lag && cfg.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(cfg.InSync)) {
+			f.applies(registry.Command{ChangeInSync: &change})
 		}
 	}
-	for _, n := range c.reg.Nodes {
-		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, UsersVersion: c.reg.Users.Version}
-		for _, id := range slices.Sorted(maps.Keys(c.reg.Maps)) {
-			if rec := c.reg.Maps[id]; rec.IsMember(n.UUID) {
-				at := protocol.Position{Epoch: rec.Epoch, Seq: 10}
-				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: rec.Name, Epoch: rec.Epoch, Version: rec.Version, Position: at, Serving: rec.Primary.UUID == n.UUID})
+	for _, n := range f.reg.Nodes {
+		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, UsersVersion: f.reg.Users.Version}
+		for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
+			if cfg := f.reg.Maps[id]; cfg.IsMember(n.UUID) {
+				at := protocol.Position{Epoch: cfg.Epoch, Seq: 10}
+				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: cfg.Name, Epoch: cfg.Epoch, Version: cfg.Version, Position: at, Serving: cfg.Primary.UUID == n.UUID})
 			}
 		}
-		require.NoError(c.t, c.rules.Heard(report, c.now))
+		require.NoError(f.t, f.rules.Heard(report, f.now))
 	}
 }
 
 // settle carries out the decisions of the rules. It returns the end of a change of the primary.
-func (c *cluster) settle() (done failover.Effect) {
-	for effects := c.rules.Effects(); len(effects) > 0; effects = c.rules.Effects() {
+func (f *fixture) settle() (done failover.Effect) {
+	for effects := f.rules.Effects(); len(effects) > 0; effects = f.rules.Effects() {
 		for _, e := range effects {
 			switch e.Kind {
 			case failover.EffectPropose:
-				_, _ = c.Apply(c.t.Context(), e.Command) // a refusal shows in later effects
+				_, _ = f.Apply(f.t.Context(), e.Command) // a refusal shows in later effects
 			case failover.EffectSeal:
-				c.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: c.reg.Maps[e.Map].Epoch, Seq: 10}}, c.now)
+				f.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
 			case failover.EffectOrderDone:
 				done = e
 			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectYield: // no order waits for these
 			}
 		}
-		c.rules.Tick(c.now)
+		f.rules.Tick(f.now)
 	}
 	return done
 }
 
-func (c *cluster) State() registry.Registry { return c.reg }
+func (f *fixture) State() registry.Registry { return f.reg }
 
-func (c *cluster) Apply(_ context.Context, cmd registry.Command) (registry.Registry, error) {
-	cmd.At = c.now
-	next, err := c.reg.Apply(cmd)
+func (f *fixture) Apply(_ context.Context, cmd registry.Command) (registry.Registry, error) {
+	cmd.At = f.now
+	next, err := f.reg.Apply(cmd)
 	switch {
-	case c.err != nil:
-		return c.reg, c.err
+	case f.err != nil:
+		return f.reg, f.err
 	case err != nil:
-		return c.reg, err
+		return f.reg, err
 	}
-	c.reg = next
-	if c.rules != nil {
-		c.rules.Registry(c.reg, c.now)
-		c.follow()
+	f.reg = next
+	if f.rules != nil {
+		f.rules.Registry(f.reg, f.now)
+		f.follow()
 	}
-	return c.reg, nil
+	return f.reg, nil
 }
 
-func (c *cluster) Event(fn func(*failover.Monitor, time.Time)) error {
-	fn(c.rules, c.now)
+func (f *fixture) RunEvent(fn func(*failover.Monitor, time.Time)) error {
+	fn(f.rules, f.now)
 	return nil
 }
 
-func (c *cluster) Change(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, error)) (failover.Failover, error) {
-	n, err := begin(c.rules, c.now)
+func (f *fixture) ChangePrimary(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, error)) (failover.Failover, error) {
+	n, err := begin(f.rules, f.now)
 	if err != nil {
 		return failover.Failover{}, err
 	}
-	done := c.settle()
-	require.Equal(c.t, n, done.Order)
-	require.Empty(c.t, done.Text)
+	done := f.settle()
+	require.Equal(f.t, n, done.Order)
+	require.Empty(f.t, done.Text)
 	return done.Report, nil
 }
 
-func (c *cluster) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, _ <-chan struct{}) {
-	for id, rec := range c.reg.Maps {
-		out = append(out, wire.PrimaryEvent{Map: id, Epoch: rec.Epoch, Serving: !c.lag})
+func (f *fixture) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, _ <-chan struct{}) {
+	for id, cfg := range f.reg.Maps {
+		out = append(out, wire.PrimaryEvent{Map: id, Epoch: cfg.Epoch, Serving: !f.lag})
 	}
 	return out, nil, nil // nothing changes while an order waits
 }
 
-func (c *cluster) Cluster() wire.Cluster {
+func (f *fixture) Cluster() wire.Cluster {
 	return wire.Cluster{Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
 }
 
-func (c *cluster) Witnesses() (wire.Witnesses, error) {
+func (f *fixture) Witnesses() (wire.Witnesses, error) {
 	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, nil
 }
 
-func (c *cluster) Call(_ context.Context, limit time.Duration, address, path string, message, answer any) error {
-	require.Positive(c.t, limit)
-	c.calls = append(c.calls, address+path)
-	if c.err == nil && answer != nil {
+func (f *fixture) Call(_ context.Context, limit time.Duration, address, path string, message, answer any) error {
+	require.Positive(f.t, limit)
+	f.calls = append(f.calls, address+path)
+	if f.err == nil && answer != nil {
 		text, err := json.Marshal(message)
-		require.NoError(c.t, err)
-		require.NoError(c.t, json.Unmarshal(text, answer))
+		require.NoError(f.t, err)
+		require.NoError(f.t, json.Unmarshal(text, answer))
 	}
-	return c.err
+	return f.err
 }
 
-func (c *cluster) AtLeader(next http.Handler) http.Handler {
+func (f *fixture) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c.atLeader = append(c.atLeader, r.Method+" "+r.URL.Path)
+		f.atLeader = append(f.atLeader, r.Method+" "+r.URL.Path)
 		next.ServeHTTP(w, r)
 	})
 }
 
-func (c *cluster) Add(_ context.Context, o wire.MonitorOrder) error {
-	c.monitors = append(c.monitors, "add "+o.Name+" "+o.Address)
-	return c.err
+func (f *fixture) Add(_ context.Context, o wire.MonitorOrder) error {
+	f.monitors = append(f.monitors, "add "+o.Name+" "+o.Address)
+	return f.err
 }
 
-func (c *cluster) Remove(_ context.Context, name string) error {
-	c.monitors = append(c.monitors, "remove "+name)
-	return c.err
+func (f *fixture) Remove(_ context.Context, name string) error {
+	f.monitors = append(f.monitors, "remove "+name)
+	return f.err
 }
 
-func (c *cluster) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
+func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
 
 // ask gives an order as the user root.
-func (c *cluster) ask(method, path, body string) *httptest.ResponseRecorder {
-	c.t.Helper()
-	ctx := access.WithPeer(c.t.Context(), access.Peer{Encrypted: true, Role: access.RoleClient})
+func (f *fixture) ask(method, path, body string) *httptest.ResponseRecorder {
+	f.t.Helper()
+	ctx := access.WithPeer(f.t.Context(), access.Peer{Encrypted: true, Role: access.RoleClient})
 	w := httptest.NewRecorder()
-	c.ServeHTTP(w, httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
+	f.ServeHTTP(w, httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
 	return w
 }
 
-func answerOf[T any](c *cluster, method, path, body string) (v T) {
+func answerOf[T any](c *fixture, method, path, body string) (v T) {
 	c.t.Helper()
 	w := c.ask(method, path, body)
 	require.Equal(c.t, http.StatusOK, w.Code, w.Body)
@@ -219,12 +219,12 @@ func answerOf[T any](c *cluster, method, path, body string) (v T) {
 	return v
 }
 
-func (c *cluster) refuses(code problem.Code, words, method, path, body string) {
-	c.t.Helper()
-	w := c.ask(method, path, body)
+func (f *fixture) refuses(code problem.Code, words, method, path, body string) {
+	f.t.Helper()
+	w := f.ask(method, path, body)
 	var b web.ErrorBody
-	require.NoError(c.t, json.Unmarshal(w.Body.Bytes(), &b), w.Body)
-	require.Equal(c.t, code, b.Code, b.Detail)
-	require.Equal(c.t, web.Status(code), w.Code)
-	require.Contains(c.t, b.Detail, words)
+	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &b), w.Body)
+	require.Equal(f.t, code, b.Code, b.Detail)
+	require.Equal(f.t, web.Status(code), w.Code)
+	require.Contains(f.t, b.Detail, words)
 }

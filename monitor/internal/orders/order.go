@@ -12,30 +12,35 @@ import (
 )
 
 const (
-	// followTimeout bounds the wait for the nodes to follow.
-	followTimeout = 3 * time.Second
-	// awaitPause is the time between two looks at what nodes report.
-	awaitPause = 20 * time.Millisecond
+	// nodesTimeout bounds the wait for the nodes to act on a change of the registry.
+	nodesTimeout = 3 * time.Second
+	// pollInterval is the time between two checks of the nodes' reports during that wait.
+	pollInterval = 20 * time.Millisecond
 )
 
-// order is an order on its way to its answer.
+// order is one request of an operator, while it is carried out.
 type order struct {
 	Options
-	w      http.ResponseWriter
-	r      *http.Request
-	name   string // in the path: of a node, map, monitor or user
-	by     string // the operator
-	detail string // for the log
+	w        http.ResponseWriter
+	r        *http.Request
+	name     string // the node, map, monitor or user that the path names
+	operator string // the sender, for the log and the history
+	detail   string // an action may set it, for the order's log line
 }
 
-// flag returns true if the query has name=true.
-func (o *order) flag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
+// queryFlag reports whether the query has name=true.
+func (o *order) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
 
-// propose lets the rules decide about a change of the registry, and applies it.
-func (o *order) propose(ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error)) (registry.Registry, error) {
+// propose runs decide as an event of the rules, applies the command that it returns, and returns the new registry.
+// If decide returns an error, nothing is applied. The command is committed after the event, so other commands may
+// come in between.
+func (o *order) propose(
+	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
+) (registry.Registry, error) {
 	var cmd registry.Command
 	var refusal error
-	if err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) }); err != nil {
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) })
+	if err != nil {
 		return registry.Registry{}, err
 	}
 	if refusal != nil {
@@ -44,37 +49,41 @@ func (o *order) propose(ctx context.Context, decide func(m *failover.Monitor, no
 	return o.apply(ctx, cmd)
 }
 
-// apply changes the registry, and returns the new one.
+// apply commits a command without asking the rules, and returns the new registry. Every error has a code.
 func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
-	reg, err := o.Registry.Apply(ctx, cmd)
+	reg, err := o.Store.Apply(ctx, cmd)
 	if err == nil || problem.CodeOf(err) != "" {
 		return reg, err
 	}
 	return reg, problem.Errorf(problem.Overloaded, "the registry did not apply the change: %v", err)
 }
 
-// await waits until done returns true. It runs done as an event of the rules, after each change of the
-// registry or of a primary, and after each awaitPause. It returns false after limit, or when the
-// monitor stops.
-func (o *order) await(ctx context.Context, limit time.Duration, done func(m *failover.Monitor, now time.Time) bool) (is bool) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// await waits until done returns true, and reports whether it did. It gives up after the timeout, when ctx ends, or
+// when the monitor stops. The order has taken effect by then, so most callers only note that in their answer.
+//
+// done runs as an event of the rules, so it must not block. It runs after each change of a primary or of the
+// history. Other news in the nodes' reports wakes no subscriber, so it also runs every pollInterval.
+func (o *order) await(
+	ctx context.Context, timeout time.Duration, done func(m *failover.Monitor, now time.Time) bool,
+) (ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
 		_, _, changed := o.Coordinator.Latest()
-		err := o.Coordinator.Event(func(m *failover.Monitor, now time.Time) { is = done(m, now) })
-		if is || err != nil {
-			return is
+		err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { ok = done(m, now) })
+		if ok || err != nil {
+			return ok
 		}
 		select {
 		case <-changed:
-		case <-time.After(awaitPause):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 			return false
 		}
 	}
 }
 
-// serves returns true if a map has a primary that serves in an epoch, or in a later one.
+// serves reports whether a map has a primary that serves in the given epoch, or in a later one.
 func (o *order) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 	primaries, _, _ := o.Coordinator.Latest()
 	for _, p := range primaries {
@@ -85,6 +94,6 @@ func (o *order) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 	return false
 }
 
-func noNode(name string) error {
+func unknownNode(name string) error {
 	return problem.Errorf(problem.NotFound, "no node is named %q", name)
 }

@@ -1,8 +1,13 @@
-// Package orders carries out the orders of operators. An order is a row of the table and a function
-// in a file of its own.
+// Package orders carries out the orders of operators, such as a switchover or a new map. Read orders.go first: its
+// table has a row for each order, with the path and the function that carries it out. The functions are grouped by
+// their subject, in the other files.
 //
-// Most orders change the registry. The monitor's rules decide, the monitors agree ([order.propose]),
-// and the answer waits for a short time until the nodes follow ([order.await]).
+// Most orders change the registry in three steps, for which order.go has the helpers. The monitor's rules check the
+// order and build a command, the monitors commit the command ([order.propose]), and the answer waits briefly until
+// the nodes have acted on it ([order.await]).
+//
+// An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
+// [endpoint.Router.Orders] ensure that, and nothing in this package repeats a command.
 package orders
 
 import (
@@ -21,32 +26,35 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Registry is what the monitors have agreed on. Its methods may be called concurrently.
-type Registry interface {
+// Store is this monitor's copy of the registry. Its methods may be called concurrently.
+type Store interface {
 	State() registry.Registry
 	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
 }
 
 // Coordinator runs the monitor's rules. Its methods may be called concurrently.
 type Coordinator interface {
-	// Event runs fn as one event of the rules. fn must not block.
-	Event(fn func(m *failover.Monitor, now time.Time)) error
-	// Change changes a primary. begin gives the order to the rules and returns its number.
-	Change(ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error)) (failover.Failover, error)
-	// Latest returns the primary of every map, and a channel that is closed at the next change. It is
-	// nil after the monitor has stopped.
+	// RunEvent runs fn as one event of the rules. fn must not block.
+	RunEvent(fn func(m *failover.Monitor, now time.Time)) error
+	// ChangePrimary starts a change of a primary and waits for its result. begin gives the order to the rules, and
+	// returns the order's number.
+	ChangePrimary(
+		ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error),
+	) (failover.Failover, error)
+	// Latest returns the primary of every map, the history, and a channel that is closed at the next change. The
+	// channel is nil after the monitor has stopped. Latest may be called within an event.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
 	// Cluster returns the current status.
 	Cluster() wire.Cluster
 	// Witnesses returns the last report of every node, including refused ones.
 	Witnesses() (wire.Witnesses, error)
-	// Call sends an order to a process, which does not carry it out after limit.
-	Call(ctx context.Context, limit time.Duration, address, path string, message, answer any) error
+	// Call sends an order to a node or a monitor, which does not carry it out after the timeout.
+	Call(ctx context.Context, timeout time.Duration, address, path string, message, answer any) error
 }
 
 // Membership manages the monitors. Its methods may be called concurrently.
 type Membership interface {
-	// AtLeader runs next at the leading monitor.
+	// AtLeader runs next if this monitor leads, and otherwise forwards the request to the leader, at most once.
 	AtLeader(next http.Handler) http.Handler
 	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
 	Add(ctx context.Context, o wire.MonitorOrder) error
@@ -55,26 +63,26 @@ type Membership interface {
 	AddressOf(name string) (string, bool)
 }
 
-// Options are what [Route] needs.
+// Options are the parts of the monitor that orders act on.
 type Options struct {
-	Registry    Registry
+	Store       Store
 	Coordinator Coordinator
 	Membership  Membership
 }
 
-// row is an order: where it arrives, and what it does.
-type row struct {
+// definition is a row of the table: the path of an order, and how it is carried out.
+type definition struct {
 	method, path string
-	place        place
-	do           do
-	does         string // for the index
+	location     location
+	run          action
+	summary      string // the order's line in the index of paths
 }
 
-// do carries out an order, and returns the answer.
-type do func(ctx context.Context, o *order) (any, error)
+// action carries out an order. Its result is sent as JSON, unless there is an error.
+type action func(ctx context.Context, o *order) (any, error)
 
-// with returns a do that needs the message T. An empty one is an order without options.
-func with[T any](fn func(ctx context.Context, o *order, message T) (any, error)) do {
+// withMessage returns an action that first decodes the request's body as a T. An empty body gives the zero T.
+func withMessage[T any](fn func(ctx context.Context, o *order, message T) (any, error)) action {
 	return func(ctx context.Context, o *order) (any, error) {
 		message, err := endpoint.ReadOrder[T](o.w, o.r)
 		if err != nil {
@@ -84,42 +92,70 @@ func with[T any](fn func(ctx context.Context, o *order, message T) (any, error))
 	}
 }
 
-// place says which monitor carries out an order.
-type place bool
+// location says which monitor carries out an order.
+type location bool
 
 const (
-	atLeader place = true // others pass it on
-	anywhere place = false
+	atLeader location = true  // Other monitors forward the order to the leader.
+	anywhere location = false // The monitor that receives the order carries it out.
 )
 
-var table = []row{
-	{"POST", "/v1/switchover", atLeader, with(switchover), "change the primary while it cooperates: {to}"},
-	{"POST", "/v1/failover", atLeader, with(failOver), "change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}"},
+// table lists all orders. A new one also needs its permission in pkg/transport/access/permissions.go.
+var table = []definition{
+	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary while it cooperates: {to}"},
+	{
+		"POST", "/v1/failover", atLeader, withMessage(failOver),
+		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}",
+	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
-	{"POST", wire.PathAdopt, atLeader, with(adopt), "rebuild a lost registry from the nodes: {node, reason, force}"},
-	{"POST", wire.PathMaps, atLeader, with(createMap), "create a map: {name}"},
+	{
+		"POST", wire.PathAdopt, atLeader, withMessage(adopt),
+		"rebuild a lost registry from the nodes: {node, reason, force}",
+	},
+	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name}"},
 	{"DELETE", wire.PathMaps + "/{name}", atLeader, dropMap, "drop a map with all its data: ?yes=NAME"},
-	{"GET", wire.PathBackup, atLeader, inventory, "for client -backup: maps, settings, and users with the hashes of their passwords"},
-	{"POST", wire.PathRestore, atLeader, with(beginRestore), "for client -restore: prepare a map"},
-	{"PUT", wire.PathRestore, atLeader, with(endRestore), "for client -restore: make maps visible, set users and settings"},
-	{"PUT", "/v1/nodes/{name}/maintenance", atLeader, with(maintain), "take a node out of the in-sync sets: {on}"},
-	{"POST", "/v1/nodes/{name}/moved", atLeader, moved, "record that a node's data directory was moved to its current address"},
-	{"DELETE", "/v1/nodes/{name}", atLeader, remove, "remove a node from the cluster; a spare takes its place"},
+	{
+		"GET", wire.PathBackup, atLeader, inventory,
+		"for client -backup: maps, settings, and users with the hashes of their passwords",
+	},
+	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for client -restore: prepare a map"},
+	{
+		"PUT", wire.PathRestore, atLeader, withMessage(endRestore),
+		"for client -restore: make maps visible, set users and settings",
+	},
+	{
+		"PUT", "/v1/nodes/{name}/maintenance", atLeader, withMessage(maintain),
+		"take a node out of the in-sync sets: {on}",
+	},
+	{
+		"POST", "/v1/nodes/{name}/moved", atLeader, recordMove,
+		"record that a node's data directory was moved to its current address",
+	},
+	{"DELETE", "/v1/nodes/{name}", atLeader, removeNode, "remove a node from the cluster; a spare takes its place"},
 	{"POST", "/v1/nodes/{name}/kill", anywhere, kill, "end a node's process at once, as a crash would"},
-	{"POST", "/v1/nodes/{name}/freeze", anywhere, with(freeze), "stop the process of a node or a monitor for a while: {for}"},
-	{"POST", wire.PathMonitors, atLeader, with(addMonitor), "add a monitor that is running: {name, address}"},
+	{
+		"POST", "/v1/nodes/{name}/freeze", anywhere, withMessage(freeze),
+		"stop the process of a node or a monitor for a while: {for}",
+	},
+	{"POST", wire.PathMonitors, atLeader, withMessage(addMonitor), "add a monitor that is running: {name, address}"},
 	{"DELETE", wire.PathMonitors + "/{name}", atLeader, removeMonitor, "remove a monitor"},
-	{"POST", wire.PathUsers, atLeader, with(setUser), "add a user, or give it other rights: {name, can, map}"},
-	{"DELETE", wire.PathUsers + "/{name}", atLeader, with(changeUser(registry.UserRemove)), "remove a user"},
-	{"POST", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, with(changeUser(registry.UserNewPassword)), "make a second password"},
-	{"DELETE", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, with(changeUser(registry.UserDropOldPassword)), "end the older password"},
+	{"POST", wire.PathUsers, atLeader, withMessage(setUser), "add a user, or give it other rights: {name, can, map}"},
+	{"DELETE", wire.PathUsers + "/{name}", atLeader, withMessage(userAction(registry.UserRemove)), "remove a user"},
+	{
+		"POST", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, withMessage(userAction(registry.UserNewPassword)),
+		"make a second password",
+	},
+	{
+		"DELETE", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, withMessage(userAction(registry.UserDropOldPassword)),
+		"end the older password",
+	},
 }
 
-// Index has a line for each order, for people who look for its path.
+// Index returns a line of text for each order, for the list of paths that GET / shows.
 func Index() string {
 	var b strings.Builder
 	for _, r := range table {
-		fmt.Fprintf(&b, "%-15s %-29s %s\n", r.method, r.path, r.does)
+		fmt.Fprintf(&b, "%-15s %-29s %s\n", r.method, r.path, r.summary)
 	}
 	return b.String()
 }
@@ -128,26 +164,28 @@ func Index() string {
 func Route(r *endpoint.Router, o Options) {
 	r.Orders(func(here chi.Router) {
 		leader := here.With(o.Membership.AtLeader)
-		for _, row := range table {
+		for _, def := range table {
 			to := here
-			if row.place == atLeader {
+			if def.location == atLeader {
 				to = leader
 			}
-			to.Method(row.method, row.path, handler(r, o, row))
+			to.Method(def.method, def.path, handler(r, o, def))
 		}
 	})
 }
 
-// handler carries out an order. It logs each one, with the operator and the outcome.
-func handler(router *endpoint.Router, opts Options, row row) http.HandlerFunc {
+// handler returns the HTTP handler of an order. It logs each request with the operator and the outcome, as a
+// warning, so that the log shows every intervention.
+func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var answer any
 		name, err := endpoint.Name(r)
-		o := &order{Options: opts, w: w, r: r, name: name, by: access.Sender(r)}
+		o := &order{Options: opts, w: w, r: r, name: name, operator: access.Sender(r)}
 		if err == nil {
-			answer, err = row.do(r.Context(), o)
+			answer, err = def.run(r.Context(), o)
 		}
-		line, result := router.Process.Log.Warn().Str("order", r.Method+" "+r.URL.Path).Str("by", o.by), "order carried out"
+		line := router.Process.Log.Warn().Str("order", r.Method+" "+r.URL.Path).Str("by", o.operator)
+		result := "order carried out"
 		if o.detail != "" {
 			line = line.Str("detail", o.detail)
 		}

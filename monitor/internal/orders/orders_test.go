@@ -15,7 +15,7 @@ import (
 )
 
 func TestChangesOfThePrimary(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	changed := answerOf[wire.PrimaryChanged](c, "POST", "/v1/switchover", "")
 	require.Equal(t, []string{"default", "switchover", "app1", "app2"}, []string{changed.Map, changed.Kind, changed.From, changed.To})
 	require.EqualValues(t, 2, changed.Epoch)
@@ -27,7 +27,7 @@ func TestChangesOfThePrimary(t *testing.T) {
 }
 
 func TestMaps(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	created := answerOf[wire.MapChanged](c, "POST", "/v1/maps", `{"name":"orders"}`)
 	require.Equal(t, "orders", created.Name)
 	require.True(t, created.Serving)
@@ -45,15 +45,15 @@ func TestMaps(t *testing.T) {
 
 func TestTheWaitForTheNodesIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, began := newCluster(t), time.Now()
+		c, began := newFixture(t), time.Now()
 		c.lag = true
 		require.False(t, answerOf[wire.MapChanged](c, "POST", "/v1/maps", `{"name":"late"}`).Serving)
-		require.Equal(t, followTimeout, time.Since(began))
+		require.Equal(t, nodesTimeout, time.Since(began))
 	})
 }
 
 func TestNodes(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	require.Equal(t, wire.Maintenance{Node: "app3", On: true}, answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":true}`))
 	require.True(t, c.reg.Nodes["app3"].Maintenance)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
@@ -70,7 +70,7 @@ func TestNodes(t *testing.T) {
 
 // Without force, no order stops all writes.
 func TestOrdersThatStopAllWrites(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	answerOf[protocol.Settings](c, "PATCH", "/v1/config", `{"min_copies":2}`)
 	c.refuses(problem.BadRequest, "without app2 all writes to map default would be refused", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
@@ -79,7 +79,7 @@ func TestOrdersThatStopAllWrites(t *testing.T) {
 }
 
 func TestSettings(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	require.True(t, answerOf[protocol.Settings](c, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, c.reg.Settings.Paused)
 	require.Equal(t, "want_copies is 5, and the number of nodes is 3: start more", answerOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
@@ -98,12 +98,12 @@ func TestSettings(t *testing.T) {
 }
 
 func TestAdoption(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	c.refuses(problem.StaleVersion, "the registry is well", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
 }
 
 func TestUsers(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	first := answerOf[wire.UserChanged](c, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"default"}`)
 	require.NotEmpty(t, first.Password)
 	require.Empty(t, first.Unconfirmed)
@@ -121,7 +121,7 @@ func TestUsers(t *testing.T) {
 }
 
 func TestProcesses(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	require.Equal(t, wire.Killed{Node: "app1"}, answerOf[wire.Killed](c, "POST", "/v1/nodes/app1/kill", ""))
 	for _, name := range []string{"app2", "m2"} {
 		require.Equal(t, protocol.Duration(5*time.Second), answerOf[wire.Freeze](c, "POST", "/v1/nodes/"+name+"/freeze", `{"for":"5s"}`).For)
@@ -135,7 +135,7 @@ func TestProcesses(t *testing.T) {
 }
 
 func TestMonitorsComeAndGo(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	answerOf[wire.Monitors](c, "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
 	left := answerOf[wire.Monitors](c, "DELETE", wire.PathMonitors+"/m2", "")
 	require.Equal(t, []string{"add m4 h:1", "remove m2"}, c.monitors)
@@ -160,7 +160,7 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 		{"POST", "/v1/adopt", `{"node":"app1","reason":"r","primary_is_stopped":true}`, "primary_is_stopped"},
 		{"POST", "/v1/nodes/app2/freeze", `{"for":"long"}`, "300ms"},
 	} {
-		c := newCluster(t)
+		c := newFixture(t)
 		before := c.reg.NextID
 		c.refuses(problem.BadRequest, o.why, o.method, o.path, o.body)
 		require.Equal(t, before, c.reg.NextID)
@@ -169,12 +169,12 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 }
 
 func TestOrdersArePassedOnToTheLeader(t *testing.T) {
-	c := newCluster(t)
+	c := newFixture(t)
 	for _, row := range table {
 		c.atLeader = nil
 		path := strings.ReplaceAll(row.path, "{name}", "none")
 		c.ask(row.method, path, "{}")
-		if row.place == atLeader {
+		if row.location == atLeader {
 			require.Equal(t, []string{row.method + " " + path}, c.atLeader)
 		} else {
 			require.Empty(t, c.atLeader)
@@ -187,12 +187,12 @@ func TestErrorsOfTheRegistryKeepTheirCode(t *testing.T) {
 	for _, err := range []error{
 		problem.Errorf(problem.OutcomeUnknown, "a reason"), problem.Errorf(problem.NoLeader, "a reason"),
 	} {
-		c := newCluster(t)
+		c := newFixture(t)
 		c.err = err
 		c.refuses(problem.CodeOf(err), "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 	}
 	for code := range problem.Codes() {
-		c := newCluster(t)
+		c := newFixture(t)
 		c.err = &problem.Error{Code: code, Detail: "a reason"}
 		c.refuses(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 		require.NotZero(t, web.Status(code))

@@ -16,37 +16,41 @@ import (
 // usersTimeout bounds the wait for the nodes to know a change of the users.
 const usersTimeout = time.Second
 
-// setUser adds a user, or gives another one other rights.
-func setUser(ctx context.Context, o *order, c wire.NewUser) (any, error) {
-	if err := protocol.CheckUser(c.Name, c.Can, c.Map != ""); err != nil {
+// setUser adds a user, or changes the rights of an existing one.
+func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {
+	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
 		return nil, err
 	}
-	reg := o.Registry.State()
-	if there := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == c.Name }); there && c.Key != nil {
-		return nil, problem.Errorf(problem.StaleVersion, "there is a user %s: to give it a certificate, too, use client -new-password %s -cert DIR", c.Name, c.Name)
+	reg := o.Store.State()
+	exists := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == msg.Name })
+	if exists && msg.Key != nil {
+		return nil, problem.Errorf(problem.StaleVersion,
+			"there is a user %s: to give it a certificate, too, use client -new-password %s -cert DIR",
+			msg.Name, msg.Name)
 	}
-	change := registry.ChangeUser{Do: registry.UserSet, Name: c.Name, Can: c.Can, Password: c.Key}
-	if c.Map != "" {
-		rec, err := reg.MapNamed(c.Map)
+	change := registry.ChangeUser{Do: registry.UserSet, Name: msg.Name, Can: msg.Can, Password: msg.Key}
+	if msg.Map != "" {
+		cfg, err := reg.MapNamed(msg.Map)
 		if err != nil {
 			return nil, err
 		}
-		change.Map = &rec.Map
+		change.Map = &cfg.Map
 	}
 	return o.changeUser(ctx, change)
 }
 
-// changeUser changes the passwords of a user, or removes it.
-func changeUser(do registry.UserChange) func(context.Context, *order, wire.Login) (any, error) {
+// userAction returns the function that applies one kind of change to the user that the path names.
+func userAction(do registry.UserChange) func(context.Context, *order, wire.Login) (any, error) {
 	return func(ctx context.Context, o *order, login wire.Login) (any, error) {
 		return o.changeUser(ctx, registry.ChangeUser{Do: do, Name: o.name, Password: login.Key})
 	}
 }
 
-// changeUser changes the users, and waits until the nodes know it: before that, they could refuse a
-// new user and answer a removed one. The answer has a new password, which is stored nowhere.
+// changeUser applies a change of the users, and waits until the nodes know it. Until then they could refuse a new
+// user, or answer a removed one. If the change needs a password and brings no certificate's key, one is generated.
+// Only the answer has that password: the registry stores its hash.
 func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
-	change.By = o.by
+	change.By = o.operator
 	var password string
 	if change.Password != nil && !access.IsKey(change.Password) {
 		return nil, problem.Errorf(problem.BadRequest, "the key is not what client -cert sends for a certificate")
@@ -59,21 +63,23 @@ func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any
 		return nil, err
 	}
 	out := wire.UserChanged{Name: change.Name}
+	// An existing user who only got other rights keeps the old password. The generated one is not shown then.
+	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
 	for _, u := range reg.Users.List {
-		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, func(p []byte) bool { return string(p) == string(change.Password) }) {
-			out.Password = password // a user that was there keeps its own
+		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, isNew) {
+			out.Password = password
 		}
 	}
 	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) (known bool) {
-		out.Unconfirmed, known = withoutUsers(m.Nodes(), reg.Users.Version)
+		out.Unconfirmed, known = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
 		return known
 	})
 	return out, nil
 }
 
-// withoutUsers returns the nodes that do not have a list of users yet, and whether all nodes have it
-// that are up.
-func withoutUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
+// nodesWithOldUsers returns the nodes that do not have this version of the users yet. known is true if all of them
+// are down, so that there is nothing to wait for.
+func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
 	known = true
 	for _, n := range nodes {
 		if !n.Entry.Removed && n.Report.UsersVersion < version {
