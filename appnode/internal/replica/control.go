@@ -5,12 +5,103 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
+)
+
+// core is the protocol's state machine, behind the lock of the replica. The lock also guards the
+// fields of the other types that say so: what they hold changes together with the protocol's state.
+// It is never held during disk or network access.
+type core struct {
+	wake  wake.Bell  // effects or records wait for the control loop
+	fatal chan error // capacity 1: why this replica cannot go on
+	// serving mirrors Serving for readers that take no lock.
+	serving atomic.Bool
+
+	state locked
+}
+
+// locked is the state machine for a goroutine that has the lock. A parameter of this type says that the
+// caller has it, also where the function only uses fields that the lock guards.
+type locked struct {
+	mu sync.Mutex
+	*replication.Replica
+	opts     *Options
+	assigned *protocol.MapConfig // the newest record that the state machine has not taken yet
+	connID   replication.ConnID  // the newest, of a stream in either direction
+	closed   bool                // the replica has ended
+}
+
+func newCore(opts *Options) *core {
+	return &core{wake: wake.NewBell(), fatal: make(chan error, 1), state: locked{opts: opts}}
+}
+
+// lock is the only way to the state machine. The caller must unlock what it returns.
+func (c *core) lock() *locked {
+	c.state.mu.Lock()
+	return &c.state
+}
+
+func (l *locked) unlock() { l.mu.Unlock() }
+
+// die ends the replica: its disk has failed, or an invariant is broken.
+func (c *core) die(err error) {
+	select {
+	case c.fatal <- err:
+	default: // it is ending already
+	}
+}
+
+// assign hands the control loop a map record. Older ones change nothing.
+func (c *core) assign(rec protocol.MapConfig) {
+	core := c.lock()
+	defer core.unlock()
+	if rec.Version > core.MapConfig().Version && (core.assigned == nil || rec.Version > core.assigned.Version) {
+		core.assigned = &rec
+		c.wake.Ring()
+	}
+}
+
+// commit returns the commit seq.
+func (c *core) commit() protocol.Seq {
+	core := c.lock()
+	defer core.unlock()
+	return core.Commit()
+}
+
+// newConn returns the number of a new connection.
+func (l *locked) newConn() replication.ConnID {
+	l.connID++
+	return l.connID
+}
+
+// notServing says why this replica does not answer as a primary.
+func (l *locked) notServing() error {
+	rec, o := l.MapConfig(), l.opts
+	switch {
+	case l.State() == protocol.StateFenced:
+		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, rec.Epoch)
+	case rec.Primary == o.Me:
+		return problem.RetryLater(problem.NoPrimary, "%s is taking over and does not serve yet", o.Name)
+	case rec.Epoch == 0:
+		return problem.RetryLater(problem.NoPrimary, "the map has no primary yet")
+	case rec.Primary.UUID == o.Me.UUID:
+		return problem.RetryLater(problem.NoPrimary, "%s was the primary and has started again: it waits until the monitors have chosen the next primary", o.Name)
+	}
+	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(rec.Primary.UUID))
+}
+
+// An idle replica wakes up with its node's heartbeats, every tickTogether, as do the standbys
+// that it sends confirms to. The next tick may then be tickLate late.
+const (
+	tickTogether = 100 * time.Millisecond
+	tickLate     = 12 * time.Millisecond
 )
 
 // control is the loop that carries out what the protocol's state machine decides, in order:
@@ -60,13 +151,6 @@ func (c *control) run(ctx context.Context) error {
 		timer.Reset(c.untilTick())
 	}
 }
-
-// An idle replica wakes up with its node's heartbeats, every tickTogether, as do the standbys
-// that it sends confirms to. The next tick may then be tickLate late.
-const (
-	tickTogether = 100 * time.Millisecond
-	tickLate     = 12 * time.Millisecond
-)
 
 // untilTick returns how long the control loop may rest if nothing happens.
 func (c *control) untilTick() time.Duration {
@@ -243,4 +327,34 @@ func (c *control) endRole() {
 		c.role.Wait()
 		c.cancel = nil
 	}
+}
+
+// moment is when something last happened, by the monotonic clock: its age stays right when
+// the wall clock jumps. Any goroutine may use it.
+type moment struct {
+	began time.Time
+	since atomic.Int64 // nanoseconds after began; 0: it has not happened
+}
+
+func newMoment() *moment { return &moment{began: time.Now()} }
+
+func (m *moment) note() { m.since.Store(max(1, int64(time.Since(m.began)))) }
+
+func (m *moment) forget() { m.since.Store(0) }
+
+// last returns the zero time if it has not happened.
+func (m *moment) last() time.Time {
+	if since := m.since.Load(); since > 0 {
+		return m.began.Add(time.Duration(since))
+	}
+	return time.Time{}
+}
+
+// age returns the time since it happened, 0 if it has not.
+func (m *moment) age() time.Duration {
+	since := m.since.Load()
+	if since == 0 {
+		return 0
+	}
+	return time.Since(m.began) - time.Duration(since)
 }

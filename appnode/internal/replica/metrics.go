@@ -14,6 +14,19 @@ import (
 	"understudy.example/pkg/protocol/replication"
 )
 
+// transferBuckets are of what takes as long as reading or writing the whole map:
+// 10 ms to 10 min.
+var transferBuckets = []float64{.01, .03, .1, .3, 1, 3, 10, 30, 60, 120, 300, 600}
+
+// results are the values of the label result.
+const (
+	resultOK     = "ok"
+	resultFailed = "failed"
+)
+
+// troubleLabel stands for what a standby reports of itself: its disk is full, or has failed.
+const troubleLabel = "trouble"
+
 // Metrics are what a replica measures of its own work. Gauges that mirror its
 // status are the server's.
 type Metrics struct {
@@ -34,16 +47,6 @@ type Metrics struct {
 	relayed     prometheus.Counter
 	collections []prometheus.Collector
 }
-
-// transferBuckets are of what takes as long as reading or writing the whole map:
-// 10 ms to 10 min.
-var transferBuckets = []float64{.01, .03, .1, .3, 1, 3, 10, 30, 60, 120, 300, 600}
-
-// results are the values of the label result.
-const (
-	resultOK     = "ok"
-	resultFailed = "failed"
-)
 
 // NewMetrics registers the replica's metrics.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
@@ -137,6 +140,22 @@ func resultOf(err error) string {
 	return resultOK
 }
 
+// removed counts the standbys that a record removes from the set of the one
+// before because this primary has asked for it, and returns them.
+func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapConfig) (standbys []protocol.UUID) {
+	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
+		return nil
+	}
+	reason := cmp.Or(replication.RemovalLabels[asked.Reason], troubleLabel)
+	for _, u := range before.InSync {
+		if !rec.IsInSync(u) {
+			m.removals.WithLabelValues(reason).Inc()
+			standbys = append(standbys, u)
+		}
+	}
+	return standbys
+}
+
 // countedReader and countedWriter add what passes to a counter.
 type (
 	countedReader struct {
@@ -163,21 +182,53 @@ func (c countedWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// troubleLabel stands for what a standby reports of itself: its disk is full, or has failed.
-const troubleLabel = "trouble"
+// Measures is what a replica knows of its own size and load at one moment.
+type Measures struct {
+	View    int // replicas that must hold a record before it is acknowledged; 0 in other roles than primary
+	Lags    []Lag
+	Streams bool          // at a standby: the primary is on the stream
+	Heard   time.Duration // since the primary was last heard on it; -1 where it was not
 
-// removed counts the standbys that a record removes from the set of the one
-// before because this primary has asked for it, and returns them.
-func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapConfig) (standbys []protocol.UUID) {
-	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
-		return nil
+	Watchers               int
+	Keys                   int
+	StateBytes, StateLimit int64 // as -max-bytes counts them; no limit: 0
+	Sessions, RequestKeys  int   // whose answers are remembered
+	JournalBytes           int64 // written since the start
+}
+
+// Lag is how far a standby is behind, as its primary sees it.
+type Lag struct {
+	UUID      protocol.UUID
+	Connected bool
+	InView    bool
+	Records   uint64
+	Bytes     int64         // about, of the journal
+	Age       time.Duration // of the oldest record that it has not acknowledged; known only in the view
+}
+
+// Measures measures the replica. It never waits for a disk.
+func (r *Replica) Measures() Measures {
+	view := r.published.view.Load()
+	m := Measures{
+		Heard: -1, Streams: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
+		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes, JournalBytes: r.records.written.Load(),
 	}
-	reason := cmp.Or(replication.RemovalLabels[asked.Reason], troubleLabel)
-	for _, u := range before.InSync {
-		if !rec.IsInSync(u) {
-			m.removals.WithLabelValues(reason).Inc()
-			standbys = append(standbys, u)
-		}
+	m.Sessions, m.RequestKeys = view.Remembered()
+	now := time.Now()
+	if _, at := r.PrimaryHeard(); !at.IsZero() {
+		m.Heard = now.Sub(at)
 	}
-	return standbys
+	core := r.core.lock()
+	last, peers := core.Last().Seq, core.Primary().Peers(now)
+	if core.Role() == protocol.RolePrimary {
+		m.View = core.Primary().Copies()
+	}
+	core.unlock()
+	for _, p := range peers {
+		m.Lags = append(m.Lags, Lag{
+			UUID: p.UUID, Connected: p.Connected, InView: p.InView, Records: uint64(last - min(p.Durable, last)),
+			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Behind,
+		})
+	}
+	return m
 }

@@ -1,14 +1,17 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"understudy.example/appnode/internal/journal"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
@@ -213,6 +216,74 @@ func (r *records) applyBatch(b *batch, commit protocol.Seq) (err error) {
 	return err
 }
 
+// A transaction can delete a million keys. A standby that applied it with the core locked would answer neither its
+// primary nor the monitors meanwhile, and would be taken for dead.
+
+// errLarge tells that the next record is a large transaction.
+var errLarge = errors.New("a large transaction is next")
+
+// large is a large transaction that a standby applies without the lock of the core. Nothing else is applied meanwhile.
+type large struct {
+	batch *batch // begins with it
+	state *store.Map
+}
+
+// beginLarge has applyLarge apply the next record.
+func (r *records) beginLarge(_ *locked, b *batch) {
+	r.large = &large{b, r.following}
+	r.following = nil
+	r.begun.Ring()
+}
+
+// applyLarge applies large transactions until ctx ends.
+func (r *records) applyLarge(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.begun:
+		}
+		core := r.core.lock()
+		l := r.large
+		var data []byte
+		if l != nil {
+			data = l.batch.chunk.data
+		}
+		core.unlock()
+		if l == nil {
+			continue
+		}
+		rec, _, err := journal.ParseRecord(data)
+		if err == nil {
+			err = applyRecord(l.state, rec)
+		}
+		core = r.core.lock()
+		r.endLarge(core, l, rec, err)
+		core.unlock()
+	}
+}
+
+// endLarge takes in the state after a large transaction, unless this replica was given another one or
+// begins to be primary.
+func (r *records) endLarge(core *locked, l *large, rec journal.Record, err error) {
+	if r.large != l {
+		return
+	}
+	r.large = nil
+	if !r.mayPublish(core) {
+		return // the transaction is still in the tail
+	}
+	if err == nil {
+		l.batch.chunk, err = l.batch.chunk.after(rec.Seq)
+	}
+	if err != nil {
+		r.core.die(fmt.Errorf("apply large transaction %s: %w", rec.Position(), err))
+		return
+	}
+	r.following = l.state
+	r.publish(core)
+}
+
 // judged has every batch of the tail hold the state after it, as those do that a primary judges. It returns the newest
 // state. The core is not locked while it applies the tail, which can have large transactions: between two roles nothing
 // else uses the tail.
@@ -319,4 +390,256 @@ func (r *records) checkJournal() {
 	if err := r.opts.Journal.Err(); err != nil {
 		r.core.die(err)
 	}
+}
+
+// batch is a run of records that enter the journal together.
+type batch struct {
+	chunk chunk
+	buf   []byte // the chunk with the journal's headroom before it, until it is written
+
+	// The fields below are set while this replica is primary: it has applied the records
+	// when it judged the requests.
+	state *store.View // after the batch; nil if it has no records
+	at    time.Time   // when it was appended
+	// writes are the requests that were not answered yet. They are answered when all
+	// records up to chunk.last are committed. That goes for refused ones, too: they were
+	// judged on a state that holds these records.
+	writes  []judged
+	granted []kv.Lease // by these requests
+}
+
+// chunk is a run of back-to-back encoded records with contiguous seqs.
+type chunk struct {
+	first, last protocol.Seq
+	data        []byte
+}
+
+// upTo returns the part of the chunk that ends with seq, which it holds.
+func (c chunk) upTo(seq protocol.Seq) (chunk, error) {
+	if c.last <= seq {
+		return c, nil
+	}
+	rest, err := c.after(seq)
+	if err != nil {
+		return c, err
+	}
+	size := len(c.data) - len(rest.data)
+	c.data, c.last = c.data[:size:size], seq
+	return c, nil
+}
+
+// after returns the part of the chunk behind seq, which it holds.
+func (c chunk) after(seq protocol.Seq) (chunk, error) {
+	for c.first <= seq {
+		_, n, err := journal.ParseRecord(c.data)
+		if err != nil {
+			return c, fmt.Errorf("records from %d: %w", c.first, err)
+		}
+		c.data, c.first = c.data[n:], c.first+1
+	}
+	return c, nil
+}
+
+// apply applies the chunk's records up to upTo. It returns the rest of the chunk. If large is not set, it stops at a
+// large transaction with errLarge.
+func (c chunk) apply(m *store.Map, upTo protocol.Seq, large bool) (rest chunk, err error) {
+	for len(c.data) > 0 && c.first <= upTo {
+		rec, n, err := journal.ParseRecord(c.data)
+		if err != nil {
+			return c, fmt.Errorf("record %d: %w", c.first, err)
+		}
+		if have := m.Position().Seq; rec.Seq != have+1 {
+			return c, fmt.Errorf("record %d comes after %d", rec.Seq, have)
+		}
+		if rec.Kind == journal.LargeTxn && !large {
+			return c, errLarge
+		}
+		if err := applyRecord(m, rec); err != nil {
+			return c, fmt.Errorf("record %s: %w", rec.Position(), err)
+		}
+		c.data, c.first = c.data[n:], rec.Seq+1
+	}
+	return c, nil
+}
+
+func applyRecord(m *store.Map, rec journal.Record) error {
+	switch rec.Kind {
+	case journal.EpochStart:
+		return m.ApplyEpochStart(rec.Position(), rec.Payload)
+	case journal.Profile:
+		return m.ApplyProfile(rec.Position(), rec.Payload)
+	case journal.Txn, journal.LargeTxn:
+		return m.ApplyTxn(rec.Position(), rec.Payload)
+	}
+	return fmt.Errorf("record %s is of an unknown kind %d", rec.Position(), rec.Kind)
+}
+
+// published is the state that clients read, and what they watch.
+type published struct {
+	opts *Options
+	core *core
+	// view is every record up to the commit seq, as far as it has been applied. Never nil.
+	// It changes under the lock of the core.
+	view     atomic.Pointer[store.View]
+	notifier *notifier // has its own lock
+
+	started   time.Time
+	recovered protocol.Seq // the last record of the journal at the start
+
+	// The lock of the core guards the fields below.
+	waiting []stateWait // readers that wait for a state
+	history int64       // what it takes, in bytes
+}
+
+// stateWait is a reader that waits for a state.
+type stateWait struct {
+	ready func(*store.View) bool
+	done  chan struct{}
+}
+
+// show publishes a state.
+func (p *published) show(core *locked, view *store.View) {
+	p.opts.Siblings.changes.Add(1)
+	p.view.Store(view)
+	p.notifier.ring()
+	_, history := view.History()
+	p.opts.Siblings.history.Add(history - p.history)
+	p.history = history
+	p.wakeReaders(core)
+}
+
+// wakeReaders wakes those whose state is published.
+func (p *published) wakeReaders(_ *locked) {
+	if len(p.waiting) == 0 {
+		return
+	}
+	view := p.view.Load()
+	p.waiting = slices.DeleteFunc(p.waiting, func(w stateWait) bool {
+		if !w.ready(view) {
+			return false
+		}
+		close(w.done)
+		return true
+	})
+}
+
+// header returns what an answer from a state begins with.
+func (p *published) header(view *store.View) kv.Header {
+	h := view.Header()
+	h.Node = p.opts.Name
+	return h
+}
+
+// await waits until the published state is ready, and tells whether it is.
+func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.View) bool) bool {
+	if ready(p.view.Load()) {
+		return true
+	}
+	w := stateWait{ready, make(chan struct{})}
+	core := p.core.lock()
+	if core.closed || ready(p.view.Load()) {
+		core.unlock()
+		return ready(p.view.Load())
+	}
+	p.waiting = append(p.waiting, w)
+	core.unlock()
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	select {
+	case <-w.done:
+		return ready(p.view.Load())
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+	core = p.core.lock()
+	defer core.unlock()
+	p.waiting = slices.DeleteFunc(p.waiting, func(o stateWait) bool { return o.done == w.done })
+	return false
+}
+
+// awaitSeq waits until a record is applied, and tells whether it is.
+func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, limit time.Duration) bool {
+	return p.await(ctx, limit, func(v *store.View) bool { return v.Position().Seq >= seq })
+}
+
+// awaitStart waits, for a time after the start, until the records that the journal had are applied.
+// Before, only the primary knows which of them are committed.
+func (p *published) awaitStart(ctx context.Context) {
+	if left := startWait - time.Since(p.started); left > 0 {
+		p.awaitSeq(ctx, p.recovered, left)
+	}
+}
+
+// close ends every wait for a state, after the end of the replica.
+func (p *published) close(_ *locked) {
+	for _, w := range p.waiting {
+		close(w.done)
+	}
+	p.waiting = nil
+	p.opts.Siblings.history.Add(-p.history)
+	p.opts.Siblings.replicas.Add(-1)
+}
+
+// room is whether the disk has room. Any goroutine may ask.
+type room struct {
+	opts *Options
+	core *core
+	// full: the disk had no room for the last batch.
+	full atomic.Bool
+	// stuck: it has none for a small file that must be written first, whatever else there
+	// is room for. That is an accepted epoch, or records that are to be set aside.
+	stuck atomic.Bool
+	// gone: the files have lost their names. That is a full disk for good: reads go on, and what
+	// this replica holds in memory may be all that is left.
+	gone atomic.Bool
+}
+
+// errGone is a full disk for all that writes.
+var errGone = fmt.Errorf("the journal was deleted, renamed or replaced: %w", syscall.ENOSPC)
+
+// reserve makes sure of room in the journal, and notes whether there is. Any error but a
+// full disk ends the replica.
+func (r *room) reserve(n int) error {
+	if r.gone.Load() {
+		return errGone
+	}
+	err := r.opts.Journal.Reserve(n)
+	switch {
+	case err == nil:
+		if !r.stuck.Load() && r.full.Swap(false) {
+			r.opts.Log.Info().Msg("the disk has room again")
+		}
+	case disk.IsFull(err):
+		r.fillUp(err)
+	default:
+		r.core.die(fmt.Errorf("reserve room in the journal: %w", err))
+	}
+	return err
+}
+
+// isFull tells whether err is that of a full disk, and the journal can still be used. It
+// notes that the disk is full.
+func (r *room) isFull(err error) bool {
+	if !disk.IsFull(err) || r.opts.Journal.Err() != nil {
+		return false
+	}
+	r.fillUp(err)
+	return true
+}
+
+// fillUp notes that the disk is full.
+func (r *room) fillUp(err error) {
+	if !r.full.Swap(true) {
+		r.opts.Log.Error().Err(err).Msg("the disk is full, nothing can be written")
+		r.opts.Changed()
+	}
+}
+
+// refusal is the answer to a write while the disk is full. If the files are gone, the write can wait
+// for the next primary.
+func (r *room) refusal() error {
+	if r.gone.Load() {
+		return problem.RetryLater(problem.NoPrimary, "the data directory of %s was deleted, renamed or replaced: it takes no more writes, and reads go on", r.opts.Name)
+	}
+	return problem.RetryLater(problem.DiskFull, "the disk of %s is full: make room on it; reads go on", r.opts.Name)
 }

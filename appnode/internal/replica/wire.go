@@ -90,3 +90,15 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 	}
 	return m, nil
 }
+
+// refused takes the map record from the frame with which the other side ends a stream.
+func (c *core) refused(h frame.Header, payload []byte) error {
+	var m refuseMessage
+	if h.Type != frameRefuse || json.Unmarshal(payload, &m) != nil {
+		return fmt.Errorf("the primary sent a frame of type %d where its welcome belongs", h.Type)
+	}
+	if m.Record != nil {
+		c.assign(*m.Record)
+	}
+	return &problem.Error{Code: m.Code, Detail: m.Detail}
+}

@@ -1,7 +1,12 @@
 package replica
 
 import (
+	"bytes"
 	"context"
+	"fmt"
+	"net"
+	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -245,4 +250,85 @@ func TestAQuestionAtADeposedPrimary(t *testing.T) {
 		require.Error(t, got.err, got.value)
 		r.net.HealAll()
 	})
+}
+
+// writes records what a connection is given at once.
+type writes struct {
+	net.Conn
+	all [][]byte
+}
+
+func (w *writes) Write(b []byte) (int, error) {
+	w.all = append(w.all, bytes.Clone(b))
+	return len(b), nil
+}
+
+func TestSmallPiecesAreWrittenTogether(t *testing.T) {
+	s, conn := NewSiblings(0), new(writes)
+	n, err := s.write(conn, [][]byte{nil, []byte("head"), []byte("records"), []byte("numbers")})
+	require.NoError(t, err)
+	require.EqualValues(t, 18, n)
+	require.Equal(t, [][]byte{[]byte("headrecordsnumbers")}, conn.all)
+	_, err = s.write(conn, [][]byte{make([]byte, 10*together)})
+	require.NoError(t, err)
+	require.Len(t, conn.all, 2, "a large piece is not copied")
+}
+
+// BenchmarkWrite measures the whole way of a write to two replicas, over a network and
+// disks in memory, which cost less than real ones.
+func BenchmarkWrite(b *testing.B) {
+	for _, writers := range []int{1, 64} {
+		for _, named := range []bool{false, true} {
+			b.Run(fmt.Sprintf("writers=%d/id=%v", writers, named), func(b *testing.B) { benchWrite(b, writers, 0, named) })
+		}
+	}
+}
+
+// BenchmarkWatched measures what watchers whose keys are quiet cost the writers.
+func BenchmarkWatched(b *testing.B) {
+	for _, watchers := range []int{0, 100, 1000} {
+		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) { benchWrite(b, 64, watchers, false) })
+	}
+}
+
+func benchWrite(b *testing.B, writers, watchers int, named bool) {
+	r := &rig{t: b, net: memnet.New(1), grow: 12}
+	r.desk = newDesk(r)
+	defer r.end()
+	r.addMember("a")
+	r.addMember("b")
+	r.desk.promote("a")
+	r.desk.waitInSync("a", "b")
+	a := r.member("a")
+	ctx, cancel := context.WithCancel(context.Background())
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	for range watchers {
+		w := a.watch(1, "quiet/")
+		watching.Go(func() {
+			defer w.Close()
+			for ctx.Err() == nil {
+				if _, err := w.Next(ctx, time.Second); err != nil {
+					return
+				}
+			}
+		})
+	}
+	b.ReportAllocs()
+	b.ResetTimer()
+	var all sync.WaitGroup
+	for w := range writers {
+		all.Go(func() {
+			for i := w; i < b.N; i += writers {
+				txn := put(fmt.Sprintf("user/%06d/name", i*7919%10_000), "a value of thirty-two bytes, yes")
+				if named {
+					txn.ID = kv.ID{Key: "8e03978e-40d5-" + strconv.Itoa(i)}
+				}
+				require.NoError(b, a.send(ctx, txn).err)
+			}
+		})
+	}
+	all.Wait()
+	b.StopTimer()
 }

@@ -3,8 +3,10 @@ package replica
 import (
 	"bufio"
 	"encoding/json"
+	"fmt"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,8 +14,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/journal"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/wire"
 )
@@ -281,4 +286,30 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 
 func epochStartAt(p protocol.Position) []byte {
 	return journal.AppendRecord(nil, &journal.Record{Epoch: p.Epoch, Seq: p.Seq, Kind: journal.EpochStart})
+}
+
+// A link may need several seconds for the largest record. The standby gets it nevertheless.
+func TestTheLargestRecordOnASlowLink(t *testing.T) {
+	testsize.FullOnly(t)
+	for _, rate := range []int{20 << 20, 2 << 20, 512 << 10} {
+		t.Run(fmt.Sprint(rate), func(t *testing.T) {
+			inRig(t, nil, func(t *testing.T, r *rig) {
+				r.grow = 12
+				r.addMember("a")
+				r.addMember("b")
+				a, b := r.member("a"), r.member("b")
+				r.desk.promote("a")
+				r.desk.waitInSync("a", "b")
+				r.net.SetLink("a", "b", memnet.Link{Rate: rate})
+				r.net.SetLink("b", "a", memnet.Link{Rate: rate})
+				txn := &kv.Txn{}
+				for i := range 5 {
+					txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: strings.Repeat("x", kv.MaxValue)})
+				}
+				require.NoError(t, (<-a.begin(txn)).err)
+				r.desk.waitInSync("a", "b")
+				r.sameState(a, b)
+			})
+		})
+	}
 }

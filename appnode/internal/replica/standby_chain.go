@@ -17,7 +17,6 @@ import (
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/web"
-	"understudy.example/pkg/transport/wire"
 )
 
 // In a chain, a standby gets the records from the standby before it. Its stream to the primary stays, for
@@ -43,11 +42,6 @@ const (
 	chainPatience = 32 * time.Second
 	chainTrust    = 10 * time.Second
 )
-
-// epochName tells apart all epochs of all maps, also if a cluster was copied.
-func epochName(epoch protocol.Epoch, primary protocol.ReplicaBoot) string {
-	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Boot)
-}
 
 // neighbour is the standby before this one in the chain, which sends it the records.
 type neighbour struct {
@@ -75,18 +69,9 @@ func (s *incoming) upstream() protocol.UUID {
 	return s.primary
 }
 
-// standbyBefore returns the standby that is to send the records; empty: the primary is.
-func (f *standby) standbyBefore() protocol.UUID {
-	if !f.settings.chained.Load() {
-		return ""
-	}
-	core := f.core.lock()
-	defer core.unlock()
-	rec := core.MapConfig()
-	if u := rec.Upstream(f.opts.Me.UUID); u != rec.Primary.UUID {
-		return u
-	}
-	return ""
+// epochName tells apart all epochs of all maps, also if a cluster was copied.
+func epochName(epoch protocol.Epoch, primary protocol.ReplicaBoot) string {
+	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Boot)
 }
 
 // followChain gets the records from the standby before this one whenever there is one, until ctx ends.
@@ -107,6 +92,20 @@ func (f *standby) followChain(ctx context.Context, s *incoming) {
 		end()
 		taker.Wait()
 	}
+}
+
+// standbyBefore returns the standby that is to send the records; empty: the primary is.
+func (f *standby) standbyBefore() protocol.UUID {
+	if !f.settings.chained.Load() {
+		return ""
+	}
+	core := f.core.lock()
+	defer core.unlock()
+	rec := core.MapConfig()
+	if u := rec.Upstream(f.opts.Me.UUID); u != rec.Primary.UUID {
+		return u
+	}
+	return ""
 }
 
 // takeFrom gets the records from another standby until ctx ends. After each failure it waits longer.
@@ -213,16 +212,4 @@ func (f *standby) sendRecords(conn net.Conn, gone <-chan struct{}, s *incoming, 
 		}
 		next = chunks[len(chunks)-1].last + 1
 	}
-}
-
-// dial connects to the stream of another replica.
-func (f *standby) dial(ctx context.Context, to protocol.UUID, query url.Values) (net.Conn, *bufio.Reader, error) {
-	address, ok := f.opts.Address(to)
-	if !ok {
-		return nil, nil, fmt.Errorf("the address of %s is not known yet", f.opts.NameOf(to))
-	}
-	query.Set("map", strconv.FormatUint(uint64(f.opts.Map), 10))
-	ctx, cancel := context.WithTimeout(ctx, f.atLeast(dialTimeout))
-	defer cancel()
-	return frame.Dial(ctx, f.opts.Dial, address, wire.PathStream+"?"+query.Encode(), StreamProtocol)
 }

@@ -3,16 +3,123 @@ package replica
 import (
 	"context"
 	"fmt"
+	"runtime"
+	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/testkit/memnet"
 )
+
+// dial is a lease clock with one round every so often, in a time of its own.
+type dial struct {
+	leaseClock
+	at    time.Time
+	round uint64
+}
+
+func newDial() *dial {
+	d := &dial{at: time.Now()}
+	d.leases = map[kv.LeaseID]leaseTime{}
+	return d
+}
+
+func (d *dial) start(id kv.LeaseID, t leaseTime) { d.leaseClock.start(id, t, d.at) }
+
+// pass lets time pass, and begins a round. What was written is committed after wait.
+func (d *dial) pass(step, wait time.Duration) {
+	d.at = d.at.Add(step)
+	d.round++
+	d.joined(leaseRound{d.round, d.at, protocol.Seq(d.round)})
+	behind := uint64(wait / step)
+	d.count(d.round, protocol.Seq(max(behind, d.round)-behind), d.at)
+}
+
+// until passes the time until a lease has run out, and returns how long that took.
+func (d *dial) until(t *testing.T, step, wait time.Duration) time.Duration {
+	t.Helper()
+	began := d.at
+	for len(d.runOut()) == 0 {
+		require.Less(t, d.at.Sub(began), time.Hour, "it does not end")
+		d.pass(step, wait)
+	}
+	return d.at.Sub(began)
+}
+
+// No lease ends early, and without a lock hardly late, however long writes take to be committed.
+func TestLeasesEndOnTime(t *testing.T) {
+	for _, step := range []time.Duration{time.Millisecond, 30 * time.Millisecond, leaseTick, 130 * time.Millisecond, leaseStep} {
+		for _, wait := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond, 700 * time.Millisecond} {
+			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, time.Minute} {
+				d := newDial()
+				d.start(1, leaseTime{ttl: time.Hour}) // keeps the clock going
+				for range 20 {
+					d.pass(step, wait)
+				}
+				d.at = d.at.Add(step / 2) // between two rounds
+				d.start(2, leaseTime{ttl: ttl})
+				took := d.until(t, step, wait)
+				require.GreaterOrEqual(t, took, ttl)
+				require.LessOrEqual(t, took, ttl+wait+2*step)
+			}
+		}
+	}
+}
+
+// A round that waits for a commit for more than a second does not count.
+func TestRoundsThatTakeTooLongDoNotCount(t *testing.T) {
+	d := newDial()
+	d.start(1, leaseTime{ttl: 10 * time.Second})
+	for range 1000 {
+		d.pass(leaseTick, leaseWait+2*leaseTick)
+	}
+	require.Zero(t, d.now)
+	require.LessOrEqual(t, len(d.rounds), int(leaseWait/leaseTick)+1, "the others are forgotten")
+	require.Greater(t, d.until(t, leaseTick, 0), 10*time.Second-leaseWait-leaseStep)
+}
+
+// After a pause of the machine, the clock goes on by one step.
+func TestAPauseIsOneStep(t *testing.T) {
+	d := newDial()
+	d.start(1, leaseTime{ttl: 10 * time.Second})
+	d.pass(time.Minute, 0)
+	require.Equal(t, leaseStep, d.now)
+	d.at = d.at.Add(time.Minute)
+	d.start(2, leaseTime{ttl: time.Second})
+	took := d.until(t, leaseTick, 0)
+	require.GreaterOrEqual(t, took, time.Second)
+	require.LessOrEqual(t, took, time.Second+2*leaseTick)
+}
+
+// The times of the longest leases are right, also after years.
+func TestTheLongestLeases(t *testing.T) {
+	for _, age := range []time.Duration{0, 100 * 365 * 24 * time.Hour} {
+		for _, ttl := range []time.Duration{kv.MinTTL, kv.MaxTTL - time.Second, kv.MaxTTL} {
+			for _, lock := range []bool{false, true} {
+				d := newDial()
+				d.now = age
+				d.start(1, leaseTime{ttl: ttl, lock: lock})
+				require.Equal(t, ttl, d.left(d.leases[1], d.at))
+				d.now += ttl / 2
+				require.Equal(t, ttl-ttl/2, d.left(d.leases[1], d.at))
+				require.Empty(t, d.runOut())
+				d.next = 0 // as after an hour
+				require.Empty(t, d.runOut())
+				require.Greater(t, d.next, d.now)
+			}
+		}
+	}
+}
 
 const ttl = 10 * time.Second
 
@@ -333,4 +440,108 @@ func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
 		a.holds("k")
 		require.GreaterOrEqual(t, time.Since(began), ttl+sealed)
 	})
+}
+
+// Each of these writes fills a batch alone. What the primary writes by itself has its turn nevertheless: leases
+// end, and the history does not grow without bound.
+func TestHousekeepingBesideLargeWrites(t *testing.T) {
+	inRig(t, nil, func(t *testing.T, r *rig) {
+		r.grow = 10
+		r.addMember("a")
+		a := r.member("a")
+		r.desk.promote("a")
+		r.desk.waitInSync("a")
+		a.disk.Slow("journal sync", 50*time.Millisecond)
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		for i := range 4 {
+			writers.Go(func() {
+				for ctx.Err() == nil {
+					a.send(ctx, put(fmt.Sprint("large-", i), strings.Repeat("x", maxBatch)))
+				}
+			})
+		}
+		a.keep("k", time.Second)
+		time.Sleep(time.Second + late)
+		require.Empty(t, a.state().LeaseCount())
+		_, bytes := a.state().History()
+		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Siblings.historyLimit)
+	})
+}
+
+// Where the disk has no room for the end of a lease, the writer waits for room. Its CPU is for others.
+func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
+	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		a.keep("k", ttl)
+		a.disk.FailAlways("journal prepare", syscall.ENOSPC)
+		for size := testSegment / 2; size > 0; size /= 2 {
+			for i := 0; (<-a.begin(put("fill", strings.Repeat("x", size)))).err == nil; i++ {
+				require.Less(t, i, 1000, "the disk is never full")
+			}
+		}
+		time.Sleep(2 * ttl)
+		require.Equal(t, 1, a.state().LeaseCount())
+		a.disk.Heal("journal prepare")
+		time.Sleep(2 * time.Second)
+		a.replica.CheckRoom()
+		time.Sleep(time.Second)
+		require.Zero(t, a.state().LeaseCount())
+		r.sameState(a, b)
+	})
+}
+
+// A map that nobody writes to gives the memory of its history back, and then writes nothing more.
+func TestAnIdleMapForgetsItsHistory(t *testing.T) {
+	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		a.fill("k", 30<<10)
+		a.fill("k", 30<<10)
+		time.Sleep(store.KeepHistory + 3*markEvery)
+		for _, m := range []*member{a, b} {
+			_, bytes := m.state().History()
+			require.Less(t, bytes, int64(10<<10), m.name)
+		}
+		last := a.seq()
+		time.Sleep(store.KeepHistory)
+		require.Equal(t, last, a.seq())
+	})
+}
+
+// Requests that left the queue take no memory in it, however long others follow.
+func TestTheQueueKeepsNoRequests(t *testing.T) {
+	g := &ownEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
+	g.current = g
+	var gone []weak.Pointer[kv.Txn]
+	for range 9 {
+		w := &write{txn: put("k", strings.Repeat("x", 1000)), done: make(chan result, 1)}
+		gone = append(gone, weak.Make(w.txn))
+		g.queue = append(g.queue, w)
+	}
+	g.queue = append(g.queue, &write{at: time.Now()})
+	require.Len(t, g.take(journal.MarkSize+5*journal.RecordHeader), 5)
+	core := g.core.lock()
+	g.expire(core, time.Now(), time.Minute) // four have waited for longer
+	core.unlock()
+	require.Len(t, g.queue, 1)
+	runtime.GC()
+	for i, txn := range gone {
+		require.Nil(t, txn.Value(), i)
+	}
+	runtime.KeepAlive(g)
+}
+
+// The keys of an abandoned restore are discarded. The former keys of a map never are.
+func TestAnAbandonedRestoreEnds(t *testing.T) {
+	for last, ends := range map[kv.Step]bool{kv.StepAdd: true, kv.StepSwap: false} {
+		inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+			for _, step := range []kv.Step{kv.StepBegin, last} {
+				_, err := a.replica.Txn(t.Context(), &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: step, ID: 1, Replace: true}).Op()}})
+				require.NoError(t, err)
+			}
+			m := a.state().Map(0)
+			require.Zero(t, abandoned(m, &clock{m.MapTime(), time.Now().Add(-keepStage)}))
+			require.Equal(t, ends, abandoned(m, &clock{m.MapTime() + 1, time.Now().Add(-keepStage)}) == 1)
+		})
+	}
 }
