@@ -15,126 +15,152 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// core is the protocol's state machine, behind the lock of the replica. The lock also guards the
-// fields of the other types that say so: what they hold changes together with the protocol's state.
-// It is never held during disk or network access.
+// This file has the core's lock and the control loop.
+//
+// The protocol's state machine (replication.Replica) does no I/O, and is not safe for concurrent use. Its events come
+// from many goroutines: requests, acknowledgements, syncs, configurations and ticks. Each goroutine takes the core's
+// lock and calls the state machine itself. Sending all events to one owning goroutine would be the obvious design,
+// but it would add a wake-up to every step of every write.
+//
+// The same lock guards the primary's queue, the tail of the journal, the streams and the published state. They must
+// change in one step with the state machine. For example, the writer checks that its epoch goes on and adds a batch
+// to that epoch under one lock. The lock is never held during disk or network access. Otherwise a stalled disk would
+// stop heartbeats and confirms, and the node would look dead.
+//
+// So the state machine only queues the work that can block or that changes the role, as effects. A goroutine that
+// causes effects rings core.wake. The control loop alone executes them, in order and without the lock. It also passes
+// new configurations to the state machine, and runs its ticks.
+//
+// A change of the role is a fixed sequence of effects (pkg/protocol/DESIGN.md, section 3):
+//  1. End the old role: answer the requests that wait, cancel its goroutines, and wait for them.
+//  2. If the epoch is new, store it on disk.
+//  3. Report that to the state machine, which chooses the role from the newest configuration.
+//  4. Start the goroutine of the new role.
+//
+// This order keeps two invariants. At most one role changes the journal at a time. And a replica acts in an epoch
+// only after it has stored the epoch, so that it cannot follow an older primary after a restart.
+
+// core is the protocol's state machine behind the lock of the replica. The fields of other types that this lock
+// guards are marked there.
 type core struct {
-	wake  wake.Bell  // effects or records wait for the control loop
-	fatal chan error // capacity 1: why this replica cannot go on
-	// serving mirrors Serving for readers that take no lock.
+	wake  wake.Bell  // wakes the control loop for effects, a configuration or an earlier tick
+	fatal chan error // holds the first error that ends the replica
+	// serving mirrors the state machine's Serving, for readers that take no lock.
 	serving atomic.Bool
 
-	state locked
+	state lockedCore
 }
 
-// locked is the state machine for a goroutine that has the lock. A parameter of this type says that the
-// caller has it, also where the function only uses fields that the lock guards.
-type locked struct {
+// lockedCore is the state machine as core.lock returns it. A parameter of this type shows that the caller holds the
+// lock. A function that only uses other guarded fields takes it too, with the name _.
+type lockedCore struct {
 	mu sync.Mutex
 	*replication.Replica
-	opts     *Options
-	assigned *protocol.MapConfig // the newest record that the state machine has not taken yet
-	connID   replication.ConnID  // the newest, of a stream in either direction
-	closed   bool                // the replica has ended
+	opts          *Options
+	pendingConfig *protocol.MapConfig // the newest one that the state machine has not seen yet, or nil
+	lastConnID    replication.ConnID  // counts the streams in both directions
+	closed        bool                // the replica has ended
 }
 
 func newCore(opts *Options) *core {
-	return &core{wake: wake.NewBell(), fatal: make(chan error, 1), state: locked{opts: opts}}
+	return &core{wake: wake.NewBell(), fatal: make(chan error, 1), state: lockedCore{opts: opts}}
 }
 
-// lock is the only way to the state machine. The caller must unlock what it returns.
-func (c *core) lock() *locked {
+// lock takes the lock and returns the state machine. The caller must call unlock on the result.
+func (c *core) lock() *lockedCore {
 	c.state.mu.Lock()
 	return &c.state
 }
 
-func (l *locked) unlock() { l.mu.Unlock() }
+func (l *lockedCore) unlock() { l.mu.Unlock() }
 
-// die ends the replica: its disk has failed, or an invariant is broken.
-func (c *core) die(err error) {
+// fail has the control loop end the replica, because its disk has failed or an invariant is broken. It does not
+// block, and may be called with or without the lock.
+func (c *core) fail(err error) {
 	select {
 	case c.fatal <- err:
-	default: // it is ending already
+	default: // An earlier error is ending the replica.
 	}
 }
 
-// assign hands the control loop a map record. Older ones change nothing.
-func (c *core) assign(rec protocol.MapConfig) {
+// assign passes a configuration to the control loop, unless a newer one is known.
+func (c *core) assign(config protocol.MapConfig) {
 	core := c.lock()
 	defer core.unlock()
-	if rec.Version > core.MapConfig().Version && (core.assigned == nil || rec.Version > core.assigned.Version) {
-		core.assigned = &rec
+	newerThanPending := core.pendingConfig == nil || config.Version > core.pendingConfig.Version
+	if config.Version > core.MapConfig().Version && newerThanPending {
+		core.pendingConfig = &config
 		c.wake.Ring()
 	}
 }
 
-// commit returns the commit seq.
-func (c *core) commit() protocol.Seq {
+// commitSeq returns the commit seq, for callers that do not hold the lock.
+func (c *core) commitSeq() protocol.Seq {
 	core := c.lock()
 	defer core.unlock()
 	return core.Commit()
 }
 
-// newConn returns the number of a new connection.
-func (l *locked) newConn() replication.ConnID {
-	l.connID++
-	return l.connID
+// newConnID numbers a new stream. The state machine ignores the events of a stream that a newer one has replaced.
+func (l *lockedCore) newConnID() replication.ConnID {
+	l.lastConnID++
+	return l.lastConnID
 }
 
-// notServing says why this replica does not answer as a primary.
-func (l *locked) notServing() error {
-	rec, o := l.MapConfig(), l.opts
+// notServing returns the error for a request that only a serving primary can answer.
+func (l *lockedCore) notServing() error {
+	config, o := l.MapConfig(), l.opts
 	switch {
 	case l.State() == protocol.StateFenced:
-		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, rec.Epoch)
-	case rec.Primary == o.Me:
+		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, config.Epoch)
+	case config.Primary == o.Me:
 		return problem.RetryLater(problem.NoPrimary, "%s is taking over and does not serve yet", o.Name)
-	case rec.Epoch == 0:
+	case config.Epoch == 0:
 		return problem.RetryLater(problem.NoPrimary, "the map has no primary yet")
-	case rec.Primary.UUID == o.Me.UUID:
-		return problem.RetryLater(problem.NoPrimary, "%s was the primary and has started again: it waits until the monitors have chosen the next primary", o.Name)
+	case config.Primary.UUID == o.Me.UUID:
+		return problem.RetryLater(problem.NoPrimary,
+			"%s was the primary and has started again: it waits until the monitors have chosen the next primary",
+			o.Name)
 	}
-	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(rec.Primary.UUID))
+	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(config.Primary.UUID))
 }
 
-// An idle replica wakes up with its node's heartbeats, every tickTogether, as do the standbys
-// that it sends confirms to. The next tick may then be tickLate late.
+// An idle replica ticks at the multiples of tickAlignment on the wall clock, as do the heartbeats of all nodes. So an
+// idle process wakes up once for all its work. A tick may be up to tickSlack late for that.
 const (
-	tickTogether = 100 * time.Millisecond
-	tickLate     = 12 * time.Millisecond
+	tickAlignment = 100 * time.Millisecond
+	tickSlack     = 12 * time.Millisecond
 )
 
-// control is the loop that carries out what the protocol's state machine decides, in order:
-// it begins and ends the roles. Its goroutine owns the fields below, except turned
-// and began.
+// control is the control loop. Its goroutine owns the fields from cancelRole on.
 type control struct {
 	opts    *Options
 	core    *core
-	room    *room
+	space   *diskSpace
 	records *records
 	primary *primary
 	standby *standby
 	streams *streams
 
-	turned *moment // when the loop last came round
-	began  *moment // when the present turn began; none while the loop rests
+	lastIteration *timestamp // shows that the loop is not stuck
+	busySince     *timestamp // when the loop began its present work; unset while it waits
 
-	cancel context.CancelFunc    // of the goroutines of the present role; nil: there are none
-	role   sync.WaitGroup        // these goroutines
-	asked  protocol.ChangeInSync // the newest proposal for the in-sync set
-	ticked time.Time             // when the last tick was
-	// removal is the proposal with the smallest set on the version of asked. The registry may accept it
-	// although a newer one has given it up.
-	removal protocol.ChangeInSync
+	cancelRole   context.CancelFunc // ends the goroutine of the present role; nil if there is none
+	roleGroup    sync.WaitGroup     // waits for that goroutine
+	lastTick     time.Time
+	lastProposal protocol.ChangeInSync
+	// smallestProposal is the one with the smallest set on the version of lastProposal. The registry may accept it
+	// although a later one has replaced it. It gives a removal its reason in the log and the metrics.
+	smallestProposal protocol.ChangeInSync
 }
 
-// run works until ctx ends or the replica cannot go on, which is an error.
+// run is the loop. It returns nil when ctx ends, or the error with which the replica cannot go on.
 func (c *control) run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		c.turned.note()
-		c.began.forget()
+		c.lastIteration.setNow()
+		c.busySince.clear()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -144,95 +170,105 @@ func (c *control) run(ctx context.Context) error {
 		case <-timer.C:
 			c.tick(time.Now())
 		}
-		c.began.note()
-		if err := c.work(ctx); err != nil {
+		c.busySince.setNow()
+		if err := c.runEffects(ctx); err != nil {
 			return err
 		}
 		timer.Reset(c.untilTick())
 	}
 }
 
-// untilTick returns how long the control loop may rest if nothing happens.
+// untilTick returns how long the loop may sleep if nothing wakes it.
 func (c *control) untilTick() time.Duration {
 	core := c.core.lock()
 	wait := max(0, time.Until(core.NextTick()))
-	if g := c.primary.current; g != nil && len(g.leases.leases) > 0 {
-		wait = min(wait, leaseTick)
+	if e := c.primary.current; e != nil && len(e.leaseClock.leases) > 0 {
+		wait = min(wait, leaseTickInterval)
 	}
 	core.unlock()
-	if wait < tickTogether/2 {
-		// Something is awaited. If a node is lost, hundreds of replicas here wait together.
-		// The pause counts from the last tick: otherwise each event would put off the next one.
+	if wait < tickAlignment/2 {
+		// A timeout is close, so the tick is not aligned. But if a node is lost, hundreds of replicas get here
+		// together, so ticks keep a distance that grows with their number. It counts from the last tick: otherwise
+		// each event would postpone the next tick.
 		pause := time.Duration(c.opts.Siblings.replicas.Load()/20) * time.Millisecond
-		return max(wait, time.Until(c.ticked.Add(pause)))
+		return max(wait, time.Until(c.lastTick.Add(pause)))
 	}
-	return wake.Within(wait, tickTogether, tickLate)
+	return wake.Within(wait, tickAlignment, tickSlack)
 }
 
 func (c *control) tick(now time.Time) {
 	core := c.core.lock()
 	defer core.unlock()
-	c.ticked = now
+	c.lastTick = now
 	core.Tick(now)
 	c.primary.tick(core, now)
 }
 
-// work hands the newest map record to the core and does what it asks for, until nothing is
-// left.
-func (c *control) work(ctx context.Context) error {
+// runEffects executes the effects of the state machine until none is left.
+func (c *control) runEffects(ctx context.Context) error {
 	for {
-		effects := c.decide()
+		effects := c.nextEffects()
 		if len(effects) == 0 {
 			return nil
 		}
 		for _, e := range effects {
-			if err := c.do(ctx, e); err != nil {
+			if err := c.execute(ctx, e); err != nil {
 				return err
 			}
 		}
 		if ctx.Err() != nil {
-			return nil // an epoch that found no room would be asked for without end
+			// An epoch that could not be stored on a full disk would be requested again and again.
+			return nil
 		}
 	}
 }
 
-// decide hands the newest map record to the core, and returns what the core asks for.
-func (c *control) decide() []replication.Effect {
+// nextEffects passes a pending configuration to the state machine, and returns the effects that are waiting.
+func (c *control) nextEffects() []replication.Effect {
 	core := c.core.lock()
 	before, taken := core.MapConfig(), false
-	if rec := core.assigned; rec != nil {
-		core.assigned = nil
-		if taken = core.Record(*rec, time.Now()); taken {
-			c.primary.publish(core)
+	if pending := core.pendingConfig; pending != nil {
+		core.pendingConfig = nil
+		taken = core.Record(*pending, time.Now())
+		if taken {
+			c.primary.publish(core) // A smaller in-sync set may have committed records.
 		}
 	}
-	rec, effects := core.MapConfig(), append([]replication.Effect(nil), core.Effects()...)
+	config := core.MapConfig()
+	effects := append([]replication.Effect(nil), core.Effects()...) // The state machine reuses its slice.
 	if taken || len(effects) > 0 {
 		c.opts.Siblings.changes.Add(1)
 	}
 	c.core.serving.Store(core.Serving())
-	c.primary.checkRound(core)
+	c.primary.completeRounds(core)
 	core.unlock()
 	if taken {
-		for _, u := range c.opts.Metrics.removed(c.removal, before, rec) {
-			if replication.IsFault(c.removal.Reason) { // it may be back before any other line becomes a warning
-				c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.removal.Reason).Msg("standby removed from the in-sync set")
-			}
-		}
-		c.standby.rerouted.Ring()
-		c.opts.Log.Info().Uint64("version", uint64(rec.Version)).Uint64("epoch", uint64(rec.Epoch)).
-			Str("primary", c.opts.NameOf(rec.Primary.UUID)).Int("in_sync", len(rec.InSync)).Msg("map record taken")
+		c.reportConfig(before, config)
 	}
 	return effects
 }
 
-// do carries out one effect of the core.
-func (c *control) do(ctx context.Context, e replication.Effect) error {
+// reportConfig logs a new configuration and the standbys that it removes, and has the chain checked.
+func (c *control) reportConfig(before, config protocol.MapConfig) {
+	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, before, config) {
+		// This may be the only warning: the standby can be back before its fault causes another one.
+		if replication.IsFault(c.smallestProposal.Reason) {
+			c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.smallestProposal.Reason).
+				Msg("standby removed from the in-sync set")
+		}
+	}
+	c.standby.routeChanged.Ring()
+	c.opts.Log.Info().Uint64("version", uint64(config.Version)).Uint64("epoch", uint64(config.Epoch)).
+		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("map record taken")
+}
+
+// execute carries out one effect. An error ends the replica.
+func (c *control) execute(ctx context.Context, e replication.Effect) error {
 	switch e.Kind {
 	case replication.EffectEndRole:
 		c.endRole()
 		select {
-		case err := <-c.core.fatal: // the journal failed under the old role
+		case err := <-c.core.fatal: // The journal has failed under the old role.
 			return err
 		default:
 		}
@@ -258,7 +294,7 @@ func (c *control) do(ctx context.Context, e replication.Effect) error {
 	case replication.EffectDropPeer:
 		c.streams.drop(e.Conn)
 	case replication.EffectSealed:
-		c.primary.sealed(e.Position)
+		c.primary.reportSealed(e.Position)
 	case replication.EffectReopen:
 		c.primary.reopen()
 	case replication.EffectLog:
@@ -267,22 +303,24 @@ func (c *control) do(ctx context.Context, e replication.Effect) error {
 	return nil
 }
 
+// propose asks the monitors for another in-sync set. The state machine repeats a proposal until a new configuration
+// arrives, so only the first one is logged.
 func (c *control) propose(change protocol.ChangeInSync) {
-	if change.Version != c.asked.Version || !slices.Equal(change.InSync, c.asked.InSync) { // else it asks again
+	if change.Version != c.lastProposal.Version || !slices.Equal(change.InSync, c.lastProposal.InSync) {
 		c.opts.Log.Info().Uint64("version", uint64(change.Version)).Int("in_sync", len(change.InSync)).
 			Str("reason", change.Reason).Msg("asking for another in-sync set")
 	}
-	if change.Version != c.removal.Version || len(change.InSync) < len(c.removal.InSync) {
-		c.removal = change
+	if change.Version != c.smallestProposal.Version || len(change.InSync) < len(c.smallestProposal.InSync) {
+		c.smallestProposal = change
 	}
-	c.asked = change
+	c.lastProposal = change
 	c.opts.Propose(change)
 }
 
-// persistEpoch accepts an epoch durably. On a full disk it waits for room: the replica takes
-// no part until then.
+// persistEpoch stores the accepted epoch. On a full disk it tries until there is space, and the replica has no role
+// meanwhile.
 func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error {
-	defer c.room.stuck.Store(false)
+	defer c.space.smallFileBlocked.Store(false)
 	for {
 		err := c.opts.Epochs.SetAcceptedEpoch(c.opts.Map, epoch)
 		switch {
@@ -291,70 +329,71 @@ func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error 
 		case !disk.IsFull(err):
 			return fmt.Errorf("persist epoch %d: %w", epoch, err)
 		case ctx.Err() != nil:
-			return nil // Settled sees that it was not accepted
+			return nil // EffectSettle reads the stored epoch, and finds the old one.
 		}
-		c.room.stuck.Store(true)
-		c.room.fillUp(err)
-		c.turned.note()
-		_ = wake.Sleep(ctx, roomCheck)
+		c.space.smallFileBlocked.Store(true)
+		c.space.markFull(err)
+		c.lastIteration.setNow()
+		_ = wake.Sleep(ctx, spaceCheckInterval)
 	}
 }
 
-// startRole starts the work of a role.
+// startRole runs the goroutine of a role, until endRole is called.
 func (c *control) startRole(ctx context.Context, work func(context.Context)) {
-	ctx, c.cancel = context.WithCancel(ctx)
-	c.role.Go(func() { work(ctx) })
+	ctx, c.cancelRole = context.WithCancel(ctx)
+	c.roleGroup.Go(func() { work(ctx) })
 }
 
-// endRole ends the work of the present role and waits for it. Afterwards no goroutine
-// touches the journal, and all requests that waited are answered.
+// endRole ends the present role, and waits for its goroutine. Afterwards no goroutine appends to the journal or cuts
+// it, and all writes and confirm rounds that waited are answered.
 func (c *control) endRole() {
 	c.core.serving.Store(false)
 	core := c.core.lock()
-	rec, wasPrimary := core.MapConfig(), c.primary.current != nil
+	config, wasPrimary := core.MapConfig(), c.primary.current != nil
 	c.primary.end(core)
-	c.streams.end(core, rec)
+	c.streams.end(core, config)
 	upstream := c.standby.stream
 	core.unlock()
 	if wasPrimary {
-		c.opts.Changed() // the node may reach no monitor, and must release its virtual address
+		// The node must release its virtual address now, even if it reaches no monitor.
+		c.opts.Changed()
 	}
 	if upstream != nil {
-		upstream.leave(rec)
+		upstream.leave(config)
 	}
-	if c.cancel != nil {
-		c.cancel()
-		c.role.Wait()
-		c.cancel = nil
+	if c.cancelRole != nil {
+		c.cancelRole()
+		c.roleGroup.Wait()
+		c.cancelRole = nil
 	}
 }
 
-// moment is when something last happened, by the monotonic clock: its age stays right when
-// the wall clock jumps. Any goroutine may use it.
-type moment struct {
-	began time.Time
-	since atomic.Int64 // nanoseconds after began; 0: it has not happened
+// timestamp is a time that may be unset, and is safe for concurrent use. It uses the monotonic clock, so its age
+// stays right when the wall clock jumps.
+type timestamp struct {
+	base   time.Time
+	offset atomic.Int64 // nanoseconds after base; 0 means unset
 }
 
-func newMoment() *moment { return &moment{began: time.Now()} }
+func newTimestamp() *timestamp { return &timestamp{base: time.Now()} }
 
-func (m *moment) note() { m.since.Store(max(1, int64(time.Since(m.began)))) }
+func (t *timestamp) setNow() { t.offset.Store(max(1, int64(time.Since(t.base)))) }
 
-func (m *moment) forget() { m.since.Store(0) }
+func (t *timestamp) clear() { t.offset.Store(0) }
 
-// last returns the zero time if it has not happened.
-func (m *moment) last() time.Time {
-	if since := m.since.Load(); since > 0 {
-		return m.began.Add(time.Duration(since))
+// load returns the time, or the zero time if it is unset.
+func (t *timestamp) load() time.Time {
+	if since := t.offset.Load(); since > 0 {
+		return t.base.Add(time.Duration(since))
 	}
 	return time.Time{}
 }
 
-// age returns the time since it happened, 0 if it has not.
-func (m *moment) age() time.Duration {
-	since := m.since.Load()
+// age returns how long ago the time was set, or 0 if it is unset.
+func (t *timestamp) age() time.Duration {
+	since := t.offset.Load()
 	if since == 0 {
 		return 0
 	}
-	return time.Since(m.began) - time.Duration(since)
+	return time.Since(t.base) - time.Duration(since)
 }

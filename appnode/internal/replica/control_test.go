@@ -24,19 +24,19 @@ import (
 
 // Each new lease wakes the control loop. That must not put off its ticks, which are rarer at a node with many maps.
 func TestNewLeasesDoNotPutOffTicks(t *testing.T) {
-	for name, check := range map[string]func(t *testing.T, r *rig, a *member){
-		"a key ends on time": func(t *testing.T, _ *rig, a *member) {
+	for name, check := range map[string]func(t *testing.T, f *fixture, a *member){
+		"a key ends on time": func(t *testing.T, _ *fixture, a *member) {
 			a.keep("k", time.Second)
 			require.LessOrEqual(t, a.holds("k"), time.Second+late)
 		},
-		"a silent standby is removed": func(t *testing.T, r *rig, a *member) {
-			r.net.SetLink("b", "a", memnet.Link{Delay: time.Minute})
+		"a silent standby is removed": func(t *testing.T, f *fixture, a *member) {
+			f.net.SetLink("b", "a", memnet.Link{Delay: time.Minute})
 			time.Sleep(2 * a.replica.opts.Config.AckTimeout)
-			require.Equal(t, []string{"a"}, r.desk.inSync())
+			require.Equal(t, []string{"a"}, f.registry.inSync())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, _ *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 				a.replica.opts.Siblings.replicas.Store(protocol.MaxMaps)
 				var writers sync.WaitGroup
 				defer writers.Wait()
@@ -49,7 +49,7 @@ func TestNewLeasesDoNotPutOffTicks(t *testing.T) {
 						})
 					}
 				})
-				check(t, r, a)
+				check(t, f, a)
 			})
 		})
 	}
@@ -66,14 +66,14 @@ func apart[T any](call func() T) T {
 
 // What was judged in an epoch that ended before it was appended leaves no trace.
 func TestNothingIsAppendedAfterTheLeadership(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		over := a.replica.primary.current
 		synctest.Wait() // the writer rests, so that the test can judge in its place
-		w := &write{txn: put("late", "v"), at: time.Now(), done: make(chan result, 1)}
-		batch, _, err := over.judge([]*write{w}, make([]byte, journal.MarkSize))
+		w := &write{txn: put("late", "v"), queuedAt: time.Now(), done: make(chan writeResult, 1)}
+		batch, _, err := over.evaluate([]*write{w}, make([]byte, journal.MarkSize))
 		require.NoError(t, err)
-		r.desk.promote("b")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("b")
+		f.registry.waitInSync("a", "b")
 		last := a.replica.Status().Position
 		require.Error(t, apart(func() error { return over.append(batch) }))
 		require.Len(t, w.done, 1)
@@ -85,11 +85,11 @@ func TestNothingIsAppendedAfterTheLeadership(t *testing.T) {
 
 // Records that were received in one epoch and waited into the next are dropped.
 func TestRecordsThatWaitedIntoTheNextEpoch(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "v")
 		stream := b.replica.standby.stream
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
 		last := b.journal.Last()
 		late := journal.AppendRecord(make([]byte, journal.MarkSize), &journal.Record{Epoch: 1, Seq: last.Seq + 1, Kind: journal.EpochStart})
 		require.Error(t, apart(func() error { return b.replica.standby.syncBatch(stream, late) }))
@@ -104,14 +104,14 @@ func TestRecordsThatWaitedIntoTheNextEpoch(t *testing.T) {
 
 // An epoch counts only once it is on the disk, and then for ever.
 func TestAnEpochIsDurableBeforeItIsUsed(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := b.disk.Stall("datadir")
-		r.desk.promote("b", "a")
+		f.registry.promote("b", "a")
 		time.Sleep(time.Second)
 		require.False(t, b.replica.Status().Serving)
 		require.EqualValues(t, 1, b.dir.AcceptedEpoch(0))
 		release()
-		r.eventually("it serves", func() bool { return b.replica.Status().Serving })
+		f.eventually("it serves", func() bool { return b.replica.Status().Serving })
 		require.EqualValues(t, 2, b.dir.AcceptedEpoch(0))
 		b.crash()
 		b.open()
@@ -123,9 +123,9 @@ func TestAnEpochIsDurableBeforeItIsUsed(t *testing.T) {
 
 // An epoch that cannot be made durable is not used at all.
 func TestAnEpochThatCannotBeKept(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.FailAlways("datadir", syscall.EIO)
-		r.desk.promote("b", "a")
+		f.registry.promote("b", "a")
 		require.ErrorContains(t, <-b.ended, "persist epoch 2")
 		b.gone()
 	})
@@ -133,9 +133,9 @@ func TestAnEpochThatCannotBeKept(t *testing.T) {
 
 // outOfSync takes b out of the in-sync set. Its stream goes on, and a writes
 // without it.
-func outOfSync(r *rig, b *member) {
-	r.desk.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: b.name, On: true}})
-	r.desk.waitInSync("a")
+func outOfSync(f *fixture, b *member) {
+	f.registry.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: b.name, On: true}})
+	f.registry.waitInSync("a")
 }
 
 // A snapshot takes the place of what is here only if it can be read, is this map's, and not
@@ -147,11 +147,11 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 		"the state is damaged": func(*journal.Meta) {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "old")
 				view := a.replica.published.view.Load()
 				a.write("k", "new")
-				r.sameState(a, b)
+				f.sameState(a, b)
 				if name != "below the committed" {
 					view = a.replica.published.view.Load()
 				}
@@ -167,7 +167,7 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 				}
 				require.NoError(t, a.journal.StreamSnapshot(&snapshot, 0, meta, encode))
 				require.ErrorContains(t, apart(func() error { return b.replica.records.install(&snapshot) }), name)
-				r.sameState(a, b)
+				f.sameState(a, b)
 				require.Equal(t, "new", b.has("k"))
 				require.Equal(t, a.journal.Last(), b.journal.Last())
 			})

@@ -48,107 +48,107 @@ const (
 	tooLong = 30 * time.Minute
 )
 
-// rig is a few replicas on a network and disks in memory, in a bubble, and a desk
-// in the place of the monitors.
-type rig struct {
-	t       testing.TB
-	net     *memnet.Net
-	members []*member
-	desk    *desk
-	profile []byte
-	copying bool   // the disks copy on write
-	secret  string // the file with which the members encrypt their connections; "": they do not
+// fixture is a few replicas on a network and disks in memory, in a bubble, and a fakeRegistry in the place of the
+// monitors.
+type fixture struct {
+	t        testing.TB
+	net      *memnet.Net
+	members  []*member
+	registry *fakeRegistry
+	profile  []byte
+	copying  bool   // the disks copy on write
+	secret   string // the file with which the members encrypt their connections; "": they do not
 	// grow is by how many powers of two the members' segments and snapshots are
 	// larger than a test wants them.
 	grow int
 }
 
-// member is a machine of the rig, and the replica that runs on it, if one does.
+// member is a machine of the fixture, and the replica that runs on it, if one does.
 type member struct {
-	rig  *rig
-	name string
-	mem  *memdisk.Disk
-	disk *memdisk.Faulty
+	fixture *fixture
+	name    string
+	mem     *memdisk.Disk
+	disk    *memdisk.Faulty
 
 	dir     *datadir.Dir
 	journal *journal.Journal
-	keys    *secure.Keys // nil: the rig has no secret
-	replica *Replica     // nil: none runs; changed by desk.runs
+	keys    *secure.Keys // nil: the fixture has no secret
+	replica *Replica     // nil: none runs; changed by fakeRegistry.runs
 	cancel  context.CancelFunc
 	group   *daemon.Group
 	ended   chan error // capacity 1
 	dialled atomic.Int64
 }
 
-// inRig runs a test with members that have started. No one is primary yet.
-func inRig(t *testing.T, names []string, test func(t *testing.T, r *rig)) {
+// withFixture runs a test with members that have started. No one is primary yet.
+func withFixture(t *testing.T, names []string, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, net: memnet.New(1)}
-		r.desk = newDesk(r)
+		f := &fixture{t: t, net: memnet.New(1)}
+		f.registry = newFakeRegistry(f)
 		watchdog := time.AfterFunc(tooLong, func() { panic("the test does not come to an end") })
 		t.Cleanup(func() { watchdog.Stop() })
-		t.Cleanup(r.end)
+		t.Cleanup(f.end)
 		for _, name := range names {
-			r.addMember(name)
+			f.addMember(name)
 		}
-		test(t, r)
+		test(t, f)
 	})
 }
 
-func (r *rig) addMember(name string) {
+func (f *fixture) addMember(name string) {
 	mem := memdisk.New()
-	if r.copying {
+	if f.copying {
 		mem.CopyOnWrite()
 	}
-	m := &member{rig: r, name: name, mem: mem, disk: memdisk.NewFaulty(mem)}
-	r.members = append(r.members, m)
+	m := &member{fixture: f, name: name, mem: mem, disk: memdisk.NewFaulty(mem)}
+	f.members = append(f.members, m)
 	m.start()
 }
 
 // inPair runs a test with a as primary and b in sync.
-func inPair(t *testing.T, test func(t *testing.T, r *rig, a, b *member)) {
+func inPair(t *testing.T, test func(t *testing.T, f *fixture, a, b *member)) {
 	t.Helper()
-	inRig(t, []string{"a", "b"}, func(t *testing.T, r *rig) {
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
-		test(t, r, r.member("a"), r.member("b"))
+	withFixture(t, []string{"a", "b"}, func(t *testing.T, f *fixture) {
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
+		test(t, f, f.member("a"), f.member("b"))
 	})
 }
 
 // inTrio does it with c, which is in sync as well.
-func inTrio(t *testing.T, test func(t *testing.T, r *rig, a, b, c *member)) {
+func inTrio(t *testing.T, test func(t *testing.T, f *fixture, a, b, c *member)) {
 	t.Helper()
-	inRig(t, []string{"a", "b", "c"}, func(t *testing.T, r *rig) {
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b", "c")
-		test(t, r, r.member("a"), r.member("b"), r.member("c"))
+	withFixture(t, []string{"a", "b", "c"}, func(t *testing.T, f *fixture) {
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b", "c")
+		test(t, f, f.member("a"), f.member("b"), f.member("c"))
 	})
 }
 
-func (r *rig) end() {
-	r.net.HealAll()
-	for _, m := range r.members {
+func (f *fixture) end() {
+	f.net.HealAll()
+	for _, m := range f.members {
 		if m.replica != nil {
 			m.cancel()
 			m.wait()
 		}
 	}
-	r.net.Close()
+	f.net.Close()
 }
 
-func (r *rig) member(name string) *member {
-	for _, m := range r.members {
+func (f *fixture) member(name string) *member {
+	for _, m := range f.members {
 		if m.name == name {
 			return m
 		}
 	}
-	require.FailNow(r.t, "no member has this name", name)
+	require.FailNow(f.t, "no member has this name", name)
 	return nil
 }
 
-func (r *rig) byUUID(u protocol.UUID) *member {
-	for _, m := range r.members {
+func (f *fixture) byUUID(u protocol.UUID) *member {
+	for _, m := range f.members {
 		if m.replica != nil && m.dir.UUID() == u {
 			return m
 		}
@@ -156,16 +156,16 @@ func (r *rig) byUUID(u protocol.UUID) *member {
 	return nil
 }
 
-func (r *rig) eventually(what string, ok func() bool) {
-	r.t.Helper()
+func (f *fixture) eventually(what string, ok func() bool) {
+	f.t.Helper()
 	for began := time.Now(); !ok(); time.Sleep(time.Millisecond) {
-		if time.Since(began) > patience {
-			for _, m := range r.members {
+		if time.Since(began) > waitTimeout {
+			for _, m := range f.members {
 				if m.replica != nil {
-					r.t.Logf("%s: %+v", m.name, m.replica.Status())
+					f.t.Logf("%s: %+v", m.name, m.replica.Status())
 				}
 			}
-			require.FailNow(r.t, "waited in vain", what)
+			require.FailNow(f.t, "waited in vain", what)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func (m *member) boot() protocol.ReplicaBoot {
 
 // open opens the directory and the journal.
 func (m *member) open() journal.Opened {
-	t := m.rig.t
+	t := m.fixture.t
 	var err error
 	m.dir, err = datadir.Open(m.disk, "/data", rand.Reader)
 	require.NoError(t, err)
@@ -186,7 +186,7 @@ func (m *member) open() journal.Opened {
 	why, _ := m.dir.Failed(0)
 	_, made := m.dir.Maps()[0]
 	j, opened, err := journal.Open(journal.Options{
-		FS: m.disk, Dir: m.dir.MapDir(0), SegmentBytes: testSegment << m.rig.grow, Existing: made, Failed: why, Reserve: m.dir.Reserve(), Log: zerolog.Nop(),
+		FS: m.disk, Dir: m.dir.MapDir(0), SegmentBytes: testSegment << m.fixture.grow, Existing: made, Failed: why, Reserve: m.dir.Reserve(), Log: zerolog.Nop(),
 	})
 	require.NoError(t, err)
 	m.journal = j
@@ -195,29 +195,29 @@ func (m *member) open() journal.Opened {
 
 // start starts the replica and registers it.
 func (m *member) start() {
-	t := m.rig.t
+	t := m.fixture.t
 	opened := m.open()
 	require.Empty(t, opened.Corrupt)
 	require.NoError(t, m.dir.SetMap(0, protocol.DefaultMapName))
 	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
-	host := m.rig.net.Host(m.name)
-	if m.rig.secret != "" {
+	host := m.fixture.net.Host(m.name)
+	if m.fixture.secret != "" {
 		self := access.Peer{Encrypted: true, Role: access.RoleNode, Name: m.name, UUID: m.dir.UUID(), Boot: m.dir.Boot()}
-		m.keys, err = secure.Open(secure.Options{SecretFile: m.rig.secret, Self: self, Dial: host.Dial, Log: zerolog.Nop()})
+		m.keys, err = secure.Open(secure.Options{SecretFile: m.fixture.secret, Self: self, Dial: host.Dial, Log: zerolog.Nop()})
 		require.NoError(t, err)
 	}
 	r, err := New(Options{
 		Name: m.name, Cluster: m.dir.Cluster, Me: m.boot(), Epochs: m.dir, Journal: m.journal, Commit: opened.Commit,
-		Config: replication.DefaultConfig(), Profile: m.rig.profile, SnapshotBytes: testSnapshot << m.rig.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
-		Address: m.rig.addressOf, BootAt: m.rig.bootAt, NameOf: func(u protocol.UUID) string { return m.rig.desk.registry().NameOf(u) },
-		Propose: func(c protocol.ChangeInSync) { m.rig.desk.propose(m.name, c) },
+		Config: replication.DefaultConfig(), Profile: m.fixture.profile, SnapshotBytes: testSnapshot << m.fixture.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
+		Address: m.fixture.addressOf, BootAt: m.fixture.bootAt, NameOf: func(u protocol.UUID) string { return m.fixture.registry.state().NameOf(u) },
+		Propose: func(c protocol.ChangeInSync) { m.fixture.registry.propose(m.name, c) },
 		Changed: func() {}, Metrics: metrics, Log: zerolog.New(zerolog.TestWriter{T: t}).Level(logLevel).Hook(stamp(m.name)),
 	})
 	require.NoError(t, err)
 	m.serve(host, r)
-	m.rig.desk.runs(m, r)
-	m.rig.desk.register(m)
+	m.fixture.registry.runs(m, r)
+	m.fixture.registry.register(m)
 }
 
 // dial counts the connections that a member asks for.
@@ -237,19 +237,19 @@ func stamp(name string) zerolog.HookFunc {
 	}
 }
 
-// logLevel is zerolog.InfoLevel to see a test's story.
+// logLevel is zerolog.InfoLevel to see the log of a test.
 const logLevel = zerolog.Disabled
 
 // addressOf finds a member also after its end, as the registry does.
-func (r *rig) addressOf(u protocol.UUID) (string, bool) {
-	n, ok := r.desk.registry().NodeOf(u)
+func (f *fixture) addressOf(u protocol.UUID) (string, bool) {
+	n, ok := f.registry.state().NodeOf(u)
 	return n.Address, ok
 }
 
 // bootAt returns the boot that runs at an address.
-func (r *rig) bootAt(_ context.Context, address string) (protocol.ReplicaBoot, error) {
-	for _, m := range r.members {
-		if m.address() == address && r.desk.replicaOf(m) != nil {
+func (f *fixture) bootAt(_ context.Context, address string) (protocol.ReplicaBoot, error) {
+	for _, m := range f.members {
+		if m.address() == address && f.registry.replicaOf(m) != nil {
 			return m.boot(), nil
 		}
 	}
@@ -264,7 +264,7 @@ func (m *member) serve(host *memnet.Host, r *Replica) {
 	mux.Handle("GET "+rpc.Path, calls)
 	ctx, cancel := context.WithCancel(context.Background())
 	ln, err := host.Listen(ctx, m.address())
-	require.NoError(m.rig.t, err)
+	require.NoError(m.fixture.t, err)
 	if m.keys != nil {
 		ln = m.keys.Listen(ln, nil, 100)
 	}
@@ -287,20 +287,20 @@ func (m *member) serve(host *memnet.Host, r *Replica) {
 // stop ends the replica in order.
 func (m *member) stop() {
 	m.cancel()
-	require.NoError(m.rig.t, <-m.ended)
+	require.NoError(m.fixture.t, <-m.ended)
 	m.gone()
 }
 
 // crash ends it as kill -9 does.
 func (m *member) crash() {
-	m.rig.net.Crash(m.name)
+	m.fixture.net.Crash(m.name)
 	m.takeDisk()
 }
 
 // wait waits for the end of the process, of whatever it dies.
 func (m *member) wait() {
 	if err := <-m.ended; err != nil {
-		m.rig.t.Logf("%s ended: %v", m.name, err)
+		m.fixture.t.Logf("%s ended: %v", m.name, err)
 	}
 }
 
@@ -310,27 +310,27 @@ func (m *member) takeDisk() {
 	m.cancel()
 	m.wait()
 	m.disk = memdisk.NewFaulty(m.mem)
-	m.rig.desk.runs(m, nil)
+	m.fixture.registry.runs(m, nil)
 }
 
 func (m *member) gone() {
-	m.rig.net.Crash(m.name) // the name is free for the next process
-	m.rig.desk.runs(m, nil)
+	m.fixture.net.Crash(m.name) // the name is free for the next process
+	m.fixture.registry.runs(m, nil)
 }
 
-// dialStream opens a connection to a member's stream as a stranger may.
-func (r *rig) dialStream(m *member) net.Conn {
-	conn, err := r.net.Host("stranger").Dial(r.t.Context(), "tcp", m.address())
-	require.NoError(r.t, err)
+// dialStream opens a connection to a member's stream as any process may.
+func (f *fixture) dialStream(m *member) net.Conn {
+	conn, err := f.net.Host("stranger").Dial(f.t.Context(), "tcp", m.address())
+	require.NoError(f.t, err)
 	_, err = io.WriteString(conn, "GET "+wire.PathStream+"?map=0 HTTP/1.1\r\nHost: "+access.MemberHost+"\r\nConnection: Upgrade\r\nUpgrade: "+StreamProtocol+"\r\n\r\n")
-	require.NoError(r.t, err)
+	require.NoError(f.t, err)
 	return conn
 }
 
-// desk is a registry that a test controls: it judges proposals as the real one does, and
+// fakeRegistry is a registry that a test controls: it judges proposals as the real one does, and
 // promotes the member that the test names.
-type desk struct {
-	rig *rig
+type fakeRegistry struct {
+	fixture *fixture
 
 	mu  sync.Mutex // guards the fields below
 	reg registry.Registry
@@ -341,103 +341,103 @@ type desk struct {
 	settings protocol.Settings
 }
 
-func newDesk(r *rig) *desk {
-	d := &desk{rig: r, muted: map[string]bool{}, settings: protocol.DefaultSettings()}
+func newFakeRegistry(f *fixture) *fakeRegistry {
+	d := &fakeRegistry{fixture: f, muted: map[string]bool{}, settings: protocol.DefaultSettings()}
 	d.settings.WantCopies = 3
 	d.apply(registry.Command{Found: &registry.Found{Cluster: testCluster, Settings: d.settings}})
 	return d
 }
 
 // apply changes the registry and sends it to all members in reach.
-func (d *desk) apply(c registry.Command) {
-	d.rig.t.Helper()
-	d.mu.Lock()
-	next, err := d.reg.Apply(c)
+func (f *fakeRegistry) apply(c registry.Command) {
+	f.fixture.t.Helper()
+	f.mu.Lock()
+	next, err := f.reg.Apply(c)
 	if err == nil {
-		d.reg = next
+		f.reg = next
 	}
-	d.mu.Unlock()
+	f.mu.Unlock()
 	if err != nil {
-		require.FailNow(d.rig.t, "the desk refuses its own command", err.Error())
+		require.FailNow(f.fixture.t, "the registry refuses its own command", err.Error())
 	}
-	d.tellAll()
+	f.tellAll()
 }
 
-func (d *desk) registry() registry.Registry {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.reg
+func (f *fakeRegistry) state() registry.Registry {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.reg
 }
 
-func (d *desk) record() protocol.MapConfig { return d.registry().Maps[0] }
+func (f *fakeRegistry) config() protocol.MapConfig { return f.state().Maps[0] }
 
 // tellAll hands the newest record to every member in reach.
-func (d *desk) tellAll() {
-	reg, places := d.registry(), map[protocol.UUID]protocol.Place{}
+func (f *fakeRegistry) tellAll() {
+	reg, places := f.state(), map[protocol.UUID]protocol.Place{}
 	for _, n := range reg.Nodes {
 		places[n.UUID] = protocol.Place{Boot: n.Boot, Address: n.Address}
 	}
 	rec := reg.Maps[0]
-	for _, m := range d.rig.members {
-		if replica := d.replicaOf(m); replica != nil && !d.isMuted(m.name) {
-			replica.Settings(d.settings)
+	for _, m := range f.fixture.members {
+		if replica := f.replicaOf(m); replica != nil && !f.isMuted(m.name) {
+			replica.Settings(f.settings)
 			replica.Registered(places)
 			replica.Assign(rec)
 		}
 	}
 }
 
-// runs notes which replica runs on a member. The desk may send to all of them at any moment:
-// whenever a primary proposes something.
-func (d *desk) runs(m *member, r *Replica) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// runs notes which replica runs on a member. The registry may send to all of them at any moment: whenever a primary
+// proposes something.
+func (f *fakeRegistry) runs(m *member, r *Replica) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	m.replica = r
 }
 
-func (d *desk) replicaOf(m *member) *Replica {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (f *fakeRegistry) replicaOf(m *member) *Replica {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return m.replica
 }
 
-func (d *desk) isMuted(name string) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.muted[name]
+func (f *fakeRegistry) isMuted(name string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.muted[name]
 }
 
-func (d *desk) mute(name string, muted bool) {
-	d.mu.Lock()
-	d.muted[name] = muted
-	d.mu.Unlock()
+func (f *fakeRegistry) mute(name string, muted bool) {
+	f.mu.Lock()
+	f.muted[name] = muted
+	f.mu.Unlock()
 	if !muted {
-		d.tellAll()
+		f.tellAll()
 	}
 }
 
 // propose judges a primary's wish. A refusal is an answer that the primary
 // learns from records.
-func (d *desk) propose(from string, c protocol.ChangeInSync) {
-	d.mu.Lock()
-	d.asked = append(d.asked, c)
-	if d.muted[from] {
-		d.mu.Unlock()
+func (f *fakeRegistry) propose(from string, c protocol.ChangeInSync) {
+	f.mu.Lock()
+	f.asked = append(f.asked, c)
+	if f.muted[from] {
+		f.mu.Unlock()
 		return
 	}
-	if next, err := d.reg.Apply(registry.Command{ChangeInSync: &c}); err == nil {
-		d.reg = next
+	if next, err := f.reg.Apply(registry.Command{ChangeInSync: &c}); err == nil {
+		f.reg = next
 	}
-	d.mu.Unlock()
-	d.tellAll()
+	f.mu.Unlock()
+	f.tellAll()
 }
 
 // reasons lists why sets were asked for, each once.
-func (d *desk) reasons() []string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (f *fakeRegistry) reasons() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var out []string
-	for _, c := range d.asked {
+	for _, c := range f.asked {
 		if !slices.Contains(out, c.Reason) {
 			out = append(out, c.Reason)
 		}
@@ -446,13 +446,13 @@ func (d *desk) reasons() []string {
 }
 
 // register enters a member's present boot, and makes it a member of the map.
-func (d *desk) register(m *member) {
-	d.apply(registry.Command{Register: &registry.Register{
+func (f *fakeRegistry) register(m *member) {
+	f.apply(registry.Command{Register: &registry.Register{
 		Node:  registry.NodeEntry{Name: m.name, UUID: m.dir.UUID(), Boot: m.dir.Boot(), Address: m.address(), Priority: 50},
 		Empty: m.journal.Last().Seq == 0,
 	}})
-	if rec := d.record(); !rec.IsMember(m.dir.UUID()) {
-		d.apply(registry.Command{SetMembers: &registry.SetMembers{
+	if rec := f.config(); !rec.IsMember(m.dir.UUID()) {
+		f.apply(registry.Command{SetMembers: &registry.SetMembers{
 			Version: rec.Version, Members: append(slices.Clone(rec.Members), m.dir.UUID()), Reason: m.name,
 		}})
 	}
@@ -460,29 +460,29 @@ func (d *desk) register(m *member) {
 
 // promote makes a member the primary of the next epoch, holding the others that
 // are named for down.
-func (d *desk) promote(name string, down ...string) {
-	d.rig.t.Helper()
-	m := d.rig.member(name)
+func (f *fakeRegistry) promote(name string, down ...string) {
+	f.fixture.t.Helper()
+	m := f.fixture.member(name)
 	var uuids []protocol.UUID
 	for _, n := range down {
-		uuids = append(uuids, d.rig.member(n).dir.UUID())
+		uuids = append(uuids, f.fixture.member(n).dir.UUID())
 	}
-	d.apply(registry.Command{Promote: &registry.Promote{
-		Version: d.record().Version, Primary: m.boot(), Down: uuids, Reason: "the test says so",
+	f.apply(registry.Command{Promote: &registry.Promote{
+		Version: f.config().Version, Primary: m.boot(), Down: uuids, Reason: "the test says so",
 	}})
 }
 
 // override gives the map to a member that may lack acknowledged writes.
-func (d *desk) override(name string) {
-	d.rig.t.Helper()
-	d.apply(registry.Command{Override: &registry.Override{
-		Version: d.record().Version, Primary: d.rig.member(name).boot(), Reason: "the test says so",
+func (f *fakeRegistry) override(name string) {
+	f.fixture.t.Helper()
+	f.apply(registry.Command{Override: &registry.Override{
+		Version: f.config().Version, Primary: f.fixture.member(name).boot(), Reason: "the test says so",
 	}})
 }
 
 // inSync returns the names of the in-sync set.
-func (d *desk) inSync() []string {
-	reg := d.registry()
+func (f *fakeRegistry) inSync() []string {
+	reg := f.state()
 	var names []string
 	for _, u := range reg.Maps[0].InSync {
 		names = append(names, reg.NameOf(u))
@@ -493,20 +493,20 @@ func (d *desk) inSync() []string {
 
 // waitInSync waits until exactly these members are in sync and the primary
 // serves.
-func (d *desk) waitInSync(names ...string) {
-	d.rig.t.Helper()
+func (f *fakeRegistry) waitInSync(names ...string) {
+	f.fixture.t.Helper()
 	slices.Sort(names)
-	d.rig.eventually(fmt.Sprintf("in sync: %v, asked for: %v", names, d.reasons()), func() bool {
-		if !slices.Equal(d.inSync(), names) {
+	f.fixture.eventually(fmt.Sprintf("in sync: %v, asked for: %v", names, f.reasons()), func() bool {
+		if !slices.Equal(f.inSync(), names) {
 			return false
 		}
-		p := d.rig.byUUID(d.record().Primary.UUID)
-		return p != nil && p.replica.Status().Serving && p.replica.Record().Version == d.record().Version
+		p := f.fixture.byUUID(f.config().Primary.UUID)
+		return p != nil && p.replica.Status().Serving && p.replica.Record().Version == f.config().Version
 	})
 }
 
-// patience bounds every wait, in fake time.
-const patience = 30 * time.Second
+// waitTimeout bounds every wait, in fake time.
+const waitTimeout = 30 * time.Second
 
 // outcome is what a transaction came to, and when.
 type outcome struct {
@@ -559,15 +559,15 @@ func as(id kv.ID, t *kv.Txn) *kv.Txn {
 
 // write writes a key, which must succeed.
 func (m *member) write(key, value string) outcome {
-	m.rig.t.Helper()
+	m.fixture.t.Helper()
 	out := <-m.begin(put(key, value))
-	require.NoError(m.rig.t, out.err)
+	require.NoError(m.fixture.t, out.err)
 	return out
 }
 
 // fill writes so many bytes under a prefix.
 func (m *member) fill(prefix string, bytes int) {
-	m.rig.t.Helper()
+	m.fixture.t.Helper()
 	value := fmt.Sprintf("%0*d", 4<<10, 0)
 	for i := range bytes / len(value) {
 		m.write(fmt.Sprintf("%s-%d", prefix, i), value)
@@ -608,9 +608,9 @@ func (m *member) seq() protocol.Seq { return m.replica.Status().Position.Seq }
 
 // sameState waits until the members have applied the same, and checks that all of their
 // state is equal.
-func (r *rig) sameState(members ...*member) {
-	r.t.Helper()
-	r.eventually("equal positions", func() bool {
+func (f *fixture) sameState(members ...*member) {
+	f.t.Helper()
+	f.eventually("equal positions", func() bool {
 		for _, m := range members {
 			if m.state().Position() != members[0].state().Position() {
 				return false
@@ -619,29 +619,29 @@ func (r *rig) sameState(members ...*member) {
 		return true
 	})
 	var first bytes.Buffer
-	require.NoError(r.t, members[0].state().EncodeTo(&first))
+	require.NoError(f.t, members[0].state().EncodeTo(&first))
 	for _, m := range members[1:] {
 		var other bytes.Buffer
-		require.NoError(r.t, m.state().EncodeTo(&other))
-		require.True(r.t, bytes.Equal(first.Bytes(), other.Bytes()), "%s has another state", m.name)
+		require.NoError(f.t, m.state().EncodeTo(&other))
+		require.True(f.t, bytes.Equal(first.Bytes(), other.Bytes()), "%s has another state", m.name)
 	}
 }
 
 // watch is a watcher of a test, and what it has seen.
 type watch struct {
 	kv.Watcher
-	rig  *rig
-	seen []string // "2 k=v" for each entry, in order
-	at   kv.Revision
-	err  error
+	fixture *fixture
+	seen    []string // "2 k=v" for each entry, in order
+	at      kv.Revision
+	err     error
 }
 
 // watch begins a watch of the keys with a prefix, which must succeed.
 func (m *member) watch(after kv.Revision, prefix string) *watch {
-	m.rig.t.Helper()
+	m.fixture.t.Helper()
 	w, err := m.replica.Watch(context.Background(), &kv.WatchRequest{Key: prefix, End: kv.PrefixEnd(prefix), After: after})
-	require.NoError(m.rig.t, err)
-	return &watch{Watcher: w, rig: m.rig, at: after}
+	require.NoError(m.fixture.t, err)
+	return &watch{Watcher: w, fixture: m.fixture, at: after}
 }
 
 // look takes what comes within quiet, once. It returns false after the watch's
@@ -652,7 +652,7 @@ func (w *watch) look(quiet time.Duration) bool {
 		w.err = err
 		return false
 	}
-	if e.Revision < w.at || e.Revision == w.at && len(e.Entries) > 0 {
+	if e.Revision < w.at || (e.Revision == w.at && len(e.Entries) > 0) {
 		w.seen = append(w.seen, fmt.Sprintf("%s out of order after %s", e.Revision, w.at))
 	}
 	for _, x := range e.Entries {
@@ -674,10 +674,10 @@ func describe(e *kv.Entry) string {
 
 // reach takes what comes up to a revision.
 func (w *watch) reach(revision kv.Revision) {
-	w.rig.t.Helper()
+	w.fixture.t.Helper()
 	for began := time.Now(); w.at < revision; {
-		require.True(w.rig.t, w.look(time.Second), "%v", w.err)
-		require.Less(w.rig.t, time.Since(began), patience, "waits for %s, is at %s", revision, w.at)
+		require.True(w.fixture.t, w.look(time.Second), "%v", w.err)
+		require.Less(w.fixture.t, time.Since(began), waitTimeout, "waits for %s, is at %s", revision, w.at)
 	}
 }
 
@@ -701,7 +701,7 @@ func (m *member) history() []string {
 
 // writing writes keys of its own, one after the other, until stop is called,
 // which returns those that were acknowledged, as a watch shows them.
-func (r *rig) writing(name string, target func() *member) (stop func() []string) {
+func (f *fixture) writing(name string, target func() *member) (stop func() []string) {
 	var done []string
 	over := make(chan struct{})
 	var wait sync.WaitGroup

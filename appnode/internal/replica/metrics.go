@@ -14,106 +14,130 @@ import (
 	"understudy.example/pkg/protocol/replication"
 )
 
-// transferBuckets are of what takes as long as reading or writing the whole map:
-// 10 ms to 10 min.
+// transferBuckets are the histogram buckets for work on the whole map, from 10 ms to 10 min.
 var transferBuckets = []float64{.01, .03, .1, .3, 1, 3, 10, 30, 60, 120, 300, 600}
 
-// results are the values of the label result.
+// These are the values of the label "result".
 const (
 	resultOK     = "ok"
 	resultFailed = "failed"
 )
 
-// troubleLabel stands for what a standby reports of itself: its disk is full, or has failed.
+// troubleLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
 const troubleLabel = "trouble"
 
-// Metrics are what a replica measures of its own work. Gauges that mirror its
-// status are the server's.
+// Metrics has the counters and histograms of a replica's work. It is safe for concurrent use. The gauges that mirror
+// the replica's state are made by the server, from [Measures].
 type Metrics struct {
 	syncs    prometheus.Histogram
 	repeats  prometheus.Counter
 	removals *prometheus.CounterVec
+	streamed prometheus.Counter
+	relayed  prometheus.Counter
 
-	written     *prometheus.CounterVec // snapshots on this disk
-	writing     prometheus.Histogram
-	fetched     *prometheus.CounterVec // the primary's snapshots in the place of this copy
-	fetching    prometheus.Gauge
-	fetchTime   prometheus.Histogram
-	fetchBytes  prometheus.Counter
-	sent        *prometheus.CounterVec // snapshots to standbys
-	sending     prometheus.Gauge
-	sentBytes   prometheus.Counter
-	streamed    prometheus.Counter
-	relayed     prometheus.Counter
-	collections []prometheus.Collector
+	// These measure snapshots that are written to this disk.
+	written *prometheus.CounterVec
+	writing prometheus.Histogram
+
+	// These measure snapshots that are fetched from the primary.
+	fetched    *prometheus.CounterVec
+	fetching   prometheus.Gauge
+	fetchTime  prometheus.Histogram
+	fetchBytes prometheus.Counter
+
+	// These measure snapshots that are sent to standbys.
+	sent      *prometheus.CounterVec
+	sending   prometheus.Gauge
+	sentBytes prometheus.Counter
+
+	collectors []prometheus.Collector // all of the above, for NewMetrics to register
 }
 
-// NewMetrics registers the replica's metrics.
+// NewMetrics returns the metrics for a replica, and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{}
-	m.syncs = m.histogram("journal_sync_duration_seconds", "How long a batch of records took to be written and synced.",
+	m.syncs = m.histogram("journal_sync_duration_seconds",
+		"How long a batch of records took to be written and synced.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
-	m.repeats = m.counter("repeated_requests_total", "Writes that came again with their id and got their first answer again.")
-	m.removals = m.counters("standby_removals_total", "Standbys that the registry removed from the in-sync set at the request of this primary, by reason.", "reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), troubleLabel)...)
-	m.written = m.counters("snapshots_written_total", "Snapshots of the state written to this node's disk, by result.", "result", resultOK, resultFailed)
-	m.writing = m.histogram("snapshot_write_duration_seconds", "How long a snapshot took to be written to this node's disk.", transferBuckets)
-	m.fetched = m.counters("resyncs_total", "Snapshots of the primary fetched in the place of this replica's copy, by result.", "result", resultOK, resultFailed)
-	m.fetching = m.gauge("resync_in_progress", "1 while this replica fetches a snapshot of the primary in the place of its copy.")
-	m.fetchTime = m.histogram("resync_duration_seconds", "How long a snapshot of the primary took to be fetched and installed, or to fail.", transferBuckets)
-	m.fetchBytes = m.counter("resync_received_bytes_total", "Bytes of the primary's snapshots that this replica has received.")
-	m.sent = m.counters("snapshot_sends_total", "Snapshots sent to standbys, by result.", "result", resultOK, resultFailed)
-	m.streamed = m.counter("stream_sent_bytes_total", "Bytes that this node, as primary, has put on the streams of its standbys.")
-	m.relayed = m.counter("stream_relayed_bytes_total", "Bytes of records that this standby has passed on to the next one in a chain.")
-	m.sending = m.gauge("snapshot_sends_in_progress", "Snapshots on their way to standbys.")
-	m.sentBytes = m.counter("snapshot_sent_bytes_total", "Bytes of snapshots sent to standbys.")
+	m.repeats = m.counter("repeated_requests_total",
+		"Writes that came again with their id and got their first answer again.")
+	m.removals = m.counters("standby_removals_total",
+		"Standbys that the registry removed from the in-sync set at the request of this primary, by reason.",
+		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), troubleLabel)...)
+	m.written = m.counters("snapshots_written_total",
+		"Snapshots of the state written to this node's disk, by result.",
+		"result", resultOK, resultFailed)
+	m.writing = m.histogram("snapshot_write_duration_seconds",
+		"How long a snapshot took to be written to this node's disk.",
+		transferBuckets)
+	m.fetched = m.counters("resyncs_total",
+		"Snapshots of the primary fetched in the place of this replica's copy, by result.",
+		"result", resultOK, resultFailed)
+	m.fetching = m.gauge("resync_in_progress",
+		"1 while this replica fetches a snapshot of the primary in the place of its copy.")
+	m.fetchTime = m.histogram("resync_duration_seconds",
+		"How long a snapshot of the primary took to be fetched and installed, or to fail.",
+		transferBuckets)
+	m.fetchBytes = m.counter("resync_received_bytes_total",
+		"Bytes of the primary's snapshots that this replica has received.")
+	m.sent = m.counters("snapshot_sends_total",
+		"Snapshots sent to standbys, by result.",
+		"result", resultOK, resultFailed)
+	m.streamed = m.counter("stream_sent_bytes_total",
+		"Bytes that this node, as primary, has put on the streams of its standbys.")
+	m.relayed = m.counter("stream_relayed_bytes_total",
+		"Bytes of records that this standby has passed on to the next one in a chain.")
+	m.sending = m.gauge("snapshot_sends_in_progress",
+		"Snapshots on their way to standbys.")
+	m.sentBytes = m.counter("snapshot_sent_bytes_total",
+		"Bytes of snapshots sent to standbys.")
 	var errs []error
-	for _, c := range m.collections {
+	for _, c := range m.collectors {
 		errs = append(errs, reg.Register(c))
 	}
 	return m, errors.Join(errs...)
 }
 
 func (m *Metrics) counter(name, help string) prometheus.Counter {
-	return keep(m, prometheus.NewCounter(prometheus.CounterOpts{Name: "understudy_" + name, Help: help}))
+	return addCollector(m, prometheus.NewCounter(prometheus.CounterOpts{Name: "understudy_" + name, Help: help}))
 }
 
 func (m *Metrics) gauge(name, help string) prometheus.Gauge {
-	return keep(m, prometheus.NewGauge(prometheus.GaugeOpts{Name: "understudy_" + name, Help: help}))
+	return addCollector(m, prometheus.NewGauge(prometheus.GaugeOpts{Name: "understudy_" + name, Help: help}))
 }
 
 func (m *Metrics) histogram(name, help string, buckets []float64) prometheus.Histogram {
-	return keep(m, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "understudy_" + name, Help: help, Buckets: buckets}))
+	opts := prometheus.HistogramOpts{Name: "understudy_" + name, Help: help, Buckets: buckets}
+	return addCollector(m, prometheus.NewHistogram(opts))
 }
 
-// counters makes a counter for each value of the label, so that the first event
-// is a rise from 0.
+// counters creates the counters for all values of a label at once, so that the first event shows as a rise from 0.
 func (m *Metrics) counters(name, help, label string, values ...string) *prometheus.CounterVec {
 	vec := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "understudy_" + name, Help: help}, []string{label})
 	for _, v := range values {
 		vec.WithLabelValues(v)
 	}
-	return keep(m, vec)
+	return addCollector(m, vec)
 }
 
-func keep[C prometheus.Collector](m *Metrics, c C) C {
-	m.collections = append(m.collections, c)
+func addCollector[C prometheus.Collector](m *Metrics, c C) C {
+	m.collectors = append(m.collectors, c)
 	return c
 }
 
-// Sync notes how long a sync took.
+// Sync measures one sync of the journal, which took d.
 func (m *Metrics) Sync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
 
-// wrote notes how writing a snapshot ended.
-func (m *Metrics) wrote(began time.Time, err error) {
+// observeSnapshotWrite measures a snapshot that was written to this disk, or has failed with err.
+func (m *Metrics) observeSnapshotWrite(began time.Time, err error) {
 	m.written.WithLabelValues(resultOf(err)).Inc()
 	if err == nil {
 		m.writing.Observe(time.Since(began).Seconds())
 	}
 }
 
-// fetch begins to measure a snapshot of the primary's, until the func that it
-// returns is called.
-func (m *Metrics) fetch() func(error) {
+// beginFetch begins to measure the fetch of a snapshot. The caller passes the result to the returned function.
+func (m *Metrics) beginFetch() func(error) {
 	began := time.Now()
 	m.fetching.Inc()
 	return func(err error) {
@@ -123,9 +147,8 @@ func (m *Metrics) fetch() func(error) {
 	}
 }
 
-// send begins to measure a snapshot for a standby, until the func that it returns
-// is called.
-func (m *Metrics) send() func(error) {
+// beginSend begins to measure the sending of a snapshot. The caller passes the result to the returned function.
+func (m *Metrics) beginSend() func(error) {
 	m.sending.Inc()
 	return func(err error) {
 		m.sending.Dec()
@@ -140,15 +163,17 @@ func resultOf(err error) string {
 	return resultOK
 }
 
-// removed counts the standbys that a record removes from the set of the one
-// before because this primary has asked for it, and returns them.
-func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapConfig) (standbys []protocol.UUID) {
-	if asked.Version != before.Version || rec.Version != before.Version+1 || rec.Epoch != asked.Epoch {
+// countRemovals counts and returns the standbys that config has removed from the in-sync set of before. It returns
+// none unless config directly follows the version on which this primary made the proposal.
+func (m *Metrics) countRemovals(
+	proposal protocol.ChangeInSync, before, config protocol.MapConfig,
+) (standbys []protocol.UUID) {
+	if proposal.Version != before.Version || config.Version != before.Version+1 || config.Epoch != proposal.Epoch {
 		return nil
 	}
-	reason := cmp.Or(replication.RemovalLabels[asked.Reason], troubleLabel)
+	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], troubleLabel)
 	for _, u := range before.InSync {
-		if !rec.IsInSync(u) {
+		if !config.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()
 			standbys = append(standbys, u)
 		}
@@ -156,7 +181,7 @@ func (m *Metrics) removed(asked protocol.ChangeInSync, before, rec protocol.MapC
 	return standbys
 }
 
-// countedReader and countedWriter add what passes to a counter.
+// countedReader and countedWriter add the bytes that pass through them to a counter.
 type (
 	countedReader struct {
 		io.Reader
@@ -182,18 +207,18 @@ func (c countedWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Measures is what a replica knows of its own size and load at one moment.
+// Measures describes the size and the load of a replica at one moment.
 type Measures struct {
-	View    int // replicas that must hold a record before it is acknowledged; 0 in other roles than primary
-	Lags    []Lag
-	Streams bool          // at a standby: the primary is on the stream
-	Heard   time.Duration // since the primary was last heard on it; -1 where it was not
+	View    int           // the size of the primary's view; 0 in other roles
+	Lags    []Lag         // one for each standby of a primary
+	Streams bool          // this standby has a stream from its primary
+	Heard   time.Duration // the age of the primary's last frame; -1 if there was none
 
 	Watchers               int
 	Keys                   int
-	StateBytes, StateLimit int64 // as -max-bytes counts them; no limit: 0
-	Sessions, RequestKeys  int   // whose answers are remembered
-	JournalBytes           int64 // written since the start
+	StateBytes, StateLimit int64 // as -max-bytes counts them; a limit of 0 means none
+	Sessions, RequestKeys  int   // the sessions and idempotency keys whose answers are stored
+	JournalBytes           int64 // the growth of the journal since the snapshot that was loaded at the start
 }
 
 // Lag is how far a standby is behind, as its primary sees it.
@@ -202,16 +227,17 @@ type Lag struct {
 	Connected bool
 	InView    bool
 	Records   uint64
-	Bytes     int64         // about, of the journal
+	Bytes     int64         // an estimate, in the journal
 	Age       time.Duration // of the oldest record that it has not acknowledged; known only in the view
 }
 
-// Measures measures the replica. It never waits for a disk.
+// Measures returns the present measures. It never waits for the disk.
 func (r *Replica) Measures() Measures {
 	view := r.published.view.Load()
 	m := Measures{
 		Heard: -1, Streams: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
-		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes, JournalBytes: r.records.written.Load(),
+		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
+		JournalBytes: r.records.writtenBytes.Load(),
 	}
 	m.Sessions, m.RequestKeys = view.Remembered()
 	now := time.Now()

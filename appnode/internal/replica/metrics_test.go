@@ -28,30 +28,30 @@ func value(t *testing.T, want float64, c prometheus.Collector) {
 
 func TestTransfersAreMeasured(t *testing.T) {
 	m := newTestMetrics(t)
-	done := m.fetch()
+	done := m.beginFetch()
 	value(t, 1, m.fetching)
 	_, err := io.Copy(io.Discard, countedReader{strings.NewReader("snapshot"), m.fetchBytes})
 	require.NoError(t, err)
 	done(nil)
-	m.fetch()(errors.New("cut"))
+	m.beginFetch()(errors.New("cut"))
 	value(t, 0, m.fetching)
 	value(t, 8, m.fetchBytes)
 	value(t, 1, m.fetched.WithLabelValues(resultOK))
 	value(t, 1, m.fetched.WithLabelValues(resultFailed))
 
-	sent := m.send()
+	sent := m.beginSend()
 	value(t, 1, m.sending)
 	_, err = io.WriteString(countedWriter{io.Discard, m.sentBytes}, "snap")
 	require.NoError(t, err)
 	sent(nil)
-	m.send()(errors.New("cut"))
+	m.beginSend()(errors.New("cut"))
 	value(t, 0, m.sending)
 	value(t, 4, m.sentBytes)
 	value(t, 1, m.sent.WithLabelValues(resultOK))
 	value(t, 1, m.sent.WithLabelValues(resultFailed))
 
-	m.wrote(time.Now(), nil)
-	m.wrote(time.Now(), errors.New("full"))
+	m.observeSnapshotWrite(time.Now(), nil)
+	m.observeSnapshotWrite(time.Now(), errors.New("full"))
 	value(t, 1, m.written.WithLabelValues(resultOK))
 	value(t, 1, m.written.WithLabelValues(resultFailed))
 	require.Error(t, func() error { _, err := NewMetrics(registered(t)); return err }())
@@ -86,7 +86,7 @@ func TestRemovalsAreCountedByReason(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m, a, r := newTestMetrics(t), asked, after
 			test.change(&a, &r)
-			m.removed(a, before, r)
+			m.countRemovals(a, before, r)
 			value(t, test.count, m.removals.WithLabelValues(test.reason))
 		})
 	}
@@ -99,6 +99,6 @@ func TestARemovalThatWasGivenUpKeepsItsReason(t *testing.T) {
 		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b", "c"}, Reason: "it has caught up"})
 		c.propose(removal)
 		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Reason: "an earlier request is given up"})
-		require.Equal(t, removal, c.removal)
+		require.Equal(t, removal, c.smallestProposal)
 	}
 }

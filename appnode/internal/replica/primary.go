@@ -13,361 +13,405 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// primary is what a replica does for clients as primary: it judges their writes, has them
-// replicated, and answers. Its methods may be called in any role.
+// primary is the part of a replica that serves clients as the primary. It exists in every role, and refuses requests
+// in the others. The state of one epoch is in primaryEpoch.
 type primary struct {
 	opts      *Options
 	core      *core
 	settings  *settings
-	room      *room
+	space     *diskSpace
 	records   *records
 	published *published
 	streams   *streams
 
-	// alone tells that a read needs no confirm: no other replica is in the view. It is
-	// cleared before another one can have been promoted.
-	alone atomic.Bool
-	began *moment // when the writer began the present batch; none while it rests
-	// current is nil while this replica is not primary. The lock of the core guards it.
-	current *ownEpoch
+	// alone is set while this primary serves and no standby is in its view. Reads then need neither a confirm round
+	// nor the lock. It is cleared before the addition of a standby is proposed, so before that standby can be
+	// promoted.
+	alone     atomic.Bool
+	busySince *timestamp // when the writer began the present batch; unset between batches
+	// current is nil while this replica is not the primary. The core's lock guards it.
+	current *primaryEpoch
 }
 
-// ownEpoch is what exists only while this replica is the primary of one epoch. The lock of
-// the core guards its fields, except those of the writer.
-type ownEpoch struct {
+// primaryEpoch is the state that lasts for one epoch as primary. Each epoch gets a new value, so no request, confirm
+// round or lease timer can reach the next epoch by mistake.
+type primaryEpoch struct {
 	*primary
 	epoch protocol.Epoch
-	wake  wake.Bell // the writer has something to do
+	wake  wake.Bell // wakes the writer
 
-	queue      []*write // not judged yet
-	queueBytes int
-	writing    *batch        // on its way to the journal, and not in the tail yet; nil: none
-	unsettled  int           // bytes of the records in the tail
-	seal       *sealRequest  // not carried out, or not committed up to it yet; nil: none
-	opened     chan struct{} // closed when a seal ends; nil: there is none
-	// rounds are the confirm rounds that something waits for, by number: the one in flight
-	// and the next.
-	rounds  []*round
-	crowded bool // several requests shared the last round
-	leases  leaseClock
+	// The core's lock guards the fields from here to leaseClock.
+	queue            []*write // requests that wait for the writer
+	queueBytes       int
+	writing          *batch        // the batch that is being written and is not in the tail yet, or nil
+	uncommittedBytes int           // the size of the records in the tail
+	seal             *sealRequest  // the request to seal that is not answered yet, or nil
+	unsealed         chan struct{} // closed when the present seal ends; nil if there is none
+	// rounds are the confirm rounds that have waiters, in order: the one in flight, and the next one.
+	rounds          []*confirmRound
+	lastRoundShared bool // the last round had several waiters
+	leaseClock      leaseClock
 
-	// The writer owns the fields below.
-	newest  *store.Map  // the state after the newest record, committed or not
-	state   *store.View // the same, after the newest record that the disk has room for
-	marks   []mark      // of the history, the oldest first
-	forget  kv.Revision // the history before is too old
-	several bool        // the last batch had several requests
-	clock   clock
+	// The writer owns the fields below, and uses them without the lock.
+	newest          *store.Map  // the state after all evaluated requests, committed or not
+	lastAppended    *store.View // the state after the last batch in the journal; newest falls back to it
+	lastBatchShared bool        // the last batch had several requests
+	historyMarks    []historyMark
+	compactTo       kv.Revision // the history before this revision is older than store.KeepHistory
+	mapClock        mapClock
 }
 
-// begin begins an epoch. It returns the work of its writer.
-func (l *primary) begin(epoch protocol.Epoch) (work func(context.Context), err error) {
-	newest, err := l.records.judged()
+// hasEnded reports whether the control loop has ended the epoch. The writer can outlive that moment, so it
+// checks before it uses the queue or the tail.
+func (e *primaryEpoch) hasEnded(_ *lockedCore) bool { return e.current != e }
+
+// begin begins an epoch, and returns the function that runs its writer.
+func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err error) {
+	newest, err := p.records.evaluateTail()
 	if err != nil {
 		return nil, err
 	}
-	core := l.core.lock()
+	core := p.core.lock()
 	defer core.unlock()
-	l.current = &ownEpoch{primary: l, epoch: epoch, wake: wake.NewBell(), newest: newest, state: newest.View(), clock: newClock(newest.MapTime())}
-	for _, b := range l.records.tail {
-		l.current.unsettled += len(b.chunk.data)
+	p.current = &primaryEpoch{
+		primary: p, epoch: epoch, wake: wake.NewBell(),
+		newest: newest, lastAppended: newest.View(), mapClock: newMapClock(newest.MapTime()),
 	}
-	l.current.leases.begin(newest, time.Now())
-	l.streams.begin(core, epoch)
-	return l.current.work, nil
+	for _, b := range p.records.tail {
+		p.current.uncommittedBytes += len(b.chunk.data)
+	}
+	p.current.leaseClock.restartAll(newest, time.Now())
+	p.streams.begin(core, epoch)
+	return p.current.runWriter, nil
 }
 
-// end ends the epoch, if there is one, and answers everything that waits for it. The writer may
-// still be at work: it finds that it is deposed.
-func (l *primary) end(core *locked) {
-	g := l.current
-	if g == nil {
+// end ends the present epoch, if there is one, and answers all requests that wait in it. It does not wait for the
+// writer.
+func (p *primary) end(core *lockedCore) {
+	e := p.current
+	if e == nil {
 		return
 	}
-	g.unseal(core, core.notServing())
-	l.current = nil
-	l.alone.Store(false)
+	e.unseal(core, core.notServing())
+	p.current = nil
+	p.alone.Store(false)
 	deposed := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
-	refuse(g.queue, deposed)
-	for _, b := range g.unanswered(core) {
+	refuseAll(e.queue, deposed)
+	for _, b := range e.uncommitted(core) {
 		b.fail(deposed)
 	}
-	l.records.unjudged(core)
-	g.failRounds(core)
+	p.records.dropTailStates(core)
+	e.failRounds(core)
 }
 
-// tick ends what has waited for too long, and sends a confirm when one is due.
-func (l *primary) tick(core *locked, now time.Time) {
-	if l.current == nil {
+// tick does the primary's periodic work: it answers requests that have waited too long, and begins the confirm rounds
+// that no read has asked for.
+func (p *primary) tick(core *lockedCore, now time.Time) {
+	if p.current == nil {
 		return
 	}
-	l.current.expire(core, now, l.settings.hold())
-	l.current.expireRounds(core, now, l.settings.hold())
-	core.Primary().SetRest(len(l.current.leases.leases) == 0 && l.mayRest(core, now))
-	l.current.moveLeases(core)
+	p.current.expireWrites(core, now, p.settings.holdTimeout())
+	p.current.expireRounds(core, now, p.settings.holdTimeout())
+	core.Primary().SetRest(len(p.current.leaseClock.leases) == 0 && p.mayRest(core, now))
+	p.current.beginLeaseRound(core)
 	if core.Primary().ConfirmDue(now) {
 		core.Primary().NextConfirm(now)
-		l.streams.ring(core)
+		p.streams.wakeSenders(core)
 	}
-	l.publish(core)
+	p.publish(core)
 }
 
-// mayRest returns true if other maps show all standbys that this node is up.
-func (l *primary) mayRest(_ *locked, now time.Time) bool {
+// mayRest reports whether other maps send the keepalives to all standbys of this one. It claims those that no other
+// map sends.
+func (p *primary) mayRest(_ *lockedCore, now time.Time) bool {
 	rest := true
-	for _, c := range l.streams.conns {
-		if l.opts.Siblings.takeBeat(c.uuid, l.opts.Map, now) {
+	for _, c := range p.streams.conns {
+		if p.opts.Siblings.claimKeepalive(c.uuid, p.opts.Map, now) {
 			rest = false
 		}
 	}
 	return rest
 }
 
-// progressed publishes what an acknowledgement or a sync has committed since the commit seq was
-// before.
-func (l *primary) progressed(core *locked, before protocol.Seq) {
+// afterProgress is called after an event that may have committed records, completed a confirm round or caused
+// effects. The commit seq was at before when the event began.
+func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
 	if core.Commit() > before {
-		l.publish(core)
+		p.publish(core)
 	}
-	l.checkRound(core)
+	p.completeRounds(core)
 	if core.Pending() {
-		l.core.serving.Store(core.Serving())
-		l.core.wake.Ring()
+		p.core.serving.Store(core.Serving())
+		p.core.wake.Ring()
 	}
 }
 
-// publish publishes what is committed. As primary, it also has the new commit seq sent to the standbys.
-func (l *primary) publish(core *locked) {
-	before := l.records.applied.Position()
-	l.records.publish(core)
-	if !core.Serving() || l.records.applied.Position() == before {
+// publish publishes the committed records. At a serving primary it also has the new commit seq sent to the standbys.
+func (p *primary) publish(core *lockedCore) {
+	before := p.records.applied.Position()
+	p.records.publish(core)
+	if !core.Serving() || p.records.applied.Position() == before {
 		return
 	}
-	if before.Epoch < l.streams.epoch {
-		l.streams.ring(core) // a standby sends no query before it has applied the epoch-start
+	if before.Epoch < p.streams.epoch {
+		// This commit must not be delayed. A standby sends no query before it has applied the epoch-start.
+		p.streams.wakeSenders(core)
 	} else {
-		l.streams.ringSoon(core)
+		p.streams.scheduleCommit(core)
 	}
 }
 
-// answer answers the requests of a committed batch. One that appended records was acknowledged in this
-// epoch by all replicas that could have been promoted. One that only refused, or changed nothing, is
-// answered after a confirm round, like a read. The state of the batch is published.
-func (l *primary) answer(core *locked, b *batch) {
-	g := l.current
-	if g == nil {
+// answerBatch answers the requests of a committed batch, whose state is published.
+//
+// If the batch has records, every replica that could have been promoted has acknowledged them in this epoch. That
+// proves that this replica was still the primary. A batch without records has no such proof, although its answers
+// show something of the state. So it waits for a confirm round, like a read.
+func (p *primary) answerBatch(core *lockedCore, b *batch) {
+	e := p.current
+	if e == nil {
 		return
 	}
-	g.unsettled -= len(b.chunk.data)
+	e.uncommittedBytes -= len(b.chunk.data)
 	if len(b.granted) > 0 {
-		g.startGranted(core, b.granted)
+		e.restartGranted(core, b.granted)
 	}
-	if len(g.queue) > 0 {
-		g.wake.Ring() // the writer may wait for batches to be committed
+	if len(e.queue) > 0 {
+		e.wake.Ring() // The writer may have paused at the limit of uncommitted batches.
 	}
 	switch wrote := len(b.chunk.data) > 0; {
 	case len(b.writes) == 0:
-	case !wrote && !core.Serving(): // deposed, and about to end the epoch
-		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the answer was confirmed", l.opts.Name))
+	case !wrote && !core.Serving(): // The control loop is about to end the epoch.
+		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the answer was confirmed", p.opts.Name))
 	case !wrote && !core.Primary().Alone():
-		rd := g.joinRound(core)
-		rd.batches = append(rd.batches, b)
+		round := e.joinRound(core)
+		round.batches = append(round.batches, b)
 	default:
-		l.tell(core, b)
+		p.sendResults(core, b)
 	}
 }
 
-// tell answers the requests of a batch with their results.
-func (l *primary) tell(core *locked, b *batch) {
-	h, copies, least := l.published.header(l.published.view.Load()), core.Primary().Copies(), l.settings.copies()
-	for _, j := range b.writes {
-		if j.wrote && copies < least {
-			j.w.done <- result{err: j.w.unknown("the write is on fewer replicas than it was to be")}
+// sendResults answers the requests of a batch with their results. If the view has become smaller than the required
+// number of copies, the writes are committed but must not be reported as successful.
+func (p *primary) sendResults(core *lockedCore, b *batch) {
+	h := p.published.header(p.published.view.Load())
+	copies, required := core.Primary().Copies(), p.settings.requiredCopies()
+	for _, ew := range b.writes {
+		if ew.wrote && copies < required {
+			err := ew.request.outcomeUnknown("the write is on fewer replicas than it was to be")
+			ew.request.done <- writeResult{err: err}
 			continue
 		}
-		if j.err != nil {
-			j.w.done <- result{err: j.err}
+		if ew.err != nil {
+			ew.request.done <- writeResult{err: ew.err}
 			continue
 		}
-		h.Revision = j.revision
-		j.w.done <- result{txn: &kv.TxnResult{Header: h, Outcome: j.outcome, Copies: copies, Repeated: j.repeated}}
+		h.Revision = ew.revision
+		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Copies: copies, Repeated: ew.repeated}
+		ew.request.done <- writeResult{txn: res}
 	}
 	b.writes = nil
 }
 
-// expire answers requests that have waited for longer than hold.
-func (g *ownEpoch) expire(core *locked, now time.Time, hold time.Duration) {
-	for len(g.queue) > 0 && now.Sub(g.queue[0].at) >= hold {
-		w := g.queue[0]
-		g.queue[0] = nil
-		g.queue = g.queue[1:]
-		g.queueBytes -= w.size
-		w.done <- result{err: problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold)}
+// expireWrites answers the requests that have waited for the hold timeout, in the queue or for their commit. The
+// records of the latter stay in the tail, and may still be committed.
+func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, hold time.Duration) {
+	for len(e.queue) > 0 && now.Sub(e.queue[0].queuedAt) >= hold {
+		w := e.queue[0]
+		e.queue[0] = nil
+		e.queue = e.queue[1:]
+		e.queueBytes -= w.size
+		err := problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold)
+		w.done <- writeResult{err: err}
 	}
-	for _, b := range g.unanswered(core) {
-		if now.Sub(b.at) < hold {
+	for _, b := range e.uncommitted(core) {
+		if now.Sub(b.admittedAt) < hold {
 			return
 		}
-		b.end(problem.RetryLater(problem.Overloaded, "the request had no effect, and has waited for %s for the writes before it", hold),
-			"the write has waited for "+hold.String()+" to be on every in-sync replica")
+		notApplied := problem.RetryLater(problem.Overloaded,
+			"the request had no effect, and has waited for %s for the writes before it", hold)
+		b.abandon(notApplied, "the write has waited for "+hold.String()+" to be on every in-sync replica")
 	}
 }
 
-// unanswered returns the batches that are not committed yet, in order.
-func (g *ownEpoch) unanswered(_ *locked) []*batch {
-	if g.writing == nil {
-		return g.records.tail
+// uncommitted returns the batches that wait for their commit, in order.
+func (e *primaryEpoch) uncommitted(_ *lockedCore) []*batch {
+	if e.writing == nil {
+		return e.records.tail
 	}
-	return append(slices.Clip(g.records.tail), g.writing)
+	return append(slices.Clip(e.records.tail), e.writing)
 }
 
-// fail answers the requests of a batch that will not be committed in this epoch.
-func (b *batch) fail(certain error) {
-	b.end(certain, "the primary was deposed before the write was committed")
+// fail is abandon for a batch whose primary was deposed.
+func (b *batch) fail(notApplied error) {
+	b.abandon(notApplied, "the primary was deposed before the write was committed")
 }
 
-// end answers the requests of a batch whose commit is awaited no longer. What was only
-// refused is certainly not applied: it gets the certain error. What was appended, now or by
-// an earlier copy of the request, may yet be committed, here or by the next primary.
-func (b *batch) end(certain error, unknown string) {
-	appended := b.at != (time.Time{})
-	for _, j := range b.writes {
-		err := certain
-		if j.wrote && (appended || j.repeated) {
-			err = j.w.unknown(unknown)
+// abandon answers the requests of a batch without waiting for its commit. A request that certainly has no effect gets
+// notApplied. A request whose change may be in the journal, from this attempt or an earlier one, gets outcome_unknown
+// with the reason whyUnknown. This primary or the next one may still commit it.
+func (b *batch) abandon(notApplied error, whyUnknown string) {
+	appended := b.admittedAt != (time.Time{})
+	for _, ew := range b.writes {
+		err := notApplied
+		if ew.wrote && (appended || ew.repeated) {
+			err = ew.request.outcomeUnknown(whyUnknown)
 		}
-		j.w.done <- result{err: err}
+		ew.request.done <- writeResult{err: err}
 	}
 	b.writes = nil
 }
 
-// round is what waits for one confirm round: a confirm that every standby in the view is to
-// answer, sent after everything here had arrived.
-type round struct {
-	number  uint64
-	since   time.Time
-	done    chan struct{}
-	err     error    // why it will never be confirmed; set before done is closed
-	batches []*batch // committed answers that change nothing
-	shared  bool     // several requests wait for it
+// confirmRound holds the requests that wait for one confirm round.
+//
+// A primary cannot answer a read from its memory alone. The monitor may have promoted a standby, which may have
+// acknowledged newer writes. So the primary sends a numbered confirm to its standbys, and waits until all in the view
+// have answered. Only one of them can have been promoted, and it would have stopped answering in this epoch first. A
+// timed read lease would save the round trip, but it would be wrong after a clock has stopped. See
+// pkg/protocol/DESIGN.md, section 4.
+//
+// The invariant is that a request waits for a confirm that is sent after the request arrived. It must not join the
+// round in flight: a standby may have answered that round, and been promoted since. So all requests that arrive
+// during a round share the next one. That also bounds the cost, since any number of reads need one round at a time.
+//
+// Linearizable reads, requests for leases, and batches without records wait for rounds. The lease clock moves with
+// them.
+//
+// The state machine numbers the rounds and counts the answers. The goroutine that brings the last answer, or a
+// smaller view, ends the round in completeRounds. A round fails after the hold timeout, or with its epoch. The core's
+// lock guards the fields, but a waiter may read err without it once done is closed.
+type confirmRound struct {
+	number    uint64
+	startedAt time.Time // when its first waiter arrived
+	done      chan struct{}
+	err       error    // why the round has failed, or nil
+	batches   []*batch // committed batches without records, which are answered when the round ends
+	shared    bool     // it has several waiters
 }
 
-// read returns the applied state as soon as every standby in the view has confirmed, after
-// this call began, that it still follows this primary.
-func (l *primary) read(ctx context.Context) (*store.View, error) {
-	if l.alone.Load() {
-		// In this order: a state taken before could be of an earlier epoch, and the
-		// one taken now is not older than what was applied while alone.
-		return l.published.view.Load(), nil
+// read returns the state for a linearizable read, after a confirm round.
+func (p *primary) read(ctx context.Context) (*store.View, error) {
+	if p.alone.Load() {
+		// The state must be loaded after the flag. One that was loaded before could be from before this epoch, and
+		// lack acknowledged writes.
+		return p.published.view.Load(), nil
 	}
-	core := l.lockOpen(ctx)
-	if l.current == nil || !core.Serving() {
+	core := p.lockUnsealed(ctx)
+	if p.current == nil || !core.Serving() {
 		err := core.notServing()
 		core.unlock()
 		return nil, err
 	}
-	view := l.published.view.Load()
+	view := p.published.view.Load()
 	if core.Primary().Alone() {
 		core.unlock()
 		return view, nil
 	}
-	rd, begun := l.current.enterRound(core)
-	lone := begun && !l.current.crowded
+	round, begun := p.current.enterRound(core)
+	// Without load, this goroutine sends the confirm itself, which saves waking the senders. Under load the senders
+	// do it: they yield first, so that other reads can get as far as joining a round.
+	lone := begun && !p.current.lastRoundShared
 	if begun && !lone {
-		l.streams.ring(core) // the senders let other reads go first
+		p.streams.wakeSenders(core)
 	}
 	core.unlock()
 	if lone {
-		l.streams.push()
+		p.streams.push()
 	}
-	<-rd.done // after the hold at the latest: to watch for the end of the caller costs more
-	return view, rd.err
+	// The round ends after the hold timeout at the latest. To watch ctx as well would cost more than the wait.
+	<-round.done
+	return view, round.err
 }
 
-// joinRound returns a round whose confirm is sent after this call. This replica must serve.
-func (g *ownEpoch) joinRound(core *locked) *round {
-	rd, begun := g.enterRound(core)
+// joinRound returns a round whose confirm is sent after this call. The primary must be serving.
+func (e *primaryEpoch) joinRound(core *lockedCore) *confirmRound {
+	round, begun := e.enterRound(core)
 	if begun {
-		g.streams.ring(core)
+		e.streams.wakeSenders(core)
 	}
-	return rd
+	return round
 }
 
-// enterRound is joinRound, but leaves it to the caller to have the confirm sent if the round has just begun.
-func (g *ownEpoch) enterRound(core *locked) (_ *round, begun bool) {
+// enterRound is joinRound without waking the senders. If begun is true, the caller must have the confirm sent.
+func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool) {
 	now, before := time.Now(), core.Primary().ConfirmNumber()
 	if core.Primary().Rouse(now) {
-		g.core.wake.Ring()
+		e.core.wake.Ring()
 	}
 	n := core.Primary().JoinRound(now)
 	begun = core.Primary().ConfirmNumber() > before
-	if k := len(g.rounds); k > 0 && g.rounds[k-1].number == n {
-		g.rounds[k-1].shared = true
-		return g.rounds[k-1], begun
+	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
+		e.rounds[k-1].shared = true
+		return e.rounds[k-1], begun
 	}
-	rd := &round{number: n, since: now, done: make(chan struct{})}
-	g.rounds = append(g.rounds, rd)
-	return rd, begun
+	round := &confirmRound{number: n, startedAt: now, done: make(chan struct{})}
+	e.rounds = append(e.rounds, round)
+	return round, begun
 }
 
-// checkRound ends the rounds that the whole view has answered. It is called whenever an answer came or
-// the view changed.
-func (l *primary) checkRound(core *locked) {
+// completeRounds ends the rounds that the whole view has answered, and begins the next one if it has waiters. It must
+// be called after each answer, and after each change of the view.
+func (p *primary) completeRounds(core *lockedCore) {
 	before := core.Primary().ConfirmNumber()
 	confirmed := core.Primary().EndRound(time.Now())
 	if core.Primary().ConfirmNumber() > before {
-		l.streams.ring(core)
+		p.streams.wakeSenders(core)
 	}
-	if g := l.current; g != nil && core.Serving() {
-		for len(g.rounds) > 0 && g.rounds[0].number <= confirmed {
-			g.endRound(core, g.rounds[0])
-			g.rounds = g.rounds[1:]
+	if e := p.current; e != nil && core.Serving() {
+		for len(e.rounds) > 0 && e.rounds[0].number <= confirmed {
+			e.endRound(core, e.rounds[0])
+			e.rounds = e.rounds[1:]
 		}
-		g.countLeases(core, confirmed)
+		e.advanceLeaseClock(core, confirmed)
 	}
-	l.alone.Store(core.Primary().Alone())
+	p.alone.Store(core.Primary().Alone())
 }
 
-func (g *ownEpoch) endRound(core *locked, rd *round) {
-	for _, b := range rd.batches {
-		g.tell(core, b)
+// endRound releases the waiters of a confirmed round.
+func (e *primaryEpoch) endRound(core *lockedCore, round *confirmRound) {
+	for _, b := range round.batches {
+		e.sendResults(core, b)
 	}
-	g.crowded = rd.shared
-	close(rd.done)
+	e.lastRoundShared = round.shared
+	close(round.done)
 }
 
-// expireRounds ends the rounds that have lasted for longer than hold.
-func (g *ownEpoch) expireRounds(_ *locked, now time.Time, hold time.Duration) {
-	for len(g.rounds) > 0 && now.Sub(g.rounds[0].since) >= hold {
-		g.rounds[0].fail(problem.RetryLater(problem.NoPrimary, "%s could not confirm within %s that it is still the primary", g.opts.Name, hold))
-		g.rounds = g.rounds[1:]
+// expireRounds fails the rounds that have lasted for the hold timeout.
+func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, hold time.Duration) {
+	for len(e.rounds) > 0 && now.Sub(e.rounds[0].startedAt) >= hold {
+		e.rounds[0].fail(problem.RetryLater(problem.NoPrimary,
+			"%s could not confirm within %s that it is still the primary", e.opts.Name, hold))
+		e.rounds = e.rounds[1:]
 	}
 }
 
-// failRounds ends all rounds: the epoch is over, and none will be confirmed.
-func (g *ownEpoch) failRounds(_ *locked) {
-	for _, rd := range g.rounds {
-		rd.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the answer was confirmed", g.opts.Name))
+// failRounds fails all rounds at the end of the epoch.
+func (e *primaryEpoch) failRounds(_ *lockedCore) {
+	for _, round := range e.rounds {
+		round.fail(problem.RetryLater(problem.NotPrimary,
+			"%s was deposed before the answer was confirmed", e.opts.Name))
 	}
-	g.rounds = nil
+	e.rounds = nil
 }
 
-// fail answers everything that waits for the round.
-func (rd *round) fail(err error) {
-	for _, b := range rd.batches {
+// fail answers all waiters of the round with err.
+func (r *confirmRound) fail(err error) {
+	for _, b := range r.batches {
 		b.fail(err)
 	}
-	rd.err = err
-	close(rd.done)
+	r.err = err
+	close(r.done)
 }
 
-// sealRequest asks this primary to hand over to a standby. The writer carries it out
-// between two batches, so that no batch is half judged.
+// sealRequest asks the primary to pause for a switchover (pkg/protocol/DESIGN.md, section 6).
+//
+// The writer passes it to the state machine between two batches. At any other time a batch could be evaluated and not
+// yet appended, and the sealed position would miss it. The control loop answers the request once the whole journal is
+// committed. New requests wait until the epoch ends or the primary reopens.
 type sealRequest struct {
-	epoch protocol.Epoch
-	to    protocol.UUID
-	asked bool            // of the core
-	done  chan sealResult // capacity 1
+	epoch     protocol.Epoch
+	to        protocol.UUID
+	submitted bool            // the state machine has received it
+	done      chan sealResult // has capacity 1, so that the answer never blocks
 }
 
 type sealResult struct {
@@ -375,109 +419,110 @@ type sealResult struct {
 	err      error
 }
 
-// sealFor has the primary of an epoch seal, and returns the position up to which
-// everything is committed.
-func (l *primary) sealFor(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
-	q := &sealRequest{epoch: epoch, to: to, done: make(chan sealResult, 1)}
-	if err := l.requestSeal(q); err != nil {
+// sealFor implements [Replica.Seal].
+func (p *primary) sealFor(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
+	req := &sealRequest{epoch: epoch, to: to, done: make(chan sealResult, 1)}
+	if err := p.requestSeal(req); err != nil {
 		return protocol.Position{}, err
 	}
 	select {
-	case res := <-q.done:
+	case res := <-req.done:
 		return res.position, res.err
 	case <-ctx.Done():
-		l.cancelSeal(q)
-		return protocol.Position{}, problem.Errorf(problem.Overloaded, "%s did not seal in time", l.opts.Name)
+		p.cancelSeal(req)
+		return protocol.Position{}, problem.Errorf(problem.Overloaded, "%s did not seal in time", p.opts.Name)
 	}
 }
 
-// requestSeal hands the writer a request to seal.
-func (l *primary) requestSeal(q *sealRequest) error {
-	core := l.core.lock()
+// requestSeal passes a request to the writer. Only one can wait at a time.
+func (p *primary) requestSeal(req *sealRequest) error {
+	core := p.core.lock()
 	defer core.unlock()
-	switch g := l.current; {
-	case g == nil || !core.Serving():
+	switch e := p.current; {
+	case e == nil || !core.Serving():
 		return core.notServing()
-	case g.seal != nil:
-		return problem.Errorf(problem.StaleVersion, "%s is being sealed already: wait until that is done", l.opts.Name)
+	case e.seal != nil:
+		return problem.Errorf(problem.StaleVersion, "%s is being sealed already: wait until that is done", p.opts.Name)
 	default:
-		g.seal = q
-		g.wake.Ring()
+		e.seal = req
+		e.wake.Ring()
 		return nil
 	}
 }
 
-// cancelSeal forgets a request that its caller no longer waits for.
-func (l *primary) cancelSeal(q *sealRequest) {
-	core := l.core.lock()
+// cancelSeal drops a request whose caller has given up. A seal that has begun goes on until the state machine ends
+// it.
+func (p *primary) cancelSeal(req *sealRequest) {
+	core := p.core.lock()
 	defer core.unlock()
-	if l.current != nil && l.current.seal == q {
-		l.current.seal = nil
+	if p.current != nil && p.current.seal == req {
+		p.current.seal = nil
 	}
 }
 
-// trySeal carries out a request to seal, and tells whether the writer must pause. The writer calls it
-// between two batches.
-func (g *ownEpoch) trySeal(core *locked) (sealed bool) {
-	q := g.seal
-	if q == nil || q.asked {
+// trySeal submits a waiting request to the state machine, and reports whether the primary is sealed. The writer calls
+// it between two batches.
+func (e *primaryEpoch) trySeal(core *lockedCore) (sealed bool) {
+	req := e.seal
+	if req == nil || req.submitted {
 		return core.Primary().Sealed()
 	}
-	q.asked = true
-	if err := core.Primary().Seal(q.epoch, q.to, time.Now()); err != nil {
-		g.endSeal(sealResult{err: err})
-	} else if g.opened == nil {
-		g.opened = make(chan struct{})
+	req.submitted = true
+	if err := core.Primary().Seal(req.epoch, req.to, time.Now()); err != nil {
+		e.answerSeal(sealResult{err: err})
+	} else if e.unsealed == nil {
+		e.unsealed = make(chan struct{})
 	}
-	g.core.wake.Ring()
+	e.core.wake.Ring()
 	return core.Primary().Sealed()
 }
 
-// sealed answers the request to seal: everything is committed.
-func (l *primary) sealed(at protocol.Position) {
-	core := l.core.lock()
-	if l.current != nil {
-		l.current.endSeal(sealResult{position: at})
+// reportSealed answers the request to seal: all records up to at are committed.
+func (p *primary) reportSealed(at protocol.Position) {
+	core := p.core.lock()
+	if p.current != nil {
+		p.current.answerSeal(sealResult{position: at})
 	}
 	core.unlock()
-	l.opts.Log.Info().Stringer("position", at).Msg("sealed, everything is committed")
+	p.opts.Log.Info().Stringer("position", at).Msg("sealed, everything is committed")
 }
 
-// reopen ends a seal: reads and writes go on.
-func (l *primary) reopen() {
-	core := l.core.lock()
+// reopen ends a seal after which no standby has taken over. Reads and writes go on.
+func (p *primary) reopen() {
+	core := p.core.lock()
 	defer core.unlock()
-	if l.current != nil {
-		l.current.unseal(core, problem.Errorf(problem.StaleVersion, "%s has reopened", l.opts.Name))
-		l.current.wake.Ring()
+	if p.current != nil {
+		p.current.unseal(core, problem.Errorf(problem.StaleVersion, "%s has reopened", p.opts.Name))
+		p.current.wake.Ring()
 	}
 }
 
-// unseal ends the wait for the seal and under it.
-func (g *ownEpoch) unseal(_ *locked, why error) {
-	g.endSeal(sealResult{err: why})
-	if g.opened != nil {
-		close(g.opened)
-		g.opened = nil
-		g.leases.skip(time.Now()) // no lease could be renewed
+// unseal fails a waiting request to seal with why, and releases the requests that the seal has held up.
+func (e *primaryEpoch) unseal(_ *lockedCore, why error) {
+	e.answerSeal(sealResult{err: why})
+	if e.unsealed != nil {
+		close(e.unsealed)
+		e.unsealed = nil
+		e.leaseClock.skipTo(time.Now()) // No lease could be renewed under the seal.
 	}
 }
 
-func (g *ownEpoch) endSeal(res sealResult) {
-	if g.seal != nil {
-		g.seal.done <- res
-		g.seal = nil
+// answerSeal answers the waiting request to seal, if there is one.
+func (e *primaryEpoch) answerSeal(res sealResult) {
+	if e.seal != nil {
+		e.seal.done <- res
+		e.seal = nil
 	}
 }
 
-// lockOpen takes the lock as soon as no seal is in the way, or ctx has ended.
-func (l *primary) lockOpen(ctx context.Context) *locked {
+// lockUnsealed waits until the primary is not sealed or ctx has ended, and returns with the core's lock.
+func (p *primary) lockUnsealed(ctx context.Context) *lockedCore {
 	for {
-		core := l.core.lock()
-		if l.current == nil || l.current.opened == nil || ctx.Err() != nil {
+		core := p.core.lock()
+		if p.current == nil || p.current.unsealed == nil || ctx.Err() != nil {
 			return core
 		}
-		opened := l.current.opened
+		opened := p.current.unsealed
 		core.unlock()
 		select {
 		case <-opened:

@@ -10,98 +10,123 @@ import (
 	"understudy.example/pkg/store"
 )
 
+// This file has the lease clock, the requests for leases, and the writes that a primary makes by itself.
+
 const (
-	// leaseStep is the most by which one confirm round moves the clock of the leases.
-	leaseStep = 200 * time.Millisecond
-	// leaseTick is how often a round is begun for it.
-	leaseTick = 100 * time.Millisecond
-	// leaseWait is the longest that a round may take to count. If writes take longer to be committed,
-	// renewals cannot be answered in time either.
-	leaseWait = time.Second
-	// leaseScan is how often all leases are searched for those that have ended, at least. A bound
-	// keeps the sums below the highest duration: the longest lease lasts nearly as long.
-	leaseScan = time.Hour
-	// maxEnded bounds the leases that end in one batch.
-	maxEnded = 1000
+	// maxLeaseStep is the most by which one confirm round advances the lease clock.
+	maxLeaseStep = 200 * time.Millisecond
+	// leaseTickInterval is how often a round is begun for the clock, while there are leases.
+	leaseTickInterval = 100 * time.Millisecond
+	// leaseRoundTimeout is how long a round may take and still count. If confirms or commits take longer, renewals
+	// are not answered in time either.
+	leaseRoundTimeout = time.Second
+	// leaseScanInterval is the longest time between two searches for expired leases. It prevents an overflow: the
+	// longest lease lasts nearly the highest time.Duration.
+	leaseScanInterval = time.Hour
+	// maxExpiredPerBatch bounds the leases that end in one batch.
+	maxExpiredPerBatch = 1000
 )
 
-// leaseClock tells the primary when leases end. It moves only while confirm rounds prove that this
-// replica is the primary and commits what is written: time that passes otherwise does not count, since
-// a holder could not have renewed its lease. Each epoch begins with the full time for all leases.
+// leaseClock decides when leases expire. Only the primary has one, in memory. Grants and ends of leases are records
+// of the journal, but renewals are not.
 //
-// The lock of the core guards the fields.
+// The invariant is that a lease never ends early: it lasts at least its TTL from its grant or its last renewal.
+// Otherwise two clients could hold the same lock. And time counts against a lease only if its holder could have
+// renewed it.
+//
+// A timer for each lease would be the obvious way. But it runs on while the primary is frozen, cut off from a
+// standby, sealed, or waiting for a disk. No renewal is answered in such a time, so afterwards all leases would end
+// at once, although their holders are alive. Instead, the clock advances only on proof that the primary works:
+//   - On each tick, the control loop joins a confirm round, and notes the time and the end of the journal.
+//   - When the round is confirmed and that end is committed, the clock advances to the noted time.
+//   - It advances by maxLeaseStep at most, so a long pause counts as one step.
+//   - A round that takes longer than leaseRoundTimeout does not count, nor does the time under a seal.
+//
+// So the clock lags behind real time by the rounds that have not counted yet. A lease must not be charged for that
+// time, which passed before it started. Therefore a lease starts at upperBound, and is tested against elapsed. Both
+// choices can only make it end later.
+//
+// A new primary does not know the last renewals, so each epoch starts all leases with their full time.
+//
+// The core's lock guards the fields. Callers renew leases, the goroutine that completes a round advances the clock,
+// and only the writer ends leases. A renewal can arrive after the writer has chosen a lease to end. So the writer
+// checks again and removes the timer under one lock, just before it executes the revocation (claimExpired). A renewal
+// either comes before that and saves the lease, or finds no timer. See pkg/kv/DESIGN.md, section 4.
 type leaseClock struct {
-	now    time.Duration
-	moved  time.Time    // up to which now has counted
-	rounds []leaseRound // that may still count, in order
-	leases map[kv.LeaseID]leaseTime
-	next   time.Duration // no lease ends before
-	ended  protocol.Seq  // the newest record that has ended a lease
+	elapsed      time.Duration // the clock's value: the sum of all time that has counted
+	countedUntil time.Time     // the real time up to which time is counted or skipped
+	rounds       []leaseRound  // the rounds that may still count, in order
+	leases       map[kv.LeaseID]leaseTimer
+	nextExpiry   time.Duration // no lease expires before elapsed has reached it
+	lastEndSeq   protocol.Seq  // no record after it has ended a lease
 }
 
-// leaseRound is a confirm round that moves the clock.
+// leaseRound is a confirm round that can advance the clock.
 type leaseRound struct {
-	number  uint64
-	began   time.Time    // its confirm is sent after that
-	written protocol.Seq // the newest record at that time
+	number    uint64
+	startedAt time.Time    // the round's confirm is sent after this time
+	lastSeq   protocol.Seq // the end of the journal at that time
 }
 
-type leaseTime struct {
-	ttl     time.Duration
-	began   time.Duration // by the clock
-	granted protocol.Seq  // the record
-	final   bool          // it cannot be renewed any more
-	// lock: a lock can hang on it. Its holder may count on it for longer than is right.
-	lock bool
+// leaseTimer is the time of one lease.
+type leaseTimer struct {
+	ttl       time.Duration
+	startedAt time.Duration // the clock's upper bound at the grant or the last renewal
+	grantSeq  protocol.Seq  // the record that granted the lease, or a later one
+	final     bool          // the lease is from before an override, and cannot be renewed
+	// mayHoldLock is set if a lock can depend on the lease. It then lasts a little longer than its TTL, because the
+	// holder's clock may be slower.
+	mayHoldLock bool
 }
 
-func (t leaseTime) lasts() time.Duration { return store.Lasts(t.ttl, t.lock) }
+func (t leaseTimer) lifetime() time.Duration { return store.Lasts(t.ttl, t.mayHoldLock) }
 
-// begin starts the full time of all leases of a map. A new primary knows neither when they were
-// renewed, nor which of them are locks.
-func (c *leaseClock) begin(m *store.Map, now time.Time) {
+// restartAll starts all leases of a map with their full time. A new primary knows neither when they were renewed, nor
+// which of them hold locks.
+func (c *leaseClock) restartAll(m *store.Map, now time.Time) {
 	c.leases = nil
-	c.skip(now)
-	c.follow(m, now)
+	c.skipTo(now)
+	c.reconcile(m, now)
 }
 
-// follow takes the leases of a map. Those that the clock does not know have their full time. All others
-// have ended with the newest record at the latest.
-func (c *leaseClock) follow(m *store.Map, now time.Time) {
-	had, at := c.leases, m.Position().Seq
-	c.leases, c.next, c.ended = make(map[kv.LeaseID]leaseTime, m.LeaseCount()), 0, at
+// reconcile makes the clock have exactly the leases of m, for example after a batch was undone. A lease whose grant
+// is in m keeps its timer, if it has one. The others start with their full time.
+func (c *leaseClock) reconcile(m *store.Map, now time.Time) {
+	old, at := c.leases, m.Position().Seq
+	c.leases, c.nextExpiry, c.lastEndSeq = make(map[kv.LeaseID]leaseTimer, m.LeaseCount()), 0, at
 	m.Leases(func(id kv.LeaseID, ttl time.Duration, final bool) bool {
-		t, known := had[id]
-		if !known || t.granted > at {
-			t = leaseTime{ttl: ttl, began: c.present(now), granted: at, final: final, lock: true}
+		t, known := old[id]
+		if !known || t.grantSeq > at {
+			t = leaseTimer{ttl: ttl, startedAt: c.upperBound(now), grantSeq: at, final: final, mayHoldLock: true}
 		}
 		c.leases[id] = t
 		return true
 	})
 }
 
-// start starts the full time of a lease.
-func (c *leaseClock) start(id kv.LeaseID, t leaseTime, now time.Time) {
-	if len(c.leases) == 0 { // the clock has stood still
-		c.skip(now)
-		c.next = c.now + leaseScan
+// start starts or restarts a lease with its full time.
+func (c *leaseClock) start(id kv.LeaseID, t leaseTimer, now time.Time) {
+	if len(c.leases) == 0 { // Without leases, no rounds have advanced the clock.
+		c.skipTo(now)
+		c.nextExpiry = c.elapsed + leaseScanInterval
 	}
-	t.began = c.present(now)
-	c.next = min(c.next, c.now+min(t.lasts(), leaseScan))
+	t.startedAt = c.upperBound(now)
+	c.nextExpiry = min(c.nextExpiry, c.elapsed+min(t.lifetime(), leaseScanInterval))
 	c.leases[id] = t
 }
 
-// present returns the highest value that the clock can get for this moment. A lease that began at the
-// lower value of now would end early.
-func (c *leaseClock) present(now time.Time) time.Duration {
-	return c.now + min(now.Sub(c.moved), time.Duration(len(c.rounds)+1)*leaseStep)
+// upperBound returns the highest value that elapsed can have once all time up to now is counted. The pending rounds
+// and the next one can each add maxLeaseStep.
+func (c *leaseClock) upperBound(now time.Time) time.Duration {
+	return c.elapsed + min(now.Sub(c.countedUntil), time.Duration(len(c.rounds)+1)*maxLeaseStep)
 }
 
-// skip leaves out the time up to now.
-func (c *leaseClock) skip(now time.Time) { c.moved, c.rounds = now, nil }
+// skipTo discards the time up to now that has not counted yet.
+func (c *leaseClock) skipTo(now time.Time) { c.countedUntil, c.rounds = now, nil }
 
-// joined notes a confirm round that begins after now.
-func (c *leaseClock) joined(r leaseRound) {
+// addRound adds a round that may count. If an earlier tick has joined the same round, the later time replaces its
+// entry.
+func (c *leaseClock) addRound(r leaseRound) {
 	if n := len(c.rounds); n > 0 && c.rounds[n-1].number == r.number {
 		c.rounds[n-1] = r
 		return
@@ -109,148 +134,153 @@ func (c *leaseClock) joined(r leaseRound) {
 	c.rounds = append(c.rounds, r)
 }
 
-// count moves the clock to the beginning of each round that is confirmed, once all that had been
-// written before is committed.
-func (c *leaseClock) count(confirmed uint64, commit protocol.Seq, now time.Time) {
+// advance counts the time up to the start of each round that is confirmed, and whose lastSeq is committed. It skips
+// the time of rounds that have timed out.
+func (c *leaseClock) advance(confirmed uint64, commit protocol.Seq, now time.Time) {
 	for len(c.rounds) > 0 {
 		r := c.rounds[0]
-		late := now.Sub(r.began) > leaseWait
-		if !late && (r.number > confirmed || r.written > commit) {
+		late := now.Sub(r.startedAt) > leaseRoundTimeout
+		if !late && (r.number > confirmed || r.lastSeq > commit) {
 			return
 		}
 		if !late {
-			c.now += min(r.began.Sub(c.moved), leaseStep)
+			c.elapsed += min(r.startedAt.Sub(c.countedUntil), maxLeaseStep)
 		}
-		c.moved, c.rounds = r.began, c.rounds[1:]
+		c.countedUntil, c.rounds = r.startedAt, c.rounds[1:]
 	}
 }
 
-// isOver reports whether a lease has ended.
-func (c *leaseClock) isOver(t leaseTime) bool { return c.now-t.began >= t.lasts() }
+// isExpired reports whether the lifetime of a lease has passed on the clock.
+func (c *leaseClock) isExpired(t leaseTimer) bool { return c.elapsed-t.startedAt >= t.lifetime() }
 
-// runOut returns leases that have ended.
-func (c *leaseClock) runOut() (ids []kv.LeaseID) {
-	if len(c.leases) == 0 || c.now < c.next {
+// expired returns up to maxExpiredPerBatch expired leases, and does not remove them. It searches all leases, but only
+// when nextExpiry is reached.
+func (c *leaseClock) expired() (ids []kv.LeaseID) {
+	if len(c.leases) == 0 || c.elapsed < c.nextExpiry {
 		return nil
 	}
-	c.next = c.now + leaseScan
+	c.nextExpiry = c.elapsed + leaseScanInterval
 	for id, t := range c.leases {
-		if c.isOver(t) && len(ids) < maxEnded {
+		if c.isExpired(t) && len(ids) < maxExpiredPerBatch {
 			ids = append(ids, id)
 		}
-		c.next = min(c.next, c.now+min(t.lasts()-(c.now-t.began), leaseScan))
+		c.nextExpiry = min(c.nextExpiry, c.elapsed+min(t.lifetime()-(c.elapsed-t.startedAt), leaseScanInterval))
 	}
 	return ids
 }
 
-// left returns for how long the holder of a lease can count on it.
-func (c *leaseClock) left(t leaseTime, now time.Time) time.Duration {
-	return min(t.ttl, max(0, t.ttl-(c.present(now)-t.began)))
+// remaining returns for how long the holder of a lease can still rely on it.
+func (c *leaseClock) remaining(t leaseTimer, now time.Time) time.Duration {
+	return min(t.ttl, max(0, t.ttl-(c.upperBound(now)-t.startedAt)))
 }
 
-// moveLeases begins a confirm round that moves the clock, if there are leases.
-func (g *ownEpoch) moveLeases(core *locked) {
-	now := time.Now() // a lease may have begun since the tick
+// beginLeaseRound joins a confirm round for the clock, if there are leases. The control loop calls it on each tick.
+func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
+	now := time.Now() // The time of the tick could be before the start of a lease.
 	switch {
-	case len(g.leases.leases) == 0:
+	case len(e.leaseClock.leases) == 0:
 		return
-	case !core.Serving() || g.opened != nil:
-		g.leases.skip(now)
+	case !core.Serving() || e.unsealed != nil:
+		e.leaseClock.skipTo(now)
 		return
 	}
 	written := core.Last().Seq
-	if g.writing != nil {
-		written = g.writing.chunk.last
+	if e.writing != nil {
+		written = e.writing.chunk.last
 	}
-	g.leases.joined(leaseRound{g.joinRound(core).number, now, written})
+	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
 }
 
-// countLeases moves the clock by the rounds that are complete.
-func (g *ownEpoch) countLeases(core *locked, confirmed uint64) {
-	c := &g.leases
-	if len(c.rounds) == 0 || g.opened != nil {
+// advanceLeaseClock counts the completed rounds, and wakes the writer if a lease may have expired.
+func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
+	c := &e.leaseClock
+	if len(c.rounds) == 0 || e.unsealed != nil {
 		return
 	}
-	if c.count(confirmed, core.Commit(), time.Now()); c.now >= c.next {
-		g.wake.Ring()
+	c.advance(confirmed, core.Commit(), time.Now())
+	if c.elapsed >= c.nextExpiry {
+		e.wake.Ring()
 	}
 }
 
-// endLease takes the lease of such a write from the clock. It reports false if the lease was
-// renewed meanwhile.
-func (g *ownEpoch) endLease(id kv.LeaseID, at protocol.Seq) bool {
-	core := g.core.lock()
+// claimExpired removes the timer of an expired lease, which the record with the seq at is about to end. It returns
+// false if the lease was renewed or has ended meanwhile. The writer must not revoke it then.
+func (e *primaryEpoch) claimExpired(id kv.LeaseID, at protocol.Seq) bool {
+	core := e.core.lock()
 	defer core.unlock()
-	t, ok := g.leases.leases[id]
-	if !ok || !g.leases.isOver(t) {
+	t, ok := e.leaseClock.leases[id]
+	if !ok || !e.leaseClock.isExpired(t) {
 		return false
 	}
-	delete(g.leases.leases, id)
-	g.leases.ended = at
+	delete(e.leaseClock.leases, id)
+	e.leaseClock.lastEndSeq = at
 	return true
 }
 
-// noteLeases has the clock follow what the record at seq has changed.
-func (g *ownEpoch) noteLeases(a *store.Applied, at protocol.Seq) {
+// trackLeases updates the clock with the leases that a transaction has granted, used for a lock, or ended. The writer
+// calls it after each transaction, with the seq of its record.
+func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 	if len(a.Granted)+len(a.Ended)+len(a.Locks) == 0 && !a.Swapped {
 		return
 	}
-	core := g.core.lock()
+	core := e.core.lock()
 	defer core.unlock()
 	now := time.Now()
-	if a.Swapped {
-		g.leases.begin(g.newest, now)
-		g.core.wake.Ring()
+	if a.Swapped { // A restore has replaced the whole map.
+		e.leaseClock.restartAll(e.newest, now)
+		e.core.wake.Ring()
 	}
 	for _, l := range a.Granted {
-		g.leases.start(l.ID, leaseTime{ttl: l.TTL, granted: at}, now)
-		g.core.wake.Ring() // the control loop moves the clock
+		e.leaseClock.start(l.ID, leaseTimer{ttl: l.TTL, grantSeq: at}, now)
+		e.core.wake.Ring() // The control loop must now tick for the clock.
 	}
 	for _, id := range a.Locks {
-		if t, ok := g.leases.leases[id]; ok {
-			t.lock = true
-			g.leases.leases[id] = t
+		if t, ok := e.leaseClock.leases[id]; ok {
+			t.mayHoldLock = true
+			e.leaseClock.leases[id] = t
 		}
 	}
 	for _, id := range a.Ended {
-		delete(g.leases.leases, id)
-		g.leases.ended = at
+		delete(e.leaseClock.leases, id)
+		e.leaseClock.lastEndSeq = at
 	}
 }
 
-// startGranted starts the time of new leases when they are answered: their holders count from then on.
-func (g *ownEpoch) startGranted(_ *locked, granted []kv.Lease) {
+// restartGranted restarts new leases when their grant is committed. The holders count from the answer, so the wait
+// for the commit must not shorten the leases.
+func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 	now := time.Now()
 	for i := range granted {
 		id := granted[i].ID
-		if t, ok := g.leases.leases[id]; ok {
-			g.leases.start(id, t, now)
+		if t, ok := e.leaseClock.leases[id]; ok {
+			e.leaseClock.start(id, t, now)
 		}
 	}
 }
 
-// lease answers a request for leases. It judges a renewal on the newest state, and answers when
-// that is committed, and a confirm round has shown that this replica is still the primary.
-func (l *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	left, seq, rd, err := l.judgeLease(ctx, r)
+// lease renews or describes one lease, or lists all if r.ID is 0. The clock includes uncommitted grants and ends. So
+// the answer waits until the record on which it depends is committed, and for a confirm round.
+func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	left, seq, round, err := p.evaluateLease(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	if rd != nil {
+	if round != nil {
 		select {
-		case <-rd.done:
+		case <-round.done:
 		case <-ctx.Done():
-			return nil, problem.RetryLater(problem.NoPrimary, "the caller went away before %s had confirmed that it is still the primary", l.opts.Name)
+			return nil, problem.RetryLater(problem.NoPrimary,
+				"the caller went away before %s had confirmed that it is still the primary", p.opts.Name)
 		}
-		if rd.err != nil {
-			return nil, rd.err
+		if round.err != nil {
+			return nil, round.err
 		}
 	}
-	if !l.published.awaitSeq(ctx, seq, l.settings.hold()) {
+	if !p.published.awaitSeq(ctx, seq, p.settings.holdTimeout()) {
 		return nil, problem.RetryLater(problem.Overloaded, "the lease depends on writes that are not committed yet")
 	}
-	view := l.published.view.Load()
-	res := &kv.LeaseResult{Header: l.published.header(view)}
+	view := p.published.view.Load()
+	res := &kv.LeaseResult{Header: p.published.header(view)}
 	if r.ID == 0 {
 		view.Leases(func(id kv.LeaseID, ttl time.Duration, _ bool) bool {
 			res.Leases = append(res.Leases, kv.Lease{ID: id, TTL: ttl, Left: left[id]})
@@ -263,50 +293,55 @@ func (l *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 		return nil, kv.NoLease(r.ID)
 	}
 	if size := keysSize(found.Keys); size > store.MaxRead {
-		return nil, problem.Errorf(problem.TooLarge, "the keys of the lease take %d bytes: at most %d can be returned", size, store.MaxRead)
+		return nil, problem.Errorf(problem.TooLarge,
+			"the keys of the lease take %d bytes: at most %d can be returned", size, store.MaxRead)
 	}
-	if found.Left, ok = left[r.ID]; !ok {
+	found.Left, ok = left[r.ID]
+	if !ok { // The map has the lease, but its timer was claimed for a record that is not in the state.
 		return nil, problem.RetryLater(problem.Overloaded, "the end of the lease could not be written")
 	}
 	res.Leases = []kv.Lease{found}
 	return res, nil
 }
 
-// judgeLease renews a lease, or reads how much time leases have left. The answer must wait for the
-// record at seq, and for a confirm round, unless that is nil.
-func (l *primary) judgeLease(ctx context.Context, r *kv.LeaseRequest) (left map[kv.LeaseID]time.Duration, seq protocol.Seq, rd *round, err error) {
-	core := l.lockOpen(ctx)
+// evaluateLease does the part of lease that needs the lock: it renews the lease if r says so, and returns the
+// remaining times. The answer must wait for the commit of seq, and for round unless that is nil.
+func (p *primary) evaluateLease(
+	ctx context.Context, r *kv.LeaseRequest,
+) (left map[kv.LeaseID]time.Duration, seq protocol.Seq, round *confirmRound, err error) {
+	core := p.lockUnsealed(ctx)
 	defer core.unlock()
-	g := l.current
-	if g == nil || !core.Serving() {
+	e := p.current
+	if e == nil || !core.Serving() {
 		return nil, 0, nil, core.notServing()
 	}
 	if !core.Primary().Alone() {
-		rd = g.joinRound(core)
+		round = e.joinRound(core)
 	}
-	c, now := &g.leases, time.Now()
+	c, now := &e.leaseClock, time.Now()
 	if r.ID == 0 {
 		left = make(map[kv.LeaseID]time.Duration, len(c.leases))
 		for id, t := range c.leases {
-			left[id] = c.left(t, now)
+			left[id] = c.remaining(t, now)
 		}
-		return left, 0, rd, nil
+		return left, 0, round, nil
 	}
 	t, ok := c.leases[r.ID]
 	if !ok {
-		return nil, c.ended, rd, nil
+		return nil, c.lastEndSeq, round, nil
 	}
 	if r.Renew && t.final {
 		return nil, 0, nil, kv.NoLease(r.ID)
 	}
 	if r.Renew {
-		t.lock = true
+		t.mayHoldLock = true
 		c.start(r.ID, t, now)
-		return map[kv.LeaseID]time.Duration{r.ID: t.ttl}, t.granted, rd, nil
+		return map[kv.LeaseID]time.Duration{r.ID: t.ttl}, t.grantSeq, round, nil
 	}
-	return map[kv.LeaseID]time.Duration{r.ID: c.left(t, now)}, t.granted, rd, nil
+	return map[kv.LeaseID]time.Duration{r.ID: c.remaining(t, now)}, t.grantSeq, round, nil
 }
 
+// keysSize estimates the bytes that keys take in an answer.
 func keysSize(keys []string) (n int) {
 	for _, k := range keys {
 		n += len(k) + 16
@@ -315,100 +350,106 @@ func keysSize(keys []string) (n int) {
 }
 
 const (
-	// markEvery is how often a primary notes which revision the map has.
-	markEvery = 30 * time.Second
-	// keepStage is how long the keys of a restore stay after its last step. The restore of a cluster
-	// fills all other maps between two steps of the first one.
-	keepStage = 24 * time.Hour
+	// historyMarkInterval is how often the writer notes the map's revision, to know later how old the history is.
+	historyMarkInterval = 30 * time.Second
+	// restoreTimeout is how long the staged keys of a restore are kept after its last step. It is long because the
+	// restore of a cluster fills all other maps between two steps of the first one.
+	restoreTimeout = 24 * time.Hour
 )
 
-// mark is the revision of the map at a time.
-type mark struct {
+// historyMark is the revision of the map at a time.
+type historyMark struct {
 	at       time.Time
 	revision kv.Revision
 }
 
-// housekeeping returns what the primary writes by itself: the ends of leases and of abandoned restores, and compactions. Each is a
-// transaction like those of clients. On a full disk it waits until [Replica.CheckRoom] or a client finds room:
-// the writer would try again and again.
-func (g *ownEpoch) housekeeping() (writes []*write) {
-	if g.room.full.Load() {
+// housekeeping returns the internal writes that are needed now. They end expired leases and abandoned restores, and
+// compact the history. Each is a transaction like those of clients. The writer calls it before each batch.
+//
+// On a full disk it returns none, or the writer would retry them in a busy loop. They resume when [Replica.CheckRoom]
+// or a client's write finds space.
+func (e *primaryEpoch) housekeeping() (writes []*write) {
+	if e.space.full.Load() {
 		return nil
 	}
 	add := func(op kv.Op) {
-		t := &kv.Txn{Map: g.opts.Map, Then: []kv.Op{op}}
-		writes = append(writes, &write{txn: t, size: t.Size() + idCost, at: time.Now(), done: make(chan result, 1), own: true})
+		w := newWrite(&kv.Txn{Map: e.opts.Map, Then: []kv.Op{op}})
+		w.internal = true
+		writes = append(writes, w)
 	}
-	if g.newest.LeaseCount() > 0 {
-		core := g.core.lock()
-		ended := g.leases.runOut()
+	if e.newest.LeaseCount() > 0 {
+		core := e.core.lock()
+		ended := e.leaseClock.expired()
 		core.unlock()
 		for _, id := range ended {
 			add(kv.Op{Kind: kv.OpRevoke, Lease: id})
 		}
 	}
-	if id := abandoned(g.newest, &g.clock); id != 0 {
+	if id := abandonedRestore(e.newest, &e.mapClock); id != 0 {
 		add((&kv.Restore{Step: kv.StepAbort, ID: id}).Op())
 	}
-	if at := g.outdated(time.Now()); at > 0 {
+	if at := e.compactionTarget(time.Now()); at > 0 {
 		add(kv.Op{Kind: kv.OpCompact, At: at, Auto: true})
 	}
 	return writes
 }
 
-// aging tells the writer of a map that is idle to look at its history and its stage again, as long as there is one.
-func (g *ownEpoch) aging() <-chan time.Time {
-	stage, _, _ := g.newest.Stage()
-	if from, _ := g.newest.History(); from == g.newest.Revision() && stage.ID == 0 {
+// housekeepingTimer returns a channel that wakes an idle writer for housekeeping. It is nil if the map has neither a
+// history nor a restore that could grow old.
+func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
+	stage, _, _ := e.newest.Stage()
+	if from, _ := e.newest.History(); from == e.newest.Revision() && stage.ID == 0 {
 		return nil
 	}
-	return time.After(markEvery)
+	return time.After(historyMarkInterval)
 }
 
-// abandoned returns the id of a restore whose keys are to be discarded, or 0.
-func abandoned(m *store.Map, c *clock) uint64 {
-	if stage, _, used := m.Stage(); stage.ID != 0 && !stage.Swapped && time.Duration(c.mapTime()-used) > keepStage {
+// abandonedRestore returns the id of an unfinished restore that has had no step for restoreTimeout, or 0.
+func abandonedRestore(m *store.Map, c *mapClock) uint64 {
+	stage, _, lastStep := m.Stage()
+	if stage.ID != 0 && !stage.Swapped && time.Duration(c.now()-lastStep) > restoreTimeout {
 		return stage.ID
 	}
 	return 0
 }
 
-// outdated returns the revision at which the history is to begin; 0: it is fine as it is. It forgets much
-// in several steps.
-func (g *ownEpoch) outdated(now time.Time) kv.Revision {
-	from, bytes := g.newest.History()
-	if n := len(g.marks); n == 0 || now.Sub(g.marks[n-1].at) >= markEvery {
-		g.marks = append(g.marks, mark{now, g.newest.Revision()})
+// compactionTarget returns the revision up to which the history is to be compacted now, or 0. The history is
+// compacted if it is too old, or takes too much memory. A large compaction takes several steps.
+func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
+	from, bytes := e.newest.History()
+	if n := len(e.historyMarks); n == 0 || now.Sub(e.historyMarks[n-1].at) >= historyMarkInterval {
+		e.historyMarks = append(e.historyMarks, historyMark{now, e.newest.Revision()})
 	}
-	for now.Sub(g.marks[0].at) > store.KeepHistory {
-		g.forget, g.marks = g.marks[0].revision, g.marks[1:]
+	for now.Sub(e.historyMarks[0].at) > store.KeepHistory {
+		e.compactTo, e.historyMarks = e.historyMarks[0].revision, e.historyMarks[1:]
 	}
-	to := g.forget
-	// The memory counts once a compaction is published. Until then, another one would be too much.
-	if shown, _ := g.published.view.Load().History(); shown == from && g.opts.Siblings.tooMuchHistory(bytes) {
-		to = max(to, g.newest.Excess(bytes/4))
+	to := e.compactTo
+	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.
+	publishedFrom, _ := e.published.view.Load().History()
+	if publishedFrom == from && e.opts.Siblings.mustShrinkHistory(bytes) {
+		to = max(to, e.newest.Excess(bytes/4))
 	}
 	if to <= from {
 		return 0
 	}
-	return g.newest.Step(to)
+	return e.newest.Step(to)
 }
 
-// clock is the map time of an epoch: the time of the last record, plus what the
-// monotonic clock has run since. It never goes back, whatever the wall clock does. The
-// writer owns it.
-type clock struct {
-	base  int64 // Unix nanoseconds; 0: the map has no time yet
+// mapClock gives the times in the records of an epoch. It continues from the time of the last record with the
+// monotonic clock. So the map's time never goes back, whatever the wall clocks of its primaries do. It is independent
+// of the lease clock, and the writer owns it.
+type mapClock struct {
+	base  int64 // the map's time at since, in Unix nanoseconds; 0 if the map has none yet
 	since time.Time
 }
 
-func newClock(base int64) clock { return clock{base: base, since: time.Now()} }
+func newMapClock(base int64) mapClock { return mapClock{base: base, since: time.Now()} }
 
-// mapTime returns the map's time now, in Unix nanoseconds.
-func (c *clock) mapTime() int64 {
+// now returns the map's time in Unix nanoseconds.
+func (c *mapClock) now() int64 {
 	now := time.Now()
 	if c.base == 0 {
-		// The birth of the map is the one moment when a wall clock is read.
+		// The wall clock is used only once, for the first time of a new map.
 		c.base, c.since = now.UnixNano(), now
 	}
 	return c.base + int64(now.Sub(c.since))

@@ -21,53 +21,53 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// dial is a lease clock with one round every so often, in a time of its own.
-type dial struct {
+// leaseClockFixture is a lease clock with one round every so often, in a time of its own.
+type leaseClockFixture struct {
 	leaseClock
 	at    time.Time
 	round uint64
 }
 
-func newDial() *dial {
-	d := &dial{at: time.Now()}
-	d.leases = map[kv.LeaseID]leaseTime{}
+func newLeaseClockFixture() *leaseClockFixture {
+	d := &leaseClockFixture{at: time.Now()}
+	d.leases = map[kv.LeaseID]leaseTimer{}
 	return d
 }
 
-func (d *dial) start(id kv.LeaseID, t leaseTime) { d.leaseClock.start(id, t, d.at) }
+func (f *leaseClockFixture) start(id kv.LeaseID, t leaseTimer) { f.leaseClock.start(id, t, f.at) }
 
 // pass lets time pass, and begins a round. What was written is committed after wait.
-func (d *dial) pass(step, wait time.Duration) {
-	d.at = d.at.Add(step)
-	d.round++
-	d.joined(leaseRound{d.round, d.at, protocol.Seq(d.round)})
+func (f *leaseClockFixture) pass(step, wait time.Duration) {
+	f.at = f.at.Add(step)
+	f.round++
+	f.addRound(leaseRound{f.round, f.at, protocol.Seq(f.round)})
 	behind := uint64(wait / step)
-	d.count(d.round, protocol.Seq(max(behind, d.round)-behind), d.at)
+	f.advance(f.round, protocol.Seq(max(behind, f.round)-behind), f.at)
 }
 
 // until passes the time until a lease has run out, and returns how long that took.
-func (d *dial) until(t *testing.T, step, wait time.Duration) time.Duration {
+func (f *leaseClockFixture) until(t *testing.T, step, wait time.Duration) time.Duration {
 	t.Helper()
-	began := d.at
-	for len(d.runOut()) == 0 {
-		require.Less(t, d.at.Sub(began), time.Hour, "it does not end")
-		d.pass(step, wait)
+	began := f.at
+	for len(f.expired()) == 0 {
+		require.Less(t, f.at.Sub(began), time.Hour, "it does not end")
+		f.pass(step, wait)
 	}
-	return d.at.Sub(began)
+	return f.at.Sub(began)
 }
 
 // No lease ends early, and without a lock hardly late, however long writes take to be committed.
 func TestLeasesEndOnTime(t *testing.T) {
-	for _, step := range []time.Duration{time.Millisecond, 30 * time.Millisecond, leaseTick, 130 * time.Millisecond, leaseStep} {
+	for _, step := range []time.Duration{time.Millisecond, 30 * time.Millisecond, leaseTickInterval, 130 * time.Millisecond, maxLeaseStep} {
 		for _, wait := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond, 700 * time.Millisecond} {
 			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, time.Minute} {
-				d := newDial()
-				d.start(1, leaseTime{ttl: time.Hour}) // keeps the clock going
+				d := newLeaseClockFixture()
+				d.start(1, leaseTimer{ttl: time.Hour}) // keeps the clock going
 				for range 20 {
 					d.pass(step, wait)
 				}
 				d.at = d.at.Add(step / 2) // between two rounds
-				d.start(2, leaseTime{ttl: ttl})
+				d.start(2, leaseTimer{ttl: ttl})
 				took := d.until(t, step, wait)
 				require.GreaterOrEqual(t, took, ttl)
 				require.LessOrEqual(t, took, ttl+wait+2*step)
@@ -78,27 +78,27 @@ func TestLeasesEndOnTime(t *testing.T) {
 
 // A round that waits for a commit for more than a second does not count.
 func TestRoundsThatTakeTooLongDoNotCount(t *testing.T) {
-	d := newDial()
-	d.start(1, leaseTime{ttl: 10 * time.Second})
+	d := newLeaseClockFixture()
+	d.start(1, leaseTimer{ttl: 10 * time.Second})
 	for range 1000 {
-		d.pass(leaseTick, leaseWait+2*leaseTick)
+		d.pass(leaseTickInterval, leaseRoundTimeout+2*leaseTickInterval)
 	}
-	require.Zero(t, d.now)
-	require.LessOrEqual(t, len(d.rounds), int(leaseWait/leaseTick)+1, "the others are forgotten")
-	require.Greater(t, d.until(t, leaseTick, 0), 10*time.Second-leaseWait-leaseStep)
+	require.Zero(t, d.elapsed)
+	require.LessOrEqual(t, len(d.rounds), int(leaseRoundTimeout/leaseTickInterval)+1, "the others are forgotten")
+	require.Greater(t, d.until(t, leaseTickInterval, 0), 10*time.Second-leaseRoundTimeout-maxLeaseStep)
 }
 
 // After a pause of the machine, the clock goes on by one step.
 func TestAPauseIsOneStep(t *testing.T) {
-	d := newDial()
-	d.start(1, leaseTime{ttl: 10 * time.Second})
+	d := newLeaseClockFixture()
+	d.start(1, leaseTimer{ttl: 10 * time.Second})
 	d.pass(time.Minute, 0)
-	require.Equal(t, leaseStep, d.now)
+	require.Equal(t, maxLeaseStep, d.elapsed)
 	d.at = d.at.Add(time.Minute)
-	d.start(2, leaseTime{ttl: time.Second})
-	took := d.until(t, leaseTick, 0)
+	d.start(2, leaseTimer{ttl: time.Second})
+	took := d.until(t, leaseTickInterval, 0)
 	require.GreaterOrEqual(t, took, time.Second)
-	require.LessOrEqual(t, took, time.Second+2*leaseTick)
+	require.LessOrEqual(t, took, time.Second+2*leaseTickInterval)
 }
 
 // The times of the longest leases are right, also after years.
@@ -106,16 +106,16 @@ func TestTheLongestLeases(t *testing.T) {
 	for _, age := range []time.Duration{0, 100 * 365 * 24 * time.Hour} {
 		for _, ttl := range []time.Duration{kv.MinTTL, kv.MaxTTL - time.Second, kv.MaxTTL} {
 			for _, lock := range []bool{false, true} {
-				d := newDial()
-				d.now = age
-				d.start(1, leaseTime{ttl: ttl, lock: lock})
-				require.Equal(t, ttl, d.left(d.leases[1], d.at))
-				d.now += ttl / 2
-				require.Equal(t, ttl-ttl/2, d.left(d.leases[1], d.at))
-				require.Empty(t, d.runOut())
-				d.next = 0 // as after an hour
-				require.Empty(t, d.runOut())
-				require.Greater(t, d.next, d.now)
+				d := newLeaseClockFixture()
+				d.elapsed = age
+				d.start(1, leaseTimer{ttl: ttl, mayHoldLock: lock})
+				require.Equal(t, ttl, d.remaining(d.leases[1], d.at))
+				d.elapsed += ttl / 2
+				require.Equal(t, ttl-ttl/2, d.remaining(d.leases[1], d.at))
+				require.Empty(t, d.expired())
+				d.nextExpiry = 0 // as after an hour
+				require.Empty(t, d.expired())
+				require.Greater(t, d.nextExpiry, d.elapsed)
 			}
 		}
 	}
@@ -125,19 +125,19 @@ const ttl = 10 * time.Second
 
 // lock writes a key with a new lease, and returns the lease.
 func (m *member) lock(key string) kv.LeaseID {
-	m.rig.t.Helper()
+	m.fixture.t.Helper()
 	out := <-m.begin(&kv.Txn{If: []kv.Cond{kv.Absent(key)}, Then: []kv.Op{
 		{Kind: kv.OpPut, Key: key, TTL: ttl},
 	}})
-	require.NoError(m.rig.t, out.err)
-	require.True(m.rig.t, out.Succeeded, "the key is free")
+	require.NoError(m.fixture.t, out.err)
+	require.True(m.fixture.t, out.Succeeded, "the key is free")
 	return out.Op(0).Lease.ID
 }
 
 func (m *member) renew(id kv.LeaseID) error {
-	res, err := m.replica.Lease(m.rig.t.Context(), &kv.LeaseRequest{ID: id, Renew: true})
+	res, err := m.replica.Lease(m.fixture.t.Context(), &kv.LeaseRequest{ID: id, Renew: true})
 	if err == nil {
-		require.Equal(m.rig.t, ttl, res.Leases[0].Left)
+		require.Equal(m.fixture.t, ttl, res.Leases[0].Left)
 	}
 	return err
 }
@@ -145,7 +145,7 @@ func (m *member) renew(id kv.LeaseID) error {
 // holds waits until a key is gone, and returns how long that took.
 func (m *member) holds(key string) time.Duration {
 	began := time.Now()
-	m.rig.eventually(key+" is gone", func() bool {
+	m.fixture.eventually(key+" is gone", func() bool {
 		_, there := m.state().Get(key)
 		return !there
 	})
@@ -154,9 +154,9 @@ func (m *member) holds(key string) time.Duration {
 
 // keep writes a key that ends after the time, without a condition.
 func (m *member) keep(key string, ttl time.Duration) kv.LeaseID {
-	m.rig.t.Helper()
+	m.fixture.t.Helper()
 	out := <-m.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, TTL: ttl}}})
-	require.NoError(m.rig.t, out.err)
+	require.NoError(m.fixture.t, out.err)
 	return out.Op(0).Lease.ID
 }
 
@@ -166,10 +166,10 @@ const late = 500 * time.Millisecond
 // Keys without a lock end on time, also while others write all the time.
 func TestKeysEndOnTime(t *testing.T) {
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond, 20 * time.Millisecond} {
-		inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			link := memnet.Link{Delay: delay, Jitter: delay / 5}
-			r.net.SetLink("a", "b", link)
-			r.net.SetLink("b", "a", link)
+			f.net.SetLink("a", "b", link)
+			f.net.SetLink("b", "a", link)
 			var writers sync.WaitGroup
 			defer writers.Wait()
 			ctx, cancel := context.WithCancel(t.Context())
@@ -188,7 +188,7 @@ func TestKeysEndOnTime(t *testing.T) {
 				require.GreaterOrEqual(t, took, ttl)
 				require.LessOrEqual(t, took, ttl+late, delay)
 			}
-			require.Len(t, r.desk.inSync(), 2)
+			require.Len(t, f.registry.inSync(), 2)
 		})
 	}
 }
@@ -214,7 +214,7 @@ func TestLocksOutliveTheirTime(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				out := <-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: ttl}}})
 				require.NoError(t, out.err)
 				id := out.Op(0).Lease.ID
@@ -236,10 +236,10 @@ func TestLocksOutliveTheirTime(t *testing.T) {
 
 // A new primary does not know which leases are locks, so all have the margin.
 func TestLeasesOfAnEarlierEpochHaveTheMargin(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.keep("k", ttl)
-		r.desk.promote("b")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("b")
+		f.registry.waitInSync("a", "b")
 		b.keep("new", ttl)
 		took := b.holds("new")
 		require.GreaterOrEqual(t, took, ttl)
@@ -250,10 +250,10 @@ func TestLeasesOfAnEarlierEpochHaveTheMargin(t *testing.T) {
 
 // latest is the longest time that a lease lasts after its last renewal, if the primary works: its
 // time, the reserve for its holder, and some ticks.
-const latest = ttl + ttl/100 + 2*time.Second + 4*leaseTick
+const latest = ttl + ttl/100 + 2*time.Second + 4*leaseTickInterval
 
 func TestALeaseEndsUnlessItIsRenewed(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		for range 20 {
 			time.Sleep(ttl - time.Second)
@@ -263,7 +263,7 @@ func TestALeaseEndsUnlessItIsRenewed(t *testing.T) {
 		require.Greater(t, took, ttl+time.Second)
 		require.Less(t, took, latest)
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(a.renew(id)))
-		r.sameState(a, b)
+		f.sameState(a, b)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(b.renew(id)), "standbys have no clock")
 
 		id = a.lock("k")
@@ -274,10 +274,10 @@ func TestALeaseEndsUnlessItIsRenewed(t *testing.T) {
 }
 
 func TestALeaseEndsAtASinglePrimary(t *testing.T) {
-	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
-		a := r.member("a")
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
+		a := f.member("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		time.Sleep(time.Minute) // it rests
 		a.lock("k")
 		took := a.holds("k")
@@ -288,15 +288,15 @@ func TestALeaseEndsAtASinglePrimary(t *testing.T) {
 
 // A new primary does not know when leases were renewed. All of them have their full time again.
 func TestLeasesBeginAnewWithAnEpoch(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		for range 5 {
 			time.Sleep(ttl - time.Second)
-			r.desk.promote("b")
-			r.desk.waitInSync("a", "b")
+			f.registry.promote("b")
+			f.registry.waitInSync("a", "b")
 			time.Sleep(ttl - time.Second)
-			r.desk.promote("a")
-			r.desk.waitInSync("a", "b")
+			f.registry.promote("a")
+			f.registry.waitInSync("a", "b")
 		}
 		require.NoError(t, a.renew(id))
 		require.Greater(t, a.holds("k"), ttl+time.Second)
@@ -306,17 +306,17 @@ func TestLeasesBeginAnewWithAnEpoch(t *testing.T) {
 // While the primary cannot confirm that it is the primary, a holder cannot renew its lease, and
 // the lease does not end.
 func TestTheClockOfLeasesStandsStill(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		r.desk.mute("a", true) // b stays in the set
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true) // b stays in the set
+		f.net.CutBoth("a", "b")
 		time.Sleep(10 * ttl)
 		require.Error(t, a.renew(id))
 		_, there := a.state().Get("k")
 		require.True(t, there)
-		r.net.HealAll()
-		r.desk.mute("a", false)
-		r.desk.waitInSync("a", "b")
+		f.net.HealAll()
+		f.registry.mute("a", false)
+		f.registry.waitInSync("a", "b")
 		require.NoError(t, a.renew(id))
 		require.Greater(t, a.holds("k"), ttl+time.Second)
 	})
@@ -324,7 +324,7 @@ func TestTheClockOfLeasesStandsStill(t *testing.T) {
 
 // Where the disk has no room for the end of a lease, the lease goes on.
 func TestALeaseOutlivesAFullDisk(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		a.mem.SetRoom(a.mem.Used())
 		time.Sleep(2 * ttl)
@@ -338,14 +338,14 @@ func TestALeaseOutlivesAFullDisk(t *testing.T) {
 }
 
 func TestWhatIsKnownOfLeases(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		first, second := a.lock("a"), a.lock("b")
 		time.Sleep(4 * time.Second)
 		require.NoError(t, a.renew(second))
 		res, err := a.replica.Lease(t.Context(), &kv.LeaseRequest{ID: first, Keys: true})
 		require.NoError(t, err)
 		require.Equal(t, []string{"a"}, res.Leases[0].Keys)
-		require.InDelta(t, ttl-4*time.Second, res.Leases[0].Left, float64(4*leaseTick))
+		require.InDelta(t, ttl-4*time.Second, res.Leases[0].Left, float64(4*leaseTickInterval))
 		res, err = a.replica.Lease(t.Context(), &kv.LeaseRequest{})
 		require.NoError(t, err)
 		require.Len(t, res.Leases, 2)
@@ -364,7 +364,7 @@ func TestWhatIsKnownOfLeases(t *testing.T) {
 
 // The history of the map is bounded by memory and time.
 func TestTheHistoryIsBounded(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "first")
 		for range 15 {
 			time.Sleep(time.Minute)
@@ -378,7 +378,7 @@ func TestTheHistoryIsBounded(t *testing.T) {
 		a.write("k", "last")
 		_, bytes := a.state().History()
 		require.Less(t, bytes, int64(3<<20))
-		r.sameState(a, b)
+		f.sameState(a, b)
 		_, err := a.replica.Range(t.Context(), &kv.RangeRequest{Key: "k", At: 2})
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
 		res, err := b.replica.Range(t.Context(), &kv.RangeRequest{Key: "k", At: a.state().Revision() - 1})
@@ -391,16 +391,16 @@ func TestTheHistoryIsBounded(t *testing.T) {
 // After acknowledged writes may have been lost, the map may show a holder that has given its lock
 // back. Leases from before cannot be renewed, and each ends after its full time.
 func TestNoLeaseIsRenewedAfterAnOverride(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		a.write("k", "lost")
 		a.crash()
 		b.start()
-		r.desk.override("b")
-		r.desk.waitInSync("b")
+		f.registry.override("b")
+		f.registry.waitInSync("b")
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(b.renew(id)))
 		require.Greater(t, b.holds("k"), ttl)
 		next := b.lock("k")
@@ -410,11 +410,11 @@ func TestNoLeaseIsRenewedAfterAnOverride(t *testing.T) {
 
 // A grant, an end or a compaction that may yet be committed has an unknown outcome, as any write.
 func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.keep("k", ttl)
 		a.write("l", "v")
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		var pending []<-chan outcome
 		for _, op := range []kv.Op{{Kind: kv.OpGrant, TTL: ttl}, {Kind: kv.OpRevoke, Lease: id}, {Kind: kv.OpCompact, At: 2}} {
 			pending = append(pending, a.begin(&kv.Txn{Then: []kv.Op{op}}))
@@ -427,7 +427,7 @@ func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
 
 // Under a seal no lease can be renewed, and the time stands still.
 func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.keep("k", ttl)
 		began, sealed := time.Now(), time.Duration(0)
 		for range 5 {
@@ -445,12 +445,12 @@ func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
 // Each of these writes fills a batch alone. What the primary writes by itself has its turn nevertheless: leases
 // end, and the history does not grow without bound.
 func TestHousekeepingBesideLargeWrites(t *testing.T) {
-	inRig(t, nil, func(t *testing.T, r *rig) {
-		r.grow = 10
-		r.addMember("a")
-		a := r.member("a")
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.grow = 10
+		f.addMember("a")
+		a := f.member("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		a.disk.Slow("journal sync", 50*time.Millisecond)
 		var writers sync.WaitGroup
 		defer writers.Wait()
@@ -459,7 +459,7 @@ func TestHousekeepingBesideLargeWrites(t *testing.T) {
 		for i := range 4 {
 			writers.Go(func() {
 				for ctx.Err() == nil {
-					a.send(ctx, put(fmt.Sprint("large-", i), strings.Repeat("x", maxBatch)))
+					a.send(ctx, put(fmt.Sprint("large-", i), strings.Repeat("x", maxBatchBytes)))
 				}
 			})
 		}
@@ -473,7 +473,7 @@ func TestHousekeepingBesideLargeWrites(t *testing.T) {
 
 // Where the disk has no room for the end of a lease, the writer waits for room. Its CPU is for others.
 func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.keep("k", ttl)
 		a.disk.FailAlways("journal prepare", syscall.ENOSPC)
 		for size := testSegment / 2; size > 0; size /= 2 {
@@ -488,16 +488,16 @@ func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
 		a.replica.CheckRoom()
 		time.Sleep(time.Second)
 		require.Zero(t, a.state().LeaseCount())
-		r.sameState(a, b)
+		f.sameState(a, b)
 	})
 }
 
 // A map that nobody writes to gives the memory of its history back, and then writes nothing more.
 func TestAnIdleMapForgetsItsHistory(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 30<<10)
 		a.fill("k", 30<<10)
-		time.Sleep(store.KeepHistory + 3*markEvery)
+		time.Sleep(store.KeepHistory + 3*historyMarkInterval)
 		for _, m := range []*member{a, b} {
 			_, bytes := m.state().History()
 			require.Less(t, bytes, int64(10<<10), m.name)
@@ -510,18 +510,18 @@ func TestAnIdleMapForgetsItsHistory(t *testing.T) {
 
 // Requests that left the queue take no memory in it, however long others follow.
 func TestTheQueueKeepsNoRequests(t *testing.T) {
-	g := &ownEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
+	g := &primaryEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
 	g.current = g
 	var gone []weak.Pointer[kv.Txn]
 	for range 9 {
-		w := &write{txn: put("k", strings.Repeat("x", 1000)), done: make(chan result, 1)}
+		w := &write{txn: put("k", strings.Repeat("x", 1000)), done: make(chan writeResult, 1)}
 		gone = append(gone, weak.Make(w.txn))
 		g.queue = append(g.queue, w)
 	}
-	g.queue = append(g.queue, &write{at: time.Now()})
-	require.Len(t, g.take(journal.MarkSize+5*journal.RecordHeader), 5)
+	g.queue = append(g.queue, &write{queuedAt: time.Now()})
+	require.Len(t, g.dequeue(journal.MarkSize+5*journal.RecordHeader), 5)
 	core := g.core.lock()
-	g.expire(core, time.Now(), time.Minute) // four have waited for longer
+	g.expireWrites(core, time.Now(), time.Minute) // four have waited for longer
 	core.unlock()
 	require.Len(t, g.queue, 1)
 	runtime.GC()
@@ -534,14 +534,14 @@ func TestTheQueueKeepsNoRequests(t *testing.T) {
 // The keys of an abandoned restore are discarded. The former keys of a map never are.
 func TestAnAbandonedRestoreEnds(t *testing.T) {
 	for last, ends := range map[kv.Step]bool{kv.StepAdd: true, kv.StepSwap: false} {
-		inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+		inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 			for _, step := range []kv.Step{kv.StepBegin, last} {
 				_, err := a.replica.Txn(t.Context(), &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: step, ID: 1, Replace: true}).Op()}})
 				require.NoError(t, err)
 			}
 			m := a.state().Map(0)
-			require.Zero(t, abandoned(m, &clock{m.MapTime(), time.Now().Add(-keepStage)}))
-			require.Equal(t, ends, abandoned(m, &clock{m.MapTime() + 1, time.Now().Add(-keepStage)}) == 1)
+			require.Zero(t, abandonedRestore(m, &mapClock{m.MapTime(), time.Now().Add(-restoreTimeout)}))
+			require.Equal(t, ends, abandonedRestore(m, &mapClock{m.MapTime() + 1, time.Now().Add(-restoreTimeout)}) == 1)
 		})
 	}
 }

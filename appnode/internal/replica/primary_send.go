@@ -14,151 +14,179 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// sendBytes bounds the records of one frame that are taken from memory.
-const sendBytes = 1 << 20
+// This file has what a primary sends to its standbys: records, the commit seq, and confirms.
+//
+// Each connection has a sender goroutine, and no queue of frames. The connection only notes how far it has got, and
+// gather computes from that what is missing. So a slow standby holds up no other one, and needs no memory of its own.
+// Records come from memory if they are recent, and otherwise from the journal. The sender stops sending records while
+// windowBytes are unacknowledged.
+//
+// A lone request spends more CPU on waking threads than on its work. Two shortcuts avoid such wake-ups.
+//
+// The first is the push: the goroutine that has new records or a new confirm writes them to the standbys itself. It
+// must never wait for a socket. If the writer did, one frozen standby would stop all writes, and the primary's disk
+// would look stuck to the monitors. A deadline does not help, because a write that times out breaks an encrypted
+// connection. A bound on unacknowledged records does not either: confirms and commit frames fill a socket too, and
+// its buffer may be small. So a push is short, and goes only into a socket that the standby's answers prove to be
+// empty. Everything else is left to the sender.
+//
+// The second is the delayed commit: a new commit seq waits for the next records or confirm, for commitDelay at most.
+// No read waits for that delay. A standby that needs the commit seq for a read sends a query. The query causes a
+// confirm round, and gather puts the commit seq before the confirm. See pkg/protocol/DESIGN.md, section 4.
+//
+// Frames stay in order because only one goroutine at a time gathers and writes for a connection. The fields sending
+// and pushing say which. They change under the core's lock, which is not held during the write.
 
-// outgoing is what one turn of a sender puts on the wire.
+// maxFrameBytes is the usual limit for the records of one frame.
+const maxFrameBytes = 1 << 20
+
+// outgoing is what is sent to a standby in one write.
 type outgoing struct {
-	records []chunk
-	from    protocol.Seq // where the journal is to be read; 0: not
-	numbers []byte       // small frames that follow the records
-	last    bool         // close afterwards
-	nothing bool
+	records     []chunk
+	journalFrom protocol.Seq // if not 0, the records must first be read from the journal, from this seq on
+	trailer     []byte       // small frames that follow the records
+	closeAfter  bool
+	empty       bool // there is nothing to send
 }
 
-// send feeds one standby: from memory near the tail, from the journal further
-// back. A full window or an empty tail waits for a notice.
-func (s *streams) send(c *peerConn) {
+// runSender sends to one standby until the connection ends.
+func (s *streams) runSender(c *standbyConn) {
 	defer c.close()
 	var buf []byte
 	for {
-		out := s.nextTurn(c)
-		if out.nothing {
+		out := s.nextOutgoing(c)
+		if out.empty {
 			select {
 			case <-c.done:
 				return
 			case <-c.wake:
-				// Goroutines that are about to write or read go first: one frame then
-				// serves them all. Where there are none, this takes no time.
+				// Let goroutines that are about to add records or begin a round run first, so that one write serves
+				// them all. Without any, this takes no time.
 				runtime.Gosched()
-			case <-c.commitDue.C:
+			case <-c.commitTimer.C:
 			}
 			continue
 		}
-		if out.from > 0 {
+		if out.journalFrom > 0 {
 			var err error
-			if buf, err = s.readBack(c, out.from, buf); err != nil {
-				s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(c.uuid)).Msg("stream cannot go on from the journal")
+			buf, err = s.readJournal(c, out.journalFrom, buf)
+			if err != nil {
+				s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(c.uuid)).
+					Msg("stream cannot go on from the journal")
 				return
 			}
 			out.records = []chunk{{data: buf}}
 		}
-		if err := s.write(c, out); err != nil || out.last {
+		if err := s.write(c, out); err != nil || out.closeAfter {
 			return
 		}
 	}
 }
 
-// nextTurn returns what the sender is to write now.
-func (s *streams) nextTurn(c *peerConn) outgoing {
+// nextOutgoing returns what the sender is to write now. Unless that is empty, the connection is the sender's until
+// the next call.
+func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 	core := s.core.lock()
 	defer core.unlock()
 	if c.pushing {
 		c.senderWaits = true
-		return outgoing{nothing: true}
+		return outgoing{empty: true}
 	}
 	out := s.gather(core, c)
-	c.sending = !out.nothing
+	c.sending = !out.empty
 	return out
 }
 
-// gather decides what is to be sent next, and counts it as sent.
-func (s *streams) gather(core *locked, c *peerConn) outgoing {
+// gather returns what a standby is missing, and notes it as sent. Records from the journal are noted later, by
+// readJournal.
+func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	if c.refusal != nil {
-		return outgoing{numbers: c.refusal, last: true}
+		return outgoing{trailer: c.refusal, closeAfter: true}
 	}
-	if s.epoch != c.epoch || c.snapshot {
-		return outgoing{nothing: true}
+	if s.epoch != c.epoch || c.needsSnapshot {
+		return outgoing{empty: true}
 	}
 	var out outgoing
-	if c.next <= core.Last().Seq && c.inFlight < windowBytes {
+	if c.next <= core.Last().Seq && c.unackedBytes < windowBytes {
 		switch chunks := s.recent.from(c.next); {
 		case c.chained:
+			// The records are only announced, but they count against the window as if they were sent.
 			for _, ch := range chunks {
-				c.count(core, ch.last, len(ch.data))
+				c.markSent(core, ch.last, len(ch.data))
 			}
-			c.next = core.Last().Seq + 1 // memory may not reach back to all of them
-			out.numbers = frame.AppendNumber(out.numbers, frameNamed, c.epoch, uint64(c.next-1))
+			c.next = core.Last().Seq + 1 // The oldest of them may not be in memory.
+			out.trailer = frame.AppendNumber(out.trailer, frameAnnounce, c.epoch, uint64(c.next-1))
 		case chunks == nil:
-			out.from = c.next
+			out.journalFrom = c.next
 		default:
-			out.records = upToBytes(chunks, c.pace.frameBytes)
+			out.records = upToBytes(chunks, c.limits.frameBytes)
 			for _, ch := range out.records {
-				c.count(core, ch.last, len(ch.data))
+				c.markSent(core, ch.last, len(ch.data))
 			}
 		}
 	}
-	c.commitWaits = false
-	if commit := s.records.shown(core); commit > c.committed {
-		c.committed = commit
-		c.loneCommits++
-		out.numbers = frame.AppendNumber(out.numbers, frameCommit, c.epoch, uint64(commit))
+	c.commitScheduled = false
+	if commit := s.records.publishedSeq(core); commit > c.sentCommit {
+		c.sentCommit = commit
+		c.trailingCommits++
+		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
-	if n := core.Primary().ConfirmNumber(); n > c.confirm {
-		c.confirm, c.loneCommits = n, 0
-		out.numbers = frame.AppendNumber(out.numbers, frameConfirm, c.epoch, n)
+	if n := core.Primary().ConfirmNumber(); n > c.sentConfirm {
+		c.sentConfirm, c.trailingCommits = n, 0
+		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
 	}
-	hasRecords := out.records != nil || out.from > 0
+	hasRecords := out.records != nil || out.journalFrom > 0
 	if hasRecords {
-		c.loneCommits = 0
+		c.trailingCommits = 0
 	}
-	out.nothing = !hasRecords && out.numbers == nil
+	out.empty = !hasRecords && out.trailer == nil
 	return out
 }
 
-// count notes that records up to last are on their way.
-func (c *peerConn) count(_ *locked, last protocol.Seq, bytes int) {
-	c.next = max(c.next, last+1) // more may have been acknowledged while the journal was read
-	c.inFlight += int64(bytes)
-	c.sent = append(c.sent, sentRun{last, int64(bytes)})
+// markSent notes that the records up to last are on their way.
+func (c *standbyConn) markSent(_ *lockedCore, last protocol.Seq, bytes int) {
+	c.next = max(c.next, last+1) // More may have been acknowledged while the journal was read.
+	c.unackedBytes += int64(bytes)
+	c.unacked = append(c.unacked, sentRun{last, int64(bytes)})
 }
 
-// upToBytes returns the first chunks: as many as have so many bytes together, and at least one.
+// upToBytes returns as many of the first chunks as fit into limit bytes, and at least one.
 func upToBytes(chunks []chunk, limit int) []chunk {
 	n, size := 1, len(chunks[0].data)
 	for n < len(chunks) && size+len(chunks[n].data) <= limit {
 		size += len(chunks[n].data)
 		n++
 	}
-	return slices.Clone(chunks[:n]) // memory goes on without the lock
+	return slices.Clone(chunks[:n]) // The caller uses them without the lock that guards the original.
 }
 
-// readBack reads records for a standby that memory does not reach back to.
-func (s *streams) readBack(c *peerConn, from protocol.Seq, buf []byte) ([]byte, error) {
-	buf, last, err := s.opts.Journal.Read(from, buf[:0], c.pace.frameBytes)
+// readJournal reads one frame of records for a standby that is too far behind for memory. After an error the stream
+// must end. The next handshake then finds that the standby needs a snapshot.
+func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]byte, error) {
+	buf, last, err := s.opts.Journal.Read(from, buf[:0], c.limits.frameBytes)
 	if err != nil {
 		if !errors.Is(err, journal.ErrTrimmed) {
 			core := s.core.lock()
-			s.unread = max(s.unread, from)
+			s.unreadableFrom = max(s.unreadableFrom, from)
 			core.unlock()
 		}
 		return buf, fmt.Errorf("%w: it needs a snapshot now", err)
 	}
 	core := s.core.lock()
-	c.count(core, last, len(buf))
+	c.markSent(core, last, len(buf))
 	core.unlock()
 	return buf, nil
 }
 
-// write sends everything.
-func (s *streams) write(c *peerConn, out outgoing) error {
-	pieces := append(recordsFrame(c.epoch, out.records), out.numbers)
-	n, err := s.opts.Siblings.write(inParts{c.conn, c.pace.send}, pieces)
+// write writes out to the connection. The caller must not hold the core's lock.
+func (s *streams) write(c *standbyConn, out outgoing) error {
+	pieces := append(recordsFrame(c.epoch, out.records), out.trailer)
+	n, err := s.opts.Siblings.write(partWriter{c.conn, c.limits.writeTimeout}, pieces)
 	s.opts.Metrics.streamed.Add(float64(n))
 	return err
 }
 
-// recordsFrame returns the pieces of a frame of records, none if there are none.
+// recordsFrame returns the header and the payload of a frame of records, as pieces. It returns nil without chunks.
 func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	if len(chunks) == 0 {
 		return nil
@@ -172,29 +200,30 @@ func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	return pieces
 }
 
-// inParts writes to a connection in parts. Each has its own time: a slow link takes longer for the largest records.
-type inParts struct {
+// partWriter writes to a connection in parts, each with its own deadline. One deadline for the largest record would
+// be too short on a slow link.
+type partWriter struct {
 	net.Conn
-	each time.Duration
+	timeout time.Duration
 }
 
-func (c inParts) Write(b []byte) (n int, err error) {
+func (w partWriter) Write(b []byte) (n int, err error) {
 	for len(b) > 0 && err == nil {
-		if err = c.SetWriteDeadline(time.Now().Add(c.each)); err != nil {
+		err = w.SetWriteDeadline(time.Now().Add(w.timeout))
+		if err != nil {
 			break
 		}
 		var part int
-		part, err = c.Conn.Write(b[:min(len(b), frame.Part)])
+		part, err = w.Conn.Write(b[:min(len(b), frame.Part)])
 		n, b = n+part, b[part:]
 	}
 	return n, err
 }
 
-// add keeps new records for the standbys. The caller must call push afterwards.
-func (s *streams) add(_ *locked, c chunk) { s.recent.add(c) }
+// add makes new records available to the senders. The caller must call push after it has released the lock.
+func (s *streams) add(_ *lockedCore, c chunk) { s.recent.add(c) }
 
-// ring wakes all senders.
-func (s *streams) ring(_ *locked) {
+func (s *streams) wakeSenders(_ *lockedCore) {
 	for _, c := range s.conns {
 		c.wake.Ring()
 	}
@@ -219,46 +248,49 @@ func (s *streams) ring(_ *locked) {
 // commitDelay is how long a new commit seq waits for records or a confirm that take it along.
 const commitDelay = 5 * time.Millisecond
 
-// ringSoon has a new commit seq sent within commitDelay. A later one does not move that time.
-func (s *streams) ringSoon(core *locked) {
+// scheduleCommit has a new commit seq sent within commitDelay. A later commit does not postpone that time.
+func (s *streams) scheduleCommit(core *lockedCore) {
 	for _, c := range s.conns {
 		switch {
-		case !core.Primary().InView(c.uuid): // its query causes no confirm round if the primary is alone
+		case !core.Primary().InView(c.uuid):
+			// This standby cannot end the delay. If the primary is alone, a query causes no confirm round.
 			c.wake.Ring()
-		case !c.commitWaits:
-			c.commitWaits = true
-			c.commitDue.Reset(commitDelay)
+		case !c.commitScheduled:
+			c.commitScheduled = true
+			c.commitTimer.Reset(commitDelay)
 		}
 	}
 }
 
-// push has new records and confirms sent to all standbys. It does not wait for any of them.
+// push has new records and confirms sent to all standbys. It writes them itself where that cannot block, and wakes
+// the other senders. The caller must not hold the core's lock.
 func (s *streams) push() {
-	type turn struct {
-		to  *peerConn
-		out outgoing
+	type pendingPush struct {
+		conn *standbyConn
+		out  outgoing
 	}
-	turns := make([]turn, 0, 2)
+	pushes := make([]pendingPush, 0, 2)
 	core := s.core.lock()
 	for _, c := range s.conns {
 		if !s.mayPush(core, c) {
 			c.wake.Ring()
-		} else if out := s.gather(core, c); !out.nothing {
+		} else if out := s.gather(core, c); !out.empty {
 			c.pushing = true
-			turns = append(turns, turn{c, out})
+			pushes = append(pushes, pendingPush{c, out})
 		}
 	}
 	core.unlock()
-	for _, t := range turns {
-		if err := s.write(t.to, t.out); err != nil {
-			t.to.close() // the reader of the connection then ends the stream
+	for _, p := range pushes {
+		if err := s.write(p.conn, p.out); err != nil {
+			p.conn.close() // The reader of the connection then ends the stream.
 		}
-		s.endPush(t.to)
+		s.endPush(p.conn)
 	}
 }
 
-// mayPush reports whether the socket certainly takes all that is to be sent, without waiting.
-func (s *streams) mayPush(core *locked, c *peerConn) bool {
+// mayPush reports whether the connection is free, and its socket certainly takes all that is missing without
+// blocking.
+func (s *streams) mayPush(core *lockedCore, c *standbyConn) bool {
 	if c.sending || c.pushing || c.refusal != nil || !c.isDrained(core) {
 		return false
 	}
@@ -270,12 +302,12 @@ func (s *streams) mayPush(core *locked, c *peerConn) bool {
 }
 
 // isDrained reports whether the standby has read all that was sent, except for a commit frame or two.
-func (c *peerConn) isDrained(_ *locked) bool {
-	return !c.wasChained && len(c.sent) == 0 && c.confirmed == c.confirm && c.loneCommits <= 1
+func (c *standbyConn) isDrained(_ *lockedCore) bool {
+	return !c.wasChained && len(c.unacked) == 0 && c.answeredConfirm == c.sentConfirm && c.trailingCommits <= 1
 }
 
-// endPush leaves the connection to its sender again.
-func (s *streams) endPush(c *peerConn) {
+// endPush returns the connection to its sender.
+func (s *streams) endPush(c *standbyConn) {
 	core := s.core.lock()
 	defer core.unlock()
 	if c.senderWaits {
@@ -284,55 +316,55 @@ func (s *streams) endPush(c *peerConn) {
 	c.pushing, c.senderWaits = false, false
 }
 
-// recent is the newest records, shared by all streams, so that a standby near
-// the tail is fed from memory. Its owner guards it.
-type recent struct {
-	chunks []chunk
-	ends   []int64 // bytes appended in this epoch up to the end of each chunk
-	total  int64   // bytes appended in this epoch
-	held   int64
+// recentRecords keeps about recentBytes of the newest records, so that a standby that keeps up causes no read of the
+// journal. It has no lock of its own.
+type recentRecords struct {
+	chunks     []chunk
+	ends       []int64 // the value of totalBytes after each chunk
+	totalBytes int64   // the size of all chunks that were ever added
+	keptBytes  int64   // the size of chunks
 }
 
-func (q *recent) add(c chunk) {
-	q.total += int64(len(c.data))
-	q.held += int64(len(c.data))
-	q.chunks = append(q.chunks, c)
-	q.ends = append(q.ends, q.total)
-	for q.held > recentBytes && len(q.chunks) > 1 {
-		q.held -= int64(len(q.chunks[0].data))
-		q.chunks[0] = chunk{}
-		q.chunks, q.ends = q.chunks[1:], q.ends[1:]
+func (r *recentRecords) add(c chunk) {
+	r.totalBytes += int64(len(c.data))
+	r.keptBytes += int64(len(c.data))
+	r.chunks = append(r.chunks, c)
+	r.ends = append(r.ends, r.totalBytes)
+	for r.keptBytes > recentBytes && len(r.chunks) > 1 {
+		r.keptBytes -= int64(len(r.chunks[0].data))
+		r.chunks[0] = chunk{}
+		r.chunks, r.ends = r.chunks[1:], r.ends[1:]
 	}
 }
 
-// from returns the chunks from next on, nil if memory does not reach back so
-// far. The first is cut to begin with next.
-func (q *recent) from(next protocol.Seq) []chunk {
-	i := sort.Search(len(q.chunks), func(i int) bool { return q.chunks[i].last >= next })
-	if i == len(q.chunks) || q.chunks[i].first > next {
+// from returns chunks that begin with the record next, or nil if that record is not in memory. If next is inside a
+// chunk, it returns only the rest of that chunk.
+func (r *recentRecords) from(next protocol.Seq) []chunk {
+	i := sort.Search(len(r.chunks), func(i int) bool { return r.chunks[i].last >= next })
+	if i == len(r.chunks) || r.chunks[i].first > next {
 		return nil
 	}
-	if q.chunks[i].first == next {
-		return q.chunks[i:]
+	if r.chunks[i].first == next {
+		return r.chunks[i:]
 	}
-	c, err := q.chunks[i].after(next - 1)
+	c, err := r.chunks[i].after(next - 1)
 	if err != nil {
-		return nil // a relay's bytes may be anything
+		return nil // In a standby's inbox, the records are not verified yet.
 	}
 	return []chunk{c}
 }
 
-// behind returns how many bytes were appended after seq, as far as memory
-// tells; far is returned where it does not.
-func (q *recent) behind(seq, last protocol.Seq, far int64) int64 {
+// bytesAfter returns about how many bytes of records follow seq, in a journal that ends at last. If memory does not
+// reach back to seq, it returns fallback.
+func (r *recentRecords) bytesAfter(seq, last protocol.Seq, fallback int64) int64 {
 	if seq >= last {
 		return 0
 	}
-	for i, c := range slices.Backward(q.chunks) {
+	for i, c := range slices.Backward(r.chunks) {
 		if c.first <= seq+1 {
-			start := q.ends[i] - int64(len(c.data))
-			return q.total - start
+			start := r.ends[i] - int64(len(c.data))
+			return r.totalBytes - start
 		}
 	}
-	return far
+	return fallback
 }

@@ -22,129 +22,141 @@ import (
 
 // Bounds of a stream's waits.
 const (
+	// helloTimeout bounds the handshake of a stream at the primary.
 	helloTimeout = 2 * time.Second
-	// silence is how long either side of a stream stays quiet at most; confirms come ten
-	// times a second.
-	silence = 2 * time.Second
-	// sendTimeout bounds one write to a standby. It is longer than the time after which an
-	// in-sync standby is removed.
+	// bootQueryTimeout bounds the question which boot runs at an address.
+	bootQueryTimeout = 500 * time.Millisecond
+	// silenceTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
+	// each second.
+	silenceTimeout = 2 * time.Second
+	// sendTimeout bounds one write to a stream. It is longer than the time after which a standby is removed from the
+	// in-sync set.
 	sendTimeout = 2 * time.Second
 )
 
-// askTimeout bounds the question which boot runs at an address.
-const askTimeout = 500 * time.Millisecond
-
-// streams is the primary's ends of the streams to its standbys, and what is kept for
-// standbys. The lock of the core guards its fields from conns on.
+// streams is the primary's side of the streams to its standbys.
+//
+// A standby opens its stream with an HTTP request that is upgraded (wire.go has the frames). The handler of that
+// request, serve, answers the hello and then reads the standby's frames. It reports each to the state machine, and
+// publishes what has become committed. A second goroutine sends to the standby: see primary_send.go.
 type streams struct {
 	opts    *Options
 	core    *core
 	records *records
-	// progressed is called after a standby has acknowledged records, answered a confirm or gone. before
-	// is the commit seq before that.
-	progressed func(core *locked, before protocol.Seq)
+	// onProgress is called after each event of a standby that may have committed records or completed a confirm
+	// round. The commit seq was at before when the event began.
+	onProgress func(core *lockedCore, before protocol.Seq)
 
-	conns  map[replication.ConnID]*peerConn
-	epoch  protocol.Epoch // that this replica leads; 0: it is not primary
-	recent recent         // records of this epoch
-	holds  []*hold        // journal kept for standbys that were sent a snapshot
-	// unread is the newest seq from which the disk could not read the journal.
-	unread protocol.Seq
+	// The core's lock guards the fields below.
+	conns      map[replication.ConnID]*standbyConn
+	epoch      protocol.Epoch // the epoch of which this replica is the primary, or 0
+	recent     recentRecords  // the newest records of that epoch
+	retentions []*retention
+	// unreadableFrom is the highest seq at which a read of the journal has failed, or 0.
+	unreadableFrom protocol.Seq
 }
 
-// peerConn is the primary's end of one standby's stream.
-type peerConn struct {
-	id    replication.ConnID
-	epoch protocol.Epoch
-	uuid  protocol.UUID
-	conn  net.Conn
-	wake  wake.Bell     // there is something to send
-	done  chan struct{} // closed with the connection
-	once  sync.Once
-	pace  pace
-	// commitDue wakes the sender for a commit seq that no other frame has taken along. It has no
-	// goroutine or function of its own, so nothing of it outlives the sender.
-	commitDue *time.Timer
+// standbyConn is the primary's end of one standby's stream.
+type standbyConn struct {
+	id     replication.ConnID
+	epoch  protocol.Epoch
+	uuid   protocol.UUID
+	conn   net.Conn
+	wake   wake.Bell     // wakes the sender
+	done   chan struct{} // closed with the connection
+	once   sync.Once
+	limits linkLimits
+	// commitTimer wakes the sender for a commit seq that no other frame has taken along. It runs no function, so
+	// nothing of it outlives the sender.
+	commitTimer *time.Timer
 
-	// The lock of the core guards the fields below.
-	next      protocol.Seq // the next record to send
-	acked     protocol.Seq // durable at the standby
-	committed protocol.Seq // passed on
-	confirm   uint64       // newest number sent
-	sent      []sentRun    // not acknowledged
-	inFlight  int64        // bytes of them
-	refusal   []byte       // the last frame to send, then close
-	snapshot  bool         // the standby was sent away to fetch one
-	chained   bool         // another standby sends it the records
+	// The core's lock guards all fields below. These say what was sent and answered.
+	next            protocol.Seq // the next record to send
+	acked           protocol.Seq // the standby has the records up to here on disk
+	unacked         []sentRun
+	unackedBytes    int64
+	sentCommit      protocol.Seq
+	sentConfirm     uint64
+	answeredConfirm uint64
+	trailingCommits int  // commit frames since the last records or confirm; a standby does not answer them
+	commitScheduled bool // commitTimer runs for a commit seq that is not sent yet
 
-	wasChained  bool   // chained is or was set: an acknowledgement may be for records from elsewhere
-	confirmed   uint64 // newest number answered
-	loneCommits int    // commit frames since the last records or confirm; a standby does not answer them
-	commitWaits bool   // commitDue runs for a commit seq that is not passed on yet
-	sending     bool   // the sender writes
-	pushing     bool   // another goroutine writes
-	senderWaits bool   // the sender was woken during that write
+	// These say what is to be sent.
+	refusal       []byte // if set, the last frame before the connection is closed
+	needsSnapshot bool   // nothing is sent: the standby fetches a snapshot, and connects again
+	chained       bool   // another standby sends the records, and the primary only announces them
+	wasChained    bool   // chained is or was set, so an acknowledgement may be for records from elsewhere
+
+	// These say which goroutine writes to the connection.
+	sending     bool // the sender does
+	pushing     bool // a caller of push does
+	senderWaits bool // the sender was woken during a push, and must be woken again after it
 }
 
-// sentRun is a run of records on its way to a standby.
+// sentRun is a run of records that a standby has not acknowledged yet.
 type sentRun struct {
 	last  protocol.Seq
 	bytes int64
 }
 
-func (c *peerConn) close() {
+// close closes the connection, which ends its reader and its sender. It may be called several times.
+func (c *standbyConn) close() {
 	c.once.Do(func() {
 		close(c.done)
-		_ = c.conn.Close() // it is given up either way
+		_ = c.conn.Close()
 	})
 }
 
-// deposed ends the stream with a newer map record.
-func (c *peerConn) deposed(_ *locked, rec protocol.MapConfig) {
-	c.refusal = encodeJSON(frameRefuse, rec.Epoch, refuseMessage{
-		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is not the primary any more", Record: &rec,
+// refuse has the sender end the stream. The last frame carries config, from which the standby learns its next
+// primary.
+func (c *standbyConn) refuse(_ *lockedCore, config protocol.MapConfig) {
+	c.refusal = encodeJSON(frameRefuse, config.Epoch, refuseMessage{
+		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is not the primary any more", Config: &config,
 	})
 	c.wake.Ring()
 }
 
-// pace is how fast a standby must be to keep its stream.
-type pace struct {
-	silence, send time.Duration // the longest read, and the longest write
-	frameBytes    int           // bounds the records of one frame, except for the first
+// linkLimits says how fast a standby must be to keep its stream.
+type linkLimits struct {
+	readTimeout  time.Duration
+	writeTimeout time.Duration
+	frameBytes   int // bounds the records of one frame, unless the first ones alone are larger
 }
 
-// paceOf returns the pace of a standby. The link may be slow if a follower is at either end. A standby
-// keeps only whole frames, so it advances further there with small ones.
-func paceOf(rec protocol.MapConfig, u protocol.UUID) pace {
-	if rec.IsFollower(u) || rec.IsFollower(rec.Primary.UUID) {
-		return pace{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
+// linkLimitsOf returns the limits for the standby u. If a follower is at either end, the link may be slow. It then
+// gets more time, and smaller frames, because a break loses the incomplete frame.
+func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
+	if config.IsFollower(u) || config.IsFollower(config.Primary.UUID) {
+		return linkLimits{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
 	}
-	return pace{silence, sendTimeout, sendBytes}
+	return linkLimits{silenceTimeout, sendTimeout, maxFrameBytes}
 }
 
-// begin has the streams send the records of a new epoch.
-func (s *streams) begin(_ *locked, epoch protocol.Epoch) { s.epoch, s.recent = epoch, recent{} }
+// begin prepares the streams for a new epoch.
+func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
+	s.epoch, s.recent = epoch, recentRecords{}
+}
 
-// end ends all streams: each sends the newest map record first.
-func (s *streams) end(core *locked, rec protocol.MapConfig) {
-	s.epoch, s.recent = 0, recent{}
+// end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
+func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
+	s.epoch, s.recent = 0, recentRecords{}
 	for _, c := range s.conns {
-		c.deposed(core, rec)
+		c.refuse(core, config)
 	}
-	for _, h := range s.holds {
-		s.endTransfers(core, h.standby)
+	for _, r := range s.retentions {
+		s.endTransfers(core, r.standby)
 	}
 }
 
 // close closes all connections.
-func (s *streams) close(_ *locked) {
+func (s *streams) close(_ *lockedCore) {
 	for id, c := range s.conns {
 		c.close()
 		delete(s.conns, id)
 	}
 }
 
-// drop closes a connection at the core's request.
+// drop closes a connection that the state machine has given up.
 func (s *streams) drop(id replication.ConnID) {
 	core := s.core.lock()
 	c := s.conns[id]
@@ -157,13 +169,13 @@ func (s *streams) drop(id replication.ConnID) {
 
 // serve runs a standby's stream until its connection ends.
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
-	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // a standby sends short frames
+	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
 	if err != nil {
 		s.opts.Log.Warn().Err(err).Msg("stream not opened")
 		return
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(helloTimeout)) // a dead connection shows at the read
+	_ = conn.SetDeadline(time.Now().Add(helloTimeout)) // On a dead connection the read fails too.
 	h, payload, err := frame.Read(in, nil)
 	if err != nil {
 		return
@@ -171,60 +183,69 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	hello, err := s.opts.parseHello(h, payload)
 	if err != nil {
 		s.opts.Log.Warn().Err(err).Str("standby", hello.Name).Msg("standby refused")
-		_, _ = conn.Write(encodeJSON(frameRefuse, 0, refuseMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}))
+		refusal := refuseMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
+		_, _ = conn.Write(encodeJSON(frameRefuse, 0, refusal))
 		return
 	}
-	if hello.Record != nil {
-		s.core.assign(*hello.Record)
+	if hello.Config != nil {
+		s.core.assign(*hello.Config)
 	}
-	c, answer := s.shakeHands(req.Context(), conn, h.Epoch, hello)
+	c, answer := s.handshake(req.Context(), conn, h.Epoch, hello)
 	if c == nil {
 		_, _ = conn.Write(answer)
 		return
 	}
-	defer s.forget(c)
+	defer s.remove(c)
 	if _, err := conn.Write(answer); err != nil {
 		return
 	}
 	s.opts.Log.Info().Str("standby", hello.Name).Uint64("from", uint64(c.next)).Msg("standby connected")
 	var sender sync.WaitGroup
-	sender.Go(func() { s.send(c) })
-	err = s.receive(c, in)
+	sender.Go(func() { s.runSender(c) })
+	err = s.readFrames(c, in)
 	c.close()
 	sender.Wait()
 	s.opts.Log.Info().Err(err).Str("standby", hello.Name).Msg("standby disconnected")
 }
 
-// shakeHands has the core judge a standby's hello. It returns the connection, nil if the
-// standby was refused, and the answer to send. Where the core needs to know whether the
-// standby runs at an address, that address is asked.
-func (s *streams) shakeHands(ctx context.Context, conn net.Conn, epoch protocol.Epoch, m helloMessage) (*peerConn, []byte) {
+// handshake answers a standby's hello. It returns the connection, or nil if the standby is refused, and the frame to
+// send.
+//
+// A copy of a data directory has the same uuid as the original. If the state machine cannot tell which of them is
+// calling, it names the address of the replica in sync. The standby is accepted only if its boot answers there
+// (pkg/protocol/DESIGN.md, section 7).
+func (s *streams) handshake(
+	ctx context.Context, conn net.Conn, epoch protocol.Epoch, m helloMessage,
+) (*standbyConn, []byte) {
 	h := replication.Hello{UUID: m.UUID, Boot: m.Boot, Epoch: epoch, Last: m.Last, Boundaries: m.Boundaries}
 	core := s.core.lock()
-	id := core.newConn()
+	id := core.newConnID()
 	core.unlock()
-	c, answer, ask := s.welcome(conn, id, h, m)
+	c, answer, ask := s.handleHello(conn, id, h, m)
 	if ask == "" {
 		return c, answer
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, bootQueryTimeout)
 	defer cancel()
 	boot, err := s.opts.BootAt(ctx, ask)
 	if err != nil || boot != (protocol.ReplicaBoot{UUID: m.UUID, Boot: m.Boot}) {
-		s.opts.Log.Warn().Err(err).Str("standby", m.Name).Stringer("boot", m.Boot).Str("address", ask).Msg("standby refused: another copy of its data directory is in sync")
+		s.opts.Log.Warn().Err(err).Str("standby", m.Name).Stringer("boot", m.Boot).Str("address", ask).
+			Msg("standby refused: another copy of its data directory is in sync")
 		return nil, answer
 	}
 	h.Found = ask
-	c, answer, _ = s.welcome(conn, id, h, m)
+	c, answer, _ = s.handleHello(conn, id, h, m)
 	return c, answer
 }
 
-// welcome has the core judge a hello. If ask is set, the standby is refused unless it runs
-// at that address.
-func (s *streams) welcome(conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage) (c *peerConn, message []byte, ask string) {
+// handleHello passes a hello to the state machine, and registers the connection if it is accepted. If ask is set, the
+// refusal is provisional: the caller may look for the standby at that address, and call again.
+func (s *streams) handleHello(
+	conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage,
+) (c *standbyConn, message []byte, ask string) {
 	core := s.core.lock()
 	defer core.unlock()
-	rec := core.MapConfig()
+	config := core.MapConfig()
 	answer := replication.HelloAnswer{Refused: problem.NotPrimary}
 	if !core.closed {
 		answer = core.Primary().Hello(id, h, time.Now())
@@ -232,67 +253,72 @@ func (s *streams) welcome(conn net.Conn, id replication.ConnID, h replication.He
 	if answer.Refused != "" {
 		text := answer.Why
 		if text == "" {
-			text = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s", m.Name, h.Epoch, s.opts.Name, core.Accepted(), core.State())
+			text = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s",
+				m.Name, h.Epoch, s.opts.Name, core.Accepted(), core.State())
 		}
 		return nil, encodeJSON(frameRefuse, core.Accepted(), refuseMessage{
-			V: wire.Format, Code: answer.Refused, Detail: text, Record: &rec,
+			V: wire.Format, Code: answer.Refused, Detail: text, Config: &config,
 		}), answer.Ask
 	}
-	c = &peerConn{
-		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, pace: paceOf(rec, m.UUID),
+	c = &standbyConn{
+		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
 		wake: wake.NewBell(), done: make(chan struct{}), next: answer.Part + 1, acked: answer.Part,
-		commitDue: time.NewTimer(commitDelay),
-		sending:   true, // nothing may be pushed before the welcome is written
+		commitTimer: time.NewTimer(commitDelay),
+		sending:     true, // Nothing may be pushed before the welcome is written.
 	}
-	c.snapshot = s.needsSnapshot(core, answer.Part)
+	c.needsSnapshot = s.needsSnapshot(core, answer.Part)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
-	c.wake.Ring() // the commit seq, and the confirm in flight
+	c.wake.Ring() // The standby needs the commit seq, and the confirm in flight.
 	s.core.wake.Ring()
-	return c, encodeJSON(frameWelcome, answer.Epoch, welcomeMessage{V: wire.Format, Part: answer.Part, Snapshot: c.snapshot}), ""
+	welcome := welcomeMessage{V: wire.Format, CommonEnd: answer.Part, Snapshot: c.needsSnapshot}
+	return c, encodeJSON(frameWelcome, answer.Epoch, welcome), ""
 }
 
-// needsSnapshot tells whether the journal does not lead on from part: it begins later, or the disk
-// cannot read it from there, and a snapshot would be ahead of that.
-func (s *streams) needsSnapshot(_ *locked, part protocol.Seq) bool {
-	return part+1 < s.opts.Journal.First() || part < s.unread && part < s.records.applied.Position().Seq
+// needsSnapshot reports whether a standby cannot catch up from the journal after commonEnd. Either the journal begins
+// later, or it cannot be read there and a snapshot would take the standby further.
+func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
+	if commonEnd+1 < s.opts.Journal.First() {
+		return true
+	}
+	return commonEnd < s.unreadableFrom && commonEnd < s.records.applied.Position().Seq
 }
 
-// forget ends a stream whose connection has ended.
-func (s *streams) forget(c *peerConn) {
+// remove closes a connection, and reports to the state machine that it has ended.
+func (s *streams) remove(c *standbyConn) {
 	c.close()
 	core := s.core.lock()
 	defer core.unlock()
 	delete(s.conns, c.id)
 	before := core.Commit()
 	core.Primary().PeerGone(c.id, time.Now())
-	s.progressed(core, before)
+	s.onProgress(core, before)
 }
 
-// receive takes a standby's acknowledgements until the connection ends.
-func (s *streams) receive(c *peerConn, in *bufio.Reader) error {
+// readFrames handles a standby's frames until the connection ends.
+func (s *streams) readFrames(c *standbyConn, in *bufio.Reader) error {
 	buf := make([]byte, 0, 4096)
 	for {
-		if err := c.conn.SetReadDeadline(time.Now().Add(c.pace.silence)); err != nil {
+		if err := c.conn.SetReadDeadline(time.Now().Add(c.limits.readTimeout)); err != nil {
 			return err
 		}
 		h, payload, err := frame.Read(in, buf)
 		if err != nil {
 			return err
 		}
-		if err := s.takeFrame(c, h, payload); err != nil {
+		if err := s.handleFrame(c, h, payload); err != nil {
 			return err
 		}
 	}
 }
 
-func (s *streams) takeFrame(c *peerConn, h frame.Header, payload []byte) error {
+func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) error {
 	switch h.Type {
 	case frameTrouble:
-		s.trouble(c, h.Epoch, string(payload))
+		s.handleTrouble(c, h.Epoch, string(payload))
 		return nil
 	case frameRefuse:
-		return s.core.refused(h, payload)
+		return s.core.handleRefusal(h, payload)
 	}
 	n, err := frame.Number(payload)
 	if err != nil {
@@ -300,64 +326,69 @@ func (s *streams) takeFrame(c *peerConn, h frame.Header, payload []byte) error {
 	}
 	switch h.Type {
 	case frameAck:
-		return s.acked(c, h.Epoch, protocol.Seq(n))
+		return s.handleAck(c, h.Epoch, protocol.Seq(n))
 	case frameConfirmed:
-		s.confirmed(c, h.Epoch, n)
+		s.handleConfirmed(c, h.Epoch, n)
 	case frameFrom:
-		return s.sendFrom(c, protocol.Seq(n))
+		return s.handleFrom(c, protocol.Seq(n))
 	default:
 		return fmt.Errorf("a standby sent a frame of type %d", h.Type)
 	}
 	return nil
 }
 
-func (s *streams) acked(c *peerConn, epoch protocol.Epoch, seq protocol.Seq) error {
+// handleAck handles a standby's report that it has the records up to seq on disk.
+func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.Seq) error {
 	now := time.Now()
 	core := s.core.lock()
 	defer core.unlock()
 	if last := core.Last(); seq > last.Seq {
 		return fmt.Errorf("standby acknowledged %d, and the last one is %s", seq, last)
 	}
-	c.next = max(c.next, seq+1) // it has them along the chain, or from before it asked for them again
+	// The standby may be ahead of what was sent here, with records that came along the chain.
+	c.next = max(c.next, seq+1)
 	c.acked = max(c.acked, seq)
 	bytes := int64(0)
-	for len(c.sent) > 0 && c.sent[0].last <= seq {
-		bytes += c.sent[0].bytes
-		c.inFlight -= c.sent[0].bytes
-		c.sent = c.sent[1:]
+	for len(c.unacked) > 0 && c.unacked[0].last <= seq {
+		bytes += c.unacked[0].bytes
+		c.unackedBytes -= c.unacked[0].bytes
+		c.unacked = c.unacked[1:]
 	}
 	if s.epoch != c.epoch {
 		return nil
 	}
 	before := core.Commit()
-	behind := s.recent.behind(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
+	behind := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
 	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
-	s.progressed(core, before)
+	s.onProgress(core, before)
 	if c.next <= core.Last().Seq {
-		c.wake.Ring() // the window may have opened
+		c.wake.Ring() // The sender may have stopped at windowBytes.
 	}
 	return nil
 }
 
-func (s *streams) confirmed(c *peerConn, epoch protocol.Epoch, number uint64) {
+// handleConfirmed handles a standby's answer to a confirm.
+func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number uint64) {
 	core := s.core.lock()
 	defer core.unlock()
-	c.confirmed = max(c.confirmed, number)
+	c.answeredConfirm = max(c.answeredConfirm, number)
 	core.Primary().Confirmed(c.id, epoch, number, time.Now())
-	s.progressed(core, core.Commit())
+	s.onProgress(core, core.Commit())
 }
 
-func (s *streams) trouble(c *peerConn, epoch protocol.Epoch, text string) {
+// handleTrouble handles a standby's report that its disk is full or has failed.
+func (s *streams) handleTrouble(c *standbyConn, epoch protocol.Epoch, text string) {
 	s.opts.Log.Warn().Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).Msg("standby cannot hold records")
 	core := s.core.lock()
 	defer core.unlock()
 	before := core.Commit()
 	core.Primary().Trouble(c.id, epoch, text, time.Now())
-	s.progressed(core, before)
+	s.onProgress(core, before)
 }
 
-// sendFrom has the primary send records from a seq on, or leave that to another standby.
-func (s *streams) sendFrom(c *peerConn, from protocol.Seq) error {
+// handleFrom handles a standby's choice of the source of its records. It wants them from the primary, beginning at
+// from. If from is 0, it gets them along the chain.
+func (s *streams) handleFrom(c *standbyConn, from protocol.Seq) error {
 	core := s.core.lock()
 	defer core.unlock()
 	c.chained, c.wasChained = from == 0, true
@@ -367,98 +398,103 @@ func (s *streams) sendFrom(c *peerConn, from protocol.Seq) error {
 	if last := core.Last(); from > last.Seq+1 {
 		return fmt.Errorf("standby wants records from %d on, and the last one is %s", from, last)
 	}
-	// More may have arrived there since it asked.
-	c.next, c.sent, c.inFlight = max(from, c.acked+1), nil, 0
+	// More records may have reached the standby since it asked.
+	c.next, c.unacked, c.unackedBytes = max(from, c.acked+1), nil, 0
 	c.wake.Ring()
 	return nil
 }
 
 const (
-	// holdFor is how long after a snapshot was sent the journal is kept for the standby to
-	// install it and to connect.
-	holdFor = time.Minute
-	// resumeFor is how long after a break the transfer of a snapshot can go on.
-	resumeFor = 10 * time.Minute
+	// installTimeout is how long the journal is kept for a standby to install its snapshot and connect, if the
+	// transfer cannot be resumed.
+	installTimeout = time.Minute
+	// resumeTimeout is how long after a break the transfer of a snapshot can be resumed.
+	resumeTimeout = 10 * time.Minute
 )
 
-// hold keeps the journal behind seq for a standby that is sent a snapshot. Until that standby
-// connects again, it also keeps the state of the snapshot, so that a transfer can go on after a break.
-// There is one such state for each standby at most.
-type hold struct {
+// retention keeps the journal after seq from being trimmed, for a standby that is sent the snapshot at seq. Until
+// that standby connects again, it also keeps the snapshot's state, so that the transfer can resume after a break. At
+// most one state is kept for each standby.
+type retention struct {
 	seq     protocol.Seq
-	id      string // names the transfer
+	id      string // names the transfer in a request to resume it
 	standby protocol.UUID
 
-	// The lock of the core guards the fields below.
-	state   *store.View // nil: the transfer cannot go on
-	senders int         // the connection before a break may still be open
-	end     time.Time   // counts only without senders
+	// The core's lock guards the fields below.
+	state     *store.View // nil if the transfer cannot be resumed
+	senders   int         // can exceed 1, because the connection from before a break may still be open
+	expiresAt time.Time   // applies only while there are no senders
 }
 
-// beginTransfer keeps the journal behind seq. The caller calls sent when the sending has ended. state
-// is nil for a standby that cannot resume.
-func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *store.View) *hold {
-	h := &hold{seq: seq, id: rand.Text(), standby: standby, senders: 1}
+// beginTransfer returns the retention for a new transfer of a snapshot. The state is kept only if the configuration
+// wants a copy at that standby. The caller must call finishSending.
+func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *store.View) *retention {
+	r := &retention{seq: seq, id: rand.Text(), standby: standby, senders: 1}
 	core := s.core.lock()
 	defer core.unlock()
 	s.endTransfers(core, standby)
 	if core.MapConfig().WantsCopy(standby) {
-		h.state = state
+		r.state = state
 	}
-	s.holds = append(s.holds, h)
-	return h
+	s.retentions = append(s.retentions, r)
+	return r
 }
 
-// resumeTransfer is beginTransfer after a break. It returns nil if the state is not kept any more.
-func (s *streams) resumeTransfer(id string) (*hold, *store.View) {
+// resumeTransfer is beginTransfer after a break. It returns nil if the state is no longer kept.
+func (s *streams) resumeTransfer(id string) (*retention, *store.View) {
 	core := s.core.lock()
 	defer core.unlock()
-	for _, h := range s.holds {
-		if h.id == id && h.state != nil {
-			h.senders++
-			return h, h.state
+	for _, r := range s.retentions {
+		if r.id == id && r.state != nil {
+			r.senders++
+			return r, r.state
 		}
 	}
 	return nil, nil
 }
 
-// sent notes that the sending has ended. Even without an error, the last bytes may not have arrived.
-func (s *streams) sent(h *hold) {
+// finishSending starts the timeout of a retention. The state is kept even after a complete sending, because the last
+// bytes may not have arrived.
+func (s *streams) finishSending(r *retention) {
 	core := s.core.lock()
 	defer core.unlock()
-	h.senders--
-	if h.end = time.Now().Add(holdFor); h.state != nil {
-		h.end = time.Now().Add(resumeFor)
+	r.senders--
+	timeout := installTimeout
+	if r.state != nil {
+		timeout = resumeTimeout
 	}
+	r.expiresAt = time.Now().Add(timeout)
 }
 
-// endTransfers drops the state that is kept for a standby.
-func (s *streams) endTransfers(_ *locked, standby protocol.UUID) {
-	for _, h := range s.holds {
-		if h.standby == standby && h.state != nil {
-			h.state, h.end = nil, time.Now().Add(holdFor)
+// endTransfers drops the state that is kept for a standby. The journal stays for installTimeout.
+func (s *streams) endTransfers(_ *lockedCore, standby protocol.UUID) {
+	for _, r := range s.retentions {
+		if r.standby == standby && r.state != nil {
+			r.state, r.expiresAt = nil, time.Now().Add(installTimeout)
 		}
 	}
 }
 
-// forgetHolds forgets standbys that have not come.
-func (s *streams) forgetHolds(now time.Time) {
+// expireRetentions drops the retentions whose time is over.
+func (s *streams) expireRetentions(now time.Time) {
 	core := s.core.lock()
 	defer core.unlock()
-	s.holds = slices.DeleteFunc(s.holds, func(h *hold) bool { return h.senders == 0 && !now.Before(h.end) })
+	s.retentions = slices.DeleteFunc(s.retentions, func(r *retention) bool {
+		return r.senders == 0 && !now.Before(r.expiresAt)
+	})
 }
 
-// needed returns the records that standbys need next.
-func (s *streams) needed(now time.Time) []protocol.Seq {
-	s.forgetHolds(now)
+// neededSeqs returns the first record that each connected standby and each retention still needs.
+func (s *streams) neededSeqs(now time.Time) []protocol.Seq {
+	s.expireRetentions(now)
 	core := s.core.lock()
 	defer core.unlock()
 	var all []protocol.Seq
-	for _, h := range s.holds {
-		all = append(all, h.seq+1)
+	for _, r := range s.retentions {
+		all = append(all, r.seq+1)
 	}
 	for _, c := range s.conns {
-		if !c.snapshot {
+		if !c.needsSnapshot {
 			all = append(all, c.acked+1)
 		}
 	}

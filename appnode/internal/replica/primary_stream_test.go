@@ -23,53 +23,53 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// stranger is a peer in the hands of the test, at one end of a stream.
-type stranger struct {
+// fakePeer is a peer in the hands of the test, at one end of a stream.
+type fakePeer struct {
 	t    *testing.T
 	conn net.Conn
 	in   *bufio.Reader
 }
 
 // callOn opens a stream to a member.
-func callOn(t *testing.T, r *rig, m *member) *stranger {
-	conn := r.dialStream(m)
+func callOn(t *testing.T, f *fixture, m *member) *fakePeer {
+	conn := f.dialStream(m)
 	t.Cleanup(func() { _ = conn.Close() })
 	in := bufio.NewReader(conn)
 	res, err := http.ReadResponse(in, nil)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusSwitchingProtocols, res.StatusCode)
-	return &stranger{t, conn, in}
+	return &fakePeer{t, conn, in}
 }
 
-func (s *stranger) send(b []byte) {
-	_, err := s.conn.Write(b)
-	require.NoError(s.t, err)
+func (p *fakePeer) send(b []byte) {
+	_, err := p.conn.Write(b)
+	require.NoError(p.t, err)
 }
 
-func (s *stranger) next() (frame.Header, []byte) {
-	require.NoError(s.t, s.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
-	h, payload, err := frame.Read(s.in, nil)
-	require.NoError(s.t, err)
+func (p *fakePeer) next() (frame.Header, []byte) {
+	require.NoError(p.t, p.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+	h, payload, err := frame.Read(p.in, nil)
+	require.NoError(p.t, err)
 	return h, payload
 }
 
 // refused expects a last word of that code, and then the end.
-func (s *stranger) refused(code problem.Code) refuseMessage {
-	h, payload := s.next()
-	require.Equal(s.t, frameRefuse, h.Type)
+func (p *fakePeer) refused(code problem.Code) refuseMessage {
+	h, payload := p.next()
+	require.Equal(p.t, frameRefuse, h.Type)
 	var m refuseMessage
-	require.NoError(s.t, json.Unmarshal(payload, &m))
-	require.Equal(s.t, code, m.Code, m.Detail)
-	s.ended()
+	require.NoError(p.t, json.Unmarshal(payload, &m))
+	require.Equal(p.t, code, m.Code, m.Detail)
+	p.ended()
 	return m
 }
 
-func (s *stranger) ended() {
-	require.NoError(s.t, s.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+func (p *fakePeer) ended() {
+	require.NoError(p.t, p.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
 	for {
-		if _, _, err := frame.Read(s.in, nil); err != nil {
+		if _, _, err := frame.Read(p.in, nil); err != nil {
 			var late net.Error
-			require.NotErrorAs(s.t, err, &late, "the connection is closed by the other side")
+			require.NotErrorAs(p.t, err, &late, "the connection is closed by the other side")
 			return
 		}
 	}
@@ -94,9 +94,9 @@ func TestHellosThatAreRefused(t *testing.T) {
 		{"of a later epoch", 9, func(*helloMessage) {}, problem.NotPrimary},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
-				s := callOn(t, r, a)
+				s := callOn(t, f, a)
 				h := helloOf(b)
 				test.change(&h)
 				s.send(encodeJSON(frameHello, test.epoch, h))
@@ -109,17 +109,17 @@ func TestHellosThatAreRefused(t *testing.T) {
 
 // A primary of an earlier epoch learns of its fate from a standby's hello.
 func TestHelloBringsANewerRecord(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.mute("a", true)
+		f.registry.mute("a", true)
 		rec := a.replica.Record()
 		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.boot()
 		h := helloOf(b)
-		h.Record = &rec
-		s := callOn(t, r, a)
+		h.Config = &rec
+		s := callOn(t, f, a)
 		s.send(encodeJSON(frameHello, rec.Epoch, h))
 		s.ended()
-		r.eventually("it is deposed", func() bool { return a.replica.Status().Role == protocol.RoleStandby })
+		f.eventually("it is deposed", func() bool { return a.replica.Status().Role == protocol.RoleStandby })
 		require.Equal(t, rec.Epoch, a.replica.Status().Epoch)
 	})
 }
@@ -139,10 +139,10 @@ func TestFramesThatBreakTheRules(t *testing.T) {
 		{"records for the primary", frame.Append(nil, frameRecords, 1, []byte("records"))},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
-				r.desk.waitInSync("a")
-				s := callOn(t, r, a)
+				f.registry.waitInSync("a")
+				s := callOn(t, f, a)
 				s.send(encodeJSON(frameHello, 1, helloOf(b)))
 				h, _ := s.next()
 				require.Equal(t, frameWelcome, h.Type)
@@ -161,10 +161,10 @@ func TestHelloWithImpossibleBoundaries(t *testing.T) {
 		{{Epoch: 1, First: 0}},
 		{{Epoch: 5, First: 9}, {Epoch: 1, First: 30}, {Epoch: 1, First: 40}},
 	} {
-		inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			b.crash()
-			r.desk.waitInSync("a")
-			s := callOn(t, r, a)
+			f.registry.waitInSync("a")
+			s := callOn(t, f, a)
 			h := helloOf(b)
 			h.Last, h.Boundaries = 1<<60, bounds
 			s.send(encodeJSON(frameHello, 1, h))
@@ -176,8 +176,8 @@ func TestHelloWithImpossibleBoundaries(t *testing.T) {
 
 // A connection that says nothing is given up.
 func TestSilentStranger(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		s := callOn(t, r, a)
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		s := callOn(t, f, a)
 		began := time.Now()
 		s.ended()
 		require.Equal(t, helloTimeout, time.Since(began))
@@ -185,9 +185,9 @@ func TestSilentStranger(t *testing.T) {
 }
 
 // impostor answers a standby in the place of its primary.
-func impostor(t *testing.T, answer func(s *stranger)) func(r *rig, b *member) {
-	return func(r *rig, b *member) {
-		host := r.net.Host("a")
+func impostor(t *testing.T, answer func(s *fakePeer)) func(f *fixture, b *member) {
+	return func(f *fixture, b *member) {
+		host := f.net.Host("a")
 		ln, err := host.Listen(t.Context(), "a:1")
 		require.NoError(t, err)
 		done := make(chan struct{})
@@ -200,7 +200,7 @@ func impostor(t *testing.T, answer func(s *stranger)) func(r *rig, b *member) {
 				}
 				in := bufio.NewReader(conn)
 				if _, err := http.ReadRequest(in); err == nil {
-					s := &stranger{t, conn, in}
+					s := &fakePeer{t, conn, in}
 					_, _ = conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + StreamProtocol + "\r\n\r\n"))
 					if _, _, err := frame.Read(in, nil); err == nil { // its hello
 						answer(s)
@@ -217,7 +217,7 @@ func impostor(t *testing.T, answer func(s *stranger)) func(r *rig, b *member) {
 // follow it.
 func TestPrimaryThatBreaksTheRules(t *testing.T) {
 	welcome := func(part protocol.Seq) []byte {
-		return encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, Part: part})
+		return encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: part})
 	}
 	for _, test := range []struct {
 		name   string
@@ -226,7 +226,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 		{"a welcome beyond the end", func(last protocol.Seq) [][]byte { return [][]byte{welcome(last + 10)} }},
 		{"a welcome below what is committed", func(protocol.Seq) [][]byte { return [][]byte{welcome(0)} }},
 		{"a welcome of another epoch", func(last protocol.Seq) [][]byte {
-			return [][]byte{encodeJSON(frameWelcome, 9, welcomeMessage{V: wire.Format, Part: last})}
+			return [][]byte{encodeJSON(frameWelcome, 9, welcomeMessage{V: wire.Format, CommonEnd: last})}
 		}},
 		{"a welcome that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameWelcome, 1, []byte("{"))} }},
 		{"records that are none", func(last protocol.Seq) [][]byte {
@@ -250,16 +250,16 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 		{"a refusal that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameRefuse, 1, []byte("{"))} }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "v")
-				r.sameState(a, b)
+				f.sameState(a, b)
 				before := b.replica.Status()
 				a.crash()
 				calls := 0
-				impostor(t, func(s *stranger) {
+				impostor(t, func(s *fakePeer) {
 					calls++
-					for _, f := range test.frames(before.Position.Seq) {
-						_, _ = s.conn.Write(f)
+					for _, data := range test.frames(before.Position.Seq) {
+						_, _ = s.conn.Write(data)
 					}
 					for {
 						h, _, err := frame.Read(s.in, nil)
@@ -270,7 +270,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 							calls = -1 << 20
 						}
 					}
-				})(r, b)
+				})(f, b)
 				time.Sleep(time.Second)
 				synctest.Wait()
 				require.Positive(t, calls, "it was called, and never got a confirm")
@@ -278,7 +278,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 				require.Equal(t, before.Position, after.Position)
 				require.Equal(t, before.Commit, after.Commit)
 				require.NoError(t, b.replica.Alive())
-				r.net.Crash("a")
+				f.net.Crash("a")
 			})
 		})
 	}
@@ -293,22 +293,22 @@ func TestTheLargestRecordOnASlowLink(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, rate := range []int{20 << 20, 2 << 20, 512 << 10} {
 		t.Run(fmt.Sprint(rate), func(t *testing.T) {
-			inRig(t, nil, func(t *testing.T, r *rig) {
-				r.grow = 12
-				r.addMember("a")
-				r.addMember("b")
-				a, b := r.member("a"), r.member("b")
-				r.desk.promote("a")
-				r.desk.waitInSync("a", "b")
-				r.net.SetLink("a", "b", memnet.Link{Rate: rate})
-				r.net.SetLink("b", "a", memnet.Link{Rate: rate})
+			withFixture(t, nil, func(t *testing.T, f *fixture) {
+				f.grow = 12
+				f.addMember("a")
+				f.addMember("b")
+				a, b := f.member("a"), f.member("b")
+				f.registry.promote("a")
+				f.registry.waitInSync("a", "b")
+				f.net.SetLink("a", "b", memnet.Link{Rate: rate})
+				f.net.SetLink("b", "a", memnet.Link{Rate: rate})
 				txn := &kv.Txn{}
 				for i := range 5 {
 					txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: strings.Repeat("x", kv.MaxValue)})
 				}
 				require.NoError(t, (<-a.begin(txn)).err)
-				r.desk.waitInSync("a", "b")
-				r.sameState(a, b)
+				f.registry.waitInSync("a", "b")
+				f.sameState(a, b)
 			})
 		})
 	}

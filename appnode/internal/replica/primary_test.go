@@ -23,20 +23,20 @@ import (
 // A deposed primary says of what it appended that the outcome is unknown, and of
 // what it had not begun that it was not done; at once, although its disk hangs.
 func TestDeposedPrimaryTellsItsWriters(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal sync")
 		appended := a.begin(put("appended", "v"))
 		queued := a.begin(put("queued", "v"))
 		refused := a.begin(create("appended", "other"))
-		r.desk.promote("b", "a")
+		f.registry.promote("b", "a")
 		require.Equal(t, problem.OutcomeUnknown, (<-appended).code())
 		require.Equal(t, problem.NotPrimary, (<-queued).code())
 		require.Equal(t, problem.NotPrimary, (<-refused).code(), "it was judged on what may be lost")
 		_, err := a.read("appended")
 		require.Error(t, err)
 		release()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Empty(t, a.has("queued"))
 	})
 }
@@ -50,9 +50,9 @@ func TestRefusalWaitsForWhatItWasJudgedOn(t *testing.T) {
 			name = "deposed"
 		}
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
-				r.desk.mute("a", true)
-				r.net.Cut("b", "a") // b has it, and a does not learn so
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+				f.registry.mute("a", true)
+				f.net.Cut("b", "a") // b has it, and a does not learn so
 				write := a.begin(put("k", "v"))
 				refusal := a.begin(create("k", "other"))
 				nothing := a.begin(deletion("not there"))
@@ -61,14 +61,14 @@ func TestRefusalWaitsForWhatItWasJudgedOn(t *testing.T) {
 				require.Empty(t, refusal)
 				require.Empty(t, nothing)
 				if !deposed {
-					r.net.HealAll()
+					f.net.HealAll()
 					require.NoError(t, (<-write).err)
 					require.Equal(t, failed, summary(<-refusal))
 					require.Equal(t, "succeeded", summary(<-nothing))
 					return
 				}
-				r.desk.promote("b", "a")
-				r.desk.mute("a", false)
+				f.registry.promote("b", "a")
+				f.registry.mute("a", false)
 				require.Equal(t, problem.OutcomeUnknown, (<-write).code())
 				require.Equal(t, problem.NotPrimary, (<-refusal).code())
 				require.Equal(t, problem.NotPrimary, (<-nothing).code())
@@ -93,12 +93,12 @@ func summary(o outcome) string {
 
 // A write that waits for longer than the hold is answered with an unknown outcome.
 func TestHoldExpires(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		r.desk.mute("a", true)
-		r.desk.mute("a", false) // the settings arrive
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.mute("a", true)
+		f.registry.mute("a", false) // the settings arrive
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		out := <-a.begin(put("late", "v"))
 		require.Equal(t, problem.OutcomeUnknown, out.code())
 		require.InDelta(t, 0.3, out.took.Seconds(), 0.02)
@@ -111,43 +111,43 @@ func TestHoldExpires(t *testing.T) {
 		require.Equal(t, problem.OutcomeUnknown, (<-begun).code())
 		release()
 
-		r.desk.mute("a", false)
-		r.net.HealAll()
-		r.desk.waitInSync("a", "b")
-		r.eventually("what was late is committed", func() bool { return b.has("late") == "v" && b.has("begun") == "v" })
-		r.sameState(a, b)
+		f.registry.mute("a", false)
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
+		f.eventually("what was late is committed", func() bool { return b.has("late") == "v" && b.has("begun") == "v" })
+		f.sameState(a, b)
 		require.Empty(t, b.has("queued"))
 	})
 }
 
 // A write waits for its commit also if its caller has gone, but not longer than the hold.
 func TestCallerGoesAway(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err := a.replica.Txn(ctx, put("k", "v"))
 		require.NoError(t, err)
 
-		r.desk.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		r.desk.tellAll()
+		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.tellAll()
 		synctest.Wait()
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		began := time.Now()
 		_, err = a.replica.Txn(ctx, put("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		require.InDelta(t, 0.3, time.Since(began).Seconds(), 0.02)
-		r.desk.mute("a", false)
-		r.net.HealAll()
+		f.registry.mute("a", false)
+		f.net.HealAll()
 	})
 }
 
 func TestMinCopies(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.MinCopies = 2
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.MinCopies = 2
 		a.write("two", "v")
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		out := <-a.begin(put("one", "v"))
 		require.Equal(t, problem.TooFewCopies, out.code())
 		require.Zero(t, out.took, "it is refused at once")
@@ -155,17 +155,17 @@ func TestMinCopies(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
 		b.start()
-		r.desk.waitInSync("a", "b")
+		f.registry.waitInSync("a", "b")
 		a.write("again", "v")
 	})
 }
 
 // The record still names the primary's earlier start. That is no other node to ask.
 func TestPrimaryThatStartedAgain(t *testing.T) {
-	inPair(t, func(_ *testing.T, r *rig, a, _ *member) {
+	inPair(t, func(_ *testing.T, f *fixture, a, _ *member) {
 		a.crash()
 		a.start()
-		r.eventually("it says that it has started again", func() bool {
+		f.eventually("it says that it has started again", func() bool {
 			_, err := a.read("k")
 			return problem.CodeOf(err) == problem.NoPrimary && strings.Contains(err.Error(), "a was the primary and has started again")
 		})
@@ -174,13 +174,13 @@ func TestPrimaryThatStartedAgain(t *testing.T) {
 
 // Neither acknowledges nor reads: a primary that the others have left.
 func TestPrimaryThatWasLeft(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.Hold = protocol.Duration(time.Second)
-		r.desk.tellAll()
-		r.net.CutBoth("a", "b") // or the standby would tell it
-		r.desk.mute("a", true)
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.Hold = protocol.Duration(time.Second)
+		f.registry.tellAll()
+		f.net.CutBoth("a", "b") // or the standby would tell it
+		f.registry.mute("a", true)
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		b.write("new", "v")
 		_, err := a.read("new")
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "no standby confirms that it is still the primary")
@@ -188,33 +188,33 @@ func TestPrimaryThatWasLeft(t *testing.T) {
 		require.Equal(t, problem.NoPrimary, refusal.code(), "an answer without effect is confirmed like a read")
 		require.Equal(t, problem.OutcomeUnknown, (<-a.begin(put("old", "v"))).code())
 		require.Equal(t, problem.Overloaded, (<-a.begin(create("old", "w"))).code(), "it was judged on what may be lost")
-		r.net.HealBoth("a", "b")
-		r.desk.mute("a", false)
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.net.HealBoth("a", "b")
+		f.registry.mute("a", false)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Empty(t, a.has("old"))
 	})
 }
 
 // A primary that is cut off from the monitors learns from a standby that it is deposed.
 func TestPrimaryLearnsItsFateFromItsStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.mute("a", true)
-		r.desk.promote("b", "a")
-		r.eventually("the old primary follows the new one", func() bool {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.mute("a", true)
+		f.registry.promote("b", "a")
+		f.eventually("the old primary follows the new one", func() bool {
 			return a.replica.Status().Role == protocol.RoleStandby && b.replica.Status().Serving
 		})
 		b.write("new", "v")
-		r.eventually("and has what it writes", func() bool { return a.has("new") == "v" })
+		f.eventually("and has what it writes", func() bool { return a.has("new") == "v" })
 	})
 }
 
 // The end of a replica ends the wait of its writers and readers, whatever it
 // waits for.
 func TestEndWhileWritesWait(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		write := a.begin(put("k", "v"))
 		refusal := a.begin(create("k", "w"))
 		a.stop()
@@ -225,15 +225,15 @@ func TestEndWhileWritesWait(t *testing.T) {
 
 // The birth of a map brings its profile, and a standby has it from the stream.
 func TestBirthWithAProfile(t *testing.T) {
-	inRig(t, nil, func(t *testing.T, r *rig) {
-		r.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"],"other_keys":"allow"}`)
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"],"other_keys":"allow"}`)
 		for _, name := range []string{"a", "b"} {
-			r.addMember(name)
+			f.addMember(name)
 		}
-		a, b := r.member("a"), r.member("b")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		a, b := f.member("a"), f.member("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Equal(t, "x", b.has("name"))
 		require.Equal(t, problem.NotUpdatable, (<-a.begin(put("gender", "z"))).code())
 	})
@@ -243,15 +243,15 @@ func TestBirthWithAProfile(t *testing.T) {
 // read back.
 func TestTheLargestProfileAndTransactionAreKept(t *testing.T) {
 	testsize.FullOnly(t)
-	inRig(t, nil, func(t *testing.T, r *rig) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		text := `{"initial": {"name": "x"}}`
-		r.profile = []byte(text + strings.Repeat(" ", store.MaxProfile-len(text)))
-		r.grow = 6
-		r.addMember("a")
-		r.addMember("b")
-		a, b := r.member("a"), r.member("b")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
+		f.profile = []byte(text + strings.Repeat(" ", store.MaxProfile-len(text)))
+		f.grow = 6
+		f.addMember("a")
+		f.addMember("b")
+		a, b := f.member("a"), f.member("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
 		value := strings.Repeat("v", 1<<20)
 		largest := as(kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}, put("last", value[:1<<20-400]))
 		for key := 'a'; key < 'h'; key++ {
@@ -261,9 +261,9 @@ func TestTheLargestProfileAndTransactionAreKept(t *testing.T) {
 		require.NoError(t, (<-a.begin(largest)).err)
 		a.crash()
 		a.start()
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Equal(t, value, a.has("g"))
 		require.Equal(t, "x", a.has("name"))
 	})
@@ -273,7 +273,7 @@ func TestTheLargestProfileAndTransactionAreKept(t *testing.T) {
 // until there is another primary, which their answers name, or until the seal ends.
 func TestNothingIsAnsweredUnderASeal(t *testing.T) {
 	for _, promoted := range []bool{true, false} {
-		inPair(t, func(t *testing.T, r *rig, a, b *member) {
+		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			a.write("before", "v")
 			at, err := a.replica.Seal(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
@@ -289,10 +289,10 @@ func TestNothingIsAnsweredUnderASeal(t *testing.T) {
 			require.Empty(t, read)
 			require.Equal(t, at.Seq, a.seq(), "nothing is appended")
 			if promoted {
-				r.desk.promote("b")
+				f.registry.promote("b")
 				require.Equal(t, problem.NotPrimary, (<-written).code())
 				require.Error(t, <-read)
-				r.eventually("b begins where a ended", func() bool { return b.seq() == at.Seq+1 })
+				f.eventually("b begins where a ended", func() bool { return b.seq() == at.Seq+1 })
 				return
 			}
 			require.NoError(t, (<-written).err, "the seal ends by itself")
@@ -312,7 +312,7 @@ func numbered(birth protocol.Seq) kv.ID {
 // All copies of a write end in one record, whether the first is committed, waits
 // for its standby, or waits in the same queue.
 func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		end := a.seq()
 		release := a.disk.Stall("journal sync")
 		busy := a.begin(put("busy", "v")) // the others are one batch after it
@@ -326,8 +326,8 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		require.Equal(t, []bool{false, true}, []bool{first.Repeated, second.Repeated})
 		require.Equal(t, end+2, a.seq())
 
-		r.desk.mute("a", true)
-		r.net.Cut("b", "a") // b has it, and a does not learn so
+		f.registry.mute("a", true)
+		f.net.Cut("b", "a") // b has it, and a does not learn so
 		first0 := a.begin(as(mine("2"), create("l", "v")))
 		again := a.begin(as(mine("2"), create("l", "v")))
 		reused := a.begin(as(mine("2"), create("l", "other")))
@@ -335,7 +335,7 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		require.Empty(t, first0)
 		require.Empty(t, again, "nothing is said of what may be lost")
 		require.Empty(t, reused)
-		r.net.HealAll()
+		f.net.HealAll()
 		first, second = <-first0, <-again
 		require.NoError(t, first.err)
 		require.NoError(t, second.err)
@@ -350,15 +350,15 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 // A repeat is an answer about the state: it is confirmed like a read. One that is
 // not says what it cannot know, and how to ask again.
 func TestRepeatIsConfirmed(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.Hold = protocol.Duration(time.Second)
-		r.desk.tellAll()
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.Hold = protocol.Duration(time.Second)
+		f.registry.tellAll()
 		first := <-a.begin(as(mine("1"), put("k", "v")))
 		require.NoError(t, first.err)
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		again := a.begin(as(mine("1"), put("k", "v")))
 		reused := a.begin(as(mine("1"), put("k", "w")))
 		time.Sleep(300 * time.Millisecond)
@@ -383,26 +383,26 @@ func keyOf(t *testing.T, err error) string {
 func TestRetryAcrossAFailover(t *testing.T) {
 	for name, kept := range map[string]bool{"the standby has it": true, "the standby never got it": false} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "before")
 				id := numbered(a.seq())
-				r.desk.mute("a", true)
+				f.registry.mute("a", true)
 				if kept {
-					r.net.Cut("b", "a")
+					f.net.Cut("b", "a")
 				} else {
-					r.net.CutBoth("a", "b")
+					f.net.CutBoth("a", "b")
 				}
 				first := a.begin(as(id, put("k", "v")))
 				plain := a.begin(put("other", "v"))
-				r.desk.promote("b", "a")
-				r.desk.mute("a", false)
+				f.registry.promote("b", "a")
+				f.registry.mute("a", false)
 				lost := <-first
-				r.desk.waitInSync("b") // what is on its way from a comes too late
-				r.net.HealAll()
+				f.registry.waitInSync("b") // what is on its way from a comes too late
+				f.net.HealAll()
 				require.Equal(t, problem.OutcomeUnknown, lost.code())
 				require.ErrorContains(t, lost.err, id.AsKey())
 				require.Empty(t, keyOf(t, (<-plain).err), "it has no id to ask again with")
-				r.desk.waitInSync("a", "b")
+				f.registry.waitInSync("a", "b")
 
 				asked, err := kv.ParseKey(keyOf(t, lost.err))
 				require.NoError(t, err)
@@ -418,7 +418,7 @@ func TestRetryAcrossAFailover(t *testing.T) {
 				third := <-b.begin(as(id, put("k", "v")))
 				require.True(t, third.Repeated)
 				require.Equal(t, again.Revision, third.Revision)
-				r.sameState(a, b)
+				f.sameState(a, b)
 			})
 		})
 	}
@@ -427,7 +427,7 @@ func TestRetryAcrossAFailover(t *testing.T) {
 // What did not change anything is remembered as well: a copy that comes late, after a
 // failover, is not judged by the new state.
 func TestLateCopyOfARefusal(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
 		end := a.seq()
 		require.Equal(t, failed, summary(<-a.begin(as(mine("create"), create("k", "2")))))
@@ -437,8 +437,8 @@ func TestLateCopyOfARefusal(t *testing.T) {
 		a.write("absent", "here now")
 
 		a.crash()
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		late := <-b.begin(as(mine("create"), create("k", "2")))
 		require.Equal(t, failed, summary(late))
 		require.True(t, late.Repeated)
@@ -453,20 +453,20 @@ func TestLateCopyOfARefusal(t *testing.T) {
 
 // The answers are part of what a snapshot brings.
 func TestSnapshotBringsTheAnswers(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		first := <-a.begin(as(mine("1"), put("k", "v")))
 		require.NoError(t, first.err)
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		b.start()
-		r.desk.waitInSync("a", "b")
+		f.registry.waitInSync("a", "b")
 		require.Greater(t, b.journal.First(), first.Seq, "it begins with the snapshot")
 		a.crash()
 		b.crash()
 		b.start()
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		again := <-b.begin(as(mine("1"), put("k", "v")))
 		require.NoError(t, again.err)
 		require.True(t, again.Repeated)
@@ -477,14 +477,14 @@ func TestSnapshotBringsTheAnswers(t *testing.T) {
 // A caller's key is remembered for ten minutes of the map's time, through
 // changes of the primary, and a session for as long after its last use.
 func TestWhatIsForgotten(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id, mine := numbered(a.seq()), as(mine("1"), put("k", "1"))
 		require.NoError(t, (<-a.begin(as(id, put("s", "1")))).err)
 		require.NoError(t, (<-a.begin(mine)).err)
 		time.Sleep(5 * time.Minute)
 		a.write("any", "u") // the next primary goes on from the time of the last record
-		r.desk.promote("b")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("b")
+		f.registry.waitInSync("a", "b")
 		time.Sleep(5*time.Minute - time.Second)
 		b.write("any", "v")
 		require.True(t, (<-b.begin(mine)).Repeated)
@@ -510,19 +510,19 @@ func TestWhatIsForgotten(t *testing.T) {
 // A write on too few copies is no success, and neither is its repeat until there
 // are enough.
 func TestRepeatOnTooFewCopies(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.MinCopies = 2
-		r.desk.tellAll()
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.MinCopies = 2
+		f.registry.tellAll()
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		txn := as(mine("1"), put("k", "v"))
 		first := a.begin(txn)
-		r.desk.mute("a", false)
-		r.desk.waitInSync("a")
+		f.registry.mute("a", false)
+		f.registry.waitInSync("a")
 		require.Equal(t, problem.OutcomeUnknown, (<-first).code())
 		require.Equal(t, problem.TooFewCopies, (<-a.begin(txn)).code())
-		r.net.HealAll()
-		r.desk.waitInSync("a", "b")
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
 		again := <-a.begin(txn)
 		require.NoError(t, again.err)
 		require.True(t, again.Repeated)
@@ -534,8 +534,8 @@ func TestRepeatOnTooFewCopies(t *testing.T) {
 // what is new in it is certainly not applied, but the first copy of a repeat may
 // be.
 func TestRepeatInABatchThatIsNotAppended(t *testing.T) {
-	fresh, again := &write{txn: &kv.Txn{}, done: make(chan result, 1)}, &write{txn: &kv.Txn{}, done: make(chan result, 1)}
-	b := &batch{writes: []judged{{w: fresh, wrote: true}, {w: again, wrote: true, repeated: true}}}
+	fresh, again := &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}, &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}
+	b := &batch{writes: []evaluatedWrite{{request: fresh, wrote: true}, {request: again, wrote: true, repeated: true}}}
 	b.fail(problem.Errorf(problem.NotPrimary, "the epoch is over"))
 	require.Equal(t, problem.NotPrimary, problem.CodeOf((<-fresh.done).err))
 	require.Equal(t, problem.OutcomeUnknown, problem.CodeOf((<-again.done).err))
@@ -544,7 +544,7 @@ func TestRepeatInABatchThatIsNotAppended(t *testing.T) {
 // counter is a client that counts up by compare-and-set, and sends every request
 // at least twice, to members that may be the primary, until one copy is answered.
 type counter struct {
-	r      *rig
+	r      *fixture
 	rng    *rand.Rand
 	id     kv.ID // of the newest request
 	done   int   // increments that were acknowledged
@@ -555,15 +555,15 @@ type counter struct {
 // clients that count up by compare-and-set. Requests are lost, late and doubled, and yet each
 // counter equals the number of increments that were acknowledged.
 func TestCountersWithEveryRequestSentTwice(t *testing.T) {
-	inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
-		r.desk.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		r.desk.tellAll()
+	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.tellAll()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var counters []*counter
 		var clients sync.WaitGroup
 		for i := range 8 {
-			k := &counter{r: r, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, Birth: a.seq()}}
+			k := &counter{r: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, Birth: a.seq()}}
 			counters = append(counters, k)
 			clients.Go(func() {
 				for ctx.Err() == nil && k.increment(fmt.Sprintf("counter-%d", i%4)) {
@@ -572,13 +572,13 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 		}
 		for _, next := range []string{"b", "c", "a", "b", "a", "c"} {
 			time.Sleep(200 * time.Millisecond)
-			old := r.byUUID(r.desk.record().Primary.UUID)
-			r.net.CutBoth(old.name, next) // what is on its way between them is lost
+			old := f.byUUID(f.registry.config().Primary.UUID)
+			f.net.CutBoth(old.name, next) // what is on its way between them is lost
 			time.Sleep(20 * time.Millisecond)
-			r.desk.promote(next)
+			f.registry.promote(next)
 			time.Sleep(20 * time.Millisecond)
-			r.net.HealAll()
-			r.desk.waitInSync("a", "b", "c")
+			f.net.HealAll()
+			f.registry.waitInSync("a", "b", "c")
 		}
 		time.Sleep(200 * time.Millisecond)
 		cancel()
@@ -587,7 +587,7 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 			k.copies.Wait()
 		}
 		require.False(t, t.Failed())
-		r.sameState(a, b, c)
+		f.sameState(a, b, c)
 		total, done := 0, 0
 		for i := range 4 {
 			n, err := strconv.Atoi(c.has(fmt.Sprintf("counter-%d", i)))
@@ -604,10 +604,10 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 
 // increment counts up by one, or finds that another client was faster. It returns false if
 // there is no answer for too long.
-func (k *counter) increment(key string) bool {
-	e, ok := k.look(key)
+func (c *counter) increment(key string) bool {
+	e, ok := c.look(key)
 	if !ok {
-		k.r.t.Error("the counter cannot be read")
+		c.r.t.Error("the counter cannot be read")
 		return false
 	}
 	txn := create(key, "1")
@@ -616,23 +616,23 @@ func (k *counter) increment(key string) bool {
 		txn = put(key, strconv.Itoa(n+1))
 		txn.If = []kv.Cond{{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(e.Mod)}}}
 	}
-	k.id.Serial++
-	k.id.Lowest = k.id.Serial
-	out, ok := k.send(as(k.id, txn))
+	c.id.Serial++
+	c.id.Lowest = c.id.Serial
+	out, ok := c.send(as(c.id, txn))
 	if !ok {
-		k.r.t.Error("a write was not answered")
+		c.r.t.Error("a write was not answered")
 		return false
 	}
 	if out.Succeeded {
-		k.done++
+		c.done++
 	}
 	return true
 }
 
 // look reads the newest value from any member that answers.
-func (k *counter) look(key string) (*kv.Entry, bool) {
-	for began := time.Now(); time.Since(began) < patience; time.Sleep(time.Millisecond) {
-		m := k.r.members[k.rng.IntN(3)]
+func (c *counter) look(key string) (*kv.Entry, bool) {
+	for began := time.Now(); time.Since(began) < waitTimeout; time.Sleep(time.Millisecond) {
+		m := c.r.members[c.rng.IntN(3)]
 		if e, err := m.entry(context.Background(), key, kv.Linearizable, 0); err == nil {
 			return e, true
 		}
@@ -642,16 +642,16 @@ func (k *counter) look(key string) (*kv.Entry, bool) {
 
 // send sends two copies at a time, at times to two members, until one of them is
 // answered; the other goes on, and may come late.
-func (k *counter) send(txn *kv.Txn) (outcome, bool) {
+func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 	answers := make(chan outcome, 1)
-	for began := time.Now(); time.Since(began) < patience; {
+	for began := time.Now(); time.Since(began) < waitTimeout; {
 		for range 2 {
-			m := k.r.byUUID(k.r.desk.record().Primary.UUID)
-			if k.rng.IntN(10) == 0 {
-				m = k.r.members[k.rng.IntN(3)]
+			m := c.r.byUUID(c.r.registry.config().Primary.UUID)
+			if c.rng.IntN(10) == 0 {
+				m = c.r.members[c.rng.IntN(3)]
 			}
-			late := time.Duration(k.rng.IntN(20)) * time.Millisecond
-			k.copies.Go(func() {
+			late := time.Duration(c.rng.IntN(20)) * time.Millisecond
+			c.copies.Go(func() {
 				time.Sleep(late)
 				out := m.send(context.Background(), txn)
 				// An error says that this copy was not answered: the other was, or is tried
@@ -662,7 +662,7 @@ func (k *counter) send(txn *kv.Txn) (outcome, bool) {
 					default:
 					}
 				} else if out.code() == problem.IDReused {
-					k.r.t.Error(out.err)
+					c.r.t.Error(out.err)
 				}
 			})
 		}

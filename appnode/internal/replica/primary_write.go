@@ -18,273 +18,327 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// idCost is more than the id of a transaction takes in its record.
-const idCost = 128
+// This file has the writer: the one goroutine of a primary that turns requests into records.
+//
+// Callers queue their transactions and wait. The writer takes the waiting ones as a batch, and does this:
+//  1. It reserves space for the batch in the journal.
+//  2. It evaluates the requests on the newest state, which includes uncommitted records. On the committed state, two
+//     requests could both pass the same condition.
+//  3. It writes the records to the journal's file.
+//  4. It hands them to the standbys' streams, and then syncs the file. So all disks sync at the same time.
+//
+// Then it begins the next batch, without waiting for the standbys. A batch is committed when this disk and all
+// standbys in the view have synced it. The goroutine that brings the last of these events publishes the state and
+// answers (primary.answerBatch). Until then, no reader sees the batch.
+//
+// Why may a batch be sent before this disk has it? Syncing first is the obvious way, but each write would wait for
+// two syncs in a row. Sending early is safe because the commit still waits for the local sync, and because of this
+// invariant: once a record has been sent, its position (epoch and seq) never names another record. If the primary
+// crashes before its sync, a standby may have records that the primary has lost. But an epoch belongs to one boot, so
+// the restarted node cannot write in that epoch again. The next primary either has these records and commits them, or
+// the standbys cut them off. Both are correct, since no client was given a result. A failed sync is handled like a
+// crash: it ends the replica.
+//
+// What if the disk is full? That must not end the epoch, because reads are to go on. So the seqs of a refused batch
+// are used again, and no standby may have seen them. This is why the batch is sent only after step 3, when the disk
+// can no longer refuse it. Usually step 1 fails, before anything is evaluated. On a copy-on-write file system step 3
+// can fail as well. Then the writer drops the batch, and resets the newest state and the lease clock to the batch
+// before. In both cases the requests have no effect, and are refused with disk_full. Only a repeat of an earlier
+// write may get outcome_unknown instead. The writer tries again with the next request, and the monitor may promote a
+// standby that has space.
+//
+// The writer alone uses the newest state, without a lock. It takes the core's lock briefly for the queue, the tail,
+// the lease clock and the state machine, never while it executes a transaction or waits for the disk. So the control
+// loop can end the epoch between any two steps, and the writer checks hasEnded before it goes on. See
+// pkg/protocol/DESIGN.md, sections 4 and 10.
 
-// errDeposed tells that the epoch is over.
+// idOverhead is an upper bound for the bytes that the id of a transaction adds to its record.
+const idOverhead = 128
+
+// errDeposed means that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
 
-// write is a transaction on its way.
+// write is a transaction whose caller waits for the result. It is answered exactly once, by the goroutine that
+// removes it from the queue or from its batch.
 type write struct {
-	txn  *kv.Txn
-	size int // bytes that it takes in the journal at most, beside a header
-	at   time.Time
-	done chan result // capacity 1
-	own  bool        // housekeeping: the primary writes it by itself
+	txn      *kv.Txn
+	size     int // the expected size of its record, without the header
+	queuedAt time.Time
+	done     chan writeResult // has capacity 1, so that the answer never blocks
+	internal bool             // it comes from housekeeping, and has no caller
 }
 
-type result struct {
+func newWrite(t *kv.Txn) *write {
+	return &write{txn: t, size: t.Size() + idOverhead, queuedAt: time.Now(), done: make(chan writeResult, 1)}
+}
+
+type writeResult struct {
 	txn *kv.TxnResult
 	err error
 }
 
-// unknown says that the write may or may not come to be applied, and how to ask again.
-func (w *write) unknown(why string) error {
+// outcomeUnknown returns the error for a write that may or may not be applied. Its text says how the client can find
+// out.
+func (w *write) outcomeUnknown(why string) error {
 	key := w.txn.ID.AsKey()
 	if key == "" {
-		return problem.Errorf(problem.OutcomeUnknown, "%s: it may or may not have been applied; read before you repeat it", why)
+		return problem.Errorf(problem.OutcomeUnknown,
+			"%s: it may or may not have been applied; read before you repeat it", why)
 	}
-	err := problem.Errorf(problem.OutcomeUnknown, "%s: it may or may not have been applied; to know, send the same request again with the idempotency key %s", why, key)
+	err := problem.Errorf(problem.OutcomeUnknown,
+		"%s: it may or may not have been applied; to know, send the same request again with the idempotency key %s",
+		why, key)
 	err.Key = key
 	return err
 }
 
-// refuse answers requests that were not judged.
-func refuse(writes []*write, err error) {
+// refuseAll answers requests that are in no batch with err.
+func refuseAll(writes []*write, err error) {
 	for _, w := range writes {
-		w.done <- result{err: err}
+		w.done <- writeResult{err: err}
 	}
 }
 
-// sizeOf returns what the records of writes take in the journal at most.
-func sizeOf(writes []*write) (n int) {
+// journalSize returns how many bytes to reserve in the journal for the records of writes.
+func journalSize(writes []*write) (n int) {
 	for _, w := range writes {
 		n += w.size + journal.RecordHeader
 	}
 	return n
 }
 
-// write has a transaction judged, replicated and committed. It ends after the hold at the latest, also
-// if its caller has gone before: to watch for that costs more than to wait.
-func (l *primary) write(t *kv.Txn) (*kv.TxnResult, error) {
-	w := &write{txn: t, size: t.Size() + idCost, at: time.Now(), done: make(chan result, 1)}
-	if err := l.enqueue(w); err != nil {
+// write queues a transaction and waits for its result. It takes no context: the hold timeout bounds the waits in the
+// queue and for the commit, and to watch a context as well would cost more than the wait.
+func (p *primary) write(t *kv.Txn) (*kv.TxnResult, error) {
+	w := newWrite(t)
+	if err := p.enqueue(w); err != nil {
 		return nil, err
 	}
 	res := <-w.done
 	return res.txn, res.err
 }
 
-func (l *primary) enqueue(w *write) error {
-	core := l.core.lock()
+// enqueue adds a write to the queue and wakes the writer, or returns why the write is refused.
+func (p *primary) enqueue(w *write) error {
+	core := p.core.lock()
 	defer core.unlock()
-	g := l.current
+	e := p.current
 	switch {
-	case g == nil || !core.Serving():
+	case e == nil || !core.Serving():
 		return core.notServing()
-	case !l.enoughCopies(core):
-		return l.tooFewCopies(core)
-	case len(g.queue) >= maxQueued || g.queueBytes >= maxQueuedBytes:
-		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(g.queue))
+	case !p.hasEnoughCopies(core):
+		return p.tooFewCopies(core)
+	case len(e.queue) >= maxQueuedWrites || e.queueBytes >= maxQueuedBytes:
+		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(e.queue))
 	}
-	g.queue = append(g.queue, w)
-	g.queueBytes += w.size
-	g.wake.Ring()
+	e.queue = append(e.queue, w)
+	e.queueBytes += w.size
+	e.wake.Ring()
 	return nil
 }
 
-// enoughCopies tells whether as many replicas are in sync as a write needs.
-func (l *primary) enoughCopies(core *locked) bool {
-	return len(core.MapConfig().InSync) >= l.settings.copies()
+// hasEnoughCopies reports whether as many replicas are in sync as a write needs.
+func (p *primary) hasEnoughCopies(core *lockedCore) bool {
+	return len(core.MapConfig().InSync) >= p.settings.requiredCopies()
 }
 
-func (l *primary) tooFewCopies(core *locked) error {
-	return problem.RetryLater(problem.TooFewCopies, "%d replicas are in sync and at least %d must be before a write is taken",
-		len(core.MapConfig().InSync), l.settings.copies())
+func (p *primary) tooFewCopies(core *lockedCore) error {
+	return problem.RetryLater(problem.TooFewCopies,
+		"%d replicas are in sync and at least %d must be before a write is taken",
+		len(core.MapConfig().InSync), p.settings.requiredCopies())
 }
 
-// work is the writer: the one goroutine that judges and appends while this replica is
-// primary. The next batch starts when the last sync returned.
-func (g *ownEpoch) work(ctx context.Context) {
-	g.opts.Log.Info().Uint64("epoch", uint64(g.epoch)).Stringer("position", g.opts.Journal.Last()).Msg("taking over as primary")
-	if !g.writeStart(ctx) {
+// runWriter is the writer. It runs until the epoch ends or the journal fails.
+func (e *primaryEpoch) runWriter(ctx context.Context) {
+	e.opts.Log.Info().Uint64("epoch", uint64(e.epoch)).Stringer("position", e.opts.Journal.Last()).
+		Msg("taking over as primary")
+	if !e.writeEpochStart(ctx) {
 		return
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-g.wake:
-		case <-g.aging():
+		case <-e.wake:
+		case <-e.housekeepingTimer():
 		}
-		for own := g.housekeeping(); ; own = g.housekeeping() {
-			if g.several {
-				// Others that are about to queue a request go first: one batch then serves them all.
+		for {
+			internal := e.housekeeping()
+			if e.lastBatchShared {
+				// Under load, let callers that are about to queue a request run first. They share this batch.
 				runtime.Gosched()
 			}
-			size := g.due(own)
+			size := e.nextBatchSize(internal)
 			if size == 0 {
 				break
 			}
-			g.began.note()
-			goesOn := g.writeBatch(size, own)
-			if g.began.forget(); !goesOn {
+			e.busySince.setNow()
+			ok := e.writeBatch(size, internal)
+			e.busySince.clear()
+			if !ok {
 				return
 			}
 		}
 	}
 }
 
-// due returns how many bytes of the journal the next batch takes; 0: there is none to be
-// written now. Its requests stay in the queue while room is made for it: a disk may take
-// long over that, and requests in the queue are answered when the hold ends.
-func (g *ownEpoch) due(own []*write) (size int) {
-	core := g.core.lock()
+// nextBatchSize returns how many bytes to reserve for the next batch, including the internal writes. It returns 0 if
+// the writer has nothing to do, or must pause.
+//
+// The requests stay in the queue until the space is reserved. The disk may take long for that, and only requests in
+// the queue can time out meanwhile.
+func (e *primaryEpoch) nextBatchSize(internal []*write) (size int) {
+	core := e.core.lock()
 	defer core.unlock()
 	switch {
-	case g.current != g: // deposed: the queue has been answered
-		return 0
-	case g.trySeal(core): // reopen wakes the writer
-		return 0
-	case len(g.records.tail) >= maxBatches || g.unsettled >= maxUnsettled: // answer wakes the writer
-		return 0
-	case !g.enoughCopies(core):
-		refuse(g.queue, g.tooFewCopies(core))
-		g.queue, g.queueBytes = nil, 0
+	case e.hasEnded(core):
+		return 0 // primary.end has answered the queue.
+	case e.trySeal(core):
+		return 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
+	case len(e.records.tail) >= maxUncommittedBatches || e.uncommittedBytes >= maxUncommittedBytes:
+		return 0 // The standbys are too far behind. At the next commit, primary.answerBatch wakes the writer.
+	case !e.hasEnoughCopies(core):
+		refuseAll(e.queue, e.tooFewCopies(core))
+		e.queue, e.queueBytes = nil, 0
 		return 0
 	}
-	if _, size = g.next(math.MaxInt); len(own) > 0 {
-		size = max(size, journal.MarkSize) + sizeOf(own)
+	_, size = e.measureBatch(math.MaxInt)
+	if len(internal) > 0 {
+		size = max(size, journal.MarkSize) + journalSize(internal)
 	}
 	return size
 }
 
-// next returns how many requests at the front of the queue make a batch, at most maxBatch
-// bytes, that takes no more than room of the journal, and what it takes.
-func (g *ownEpoch) next(room int) (n, size int) {
-	bytes := 0
-	for _, w := range g.queue {
-		whole := max(size, journal.MarkSize) + w.size + journal.RecordHeader
-		if bytes += w.size; n > 0 && bytes > maxBatch || whole > room {
+// measureBatch returns how many requests from the front of the queue make the next batch, and its size in the
+// journal. That size is at most limit. The first request may exceed maxBatchBytes. The caller holds the core's lock.
+func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
+	requestBytes := 0
+	for _, w := range e.queue {
+		grown := max(size, journal.MarkSize) + w.size + journal.RecordHeader
+		requestBytes += w.size
+		if (n > 0 && requestBytes > maxBatchBytes) || grown > limit {
 			break
 		}
-		n, size = n+1, whole
+		n, size = n+1, grown
 	}
 	return n, size
 }
 
-// writeBatch makes room for the next requests, judges them on the newest state, and appends
-// their records. It tells whether the writer can go on.
-func (g *ownEpoch) writeBatch(size int, own []*write) bool {
-	err := g.room.reserve(size)
-	// The housekeeping comes first: their records are small, so none is put back. Otherwise none would have its turn while
-	// clients fill each batch.
-	writes := append(own, g.take(size-sizeOf(own))...)
+// writeBatch reserves size bytes, evaluates the next requests, and appends their records. It reports whether the
+// writer can go on, which it can on a full disk.
+func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
+	err := e.space.reserve(size)
+	// Internal writes come first, or clients that fill every batch would starve them. Their records are small, so
+	// they are never requeued.
+	writes := append(internal, e.dequeue(size-journalSize(internal))...)
 	if err != nil {
-		answer := g.room.refusal()
+		refusal := e.space.writeError()
 		if !disk.IsFull(err) {
-			answer = problem.RetryLater(problem.NotPrimary, "%s cannot write to its disk and gives up", g.opts.Name)
+			refusal = problem.RetryLater(problem.NotPrimary, "%s cannot write to its disk and gives up", e.opts.Name)
 		}
-		refuse(writes, answer)
+		refuseAll(writes, refusal)
 		return disk.IsFull(err)
 	}
-	if g.several = len(writes) > 1; len(writes) == 0 {
-		return true // they were answered meanwhile
+	e.lastBatchShared = len(writes) > 1
+	if len(writes) == 0 {
+		return true // The requests have timed out meanwhile, or the epoch has ended.
 	}
-	b, rest, err := g.judge(writes, make([]byte, journal.MarkSize, size))
-	g.putBack(rest)
+	b, rest, err := e.evaluate(writes, make([]byte, journal.MarkSize, size))
+	e.requeue(rest)
 	if err != nil {
-		g.core.die(err)
-		refuse(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", g.opts.Name))
+		e.core.fail(err)
+		refuseAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
 		return false
 	}
-	state := b.state // the batch is not the writer's afterwards
-	err = g.append(b)
-	if g.room.isFull(err) {
-		g.newest = g.state.Map(g.opts.MaxBytes)
-		core := g.core.lock()
-		g.leases.follow(g.newest, time.Now())
+	state := b.state // From append on, other goroutines may change the batch.
+	err = e.append(b)
+	if e.space.checkFull(err) {
+		// The batch was evaluated, but neither stored nor sent. Undo its effects.
+		e.newest = e.lastAppended.Map(e.opts.MaxBytes)
+		core := e.core.lock()
+		e.leaseClock.reconcile(e.newest, time.Now())
 		core.unlock()
 		return true
 	}
 	if state != nil {
-		g.state = state
+		e.lastAppended = state
 	}
 	return err == nil
 }
 
-// take removes from the queue the next requests, as many as there is room for.
-func (g *ownEpoch) take(room int) []*write {
-	core := g.core.lock()
+// dequeue removes the requests of the next batch from the queue, as many as fit into limit bytes of the journal.
+func (e *primaryEpoch) dequeue(limit int) []*write {
+	core := e.core.lock()
 	defer core.unlock()
-	if g.current != g {
-		return nil // deposed meanwhile
+	if e.hasEnded(core) {
+		return nil
 	}
-	n, _ := g.next(room)
-	taken := slices.Clone(g.queue[:n])
-	clear(g.queue[:n]) // the array is used on: it would keep them
+	n, _ := e.measureBatch(limit)
+	taken := slices.Clone(e.queue[:n])
+	clear(e.queue[:n]) // Otherwise the queue's array would keep the requests in memory.
 	for _, w := range taken {
-		g.queueBytes -= w.size
+		e.queueBytes -= w.size
 	}
-	if g.queue = g.queue[n:]; len(g.queue) == 0 {
-		g.queue = nil
+	e.queue = e.queue[n:]
+	if len(e.queue) == 0 {
+		e.queue = nil
 	}
 	return taken
 }
 
-// putBack makes writes the next ones of the queue again.
-func (g *ownEpoch) putBack(writes []*write) {
+// requeue returns writes that did not fit into a batch to the front of the queue.
+func (e *primaryEpoch) requeue(writes []*write) {
 	if len(writes) == 0 {
 		return
 	}
-	core := g.core.lock()
+	core := e.core.lock()
 	defer core.unlock()
-	if g.current != g {
-		refuse(writes, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
+	if e.hasEnded(core) {
+		refuseAll(writes, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
 		return
 	}
-	g.queue = append(writes, g.queue...)
+	e.queue = append(writes, e.queue...)
 	for _, w := range writes {
-		g.queueBytes += w.size
+		e.queueBytes += w.size
 	}
-	g.wake.Ring()
+	e.wake.Ring()
 }
 
-// judged is the result of a transaction on the newest state.
-type judged struct {
-	w        *write
-	err      error // why it is refused
+// evaluatedWrite is a request with its result, which is held back until its batch is committed.
+type evaluatedWrite struct {
+	request  *write
+	err      error // why the transaction is refused, or nil
 	outcome  kv.Outcome
 	revision kv.Revision
-	wrote    bool // it has changed the map, now or when it came first
-	repeated bool // it was answered before
+	wrote    bool // it has changed the map, in this attempt or an earlier one
+	repeated bool // its id was known, and this is the stored answer
 }
 
-// judge carries out transactions one after the other on the newest state. It encodes their
-// records after buf, which has the journal's headroom. A record can be much larger than its request, so
-// judge ends early when the batch is full, and returns the rest of the writes.
-func (g *ownEpoch) judge(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
-	core := g.core.lock()
-	commit := g.records.shown(core)
+// evaluate executes transactions in order on the newest state, and returns their batch. It appends the records to
+// buf, which has journal.MarkSize free bytes. A record can be much larger than its request, so evaluate stops when
+// the batch is full, and returns the remaining writes. An error means that the state is broken.
+func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
+	core := e.core.lock()
+	commit := e.records.publishedSeq(core) // Each record carries it, for the standbys and for the next start.
 	core.unlock()
-	pos := protocol.Position{Epoch: g.epoch, Seq: g.newest.Position().Seq}
-	b = &batch{writes: make([]judged, 0, len(writes))}
+	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq}
+	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
-	g.newest.KeepDeletions(g.opts.Siblings.deletions())
+	e.newest.KeepDeletions(e.opts.Siblings.deletionsShare())
 	var payload []byte
-	now := g.clock.mapTime()
+	now := e.mapClock.now()
 	for i, w := range writes {
-		if len(buf) > journal.MarkSize+maxBatch {
+		if len(buf) > journal.MarkSize+maxBatchBytes {
 			rest = writes[i:]
 			break
 		}
-		next := protocol.Position{Epoch: g.epoch, Seq: pos.Seq + 1}
-		if op := &w.txn.Then; w.own && (*op)[0].Kind == kv.OpRevoke && !g.endLease((*op)[0].Lease, next.Seq) {
-			continue // it was renewed meanwhile
+		next := protocol.Position{Epoch: e.epoch, Seq: pos.Seq + 1}
+		if w.internal && w.txn.Then[0].Kind == kv.OpRevoke && !e.claimExpired(w.txn.Then[0].Lease, next.Seq) {
+			continue // The lease was renewed or has ended since housekeeping chose it.
 		}
 		var v store.Verdict
 		var err error
-		v, payload, err = g.newest.Execute(w.txn, next, now, payload[:0])
+		v, payload, err = e.newest.Execute(w.txn, next, now, payload[:0])
 		if err != nil {
 			return nil, nil, fmt.Errorf("carry out an accepted transaction: %w", err)
 		}
@@ -294,114 +348,129 @@ func (g *ownEpoch) judge(writes []*write, buf []byte) (b *batch, rest []*write, 
 			if v.Large {
 				kind = journal.LargeTxn
 			}
-			buf = journal.AppendRecord(buf, &journal.Record{Map: g.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload})
+			buf = journal.AppendRecord(buf, &journal.Record{
+				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
+			})
 		}
-		g.noteLeases(&v.Applied, next.Seq)
+		e.trackLeases(&v.Applied, next.Seq)
 		b.granted = append(b.granted, v.Granted...)
 		if v.Repeated {
-			g.opts.Metrics.repeats.Inc()
+			e.opts.Metrics.repeats.Inc()
 		}
-		b.writes = append(b.writes, judged{w: w, err: v.Err, outcome: v.Outcome, revision: v.Revision, wrote: v.Wrote(), repeated: v.Repeated})
+		b.writes = append(b.writes, evaluatedWrite{
+			request: w, err: v.Err, outcome: v.Outcome, revision: v.Revision, wrote: v.Wrote(), repeated: v.Repeated,
+		})
 	}
 	b.chunk.last = pos.Seq
 	if len(buf) > journal.MarkSize {
-		b.state, b.buf, b.chunk.data = g.newest.View(), buf, buf[journal.MarkSize:]
+		b.state, b.buf, b.chunk.data = e.newest.View(), buf, buf[journal.MarkSize:]
 	}
 	return b, rest, nil
 }
 
-// append writes a batch to the journal, and sends it to the standbys while the disk syncs.
-// They see nothing that the disk has no room for: the error is then one of a full disk, and
-// the batch is no part of the epoch. After any other error the epoch is over.
-func (g *ownEpoch) append(b *batch) error {
+// append writes a batch to the journal, has it sent to the standbys, and syncs it.
+//
+// If the error is that of a full disk, the batch was not sent and is no part of the epoch, and its requests are
+// answered. After any other error the writer must stop.
+func (e *primaryEpoch) append(b *batch) error {
 	empty := len(b.chunk.data) == 0
-	if err := g.admit(b); err != nil || empty {
+	if err := e.admit(b); err != nil || empty {
 		return err
 	}
-	err := g.records.append(b, func(core *locked) error { return g.show(core, b) }, g.streams.push)
-	core := g.core.lock()
+	// The journal calls accept and then push between its write and its sync.
+	accept := func(core *lockedCore) error { return e.accept(core, b) }
+	err := e.records.append(b, accept, e.streams.push)
+	core := e.core.lock()
 	defer core.unlock()
 	switch {
-	case errors.Is(err, errJournal):
-		g.core.die(err)
+	case errors.Is(err, errJournalFailed):
+		e.core.fail(err)
 		return err
 	case err != nil:
-		g.writing, b.at = nil, time.Time{}
-		b.end(g.room.refusal(), "the disk got full before the write was committed")
+		// The disk is full, or the epoch has ended. In the second case, primary.end has answered the requests.
+		e.writing, b.admittedAt = nil, time.Time{}
+		b.abandon(e.space.writeError(), "the disk got full before the write was committed")
 		return err
 	}
 	before := core.Commit()
 	core.Synced(b.chunk.last, time.Now())
-	g.progressed(core, before)
-	if g.current != g {
+	e.afterProgress(core, before)
+	if e.hasEnded(core) {
 		return errDeposed
 	}
 	return nil
 }
 
-// admit begins to write a batch, unless the epoch is over. One without records is
-// answered as soon as what was written before it is committed.
-func (g *ownEpoch) admit(b *batch) error {
-	core := g.core.lock()
+// admit registers a batch as uncommitted, unless the epoch has ended. From then on a timeout or the end of the epoch
+// can answer its requests, even while the writer waits for the disk. A batch without records goes directly to the
+// tail, where it waits for the commit of the batches before it.
+func (e *primaryEpoch) admit(b *batch) error {
+	core := e.core.lock()
 	defer core.unlock()
-	if g.current != g {
-		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the request was applied", g.opts.Name))
+	if e.hasEnded(core) {
+		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the request was applied", e.opts.Name))
 		return errDeposed
 	}
-	b.at = time.Now()
+	b.admittedAt = time.Now()
 	if len(b.chunk.data) > 0 {
-		g.writing = b
+		e.writing = b
 		return nil
 	}
-	g.records.tail = append(g.records.tail, b)
-	g.records.publish(core)
+	e.records.tail = append(e.records.tail, b)
+	e.records.publish(core)
 	return nil
 }
 
-// show hands a batch that the disk has room for to the streams, unless the epoch is over.
-func (g *ownEpoch) show(core *locked, b *batch) error {
-	if g.current != g {
+// accept makes a written batch part of the epoch, unless that has ended. It reports the records to the state machine,
+// and gives them to the streams. They cannot be taken back afterwards.
+func (e *primaryEpoch) accept(core *lockedCore, b *batch) error {
+	if e.hasEnded(core) {
 		return errDeposed
 	}
-	g.writing = nil // it is in the tail from now on
-	g.unsettled += len(b.chunk.data)
+	e.writing = nil // records.append adds it to the tail under this lock.
+	e.uncommittedBytes += len(b.chunk.data)
 	now := time.Now()
 	if core.Primary().Rouse(now) {
-		g.core.wake.Ring()
+		e.core.wake.Ring()
 	}
-	g.opts.Siblings.changes.Add(1)
-	core.AppendedTo(protocol.Position{Epoch: g.epoch, Seq: b.chunk.last}, now)
-	g.streams.add(core, b.chunk)
+	e.opts.Siblings.changes.Add(1)
+	core.AppendedTo(protocol.Position{Epoch: e.epoch, Seq: b.chunk.last}, now)
+	e.streams.add(core, b.chunk)
 	return nil
 }
 
-// writeStart appends the records that begin an epoch: the epoch-start, and at the birth
-// of the map its profile. It waits for room on a full disk.
-func (g *ownEpoch) writeStart(ctx context.Context) bool {
-	pos := protocol.Position{Epoch: g.epoch, Seq: g.newest.Position().Seq + 1}
-	commit, fork := g.fork()
-	begin := &journal.Record{Map: g.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: journal.EpochStart, Payload: fork}
-	first, buf := pos.Seq, journal.AppendRecord(make([]byte, journal.MarkSize, 256), begin)
-	err := g.newest.ApplyEpochStart(pos, begin.Payload)
+// writeEpochStart appends the epoch-start, followed by the profile if the map is new. On a full disk it tries until
+// there is space. It reports whether the writer can go on.
+func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
+	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq + 1}
+	commit, fork := e.forkPayload()
+	start := &journal.Record{
+		Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: journal.EpochStart, Payload: fork,
+	}
+	first, buf := pos.Seq, journal.AppendRecord(make([]byte, journal.MarkSize, 256), start)
+	err := e.newest.ApplyEpochStart(pos, start.Payload)
 	if len(fork) > 0 {
-		core := g.core.lock()
-		g.leases.begin(g.newest, time.Now()) // their holders must learn of it
+		core := e.core.lock()
+		// The override has made all leases final. Each runs once more, so that its holder notices in time.
+		e.leaseClock.restartAll(e.newest, time.Now())
 		core.unlock()
 	}
-	// A birth that was cut short after its epoch-start is still a birth.
-	if unborn := g.newest.MapTime() == 0 && g.newest.Profile() == nil; unborn && g.opts.Profile != nil {
+	// The map also counts as new if an earlier primary has written nothing but its epoch-start.
+	if unborn := e.newest.MapTime() == 0 && e.newest.Profile() == nil; unborn && e.opts.Profile != nil {
 		pos.Seq++
-		buf = journal.AppendRecord(buf, &journal.Record{Map: g.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Kind: journal.Profile, Payload: g.opts.Profile})
-		err = g.newest.ApplyProfile(pos, g.opts.Profile)
+		buf = journal.AppendRecord(buf, &journal.Record{
+			Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Kind: journal.Profile, Payload: e.opts.Profile,
+		})
+		err = e.newest.ApplyProfile(pos, e.opts.Profile)
 	}
 	if err != nil {
-		g.core.die(fmt.Errorf("begin epoch %d: %w", g.epoch, err))
+		e.core.fail(fmt.Errorf("begin epoch %d: %w", e.epoch, err))
 		return false
 	}
 	for ctx.Err() == nil {
-		g.state = g.newest.View()
-		err := g.append(&batch{state: g.state, buf: buf, chunk: chunk{first, pos.Seq, buf[journal.MarkSize:]}})
-		if !g.room.isFull(err) {
+		e.lastAppended = e.newest.View()
+		err := e.append(&batch{state: e.lastAppended, buf: buf, chunk: chunk{first, pos.Seq, buf[journal.MarkSize:]}})
+		if !e.space.checkFull(err) {
 			return err == nil
 		}
 		_ = wake.Sleep(ctx, 100*time.Millisecond)
@@ -409,16 +478,15 @@ func (g *ownEpoch) writeStart(ctx context.Context) bool {
 	return false
 }
 
-// fork returns the seq up to which readers see the records here, and the payload of the record
-// that begins the epoch. There is a payload where an
-// operator has given the map to this replica although acknowledged writes may be lost, and
-// no record of such an epoch is in the journal yet.
-func (g *ownEpoch) fork() (shown protocol.Seq, payload []byte) {
-	core := g.core.lock()
+// forkPayload returns the published seq, and the payload of the epoch-start. The payload is empty except in the first
+// epoch-start after an override, which may have lost acknowledged writes. Then it names the last revision that is
+// certainly unchanged (see store.AppendFork).
+func (e *primaryEpoch) forkPayload() (commit protocol.Seq, payload []byte) {
+	core := e.core.lock()
 	defer core.unlock()
-	shown = g.records.shown(core)
-	if g.newest.Position().Epoch < core.MapConfig().OverrideEpoch {
-		payload = store.AppendFork(nil, g.records.applied.Revision())
+	commit = e.records.publishedSeq(core)
+	if e.newest.Position().Epoch < core.MapConfig().OverrideEpoch {
+		payload = store.AppendFork(nil, e.records.applied.Revision())
 	}
-	return shown, payload
+	return commit, payload
 }

@@ -13,26 +13,26 @@ import (
 )
 
 // fillDisk writes until there is no room.
-func fillDisk(r *rig, m *member) {
+func fillDisk(f *fixture, m *member) {
 	m.disk.FailAlways("journal prepare", syscall.ENOSPC)
 	for i := range 20 {
 		if out := <-m.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2)))); out.err != nil {
-			require.Equal(r.t, problem.DiskFull, out.code())
+			require.Equal(f.t, problem.DiskFull, out.code())
 			return
 		}
 	}
-	require.FailNow(r.t, "the disk was never full")
+	require.FailNow(f.t, "the disk was never full")
 }
 
 func TestFullDiskOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
-		fillDisk(r, a)
+		fillDisk(f, a)
 		require.True(t, a.replica.Full())
 		got, err := a.read("before")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
-		require.Equal(t, []string{"a", "b"}, r.desk.inSync())
+		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 
 		a.replica.CheckRoom()
 		require.True(t, a.replica.Full(), "there is none yet")
@@ -41,7 +41,7 @@ func TestFullDiskOfAPrimary(t *testing.T) {
 		a.replica.CheckRoom()
 		require.False(t, a.replica.Full())
 		a.write("after", "v")
-		r.sameState(a, b)
+		f.sameState(a, b)
 	})
 }
 
@@ -50,45 +50,45 @@ func TestFullDiskOfAPrimary(t *testing.T) {
 func TestFullDisksEverywhere(t *testing.T) {
 	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
 		t.Run(name, func(t *testing.T) {
-			inRig(t, nil, func(t *testing.T, r *rig) {
-				r.copying = copying
-				r.addMember("a")
-				r.addMember("b")
-				a, b := r.member("a"), r.member("b")
-				r.desk.promote("a")
-				r.desk.waitInSync("a", "b")
+			withFixture(t, nil, func(t *testing.T, f *fixture) {
+				f.copying = copying
+				f.addMember("a")
+				f.addMember("b")
+				a, b := f.member("a"), f.member("b")
+				f.registry.promote("a")
+				f.registry.waitInSync("a", "b")
 				a.write("before", "v")
 				time.Sleep(time.Second) // the next segments are there
 				a.mem.SetRoom(a.mem.Used())
 				b.mem.SetRoom(b.mem.Used())
-				writeUntilFull(r, a)
-				require.Equal(t, []string{"a", "b"}, r.desk.inSync())
-				r.desk.promote("b")
-				r.desk.waitInSync("a", "b")
-				r.net.CutBoth("a", "b")
-				r.desk.waitInSync("b")
-				r.net.HealAll()
-				r.desk.waitInSync("a", "b")
-				r.desk.promote("a")
-				r.desk.waitInSync("a", "b")
+				writeUntilFull(f, a)
+				require.Equal(t, []string{"a", "b"}, f.registry.inSync())
+				f.registry.promote("b")
+				f.registry.waitInSync("a", "b")
+				f.net.CutBoth("a", "b")
+				f.registry.waitInSync("b")
+				f.net.HealAll()
+				f.registry.waitInSync("a", "b")
+				f.registry.promote("a")
+				f.registry.waitInSync("a", "b")
 
 				for range 3 {
 					a.crash()
-					r.desk.promote(b.name, a.name)
-					r.desk.waitInSync(b.name)
-					servesWithAFullDisk(r, b)
+					f.registry.promote(b.name, a.name)
+					f.registry.waitInSync(b.name)
+					servesWithAFullDisk(f, b)
 					a.start()
-					r.desk.waitInSync("a", "b")
-					servesWithAFullDisk(r, b)
-					require.Equal(t, []string{"a", "b"}, r.desk.inSync())
+					f.registry.waitInSync("a", "b")
+					servesWithAFullDisk(f, b)
+					require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 					a, b = b, a
 				}
 				a.mem.SetRoom(0)
 				b.mem.SetRoom(0)
 				time.Sleep(5 * time.Second)
 				a.write("after", "v")
-				r.desk.waitInSync("a", "b")
-				r.sameState(a, b)
+				f.registry.waitInSync("a", "b")
+				f.sameState(a, b)
 			})
 		})
 	}
@@ -97,15 +97,15 @@ func TestFullDisksEverywhere(t *testing.T) {
 // Whether there is room for a record shows when it is written where the file system
 // copies what is overwritten. One that is refused then is nowhere.
 func TestARecordThatIsRefusedWhenItIsWritten(t *testing.T) {
-	inRig(t, nil, func(t *testing.T, r *rig) {
-		r.copying = true
-		r.addMember("a")
-		r.addMember("b")
-		a, b := r.member("a"), r.member("b")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.copying = true
+		f.addMember("a")
+		f.addMember("b")
+		a, b := f.member("a"), f.member("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
 		a.write("before", "v")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		last := b.journal.Last()
 		a.mem.SetRoom(1)
 		for range 3 {
@@ -113,53 +113,53 @@ func TestARecordThatIsRefusedWhenItIsWritten(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		require.Equal(t, last, b.journal.Last())
-		require.Equal(t, []string{"a", "b"}, r.desk.inSync())
+		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 		a.mem.SetRoom(0)
 		time.Sleep(2 * time.Second)
 		a.replica.CheckRoom()
 		a.write("after", "v")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		require.Empty(t, b.has("refused"))
 
 		b.mem.SetRoom(1)
 		a.write("alone", "v")
-		require.Equal(t, []string{"a"}, r.desk.inSync())
-		require.Contains(t, r.desk.reasons(), string(problem.DiskFull))
+		require.Equal(t, []string{"a"}, f.registry.inSync())
+		require.Contains(t, f.registry.reasons(), string(problem.DiskFull))
 		b.mem.SetRoom(0)
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // writeUntilFull writes until the member refuses it, and sees that it says why.
-func writeUntilFull(r *rig, m *member) {
-	r.t.Helper()
+func writeUntilFull(f *fixture, m *member) {
+	f.t.Helper()
 	for _, size := range []int{2000, 100, 1} {
 		var out outcome
 		for i := 0; out.err == nil; i++ {
-			require.Less(r.t, i, 1000, "the disk is never full")
+			require.Less(f.t, i, 1000, "the disk is never full")
 			out = <-m.begin(put(fmt.Sprint(i%3), strings.Repeat("v", size)))
 		}
-		require.Equal(r.t, problem.DiskFull, out.code())
-		require.True(r.t, m.replica.Full())
+		require.Equal(f.t, problem.DiskFull, out.code())
+		require.True(f.t, m.replica.Full())
 	}
 }
 
-func servesWithAFullDisk(r *rig, m *member) {
-	r.t.Helper()
+func servesWithAFullDisk(f *fixture, m *member) {
+	f.t.Helper()
 	got, err := m.read("before")
-	require.NoError(r.t, err)
-	require.Equal(r.t, "v", got)
-	writeUntilFull(r, m)
+	require.NoError(f.t, err)
+	require.Equal(f.t, "v", got)
+	writeUntilFull(f, m)
 	got, err = m.read("before")
-	require.NoError(r.t, err)
-	require.Equal(r.t, "v", got)
+	require.NoError(f.t, err)
+	require.Equal(f.t, "v", got)
 }
 
 // While a disk takes long over the room for the next batch, no request waits beyond the hold,
 // nor beyond the end of the epoch.
 func TestADiskThatMakesNoRoomInTime(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal prepare")
 		var waits <-chan outcome
 		for i := 0; waits == nil; i++ {
@@ -177,13 +177,13 @@ func TestADiskThatMakesNoRoomInTime(t *testing.T) {
 		out := <-waits
 		require.Equal(t, problem.Overloaded, out.code())
 		require.InDelta(t, (10 * time.Second).Seconds(), out.took.Seconds(), 0.2)
-		r.desk.promote("b", "a")
+		f.registry.promote("b", "a")
 		out = <-later
 		require.Equal(t, problem.NotPrimary, out.code())
 		require.Less(t, out.took, 9*time.Second)
 		release()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Empty(t, b.has("later"), "it was never begun")
 	})
 }
@@ -191,29 +191,29 @@ func TestADiskThatMakesNoRoomInTime(t *testing.T) {
 // A standby without room says so, is removed at once, and does not come back
 // before it has some.
 func TestFullDiskOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.FailAlways("journal prepare", syscall.ENOSPC)
 		for i := range 6 {
 			out := <-a.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			require.NoError(t, out.err)
 			require.Less(t, out.took, 50*time.Millisecond)
 		}
-		require.Equal(t, []string{"a"}, r.desk.inSync())
-		require.Contains(t, r.desk.reasons(), string(problem.DiskFull))
+		require.Equal(t, []string{"a"}, f.registry.inSync())
+		require.Contains(t, f.registry.reasons(), string(problem.DiskFull))
 		time.Sleep(10 * time.Second)
 		require.False(t, a.replica.Status().Peers[0].Connected)
 		b.disk.Heal("journal prepare")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // A standby that has no room for a snapshot does not have it sent without end.
 func TestNoRoomForASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		b.disk.FailAlways("journal install", syscall.ENOSPC)
 		b.start()
 		time.Sleep(time.Minute)
@@ -221,17 +221,17 @@ func TestNoRoomForASnapshot(t *testing.T) {
 		require.Less(t, holdsOf(a), 12, "snapshots sent within holdFor")
 		require.Contains(t, b.replica.Status().Trouble, "no space left on device")
 		b.disk.Heal("journal install")
-		time.Sleep(refillPatience)
-		r.desk.waitInSync("a", "b")
+		time.Sleep(maxRefetchDelay)
+		f.registry.waitInSync("a", "b")
 		require.Empty(t, b.replica.Status().Trouble)
-		r.sameState(a, b)
+		f.sameState(a, b)
 	})
 }
 
 // A failed sync is never acknowledged and never tried again; the node resigns,
 // and what is on its disk counts for nothing.
 func TestFailedSyncOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		a.disk.Fail("journal sync", 1, syscall.EIO)
 		calls := a.disk.Calls("journal sync")
@@ -242,19 +242,19 @@ func TestFailedSyncOfAPrimary(t *testing.T) {
 		a.gone()
 		require.NotEmpty(t, a.open().Corrupt)
 		require.NoError(t, a.dir.Close())
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		require.Equal(t, "v", b.has("before"))
 	})
 }
 
 func TestFailedSyncOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.Fail("journal sync", 1, syscall.EIO)
 		out := <-a.begin(put("k", "v"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, 50*time.Millisecond, "it says so, and is removed at once")
-		require.Contains(t, r.desk.reasons(), "its disk has failed")
+		require.Contains(t, f.registry.reasons(), "its disk has failed")
 		require.ErrorIs(t, <-b.ended, syscall.EIO)
 		b.gone()
 		require.NotEmpty(t, b.open().Corrupt)
@@ -269,10 +269,10 @@ func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		for n, met := 1, true; met; n++ {
 			t.Run(fmt.Sprintf("operation %d, late %v", n, late), func(t *testing.T) {
-				inPair(t, func(t *testing.T, r *rig, a, b *member) {
+				inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 					b.crash()
-					r.desk.waitInSync("a")
-					trimmed(r, a)
+					f.registry.waitInSync("a")
+					trimmed(f, a)
 					faulty := b.disk
 					if late {
 						b.disk.FailLate("journal install", n, syscall.EIO)
@@ -287,12 +287,12 @@ func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
 						b.start()
 					case <-time.After(time.Minute):
 					}
-					r.desk.waitInSync("a", "b")
+					f.registry.waitInSync("a", "b")
 					a.write("after", "v")
 					b.crash()
 					b.start()
-					r.desk.waitInSync("a", "b")
-					r.sameState(a, b)
+					f.registry.waitInSync("a", "b")
+					f.sameState(a, b)
 					met = faulty.Calls("journal install") >= n
 				})
 			})
@@ -302,7 +302,7 @@ func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
 
 // While a disk hangs, everything that needs none of it goes on.
 func TestStalledDiskOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		release := a.disk.Stall("journal sync")
 		stuck := a.begin(put("stuck", "v"))
@@ -324,7 +324,7 @@ func TestStalledDiskOfAPrimary(t *testing.T) {
 // The reader of a stream is never behind the disk: confirms are answered while a
 // standby's disk hangs, and reads go on until it is removed.
 func TestStalledDiskOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		release := b.disk.Stall("journal sync")
 		write := a.begin(put("k", "v"))
@@ -333,14 +333,14 @@ func TestStalledDiskOfAStandby(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
 		require.Zero(t, time.Since(began))
-		require.Equal(t, []string{"a", "b"}, r.desk.inSync())
+		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 		out := <-write
 		require.NoError(t, out.err)
 		require.InDelta(t, 0.5, out.took.Seconds(), 0.03)
-		require.Contains(t, r.desk.reasons(), "its answer is overdue")
+		require.Contains(t, f.registry.reasons(), "its answer is overdue")
 		require.NoError(t, b.replica.Alive())
 		release()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }

@@ -19,47 +19,50 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// records is this replica's copy of the map. All records pass through it, whatever the
-// role: load and install begin with a snapshot, append adds records to the journal, cut
-// removes some, and publish applies those that are committed.
+// records is this replica's copy of the map: the journal, and the state that results from it.
 //
-// Only one goroutine at a time changes the journal: the writer of a primary, or that which
-// runs a standby's stream.
+// In both roles a record takes the same way. First append writes it to the journal and adds its batch to the tail.
+// When the commit seq has reached it, publish applies it and drops it from the tail. So the tail always has exactly
+// the records of the journal that come after the applied state, and readers never see a record that could be lost.
+//
+// The roles differ in how a batch is applied. A primary has computed the state after the batch when it evaluated the
+// requests, and only publishes that state. A standby has just the encoded records, and replays them.
+//
+// Only one goroutine at a time appends, cuts or installs: the writer of a primary, or the syncer of a standby.
+// Between two streams it is standby.follow.
 type records struct {
 	opts      *Options
 	core      *core
-	room      *room
+	space     *diskSpace
 	published *published
-	// answer is called for each batch that is committed, after its state is published.
-	answer func(*locked, *batch)
+	// onCommit is called for each committed batch, after its state is published.
+	onCommit func(*lockedCore, *batch)
 
-	written    atomic.Int64 // bytes of journal since the snapshot that was loaded
-	snapshotAt atomic.Int64 // what written was at the newest snapshot
+	writtenBytes      atomic.Int64 // the growth of the journal since the snapshot that was loaded at the start
+	writtenAtSnapshot atomic.Int64 // the value of writtenBytes at the newest snapshot
+	snapshotSize      atomic.Int64 // the estimated size of the newest snapshot
 
-	snapshotSize atomic.Int64 // of the newest snapshot, in memory
+	largeReady wake.Bell // wakes runLargeApplier when large is set
 
-	begun wake.Bell // large was set
-
-	// The lock of the core guards the fields below.
+	// The core's lock guards the fields below.
 	applied *store.View // the published state
-	tail    []*batch    // the records of the journal behind applied, in order
-	// following applies the records that this replica has not judged itself. nil: it has judged
-	// the newest one that is applied.
-	following *store.Map
-	large     *large // nil: no large transaction is being applied
+	tail    []*batch    // the batches after applied, in order
+	// replay is the map to which encoded records are applied. If it is nil, it is made from applied when needed.
+	replay *store.Map
+	large  *largeTxn // the large transaction that is being applied, or nil
 }
 
-// load reads the snapshot and the journal, and applies what the disk shows to be committed.
-// It returns the seq of the snapshot.
-func (r *records) load(core *locked) (protocol.Seq, error) {
+// load reads the snapshot and the journal. It applies the records that the disk shows to be committed, and leaves the
+// others in the tail. It returns the seq of the snapshot.
+func (r *records) load(core *lockedCore) (protocol.Seq, error) {
 	m, err := r.openSnapshot()
 	if err != nil {
 		return 0, err
 	}
-	r.begin(core, m)
+	r.reset(core, m)
 	snapshot, last := m.Position().Seq, r.opts.Journal.Last().Seq
 	for next := snapshot + 1; next <= last; {
-		data, end, err := r.opts.Journal.Read(next, nil, maxBatch)
+		data, end, err := r.opts.Journal.Read(next, nil, maxBatchBytes)
 		if err != nil {
 			return 0, fmt.Errorf("read the journal of map %d at %d: %w", r.opts.Map, next, err)
 		}
@@ -70,15 +73,16 @@ func (r *records) load(core *locked) (protocol.Seq, error) {
 		if len(rest.data) > 0 {
 			r.tail = append(r.tail, &batch{chunk: rest})
 		}
-		r.written.Add(int64(len(data)))
+		r.writtenBytes.Add(int64(len(data)))
 		next = end + 1
 	}
-	// Only one view is taken: after each, the map copies all nodes that it changes.
+	// A view is taken only at the end. After each view, the map must copy the nodes of its tree that it changes.
 	r.applied = m.View()
-	r.published.show(core, r.applied)
+	r.published.set(core, r.applied)
 	return snapshot, nil
 }
 
+// openSnapshot returns the state in the journal's snapshot, or an empty map if there is no snapshot.
 func (r *records) openSnapshot() (*store.Map, error) {
 	_, body, err := r.opts.Journal.OpenSnapshot()
 	if errors.Is(err, journal.ErrNoSnapshot) {
@@ -94,24 +98,26 @@ func (r *records) openSnapshot() (*store.Map, error) {
 	return m, nil
 }
 
-// begin publishes the state of a snapshot in the place of what was there.
-func (r *records) begin(core *locked, m *store.Map) {
+// reset replaces the state and the tail by the state of a snapshot, and publishes it.
+func (r *records) reset(core *lockedCore, m *store.Map) {
 	m.LimitBytes(r.opts.MaxBytes)
-	r.applied, r.tail, r.following, r.large = m.View(), nil, m, nil
+	r.applied, r.tail, r.replay, r.large = m.View(), nil, m, nil
 	r.snapshotSize.Store(sizeOfSnapshot(r.applied))
-	r.published.show(core, r.applied)
+	r.published.set(core, r.applied)
 }
 
-// errJournal tells that the journal cannot be used any more, so that the replica must end.
-var errJournal = errors.New("write the journal")
+// errJournalFailed means that the journal cannot be used any more. The replica must end.
+var errJournalFailed = errors.New("write the journal")
 
-// append makes a batch durable, and adds it to the tail. accept is called, with the core
-// locked, when the disk has room for the batch: it takes the batch into the protocol's
-// history, or refuses it. If it takes the batch, accepted is called before the sync, without the lock.
+// append writes a batch to the journal, adds it to the tail, and syncs it.
 //
-// After an errJournal, whether the batch is in the journal is not known. After any other
-// error it is not: accept has refused it, or the disk is full.
-func (r *records) append(b *batch, accept func(*locked) error, accepted func()) error {
+// Both callbacks run between the write and the sync, when the disk can no longer be too full for the batch. First
+// accept is called with the core's lock. It reports the records to the state machine, or refuses them with an error.
+// Unless it refuses, accepted is called without the lock.
+//
+// After errJournalFailed it is unknown whether the batch is in the journal. After any other error it is not: accept
+// has refused it, or the disk is full.
+func (r *records) append(b *batch, accept func(*lockedCore) error, accepted func()) error {
 	refused := false
 	err := r.opts.Journal.Write(b.buf, func() error {
 		if err := r.addToTail(b, accept); err != nil {
@@ -123,16 +129,16 @@ func (r *records) append(b *batch, accept func(*locked) error, accepted func()) 
 	})
 	switch {
 	case err == nil:
-		r.written.Add(int64(len(b.buf) - journal.MarkSize))
+		r.writtenBytes.Add(int64(len(b.buf) - journal.MarkSize))
 		b.buf = nil
 		return nil
 	case (refused || disk.IsFull(err)) && r.opts.Journal.Err() == nil:
 		return err
 	}
-	return fmt.Errorf("%w: %w", errJournal, err)
+	return fmt.Errorf("%w: %w", errJournalFailed, err)
 }
 
-func (r *records) addToTail(b *batch, accept func(*locked) error) error {
+func (r *records) addToTail(b *batch, accept func(*lockedCore) error) error {
 	core := r.core.lock()
 	defer core.unlock()
 	if err := accept(core); err != nil {
@@ -142,39 +148,38 @@ func (r *records) addToTail(b *batch, accept func(*locked) error) error {
 	return nil
 }
 
-// shown returns the seq up to which readers see the records here.
+// publishedSeq returns the seq up to which readers see the records.
 //
-// As primary, this can be less than the commit seq, which may lie within a batch. Standbys are
-// told this one: no reader there may see what the primary does not show yet.
-func (r *records) shown(_ *locked) protocol.Seq { return r.applied.Position().Seq }
+// At a primary this can be less than the commit seq, because only whole batches are published. The standbys are sent
+// this seq as the commit seq. Otherwise a read there could show a write that a later read at the primary does not
+// show.
+func (r *records) publishedSeq(_ *lockedCore) protocol.Seq { return r.applied.Position().Seq }
 
-// publish applies what is committed, shows it to readers, and then has the requests answered that
-// waited for it.
-//
-// Between two primaries nothing new is shown: the record that begins the next epoch may give
-// new revisions to what comes before it.
-func (r *records) publish(core *locked) {
+// publish applies the committed records, publishes the new state, and then answers the requests that waited for it.
+func (r *records) publish(core *lockedCore) {
 	if !r.mayPublish(core) || r.large != nil {
 		return
 	}
 	if err := r.apply(core, core.Commit()); err != nil {
-		r.core.die(fmt.Errorf("apply committed records: %w", err))
+		r.core.fail(fmt.Errorf("apply committed records: %w", err))
 	}
 }
 
-func (r *records) mayPublish(core *locked) bool {
+// mayPublish reports whether the role allows new states to be published. Between two roles it does not, nor before a
+// new primary serves. After an override, the epoch-start gives new revisions to changes before it.
+func (r *records) mayPublish(core *lockedCore) bool {
 	return core.Role() == protocol.RoleStandby || core.Serving()
 }
 
-// apply applies what is committed. It leaves large transactions to applyLarge.
-func (r *records) apply(core *locked, commit protocol.Seq) error {
+// apply applies the tail up to commit. It stops before a large transaction, and passes that to runLargeApplier.
+func (r *records) apply(core *lockedCore, commit protocol.Seq) error {
 	before := r.applied.Position()
-	n := 0
-	var stopped *batch
+	n := 0 // counts the batches that are applied completely
+	var largeBatch *batch
 	for n < len(r.tail) {
 		err := r.applyBatch(r.tail[n], commit)
-		if errors.Is(err, errLarge) {
-			stopped = r.tail[n]
+		if errors.Is(err, errLargeTxn) {
+			largeBatch = r.tail[n]
 			break
 		}
 		if err != nil {
@@ -185,63 +190,63 @@ func (r *records) apply(core *locked, commit protocol.Seq) error {
 		}
 		n++
 	}
-	if r.following != nil && r.following.Position() != r.applied.Position() {
-		r.applied = r.following.View()
+	if r.replay != nil && r.replay.Position() != r.applied.Position() {
+		r.applied = r.replay.View()
 	}
 	if r.applied.Position() != before {
-		r.published.show(core, r.applied)
+		r.published.set(core, r.applied)
 	}
 	for _, b := range r.tail[:n] {
-		r.answer(core, b)
+		r.onCommit(core, b)
 	}
 	r.tail = slices.Delete(r.tail, 0, n)
-	if stopped != nil {
-		r.beginLarge(core, stopped)
+	if largeBatch != nil {
+		r.beginLarge(core, largeBatch)
 	}
 	return nil
 }
 
-// applyBatch applies the records of a batch up to commit, or takes the state after them. Records
-// behind commit stay in the batch.
+// applyBatch applies one batch. If the batch has a state, that is adopted once the whole batch is committed.
+// Otherwise its records up to commit are replayed, and the later ones stay in the batch.
 func (r *records) applyBatch(b *batch, commit protocol.Seq) (err error) {
 	switch {
 	case b.state != nil && b.chunk.last <= commit:
-		r.applied, r.following = b.state, nil
+		r.applied, r.replay = b.state, nil
 	case b.state == nil && len(b.chunk.data) > 0:
-		if r.following == nil {
-			r.following = r.applied.Map(r.opts.MaxBytes)
+		if r.replay == nil {
+			r.replay = r.applied.Map(r.opts.MaxBytes)
 		}
-		b.chunk, err = b.chunk.apply(r.following, commit, false)
+		b.chunk, err = b.chunk.apply(r.replay, commit, false)
 	}
 	return err
 }
 
-// A transaction can delete a million keys. A standby that applied it with the core locked would answer neither its
-// primary nor the monitors meanwhile, and would be taken for dead.
+// errLargeTxn means that the next record is a large transaction.
+var errLargeTxn = errors.New("a large transaction is next")
 
-// errLarge tells that the next record is a large transaction.
-var errLarge = errors.New("a large transaction is next")
-
-// large is a large transaction that a standby applies without the lock of the core. Nothing else is applied meanwhile.
-type large struct {
-	batch *batch // begins with it
-	state *store.Map
+// largeTxn is a transaction that a standby applies without the core's lock. Nothing else is applied meanwhile.
+//
+// One transaction can delete a million keys. A standby that held the lock for that long would answer neither its
+// primary nor the monitors, and would be taken for dead.
+type largeTxn struct {
+	batch *batch     // its first record is the transaction
+	state *store.Map // the state before it; runLargeApplier owns it until endLarge
 }
 
-// beginLarge has applyLarge apply the next record.
-func (r *records) beginLarge(_ *locked, b *batch) {
-	r.large = &large{b, r.following}
-	r.following = nil
-	r.begun.Ring()
+// beginLarge passes the first record of a batch, and the replay map, to runLargeApplier.
+func (r *records) beginLarge(_ *lockedCore, b *batch) {
+	r.large = &largeTxn{b, r.replay}
+	r.replay = nil
+	r.largeReady.Ring()
 }
 
-// applyLarge applies large transactions until ctx ends.
-func (r *records) applyLarge(ctx context.Context) {
+// runLargeApplier applies large transactions until ctx ends.
+func (r *records) runLargeApplier(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-r.begun:
+		case <-r.largeReady:
 		}
 		core := r.core.lock()
 		l := r.large
@@ -263,31 +268,33 @@ func (r *records) applyLarge(ctx context.Context) {
 	}
 }
 
-// endLarge takes in the state after a large transaction, unless this replica was given another one or
-// begins to be primary.
-func (r *records) endLarge(core *locked, l *large, rec journal.Record, err error) {
+// endLarge publishes the state after a large transaction, and goes on with the tail. It discards that state if a
+// snapshot was installed or the role has changed meanwhile.
+func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, err error) {
 	if r.large != l {
 		return
 	}
 	r.large = nil
 	if !r.mayPublish(core) {
-		return // the transaction is still in the tail
+		return // The transaction is still in the tail, and will be applied again.
 	}
 	if err == nil {
 		l.batch.chunk, err = l.batch.chunk.after(rec.Seq)
 	}
 	if err != nil {
-		r.core.die(fmt.Errorf("apply large transaction %s: %w", rec.Position(), err))
+		r.core.fail(fmt.Errorf("apply large transaction %s: %w", rec.Position(), err))
 		return
 	}
-	r.following = l.state
+	r.replay = l.state
 	r.publish(core)
 }
 
-// judged has every batch of the tail hold the state after it, as those do that a primary judges. It returns the newest
-// state. The core is not locked while it applies the tail, which can have large transactions: between two roles nothing
-// else uses the tail.
-func (r *records) judged() (newest *store.Map, err error) {
+// evaluateTail prepares the tail for a new primary: it gives each batch the state after it, as the writer does for
+// its own batches. It returns the newest state.
+//
+// The tail can have large transactions, so it is applied without the lock. That is safe because nothing else uses the
+// tail between two roles.
+func (r *records) evaluateTail() (newest *store.Map, err error) {
 	core := r.core.lock()
 	applied, tail, last := r.applied, r.tail, core.Last().Seq
 	r.large = nil
@@ -297,51 +304,54 @@ func (r *records) judged() (newest *store.Map, err error) {
 		if _, err = b.chunk.apply(newest, last, true); err != nil {
 			return nil, fmt.Errorf("apply the tail of the journal: %w", err)
 		}
-		b.state, b.at = newest.View(), time.Now()
+		b.state, b.admittedAt = newest.View(), time.Now()
 	}
 	return newest, nil
 }
 
-// unjudged reduces the tail to its records: the next primary may commit only some of a batch.
-func (r *records) unjudged(_ *locked) {
+// dropTailStates reduces the tail to its records, at the end of a primary's epoch. The states are of no use any more,
+// because the next primary may keep only a part of a batch.
+func (r *records) dropTailStates(_ *lockedCore) {
 	r.tail = slices.DeleteFunc(r.tail, func(b *batch) bool { return len(b.chunk.data) == 0 })
 	for _, b := range r.tail {
 		b.state = nil
 	}
 }
 
-// cut sets the records after part aside: the primary does not have them.
-func (r *records) cut(part protocol.Seq) error {
+// cut moves the records after commonEnd from the journal to a file, because the primary does not have them. If the
+// disk is too full for that file, nothing changes. Any other error ends the replica.
+func (r *records) cut(commonEnd protocol.Seq) error {
 	core := r.core.lock()
 	last := core.Last()
 	core.unlock()
-	if part >= last.Seq {
-		r.room.stuck.Store(false)
+	if commonEnd >= last.Seq {
+		r.space.smallFileBlocked.Store(false)
 		return nil
 	}
-	aside, err := r.opts.Journal.Cut(part)
-	full := r.room.isFull(err)
-	r.room.stuck.Store(full)
+	aside, err := r.opts.Journal.Cut(commonEnd)
+	full := r.space.checkFull(err)
+	r.space.smallFileBlocked.Store(full)
 	if full {
 		return err
 	}
 	if err == nil {
 		core = r.core.lock()
-		core.CutTo(part)
-		r.tail, err = cutTail(r.tail, part)
+		core.CutTo(commonEnd)
+		r.tail, err = cutTail(r.tail, commonEnd)
 		core.unlock()
 	}
 	if err != nil {
-		err = fmt.Errorf("cut the journal after %d: %w", part, err)
-		r.core.die(err)
+		err = fmt.Errorf("cut the journal after %d: %w", commonEnd, err)
+		r.core.fail(err)
 		return err
 	}
-	r.opts.Log.Warn().Int("records", aside.Records).Str("file", aside.File).Stringer("end", last).Uint64("kept_to", uint64(part)).
+	r.opts.Log.Warn().Int("records", aside.Records).Str("file", aside.File).
+		Stringer("end", last).Uint64("kept_to", uint64(commonEnd)).
 		Msg("records that the primary does not have were set aside")
 	return nil
 }
 
-// cutTail returns the batches without the records behind after.
+// cutTail returns the batches without the records whose seq is above after.
 func cutTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	tail = slices.DeleteFunc(tail, func(b *batch) bool { return b.chunk.first > after })
 	if len(tail) == 0 {
@@ -353,23 +363,23 @@ func cutTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	return tail, err
 }
 
-// install replaces the journal and the state by a snapshot of the primary's. The old
-// journal stays until the new state is read and verified.
+// install replaces the journal and the state by a snapshot from the primary. The old journal stays until the whole
+// snapshot is read and verified.
 func (r *records) install(body io.Reader) error {
-	least := r.core.commit()
+	committed := r.core.commitSeq()
 	var m *store.Map
 	meta, err := r.opts.Journal.InstallSnapshot(body, func(meta journal.Meta, state io.Reader) (err error) {
 		if meta.Cluster != r.opts.Cluster() || meta.Map != r.opts.Map {
 			return problem.Errorf(problem.WrongCluster, "the snapshot is of cluster %s, map %d", meta.Cluster, meta.Map)
 		}
-		if meta.Position.Seq < least {
-			return fmt.Errorf("the snapshot ends at %s, below the committed %d", meta.Position, least)
+		if meta.Position.Seq < committed {
+			return fmt.Errorf("the snapshot ends at %s, below the committed %d", meta.Position, committed)
 		}
 		m, err = store.DecodeMap(state)
 		return err
 	})
 	if disk.IsFull(err) {
-		r.room.fillUp(err)
+		r.space.markFull(err)
 	}
 	if err != nil {
 		r.checkJournal()
@@ -377,44 +387,42 @@ func (r *records) install(body io.Reader) error {
 	}
 	core := r.core.lock()
 	core.Installed(meta.Position, meta.Boundaries)
-	r.snapshotAt.Store(r.written.Load())
-	r.begin(core, m)
+	r.writtenAtSnapshot.Store(r.writtenBytes.Load())
+	r.reset(core, m)
 	core.unlock()
 	r.opts.Log.Info().Stringer("position", meta.Position).Int("keys", m.Len()).Msg("snapshot installed")
 	return nil
 }
 
-// checkJournal ends the replica if an error has ended its journal: it could keep no more
-// records.
+// checkJournal ends the replica if its journal has become unusable.
 func (r *records) checkJournal() {
 	if err := r.opts.Journal.Err(); err != nil {
-		r.core.die(err)
+		r.core.fail(err)
 	}
 }
 
-// batch is a run of records that enter the journal together.
+// batch is a run of records that are written and synced together. At a primary it can be without records: none of its
+// requests changed anything.
 type batch struct {
 	chunk chunk
-	buf   []byte // the chunk with the journal's headroom before it, until it is written
+	buf   []byte // journal.MarkSize free bytes, followed by chunk.data; nil after the write
 
-	// The fields below are set while this replica is primary: it has applied the records
-	// when it judged the requests.
-	state *store.View // after the batch; nil if it has no records
-	at    time.Time   // when it was appended
-	// writes are the requests that were not answered yet. They are answered when all
-	// records up to chunk.last are committed. That goes for refused ones, too: they were
-	// judged on a state that holds these records.
-	writes  []judged
-	granted []kv.Lease // by these requests
+	// Only a primary sets the fields below.
+	state      *store.View // the state after the batch; nil if it has no records
+	admittedAt time.Time   // when it began to wait for its commit; zero if it never did, or the disk refused it
+	// writes are the requests that are not answered yet. They are answered when all records up to chunk.last are
+	// committed. Refused requests wait too, because they were evaluated on a state with these records.
+	writes  []evaluatedWrite
+	granted []kv.Lease // the leases that these requests have granted
 }
 
-// chunk is a run of back-to-back encoded records with contiguous seqs.
+// chunk is a run of encoded records with the seqs first to last, back to back.
 type chunk struct {
 	first, last protocol.Seq
 	data        []byte
 }
 
-// upTo returns the part of the chunk that ends with seq, which it holds.
+// upTo returns the records up to and including seq.
 func (c chunk) upTo(seq protocol.Seq) (chunk, error) {
 	if c.last <= seq {
 		return c, nil
@@ -428,7 +436,7 @@ func (c chunk) upTo(seq protocol.Seq) (chunk, error) {
 	return c, nil
 }
 
-// after returns the part of the chunk behind seq, which it holds.
+// after returns the records after seq, which must not be above c.last.
 func (c chunk) after(seq protocol.Seq) (chunk, error) {
 	for c.first <= seq {
 		_, n, err := journal.ParseRecord(c.data)
@@ -440,9 +448,9 @@ func (c chunk) after(seq protocol.Seq) (chunk, error) {
 	return c, nil
 }
 
-// apply applies the chunk's records up to upTo. It returns the rest of the chunk. If large is not set, it stops at a
-// large transaction with errLarge.
-func (c chunk) apply(m *store.Map, upTo protocol.Seq, large bool) (rest chunk, err error) {
+// apply applies the records up to upTo to m, and returns the others. Unless allowLarge is set, it stops before a
+// large transaction with errLargeTxn.
+func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chunk, err error) {
 	for len(c.data) > 0 && c.first <= upTo {
 		rec, n, err := journal.ParseRecord(c.data)
 		if err != nil {
@@ -451,8 +459,8 @@ func (c chunk) apply(m *store.Map, upTo protocol.Seq, large bool) (rest chunk, e
 		if have := m.Position().Seq; rec.Seq != have+1 {
 			return c, fmt.Errorf("record %d comes after %d", rec.Seq, have)
 		}
-		if rec.Kind == journal.LargeTxn && !large {
-			return c, errLarge
+		if rec.Kind == journal.LargeTxn && !allowLarge {
+			return c, errLargeTxn
 		}
 		if err := applyRecord(m, rec); err != nil {
 			return c, fmt.Errorf("record %s: %w", rec.Position(), err)
@@ -474,47 +482,46 @@ func applyRecord(m *store.Map, rec journal.Record) error {
 	return fmt.Errorf("record %s is of an unknown kind %d", rec.Position(), rec.Kind)
 }
 
-// published is the state that clients read, and what they watch.
+// published is the state that clients read and watch.
 type published struct {
 	opts *Options
 	core *core
-	// view is every record up to the commit seq, as far as it has been applied. Never nil.
-	// It changes under the lock of the core.
+	// view has only committed records. It is stored under the core's lock, and loaded without it.
 	view     atomic.Pointer[store.View]
-	notifier *notifier // has its own lock
+	notifier *notifier
 
-	started   time.Time
-	recovered protocol.Seq // the last record of the journal at the start
+	started      time.Time
+	recoveredSeq protocol.Seq // the end of the journal at the start
 
-	// The lock of the core guards the fields below.
-	waiting []stateWait // readers that wait for a state
-	history int64       // what it takes, in bytes
+	// The core's lock guards the fields below.
+	waiting      []stateWaiter
+	historyBytes int64 // this map's part of Siblings.historyBytes
 }
 
-// stateWait is a reader that waits for a state.
-type stateWait struct {
+// stateWaiter is a reader that waits until ready accepts the published state. The function is called with the core's
+// lock.
+type stateWaiter struct {
 	ready func(*store.View) bool
 	done  chan struct{}
 }
 
-// show publishes a state.
-func (p *published) show(core *locked, view *store.View) {
+// set publishes a state, and wakes the readers and watchers that wait for it.
+func (p *published) set(core *lockedCore, view *store.View) {
 	p.opts.Siblings.changes.Add(1)
 	p.view.Store(view)
 	p.notifier.ring()
 	_, history := view.History()
-	p.opts.Siblings.history.Add(history - p.history)
-	p.history = history
+	p.opts.Siblings.historyBytes.Add(history - p.historyBytes)
+	p.historyBytes = history
 	p.wakeReaders(core)
 }
 
-// wakeReaders wakes those whose state is published.
-func (p *published) wakeReaders(_ *locked) {
+func (p *published) wakeReaders(_ *lockedCore) {
 	if len(p.waiting) == 0 {
 		return
 	}
 	view := p.view.Load()
-	p.waiting = slices.DeleteFunc(p.waiting, func(w stateWait) bool {
+	p.waiting = slices.DeleteFunc(p.waiting, func(w stateWaiter) bool {
 		if !w.ready(view) {
 			return false
 		}
@@ -523,19 +530,20 @@ func (p *published) wakeReaders(_ *locked) {
 	})
 }
 
-// header returns what an answer from a state begins with.
+// header returns the header of an answer from a state.
 func (p *published) header(view *store.View) kv.Header {
 	h := view.Header()
 	h.Node = p.opts.Name
 	return h
 }
 
-// await waits until the published state is ready, and tells whether it is.
+// await waits until ready accepts the published state, and reports whether it does. It gives up after limit, or when
+// ctx or the replica ends.
 func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.View) bool) bool {
 	if ready(p.view.Load()) {
 		return true
 	}
-	w := stateWait{ready, make(chan struct{})}
+	w := stateWaiter{ready, make(chan struct{})}
 	core := p.core.lock()
 	if core.closed || ready(p.view.Load()) {
 		core.unlock()
@@ -553,93 +561,96 @@ func (p *published) await(ctx context.Context, limit time.Duration, ready func(*
 	}
 	core = p.core.lock()
 	defer core.unlock()
-	p.waiting = slices.DeleteFunc(p.waiting, func(o stateWait) bool { return o.done == w.done })
+	p.waiting = slices.DeleteFunc(p.waiting, func(o stateWaiter) bool { return o.done == w.done })
 	return false
 }
 
-// awaitSeq waits until a record is applied, and tells whether it is.
+// awaitSeq waits until the record at seq is published, and reports whether it is.
 func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, limit time.Duration) bool {
 	return p.await(ctx, limit, func(v *store.View) bool { return v.Position().Seq >= seq })
 }
 
-// awaitStart waits, for a time after the start, until the records that the journal had are applied.
-// Before, only the primary knows which of them are committed.
-func (p *published) awaitStart(ctx context.Context) {
-	if left := startWait - time.Since(p.started); left > 0 {
-		p.awaitSeq(ctx, p.recovered, left)
+// awaitRecovery waits until the records that the journal had at the start are published, but not beyond
+// recoveryTimeout after the start. Only the primary knows which of them are committed. Without the wait, a stale read
+// could show an older state than before the restart.
+func (p *published) awaitRecovery(ctx context.Context) {
+	if left := recoveryTimeout - time.Since(p.started); left > 0 {
+		p.awaitSeq(ctx, p.recoveredSeq, left)
 	}
 }
 
-// close ends every wait for a state, after the end of the replica.
-func (p *published) close(_ *locked) {
+// close releases the waiting readers, and takes the replica out of the counts of its siblings.
+func (p *published) close(_ *lockedCore) {
 	for _, w := range p.waiting {
 		close(w.done)
 	}
 	p.waiting = nil
-	p.opts.Siblings.history.Add(-p.history)
+	p.opts.Siblings.historyBytes.Add(-p.historyBytes)
 	p.opts.Siblings.replicas.Add(-1)
 }
 
-// room is whether the disk has room. Any goroutine may ask.
-type room struct {
+// diskSpace tracks whether the disk is full. It is safe for concurrent use.
+type diskSpace struct {
 	opts *Options
 	core *core
-	// full: the disk had no room for the last batch.
+	// full is set when a write finds no space, and cleared when a reservation succeeds.
 	full atomic.Bool
-	// stuck: it has none for a small file that must be written first, whatever else there
-	// is room for. That is an accepted epoch, or records that are to be set aside.
-	stuck atomic.Bool
-	// gone: the files have lost their names. That is a full disk for good: reads go on, and what
-	// this replica holds in memory may be all that is left.
+	// smallFileBlocked is set while there is no space for a file that must be written first: the accepted epoch, or
+	// the records that are cut off. It keeps full set, even if the journal has space.
+	smallFileBlocked atomic.Bool
+	// gone is set when the data directory was deleted, renamed or replaced. That counts as a disk that stays full.
+	// Reads go on, because the state in memory may be the last copy.
 	gone atomic.Bool
 }
 
-// errGone is a full disk for all that writes.
+// errGone wraps ENOSPC, so that all code that writes handles it as a full disk.
 var errGone = fmt.Errorf("the journal was deleted, renamed or replaced: %w", syscall.ENOSPC)
 
-// reserve makes sure of room in the journal, and notes whether there is. Any error but a
-// full disk ends the replica.
-func (r *room) reserve(n int) error {
-	if r.gone.Load() {
+// reserve makes sure that the journal has space for n bytes, and updates full. It may wait for the disk. Any error
+// but a full disk ends the replica.
+func (d *diskSpace) reserve(n int) error {
+	if d.gone.Load() {
 		return errGone
 	}
-	err := r.opts.Journal.Reserve(n)
+	err := d.opts.Journal.Reserve(n)
 	switch {
 	case err == nil:
-		if !r.stuck.Load() && r.full.Swap(false) {
-			r.opts.Log.Info().Msg("the disk has room again")
+		if !d.smallFileBlocked.Load() && d.full.Swap(false) {
+			d.opts.Log.Info().Msg("the disk has room again")
 		}
 	case disk.IsFull(err):
-		r.fillUp(err)
+		d.markFull(err)
 	default:
-		r.core.die(fmt.Errorf("reserve room in the journal: %w", err))
+		d.core.fail(fmt.Errorf("reserve room in the journal: %w", err))
 	}
 	return err
 }
 
-// isFull tells whether err is that of a full disk, and the journal can still be used. It
-// notes that the disk is full.
-func (r *room) isFull(err error) bool {
-	if !disk.IsFull(err) || r.opts.Journal.Err() != nil {
+// checkFull reports whether err means that the disk is full and the journal is still usable. If so, it calls
+// markFull.
+func (d *diskSpace) checkFull(err error) bool {
+	if !disk.IsFull(err) || d.opts.Journal.Err() != nil {
 		return false
 	}
-	r.fillUp(err)
+	d.markFull(err)
 	return true
 }
 
-// fillUp notes that the disk is full.
-func (r *room) fillUp(err error) {
-	if !r.full.Swap(true) {
-		r.opts.Log.Error().Err(err).Msg("the disk is full, nothing can be written")
-		r.opts.Changed()
+// markFull sets full. If it was not set, it logs err and has the monitors informed.
+func (d *diskSpace) markFull(err error) {
+	if !d.full.Swap(true) {
+		d.opts.Log.Error().Err(err).Msg("the disk is full, nothing can be written")
+		d.opts.Changed()
 	}
 }
 
-// refusal is the answer to a write while the disk is full. If the files are gone, the write can wait
-// for the next primary.
-func (r *room) refusal() error {
-	if r.gone.Load() {
-		return problem.RetryLater(problem.NoPrimary, "the data directory of %s was deleted, renamed or replaced: it takes no more writes, and reads go on", r.opts.Name)
+// writeError returns the answer to a write while the disk is full. If the data directory is gone, its code lets the
+// write wait for the next primary.
+func (d *diskSpace) writeError() error {
+	if d.gone.Load() {
+		return problem.RetryLater(problem.NoPrimary,
+			"the data directory of %s was deleted, renamed or replaced: it takes no more writes, and reads go on",
+			d.opts.Name)
 	}
-	return problem.RetryLater(problem.DiskFull, "the disk of %s is full: make room on it; reads go on", r.opts.Name)
+	return problem.RetryLater(problem.DiskFull, "the disk of %s is full: make room on it; reads go on", d.opts.Name)
 }

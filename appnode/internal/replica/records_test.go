@@ -52,7 +52,7 @@ func TestPendingRecordsAreCut(t *testing.T) {
 // Requests that keep large values make large records. What is sent at once stays within what a standby accepts.
 func TestManyLargeRecordsOfSmallRequests(t *testing.T) {
 	testsize.FullOnly(t)
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var all []<-chan outcome
 		for i := range 30 {
 			a.write(fmt.Sprint(i), strings.Repeat("v", kv.MaxValue))
@@ -63,8 +63,8 @@ func TestManyLargeRecordsOfSmallRequests(t *testing.T) {
 		for _, done := range all {
 			require.NoError(t, (<-done).err)
 		}
-		require.Equal(t, []string{"a", "b"}, r.desk.inSync())
-		r.sameState(a, b)
+		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
+		f.sameState(a, b)
 	})
 }
 
@@ -83,8 +83,8 @@ var deleteAll = &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "l"}}}
 
 // Large transactions between small ones reach a standby, in their order, also while others are under way.
 func TestLargeTransactionsAtAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
 		var under []<-chan outcome
 		for i := range 2 {
 			under = append(under, a.begin(put("small", fmt.Sprint(i))), a.begin(fillAll(fmt.Sprint(i))), a.begin(put("k5", fmt.Sprint(i))))
@@ -95,29 +95,29 @@ func TestLargeTransactionsAtAStandby(t *testing.T) {
 		for _, done := range under {
 			require.NoError(t, (<-done).err)
 		}
-		r.sameState(a, b)
+		f.sameState(a, b)
 		require.Equal(t, "1", a.has("small"))
 		require.Equal(t, 1, b.state().Len())
-		require.Len(t, r.desk.inSync(), 2)
+		require.Len(t, f.registry.inSync(), 2)
 	})
 }
 
 // The roles change while a large transaction is being applied.
 func TestRolesChangeAroundLargeTransactions(t *testing.T) {
 	for _, after := range []time.Duration{0, 2 * time.Millisecond, 3 * time.Millisecond} {
-		inPair(t, func(t *testing.T, r *rig, a, b *member) {
-			r.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
+		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
 			done := a.begin(fillAll("v"))
 			time.Sleep(after)
-			r.desk.promote("b")
+			f.registry.promote("b")
 			first := <-done
-			r.desk.waitInSync("a", "b")
+			f.registry.waitInSync("a", "b")
 			b.write("x", "v")
 			require.NoError(t, (<-b.begin(fillAll("w"))).err)
-			r.desk.promote("a")
-			r.desk.waitInSync("a", "b")
+			f.registry.promote("a")
+			f.registry.waitInSync("a", "b")
 			a.write("y", "v")
-			r.sameState(a, b)
+			f.sameState(a, b)
 			require.Equal(t, manyKeys+2, a.state().Len())
 			if first.err == nil {
 				require.Equal(t, "w", a.has("k00000"))
@@ -130,7 +130,7 @@ func TestRolesChangeAroundLargeTransactions(t *testing.T) {
 func TestTakeoverWithALargeTransaction(t *testing.T) {
 	testsize.FullOnly(t)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the test looks while the replica applies
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		for i := range 20 {
 			fill := fillAll("v")
 			for k := range fill.Then {
@@ -138,21 +138,22 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 			}
 			require.NoError(t, (<-a.begin(fill)).err)
 		}
-		r.sameState(a, b)
-		r.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
+		f.sameState(a, b)
+		f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
 		require.NoError(t, (<-a.begin(deleteAll)).err)
 		require.Equal(t, 20*manyKeys, b.state().Len(), "it does not know yet that the deletion is committed")
-		r.desk.promote("b")
+		f.registry.promote("b")
 		answers := 0
 		for begun := false; !begun; runtime.Gosched() {
 			core := b.replica.core.lock()
-			if begun = b.replica.primary.current != nil; !begun && core.Role() == protocol.RolePrimary {
+			begun = b.replica.primary.current != nil
+			if !begun && core.Role() == protocol.RolePrimary {
 				answers++
 			}
 			core.unlock()
 		}
 		require.Greater(t, answers, 100)
-		r.desk.waitInSync("a", "b")
+		f.registry.waitInSync("a", "b")
 		require.Zero(t, b.state().Len())
 	})
 }
@@ -160,14 +161,14 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 // A standby that applies large transactions more slowly than its primary must not keep all later records in memory.
 func TestRecordsBehindALargeTransactionTakeBoundedMemory(t *testing.T) {
 	testsize.FullOnly(t)
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.grow = 12
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.grow = 12
 		records := b.replica.records
 		core := b.replica.core.lock()
-		records.large = new(large) // it takes for ever
+		records.large = new(largeTxn) // it takes for ever
 		core.unlock()
 		value := strings.Repeat("v", 1<<20)
-		for i := range 2 * maxUnsettled >> 20 {
+		for i := range 2 * maxUncommittedBytes >> 20 {
 			a.write(fmt.Sprint("k", i%8), value)
 		}
 		core = b.replica.core.lock()
@@ -178,23 +179,23 @@ func TestRecordsBehindALargeTransactionTakeBoundedMemory(t *testing.T) {
 		records.large = nil
 		records.publish(core)
 		core.unlock()
-		require.Less(t, kept, maxUnsettled+2*maxBatch)
-		require.Equal(t, []string{"a"}, r.desk.inSync())
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		require.Less(t, kept, maxUncommittedBytes+2*maxBatchBytes)
+		require.Equal(t, []string{"a"}, f.registry.inSync())
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // A batch can be committed in part. A standby that showed that part would let a client read a
 // write that the primary does not show yet.
 func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
-	inRig(t, nil, func(t *testing.T, r *rig) {
-		r.grow = 9
-		r.addMember("a")
-		r.addMember("b")
-		a, b := r.member("a"), r.member("b")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.grow = 9
+		f.addMember("a")
+		f.addMember("b")
+		a, b := f.member("a"), f.member("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
 		release := b.disk.Stall("journal sync")
 		defer func() { release() }()
 		value := strings.Repeat("v", 90<<10)
@@ -212,7 +213,7 @@ func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
 			release = b.disk.Stall("journal sync")
 			synctest.Wait()
 			core := a.replica.core.lock()
-			a.replica.streams.ring(core) // the commit seq is sent now, and not after its delay
+			a.replica.streams.wakeSenders(core) // the commit seq is sent now, and not after its delay
 			core.unlock()
 			synctest.Wait()
 			require.LessOrEqual(t, b.state().Position().Seq, a.state().Position().Seq)
@@ -226,32 +227,32 @@ func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
 func TestAnOverrideNeverReusesARevision(t *testing.T) {
 	for name, again := range map[string]bool{"once": false, "ordered again before the first record": true} {
 		t.Run(name, func(t *testing.T) {
-			inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
+			inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 				a.write("k", "1")
-				r.sameState(a, b, c)
-				r.desk.mute("a", true)
-				r.net.CutBoth("a", "b")
-				r.net.CutBoth("a", "c")
+				f.sameState(a, b, c)
+				f.registry.mute("a", true)
+				f.net.CutBoth("a", "b")
+				f.net.CutBoth("a", "c")
 				_ = a.begin(put("k", "never acknowledged"))
-				r.desk.promote("b", "a")
-				r.desk.waitInSync("b", "c")
+				f.registry.promote("b", "a")
+				f.registry.waitInSync("b", "c")
 				seen := b.write("k", "acknowledged")
 				b.crash()
 				c.crash()
-				r.net.HealAll()
+				f.net.HealAll()
 				release := stall(t, a, "journal sync")
-				r.desk.mute("a", false)
-				r.desk.override("a")
-				r.addMember("d")
+				f.registry.mute("a", false)
+				f.registry.override("a")
+				f.addMember("d")
 				time.Sleep(300 * time.Millisecond)
 				if again {
-					r.desk.override("a")
+					f.registry.override("a")
 					time.Sleep(300 * time.Millisecond)
 				}
 				early, err := a.entry(t.Context(), "k", kv.Stale, 0)
 				require.NoError(t, err)
 				release()
-				r.eventually("a serves", func() bool { return a.replica.Status().Serving })
+				f.eventually("a serves", func() bool { return a.replica.Status().Serving })
 				late, err := a.entry(t.Context(), "k", kv.Linearizable, 0)
 				require.NoError(t, err)
 				require.NotEqual(t, seen.Revision, early.Mod)
@@ -265,16 +266,16 @@ func TestAnOverrideNeverReusesARevision(t *testing.T) {
 // Nothing new comes to a replica that follows no primary. A watch there must end, so that its
 // client goes on elsewhere.
 func TestAWatchEndsWhereNothingNewComes(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		w := b.watch(2, "k")
 		defer w.Close()
-		r.net.CutBoth("a", "b")
-		r.desk.waitInSync("a")
+		f.net.CutBoth("a", "b")
+		f.registry.waitInSync("a")
 		a.write("k", "2")
 		var err error
-		r.eventually("the watch at b ends", func() bool {
+		f.eventually("the watch at b ends", func() bool {
 			_, err = w.Next(t.Context(), time.Second)
 			return err != nil
 		})

@@ -1,18 +1,49 @@
-// Package replica is one replica of one map: its journal, its state, and the streams of
-// records to or from the other replicas. pkg/protocol decides what may be done. This package
-// does it: persist, then act, then answer.
+// Package replica runs one replica of one map: its journal, its state in memory, and the streams of records to or
+// from the other replicas. Package replication decides what a replica may do. This package does it: it persists, then
+// acts, then answers. pkg/protocol/DESIGN.md describes the protocol, and its section 2 has the terms.
 //
-// The types build on each other, lowest first:
+// [Replica] is the entry for the node. Read control.go first, then follow a write through primary_write.go.
 //
-//   - core: the protocol's state machine, and the lock of the replica
-//   - room, records, published: the disk, the journal with the applied state, what is read
-//   - streams, primary: the work of a primary
-//   - standby: the work of a standby
-//   - snapshots: snapshots and the trimming of the journal, in any role
-//   - control: the loop that begins and ends the roles
+// # Files
 //
-// A write goes through writer.go, judge.go, and push.go or send.go. It then waits until the standbys have
-// it on disk, and commit.go answers it. expiry.go ends leases, with their keys, by the clock of leaseclock.go.
+//   - replica.go: the exported methods, and what the replicas of one node share.
+//   - control.go: the lock of the replica, and the loop that begins and ends the roles.
+//   - records.go: the journal, the state that readers see, and whether the disk is full.
+//   - primary.go: the epoch of a primary, its answers to writes, confirm rounds, and the seal for a switchover.
+//   - primary_write.go: the writer, which turns requests into records.
+//   - primary_lease.go: the clock of the leases, and the writes that a primary makes by itself.
+//   - primary_stream.go, primary_send.go: what a primary receives from its standbys, and what it sends to them.
+//   - standby.go: the connection to the primary, and linearizable reads at a standby.
+//   - standby_stream.go: how a standby receives, stores and acknowledges records.
+//   - standby_chain.go: how standbys pass records on to each other.
+//   - snapshot.go: writing, sending and fetching snapshots, and trimming the journal.
+//   - watch.go, metrics.go, wire.go: watches, measurements, and the frames of a stream.
+//
+// # Goroutines
+//
+// In every role, [Replica.Run] has four:
+//   - the control loop (control.run) changes the role;
+//   - snapshots.run writes snapshots and trims the journal;
+//   - records.runLargeApplier applies large transactions without the lock;
+//   - notifier.run wakes watchers.
+//
+// A primary adds the writer (primaryEpoch.runWriter). For each standby it has a reader, which is the HTTP handler of
+// the stream (streams.serve), and a sender (streams.runSender).
+//
+// A standby adds standby.follow, which connects to the primary and reads its frames. Each stream has a syncer
+// (standby.runSyncer), a goroutine for the queries of reads (standby.sendQueries), and one for the chain
+// (standby.followChain).
+//
+// Requests run in the goroutines of their callers.
+//
+// # Locks
+//
+// One mutex, the core's lock, guards the protocol's state machine and everything that must change together with it.
+// It is never held during disk or network access. A function with a *lockedCore parameter is called with that lock
+// held. Readers of the map need no lock for their data: a published state never changes.
+//
+// The inbox, the notifier and [Siblings] each have a mutex for their own fields. No other lock is taken under one of
+// these.
 package replica
 
 import (
@@ -39,56 +70,63 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Bounds of the replica's waits and buffers.
+// These limits bound the memory of a replica.
 const (
-	maxBatch       = 1 << 20  // bytes of records synced together
-	recentBytes    = 8 << 20  // bytes of records kept in memory for the streams
-	windowBytes    = 8 << 20  // bytes sent to a standby and not acknowledged
-	maxQueued      = 10_000   // requests waiting to be judged
-	maxQueuedBytes = 64 << 20 // of those requests
-	maxBatches     = 10_000   // batches judged and not committed
-	maxUnsettled   = 64 << 20 // bytes of their records
+	maxBatchBytes         = 1 << 20  // records that are synced together; a single record can be larger
+	recentBytes           = 8 << 20  // the newest records, kept in memory for the streams
+	windowBytes           = 8 << 20  // records that were sent to one standby and are not acknowledged
+	maxQueuedWrites       = 10_000   // requests that wait for the writer
+	maxQueuedBytes        = 64 << 20 // the size of those requests
+	maxUncommittedBatches = 10_000   // batches that are evaluated and not committed
+	maxUncommittedBytes   = 64 << 20 // the records of those batches
 )
 
-// Epochs keeps the accepted epoch of the map durably.
+// Epochs stores the accepted epoch of each map durably.
 type Epochs interface {
 	AcceptedEpoch(protocol.MapID) protocol.Epoch
 	SetAcceptedEpoch(protocol.MapID, protocol.Epoch) error
-	MarkFailed(g protocol.MapID, reason string) error
+	// MarkFailed notes for the next start that a sync of the map's journal has failed.
+	MarkFailed(id protocol.MapID, reason string) error
 }
 
-// Options is what a replica is made of. It does not change afterwards.
+// Options configures a replica. It must not change after [New].
 type Options struct {
-	Name    string
-	Cluster func() string // the cluster's id, "" before the node has joined one
+	// Name is the node's name, for answers and error texts.
+	Name string
+	// Cluster returns the cluster's id, or "" before the node has joined a cluster.
+	Cluster func() string
 	Map     protocol.MapID
 	Me      protocol.ReplicaBoot
 	Epochs  Epochs
 	Journal *journal.Journal
 	// Commit is the highest seq that the disk shows to be committed.
-	Commit  protocol.Seq
-	Config  replication.Config
-	Profile []byte // JSON, for the birth of the map; nil for none
+	Commit protocol.Seq
+	Config replication.Config
+	// Profile is the JSON that the first primary of a new map writes to it. It may be nil.
+	Profile []byte
 	// Follower means that the node is a follower. Its link to the primary may be slow.
 	Follower bool
-	// MaxBytes bounds the map, 0: no bound.
+	// MaxBytes limits the size of the map. Zero means no limit.
 	MaxBytes int64
-	// SnapshotBytes is how much the journal grows between two snapshots; it is as much as the
-	// map takes, if that is more.
+	// SnapshotBytes is how much the journal grows at least between two snapshots. If the last snapshot is larger, its
+	// size applies.
 	SnapshotBytes int64
-	Dial          func(ctx context.Context, network, address string) (net.Conn, error)
-	// Address returns where a replica is reached.
+
+	// Dial connects to another node.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Address returns the address of a replica's node, if it is known.
 	Address func(protocol.UUID) (string, bool)
 	// BootAt asks the node at an address which boot runs there.
 	BootAt func(ctx context.Context, address string) (protocol.ReplicaBoot, error)
-	// NameOf returns a replica's name for people.
+	// NameOf returns the name of a replica's node, for logs and error texts.
 	NameOf func(protocol.UUID) string
-	// Propose sends a proposal to the monitors. It does not block.
+	// Propose asks the monitors for another in-sync set. It must not block.
 	Propose func(protocol.ChangeInSync)
-	// Changed tells that the status changed in a way that the monitors should know at once.
-	// It does not block.
-	Changed  func()
-	Siblings *Siblings // nil: this is the only replica of its node
+	// Changed is called after a change of the status that the monitors should receive at once. It must not block.
+	Changed func()
+
+	// Siblings may be nil if this is the only replica of its node.
+	Siblings *Siblings
 	Metrics  *Metrics
 	Log      zerolog.Logger
 }
@@ -98,7 +136,7 @@ type Replica struct {
 	opts      *Options
 	core      *core
 	settings  *settings
-	room      *room
+	space     *diskSpace
 	records   *records
 	published *published
 	streams   *streams
@@ -108,60 +146,71 @@ type Replica struct {
 	control   *control
 }
 
-// New builds the state from snapshot and journal and returns the replica. Run starts it.
+// New loads the state from the snapshot and the journal, and returns the replica. [Replica.Run] starts it.
 func New(opts Options) (*Replica, error) {
 	o := &opts
 	if o.Siblings == nil {
 		o.Siblings = NewSiblings(DefaultHistoryBytes)
 	}
 	core, settings := newCore(o), newSettings()
-	state := core.lock() // nothing else has it yet
+	state := core.lock() // No other goroutine can wait for the lock yet.
 	defer state.unlock()
-	room := &room{opts: o, core: core}
-	published := &published{opts: o, core: core, started: time.Now(), recovered: opts.Journal.Last().Seq}
+
+	space := &diskSpace{opts: o, core: core}
+	published := &published{opts: o, core: core, started: time.Now(), recoveredSeq: opts.Journal.Last().Seq}
 	published.notifier = newNotifier(published.view.Load)
-	records := &records{opts: o, core: core, room: room, published: published, begun: wake.NewBell()}
-	streams := &streams{opts: o, core: core, records: records, conns: map[replication.ConnID]*peerConn{}}
-	primary := &primary{opts: o, core: core, settings: settings, room: room, records: records, published: published, streams: streams, began: newMoment()}
-	records.answer, streams.progressed = primary.answer, primary.progressed
+	records := &records{opts: o, core: core, space: space, published: published, largeReady: wake.NewBell()}
+	streams := &streams{opts: o, core: core, records: records, conns: map[replication.ConnID]*standbyConn{}}
+	primary := &primary{
+		opts: o, core: core, settings: settings, space: space, records: records, published: published,
+		streams: streams, busySince: newTimestamp(),
+	}
+	records.onCommit, streams.onProgress = primary.answerBatch, primary.afterProgress
+
 	o.Siblings.replicas.Add(1)
-	loaded, err := records.load(state)
+	snapshotSeq, err := records.load(state)
 	if err != nil {
 		published.close(state)
 		return nil, err
 	}
 	state.Replica = replication.New(opts.Config, opts.Map, opts.Me, replication.Saved{
-		Accepted: opts.Epochs.AcceptedEpoch(opts.Map), Last: opts.Journal.Last(),
-		Commit: records.applied.Position().Seq, Boundaries: opts.Journal.Boundaries(),
+		Accepted:   opts.Epochs.AcceptedEpoch(opts.Map),
+		Last:       opts.Journal.Last(),
+		Commit:     records.applied.Position().Seq,
+		Boundaries: opts.Journal.Boundaries(),
 	})
+
 	standby := &standby{
-		opts: o, core: core, settings: settings, room: room, records: records, published: published,
-		rerouted: wake.NewBell(), heard: newMoment(),
+		opts: o, core: core, settings: settings, space: space, records: records, published: published,
+		routeChanged: wake.NewBell(), lastHeard: newTimestamp(),
 	}
 	control := &control{
-		opts: o, core: core, room: room, records: records, primary: primary, standby: standby, streams: streams,
-		turned: newMoment(), began: newMoment(),
+		opts: o, core: core, space: space, records: records, primary: primary, standby: standby, streams: streams,
+		lastIteration: newTimestamp(), busySince: newTimestamp(),
 	}
-	control.turned.note()
+	control.lastIteration.setNow()
 	return &Replica{
-		opts: o, core: core, settings: settings, room: room, records: records, published: published,
+		opts: o, core: core, settings: settings, space: space, records: records, published: published,
 		streams: streams, primary: primary, standby: standby, control: control,
-		snapshots: &snapshots{opts: o, room: room, records: records, published: published, streams: streams, previous: loaded, due: loaded},
+		snapshots: &snapshots{
+			opts: o, space: space, records: records, published: published, streams: streams,
+			newestSeq: snapshotSeq, trimBefore: snapshotSeq,
+		},
 	}, nil
 }
 
-// Run works until ctx ends or the replica cannot go on, which is an error. The caller closes
-// the journal afterwards.
+// Run runs the replica until ctx ends, and then returns nil. It returns an error if the replica cannot go on. The
+// caller closes the journal afterwards.
 func (r *Replica) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	background.Go(func() { r.snapshots.run(ctx) })
-	background.Go(func() { r.records.applyLarge(ctx) })
-	background.Go(func() { r.published.notifier.pump(ctx) })
-	// Nothing of this is deferred: a broken invariant must end the process at once, and not
-	// wait for locks that it holds itself.
+	background.Go(func() { r.records.runLargeApplier(ctx) })
+	background.Go(func() { r.published.notifier.run(ctx) })
+	// The clean-up is not deferred. A panic must end the process at once, and a deferred clean-up could wait for a
+	// lock that the panicking goroutine holds.
 	err := r.control.run(ctx)
-	r.shut()
+	r.shutDown()
 	if errors.Is(err, journal.ErrAtRisk) {
 		err = errors.Join(err, r.opts.Epochs.MarkFailed(r.opts.Map, err.Error()))
 	}
@@ -170,8 +219,8 @@ func (r *Replica) Run(ctx context.Context) error {
 	return err
 }
 
-// shut ends everything at the end of Run.
-func (r *Replica) shut() {
+// shutDown ends the role, closes the streams, and releases all requests that still wait.
+func (r *Replica) shutDown() {
 	core := r.core.lock()
 	core.closed = true
 	core.unlock()
@@ -184,27 +233,29 @@ func (r *Replica) shut() {
 	r.published.close(core)
 }
 
-// Assign hands the replica a map record. Older ones change nothing.
-func (r *Replica) Assign(rec protocol.MapConfig) { r.core.assign(rec) }
+// Assign passes a configuration of the map to the replica. An outdated one is ignored.
+func (r *Replica) Assign(config protocol.MapConfig) { r.core.assign(config) }
 
-// Settings hands the replica the cluster's settings.
+// Settings sets the cluster's settings.
 func (r *Replica) Settings(s protocol.Settings) {
 	if r.settings.set(s) {
-		r.standby.rerouted.Ring()
+		r.standby.routeChanged.Ring()
 	}
 }
 
-// Registered tells where the registered boot of each replica runs. The map must not be
-// changed afterwards.
+// Registered sets the boot and the address that the registry has for each replica. The caller must not change places
+// afterwards.
 func (r *Replica) Registered(places map[protocol.UUID]protocol.Place) {
 	core := r.core.lock()
 	defer core.unlock()
 	core.Registered(places)
 }
 
-// Txn implements [kv.Service]: it has a transaction judged, replicated and committed. The
-// error is a *problem.Error: outcome_unknown if the transaction may or may not come to be
-// applied, any other if it certainly was not.
+// Txn implements [kv.Service]. A transaction that writes is evaluated, replicated and committed. Any other is a
+// linearizable read.
+//
+// The error is a *problem.Error. Its code is outcome_unknown if the transaction may have been applied, or may still
+// be. With any other code it certainly was not applied.
 func (r *Replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
@@ -223,7 +274,7 @@ func (r *Replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return &kv.TxnResult{Header: r.published.header(view), Outcome: out}, nil
 }
 
-// Range implements [kv.Service]. It bounds its own waiting by the hold.
+// Range implements [kv.Service]. Its waits are bounded even if ctx has no deadline.
 func (r *Replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	if err := q.Check(); err != nil {
 		return nil, err
@@ -249,21 +300,23 @@ func (r *Replica) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResul
 	return r.primary.lease(ctx, q)
 }
 
-// staleWait is how long a stale read waits for the revision that it names, before it answers
+// staleReadTimeout is how long a stale read waits for the revision that it names, before it answers
 // the state as it is.
-const staleWait = 200 * time.Millisecond
+const (
+	// staleReadTimeout is how long a stale read waits for the revision that it names. Then it is answered from the
+	// state as it is.
+	staleReadTimeout = 200 * time.Millisecond
+	// recoveryTimeout is how long after a start stale reads wait until the replica knows which of its last records
+	// are committed.
+	recoveryTimeout = 800 * time.Millisecond
+	// recentReadMaxAge is how old the primary's last frame may be for a standby to answer recent reads.
+	recentReadMaxAge = time.Second
+)
 
-// startWait is how long after the start of a replica stale reads wait for it to learn which of its
-// last records are committed.
-const startWait = 800 * time.Millisecond
-
-// recentWithin is how long ago a standby may have heard the primary to answer recent reads.
-const recentWithin = time.Second
-
-// readState returns the state to answer from. least is the revision that it has at least; a
-// linearizable read has every revision that was answered.
-func (r *Replica) readState(ctx context.Context, level kv.Level, least kv.Revision) (*store.View, error) {
-	reached := func(v *store.View) bool { return v.Revision() >= least }
+// readState returns the state from which a read of the given level is answered. Only session reads and stale reads
+// wait for minRevision. A linearizable read sees every revision that a client has been given anyway.
+func (r *Replica) readState(ctx context.Context, level kv.Level, minRevision kv.Revision) (*store.View, error) {
+	reached := func(v *store.View) bool { return v.Revision() >= minRevision }
 	switch level {
 	case kv.Linearizable:
 		if r.standby.connected.Load() {
@@ -271,26 +324,32 @@ func (r *Replica) readState(ctx context.Context, level kv.Level, least kv.Revisi
 		}
 		return r.primary.read(ctx)
 	case kv.Session:
-		r.standby.hurryCommit(reached)
-		if !r.published.await(ctx, r.settings.hold(), reached) {
-			return nil, problem.RetryLater(problem.Overloaded, "%s has not reached revision %s yet: it is at %s", r.opts.Name, least, r.published.view.Load().Revision())
+		r.standby.requestCommit(reached)
+		if !r.published.await(ctx, r.settings.holdTimeout(), reached) {
+			return nil, problem.RetryLater(problem.Overloaded,
+				"%s has not reached revision %s yet: it is at %s",
+				r.opts.Name, minRevision, r.published.view.Load().Revision())
 		}
 	case kv.Stale:
-		r.published.awaitStart(ctx)
-		r.standby.hurryCommit(reached)
-		r.published.await(ctx, staleWait, reached)
+		r.published.awaitRecovery(ctx)
+		r.standby.requestCommit(reached)
+		r.published.await(ctx, staleReadTimeout, reached)
 	case kv.Recent:
 		if !r.core.serving.Load() && !r.isRecent() {
-			return nil, problem.RetryLater(problem.NotPrimary, "%s has not heard the primary for a second, or is behind", r.opts.Name)
+			return nil, problem.RetryLater(problem.NotPrimary,
+				"%s has not heard the primary for a second, or is behind", r.opts.Name)
 		}
 	}
 	return r.published.view.Load(), nil
 }
 
-// isRecent tells whether this standby shows about what the primary does. One in sync has all that is
-// committed, but after its start it has to apply that first.
+// isRecent reports whether this standby's state is close to the primary's. A standby in sync has all committed
+// records, but after a start it must apply them first.
 func (r *Replica) isRecent() bool {
-	if time.Since(r.standby.heard.last()) > recentWithin || r.published.view.Load().Position().Seq < r.published.recovered {
+	if time.Since(r.standby.lastHeard.load()) > recentReadMaxAge {
+		return false
+	}
+	if r.published.view.Load().Position().Seq < r.published.recoveredSeq {
 		return false
 	}
 	core := r.core.lock()
@@ -298,33 +357,32 @@ func (r *Replica) isRecent() bool {
 	return core.MapConfig().IsInSync(r.opts.Me.UUID)
 }
 
-// Confirm returns nil if this replica is a primary that could answer a read now. It waits for a
-// confirm round, at most for the hold.
+// Confirm returns nil if this replica is a primary that could answer a linearizable read now. It waits for a confirm
+// round, for the hold timeout at most.
 func (r *Replica) Confirm(ctx context.Context) error {
 	_, err := r.primary.read(ctx)
 	return err
 }
 
-// Seal has the primary of an epoch judge no new write and answer no new read, so that a
-// standby can take over and clients see no error: requests that arrive meanwhile wait. It
-// returns the position up to which everything is committed, and so is on the standby's disk.
-// The replica reopens by itself if no standby takes over. The error is a [problem.Error].
+// Seal prepares a switchover from the primary of an epoch to the standby to. New writes and reads wait from then on,
+// so clients see no error. Seal returns the end of the journal once all of it is committed, and therefore on the
+// standby's disk. If no standby takes over, the primary goes on by itself. The error is a [problem.Error].
 func (r *Replica) Seal(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
 	return r.primary.sealFor(ctx, epoch, to)
 }
 
-// ServeStream answers a standby's request for the stream, as the primary or, in a chain, as the standby
-// before it.
+// ServeStream serves a standby's request for the stream of records. This replica is the primary, or the standby
+// before the caller in a chain. It returns when the stream has ended.
 func (r *Replica) ServeStream(w http.ResponseWriter, req *http.Request) {
 	if req.URL.Query().Has(paramFrom) {
-		r.standby.passOn(w, req)
+		r.standby.serveRelay(w, req)
 		return
 	}
 	r.streams.serve(w, req)
 }
 
-// ServeSnapshot sends the applied state to a standby whose journal ends before this one
-// begins.
+// ServeSnapshot sends the published state to a standby that cannot catch up from the journal. Only a serving primary
+// does so.
 func (r *Replica) ServeSnapshot(w http.ResponseWriter, req *http.Request) {
 	if err := r.Serves(req.Context()); err != nil {
 		web.WriteError(w, err)
@@ -333,7 +391,7 @@ func (r *Replica) ServeSnapshot(w http.ResponseWriter, req *http.Request) {
 	r.snapshots.send(w, req)
 }
 
-// Status returns the replica as it sees itself. It never waits for a disk.
+// Status returns the replica's report for the monitors. It never waits for the disk.
 func (r *Replica) Status() protocol.MapReport {
 	now := time.Now()
 	core := r.core.lock()
@@ -341,41 +399,44 @@ func (r *Replica) Status() protocol.MapReport {
 	s := protocol.MapReport{
 		Map: r.opts.Map, Role: core.Role(), State: core.State(),
 		Epoch: core.Accepted(), Version: core.MapConfig().Version,
-		Position: core.Last(), Durable: core.Durable(), Commit: core.Committed(), Serving: core.Serving() && !core.closed,
+		Position: core.Last(), Durable: core.Durable(), Commit: core.Committed(),
+		Serving: core.Serving() && !core.closed,
 	}
 	if s.Serving {
-		s.Written = r.records.written.Load()
-		s.BusyMS = max(r.primary.began.age(), r.control.began.age()).Milliseconds()
+		s.Written = r.records.writtenBytes.Load()
+		s.BusyMS = max(r.primary.busySince.age(), r.control.busySince.age()).Milliseconds()
 	}
 	view := r.published.view.Load()
 	s.Keys, s.Bytes = view.Len(), view.Bytes()
+	outOfSync := s.State == protocol.StateCatchingUp || s.State == protocol.StateFollower
 	if r.standby.stream != nil {
 		s.Upstream = r.standby.stream.upstream()
-	} else if why := r.standby.trouble.Load(); why != nil && (s.State == protocol.StateCatchingUp || s.State == protocol.StateFollower) {
+	} else if why := r.standby.trouble.Load(); why != nil && outOfSync {
 		s.Trouble = problem.Head((*why).Error(), protocol.MaxTrouble)
 	}
 	for _, p := range core.Primary().Peers(now) {
 		s.Peers = append(s.Peers, protocol.PeerReport{
-			UUID: p.UUID, Connected: p.Connected, InView: p.InView, Durable: p.Durable, BehindMS: p.Behind.Milliseconds(),
+			UUID: p.UUID, Connected: p.Connected, InView: p.InView,
+			Durable: p.Durable, BehindMS: p.Behind.Milliseconds(),
 		})
 	}
 	return s
 }
 
-// PrimaryHeard returns when the primary of the newest map record last sent anything on
-// this standby's stream; the zero time if it did not.
+// PrimaryHeard returns the primary of the newest configuration, and when its last frame arrived at this standby. The
+// time is zero if none has arrived, or if this replica is the primary.
 func (r *Replica) PrimaryHeard() (primary protocol.UUID, at time.Time) {
-	heard := r.standby.heard.last()
+	heard := r.standby.lastHeard.load()
 	core := r.core.lock()
 	defer core.unlock()
-	rec := core.MapConfig()
-	if heard.IsZero() || rec.Epoch == 0 || rec.Primary.UUID == r.opts.Me.UUID {
-		return rec.Primary.UUID, time.Time{}
+	config := core.MapConfig()
+	if heard.IsZero() || config.Epoch == 0 || config.Primary.UUID == r.opts.Me.UUID {
+		return config.Primary.UUID, time.Time{}
 	}
-	return rec.Primary.UUID, heard
+	return config.Primary.UUID, heard
 }
 
-// Serves returns nil if this replica is a primary that serves, else why it does not.
+// Serves returns nil if this replica is a serving primary, and otherwise an error that says why it is not.
 func (r *Replica) Serves(context.Context) error {
 	if r.core.serving.Load() {
 		return nil
@@ -385,7 +446,7 @@ func (r *Replica) Serves(context.Context) error {
 	return core.notServing()
 }
 
-// HasData tells whether any record has been applied.
+// HasData reports whether any record has been applied.
 func (r *Replica) HasData() bool { return r.published.view.Load().Position().Seq > 0 }
 
 // OwnEpoch returns the epoch of which this replica is the primary, or 0.
@@ -398,18 +459,18 @@ func (r *Replica) OwnEpoch() protocol.Epoch {
 	return core.Accepted()
 }
 
-// Record returns the newest map record that this replica has taken.
+// Record returns the newest configuration that this replica has accepted.
 func (r *Replica) Record() protocol.MapConfig {
 	core := r.core.lock()
 	defer core.unlock()
 	return core.MapConfig()
 }
 
-// InSync tells how many replicas the newest record has in sync.
+// InSync returns the size of the in-sync set in the newest configuration.
 func (r *Replica) InSync() int { return len(r.Record().InSync) }
 
-// NotFollowing adds the members that do not follow this replica, if it is a primary that
-// serves.
+// NotFollowing adds to out the members that have no stream from this replica. It adds none unless the replica is a
+// serving primary.
 func (r *Replica) NotFollowing(out map[protocol.UUID]bool) {
 	core := r.core.lock()
 	defer core.unlock()
@@ -418,52 +479,53 @@ func (r *Replica) NotFollowing(out map[protocol.UUID]bool) {
 	}
 	peers := core.Primary().Peers(time.Now())
 	for _, u := range core.MapConfig().Members {
-		if u != r.opts.Me.UUID && !slices.ContainsFunc(peers, func(p replication.PeerView) bool { return p.UUID == u && p.Connected }) {
+		follows := func(p replication.PeerView) bool { return p.UUID == u && p.Connected }
+		if u != r.opts.Me.UUID && !slices.ContainsFunc(peers, follows) {
 			out[u] = true
 		}
 	}
 }
 
-// MayExit tells whether a node that is stopping has nothing left to hand over.
+// MayExit reports whether a stopping node has no role in this map left to hand over.
 func (r *Replica) MayExit() bool {
 	core := r.core.lock()
 	defer core.unlock()
 	return core.MayExit()
 }
 
-// Full tells whether the disk had no room for the last batch.
-func (r *Replica) Full() bool { return r.room.full.Load() }
+// Full reports whether the disk is full, as of the last attempt to write to it.
+func (r *Replica) Full() bool { return r.space.full.Load() }
 
-// Unsynced returns how long the disk has left the oldest append unanswered.
+// Unsynced returns how long the present write of the journal has been waiting for the disk, or 0.
 func (r *Replica) Unsynced() time.Duration { return r.opts.Journal.Unsynced(time.Now()) }
 
-// CheckRoom asks the disk again after it was full, so that a node without
-// writes learns that there is room. It may wait for the disk.
+// CheckRoom tests whether a full disk has space again. Without it, a replica that gets no writes would report a full
+// disk forever. It may wait for the disk.
 func (r *Replica) CheckRoom() {
-	if r.room.full.Load() {
-		_ = r.room.reserve(maxBatch) // the answer is in full
+	if r.space.full.Load() {
+		_ = r.space.reserve(maxBatchBytes) // It updates space.full.
 	}
 }
 
 // CheckPlace returns an error that wraps disk.ErrGone if the next start would not find the journal.
 func (r *Replica) CheckPlace() error { return r.opts.Journal.CheckPlace() }
 
-// Gone stops all writes here, because the next start would not find them. The replica can still be read,
-// and copied by others.
+// Gone stops all writes for good. It is called when the data directory was deleted, renamed or replaced, so that the
+// next start would not find them. The replica can still be read, and copied by others.
 func (r *Replica) Gone() {
-	r.room.gone.Store(true)
-	if !r.room.full.Swap(true) {
+	r.space.gone.Store(true)
+	if !r.space.full.Swap(true) {
 		r.opts.Changed()
 	}
 }
 
-// maxTurn is how long the control loop may take for one turn before the replica
-// counts as stuck: it waits for nothing longer than a write of the disk.
-const maxTurn = 10 * time.Second
+// stuckLoopTimeout is how long one iteration of the control loop may take before the replica counts as stuck. Its
+// longest regular wait is one write to the disk.
+const stuckLoopTimeout = 10 * time.Second
 
-// Alive says so if the control loop does not run.
+// Alive returns an error if the control loop is stuck.
 func (r *Replica) Alive() error {
-	if age := time.Since(r.control.turned.last()); age > maxTurn {
+	if age := time.Since(r.control.lastIteration.load()); age > stuckLoopTimeout {
 		return fmt.Errorf("the loop of map %d has not come round for %s", r.opts.Map, age.Round(time.Second))
 	}
 	return nil
@@ -482,81 +544,82 @@ func newSettings() *settings {
 	return s
 }
 
-// set takes new settings. It tells whether the topology has changed.
-func (s *settings) set(to protocol.Settings) (rerouted bool) {
+// set stores new settings, and reports whether the topology has changed.
+func (s *settings) set(to protocol.Settings) (topologyChanged bool) {
 	s.holdNanos.Store(int64(time.Duration(to.Hold)))
 	s.minCopies.Store(int64(to.MinCopies))
 	chained := to.Topology == protocol.Chain
 	return s.chained.Swap(chained) != chained
 }
 
-// hold returns how long a request may wait.
-func (s *settings) hold() time.Duration { return time.Duration(s.holdNanos.Load()) }
+// holdTimeout returns the setting "hold": how long a request may wait for the writer, a commit or a confirm round.
+func (s *settings) holdTimeout() time.Duration { return time.Duration(s.holdNanos.Load()) }
 
-// copies returns how many replicas must be in sync for a write.
-func (s *settings) copies() int { return int(s.minCopies.Load()) }
+// requiredCopies returns how many replicas must be in sync for a write.
+func (s *settings) requiredCopies() int { return int(s.minCopies.Load()) }
 
 // DefaultHistoryBytes bounds the memory for the histories of all maps of a node.
 const DefaultHistoryBytes = 256 << 20
 
-// beatLost is how long that map may be silent before another one takes its place.
-const beatLost = 300 * time.Millisecond
+// keepaliveTimeout is how long the map that sends the keepalives to a standby may be silent. Then another map takes
+// over.
+const keepaliveTimeout = 300 * time.Millisecond
 
-// together is how many bytes of small pieces are written at once. A system call costs more than
-// their copy, and so does a message of an encrypted connection.
-const together = 64 << 10
+// writeBufferBytes is the size of the buffer in which small pieces are joined for one write. Copying them costs less
+// than a system call, or an encrypted message, for each.
+const writeBufferBytes = 64 << 10
 
-// Siblings are what the replicas of one node share. It is safe for concurrent use.
+// Siblings is the state that the replicas of one node share. It is safe for concurrent use.
 type Siblings struct {
-	changes atomic.Uint64
-	// history is the memory that all histories take, in bytes. historyLimit bounds it.
-	history      atomic.Int64
-	historyLimit int64
-	replicas     atomic.Int64
-	writers      sync.Pool // of *bufio.Writer
+	changes      atomic.Uint64 // see Changes
+	historyBytes atomic.Int64  // the memory of the histories of all maps
+	historyLimit int64         // bounds historyBytes
+	replicas     atomic.Int64  // how many are open
+	writers      sync.Pool     // of *bufio.Writer
 
-	mu    sync.Mutex
-	beats map[protocol.UUID]beat // for each standby of any map
+	mu         sync.Mutex                  // guards keepalives
+	keepalives map[protocol.UUID]keepalive // for each standby of any map
 }
 
-// beat is the map that shows a standby ten times a second that this node is up, and when it
-// last did.
-type beat struct {
+// keepalive names the map whose confirms show one standby that this node is up, ten times a second. The other idle
+// maps can then rest, and send far fewer.
+type keepalive struct {
 	id protocol.MapID
-	at time.Time
+	at time.Time // when the map last claimed this task
 }
 
 // NewSiblings returns the state for the replicas of one node. The histories of their maps take at
 // most about historyBytes.
 func NewSiblings(historyBytes int64) *Siblings {
-	return &Siblings{beats: map[protocol.UUID]beat{}, historyLimit: historyBytes}
+	return &Siblings{keepalives: map[protocol.UUID]keepalive{}, historyLimit: historyBytes}
 }
 
-// Changes counts the changes of the replicas' status. A change that is not urgent, such as a
-// new connection, may be missing.
+// Changes returns a counter that rises when the status of a replica changes. It may miss a change that is not urgent,
+// such as a new connection.
 func (s *Siblings) Changes() uint64 { return s.changes.Load() }
 
-// tooMuchHistory reports whether a map whose history takes so many bytes has to give some back:
-// all take too much, and this one at least its share.
-func (s *Siblings) tooMuchHistory(bytes int64) bool {
-	all := s.history.Load()
+// mustShrinkHistory reports whether a map whose history has this size must compact it. That is so if all histories
+// together exceed the limit, and this one has at least the average size.
+func (s *Siblings) mustShrinkHistory(bytes int64) bool {
+	all := s.historyBytes.Load()
 	return all > s.historyLimit && bytes*s.replicas.Load() >= all
 }
 
-// deletions returns how many bytes of deletions a map may keep: its share.
-func (s *Siblings) deletions() int { return int(store.MaxDeletions / max(1, s.replicas.Load())) }
+// deletionsShare returns how many bytes each map may use to remember deleted keys.
+func (s *Siblings) deletionsShare() int { return int(store.MaxDeletions / max(1, s.replicas.Load())) }
 
-// awaitRedial waits after a node has accepted no connection: 1 ms for each other replica here. So all of them together
-// dial at most 1,000 times a second. Hundreds of standbys that dial a dead primary would take the CPU from its failover.
+// awaitRedial waits after a failed dial, 1 ms for each other replica of this node. So all replicas together dial
+// about 1,000 times a second at most. Hundreds of standbys that dial a dead primary would otherwise take the CPU that
+// the failover needs.
 func (s *Siblings) awaitRedial(ctx context.Context) {
 	_ = wake.Sleep(ctx, time.Duration(s.replicas.Load()-1)*time.Millisecond)
 }
 
-// write sends pieces to a connection, and returns how many bytes that were.
+// write sends pieces to a connection through a pooled buffer, and returns their total size.
 func (s *Siblings) write(conn net.Conn, pieces [][]byte) (n int64, err error) {
 	w, ok := s.writers.Get().(*bufio.Writer)
 	if !ok {
-		w = bufio.NewWriterSize(nil, together)
+		w = bufio.NewWriterSize(nil, writeBufferBytes)
 	}
 	defer func() {
 		w.Reset(nil)
@@ -564,19 +627,20 @@ func (s *Siblings) write(conn net.Conn, pieces [][]byte) (n int64, err error) {
 	}()
 	w.Reset(conn)
 	for _, p := range pieces {
-		_, _ = w.Write(p) // Flush returns its error
+		_, _ = w.Write(p) // Flush returns the error.
 		n += int64(len(p))
 	}
 	return n, w.Flush()
 }
 
-// takeBeat returns true if the map has to show the standby that this node is up.
-func (s *Siblings) takeBeat(standby protocol.UUID, id protocol.MapID, now time.Time) bool {
+// claimKeepalive reports whether the map must send the keepalives to a standby. The first map that asks gets the
+// task, and keeps it as long as it asks again within keepaliveTimeout.
+func (s *Siblings) claimKeepalive(standby protocol.UUID, id protocol.MapID, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if has := s.beats[standby]; has.id != id && now.Sub(has.at) < beatLost {
+	if current := s.keepalives[standby]; current.id != id && now.Sub(current.at) < keepaliveTimeout {
 		return false
 	}
-	s.beats[standby] = beat{id, now}
+	s.keepalives[standby] = keepalive{id, now}
 	return true
 }

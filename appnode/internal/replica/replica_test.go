@@ -21,8 +21,8 @@ import (
 
 // A standby reads what the primary confirms, and nothing without it.
 func TestStandbyReads(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.net.SetLink("a", "b", memnet.Link{Delay: 20 * time.Millisecond})
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.net.SetLink("a", "b", memnet.Link{Delay: 20 * time.Millisecond})
 		a.write("k", "v1")
 		a.write("k", "v2")
 		got, err := b.read("k")
@@ -35,10 +35,10 @@ func TestStandbyReads(t *testing.T) {
 		require.Equal(t, kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1, Entries: []*kv.Entry{e}}}}, out.Outcome)
 		require.Equal(t, problem.NotPrimary, (<-b.begin(put("k", "v3"))).code())
 
-		r.desk.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		r.desk.tellAll()
+		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.tellAll()
 		synctest.Wait()
-		r.net.CutBoth("a", "b")
+		f.net.CutBoth("a", "b")
 		began := time.Now()
 		_, err = b.read("k")
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(err))
@@ -48,10 +48,10 @@ func TestStandbyReads(t *testing.T) {
 
 // A session read waits for the revision that it names, and a stale one not for long.
 func TestSessionReads(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		r.desk.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		r.desk.tellAll()
-		r.net.SetLink("a", "b", memnet.Link{Delay: 30 * time.Millisecond})
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.tellAll()
+		f.net.SetLink("a", "b", memnet.Link{Delay: 30 * time.Millisecond})
 		out := a.write("k", "v")
 		e, err := b.entry(t.Context(), "k", kv.Session, out.Revision)
 		require.NoError(t, err)
@@ -70,7 +70,7 @@ func TestSessionReads(t *testing.T) {
 		began = time.Now()
 		_, err = b.entry(t.Context(), "k", kv.Stale, never)
 		require.NoError(t, err)
-		require.Equal(t, staleWait, time.Since(began))
+		require.Equal(t, staleReadTimeout, time.Since(began))
 
 		waits := make(chan error, 1)
 		go func() {
@@ -86,7 +86,7 @@ func TestSessionReads(t *testing.T) {
 // After a start only the primary knows which of the last records are committed. A stale read waits
 // for that, but not for a primary that cannot be reached.
 func TestStaleReadsAfterAStart(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "v")
 		stale := func() *kv.Entry {
 			e, err := b.entry(t.Context(), "k", kv.Stale, 0)
@@ -98,22 +98,22 @@ func TestStaleReadsAfterAStart(t *testing.T) {
 		require.NotNil(t, stale())
 
 		b.crash()
-		r.net.CutBoth("a", "b")
+		f.net.CutBoth("a", "b")
 		b.start()
 		began := time.Now()
 		require.Nil(t, stale())
-		require.Equal(t, startWait, time.Since(began))
+		require.Equal(t, recoveryTimeout, time.Since(began))
 		require.Nil(t, stale())
-		require.Equal(t, startWait, time.Since(began), "it waits only once")
+		require.Equal(t, recoveryTimeout, time.Since(began), "it waits only once")
 	})
 }
 
 // A standby answers recent reads without the primary, as long as it hears it.
 func TestRecentReads(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "v")
-		r.eventually("the standby knows it", func() bool { e, _ := b.state().Get("k"); return e != nil })
-		r.net.CutBoth("a", "b")
+		f.eventually("the standby knows it", func() bool { e, _ := b.state().Get("k"); return e != nil })
+		f.net.CutBoth("a", "b")
 		recent := func() error {
 			began := time.Now()
 			_, err := b.entry(t.Context(), "k", kv.Recent, 0)
@@ -121,30 +121,30 @@ func TestRecentReads(t *testing.T) {
 			return err
 		}
 		require.NoError(t, recent())
-		r.net.HealBoth("a", "b")
-		time.Sleep(10 * recentWithin) // without writes
+		f.net.HealBoth("a", "b")
+		time.Sleep(10 * recentReadMaxAge) // without writes
 		require.NoError(t, recent())
-		r.net.CutBoth("a", "b")
-		time.Sleep(2 * recentWithin)
+		f.net.CutBoth("a", "b")
+		time.Sleep(2 * recentReadMaxAge)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(recent()))
 	})
 }
 
 // A standby that hears the primary, but is behind, does not answer recent reads.
 func TestRecentReadsOfAStandbyThatIsBehind(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		a.write("k", "new")
 		release := stall(t, b, "journal sync")
 		b.start()
-		r.eventually("it hears the primary", func() bool { return !b.replica.standby.heard.last().IsZero() })
+		f.eventually("it hears the primary", func() bool { return !b.replica.standby.lastHeard.load().IsZero() })
 		_, err := b.entry(t.Context(), "k", kv.Recent, 0)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(err))
 		release()
-		r.desk.waitInSync("a", "b")
-		r.eventually("it has caught up", func() bool {
+		f.registry.waitInSync("a", "b")
+		f.eventually("it has caught up", func() bool {
 			e, err := b.entry(t.Context(), "k", kv.Recent, 0)
 			return err == nil && e.Value == "new"
 		})
@@ -168,9 +168,9 @@ func (m *member) reads(key string) <-chan answered {
 
 // A standby that is behind answers a read when it has caught up.
 func TestAStandbyReadsWhatItHasApplied(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(r, b)
+		outOfSync(f, b)
 		release := b.disk.Stall("journal sync")
 		a.write("k", "new")
 		read := b.reads("k")
@@ -183,10 +183,10 @@ func TestAStandbyReadsWhatItHasApplied(t *testing.T) {
 
 // A read does not share a question that was under way when it arrived.
 func TestAStandbysReadAsksForItself(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(r, b)
-		r.net.SetLink("a", "b", memnet.Link{Delay: 100 * time.Millisecond})
+		outOfSync(f, b)
+		f.net.SetLink("a", "b", memnet.Link{Delay: 100 * time.Millisecond})
 		first := b.reads("k")
 		time.Sleep(20 * time.Millisecond)
 		a.write("k", "new")
@@ -198,18 +198,18 @@ func TestAStandbysReadAsksForItself(t *testing.T) {
 // A question that comes before the new primary serves is answered as soon as it
 // does.
 func TestAQuestionAtAPrimaryThatDoesNotServeYet(t *testing.T) {
-	inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
+	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.write("k", "v")
 		a.crash()
 		release := stall(t, b, "journal sync")
-		r.desk.promote("b", "a")
-		r.eventually("c follows b", func() bool { return c.replica.Status().Upstream == b.dir.UUID() })
+		f.registry.promote("b", "a")
+		f.eventually("c follows b", func() bool { return c.replica.Status().Upstream == b.dir.UUID() })
 		read := c.reads("k")
 		time.Sleep(50 * time.Millisecond)
 		require.False(t, b.replica.Status().Serving)
 		require.Empty(t, read)
 		release()
-		r.desk.waitInSync("b", "c")
+		f.registry.waitInSync("b", "c")
 		began := time.Now()
 		require.Equal(t, answered{value: "v"}, <-read)
 		require.Less(t, time.Since(began), 50*time.Millisecond)
@@ -219,12 +219,12 @@ func TestAQuestionAtAPrimaryThatDoesNotServeYet(t *testing.T) {
 // An answer that comes after its question was given up is not taken for that of
 // the next.
 func TestALateAnswerToAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(r, b)
-		r.desk.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		r.desk.tellAll()
-		r.net.SetLink("a", "b", memnet.Link{Delay: 800 * time.Millisecond})
+		outOfSync(f, b)
+		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.tellAll()
+		f.net.SetLink("a", "b", memnet.Link{Delay: 800 * time.Millisecond})
 		require.Error(t, (<-b.reads("k")).err)
 		a.write("k", "new")
 		got := <-b.reads("k")
@@ -235,20 +235,20 @@ func TestALateAnswerToAStandby(t *testing.T) {
 // A primary that has been deposed answers no standby's question, though that
 // standby has not heard of it either.
 func TestAQuestionAtADeposedPrimary(t *testing.T) {
-	inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
+	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.write("k", "old")
-		r.desk.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		r.desk.tellAll()
+		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.tellAll()
 		for _, name := range []string{"a", "b"} {
-			r.desk.mute(name, true)
-			r.net.CutBoth(name, "c")
+			f.registry.mute(name, true)
+			f.net.CutBoth(name, "c")
 		}
-		r.desk.promote("c", "a", "b")
-		r.desk.waitInSync("c")
+		f.registry.promote("c", "a", "b")
+		f.registry.waitInSync("c")
 		c.write("k", "new")
 		got := <-b.reads("k")
 		require.Error(t, got.err, got.value)
-		r.net.HealAll()
+		f.net.HealAll()
 	})
 }
 
@@ -269,7 +269,7 @@ func TestSmallPiecesAreWrittenTogether(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 18, n)
 	require.Equal(t, [][]byte{[]byte("headrecordsnumbers")}, conn.all)
-	_, err = s.write(conn, [][]byte{make([]byte, 10*together)})
+	_, err = s.write(conn, [][]byte{make([]byte, 10*writeBufferBytes)})
 	require.NoError(t, err)
 	require.Len(t, conn.all, 2, "a large piece is not copied")
 }
@@ -292,14 +292,14 @@ func BenchmarkWatched(b *testing.B) {
 }
 
 func benchWrite(b *testing.B, writers, watchers int, named bool) {
-	r := &rig{t: b, net: memnet.New(1), grow: 12}
-	r.desk = newDesk(r)
-	defer r.end()
-	r.addMember("a")
-	r.addMember("b")
-	r.desk.promote("a")
-	r.desk.waitInSync("a", "b")
-	a := r.member("a")
+	f := &fixture{t: b, net: memnet.New(1), grow: 12}
+	f.registry = newFakeRegistry(f)
+	defer f.end()
+	f.addMember("a")
+	f.addMember("b")
+	f.registry.promote("a")
+	f.registry.waitInSync("a", "b")
+	a := f.member("a")
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
 	defer watching.Wait()

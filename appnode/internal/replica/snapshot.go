@@ -21,36 +21,48 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// This file has snapshots. They bound the journal, and fill a standby that cannot catch up from the journal.
+//
+// A snapshot is the encoded published state. That state is committed and never changes, so it is encoded without a
+// lock, while writes go on. Each replica writes snapshots to its own disk, in any role, and then trims its journal.
+//
+// Trimming all records up to the newest snapshot would be the obvious way. But a standby that was away for a moment
+// would then need the whole map. And under load, a standby that has loaded a snapshot would find the records after it
+// trimmed, and would begin again forever. So the journal is trimmed only up to the snapshot before the newest.
+// Records that a connected standby or a transfer (see retention) still needs stay longer, within a limit.
+//
+// A standby fetches a snapshot with an HTTP request of its own. The primary encodes its published state directly into
+// the answer, and does not use its snapshot file. The standby keeps its old journal until the whole snapshot is
+// verified (records.install).
+//
+// A transfer can resume after a break, which matters on a slow link. The primary keeps the state with which it began,
+// and a state always encodes to the same bytes. So the primary encodes it again, and skips what has arrived. That
+// needs no file and no buffer. The checksum at the end covers all parts.
+
 const (
-	// snapshotCheck is how often the growth of the journal is looked at.
-	snapshotCheck = time.Second
-	// holdTimes bounds the journal that is kept for standbys that catch up, as a multiple of
-	// what it grows by between two snapshots.
-	holdTimes = 4
+	// snapshotCheckInterval is how often the growth of the journal is checked.
+	snapshotCheckInterval = time.Second
+	// retentionFactor bounds the journal that is kept for standbys, as a multiple of thresholdBytes.
+	retentionFactor = 4
 )
 
-// snapshots writes snapshots to this disk, sends them to standbys (transfer.go), and trims the journal.
+// snapshots writes snapshots to this disk, trims the journal, and sends snapshots to standbys.
 type snapshots struct {
 	opts      *Options
-	room      *room
+	space     *diskSpace
 	records   *records
 	published *published
 	streams   *streams
 
 	// The goroutine of run owns the fields below.
-	previous protocol.Seq // that of the newest snapshot
-	due      protocol.Seq // the journal before it may go, except for what standbys need
+	newestSeq  protocol.Seq // the seq of the newest snapshot
+	trimBefore protocol.Seq // earlier records may be trimmed, unless a standby needs them
 }
 
-// run writes a snapshot whenever the journal has grown by the size of the last one, and by
-// SnapshotBytes at least. So a byte of the journal costs no more than one of snapshots,
-// however large the map.
-//
-// After each snapshot it trims the journal before the previous one. So a standby that
-// returns finds at least as much journal as a snapshot would bring it. What standbys that
-// catch up need stays longer, except on a full disk: no write ends in another snapshot there.
+// run writes a snapshot whenever the journal has grown by thresholdBytes, until ctx ends. On a full disk it also
+// trims what was kept for standbys: the journal cannot grow there, so no further snapshot would do that.
 func (s *snapshots) run(ctx context.Context) {
-	ticker := time.NewTicker(snapshotCheck)
+	ticker := time.NewTicker(snapshotCheckInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -58,63 +70,68 @@ func (s *snapshots) run(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		s.streams.forgetHolds(time.Now())
-		if s.room.full.Load() {
-			s.check(s.trim(), "journal not trimmed on a full disk")
+		s.streams.expireRetentions(time.Now())
+		if s.space.full.Load() {
+			s.handleError(s.trim(), "journal not trimmed on a full disk")
 		}
-		written := s.records.written.Load()
-		if written-s.records.snapshotAt.Load() < s.every() {
+		written := s.records.writtenBytes.Load()
+		if written-s.records.writtenAtSnapshot.Load() < s.thresholdBytes() {
 			continue
 		}
-		s.records.snapshotAt.Store(written)
-		err := s.renew(ctx)
+		s.records.writtenAtSnapshot.Store(written)
+		err := s.writeAndTrim(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			// The journal still holds everything. The next try is due when that has grown a
-			// little more, however large the map.
-			s.records.snapshotAt.Add(s.opts.SnapshotBytes - s.every())
-			s.check(err, "snapshot not written")
+			// The journal still has all records. Try again after SnapshotBytes more, however large the map is.
+			s.records.writtenAtSnapshot.Add(s.opts.SnapshotBytes - s.thresholdBytes())
+			s.handleError(err, "snapshot not written")
 		}
 	}
 }
 
-// every returns how much the journal grows between two snapshots, in bytes.
-func (s *snapshots) every() int64 { return max(s.opts.SnapshotBytes, s.records.snapshotSize.Load()) }
+// thresholdBytes returns how much the journal grows between two snapshots. It is at least the size of the last
+// snapshot, so that snapshots write no more bytes than the journal does, however large the map is.
+func (s *snapshots) thresholdBytes() int64 {
+	return max(s.opts.SnapshotBytes, s.records.snapshotSize.Load())
+}
 
-// check logs an error, and ends the replica if the journal cannot be used any more.
-func (s *snapshots) check(err error, message string) {
+// handleError logs err unless it is nil, and ends the replica if the journal has become unusable.
+func (s *snapshots) handleError(err error, message string) {
 	if err != nil {
 		s.opts.Log.Error().Err(err).Msg(message)
 		s.records.checkJournal()
 	}
 }
 
-// renew writes a snapshot, and trims the journal before the previous one.
-func (s *snapshots) renew(ctx context.Context) error {
+// writeAndTrim writes a snapshot, and trims the journal before the previous one.
+func (s *snapshots) writeAndTrim(ctx context.Context) error {
 	at, err := s.write(ctx)
 	if err != nil {
 		return err
 	}
-	s.due = s.previous
+	s.trimBefore = s.newestSeq
 	if err := s.trim(); err != nil {
 		return err
 	}
-	s.previous = at
+	s.newestSeq = at
 	return nil
 }
 
+// write writes the published state to the disk as a snapshot, and returns its seq.
 func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 	began := time.Now()
 	view := s.published.view.Load()
-	err := s.opts.Journal.WriteSnapshot(s.meta(view), func(w io.Writer) error { return view.EncodeTo(until{ctx, w}) })
-	s.opts.Metrics.wrote(began, err)
+	encode := func(w io.Writer) error { return view.EncodeTo(contextWriter{ctx, w}) }
+	err := s.opts.Journal.WriteSnapshot(s.meta(view), encode)
+	s.opts.Metrics.observeSnapshotWrite(began, err)
 	if err != nil {
 		return 0, fmt.Errorf("write a snapshot at %s: %w", view.Position(), err)
 	}
 	s.records.snapshotSize.Store(sizeOfSnapshot(view))
-	s.opts.Log.Info().Stringer("position", view.Position()).Int("keys", view.Len()).Dur("took_ms", time.Since(began)).Msg("snapshot written")
+	s.opts.Log.Info().Stringer("position", view.Position()).Int("keys", view.Len()).Dur("took_ms", time.Since(began)).
+		Msg("snapshot written")
 	return view.Position().Seq, nil
 }
 
@@ -125,23 +142,22 @@ func (s *snapshots) meta(view *store.View) journal.Meta {
 	}
 }
 
-// trim removes the journal's records below due that no standby needs.
+// trim removes the records before trimBefore that no standby needs.
 func (s *snapshots) trim() error {
-	if s.due == 0 {
+	if s.trimBefore == 0 {
 		return nil
 	}
-	return s.opts.Journal.Trim(s.keepFrom(s.due))
+	return s.opts.Journal.Trim(s.keepFrom(s.trimBefore))
 }
 
-// keepFrom returns the oldest record that is to stay, where those from seq on would do but
-// for standbys that catch up. A standby begins anew when it needs a record that is gone, and
-// would never be in sync while clients write fast. What is kept for standbys is bounded.
+// keepFrom returns the oldest record to keep: seq, or an earlier one that a standby needs. A standby that is too far
+// behind is ignored, and so are all on a full disk.
 func (s *snapshots) keepFrom(seq protocol.Seq) protocol.Seq {
-	if s.room.full.Load() {
+	if s.space.full.Load() {
 		return seq
 	}
-	keep, limit := seq, holdTimes*s.every()
-	for _, need := range s.streams.needed(time.Now()) {
+	keep, limit := seq, retentionFactor*s.thresholdBytes()
+	for _, need := range s.streams.neededSeqs(time.Now()) {
 		if need < keep && s.opts.Journal.BytesAfter(need-1) <= limit {
 			keep = need
 		}
@@ -149,55 +165,55 @@ func (s *snapshots) keepFrom(seq protocol.Seq) protocol.Seq {
 	return keep
 }
 
-// sizeOfSnapshot returns about how large a snapshot of a state is.
+// sizeOfSnapshot estimates the size of a snapshot of a state, in bytes.
 func sizeOfSnapshot(view *store.View) int64 {
 	_, history := view.History()
 	_, staged, _ := view.Stage()
 	return view.Bytes() + history + staged
 }
 
-// until writes until ctx ends.
-type until struct {
+// contextWriter is a writer that fails once ctx has ended. It interrupts the encoding of a large state.
+type contextWriter struct {
 	ctx context.Context
 	w   io.Writer
 }
 
 // Write implements [io.Writer].
-func (u until) Write(p []byte) (int, error) {
-	if err := u.ctx.Err(); err != nil {
+func (c contextWriter) Write(p []byte) (int, error) {
+	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
-	return u.w.Write(p)
+	return c.w.Write(p)
 }
 
-// The transfer of a snapshot can go on after a break. The primary keeps the state that it began with,
-// and a state always has the same bytes. So it encodes the state again, and leaves out what has
-// arrived. That needs no file and no buffer. The checksum at the end covers all parts.
+// These query parameters and this header let the transfer of a snapshot resume.
 const (
-	paramStandby   = "standby"             // its uuid; without it, the transfer cannot go on
+	paramStandby   = "standby"             // the standby's uuid; without it, no state is kept
 	paramTransfer  = "transfer"            // after a break: the value of headerTransfer
 	paramOffset    = "offset"              // after a break: how many bytes have arrived
-	headerTransfer = "Understudy-Transfer" // of the answer; version 0.1.0 has none
+	headerTransfer = "Understudy-Transfer" // names the transfer; version 0.1.0 does not send it
 )
 
-// snapshotPatience is how long a standby may take no byte of a snapshot: its disk may stall
-// meanwhile. A frozen standby would keep the state and the journal here for ever.
-const snapshotPatience = 30 * time.Second
+// snapshotStallTimeout is how long a standby may read nothing of a snapshot, for example because its disk stalls.
+// Without a limit, a frozen standby would keep the state and the journal here forever. A standby waits as long for
+// the first byte.
+const snapshotStallTimeout = 30 * time.Second
 
-// send sends the published state to a standby, or the rest of an earlier one.
+// send sends the published state to a standby, or the rest of an interrupted transfer.
 func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
-	h, state, offset, err := s.transferOf(req)
+	r, state, offset, err := s.transferOf(req)
 	if err != nil {
 		web.WriteError(w, err)
 		return
 	}
-	defer s.streams.sent(h)
+	defer s.streams.finishSending(r)
 	w.Header().Set("Content-Type", "application/octet-stream")
-	w.Header().Set("Connection", "close") // its deadlines stay with it
-	w.Header().Set(headerTransfer, h.id)
-	done := s.opts.Metrics.send()
-	encode := func(w io.Writer) error { return state.EncodeTo(until{req.Context(), w}) }
-	err = s.opts.Journal.StreamSnapshot(countedWriter{patient{w}, s.opts.Metrics.sentBytes}, offset, s.meta(state), encode)
+	w.Header().Set("Connection", "close") // The write deadline must not affect a later request.
+	w.Header().Set(headerTransfer, r.id)
+	done := s.opts.Metrics.beginSend()
+	encode := func(w io.Writer) error { return state.EncodeTo(contextWriter{req.Context(), w}) }
+	out := countedWriter{deadlineWriter{w}, s.opts.Metrics.sentBytes}
+	err = s.opts.Journal.StreamSnapshot(out, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
 		// The standby sees a snapshot without its end and asks again.
@@ -205,67 +221,74 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// transferOf returns the transfer that a request begins or resumes.
-func (s *snapshots) transferOf(req *http.Request) (h *hold, state *store.View, offset uint64, err error) {
+// transferOf begins or resumes the transfer that a request asks for. The offset is the number of bytes that the
+// standby has already.
+func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.View, offset uint64, err error) {
 	query := req.URL.Query()
 	if !query.Has(paramTransfer) {
 		state = s.published.view.Load()
-		return s.streams.beginTransfer(state.Position().Seq, protocol.UUID(query.Get(paramStandby)), state), state, 0, nil
+		r = s.streams.beginTransfer(state.Position().Seq, protocol.UUID(query.Get(paramStandby)), state)
+		return r, state, 0, nil
 	}
-	if offset, err = strconv.ParseUint(query.Get(paramOffset), 10, 64); err != nil {
+	offset, err = strconv.ParseUint(query.Get(paramOffset), 10, 64)
+	if err != nil {
 		return nil, nil, 0, problem.Errorf(problem.BadRequest, "the offset in a snapshot must be a number: %v", err)
 	}
-	if h, state = s.streams.resumeTransfer(query.Get(paramTransfer)); h == nil {
+	r, state = s.streams.resumeTransfer(query.Get(paramTransfer))
+	if r == nil {
 		return nil, nil, 0, problem.Errorf(problem.NotFound, "%s does not keep that snapshot any more", s.opts.Name)
 	}
-	return h, state, offset, nil
+	return r, state, offset, nil
 }
 
-// patient is an answer that is given up when its reader takes nothing of it.
-type patient struct{ http.ResponseWriter }
+// deadlineWriter is an HTTP answer on which each write may take snapshotStallTimeout.
+type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].
-func (p patient) Write(b []byte) (int, error) {
-	// An answer without deadlines has no connection, and does not wait.
-	_ = http.NewResponseController(p.ResponseWriter).SetWriteDeadline(time.Now().Add(snapshotPatience))
-	return p.ResponseWriter.Write(b)
+func (w deadlineWriter) Write(b []byte) (int, error) {
+	// The error is ignored: a ResponseWriter without deadlines has no connection, and does not block.
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
+	return w.ResponseWriter.Write(b)
 }
 
-// errNotFilled tells that a snapshot of the primary's could not replace this copy.
-var errNotFilled = errors.New("this copy was not filled")
+// errSnapshotFailed means that the primary's snapshot could not be fetched or installed.
+var errSnapshotFailed = errors.New("this copy was not filled")
 
-// errFilled tells that one has, and that the records after it are next.
-var errFilled = errors.New("reconnecting with the snapshot installed")
+// errSnapshotInstalled is no failure. It ends an attempt to follow the primary, so that the next one asks for the
+// records after the snapshot.
+var errSnapshotInstalled = errors.New("reconnecting with the snapshot installed")
 
-// fetchSnapshot replaces this copy by the primary's snapshot. It runs when no other
-// goroutine writes the journal.
-func (f *standby) fetchSnapshot(ctx context.Context, primary protocol.UUID, welcome welcomeMessage) error {
-	address, ok := f.opts.Address(primary)
+// fetchSnapshot replaces this copy by the primary's snapshot. It never returns nil: success is errSnapshotInstalled.
+// No syncer may be running.
+func (s *standby) fetchSnapshot(ctx context.Context, primary protocol.UUID, welcome welcomeMessage) error {
+	address, ok := s.opts.Address(primary)
 	if !ok {
 		return errors.New("the primary's address is not known any more")
 	}
-	f.opts.Log.Warn().Uint64("have", uint64(welcome.Part)).Msg("the primary's journal no longer reaches back, fetching a snapshot")
-	done := f.opts.Metrics.fetch()
-	err := f.fetchFrom(ctx, address)
+	s.opts.Log.Warn().Uint64("have", uint64(welcome.CommonEnd)).
+		Msg("the primary's journal no longer reaches back, fetching a snapshot")
+	done := s.opts.Metrics.beginFetch()
+	err := s.fetchFrom(ctx, address)
 	done(err)
 	if err != nil {
-		return fmt.Errorf("%w: %w", errNotFilled, err)
+		return fmt.Errorf("%w: %w", errSnapshotFailed, err)
 	}
-	return errFilled
+	return errSnapshotInstalled
 }
 
-func (f *standby) fetchFrom(ctx context.Context, address string) error {
-	transport := &http.Transport{DialContext: f.dialImpatient, DisableCompression: true}
+func (s *standby) fetchFrom(ctx context.Context, address string) error {
+	transport := &http.Transport{DialContext: s.dialSnapshot, DisableCompression: true}
 	defer transport.CloseIdleConnections()
-	d := &download{ctx: ctx, standby: f, client: &http.Client{Transport: access.Transport(transport)}, address: address}
+	client := &http.Client{Transport: access.Transport(transport)}
+	d := &download{ctx: ctx, standby: s, client: client, address: address}
 	if err := d.open(); err != nil {
 		return err
 	}
-	defer func() { _ = d.body.Close() }() // that of the last request
-	return f.records.install(countedReader{d, f.opts.Metrics.fetchBytes})
+	defer func() { _ = d.body.Close() }() // Each resumption replaces d.body.
+	return s.records.install(countedReader{d, s.opts.Metrics.fetchBytes})
 }
 
-// download is a snapshot on its way from the primary. It goes on after a break: see transfer.go.
+// download reads a snapshot from the primary. It resumes after a break, which its reader does not notice.
 type download struct {
 	ctx     context.Context
 	standby *standby
@@ -273,9 +296,9 @@ type download struct {
 	address string
 
 	body    io.ReadCloser
-	id      string    // of the transfer; "": the primary cannot resume it
-	arrived int64     // bytes
-	brokeAt time.Time // zero if bytes have arrived since the last break
+	id      string    // names the transfer; empty if the primary cannot resume it
+	offset  int64     // how many bytes have arrived
+	brokeAt time.Time // when the present break began; zero if there is none
 }
 
 // open requests the bytes that have not arrived.
@@ -284,9 +307,10 @@ func (d *download) open() error {
 	query := url.Values{"map": {strconv.FormatUint(uint64(o.Map), 10)}, paramStandby: {string(o.Me.UUID)}}
 	if d.id != "" {
 		query.Set(paramTransfer, d.id)
-		query.Set(paramOffset, strconv.FormatInt(d.arrived, 10))
+		query.Set(paramOffset, strconv.FormatInt(d.offset, 10))
 	}
-	req, err := http.NewRequestWithContext(d.ctx, http.MethodGet, "http://"+d.address+wire.PathSnapshot+"?"+query.Encode(), nil)
+	target := "http://" + d.address + wire.PathSnapshot + "?" + query.Encode()
+	req, err := http.NewRequestWithContext(d.ctx, http.MethodGet, target, nil)
 	if err != nil {
 		return err
 	}
@@ -296,7 +320,7 @@ func (d *download) open() error {
 	}
 	switch id := res.Header.Get(headerTransfer); {
 	case res.StatusCode != http.StatusOK:
-		body, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10)) // the status tells enough
+		body, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10)) // Without a body, the status is enough.
 		err = web.ParseError(res.StatusCode, res.Header, body)
 	case d.id != "" && id != d.id:
 		err = problem.Errorf(problem.NotFound, "another process answers at %s", d.address)
@@ -304,11 +328,11 @@ func (d *download) open() error {
 		d.body, d.id = res.Body, id
 		return nil
 	}
-	_ = res.Body.Close() // it is given up either way
+	_ = res.Body.Close()
 	return err
 }
 
-// Read implements [io.Reader]. A snapshot marks its own end, so even the end of an answer is a break.
+// Read implements [io.Reader]. A snapshot marks its own end, and its reader stops there. So even io.EOF is a break.
 func (d *download) Read(b []byte) (int, error) {
 	for {
 		n, err := d.body.Read(b)
@@ -316,8 +340,9 @@ func (d *download) Read(b []byte) (int, error) {
 			d.brokeAt = time.Time{}
 			d.standby.trouble.Store(nil)
 		}
-		if d.arrived += int64(n); n > 0 || err == nil {
-			return n, nil // the next call has the error again
+		d.offset += int64(n)
+		if n > 0 || err == nil {
+			return n, nil // If there was an error, the next read returns it again.
 		}
 		if err = d.resume(err); err != nil {
 			return 0, err
@@ -325,53 +350,57 @@ func (d *download) Read(b []byte) (int, error) {
 	}
 }
 
-// resume asks for the rest, until the primary sends it, refuses it, or cannot keep it any more.
+// resume requests the rest of the snapshot after a break. It tries until the primary sends or refuses it, or
+// resumeTimeout has passed.
 func (d *download) resume(cause error) error {
-	_ = d.body.Close() // it is broken
+	_ = d.body.Close()
 	if d.id == "" || d.ctx.Err() != nil {
 		return cause
 	}
 	if d.brokeAt.IsZero() {
 		d.brokeAt = time.Now()
-		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.arrived).Msg("snapshot interrupted, asking for the rest")
+		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot interrupted, asking for the rest")
 	}
-	for problem.CodeOf(cause) == "" && time.Since(d.brokeAt) < resumeFor {
-		d.standby.trouble.Store(new(fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.arrived), cause)))
-		if err := wake.Sleep(d.ctx, min(refillPause+time.Since(d.brokeAt), silence)); err != nil {
+	for problem.CodeOf(cause) == "" && time.Since(d.brokeAt) < resumeTimeout {
+		trouble := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)
+		d.standby.trouble.Store(&trouble)
+		if err := wake.Sleep(d.ctx, min(minRefetchDelay+time.Since(d.brokeAt), silenceTimeout)); err != nil {
 			return err
 		}
-		if cause = d.open(); cause == nil {
+		cause = d.open()
+		if cause == nil {
 			return nil
 		}
 	}
 	return cause
 }
 
-// dialImpatient dials a connection on which no read waits for longer than silence, once the answer has begun: a
-// transfer that stalls on a half-open connection must end, so that it can go on on a new one.
-func (f *standby) dialImpatient(ctx context.Context, network, address string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, f.atLeast(silence))
+// dialSnapshot dials a connection whose reads time out. A transfer that stalls on a half-open connection must fail,
+// so that it can resume on a new one.
+func (s *standby) dialSnapshot(ctx context.Context, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.linkTimeout(silenceTimeout))
 	defer cancel()
-	conn, err := f.opts.Dial(ctx, network, address)
+	conn, err := s.opts.Dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &impatient{Conn: conn, silence: f.atLeast(silence)}, nil
+	return &deadlineConn{Conn: conn, timeout: s.linkTimeout(silenceTimeout)}, nil
 }
 
-// impatient is a connection for one answer. The primary may take many seconds before it begins: it has to sort a long
-// history. If it dies meanwhile, the next one ends the wait.
-type impatient struct {
+// deadlineConn is a connection for one snapshot, with a deadline for each read. The first byte may take
+// snapshotStallTimeout, because the primary may have to sort a long history first. If the primary dies meanwhile, the
+// failover ends the role, and with it the wait.
+type deadlineConn struct {
 	net.Conn
-	silence time.Duration
-	begun   bool
+	timeout time.Duration
+	begun   bool // the first byte has arrived
 }
 
 // Read implements [net.Conn].
-func (c *impatient) Read(b []byte) (int, error) {
-	limit := snapshotPatience
+func (c *deadlineConn) Read(b []byte) (int, error) {
+	limit := snapshotStallTimeout
 	if c.begun {
-		limit = c.silence
+		limit = c.timeout
 	}
 	if err := c.SetReadDeadline(time.Now().Add(limit)); err != nil {
 		return 0, err

@@ -24,43 +24,43 @@ func stall(t *testing.T, m *member, op string) (release func()) {
 func holdsOf(m *member) int {
 	core := m.replica.core.lock()
 	defer core.unlock()
-	return len(m.replica.streams.holds)
+	return len(m.replica.streams.retentions)
 }
 
 // grow writes to a member, without pause for long, as much as it takes to write
 // n snapshots and to trim after each. Every write must be answered at once.
-func grow(r *rig, m *member, n int) {
+func grow(f *fixture, m *member, n int) {
 	from := m.disk.Calls("journal snapshot")
 	for range n {
 		began := time.Now()
 		m.fill("fill-0", 3*testSnapshot)
-		require.Less(r.t, time.Since(began), time.Second, "a write has waited")
-		time.Sleep(2 * snapshotCheck)
+		require.Less(f.t, time.Since(began), time.Second, "a write has waited")
+		time.Sleep(2 * snapshotCheckInterval)
 	}
-	require.Greater(r.t, m.disk.Calls("journal snapshot"), from)
+	require.Greater(f.t, m.disk.Calls("journal snapshot"), from)
 }
 
 // A standby that takes long to install a snapshot finds that the journal still
 // reaches back to it, whatever clients wrote meanwhile: else it would begin anew,
 // for ever.
 func TestTheJournalIsKeptForWhoInstallsASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		release := stall(t, b, "journal install")
 		b.start()
-		r.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
+		f.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
 		needs := a.journal.Last().Seq + 1 // the snapshot is of all there is
-		grow(r, a, 7)
+		grow(f, a, 7)
 		require.LessOrEqual(t, a.journal.First(), needs, "nothing that it needs is trimmed")
 		release()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Equal(t, 1, holdsOf(a), "one snapshot did")
-		grow(r, a, 3)
-		time.Sleep(holdFor)
-		grow(r, a, 3)
+		grow(f, a, 3)
+		time.Sleep(installTimeout)
+		grow(f, a, 3)
 		require.Greater(t, a.journal.First(), needs, "it is kept no longer than that")
 		require.Zero(t, holdsOf(a))
 	})
@@ -68,22 +68,22 @@ func TestTheJournalIsKeptForWhoInstallsASnapshot(t *testing.T) {
 
 // So it does for one that is connected and far behind.
 func TestTheJournalIsKeptForWhoCatchesUp(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		a.fill("fill-0", 3*testSnapshot)
 		release := stall(t, b, "journal sync")
 		b.start()
-		r.eventually("it is connected", func() bool {
+		f.eventually("it is connected", func() bool {
 			core := a.replica.core.lock()
 			defer core.unlock()
 			return len(a.replica.streams.conns) == 1
 		})
-		grow(r, a, 4)
+		grow(f, a, 4)
 		require.EqualValues(t, 1, a.journal.First())
 		release()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Zero(t, holdsOf(a), "no snapshot was needed")
 	})
 }
@@ -91,32 +91,32 @@ func TestTheJournalIsKeptForWhoCatchesUp(t *testing.T) {
 // holdJournal begins a transfer to a standby that cannot resume it.
 func holdJournal(m *member, seq protocol.Seq) (sent func()) {
 	h := m.replica.streams.beginTransfer(seq, "", nil)
-	return func() { m.replica.streams.sent(h) }
+	return func() { m.replica.streams.finishSending(h) }
 }
 
 func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
-	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
-		a := r.member("a")
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
+		a := f.member("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		a.fill("fill-0", 2*testSnapshot)
 		last := a.journal.Last().Seq
 		sent := holdJournal(a, 5)
 		require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
 		require.EqualValues(t, 3, a.replica.snapshots.keepFrom(3), "a hold lets nothing go")
-		a.replica.room.full.Store(true)
+		a.replica.space.full.Store(true)
 		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "a full disk needs the room")
-		a.replica.room.full.Store(false)
+		a.replica.space.full.Store(false)
 
 		sent()
 		require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
-		time.Sleep(holdFor)
+		time.Sleep(installTimeout)
 		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "the standby has not come")
 
 		defer holdJournal(a, 5)()
-		for a.journal.BytesAfter(5) <= holdTimes*a.replica.snapshots.every() {
+		for a.journal.BytesAfter(5) <= retentionFactor*a.replica.snapshots.thresholdBytes() {
 			require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
-			time.Sleep(2 * snapshotCheck) // it is kept while snapshots are written
+			time.Sleep(2 * snapshotCheckInterval) // it is kept while snapshots are written
 			a.fill("fill-0", testSnapshot)
 		}
 		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "too much would be kept")
@@ -126,18 +126,18 @@ func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
 // Journal that is kept for a standby fills the disk, and nothing that is written
 // then ends in another snapshot: it goes all the same, and writes go on.
 func TestAFullDiskKeepsNothingForStandbys(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		stall(t, b, "journal install")
 		b.start()
-		r.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
+		f.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
 		needs := a.journal.Last().Seq + 1
-		grow(r, a, 7)
+		grow(f, a, 7)
 		require.LessOrEqual(t, a.journal.First(), needs)
-		fillDisk(r, a)
-		time.Sleep(2 * snapshotCheck)
+		fillDisk(f, a)
+		time.Sleep(2 * snapshotCheckInterval)
 		require.Greater(t, a.journal.First(), needs)
 		a.disk.Heal("journal prepare")
 		a.replica.CheckRoom()
@@ -147,12 +147,12 @@ func TestAFullDiskKeepsNothingForStandbys(t *testing.T) {
 
 // Where nothing is written nothing is trimmed, and yet standbys may come and go.
 func TestWhoDoesNotComeIsForgottenWhereNothingIsWritten(t *testing.T) {
-	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
-		a := r.member("a")
+	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
+		a := f.member("a")
 		for range 5 {
 			holdJournal(a, 5)()
 			require.Equal(t, 1, holdsOf(a))
-			time.Sleep(holdFor + 2*snapshotCheck)
+			time.Sleep(installTimeout + 2*snapshotCheckInterval)
 		}
 		require.Zero(t, holdsOf(a))
 	})
@@ -160,23 +160,23 @@ func TestWhoDoesNotComeIsForgottenWhereNothingIsWritten(t *testing.T) {
 
 // A standby that is frozen in the middle of a snapshot keeps nothing for ever.
 func TestASnapshotToAFrozenStandbyIsGivenUp(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		for i := range 8 { // more than the connection holds
 			a.fill(fmt.Sprintf("more-%d", i), testSnapshot)
 		}
-		r.net.SetLink(a.name, b.name, memnet.Link{Rate: testSnapshot})
+		f.net.SetLink(a.name, b.name, memnet.Link{Rate: testSnapshot})
 		b.start()
-		r.eventually("the snapshot is on its way", func() bool { return holdsOf(a) == 1 })
-		r.net.Freeze(b.name)
-		time.Sleep(2*snapshotPatience + resumeFor)
-		require.Empty(t, a.replica.streams.needed(time.Now()))
-		r.net.Unfreeze(b.name)
-		r.net.HealAll()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.eventually("the snapshot is on its way", func() bool { return holdsOf(a) == 1 })
+		f.net.Freeze(b.name)
+		time.Sleep(2*snapshotStallTimeout + resumeTimeout)
+		require.Empty(t, a.replica.streams.neededSeqs(time.Now()))
+		f.net.Unfreeze(b.name)
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
@@ -185,16 +185,16 @@ func TestASnapshotToAFrozenStandbyIsGivenUp(t *testing.T) {
 func TestWritersDoNotWaitForSnapshots(t *testing.T) {
 	for _, op := range []string{"journal snapshot", "journal snapshot write", "journal trim"} {
 		t.Run(op, func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				stall(t, a, op)
 				for i := range 6 {
 					began := time.Now()
 					a.fill(fmt.Sprintf("fill-%d", i%2), 3*testSnapshot)
 					require.Less(t, time.Since(began), 100*time.Millisecond)
-					time.Sleep(2 * snapshotCheck)
+					time.Sleep(2 * snapshotCheckInterval)
 				}
 				require.Positive(t, a.disk.Calls(op), "it has waited since")
-				r.sameState(a, b)
+				f.sameState(a, b)
 			})
 		})
 	}
@@ -202,25 +202,25 @@ func TestWritersDoNotWaitForSnapshots(t *testing.T) {
 
 // A map that is large is written out as seldom as it is large.
 func TestSnapshotsOfALargeMapAreSeldom(t *testing.T) {
-	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
-		a := r.member("a")
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
+		a := f.member("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		for i := range 8 {
 			a.fill(fmt.Sprintf("part-%d", i), 2*testSnapshot)
-			time.Sleep(2 * snapshotCheck)
+			time.Sleep(2 * snapshotCheckInterval)
 		}
 		view := a.replica.published.view.Load()
 		require.Greater(t, view.Bytes(), int64(8*testSnapshot))
-		time.Sleep(2 * snapshotCheck)
-		at, wrote := a.replica.records.snapshotAt.Load(), int64(0)
+		time.Sleep(2 * snapshotCheckInterval)
+		at, wrote := a.replica.records.writtenAtSnapshot.Load(), int64(0)
 		for n := range 3 {
-			for began := a.replica.records.written.Load(); a.replica.records.snapshotAt.Load() == at; time.Sleep(2 * snapshotCheck) {
+			for began := a.replica.records.writtenBytes.Load(); a.replica.records.writtenAtSnapshot.Load() == at; time.Sleep(2 * snapshotCheckInterval) {
 				a.fill("part-0", testSnapshot/2)
-				wrote = a.replica.records.written.Load() - began
+				wrote = a.replica.records.writtenBytes.Load() - began
 				require.Less(t, wrote, 4*view.Bytes())
 			}
-			at = a.replica.records.snapshotAt.Load()
+			at = a.replica.records.writtenAtSnapshot.Load()
 			if n > 0 {
 				require.GreaterOrEqual(t, wrote, view.Bytes()/2)
 			}
@@ -230,16 +230,16 @@ func TestSnapshotsOfALargeMapAreSeldom(t *testing.T) {
 
 // A process that is ended often writes its snapshots all the same.
 func TestWhatWasWrittenBeforeARestartCounts(t *testing.T) {
-	inRig(t, []string{"a"}, func(t *testing.T, r *rig) {
-		a := r.member("a")
-		r.desk.promote("a")
+	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
+		a := f.member("a")
+		f.registry.promote("a")
 		for i := range 12 {
-			r.desk.waitInSync("a")
+			f.registry.waitInSync("a")
 			a.fill("fill", testSnapshot/3)
-			time.Sleep(2 * snapshotCheck)
+			time.Sleep(2 * snapshotCheckInterval)
 			a.stop()
 			a.start()
-			r.desk.promote("a")
+			f.registry.promote("a")
 			if a.journal.First() > 1 {
 				return
 			}
@@ -252,7 +252,7 @@ func TestWhatWasWrittenBeforeARestartCounts(t *testing.T) {
 func keptStates(m *member) (n int) {
 	core := m.replica.core.lock()
 	defer core.unlock()
-	for _, h := range m.replica.streams.holds {
+	for _, h := range m.replica.streams.retentions {
 		if h.state != nil {
 			n++
 		}
@@ -261,28 +261,28 @@ func keptStates(m *member) (n int) {
 }
 
 // loadSlowly has b begin to load a snapshot of a, which takes about twenty seconds.
-func loadSlowly(r *rig, a, b *member) {
+func loadSlowly(f *fixture, a, b *member) {
 	b.crash()
-	r.desk.waitInSync("a")
-	trimmed(r, a)
-	r.net.SetLink("a", "b", memnet.Link{Rate: int(sizeOfSnapshot(a.replica.published.view.Load()) / 20)})
+	f.registry.waitInSync("a")
+	trimmed(f, a)
+	f.net.SetLink("a", "b", memnet.Link{Rate: int(sizeOfSnapshot(a.replica.published.view.Load()) / 20)})
 	b.start()
-	r.eventually("the snapshot is on its way", func() bool { return keptStates(a) == 1 })
+	f.eventually("the snapshot is on its way", func() bool { return keptStates(a) == 1 })
 }
 
 func TestASnapshotGoesOnAfterEachBreak(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		loadSlowly(r, a, b)
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		loadSlowly(f, a, b)
 		for i := 0; b.journal.First() == 1; i++ {
 			require.Less(t, i, 40, "each connection brings a part")
 			require.Equal(t, 1, holdsOf(a), "it is one transfer")
 			time.Sleep(3 * time.Second)
 			a.write(fmt.Sprint("meanwhile", i), "v")
-			r.net.Reset("a", "b")
+			f.net.Reset("a", "b")
 		}
-		r.net.HealAll()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Zero(t, keptStates(a))
 	})
 }
@@ -291,20 +291,20 @@ func TestHowLongABreakMayLast(t *testing.T) {
 	for _, c := range []struct {
 		lasts   time.Duration
 		resumed bool
-	}{{resumeFor - 10*time.Second, true}, {resumeFor + snapshotPatience + 10*time.Second, false}} {
+	}{{resumeTimeout - 10*time.Second, true}, {resumeTimeout + snapshotStallTimeout + 10*time.Second, false}} {
 		t.Run(c.lasts.String(), func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
-				loadSlowly(r, a, b)
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+				loadSlowly(f, a, b)
 				time.Sleep(5 * time.Second)
-				first := a.replica.streams.needed(time.Now())
-				r.net.CutBoth("a", "b")
+				first := a.replica.streams.neededSeqs(time.Now())
+				f.net.CutBoth("a", "b")
 				a.write("meanwhile", "v")
 				time.Sleep(c.lasts)
 				require.NotEmpty(t, b.replica.Status().Trouble)
 				require.Equal(t, c.resumed, keptStates(a) == 1)
-				r.net.HealAll()
-				r.desk.waitInSync("a", "b")
-				r.sameState(a, b)
+				f.net.HealAll()
+				f.registry.waitInSync("a", "b")
+				f.sameState(a, b)
 				require.Equal(t, c.resumed, b.journal.First() == first[0], "it has the snapshot that it began with")
 			})
 		})
@@ -312,8 +312,8 @@ func TestHowLongABreakMayLast(t *testing.T) {
 }
 
 func TestAStandbyThatBeginsAgainHasOneStateKept(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		loadSlowly(r, a, b)
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		loadSlowly(f, a, b)
 		for range 3 {
 			b.crash()
 			b.start()

@@ -29,176 +29,174 @@ import (
 
 // Bounds of a standby's waits.
 const (
-	// dialTimeout bounds the way to the primary, up to the welcome.
+	// dialTimeout bounds the dial and the upgrade of a stream's connection.
 	dialTimeout = time.Second
-	// steadyAfter is how long a stream must last for its end to be news. After shorter ones
-	// the standby dials with growing pauses.
-	steadyAfter = time.Second
-	// roomCheck is how often a standby with a full disk looks for room.
-	roomCheck = time.Second
-	// refillPause is how long a standby waits before it fetches another snapshot after one
-	// that could not be installed. It doubles up to refillPatience: where there is no room
-	// for a snapshot, the primary must not send it without end.
-	refillPause    = 100 * time.Millisecond
-	refillPatience = 30 * time.Second
+	// stableStreamAge is how long a stream must have lasted for its end to count as a new fault. After shorter ones,
+	// the delay before the next dial grows.
+	stableStreamAge = time.Second
+	// spaceCheckInterval is how often a replica that waits for a full disk tries again.
+	spaceCheckInterval = time.Second
+	// The delay after a snapshot that could not be installed doubles from minRefetchDelay to maxRefetchDelay.
+	// Otherwise the primary would send snapshots without pause to a standby that has no space for them.
+	minRefetchDelay = 100 * time.Millisecond
+	maxRefetchDelay = 30 * time.Second
 )
 
-// redialPauses is how long a standby waits before it dials again; the last one is repeated.
-var redialPauses = []time.Duration{0, 5, 10, 20, 40, 50}
+// redialDelays are the delays before each new dial, in units of redialUnit. The last one is repeated.
+var redialDelays = []time.Duration{0, 5, 10, 20, 40, 50}
 
 const redialUnit = time.Millisecond
 
-// standby is what a replica does as standby: it takes the primary's stream and, in a chain, passes the
-// records on to the next standby. Its methods may be called in any role.
+// standby is the part of a replica that follows a primary. It exists in every role, and has a stream only as a
+// standby.
 type standby struct {
 	opts      *Options
 	core      *core
 	settings  *settings
-	room      *room
+	space     *diskSpace
 	records   *records
 	published *published
 
-	rerouted wake.Bell // the place in the chain may have changed
-	heard    *moment   // when the last frame of the primary came, of the one followed now
-	// connected mirrors stream for readers that take no lock.
+	routeChanged wake.Bell  // wakes followChain after a new configuration or topology
+	lastHeard    *timestamp // when the last frame of the present primary arrived
+	// connected mirrors whether stream is set, for readers that take no lock.
 	connected atomic.Bool
-	// far is true if this replica or its primary is a follower's.
-	far atomic.Bool
-	// trouble is why the last try to follow the primary failed. It is nil once the primary has welcomed this
-	// replica, unless a snapshot could not be loaded.
+	// slowLink is set if this node or its primary's node is a follower.
+	slowLink atomic.Bool
+	// trouble is why the last attempt to follow the primary failed, for the status. The next welcome clears it,
+	// unless it is about a snapshot that could not be installed.
 	trouble atomic.Pointer[error]
 
-	// The lock of the core guards the fields below.
-	stream *incoming    // nil: there is none that the primary has welcomed
-	query  *commitQuery // to be sent next; nil: no read waits for one
+	// The core's lock guards the fields below.
+	stream *incomingStream // nil unless a stream from the primary is running
+	query  *commitQuery    // the query that is sent next; nil if no read waits for one
 }
 
-// begin begins to follow a primary. It returns the work of the goroutine that does it.
-func (f *standby) begin(primary protocol.UUID) (work func(context.Context)) {
-	core := f.core.lock()
+// begin begins the role of a standby, and returns the function that runs it.
+func (s *standby) begin(primary protocol.UUID) (work func(context.Context)) {
+	core := s.core.lock()
 	epoch := core.Accepted()
 	core.unlock()
-	f.opts.Log.Info().Str("primary", f.opts.NameOf(primary)).Uint64("epoch", uint64(epoch)).Msg("following the primary")
-	f.heard.forget()
-	return func(ctx context.Context) { f.follow(ctx, primary) }
+	s.opts.Log.Info().Str("primary", s.opts.NameOf(primary)).Uint64("epoch", uint64(epoch)).Msg("following the primary")
+	s.lastHeard.clear()
+	return func(ctx context.Context) { s.follow(ctx, primary) }
 }
 
-// follow keeps the one stream from the primary alive.
-func (f *standby) follow(ctx context.Context, primary protocol.UUID) {
-	defer f.room.stuck.Store(false)
-	defer f.trouble.Store(nil)
-	var broken daemon.Lasting
-	refill := refillPause
+// follow keeps a stream from the primary open until ctx ends. After each failure it connects again.
+func (s *standby) follow(ctx context.Context, primary protocol.UUID) {
+	defer s.space.smallFileBlocked.Store(false)
+	defer s.trouble.Store(nil)
+	var failures daemon.Lasting
+	refetchDelay := minRefetchDelay
 	for attempt := 0; ctx.Err() == nil; attempt++ {
-		lasted, err := f.followOnce(ctx, primary)
+		lasted, err := s.followOnce(ctx, primary)
 		if errors.Is(err, replication.ErrHistoryLost) {
-			f.core.die(err) // the node sets this copy aside and begins anew
+			s.core.fail(err) // The node sets this copy aside, and starts with an empty one.
 			return
 		}
-		if lasted >= steadyAfter {
-			attempt, refill = 0, refillPause
-			broken.End()
-			f.opts.Changed() // the monitors learn at once that this standby is up
+		if lasted >= stableStreamAge {
+			attempt, refetchDelay = 0, minRefetchDelay
+			failures.End()
+			s.opts.Changed() // The monitors learn at once that this standby is still up.
 		}
 		if ctx.Err() == nil {
-			broken.Event(&f.opts.Log, fmt.Sprint(err)).Err(err).Str("primary", f.opts.NameOf(primary)).Msg("stream from the primary ended")
+			failures.Event(&s.opts.Log, fmt.Sprint(err)).Err(err).Str("primary", s.opts.NameOf(primary)).
+				Msg("stream from the primary ended")
 		}
 		switch {
-		case errors.Is(err, errFilled):
-			f.trouble.Store(nil)
+		case errors.Is(err, errSnapshotInstalled):
+			s.trouble.Store(nil)
 		case err != nil:
-			f.trouble.Store(&err)
+			s.trouble.Store(&err)
 		}
-		if errors.Is(err, errNotFilled) {
-			_ = wake.Sleep(ctx, refill)
-			refill = min(2*refill, refillPatience)
+		if errors.Is(err, errSnapshotFailed) {
+			_ = wake.Sleep(ctx, refetchDelay)
+			refetchDelay = min(2*refetchDelay, maxRefetchDelay)
 		}
 		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-			f.opts.Siblings.awaitRedial(ctx)
+			s.opts.Siblings.awaitRedial(ctx)
 		}
-		_ = wake.Sleep(ctx, redialPause(attempt))
-		f.awaitRoom(ctx, err)
+		_ = wake.Sleep(ctx, redialDelay(attempt))
+		s.awaitDiskSpace(ctx, err)
 	}
 }
 
-func redialPause(failed int) time.Duration {
-	return redialPauses[min(failed, len(redialPauses)-1)] * redialUnit
+func redialDelay(failed int) time.Duration {
+	return redialDelays[min(failed, len(redialDelays)-1)] * redialUnit
 }
 
-// awaitRoom waits for room if that is what ended the stream: without it, the next one would
-// bring only what cannot be kept.
-func (f *standby) awaitRoom(ctx context.Context, err error) {
-	if f.room.stuck.Load() {
-		_ = wake.Sleep(ctx, roomCheck) // the next try shows whether there is room
+// awaitDiskSpace waits for space if a full disk has ended the stream. A new stream would only bring records that
+// cannot be stored.
+func (s *standby) awaitDiskSpace(ctx context.Context, err error) {
+	if s.space.smallFileBlocked.Load() {
+		_ = wake.Sleep(ctx, spaceCheckInterval) // Only the next attempt shows whether the small file fits.
 		return
 	}
-	for disk.IsFull(err) && ctx.Err() == nil && f.room.reserve(maxBatch) != nil {
-		_ = wake.Sleep(ctx, roomCheck)
+	for disk.IsFull(err) && ctx.Err() == nil && s.space.reserve(maxBatchBytes) != nil {
+		_ = wake.Sleep(ctx, spaceCheckInterval)
 	}
 }
 
-// followOnce dials, shakes hands and takes records until the connection ends. It tells how
-// long the stream lasted.
-func (f *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted time.Duration, err error) {
-	core := f.core.lock()
-	f.far.Store(f.opts.Follower || core.MapConfig().IsFollower(primary))
+// followOnce connects to the primary, and cuts off the records that the primary does not have. Then it runs the
+// stream until it ends, or fetches a snapshot. It returns how long the stream ran.
+func (s *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted time.Duration, err error) {
+	core := s.core.lock()
+	s.slowLink.Store(s.opts.Follower || core.MapConfig().IsFollower(primary))
 	core.unlock()
-	conn, in, err := f.dial(ctx, primary, url.Values{})
+	conn, in, err := s.dial(ctx, primary, url.Values{})
 	if err != nil {
 		return 0, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	id, welcome, err := f.handshake(conn, in)
+	id, welcome, err := s.handshake(conn, in)
 	if err != nil {
 		return 0, err
 	}
-	if last := f.trouble.Load(); last != nil && !errors.Is(*last, errNotFilled) {
-		f.trouble.Store(nil)
+	if last := s.trouble.Load(); last != nil && !errors.Is(*last, errSnapshotFailed) {
+		s.trouble.Store(nil)
 	}
-	// What the primary does not have is set aside also where a snapshot is to replace
-	// everything.
-	if err := f.records.cut(welcome.Part); err != nil {
+	// The cut also precedes a snapshot, so that these records are saved to a file before the journal is replaced.
+	if err := s.records.cut(welcome.CommonEnd); err != nil {
 		return 0, err
 	}
 	if welcome.Snapshot {
-		_ = conn.Close() // the primary ends its side, too
-		return 0, f.fetchSnapshot(ctx, primary, welcome)
+		_ = conn.Close() // The stream has no further use, at the primary either.
+		return 0, s.fetchSnapshot(ctx, primary, welcome)
 	}
 	began := time.Now()
-	err = f.takeStream(ctx, f.newIncoming(conn, id, primary), in)
+	err = s.runStream(ctx, s.newStream(conn, id, primary), in)
 	return time.Since(began), err
 }
 
-// dial connects to the stream of another replica.
-func (f *standby) dial(ctx context.Context, to protocol.UUID, query url.Values) (net.Conn, *bufio.Reader, error) {
-	address, ok := f.opts.Address(to)
+// dial opens a stream's connection to the primary, or to another standby of the chain.
+func (s *standby) dial(ctx context.Context, to protocol.UUID, query url.Values) (net.Conn, *bufio.Reader, error) {
+	address, ok := s.opts.Address(to)
 	if !ok {
-		return nil, nil, fmt.Errorf("the address of %s is not known yet", f.opts.NameOf(to))
+		return nil, nil, fmt.Errorf("the address of %s is not known yet", s.opts.NameOf(to))
 	}
-	query.Set("map", strconv.FormatUint(uint64(f.opts.Map), 10))
-	ctx, cancel := context.WithTimeout(ctx, f.atLeast(dialTimeout))
+	query.Set("map", strconv.FormatUint(uint64(s.opts.Map), 10))
+	ctx, cancel := context.WithTimeout(ctx, s.linkTimeout(dialTimeout))
 	defer cancel()
-	return frame.Dial(ctx, f.opts.Dial, address, wire.PathStream+"?"+query.Encode(), StreamProtocol)
+	return frame.Dial(ctx, s.opts.Dial, address, wire.PathStream+"?"+query.Encode(), StreamProtocol)
 }
 
-// handshake says hello on a new connection. From its beginning nothing of an earlier
-// connection has an effect, and its answer has none once a newer connection or a newer epoch
-// has begun.
-func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID, welcomeMessage, error) {
+// handshake sends the hello on a new connection, and returns the primary's welcome. From its beginning, the state
+// machine ignores all earlier connections. It refuses the welcome if a newer connection or epoch has begun meanwhile.
+func (s *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID, welcomeMessage, error) {
 	var w welcomeMessage
-	core := f.core.lock()
-	id := core.newConn()
+	core := s.core.lock()
+	id := core.newConnID()
 	hello, err := core.Dialled(id)
-	rec, accepted := core.MapConfig(), core.Accepted()
+	config, accepted := core.MapConfig(), core.Accepted()
 	core.unlock()
 	if err != nil {
 		return 0, w, err
 	}
-	_ = conn.SetDeadline(time.Now().Add(f.atLeast(silence))) // a dead connection shows at the write
+	_ = conn.SetDeadline(time.Now().Add(s.linkTimeout(silenceTimeout))) // On a dead connection the write fails too.
 	if _, err := conn.Write(encodeJSON(frameHello, accepted, helloMessage{
-		V: wire.Format, Cluster: f.opts.Cluster(), Map: f.opts.Map, UUID: hello.UUID, Boot: hello.Boot,
-		Name: f.opts.Name, Last: hello.Last, Boundaries: hello.Boundaries, Record: &rec,
+		V: wire.Format, Cluster: s.opts.Cluster(), Map: s.opts.Map, UUID: hello.UUID, Boot: hello.Boot,
+		Name: s.opts.Name, Last: hello.Last, Boundaries: hello.Boundaries, Config: &config,
 	})); err != nil {
 		return 0, w, err
 	}
@@ -207,7 +205,7 @@ func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID
 		return 0, w, fmt.Errorf("wait for the primary's welcome: %w", err)
 	}
 	if h.Type != frameWelcome {
-		return 0, w, f.core.refused(h, payload)
+		return 0, w, s.core.handleRefusal(h, payload)
 	}
 	if err := json.Unmarshal(payload, &w); err != nil {
 		return 0, w, fmt.Errorf("the primary's welcome is not valid: %w", err)
@@ -215,114 +213,120 @@ func (f *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID
 	if err := wire.CheckFormat(w.V); err != nil {
 		return 0, w, err
 	}
-	core = f.core.lock()
+	core = s.core.lock()
 	defer core.unlock()
-	return id, w, core.Welcomed(id, h.Epoch, w.Part)
+	return id, w, core.Welcomed(id, h.Epoch, w.CommonEnd)
 }
 
-// atLeast returns the bound of a wait for the primary. It is longer if that is far away.
-func (f *standby) atLeast(d time.Duration) time.Duration {
-	if f.far.Load() {
+// linkTimeout returns the timeout d, extended if the link to the primary may be slow.
+func (s *standby) linkTimeout(d time.Duration) time.Duration {
+	if s.slowLink.Load() {
 		return max(d, protocol.FollowerSilence)
 	}
 	return d
 }
 
-// commitQuery asks the primary up to where records are committed, for the linearizable reads of a
-// standby. All reads that arrive before it is sent share it.
+// commitQuery asks the primary what is committed, for the linearizable reads at a standby.
+//
+// The standby's own commit seq is not enough for such a read: it lags, and its primary may have been replaced. A read
+// must not use a query that was sent before it arrived, either. So one query is in flight at a time, and the reads
+// that arrive meanwhile share the next one. See pkg/protocol/DESIGN.md, section 4.
 type commitQuery struct {
-	done   chan struct{}
-	commit kv.Header // of the answer
-	err    error     // why there is none; both are set before done is closed
+	done   chan struct{} // closed after commit or err is set
+	commit kv.Header     // the seq and the revision of the primary's state
+	err    error
 }
 
-// readConfirmed returns the applied state once it holds what was committed at the primary when
-// this call began, as the primary confirmed afterwards.
-func (f *standby) readConfirmed(ctx context.Context) (*store.View, error) {
-	q, err := f.joinQuery()
+// readConfirmed returns the state for a linearizable read. It has all that was committed at the primary when the call
+// began.
+func (s *standby) readConfirmed(ctx context.Context) (*store.View, error) {
+	q, err := s.joinQuery()
 	if err != nil {
 		return nil, err
 	}
 	select {
 	case <-q.done:
 	case <-ctx.Done():
-		return nil, problem.RetryLater(problem.NotPrimary, "the caller went away before the primary had answered %s", f.opts.Name)
+		return nil, problem.RetryLater(problem.NotPrimary,
+			"the caller went away before the primary had answered %s", s.opts.Name)
 	}
 	if q.err != nil {
 		return nil, q.err
 	}
-	// After an override, a replica that has not heard of it may have other records with the same seqs. Its
-	// revisions are lower.
-	applied := func(v *store.View) bool { return v.Position().Seq >= q.commit.Seq && v.Revision() >= q.commit.Revision }
-	if !f.published.await(ctx, f.settings.hold(), applied) {
-		return nil, problem.RetryLater(problem.Overloaded, "%s has not applied record %d yet", f.opts.Name, q.commit.Seq)
+	// The seq alone is not enough. A standby that has missed an override may have other records with the same seqs,
+	// but its revisions are lower.
+	applied := func(v *store.View) bool {
+		return v.Position().Seq >= q.commit.Seq && v.Revision() >= q.commit.Revision
 	}
-	return f.published.view.Load(), nil
+	if !s.published.await(ctx, s.settings.holdTimeout(), applied) {
+		return nil, problem.RetryLater(problem.Overloaded, "%s has not applied record %d yet", s.opts.Name, q.commit.Seq)
+	}
+	return s.published.view.Load(), nil
 }
 
-// hurryCommit has the primary send its commit seq now, if a read needs a newer state than the published one.
+// requestCommit causes the primary to send its commit seq now, if ready does not accept the published state.
 // Otherwise the read could wait for commitDelay.
-func (f *standby) hurryCommit(ready func(*store.View) bool) {
-	if f.connected.Load() && !ready(f.published.view.Load()) {
-		_, _ = f.joinQuery() // the read waits for the state, and not for the answer
+func (s *standby) requestCommit(ready func(*store.View) bool) {
+	if s.connected.Load() && !ready(s.published.view.Load()) {
+		_, _ = s.joinQuery() // The read waits for the state, not for the answer.
 	}
 }
 
 // joinQuery returns a query that is sent after this call.
-func (f *standby) joinQuery() (*commitQuery, error) {
-	core := f.core.lock()
+func (s *standby) joinQuery() (*commitQuery, error) {
+	core := s.core.lock()
 	defer core.unlock()
-	if f.stream == nil {
+	if s.stream == nil {
 		return nil, core.notServing()
 	}
-	if f.query == nil {
-		f.query = &commitQuery{done: make(chan struct{})}
-		f.stream.queries.Ring()
+	if s.query == nil {
+		s.query = &commitQuery{done: make(chan struct{})}
+		s.stream.queries.Ring()
 	}
-	return f.query, nil
+	return s.query, nil
 }
 
-// sendQueries sends the queries of reads, one after the other, until ctx ends.
-func (f *standby) sendQueries(ctx context.Context, s *incoming) {
-	address, _ := f.opts.Address(s.primary) // it was known a moment ago
-	client := rpc.NewClient(rpc.ClientOptions{Dial: f.opts.Dial, Address: address, Map: f.opts.Map, Conns: 1})
+// sendQueries sends one query after the other, until ctx ends.
+func (s *standby) sendQueries(ctx context.Context, stream *incomingStream) {
+	address, _ := s.opts.Address(stream.primary) // The stream was just dialled at this address.
+	client := rpc.NewClient(rpc.ClientOptions{Dial: s.opts.Dial, Address: address, Map: s.opts.Map, Conns: 1})
 	defer client.Close()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.queries:
+		case <-stream.queries:
 		}
-		// Reads that are about to arrive go first: one query then serves them all. Where there
-		// are none, this takes no time.
+		// Let reads that are about to arrive run first, so that they share this query. Without any, this takes no time.
 		runtime.Gosched()
-		if q := f.takeQuery(); q != nil {
-			q.commit, q.err = f.commitOf(ctx, client, s.epoch)
+		if q := s.takeQuery(); q != nil {
+			q.commit, q.err = s.fetchCommit(ctx, client, stream.epoch)
 			close(q.done)
 		}
 	}
 }
 
-// takeQuery returns the query that is to be sent now, nil if there is none.
-func (f *standby) takeQuery() *commitQuery {
-	core := f.core.lock()
+// takeQuery removes and returns the waiting query, or nil. Later reads get a new one.
+func (s *standby) takeQuery() *commitQuery {
+	core := s.core.lock()
 	defer core.unlock()
-	q := f.query
-	f.query = nil
+	q := s.query
+	s.query = nil
 	return q
 }
 
-// commitOf returns the header of the state that the primary of an epoch shows. An empty transaction is a
-// linearizable read, so the primary answers it after a confirm round.
-func (f *standby) commitOf(ctx context.Context, primary *rpc.Client, epoch protocol.Epoch) (kv.Header, error) {
-	hold := f.settings.hold()
+// fetchCommit returns the header of the primary's published state. It sends an empty transaction, which is a
+// linearizable read. So the primary answers after a confirm round.
+func (s *standby) fetchCommit(ctx context.Context, primary *rpc.Client, epoch protocol.Epoch) (kv.Header, error) {
+	hold := s.settings.holdTimeout()
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), hold)
 	defer cancel()
-	// A new primary refuses reads until its epoch-start is committed. That shows here, too.
-	f.published.await(ctx, hold, func(v *store.View) bool { return v.Position().Epoch >= epoch })
-	res, err := primary.Txn(ctx, &kv.Txn{Map: f.opts.Map})
+	// A new primary refuses reads until its epoch-start is committed, so wait until that is published here.
+	s.published.await(ctx, hold, func(v *store.View) bool { return v.Position().Epoch >= epoch })
+	res, err := primary.Txn(ctx, &kv.Txn{Map: s.opts.Map})
 	if err != nil {
-		return kv.Header{}, problem.RetryLater(problem.NotPrimary, "%s got no answer from the primary: %v", f.opts.Name, err)
+		return kv.Header{}, problem.RetryLater(problem.NotPrimary,
+			"%s got no answer from the primary: %v", s.opts.Name, err)
 	}
 	return res.Header, nil
 }

@@ -19,181 +19,204 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// In a chain, a standby gets the records from the standby before it. Its stream to the primary stays, for
-// everything else. It is also there for the records whenever they do not come along the chain in time.
+// This file has the chain, in which each standby gets the records from the standby before it, its predecessor. The
+// primary then sends each record once instead of once for each standby. See docs/topology.md.
+//
+// Only records take this way. Each standby keeps its own stream to the primary for acknowledgements, confirms and the
+// commit seq, so the rules for a commit are the same as without a chain. If these passed along the chain too, one
+// slow standby would make all behind it look slow, and the primary would remove them all.
+//
+// A standby always begins with records from the primary. If the configuration gives it a predecessor, it connects
+// there, and sends the primary frameFrom with 0. From then on the primary only announces new records. If announced
+// records do not arrive within chainTimeout, or the connection fails, the standby asks the primary for records again.
+// That happens before the primary would remove it. It tries the predecessor again after a growing delay.
+//
+// Both sources put their records into the stream's inbox, which drops duplicates and refuses gaps. That is safe only
+// if both send the records of one primary in one epoch. So a predecessor refuses the connection unless its own stream
+// has the same epochName.
+//
+// The goroutine of followChain watches the configuration, and runs one more that reads from the predecessor. At the
+// predecessor, the HTTP handler serveRelay sends from its inbox, without waiting for its disk.
 
-// The parameters of a connection on which a standby gets records from another one.
+// These are the query parameters with which a standby requests records from its predecessor.
 const (
 	paramEpoch = "epoch" // as epochName returns it
-	paramFrom  = "from"  // the first record
+	paramFrom  = "from"  // the seq of the first record that is wanted
 )
 
-// Bounds of a chain.
 const (
-	// chainWait is how long records may take along the chain after the primary could have sent them. The
-	// primary removes a standby that has not acknowledged them after 500 ms. So a standby that
-	// is frozen or slow costs only its own copy.
-	chainWait = 300 * time.Millisecond
-	// chainCalm is how long the map record must have named another standby before this one gets
-	// its records there, the first time and after it went well.
-	chainCalm = time.Second
-	// chainPatience is the longest pause after standbys that failed, each of which
-	// doubles it; chainTrust is how long one must have sent records to end that.
-	chainPatience = 32 * time.Second
-	chainTrust    = 10 * time.Second
+	// chainTimeout is how long records may take along the chain after the primary has announced them. The primary
+	// removes a standby that has not acknowledged them after 500 ms. So there is time to fall back, and a frozen or
+	// slow standby costs only its own copy.
+	chainTimeout = 300 * time.Millisecond
+	// A standby waits for minChainDelay before it connects to a new predecessor. Each failure doubles the delay, up
+	// to maxChainDelay. A connection that has lasted for stableChainAge resets it.
+	minChainDelay  = time.Second
+	maxChainDelay  = 32 * time.Second
+	stableChainAge = 10 * time.Second
 )
 
-// neighbour is the standby before this one in the chain, which sends it the records.
-type neighbour struct {
+// predecessor is the connection to the standby before this one in the chain.
+type predecessor struct {
 	uuid protocol.UUID
 	conn net.Conn
 }
 
-// expect gives records up to seq, which the primary has named, chainWait to come.
-func (n *neighbour) expect(seq protocol.Seq, in *inbox) {
+// expect breaks the connection unless the announced records up to seq are in the inbox within chainTimeout.
+func (p *predecessor) expect(seq protocol.Seq, in *inbox) {
 	if in.last() >= seq {
 		return
 	}
-	time.AfterFunc(chainWait, func() {
+	time.AfterFunc(chainTimeout, func() {
 		if in.last() < seq {
-			_ = n.conn.SetReadDeadline(time.Unix(1, 0)) // ends the reading; so does a dead connection
+			_ = p.conn.SetReadDeadline(time.Unix(1, 0)) // A deadline in the past ends readRecords.
 		}
 	})
 }
 
 // upstream returns the replica that sends the records.
-func (s *incoming) upstream() protocol.UUID {
-	if n := s.neighbour.Load(); n != nil {
+func (s *incomingStream) upstream() protocol.UUID {
+	if n := s.predecessor.Load(); n != nil {
 		return n.uuid
 	}
 	return s.primary
 }
 
-// epochName tells apart all epochs of all maps, also if a cluster was copied.
+// epochName identifies an epoch by its number and its primary's boot. The number alone could be that of another
+// history, for example in a copy of the cluster.
 func epochName(epoch protocol.Epoch, primary protocol.ReplicaBoot) string {
 	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Boot)
 }
 
-// followChain gets the records from the standby before this one whenever there is one, until ctx ends.
-func (f *standby) followChain(ctx context.Context, s *incoming) {
+// followChain runs pullFrom whenever the configuration gives this standby a predecessor, until ctx ends.
+func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	for ctx.Err() == nil {
-		from := f.standbyBefore()
-		taking, end := context.WithCancel(ctx)
-		var taker sync.WaitGroup
+		from := s.wantedPredecessor()
+		pullCtx, cancel := context.WithCancel(ctx)
+		var puller sync.WaitGroup
 		if from != "" {
-			taker.Go(func() { f.takeFrom(taking, s, from) })
+			puller.Go(func() { s.pullFrom(pullCtx, stream, from) })
 		}
-		for ctx.Err() == nil && f.standbyBefore() == from {
+		for ctx.Err() == nil && s.wantedPredecessor() == from {
 			select {
 			case <-ctx.Done():
-			case <-f.rerouted:
+			case <-s.routeChanged:
 			}
 		}
-		end()
-		taker.Wait()
+		cancel()
+		puller.Wait()
 	}
 }
 
-// standbyBefore returns the standby that is to send the records; empty: the primary is.
-func (f *standby) standbyBefore() protocol.UUID {
-	if !f.settings.chained.Load() {
+// wantedPredecessor returns the standby that should send the records, or "" if the primary should.
+func (s *standby) wantedPredecessor() protocol.UUID {
+	if !s.settings.chained.Load() {
 		return ""
 	}
-	core := f.core.lock()
+	core := s.core.lock()
 	defer core.unlock()
-	rec := core.MapConfig()
-	if u := rec.Upstream(f.opts.Me.UUID); u != rec.Primary.UUID {
+	config := core.MapConfig()
+	if u := config.Upstream(s.opts.Me.UUID); u != config.Primary.UUID {
 		return u
 	}
 	return ""
 }
 
-// takeFrom gets the records from another standby until ctx ends. After each failure it waits longer.
-func (f *standby) takeFrom(ctx context.Context, s *incoming, from protocol.UUID) {
-	said := ""
-	for pause := chainCalm; wake.Sleep(ctx, pause) == nil; {
+// pullFrom gets the records from another standby until ctx ends. After each failure it waits longer.
+func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from protocol.UUID) {
+	lastLogged := "" // The same error is logged only once.
+	for delay := minChainDelay; wake.Sleep(ctx, delay) == nil; {
 		began := time.Now()
-		err := f.takeFromOnce(ctx, s, from)
-		if pause = min(2*pause, chainPatience); time.Since(began) >= chainTrust {
-			pause, said = chainCalm, ""
+		err := s.pullOnce(ctx, stream, from)
+		delay = min(2*delay, maxChainDelay)
+		if time.Since(began) >= stableChainAge {
+			delay, lastLogged = minChainDelay, ""
 		}
-		if text := fmt.Sprint(err); ctx.Err() == nil && text != said {
-			said = text // the same trouble is logged once
-			f.opts.Log.Warn().Err(err).Str("standby", f.opts.NameOf(from)).Msg("records come from the primary again, and not along the chain")
+		if text := fmt.Sprint(err); ctx.Err() == nil && text != lastLogged {
+			lastLogged = text
+			s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(from)).
+				Msg("records come from the primary again, and not along the chain")
 		}
 	}
 }
 
-// takeFromOnce gets the records from another standby until that fails or ctx ends. Then the primary sends them again.
-func (f *standby) takeFromOnce(ctx context.Context, s *incoming, from protocol.UUID) error {
-	conn, in, err := f.dial(ctx, from, url.Values{paramEpoch: {s.epochName}, paramFrom: {strconv.FormatUint(uint64(s.data.last()+1), 10)}})
+// pullOnce gets the records from another standby until the connection fails or ctx ends. Then it asks the primary to
+// send them again.
+func (s *standby) pullOnce(ctx context.Context, stream *incomingStream, from protocol.UUID) error {
+	conn, in, err := s.dial(ctx, from, url.Values{
+		paramEpoch: {stream.epochName},
+		paramFrom:  {strconv.FormatUint(uint64(stream.inbox.last()+1), 10)},
+	})
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	s.neighbour.Store(&neighbour{from, conn})
-	if err = s.send(frameFrom, 0); err == nil {
-		f.opts.Log.Info().Str("standby", f.opts.NameOf(from)).Msg("records come along the chain")
-		err = f.readRecords(s, in)
+	stream.predecessor.Store(&predecessor{from, conn})
+	err = stream.sendNumber(frameFrom, 0)
+	if err == nil {
+		s.opts.Log.Info().Str("standby", s.opts.NameOf(from)).Msg("records come along the chain")
+		err = s.readRecords(stream, in)
 	}
-	s.neighbour.Store(nil)
-	return errors.Join(err, s.send(frameFrom, uint64(s.data.last()+1)))
+	stream.predecessor.Store(nil)
+	return errors.Join(err, stream.sendNumber(frameFrom, uint64(stream.inbox.last()+1)))
 }
 
-// readRecords takes the records of another standby until the connection ends. It may wait for the disk.
-func (f *standby) readRecords(s *incoming, in *bufio.Reader) error {
+// readRecords puts the predecessor's records into the inbox until the connection ends. Unlike the stream's reader, it
+// waits if the syncer is behind.
+func (s *standby) readRecords(stream *incomingStream, in *bufio.Reader) error {
 	for {
 		h, payload, err := frame.Read(in, nil)
 		if err != nil {
 			return err
 		}
-		if h.Type != frameRecords || h.Epoch != s.epoch {
+		if h.Type != frameRecords || h.Epoch != stream.epoch {
 			return fmt.Errorf("a standby sent a frame of type %d and epoch %d", h.Type, h.Epoch)
 		}
-		if err := s.data.put(payload, true); err != nil {
+		if err := stream.inbox.put(payload, true); err != nil {
 			return err
 		}
-		s.data.awaitRoom()
+		stream.inbox.awaitCapacity()
 	}
 }
 
-// passOn sends the next standby of the chain the records that arrive here.
-func (f *standby) passOn(w http.ResponseWriter, req *http.Request) {
+// serveRelay serves the next standby of the chain: it passes on the records that arrive here.
+func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
 	next, err := strconv.ParseUint(query.Get(paramFrom), 10, 64)
 	if err != nil {
 		web.WriteError(w, problem.Errorf(problem.BadRequest, "the first record must be a number: %v", err))
 		return
 	}
-	core := f.core.lock()
-	s := f.stream
+	core := s.core.lock()
+	stream := s.stream
 	core.unlock()
-	if s == nil || s.epochName != query.Get(paramEpoch) {
-		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream of that epoch to pass on", f.opts.Name))
+	if stream == nil || stream.epochName != query.Get(paramEpoch) {
+		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream of that epoch to pass on", s.opts.Name))
 		return
 	}
-	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // nothing comes on it
+	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
 	if err != nil {
-		f.opts.Log.Warn().Err(err).Msg("connection of the chain not opened")
+		s.opts.Log.Warn().Err(err).Msg("connection of the chain not opened")
 		return
 	}
-	defer s.data.enter()()
+	defer stream.inbox.addRelay()()
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
-		_, _ = in.ReadByte() // returns when the connection ends
+		_, _ = in.ReadByte() // This returns when the connection ends.
 	}()
-	err = f.sendRecords(conn, gone, s, protocol.Seq(next))
+	err = s.relayRecords(conn, gone, stream, protocol.Seq(next))
 	_ = conn.Close()
 	<-gone
-	f.opts.Log.Info().Err(err).Str("to", conn.RemoteAddr().String()).Msg("records are passed on no longer")
+	s.opts.Log.Info().Err(err).Str("to", conn.RemoteAddr().String()).Msg("records are passed on no longer")
 }
 
-// sendRecords sends the records that arrive on a stream to another standby, from next on.
-func (f *standby) sendRecords(conn net.Conn, gone <-chan struct{}, s *incoming, next protocol.Seq) error {
+// relayRecords sends the records of a stream to another standby, beginning at next. It returns when gone is closed,
+// the stream ends, or the records are no longer in memory.
+func (s *standby) relayRecords(conn net.Conn, gone <-chan struct{}, stream *incomingStream, next protocol.Seq) error {
 	for {
-		chunks, grown, err := s.data.from(next)
+		chunks, grown, err := stream.inbox.from(next)
 		if err != nil {
 			return err
 		}
@@ -205,8 +228,8 @@ func (f *standby) sendRecords(conn net.Conn, gone <-chan struct{}, s *incoming, 
 			}
 			continue
 		}
-		n, err := f.opts.Siblings.write(inParts{conn, sendTimeout}, recordsFrame(s.epoch, chunks))
-		f.opts.Metrics.relayed.Add(float64(n))
+		n, err := s.opts.Siblings.write(partWriter{conn, sendTimeout}, recordsFrame(stream.epoch, chunks))
+		s.opts.Metrics.relayed.Add(float64(n))
 		if err != nil {
 			return err
 		}

@@ -19,43 +19,64 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// leaveTimeout bounds the last frame to a primary. The primary would find out by itself,
-// but later.
+// This file has the standby's receiver: the way of a record from the connection to the disk.
+//
+// Two goroutines share the work. The reader takes the primary's frames. It answers confirms at once, applies what a
+// new commit seq allows, and puts records into the inbox. The syncer takes all records that have gathered there,
+// verifies, writes and syncs them as one batch, and then acknowledges them. One goroutine for both would be simpler.
+// But each confirm would wait behind a sync, so every read at the primary would wait for this disk.
+//
+// The reader therefore never waits for the inbox. The primary's window bounds how much can gather in it.
+//
+// Two invariants make an acknowledgement mean something (pkg/protocol/DESIGN.md, section 4):
+//   - A record is acknowledged only after it is synced, and only if it continues the journal without a gap.
+//   - A frame has an effect only if its connection is the newest one, and its epoch the accepted one. So a replaced
+//     primary gets no answer to a new confirm, and no acknowledgement of new records.
+//
+// The role can change while records wait in the inbox or for the disk. So the second condition is checked twice under
+// the core's lock: after a frame is read, and again between the write and the sync of its records.
+//
+// While a stream runs, only its syncer appends to the journal. The inbox has its own mutex. The stream ends on the
+// first error of either goroutine, and the inbox is dropped. The next handshake finds out where to go on.
+
+// leaveTimeout bounds the last frame to a primary. It is short because the change of the role waits for it, and the
+// frame is only a hint.
 const leaveTimeout = 20 * time.Millisecond
 
 var errGap = errors.New("records of a stream are not in sequence")
 
-// incoming is the stream from the primary. Its goroutines share it.
-type incoming struct {
+// incomingStream is a standby's end of one stream from the primary. All goroutines of the stream share it.
+type incomingStream struct {
 	conn      net.Conn
 	primary   protocol.UUID
 	id        replication.ConnID
 	epoch     protocol.Epoch
 	epochName string
-	data      *inbox                    // received records, in order
-	write     chan struct{}             // capacity 1: held while the connection is written to
-	queries   wake.Bell                 // a query of reads is to be sent
-	neighbour atomic.Pointer[neighbour] // that sends the records; nil: the primary does
+	inbox     *inbox
+	writeLock chan struct{} // has capacity 1, and is full while a frame is being written
+	queries   wake.Bell     // wakes sendQueries
+	// predecessor is the standby that sends the records in a chain. It is nil while the primary sends them.
+	predecessor atomic.Pointer[predecessor]
 }
 
-// newIncoming returns the stream of a connection on which the primary has welcomed this standby.
-func (f *standby) newIncoming(conn net.Conn, id replication.ConnID, primary protocol.UUID) *incoming {
-	core := f.core.lock()
+// newStream returns the stream for a connection on which the primary has welcomed this standby.
+func (s *standby) newStream(conn net.Conn, id replication.ConnID, primary protocol.UUID) *incomingStream {
+	core := s.core.lock()
 	defer core.unlock()
 	epoch := core.Accepted()
-	return &incoming{
+	return &incomingStream{
 		conn: conn, primary: primary, id: id, epoch: epoch, epochName: epochName(epoch, core.MapConfig().Primary),
-		data: newInbox(core.Durable()), write: make(chan struct{}, 1), queries: wake.NewBell(),
+		inbox: newInbox(core.Durable()), writeLock: make(chan struct{}, 1), queries: wake.NewBell(),
 	}
 }
 
-func (s *incoming) send(t frame.Type, n uint64) error {
+func (s *incomingStream) sendNumber(t frame.Type, n uint64) error {
 	return s.sendFrame(frame.AppendNumber(make([]byte, 0, frame.HeaderSize+8), t, s.epoch, n))
 }
 
-func (s *incoming) sendFrame(b []byte) error {
-	s.write <- struct{}{}
-	defer func() { <-s.write }()
+func (s *incomingStream) sendFrame(b []byte) error {
+	s.writeLock <- struct{}{}
+	defer func() { <-s.writeLock }()
 	if err := s.conn.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
@@ -63,102 +84,102 @@ func (s *incoming) sendFrame(b []byte) error {
 	return err
 }
 
-// leave ends the stream with the newer map record for which this standby leaves. A primary
-// that is cut off from the monitors learns so that it is deposed.
-func (s *incoming) leave(rec protocol.MapConfig) {
-	_ = s.conn.SetWriteDeadline(time.Now().Add(leaveTimeout)) // a dead connection shows at the write
-	_, _ = s.conn.Write(encodeJSON(frameRefuse, rec.Epoch, refuseMessage{
-		V: wire.Format, Code: problem.Fenced, Detail: "this standby has taken a newer record", Record: &rec,
+// leave sends the primary the configuration because of which this standby ends the stream. A primary that is cut off
+// from the monitors learns from it that it is deposed.
+func (s *incomingStream) leave(config protocol.MapConfig) {
+	_ = s.conn.SetWriteDeadline(time.Now().Add(leaveTimeout)) // On a dead connection the write fails too.
+	_, _ = s.conn.Write(encodeJSON(frameRefuse, config.Epoch, refuseMessage{
+		V: wire.Format, Code: problem.Fenced, Detail: "this standby has taken a newer record", Config: &config,
 	}))
 }
 
-// takeStream runs a stream's goroutines until it ends: the reader, which answers confirms at once,
-// the syncer, which writes, syncs and acknowledges, the one that sends the queries of reads, and
-// the one that looks after the chain.
-func (f *standby) takeStream(ctx context.Context, s *incoming, in *bufio.Reader) error {
-	_ = s.conn.SetDeadline(time.Time{}) // a dead connection shows at the next read
-	have := s.data.last()
-	f.opts.Log.Info().Uint64("from", uint64(have)).Msg("stream from the primary begun")
-	if err := s.send(frameAck, uint64(have)); err != nil {
+// runStream runs a stream until it ends. The calling goroutine is the reader. It starts the syncer, and the
+// goroutines for queries and for the chain, and waits for them.
+func (s *standby) runStream(ctx context.Context, stream *incomingStream, in *bufio.Reader) error {
+	_ = stream.conn.SetDeadline(time.Time{}) // On a dead connection the next read fails too.
+	have := stream.inbox.last()
+	s.opts.Log.Info().Uint64("from", uint64(have)).Msg("stream from the primary begun")
+	if err := stream.sendNumber(frameAck, uint64(have)); err != nil {
 		return err
 	}
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	var others sync.WaitGroup
-	var unsynced error
+	var syncErr error
 	others.Go(func() {
-		if unsynced = f.sync(ctx, s); unsynced != nil {
-			_ = s.conn.Close() // ends the reader
+		syncErr = s.runSyncer(ctx, stream)
+		if syncErr != nil {
+			_ = stream.conn.Close() // This ends the reader.
 		}
 	})
-	others.Go(func() { f.sendQueries(ctx, s) })
-	others.Go(func() { f.followChain(ctx, s) })
-	f.setStream(s)
-	err := f.read(s, in)
-	f.setStream(nil)
-	s.data.close()
+	others.Go(func() { s.sendQueries(ctx, stream) })
+	others.Go(func() { s.followChain(ctx, stream) })
+	s.setStream(stream)
+	err := s.readFrames(stream, in)
+	s.setStream(nil)
+	stream.inbox.close()
 	end()
 	others.Wait()
-	return errors.Join(unsynced, err)
+	return errors.Join(syncErr, err)
 }
 
-// setStream sets the stream that is open. nil ends the reads that wait for the primary.
-func (f *standby) setStream(s *incoming) {
-	core := f.core.lock()
+// setStream sets the running stream. With nil, it fails the reads whose query is not sent yet.
+func (s *standby) setStream(stream *incomingStream) {
+	core := s.core.lock()
 	defer core.unlock()
-	f.stream = s
-	f.connected.Store(s != nil)
-	if s == nil && f.query != nil {
-		f.query.err = problem.RetryLater(problem.NotPrimary, "%s lost its stream from the primary", f.opts.Name)
-		close(f.query.done)
-		f.query = nil
+	s.stream = stream
+	s.connected.Store(stream != nil)
+	if stream == nil && s.query != nil {
+		s.query.err = problem.RetryLater(problem.NotPrimary, "%s lost its stream from the primary", s.opts.Name)
+		close(s.query.done)
+		s.query = nil
 	}
 }
 
-// read takes frames until the connection ends. It never waits for the disk.
-func (f *standby) read(s *incoming, in *bufio.Reader) error {
+// readFrames is the reader. It handles the primary's frames until the connection ends, and never waits for the disk.
+func (s *standby) readFrames(stream *incomingStream, in *bufio.Reader) error {
 	var small [16]byte
 	for {
-		if err := s.conn.SetReadDeadline(time.Now().Add(f.atLeast(silence))); err != nil {
+		if err := stream.conn.SetReadDeadline(time.Now().Add(s.linkTimeout(silenceTimeout))); err != nil {
 			return err
 		}
-		h, payload, err := frame.ReadInParts(in, small[:0], func() error { return f.goesOn(s) })
+		h, payload, err := frame.ReadInParts(in, small[:0], func() error { return s.extendDeadlines(stream) })
 		if err != nil {
 			return err
 		}
-		f.heard.note()
-		// What a confirm or a record may do depends on the epoch that is accepted now, after
-		// it was read.
-		core := f.core.lock()
-		err = core.Accepts(s.id, h.Epoch)
+		s.lastHeard.setNow()
+		// The check must follow the read: the epoch may have ended while the reader waited for the frame.
+		core := s.core.lock()
+		err = core.Accepts(stream.id, h.Epoch)
 		core.unlock()
 		if h.Type == frameRefuse {
-			return f.core.refused(h, payload)
+			return s.core.handleRefusal(h, payload)
 		}
 		if err != nil {
 			return err
 		}
-		if err := f.takeFrame(s, h, payload); err != nil {
+		if err := s.handleFrame(stream, h, payload); err != nil {
 			return err
 		}
 	}
 }
 
-// goesOn gives both sides of a stream more time: a slow link takes long for the largest records, and until then this
-// standby can answer no confirm. What it has acknowledged already says that it is there.
-func (f *standby) goesOn(s *incoming) error {
-	if err := s.conn.SetReadDeadline(time.Now().Add(f.atLeast(silence))); err != nil {
+// extendDeadlines is called after each part of a large frame. On a slow link such a frame takes long, and no confirm
+// can be answered meanwhile. So the standby extends its own deadline, and repeats its last acknowledgement to extend
+// the primary's.
+func (s *standby) extendDeadlines(stream *incomingStream) error {
+	if err := stream.conn.SetReadDeadline(time.Now().Add(s.linkTimeout(silenceTimeout))); err != nil {
 		return err
 	}
-	core := f.core.lock()
+	core := s.core.lock()
 	durable := core.Durable()
 	core.unlock()
-	return s.send(frameAck, uint64(durable))
+	return stream.sendNumber(frameAck, uint64(durable))
 }
 
-func (f *standby) takeFrame(s *incoming, h frame.Header, payload []byte) error {
+func (s *standby) handleFrame(stream *incomingStream, h frame.Header, payload []byte) error {
 	if h.Type == frameRecords {
-		return s.data.put(payload, f.settings.chained.Load())
+		return stream.inbox.put(payload, s.settings.chained.Load())
 	}
 	n, err := frame.Number(payload)
 	if err != nil {
@@ -166,102 +187,102 @@ func (f *standby) takeFrame(s *incoming, h frame.Header, payload []byte) error {
 	}
 	switch h.Type {
 	case frameCommit:
-		return f.learnCommit(s, h.Epoch, protocol.Seq(n))
+		return s.learnCommit(stream, h.Epoch, protocol.Seq(n))
 	case frameConfirm:
-		return s.send(frameConfirmed, n)
-	case frameNamed:
-		if from := s.neighbour.Load(); from != nil {
-			from.expect(protocol.Seq(n), s.data)
+		return stream.sendNumber(frameConfirmed, n)
+	case frameAnnounce:
+		if from := stream.predecessor.Load(); from != nil {
+			from.expect(protocol.Seq(n), stream.inbox)
 		}
 		return nil
 	}
 	return fmt.Errorf("the primary sent a frame of type %d", h.Type)
 }
 
-func (f *standby) learnCommit(s *incoming, epoch protocol.Epoch, commit protocol.Seq) error {
-	core := f.core.lock()
+// learnCommit handles the primary's commit seq, and publishes the records up to it that are on this disk.
+func (s *standby) learnCommit(stream *incomingStream, epoch protocol.Epoch, commit protocol.Seq) error {
+	core := s.core.lock()
 	defer core.unlock()
-	if err := core.LearnCommit(s.id, epoch, commit); err != nil {
+	if err := core.LearnCommit(stream.id, epoch, commit); err != nil {
 		return err
 	}
-	f.records.publish(core)
+	s.records.publish(core)
 	return nil
 }
 
-// sync makes durable what the reader received: all that arrived while the last sync ran,
-// together.
-func (f *standby) sync(ctx context.Context, s *incoming) error {
+// runSyncer is the syncer. Each batch has the records that arrived during the last sync. It returns nil when the
+// inbox is closed.
+func (s *standby) runSyncer(ctx context.Context, stream *incomingStream) error {
 	for {
-		f.awaitLarge(ctx)
-		buf := s.data.take(journal.MarkSize)
+		s.awaitLarge(ctx)
+		buf := stream.inbox.take(journal.MarkSize)
 		if buf == nil {
 			return nil
 		}
-		if err := f.syncBatch(s, buf); err != nil {
+		if err := s.syncBatch(stream, buf); err != nil {
 			return err
 		}
 	}
 }
 
-// awaitLarge waits for the present large transaction if the records behind it take much memory. The primary gets no
-// acknowledgement meanwhile, and removes a standby that stays behind from the in-sync set.
-func (f *standby) awaitLarge(ctx context.Context) {
-	core := f.core.lock()
-	next, bytes := f.records.shown(core)+1, 0
-	if f.records.large != nil {
-		for _, b := range f.records.tail {
+// awaitLarge pauses the syncer if a large transaction is being applied, and the tail behind it takes too much memory.
+// The primary gets no acknowledgement meanwhile, and removes a standby that stays behind from the in-sync set.
+func (s *standby) awaitLarge(ctx context.Context) {
+	core := s.core.lock()
+	next, bytes := s.records.publishedSeq(core)+1, 0
+	if s.records.large != nil {
+		for _, b := range s.records.tail {
 			bytes += len(b.chunk.data)
 		}
 	}
 	core.unlock()
-	if bytes >= maxUnsettled {
-		f.published.awaitSeq(ctx, next, f.settings.hold())
+	if bytes >= maxUncommittedBytes {
+		s.published.awaitSeq(ctx, next, s.settings.holdTimeout())
 	}
 }
 
-// syncBatch makes received records durable, acknowledges them and applies what is
-// committed. buf has the journal's headroom before them.
-func (f *standby) syncBatch(s *incoming, buf []byte) error {
+// syncBatch stores received records, publishes what is committed, and acknowledges them. In buf the records follow
+// journal.MarkSize free bytes.
+func (s *standby) syncBatch(stream *incomingStream, buf []byte) error {
 	data := buf[journal.MarkSize:]
-	run, err := f.checkRun(s.epoch, data)
+	run, err := s.checkRun(stream.epoch, data)
 	if err != nil {
 		return err
 	}
-	if run.data { // else the journal has kept room for it
-		err = f.room.reserve(len(data))
+	if run.hasData { // The journal always keeps space for epoch-starts.
+		err = s.space.reserve(len(data))
 	}
 	if err == nil {
 		b := &batch{chunk: chunk{run.first, run.last, data}, buf: buf}
-		err = f.records.append(b, func(core *locked) error { return f.accept(core, s, run) }, func() {})
+		err = s.records.append(b, func(core *lockedCore) error { return s.accept(core, stream, run) }, func() {})
 	}
 	if err != nil {
-		return errors.Join(err, f.complain(s, err))
+		return errors.Join(err, s.reportTrouble(stream, err))
 	}
-	if err := f.synced(s, run); err != nil {
+	if err := s.markSynced(stream, run); err != nil {
 		return err
 	}
-	return s.send(frameAck, uint64(run.last))
+	return stream.sendNumber(frameAck, uint64(run.last))
 }
 
-// run is a checked run of received records.
-type run struct {
+// receivedRun describes a run of received records that checkRun has verified.
+type receivedRun struct {
 	first, last protocol.Seq
-	commit      protocol.Seq // the highest that a header names
-	// ends holds the position of the last record of each epoch in it.
-	ends []protocol.Position
-	data bool // it holds more than the beginnings of epochs
+	commit      protocol.Seq        // the highest commit seq in the records' headers
+	ends        []protocol.Position // the last record of each epoch in the run
+	hasData     bool                // some record is not an epoch-start
 }
 
-// checkRun verifies received records before they touch the journal: each is whole, of this
-// map, next in sequence, and of no epoch above the stream's.
-func (f *standby) checkRun(epoch protocol.Epoch, data []byte) (run, error) {
-	core := f.core.lock()
+// checkRun verifies received records before they reach the journal. Each must be intact, of this map, next in
+// sequence, and of no epoch above the stream's.
+func (s *standby) checkRun(epoch protocol.Epoch, data []byte) (receivedRun, error) {
+	core := s.core.lock()
 	last := core.Last()
 	core.unlock()
-	var out run
+	var out receivedRun
 	err := journal.EachRecord(data, func(rec journal.Record, _ []byte) error {
 		switch {
-		case rec.Map != f.opts.Map:
+		case rec.Map != s.opts.Map:
 			return fmt.Errorf("record %s is of map %d", rec.Position(), rec.Map)
 		case rec.Seq != last.Seq+1 || rec.Epoch < last.Epoch || rec.Epoch > epoch:
 			return fmt.Errorf("record %s after %s in a stream of epoch %d: %w", rec.Position(), last, epoch, errGap)
@@ -275,7 +296,7 @@ func (f *standby) checkRun(epoch protocol.Epoch, data []byte) (run, error) {
 			out.ends = append(out.ends, rec.Position())
 		}
 		out.commit = max(out.commit, rec.Commit)
-		out.data = out.data || rec.Kind != journal.EpochStart
+		out.hasData = out.hasData || rec.Kind != journal.EpochStart
 		last = rec.Position()
 		return nil
 	})
@@ -286,70 +307,71 @@ func (f *standby) checkRun(epoch protocol.Epoch, data []byte) (run, error) {
 	return out, err
 }
 
-// accept takes records into the history that the disk has room for. The epoch is looked at again: a
-// higher one may have been accepted while they waited.
-func (f *standby) accept(core *locked, s *incoming, run run) error {
-	if err := core.Accepts(s.id, s.epoch); err != nil {
+// accept reports written records to the state machine. It refuses them if the stream or its epoch was replaced while
+// they waited.
+func (s *standby) accept(core *lockedCore, stream *incomingStream, run receivedRun) error {
+	if err := core.Accepts(stream.id, stream.epoch); err != nil {
 		return err
 	}
 	for _, p := range run.ends {
-		f.opts.Siblings.changes.Add(1)
+		s.opts.Siblings.changes.Add(1)
 		core.AppendedTo(p, time.Now())
 	}
 	return nil
 }
 
-// synced applies what is committed now that the records are durable.
-func (f *standby) synced(s *incoming, run run) error {
-	core := f.core.lock()
+// markSynced reports to the state machine that a run is on disk, and publishes what is committed.
+func (s *standby) markSynced(stream *incomingStream, run receivedRun) error {
+	core := s.core.lock()
 	defer core.unlock()
 	core.Synced(run.last, time.Now())
-	err := core.LearnCommit(s.id, s.epoch, run.commit)
-	f.records.publish(core)
+	err := core.LearnCommit(stream.id, stream.epoch, run.commit)
+	s.records.publish(core)
 	return err
 }
 
-// complain tells the primary why this standby cannot hold records, if its disk is the
-// reason. A journal that has failed ends the replica, and so the connection. The frame comes
-// before that: the primary need not wait for this standby to return.
-func (f *standby) complain(s *incoming, err error) error {
+// reportTrouble sends the primary a frame if err means that the disk is full or has failed. The primary then removes
+// this standby at once, without waiting for its return. A failed journal also ends the replica, but only after the
+// frame is sent.
+func (s *standby) reportTrouble(stream *incomingStream, err error) error {
 	text := string(problem.DiskFull)
-	switch failed := errors.Is(err, errJournal) || f.opts.Journal.Err() != nil; {
+	switch failed := errors.Is(err, errJournalFailed) || s.opts.Journal.Err() != nil; {
 	case failed:
 		text = "its disk has failed"
-		defer f.core.die(err)
-	case !f.room.isFull(err):
+		defer s.core.fail(err)
+	case !s.space.checkFull(err):
 		return nil
 	}
-	return s.sendFrame(frame.Append(nil, frameTrouble, s.epoch, []byte(text)))
+	return stream.sendFrame(frame.Append(nil, frameTrouble, stream.epoch, []byte(text)))
 }
 
-// maxInbox is the most that can arrive before the syncer takes anything: windowBytes from another
-// standby, and then as much from the primary. The last frame of each may exceed that.
-const maxInbox = 2 * (windowBytes + frame.MaxPayload)
+// maxInboxBytes is the most that can arrive before the syncer takes anything: windowBytes from another standby, and
+// then as much from the primary. The last frame of each may exceed the window.
+const maxInboxBytes = 2 * (windowBytes + frame.MaxPayload)
 
 var (
-	errNotKept = errors.New("these records are not kept for the next standby")
-	errEnded   = errors.New("the stream from the primary has ended here")
+	errNotKept     = errors.New("these records are not kept for the next standby")
+	errInboxClosed = errors.New("the stream from the primary has ended here")
 )
 
-// inbox is the records that have arrived for a standby, in sequence. Its syncer takes them. In a
-// chain the next standby gets them from here as well, before they are checked or on the disk: each
-// standby checks, keeps and acknowledges them itself. In one epoch a primary always sends the same
-// record at a seq.
+// inbox holds the received records of one stream, in sequence, until the syncer takes them. It is safe for concurrent
+// use.
+//
+// In a chain, the next standby is sent its records from here, before they are verified or on this disk. Each standby
+// verifies, stores and acknowledges them itself.
 type inbox struct {
-	filled wake.Bell // for the syncer
-	taken  wake.Bell // the syncer has made room
+	filled wake.Bell // wakes the syncer
+	taken  wake.Bell // wakes awaitCapacity
 
 	mu     sync.Mutex   // guards the fields below
-	end    protocol.Seq // of the newest record
-	chunks [][]byte     // that the syncer has not taken yet
-	bytes  int          // of these
+	end    protocol.Seq // the seq of the newest record
+	chunks [][]byte     // the records that the syncer has not taken yet
+	bytes  int          // the size of chunks
 	closed bool
 
-	recent recent        // for the next standby
-	grown  chan struct{} // closed and replaced when there is more for it
-	takers int           // connections that it comes on
+	recent recentRecords // the records for the next standby of the chain
+	grown  chan struct{} // closed and replaced when recent has grown
+	relays int           // the number of connections to such standbys
 }
 
 // newInbox returns the inbox of a standby that has all records up to a seq.
@@ -357,9 +379,11 @@ func newInbox(have protocol.Seq) *inbox {
 	return &inbox{filled: wake.NewBell(), taken: wake.NewBell(), end: have, grown: make(chan struct{})}
 }
 
-// put adds received records, which must stay as they are. It never waits. Records that are here already
-// are left out: two nodes may send the same ones for a moment. keep is set if the next standby may
-// need them.
+// put adds received records, and never waits. The caller must not change data afterwards. Set keep if the next
+// standby of a chain may need the records.
+//
+// Records that are here already are skipped, because two nodes may send the same ones for a moment. They are equal:
+// within an epoch, a primary never sends two different records with one seq.
 func (i *inbox) put(data []byte, keep bool) error {
 	first, last, err := journal.Span(data)
 	if err == nil && first == 0 {
@@ -377,18 +401,20 @@ func (i *inbox) put(data []byte, keep bool) error {
 	case last <= i.end:
 		return nil
 	case first <= i.end:
-		if c, err = c.after(i.end); err != nil {
+		c, err = c.after(i.end)
+		if err != nil {
 			return err
 		}
 	}
-	if i.bytes += len(c.data); i.bytes > maxInbox {
-		return fmt.Errorf("%d bytes came that were not acknowledged: at most %d are allowed", i.bytes, maxInbox)
+	i.bytes += len(c.data)
+	if i.bytes > maxInboxBytes {
+		return fmt.Errorf("%d bytes came that were not acknowledged: at most %d are allowed", i.bytes, maxInboxBytes)
 	}
 	i.end = last
 	i.chunks = append(i.chunks, c.data)
 	i.filled.Ring()
-	if !keep && i.takers == 0 {
-		i.recent = recent{}
+	if !keep && i.relays == 0 {
+		i.recent = recentRecords{}
 		return nil
 	}
 	i.recent.add(c)
@@ -397,8 +423,8 @@ func (i *inbox) put(data []byte, keep bool) error {
 	return nil
 }
 
-// take waits for records and returns all that are there, up to about maxBatch,
-// behind headroom bytes of room. It returns nil once the inbox is closed.
+// take waits for records, and returns up to about maxBatchBytes of them, after headroom free bytes. It returns nil
+// once the inbox is closed.
 func (i *inbox) take(headroom int) []byte {
 	for {
 		i.mu.Lock()
@@ -407,7 +433,7 @@ func (i *inbox) take(headroom int) []byte {
 			return nil
 		}
 		if len(i.chunks) > 0 {
-			buf := i.join(headroom)
+			buf := i.takeLocked(headroom)
 			i.mu.Unlock()
 			i.taken.Ring()
 			return buf
@@ -417,10 +443,10 @@ func (i *inbox) take(headroom int) []byte {
 	}
 }
 
-// join takes the first chunks out. mu is held.
-func (i *inbox) join(headroom int) []byte {
+// takeLocked removes the first chunks, and joins them in a new buffer. The caller holds mu.
+func (i *inbox) takeLocked(headroom int) []byte {
 	n, size := 0, headroom
-	for n < len(i.chunks) && (n == 0 || size+len(i.chunks[n]) <= maxBatch) {
+	for n < len(i.chunks) && (n == 0 || size+len(i.chunks[n]) <= maxBatchBytes) {
 		size += len(i.chunks[n])
 		n++
 	}
@@ -443,7 +469,7 @@ func (i *inbox) last() protocol.Seq {
 	return i.end
 }
 
-// close ends the inbox: what has not been taken is dropped.
+// close drops the records that were not taken, and releases all goroutines that wait for the inbox.
 func (i *inbox) close() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -453,9 +479,9 @@ func (i *inbox) close() {
 	i.taken.Ring()
 }
 
-// awaitRoom waits until the syncer has taken enough for windowBytes more. The primary bounds what it
-// sends itself; another standby does not.
-func (i *inbox) awaitRoom() {
+// awaitCapacity waits until the inbox has less than windowBytes. It is needed for records from another standby, which
+// has no window as the primary does.
+func (i *inbox) awaitCapacity() {
 	for i.isFull() {
 		<-i.taken
 	}
@@ -467,25 +493,25 @@ func (i *inbox) isFull() bool {
 	return i.bytes >= windowBytes && !i.closed
 }
 
-// enter counts a connection on which the next standby gets records, until leave is called.
-func (i *inbox) enter() (leave func()) {
+// addRelay counts a connection to the next standby, until leave is called. Records are kept as long as there is one.
+func (i *inbox) addRelay() (leave func()) {
 	count := func(n int) {
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		i.takers += n
+		i.relays += n
 	}
 	count(1)
 	return func() { count(-1) }
 }
 
-// from returns records from next on, about sendBytes at most. If there are none yet, it returns a
-// channel that is closed when there are.
+// from returns up to about maxFrameBytes of records for the next standby, beginning at next. If there are none yet,
+// it returns a channel that is closed when more have arrived.
 func (i *inbox) from(next protocol.Seq) (out []chunk, grown <-chan struct{}, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	switch {
 	case i.closed:
-		return nil, nil, errEnded
+		return nil, nil, errInboxClosed
 	case next > i.end:
 		return nil, i.grown, nil
 	}
@@ -493,5 +519,5 @@ func (i *inbox) from(next protocol.Seq) (out []chunk, grown <-chan struct{}, err
 	if chunks == nil {
 		return nil, nil, fmt.Errorf("records from %d: %w", next, errNotKept)
 	}
-	return upToBytes(chunks, sendBytes), nil, nil
+	return upToBytes(chunks, maxFrameBytes), nil, nil
 }

@@ -91,7 +91,7 @@ func TestInboxTellsOfMore(t *testing.T) {
 	i.close()
 	<-grown
 	_, _, err = i.from(5)
-	require.ErrorIs(t, err, errEnded)
+	require.ErrorIs(t, err, errInboxClosed)
 	require.Nil(t, i.take(0))
 }
 
@@ -112,14 +112,14 @@ func TestInboxKeepsRecordsForAStandbyOnly(t *testing.T) {
 		_, _, err := i.from(seq)
 		require.ErrorIs(t, err, errNotKept)
 	}
-	leave := i.enter()
+	leave := i.addRelay()
 	require.NoError(t, i.put(encoded(7, 7), false))
 	chunks, _, err := i.from(5)
 	require.NoError(t, err)
 	require.Equal(t, encoded(5, 7), joined(chunks))
 	leave()
 	require.NoError(t, i.put(encoded(8, 8), false))
-	require.Zero(t, i.recent.held)
+	require.Zero(t, i.recent.keptBytes)
 }
 
 func TestInboxForgetsTheOldest(t *testing.T) {
@@ -129,7 +129,7 @@ func TestInboxForgetsTheOldest(t *testing.T) {
 	}
 	_, _, err := i.from(1)
 	require.ErrorIs(t, err, errNotKept)
-	require.LessOrEqual(t, i.recent.held, int64(recentBytes))
+	require.LessOrEqual(t, i.recent.keptBytes, int64(recentBytes))
 }
 
 func TestInboxRefusesWhatAreNoRecords(t *testing.T) {
@@ -146,7 +146,7 @@ func TestInboxHasRoomOnceTheSyncerTakes(t *testing.T) {
 		i := newInbox(0)
 		require.NoError(t, i.put(encodedWith(1, windowBytes), true))
 		room := make(chan struct{})
-		go func() { i.awaitRoom(); close(room) }()
+		go func() { i.awaitCapacity(); close(room) }()
 		synctest.Wait()
 		select {
 		case <-room:
@@ -157,7 +157,7 @@ func TestInboxHasRoomOnceTheSyncerTakes(t *testing.T) {
 		<-room
 		require.NoError(t, i.put(encodedWith(2, windowBytes), true))
 		i.close()
-		i.awaitRoom()
+		i.awaitCapacity()
 	})
 }
 

@@ -18,11 +18,11 @@ import (
 )
 
 func TestStandbyFollows(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		out := a.write("k", "v")
 		require.Equal(t, 2, out.Copies)
 		require.Equal(t, kv.Revision(2), out.Revision)
-		r.sameState(a, b)
+		f.sameState(a, b)
 		require.Equal(t, "v", b.has("k"))
 		require.Equal(t, protocol.StateStandby, b.replica.Status().State)
 		require.Equal(t, protocol.StatePrimary, a.replica.Status().State)
@@ -30,32 +30,32 @@ func TestStandbyFollows(t *testing.T) {
 }
 
 func TestStandbyCatchesUpFromMemory(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		a.fill("meanwhile", 40<<10)
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // A primary that has just taken over holds nothing in memory: all that its
 // standby lacks comes from the journal.
 func TestStandbyCatchesUpFromTheJournal(t *testing.T) {
-	inRig(t, []string{"a", "b"}, func(t *testing.T, r *rig) {
-		a, b := r.member("a"), r.member("b")
+	withFixture(t, []string{"a", "b"}, func(t *testing.T, f *fixture) {
+		a, b := f.member("a"), f.member("b")
 		b.stop()
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		a.fill("before", 60<<10)
 		a.crash()
 		a.start()
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.EqualValues(t, 1, b.journal.First(), "it has the whole history")
 	})
 }
@@ -63,60 +63,60 @@ func TestStandbyCatchesUpFromTheJournal(t *testing.T) {
 // What the primary's disk cannot read any more is no way to a second copy: a snapshot
 // is.
 func TestStandbyIsFilledWhereTheJournalCannotBeRead(t *testing.T) {
-	inRig(t, []string{"a", "b"}, func(t *testing.T, r *rig) {
-		a, b := r.member("a"), r.member("b")
+	withFixture(t, []string{"a", "b"}, func(t *testing.T, f *fixture) {
+		a, b := f.member("a"), f.member("b")
 		b.stop()
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		a.fill("before", 60<<10)
 		a.crash()
 		a.start()
-		r.desk.promote("a")
-		r.desk.waitInSync("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
 		a.disk.FailAlways("journal segment read", syscall.EIO)
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Greater(t, b.journal.First(), protocol.Seq(1), "it begins with a snapshot")
 	})
 }
 
 // More than the window that memory holds was written while the standby was away.
 func TestStandbyCatchesUpBeyondMemory(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		value := fmt.Sprintf("%0*d", 900<<10, 0)
 		for i := range 12 {
 			a.write(fmt.Sprintf("big-%d", i%3), value)
 		}
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // trimmed writes until the primary's journal no longer reaches back.
-func trimmed(r *rig, m *member) {
+func trimmed(f *fixture, m *member) {
 	for i := 0; m.journal.First() == 1; i++ {
 		m.fill(fmt.Sprintf("fill-%d", i%2), testSnapshot)
-		time.Sleep(2 * snapshotCheck)
-		require.Less(r.t, i, 10)
+		time.Sleep(2 * snapshotCheckInterval)
+		require.Less(f.t, i, 10)
 	}
 }
 
 // Its status has no trouble while it loads a snapshot, also if it did not reach the primary before.
 func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
-		r.net.CutBoth("a", "b")
+		f.registry.waitInSync("a")
+		trimmed(f, a)
+		f.net.CutBoth("a", "b")
 		b.start()
 		time.Sleep(5 * time.Second)
 		require.NotEmpty(t, b.replica.Status().Trouble)
-		r.net.SetLink("a", "b", memnet.Link{Rate: 100 << 10})
-		r.net.HealBoth("a", "b")
+		f.net.SetLink("a", "b", memnet.Link{Rate: 100 << 10})
+		f.net.HealBoth("a", "b")
 		loaded := func() bool { return b.journal.First() > 1 }
 		for b.replica.Status().Trouble != "" {
 			require.False(t, loaded())
@@ -132,88 +132,88 @@ func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
 }
 
 func TestStandbyFetchesASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Greater(t, b.journal.First(), protocol.Seq(1), "it begins with the snapshot")
 		a.write("after", "v")
 		b.crash()
 		b.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // The target dies in the middle of a snapshot: it opens again with what it had,
 // and fetches anew.
 func TestTargetOfASnapshotDies(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("old", "v")
 		a.write("newer", "v") // its header says that the one before is committed
-		r.sameState(a, b)
+		f.sameState(a, b)
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
-		r.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
+		f.registry.waitInSync("a")
+		trimmed(f, a)
+		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(2 * time.Second)
 		require.Equal(t, "v", b.has("old"))
 		require.Less(t, b.replica.Status().Position.Seq, a.replica.Status().Position.Seq, "it is in the middle of it")
 		require.Empty(t, b.has("fill-0-0"), "nothing of a snapshot counts before it is whole")
 		b.crash()
-		r.net.HealAll()
+		f.net.HealAll()
 		b.start()
 		require.Equal(t, "v", b.has("old"), "the old copy stays until the new one is verified")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // The source dies in the middle of a snapshot, and goes on in another epoch.
 func TestSourceOfASnapshotDies(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("old", "v")
 		a.write("newer", "v") // its header says that the one before is committed
-		r.sameState(a, b)
+		f.sameState(a, b)
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
-		r.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
+		f.registry.waitInSync("a")
+		trimmed(f, a)
+		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(2 * time.Second)
 		a.crash()
 		time.Sleep(time.Second)
 		require.Equal(t, "v", b.has("old"))
-		r.net.HealAll()
+		f.net.HealAll()
 		a.start()
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
 // A transfer that stalls on a connection that is open and dead is given up.
 func TestSnapshotOnADeadConnection(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
-		r.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
+		f.registry.waitInSync("a")
+		trimmed(f, a)
+		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(time.Second)
-		r.net.CutBoth("a", "b") // no end of the connection, and no answer
+		f.net.CutBoth("a", "b") // no end of the connection, and no answer
 		dialled := b.dialled.Load()
-		time.Sleep(silence - 100*time.Millisecond)
+		time.Sleep(silenceTimeout - 100*time.Millisecond)
 		require.Equal(t, dialled, b.dialled.Load())
-		time.Sleep(200*time.Millisecond + refillPause)
+		time.Sleep(200*time.Millisecond + minRefetchDelay)
 		require.Greater(t, b.dialled.Load(), dialled)
-		r.net.HealAll()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 	})
 }
 
@@ -224,9 +224,9 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 		here, there := net.Pipe()
 		defer here.Close()
 		defer there.Close()
-		conn := &impatient{Conn: here, silence: silence}
+		conn := &deadlineConn{Conn: here, timeout: silenceTimeout}
 		go func() {
-			time.Sleep(snapshotPatience - time.Second)
+			time.Sleep(snapshotStallTimeout - time.Second)
 			_, _ = there.Write([]byte("begun"))
 		}()
 		buf := make([]byte, 10)
@@ -236,7 +236,7 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 		began := time.Now()
 		_, err = conn.Read(buf)
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
-		require.Equal(t, silence, time.Since(began))
+		require.Equal(t, silenceTimeout, time.Since(began))
 	})
 }
 
@@ -245,27 +245,27 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 func TestTailIsSetAside(t *testing.T) {
 	for _, restarted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("restarted %v", restarted), func(t *testing.T) {
-			inPair(t, func(t *testing.T, r *rig, a, b *member) {
+			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("both", "v")
-				r.desk.mute("a", true)
-				r.net.CutBoth("a", "b")
+				f.registry.mute("a", true)
+				f.net.CutBoth("a", "b")
 				lost := a.begin(put("tail", "v"))
 				time.Sleep(100 * time.Millisecond)
 				if restarted {
 					a.crash()
 				}
-				r.desk.promote("b", "a")
-				r.desk.waitInSync("b")
+				f.registry.promote("b", "a")
+				f.registry.waitInSync("b")
 				b.write("new", "v")
-				r.net.HealAll()
+				f.net.HealAll()
 				if restarted {
 					a.start()
 				}
-				r.desk.mute("a", false)
+				f.registry.mute("a", false)
 				out := <-lost
 				require.Error(t, out.err)
-				r.desk.waitInSync("a", "b")
-				r.sameState(a, b)
+				f.registry.waitInSync("a", "b")
+				f.sameState(a, b)
 				require.Empty(t, a.has("tail"))
 				files, err := a.disk.ReadDir("test", a.dir.MapDir(0)+"/aside")
 				require.NoError(t, err)
@@ -278,28 +278,28 @@ func TestTailIsSetAside(t *testing.T) {
 // A disk without room to set the tail aside says that it is full, is tried once a second,
 // and does not have the primary dialled without end.
 func TestNoRoomForTheTail(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("both", "v")
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		lost := a.begin(put("tail", "v"))
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b")
 		a.disk.FailAlways("journal aside", syscall.ENOSPC)
-		r.net.HealAll()
-		r.desk.mute("a", false)
+		f.net.HealAll()
+		f.registry.mute("a", false)
 		require.Error(t, (<-lost).err)
 		time.Sleep(2 * time.Second)
 		for range 10 {
 			dialled := a.dialled.Load()
-			time.Sleep(roomCheck + 100*time.Millisecond)
+			time.Sleep(spaceCheckInterval + 100*time.Millisecond)
 			require.LessOrEqual(t, a.dialled.Load()-dialled, int64(2))
 			a.replica.CheckRoom()
 			require.True(t, a.replica.Full(), "there is room for records only")
 		}
 		a.disk.Heal("journal aside")
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		a.replica.CheckRoom()
 		require.False(t, a.replica.Full())
 	})
@@ -308,25 +308,25 @@ func TestNoRoomForTheTail(t *testing.T) {
 // What a new primary holds beyond the commit seq that it knows is committed
 // with its epoch, and not seen before.
 func TestUncommittedTailIsPromoted(t *testing.T) {
-	inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
-		r.net.CutBoth("a", "c")
+	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+		f.net.CutBoth("a", "c")
 		tail := a.begin(put("tail", "v")) // on a and b, and not acknowledged by c
 		require.Equal(t, a.replica.Status().Position.Seq, b.replica.Status().Durable)
 		require.Empty(t, b.has("tail"), "what is not committed is not shown")
-		r.desk.mute("a", true)
+		f.registry.mute("a", true)
 		a.crash()
 		require.Equal(t, "outcome_unknown", string((<-tail).code()))
-		r.desk.promote("b", "a")
-		r.desk.waitInSync("b", "c")
+		f.registry.promote("b", "a")
+		f.registry.waitInSync("b", "c")
 		require.Equal(t, "v", b.has("tail"))
-		r.sameState(b, c)
+		f.sameState(b, c)
 	})
 }
 
 // After an override, a standby that has not heard of it has other records with the same seqs. Those of the
 // new history have higher revisions, so it does not answer a linearizable read from the old one.
 func TestAStandbyComparesTheRevisionOfTheCommit(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *rig, a, b *member) {
+	inPair(t, func(t *testing.T, _ *fixture, a, b *member) {
 		a.write("k", "v")
 		time.Sleep(time.Second) // until the standby knows that it is committed
 		shown := b.replica.published.view.Load()

@@ -17,57 +17,75 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Bounds of the watches.
+// This file has watches. They work in every role, because they read only the published state.
+//
+// A watcher has no queue of events. It keeps the revision that it has reached, and reads the later changes from the
+// history of the published state, in its caller's goroutine. Queueing each event for each watcher at the commit would
+// be the obvious way. But a commit would then take longer with every watcher, and a slow client would either need
+// unbounded memory or lose events. Here a slow watcher fails only if the history is compacted past its revision.
+//
+// A watcher that has read everything becomes idle, and the notifier wakes it. Publishing a state only rings the
+// notifier's bell. The notifier's goroutine then collects the keys that have changed, and wakes the idle watchers
+// whose ranges have one of them.
+//
+// The invariant is that no change up to notifier.scanned concerns an idle watcher. So an idle watcher can report
+// progress up to there without reading anything. To keep the invariant, a watcher may become idle only if it has read
+// at least up to scanned. Otherwise the notifier could have passed a change while the watcher was still busy with an
+// older state, and would never wake it for that change.
+//
+// The notifier's mutex guards scanned and the waiters. The history is read without this mutex or the core's lock. See
+// pkg/kv/DESIGN.md, section 5.
+
 const (
+	// maxWatchers bounds the watchers of one replica.
 	maxWatchers = 10_000
-	// maxWatchersOfOne bounds those of one client, at all processes that pass its requests on.
-	maxWatchersOfOne = maxWatchers / 2
-	// After new changes, the pump rests for leastPause, and for wakeShare for each watcher that it
-	// has woken. So watchers take only a part of the CPU, and what is committed meanwhile comes to
-	// them together.
-	leastPause = time.Millisecond
-	wakeShare  = 5 * time.Microsecond
-	// wakeGroup is how many watchers are woken before others have their turn.
-	wakeGroup = 32
-	// lookRuns bounds the runs of changes that are looked at together.
-	lookRuns = 256
+	// maxWatchersPerClient bounds those of one client, through whichever processes its requests come.
+	maxWatchersPerClient = maxWatchers / 2
+	// After each pass, the notifier sleeps for minNotifyDelay, plus notifyDelayPerWatcher for each watcher that it
+	// has woken. So watchers take only a part of the CPU, and get the commits of that time together.
+	minNotifyDelay        = time.Millisecond
+	notifyDelayPerWatcher = 5 * time.Microsecond
+	// wakeGroupSize is how many watchers the notifier wakes before it yields to other goroutines.
+	wakeGroupSize = 32
+	// maxRunsPerScan bounds the runs of changes that are read from the history at once.
+	maxRunsPerScan = 256
 )
 
-// errClosed tells that the replica has ended.
+// errClosed means that the replica has ended.
 var errClosed = errors.New("the replica has ended")
 
-// watcher implements [kv.Watcher] for the committed changes of this replica, whatever its
-// role.
+// watcher implements [kv.Watcher]. It is for one goroutine.
 type watcher struct {
 	r       *Replica
-	request kv.WatchRequest
-	client  string // that has a place for it
+	request kv.WatchRequest // moves on with the events that are returned
+	client  string          // the client whose quota the watcher counts against
 	waiter  *waiter
-	found   []kv.Event // and not returned yet
-	// kept has the events that are found, or that the caller still has. Other watchers use them only as
-	// long as it is kept. Otherwise each slow watcher would have its own copy.
+	found   []kv.Event // events that are read and not returned yet
+	// kept holds the memory of found, and of the event that the caller still has. Other watchers can share these
+	// events only while some watcher holds them. Otherwise each slow watcher would have its own copy.
 	kept  *store.Changes
 	timer *time.Timer
-	runs  []*store.Run // a buffer
+	runs  []*store.Run // a buffer for collect
 }
 
-// Watch implements [kv.Service]. A revision that the map has not reached is refused. The
-// code is compacted where changes of the range after the revision are no longer kept.
+// Watch implements [kv.Service]. It refuses a revision that the map has not reached. The error's code is compacted if
+// changes of the range after that revision are no longer kept.
 func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	if err := w.Check(); err != nil {
 		return nil, err
 	}
 	if w.After > r.published.view.Load().Revision() {
-		// This replica may be behind: what the map has reached, the primary knows.
+		// This replica may only be behind. A linearizable read shows what the map has reached.
 		view, err := r.readState(ctx, kv.Linearizable, 0)
 		if err != nil {
 			return nil, err
 		}
 		if now := view.Revision(); w.After > now {
-			return nil, problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", w.After, now)
+			return nil, problem.Errorf(problem.FutureRevision,
+				"revision %s is still to come: the map is at %s", w.After, now)
 		}
 	}
-	after := max(w.After, kv.Empty) // there is nothing before the empty map
+	after := max(w.After, kv.Empty) // No revision is older than the empty map.
 	after, err := r.published.view.Load().Resume(w, after)
 	if err != nil {
 		return nil, err
@@ -83,14 +101,16 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 	}
 	timer := time.NewTimer(0)
 	timer.Stop()
-	begun := *w
-	begun.Resumed = true
-	return &watcher{r: r, request: begun, client: client, waiter: waiter, timer: timer}, nil
+	resumed := *w
+	resumed.Resumed = true
+	return &watcher{r: r, request: resumed, client: client, waiter: waiter, timer: timer}, nil
 }
 
+// watchError translates errClosed into an error with which the client goes on at another node.
 func (r *Replica) watchError(err error) error {
 	if errors.Is(err, errClosed) {
-		return problem.RetryLater(problem.NoPrimary, "%s is stopping: go on with the last revision at another node", r.opts.Name)
+		return problem.RetryLater(problem.NoPrimary,
+			"%s is stopping: go on with the last revision at another node", r.opts.Name)
 	}
 	return err
 }
@@ -99,27 +119,29 @@ func (r *Replica) watchError(err error) error {
 func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	w.timer.Reset(quiet)
 	defer w.timer.Stop()
-	for over := false; len(w.found) == 0; {
-		at, rests, err := w.r.published.notifier.seen(w.waiter)
+	for timedOut := false; len(w.found) == 0; {
+		at, idle, err := w.r.published.notifier.progress(w.waiter)
 		switch {
 		case err != nil:
 			return kv.Event{}, w.r.watchError(err)
-		case !rests:
-			if err := w.look(at); err != nil {
+		case !idle:
+			if err := w.collect(at); err != nil {
 				return kv.Event{}, err
 			}
 			continue
-		case over:
+		case timedOut:
+			// A replica without a primary gets no changes. Progress from it would hide that the watch is stuck.
 			if !w.r.core.serving.Load() && !w.r.standby.connected.Load() {
-				return kv.Event{}, problem.RetryLater(problem.NotPrimary, "%s follows no primary at present: go on at another node", w.r.opts.Name)
+				return kv.Event{}, problem.RetryLater(problem.NotPrimary,
+					"%s follows no primary at present: go on at another node", w.r.opts.Name)
 			}
 			return kv.Event{Revision: at}, nil
 		}
-		w.kept = nil // a watcher at rest needs no memory
+		w.kept = nil // An idle watcher holds no events.
 		select {
 		case <-w.waiter.wake:
 		case <-w.timer.C:
-			over = true
+			timedOut = true
 		case <-ctx.Done():
 			return kv.Event{}, ctx.Err()
 		}
@@ -131,18 +153,19 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 	return next, nil
 }
 
-// look takes in what was committed after a revision.
-func (w *watcher) look(at kv.Revision) error {
+// collect reads the next events after the revision at into found. If that reaches the end of the published state, the
+// watcher may become idle.
+func (w *watcher) collect(at kv.Revision) error {
 	if at > w.request.After {
 		w.request.After, w.request.Passed = at, 0
 	}
 	view := w.r.published.view.Load()
-	events, err := view.Watch(&w.request, lookRuns, &w.runs)
+	events, err := view.Watch(&w.request, maxRunsPerScan, &w.runs)
 	if err != nil {
 		return err
 	}
 	w.found, w.kept = events.Found, events.Kept
-	w.r.published.notifier.rest(w.waiter, events.Seen, events.Seen >= view.Revision())
+	w.r.published.notifier.setProgress(w.waiter, events.Seen, events.Seen >= view.Revision())
 	return nil
 }
 
@@ -153,37 +176,36 @@ func (w *watcher) Close() {
 	w.r.published.notifier.limit.Release(w.client)
 }
 
-// notifier wakes the watchers whose keys have changed. Publishing a state costs nothing, whatever
-// the number of watchers: the pump looks at the changes later.
+// notifier wakes the idle watchers whose keys have changed.
 type notifier struct {
-	view     func() *store.View
-	dirty    wake.Bell // there is a new state
-	watchers atomic.Int32
-	limit    quota.Limit // bounds the watchers
+	view     func() *store.View // returns the published state
+	dirty    wake.Bell          // rung when a new state is published
+	watchers atomic.Int32       // mirrors len(waiters), so that ring needs no lock
+	limit    quota.Limit        // bounds the watchers, in all and for each client
 
-	// mu guards the fields below, and those of each waiter. Nothing waits under it.
+	// mu guards the fields below, and seen and idle of each waiter. Nothing blocks under it.
 	mu      sync.Mutex
 	waiters map[*waiter]struct{}
-	at      kv.Revision // no change up to here concerns a watcher that rests
+	scanned kv.Revision // no change up to here concerns an idle watcher
 	closed  bool
 }
 
-// waiter is a watcher as the notifier knows it.
+// waiter is the notifier's entry for one watcher.
 type waiter struct {
-	key, end string
-	wake     wake.Bell   // there is something for it, or the replica has ended
-	at       kv.Revision // it has seen everything up to here
-	rests    bool        // until it is woken
+	key, end string      // the watched range
+	wake     wake.Bell   // rung when the range may have changed, or the replica has ended
+	seen     kv.Revision // the watcher has read all changes up to here
+	idle     bool        // the watcher reads nothing until it is woken
 }
 
 func newNotifier(view func() *store.View) *notifier {
 	return &notifier{
 		view: view, dirty: wake.NewBell(), waiters: map[*waiter]struct{}{},
-		limit: quota.Limit{Name: "watchers", Total: maxWatchers, PerClient: maxWatchersOfOne},
+		limit: quota.Limit{Name: "watchers", Total: maxWatchers, PerClient: maxWatchersPerClient},
 	}
 }
 
-// ring has the pump look at a new state, if there are watchers.
+// ring reports that a new state is published. It never blocks.
 func (n *notifier) ring() {
 	if n.watchers.Load() == 0 {
 		return
@@ -191,43 +213,44 @@ func (n *notifier) ring() {
 	n.dirty.Ring()
 }
 
-// pump wakes the watchers until ctx ends.
-func (n *notifier) pump(ctx context.Context) {
+// run wakes watchers until ctx ends.
+func (n *notifier) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-n.dirty:
 		}
-		found, runs := n.look()
+		found, runs := n.findAffected()
 		for i, w := range found {
 			w.wake.Ring()
-			if i%wakeGroup == wakeGroup-1 {
+			if i%wakeGroupSize == wakeGroupSize-1 {
 				runtime.Gosched()
 			}
 		}
-		_ = wake.Sleep(ctx, leastPause+time.Duration(len(found))*wakeShare)
-		runtime.KeepAlive(runs) // the watchers share them
+		_ = wake.Sleep(ctx, minNotifyDelay+time.Duration(len(found))*notifyDelayPerWatcher)
+		runtime.KeepAlive(runs) // The woken watchers share the changes while these are in memory.
 	}
 }
 
-// look ends the rest of the watchers whose keys have changed, and returns them and the changes.
-func (n *notifier) look() (found []*waiter, changes []*store.Changes) {
+// findAffected scans the changes up to the published state. It returns the idle watchers that they may concern, which
+// are then no longer idle, and the memory of the changes.
+func (n *notifier) findAffected() (found []*waiter, changes []*store.Changes) {
 	view := n.view()
 	from := n.advance(view.Revision())
 	var keys []string
 	all := false
 	for at := from; at < view.Revision(); {
-		runs, seen, err := view.Changes(at, lookRuns, nil)
+		runs, seen, err := view.Changes(at, maxRunsPerScan, nil)
 		if err != nil {
-			all = true // each watcher finds out for itself whether it has missed something
+			all = true // The history is compacted. Each watcher finds out whether it has missed a change.
 			break
 		}
 		for _, r := range runs {
 			of, kept, large := r.Keys()
 			changes = append(changes, kept)
 			keys = append(keys, of...)
-			all = all || large // each watcher looks for itself
+			all = all || large // The keys of a large run are not listed.
 		}
 		at = seen
 	}
@@ -236,37 +259,37 @@ func (n *notifier) look() (found []*waiter, changes []*store.Changes) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for w := range n.waiters {
-		if w.rests && (all || store.Touches(keys, w.key, w.end)) {
-			w.at, w.rests = max(w.at, from), false
+		if w.idle && (all || store.Touches(keys, w.key, w.end)) {
+			w.seen, w.idle = max(w.seen, from), false
 			found = append(found, w)
 		}
 	}
-	n.at = max(from, view.Revision())
+	n.scanned = max(from, view.Revision())
 	return found, changes
 }
 
-// advance moves at up to the first watcher that rests, at most to now, and returns it. If there were no
-// watchers for long, the changes of that time concern none.
+// advance skips the changes that all idle watchers have read, up to the revision now, and returns where the scan must
+// begin. After a time without watchers, that saves scanning the changes of that time.
 func (n *notifier) advance(now kv.Revision) kv.Revision {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for w := range n.waiters {
-		if w.rests {
-			now = min(now, w.at)
+		if w.idle {
+			now = min(now, w.seen)
 		}
 	}
-	n.at = max(n.at, now)
-	return n.at
+	n.scanned = max(n.scanned, now)
+	return n.scanned
 }
 
-// join adds a watcher of a range that has seen everything up to a revision.
+// join adds a watcher of a range that has read all changes up to at. It is not idle yet.
 func (n *notifier) join(key, end string, at kv.Revision) (*waiter, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed {
 		return nil, errClosed
 	}
-	w := &waiter{key: key, end: end, at: at, wake: wake.NewBell()}
+	w := &waiter{key: key, end: end, seen: at, wake: wake.NewBell()}
 	n.waiters[w] = struct{}{}
 	n.watchers.Add(1)
 	return w, nil
@@ -279,26 +302,26 @@ func (n *notifier) leave(w *waiter) {
 	n.watchers.Add(-1)
 }
 
-// seen returns up to where a watcher has seen everything that concerns it, and whether it may rest
-// there.
-func (n *notifier) seen(w *waiter) (at kv.Revision, rests bool, err error) {
+// progress returns the revision up to which a watcher has read all that concerns it, and whether it is idle.
+func (n *notifier) progress(w *waiter) (at kv.Revision, idle bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed {
 		return 0, false, errClosed
 	}
-	if w.rests {
-		return max(w.at, n.at), true, nil
+	if w.idle {
+		return max(w.seen, n.scanned), true, nil
 	}
-	return w.at, false, nil
+	return w.seen, false, nil
 }
 
-// rest lets a watcher that has seen everything up to a revision wait until it is woken. If there are
-// newer changes already, which all tells or the notifier knows, it must look again.
-func (n *notifier) rest(w *waiter, at kv.Revision, all bool) {
+// setProgress notes that a watcher has read all changes up to at. The watcher becomes idle if that was the end of its
+// state (upToDate), and the notifier has not scanned further meanwhile.
+func (n *notifier) setProgress(w *waiter, at kv.Revision, upToDate bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w.at, w.rests = at, all && at >= n.at && !n.closed
+	w.seen = at
+	w.idle = upToDate && at >= n.scanned && !n.closed
 }
 
 // close ends every watch.
@@ -307,7 +330,7 @@ func (n *notifier) close() {
 	defer n.mu.Unlock()
 	n.closed = true
 	for w := range n.waiters {
-		w.rests = false
+		w.idle = false
 		w.wake.Ring()
 	}
 }

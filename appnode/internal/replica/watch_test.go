@@ -21,9 +21,9 @@ import (
 )
 
 func TestWatchShowsEveryChangeOnce(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("x/1", "a")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		var watches []*watch
 		for _, m := range []*member{a, b} {
 			watches = append(watches, m.watch(2, ""), m.watch(0, ""), m.watch(2, "x/"))
@@ -55,7 +55,7 @@ func TestWatchShowsEveryChangeOnce(t *testing.T) {
 // A quiet watch returns after the quiet time, and at once when its caller goes. What is
 // written to other keys tells it how far it has come.
 func TestWatchWaits(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		w := a.watch(1, "k")
 		defer w.Close()
 		began := time.Now()
@@ -84,23 +84,23 @@ func TestWatchWaits(t *testing.T) {
 // A watch does not show what is durable here and not committed: the next primary may not
 // have it.
 func TestWatchShowsOnlyWhatIsCommitted(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
 		w := a.watch(2, "")
 		defer w.Close()
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		lost := a.begin(put("lost", "v"))
 		for range 3 {
 			require.True(t, w.look(100*time.Millisecond))
 		}
 		require.Equal(t, []string{"2 k=1"}, a.history())
 		require.Empty(t, w.seen)
-		r.desk.promote("b", "a")
-		r.eventually("b serves", func() bool { return b.replica.Status().Serving })
+		f.registry.promote("b", "a")
+		f.eventually("b serves", func() bool { return b.replica.Status().Serving })
 		b.write("k", "2")
-		r.net.HealAll()
-		r.desk.mute("a", false)
+		f.net.HealAll()
+		f.registry.mute("a", false)
 		require.Equal(t, problem.OutcomeUnknown, (<-lost).code())
 		w.reach(3)
 		require.Equal(t, []string{"3 k=2"}, w.seen, "it goes on through the change of role")
@@ -110,11 +110,11 @@ func TestWatchShowsOnlyWhatIsCommitted(t *testing.T) {
 // A replica that has just started shows the changes that its journal has, as far as they
 // are known to be committed.
 func TestWatchReadsTheJournal(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 40<<10)
 		all := a.history()
-		r.desk.mute("a", true)
-		r.net.CutBoth("a", "b")
+		f.registry.mute("a", true)
+		f.net.CutBoth("a", "b")
 		_ = a.begin(put("uncommitted", "v"))
 		a.crash()
 		a.start()
@@ -127,7 +127,7 @@ func TestWatchReadsTheJournal(t *testing.T) {
 
 // A watch may begin between two writes that were synced together.
 func TestWatchBeginsInsideABatch(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal sync")
 		var writes []<-chan outcome
 		for i := range 5 { // the first alone, the others together
@@ -137,7 +137,7 @@ func TestWatchBeginsInsideABatch(t *testing.T) {
 		for _, w := range writes {
 			require.NoError(t, (<-w).err)
 		}
-		r.sameState(a, b)
+		f.sameState(a, b)
 		for _, m := range []*member{a, b} {
 			w := m.watch(4, "")
 			w.reach(6)
@@ -150,7 +150,7 @@ func TestWatchBeginsInsideABatch(t *testing.T) {
 // A client that has seen the changes up to a revision at one primary goes on from there at the
 // next. It misses nothing, and sees nothing twice.
 func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
-	inTrio(t, func(t *testing.T, r *rig, a, b, c *member) {
+	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		var mu sync.Mutex
 		primary := a
 		target := func() *member {
@@ -162,7 +162,7 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		defer stay.Close()
 		next := b.watch(1, "") // one that is promoted
 		defer next.Close()
-		stops := []func() []string{r.writing("p", target), r.writing("q", target), r.writing("p", target)}
+		stops := []func() []string{f.writing("p", target), f.writing("q", target), f.writing("p", target)}
 
 		w := a.watch(1, "p/")
 		for range 50 {
@@ -173,11 +173,11 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		require.NotEmpty(t, seen)
 		time.Sleep(7 * time.Millisecond) // a goes on without a reader
 		a.crash()
-		r.desk.promote("b", "a")
+		f.registry.promote("b", "a")
 		mu.Lock()
 		primary = b
 		mu.Unlock()
-		r.desk.waitInSync("b", "c")
+		f.registry.waitInSync("b", "c")
 		w = b.watch(at, "p/")
 		defer w.Close()
 		time.Sleep(200 * time.Millisecond)
@@ -205,16 +205,16 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 
 // A primary that hands over goes on showing, now as a standby.
 func TestWatchGoesOnWhereThePrimaryBecomesAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("first", "v")
 		w := a.watch(1, "")
 		defer w.Close()
 		require.True(t, w.look(time.Second))
-		r.desk.promote("b")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("b")
+		f.registry.waitInSync("a", "b")
 		b.write("later", "v")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
 		a.write("last", "v")
 		w.reach(4)
 		require.Equal(t, []string{"2 first=v", "3 later=v", "4 last=v"}, w.seen)
@@ -222,15 +222,15 @@ func TestWatchGoesOnWhereThePrimaryBecomesAStandby(t *testing.T) {
 }
 
 func TestWatchBeginsWithTheProfile(t *testing.T) {
-	inRig(t, nil, func(t *testing.T, r *rig) {
-		r.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"]}`)
-		r.addMember("a")
-		r.addMember("b")
-		r.desk.promote("a")
-		r.desk.waitInSync("a", "b")
-		a, b := r.member("a"), r.member("b")
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"]}`)
+		f.addMember("a")
+		f.addMember("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
+		a, b := f.member("a"), f.member("b")
 		a.write("name", "z")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		want := []string{"2 gender=y", "2 name=x", "3 name=z"}
 		require.Equal(t, want, a.history())
 		require.Equal(t, want, b.history())
@@ -239,7 +239,7 @@ func TestWatchBeginsWithTheProfile(t *testing.T) {
 
 // Many watchers, some of them slow, see the same while many write.
 func TestManyWatchers(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var wait sync.WaitGroup
 		const watchers, writes = 200, 60
 		var watches []*watch
@@ -283,16 +283,16 @@ func TestManyWatchers(t *testing.T) {
 // A standby that was filled by a snapshot has the changes from before it, too. What the map has
 // compacted is refused everywhere.
 func TestWatchFromBeforeASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		b.crash()
-		r.desk.waitInSync("a")
-		trimmed(r, a)
+		f.registry.waitInSync("a")
+		trimmed(f, a)
 		b.start()
-		r.desk.waitInSync("a", "b")
+		f.registry.waitInSync("a", "b")
 		a.write("after", "v")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		for _, m := range []*member{a, b} {
 			w := m.watch(1, "")
 			w.reach(a.state().Revision())
@@ -302,7 +302,7 @@ func TestWatchFromBeforeASnapshot(t *testing.T) {
 		}
 		compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
 		require.NoError(t, (<-a.begin(compact)).err)
-		r.sameState(a, b)
+		f.sameState(a, b)
 		for _, m := range []*member{a, b} {
 			_, err := m.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 2})
 			require.Equal(t, problem.Compacted, problem.CodeOf(err))
@@ -313,8 +313,8 @@ func TestWatchFromBeforeASnapshot(t *testing.T) {
 // A revision that this standby has not reached yet is waited for; one that the map has not
 // reached is refused.
 func TestWatchOfWhatIsStillToCome(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
-		outOfSync(r, b)
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		outOfSync(f, b)
 		release := b.disk.Stall("journal sync")
 		a.write("k", "1")
 		a.write("k", "2")
@@ -335,7 +335,7 @@ func TestWatchOfWhatIsStillToCome(t *testing.T) {
 }
 
 func TestWatchEndsWithTheReplica(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		w := a.watch(1, "")
 		defer w.Close()
 		replica := a.replica
@@ -356,16 +356,16 @@ func TestWatchEndsWithTheReplica(t *testing.T) {
 // After acknowledged writes may have been lost, an earlier revision never names another state,
 // and a watch from it is refused.
 func TestWatchAfterAnOverride(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "both")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		b.crash()
-		r.desk.waitInSync("a")
+		f.registry.waitInSync("a")
 		lost := a.write("k", "lost")
 		a.crash()
 		b.start()
-		r.desk.override("b")
-		r.desk.waitInSync("b")
+		f.registry.override("b")
+		f.registry.waitInSync("b")
 		b.write("k", "other")
 		_, err := b.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: lost.Revision})
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
@@ -373,21 +373,21 @@ func TestWatchAfterAnOverride(t *testing.T) {
 		require.NoError(t, err)
 		require.Greater(t, e.Mod, lost.Revision)
 		a.start()
-		r.desk.waitInSync("a", "b")
-		r.sameState(a, b)
+		f.registry.waitInSync("a", "b")
+		f.sameState(a, b)
 		require.Equal(t, protocol.RoleStandby, a.replica.Status().Role)
 	})
 }
 
 // A watch that begins far back, at a replica that had no watcher then, reaches the present without another write.
 func TestWatchFromFarBack(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		a.replica.opts.Siblings.historyLimit = 1 << 30
 		txn := &kv.Txn{}
 		for i := range 1000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i)})
 		}
-		const changes = 64 * lookRuns
+		const changes = 64 * maxRunsPerScan
 		for range 2*changes/len(txn.Then) + 1 {
 			require.NoError(t, a.send(t.Context(), txn).err)
 		}
@@ -405,17 +405,17 @@ func TestWatchFromFarBack(t *testing.T) {
 
 // What has not changed can be watched from before the history.
 func TestWatchOfAQuietKey(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("quiet", "v")
 		first := a.state().Revision()
 		at := first
 		for range 4 {
 			a.write("busy", "v")
-			time.Sleep(markEvery)
+			time.Sleep(historyMarkInterval)
 		}
 		time.Sleep(store.KeepHistory)
 		a.write("busy", "v")
-		r.sameState(a, b)
+		f.sameState(a, b)
 		from, _ := b.state().History()
 		require.Greater(t, from, at+1)
 		for _, m := range []*member{a, b} {
@@ -435,7 +435,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 
 // Much of the history gets too old at the same time. It is forgotten in steps, so that no write waits for it.
 func TestTheHistoryIsForgottenInSteps(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, b *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.replica.opts.Siblings.historyLimit = 1 << 30
 		txn := &kv.Txn{}
 		for i := range 2000 {
@@ -444,23 +444,23 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 		for range 30 {
 			require.NoError(t, a.send(t.Context(), txn).err)
 		}
-		time.Sleep(markEvery)
+		time.Sleep(historyMarkInterval)
 		a.write("mark", "")
 		before := a.seq()
 		time.Sleep(2 * store.KeepHistory)
 		a.write("later", "")
-		r.eventually("the history is short", func() bool {
+		f.eventually("the history is short", func() bool {
 			from, _ := b.state().History()
 			return from >= a.state().Revision()-2
 		})
 		require.Greater(t, a.seq()-before, protocol.Seq(5), "a record for each step")
-		r.sameState(a, b)
+		f.sameState(a, b)
 	})
 }
 
 // Slow watchers that begin far back share what they have not sent, and each has little of it.
 func TestSlowWatchersShareTheirEvents(t *testing.T) {
-	inPair(t, func(t *testing.T, r *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		const changes, watchers = 1000, 10
 		for i := range changes {
 			a.write(fmt.Sprint("k", i%10), "v")
@@ -486,7 +486,7 @@ func TestSlowWatchersShareTheirEvents(t *testing.T) {
 }
 
 func TestOneUserLeavesWatchersToOthers(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		watch := func(name string) error {
 			ctx, err := access.For(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), name)
 			require.NoError(t, err)
@@ -496,7 +496,7 @@ func TestOneUserLeavesWatchersToOthers(t *testing.T) {
 			}
 			return err
 		}
-		for range maxWatchersOfOne {
+		for range maxWatchersPerClient {
 			require.NoError(t, watch("ann"))
 		}
 		require.ErrorContains(t, watch("ann"), "user ann has 5000 watchers: that is the most for one client")
@@ -505,44 +505,44 @@ func TestOneUserLeavesWatchersToOthers(t *testing.T) {
 	})
 }
 
-// changing is a map whose newest state a notifier sees.
-type changing struct {
+// notifierFixture is a map whose newest state a notifier sees.
+type notifierFixture struct {
 	*notifier
 	m     *store.Map
 	state atomic.Pointer[store.View]
 }
 
-func newChanging() *changing {
-	c := &changing{m: store.NewMap()}
+func newNotifierFixture() *notifierFixture {
+	c := &notifierFixture{m: store.NewMap()}
 	c.state.Store(c.m.View())
 	c.notifier = newNotifier(c.state.Load)
 	return c
 }
 
-func (c *changing) write(t *testing.T, key string) {
-	pos := protocol.Position{Epoch: 1, Seq: c.m.Position().Seq + 1}
-	_, _, err := c.m.Execute(put(key, "v"), pos, 0, nil)
+func (f *notifierFixture) write(t *testing.T, key string) {
+	pos := protocol.Position{Epoch: 1, Seq: f.m.Position().Seq + 1}
+	_, _, err := f.m.Execute(put(key, "v"), pos, 0, nil)
 	require.NoError(t, err)
-	c.state.Store(c.m.View())
-	c.ring()
+	f.state.Store(f.m.View())
+	f.ring()
 }
 
 // However much is written, the watchers take only a part of the CPU.
 func TestPumpRests(t *testing.T) {
 	for watchers, most := range map[int]int{1: 996, 1000: 167, maxWatchers: 20} {
 		synctest.Test(t, func(t *testing.T) {
-			n := newChanging()
+			n := newNotifierFixture()
 			var all []*waiter
 			for range watchers {
 				w, err := n.join("k", "", kv.Empty)
 				require.NoError(t, err)
-				n.rest(w, kv.Empty, true)
+				n.setProgress(w, kv.Empty, true)
 				all = append(all, w)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			var wait sync.WaitGroup
-			wait.Go(func() { n.pump(ctx) })
+			wait.Go(func() { n.run(ctx) })
 			wakes := 0
 			wait.Go(func() {
 				for {
@@ -553,7 +553,7 @@ func TestPumpRests(t *testing.T) {
 						return
 					}
 					for _, w := range all {
-						n.rest(w, n.state.Load().Revision(), true)
+						n.setProgress(w, n.state.Load().Revision(), true)
 					}
 				}
 			})
@@ -570,56 +570,56 @@ func TestPumpRests(t *testing.T) {
 
 // A watcher is woken for its own keys alone, and knows how far it has come without being woken.
 func TestWatchersRestUntilTheirKeysChange(t *testing.T) {
-	n := newChanging()
+	n := newNotifierFixture()
 	a, err := n.join("a", "", kv.Empty)
 	require.NoError(t, err)
 	all, err := n.join("", kv.NoEnd, kv.Empty)
 	require.NoError(t, err)
 	rests := func(w *waiter, want bool, at kv.Revision) {
 		t.Helper()
-		seen, rests, err := n.seen(w)
+		seen, rests, err := n.progress(w)
 		require.NoError(t, err)
 		require.Equal(t, want, rests)
 		require.Equal(t, at, seen)
 	}
 	rests(a, false, 1)
-	n.rest(a, 1, true)
-	n.rest(all, 1, true)
+	n.setProgress(a, 1, true)
+	n.setProgress(all, 1, true)
 	n.write(t, "b")
 	rests(a, true, 1)
-	found, _ := n.look()
+	found, _ := n.findAffected()
 	require.Equal(t, []*waiter{all}, found)
 	rests(a, true, 2)
 	rests(all, false, 1)
 
 	n.write(t, "a")
-	found, _ = n.look()
+	found, _ = n.findAffected()
 	require.Equal(t, []*waiter{a}, found, "the other one is looking")
 	rests(a, false, 2)
-	n.rest(a, 2, true)
+	n.setProgress(a, 2, true)
 	rests(a, false, 2) // there is more already
-	n.rest(a, 3, true)
+	n.setProgress(a, 3, true)
 	rests(a, true, 3)
 }
 
 // The changes from the time before the first watcher are not looked at.
 func TestWatchersComeLate(t *testing.T) {
-	n := newChanging()
+	n := newNotifierFixture()
 	for range 1000 {
 		n.write(t, "a")
 	}
 	now := n.state.Load().Revision()
 	w, err := n.join("a", "", now)
 	require.NoError(t, err)
-	n.rest(w, now, true)
+	n.setProgress(w, now, true)
 	n.write(t, "a")
-	found, changes := n.look()
+	found, changes := n.findAffected()
 	require.Equal(t, []*waiter{w}, found)
 	require.Len(t, changes, 1)
 }
 
 func TestWatchersAreBounded(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *rig, a, _ *member) {
+	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		watch := func() (kv.Watcher, error) { return a.replica.Watch(t.Context(), &kv.WatchRequest{Key: "a"}) }
 		for range maxWatchers - 1 {
 			w, err := watch()
@@ -639,7 +639,7 @@ func TestWatchersAreBounded(t *testing.T) {
 }
 
 func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
-	n := newChanging()
+	n := newNotifierFixture()
 	n.ring()
 	require.Empty(t, n.dirty, "there are no watchers to wake")
 	last, err := n.join("a", "", kv.Empty)
@@ -648,6 +648,6 @@ func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
 	require.Len(t, n.dirty, 1)
 	n.close()
 	require.Len(t, last.wake, 1)
-	_, _, err = n.seen(last)
+	_, _, err = n.progress(last)
 	require.ErrorIs(t, err, errClosed)
 }

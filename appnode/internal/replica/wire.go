@@ -14,7 +14,8 @@ import (
 // StreamProtocol names the protocol that a stream connection is upgraded to.
 const StreamProtocol = "understudy-stream/2"
 
-// The frames of a stream. Every one names its epoch.
+// These are the types of a stream's frames. Each comment names the sender and the payload. Every frame also has an
+// epoch.
 const (
 	frameHello     frame.Type = 1  // standby: JSON helloMessage
 	frameWelcome   frame.Type = 2  // primary: JSON welcomeMessage
@@ -24,14 +25,13 @@ const (
 	frameConfirm   frame.Type = 6  // primary: number of a confirm round
 	frameAck       frame.Type = 7  // standby: durable up to this seq
 	frameConfirmed frame.Type = 8  // standby: answer to a confirm
-	frameTrouble   frame.Type = 9  // standby: why it cannot hold records, as text
+	frameTrouble   frame.Type = 9  // standby: why it cannot store records, as text
 	frameFrom      frame.Type = 10 // standby: send records from this seq on; 0: another standby does
-	frameNamed     frame.Type = 11 // primary, then: records up to this seq are on their way
+	frameAnnounce  frame.Type = 11 // primary: records up to this seq are coming along the chain
 )
 
-// helloMessage begins a standby's stream. It carries the newest map record that the standby
-// knows: so a primary that is cut off from the monitors learns from a standby that it is
-// deposed.
+// helloMessage begins a standby's stream, and describes the standby's journal. It also carries the standby's newest
+// configuration. From that, a primary that is cut off from the monitors learns that it is deposed.
 type helloMessage struct {
 	V          int                 `json:"v"`
 	Cluster    string              `json:"cluster"`
@@ -41,30 +41,30 @@ type helloMessage struct {
 	Name       string              `json:"name"`
 	Last       protocol.Seq        `json:"last"`
 	Boundaries []protocol.Boundary `json:"boundaries"`
-	Record     *protocol.MapConfig `json:"record,omitempty"`
+	Config     *protocol.MapConfig `json:"record,omitempty"`
 }
 
-// welcomeMessage answers a hello: where the histories part, and whether the
-// journal still reaches back that far.
+// welcomeMessage accepts a hello. The two journals are equal up to CommonEnd. If Snapshot is set, the primary cannot
+// send the records after that, and the standby must fetch a snapshot.
 type welcomeMessage struct {
-	V        int          `json:"v"`
-	Part     protocol.Seq `json:"part"`
-	Snapshot bool         `json:"snapshot,omitempty"`
+	V         int          `json:"v"`
+	CommonEnd protocol.Seq `json:"part"`
+	Snapshot  bool         `json:"snapshot,omitempty"`
 }
 
-// refuseMessage ends a stream: why, and the newest record that its sender
-// knows.
+// refuseMessage ends a stream. It has the reason, and may have the sender's newest configuration.
 type refuseMessage struct {
 	V      int                 `json:"v"`
 	Code   problem.Code        `json:"code"`
 	Detail string              `json:"detail"`
-	Record *protocol.MapConfig `json:"record,omitempty"`
+	Config *protocol.MapConfig `json:"record,omitempty"`
 }
 
+// encodeJSON returns a frame whose payload is v as JSON.
 func encodeJSON(t frame.Type, epoch protocol.Epoch, v any) []byte {
 	b, err := json.Marshal(v)
 	if err != nil {
-		panic(fmt.Sprintf("encode a stream message: %v", err)) // plain structs always encode
+		panic(fmt.Sprintf("encode a stream message: %v", err)) // The messages are plain structs.
 	}
 	return frame.Append(nil, t, epoch, b)
 }
@@ -91,14 +91,15 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 	return m, nil
 }
 
-// refused takes the map record from the frame with which the other side ends a stream.
-func (c *core) refused(h frame.Header, payload []byte) error {
+// handleRefusal returns the error in a frame with which the other side ends a stream. It passes the frame's
+// configuration to the control loop. A frame of any other type is an error too.
+func (c *core) handleRefusal(h frame.Header, payload []byte) error {
 	var m refuseMessage
 	if h.Type != frameRefuse || json.Unmarshal(payload, &m) != nil {
 		return fmt.Errorf("the primary sent a frame of type %d where its welcome belongs", h.Type)
 	}
-	if m.Record != nil {
-		c.assign(*m.Record)
+	if m.Config != nil {
+		c.assign(*m.Config)
 	}
 	return &problem.Error{Code: m.Code, Detail: m.Detail}
 }
