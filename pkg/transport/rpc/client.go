@@ -1,18 +1,18 @@
 package rpc
 
 import (
-	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
-	"sync"
+	"strings"
 	"time"
 
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/frame"
 )
 
 // ClientOptions are what [NewClient] needs. Dial and Address are required.
@@ -34,35 +34,6 @@ type ClientOptions struct {
 type Client struct {
 	*link        // its own connections
 	share *share // of the pool's connections; nil: there is no pool
-}
-
-// link is a few connections to one process. It makes them when they are needed, and again when they broke.
-type link struct {
-	options   ClientOptions
-	exchanges sync.Pool // of *exchange that nobody refers to
-
-	context context.Context // ends with close
-	cancel  context.CancelFunc
-	wait    sync.WaitGroup // connections and dials
-
-	mu           sync.Mutex // guards the fields below
-	slots        []slot
-	closed       bool
-	nextQuestion time.Time // not before
-	apart        time.Time // until then, large calls have connections of their own; zero: none was silent
-}
-
-// slot is the place of one connection.
-type slot struct {
-	conn    *clientConn // nil: none, or one that takes no more requests
-	dialing *dialing    // nil: nobody dials. There may be a conn that is silent
-	failed  time.Time   // the last dial that failed
-}
-
-// dialing is a dial that requests may wait for.
-type dialing struct {
-	done chan struct{}
-	err  error // to be read after done
 }
 
 // NewClient returns a client without connections.
@@ -96,27 +67,6 @@ func (c *Client) do(ctx context.Context, q *call) (reply, error) {
 	return c.carry(ctx, q)
 }
 
-func newLink(o ClientOptions) *link {
-	if o.Conns <= 0 {
-		o.Conns = defaultConns
-	}
-	if o.DialTimeout <= 0 {
-		o.DialTimeout = defaultDial
-	}
-	l := &link{options: o, slots: make([]slot, o.Conns)}
-	l.context, l.cancel = context.WithCancel(context.Background())
-	return l
-}
-
-// close ends the connections and every call on them, and waits until nothing of them is left.
-func (l *link) close() {
-	l.mu.Lock()
-	l.closed = true
-	l.mu.Unlock()
-	l.cancel()
-	l.wait.Wait()
-}
-
 // call is what is requested of the other side.
 type call struct {
 	method  Method
@@ -140,134 +90,114 @@ func (l *link) giveBack(r *reply) {
 	*r = reply{}
 }
 
-// carry is [Client.do] on these connections.
-func (l *link) carry(ctx context.Context, q *call) (reply, error) {
-	// A connection may end before a call has been put on it.
-	for range len(l.slots) + 1 {
-		conn, err := l.pick(ctx, q)
-		if err != nil {
-			return reply{}, l.notSent(err)
-		}
-		res, err := conn.do(ctx, q)
-		if !errors.Is(err, errMoved) {
-			return res, err
-		}
-	}
-	return reply{}, l.notSent(errMoved)
+// Txn implements [kv.Service].
+func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	return ask(ctx, c, call{method: methodTxn, size: t.Size() + 256, append: func(b []byte) []byte { return kv.AppendTxn(b, t) }}, (*kv.Decoder).Result)
 }
 
-func (l *link) notSent(err error) error {
-	return fmt.Errorf("%w to %s: %w", ErrNotSent, l.options.Address, err)
+// Lease implements [kv.Service].
+func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	return ask(ctx, c, call{method: methodLease, size: 64, append: func(b []byte) []byte { return kv.AppendLeaseRequest(b, r) }}, (*kv.Decoder).Leases)
 }
 
-// pick returns the connection with the fewest requests in flight, and sees to
-// it that all are made once one does not suffice.
-func (l *link) pick(ctx context.Context, q *call) (*clientConn, error) {
-	for {
-		conn, dialing, err := l.choose(ctx, q.size)
-		if conn != nil || err != nil {
-			return conn, err
-		}
-		select {
-		case <-dialing.done:
-			if dialing.err != nil {
-				return nil, dialing.err
-			}
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-q.left:
-			return nil, ErrClosed
-		}
-	}
+// Serves returns an error unless the other side is the primary of the map and serves, or with Forward
+// knows one.
+func (c *Client) Serves(ctx context.Context) error {
+	q := call{method: methodServes, append: func(b []byte) []byte { return binary.AppendUvarint(b, uint64(c.options.Map)) }}
+	_, err := ask(ctx, c, q, func(*kv.Decoder) struct{} { return struct{}{} })
+	return err
 }
 
-// choose returns a connection for a call with so many bytes, or a dial to wait for.
-func (l *link) choose(ctx context.Context, size int) (*clientConn, *dialing, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, nil, err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
-		return nil, nil, ErrClosed
-	}
-	var best *clientConn
-	var empty, dials *slot
-	slots := l.slotsFor(size)
-	for i := range slots {
-		switch s := &slots[i]; {
-		case s.conn != nil && !s.conn.over():
-			if best == nil || s.conn.inFlight.Load() < best.inFlight.Load() {
-				best = s.conn
-			}
-		case s.dialing != nil:
-			dials = s
-		default:
-			empty = cmp.Or(empty, s)
-		}
-	}
-	switch {
-	case best == nil && dials == nil:
-		dials = empty
-		l.dial(empty)
-	case best != nil && empty != nil && best.inFlight.Load() > 0 && time.Since(empty.failed) > redialAfter && time.Since(best.made) > moreAfter:
-		l.dial(empty) // no call waits for it
-	}
-	if best != nil {
-		return best, nil, nil
-	}
-	return nil, dials.dialing, nil
-}
-
-// dial makes a connection for the slot. mu is held.
-func (l *link) dial(s *slot) {
-	d := &dialing{done: make(chan struct{})}
-	s.dialing = d
-	pause := time.Until(s.failed.Add(dialPause))
-	l.wait.Go(func() {
-		conn, err := l.connect(pause)
-		for _, old := range l.place(s, conn, err) {
-			old.leave()
-		}
-		d.err = err
-		close(d.done)
-		if err == nil {
-			conn.run()
-			l.vacate(conn)
-		}
-	})
-}
-
-// connect makes a connection after a pause.
-func (l *link) connect(pause time.Duration) (*clientConn, error) {
-	if pause > 0 && wake.Sleep(l.context, pause) != nil {
-		return nil, ErrClosed
-	}
-	ctx, cancel := context.WithTimeout(l.context, l.options.DialTimeout)
-	defer cancel()
-	authorization := ""
-	if l.options.Authorization != nil {
-		authorization = l.options.Authorization()
-	}
-	conn, in, err := frame.DialAs(ctx, l.options.Dial, authorization, l.options.Address, Path, Protocol)
+// ask returns the result of a call. Its memory is not counted any more.
+func ask[T any](ctx context.Context, c *Client, q call, read func(*kv.Decoder) T) (result T, err error) {
+	res, err := c.ask(ctx, q)
 	if err != nil {
-		if l.context.Err() != nil {
-			err = ErrClosed
+		if full, ok := errors.AsType[*problem.Error](err); ok && errors.Is(err, ErrLost) {
+			err = fmt.Errorf("%w from %s: %s", ErrLost, c.options.Address, full.Detail) // this process has no memory: the other side did not refuse the call
 		}
-		return nil, fmt.Errorf("connect: %w", err)
+		return result, err
 	}
-	made := &clientConn{client: l, made: time.Now(), conn: newConn(conn, in, l.context.Done()), exchanges: map[uint64]*exchange{}}
-	made.doubt = func() { l.doubt(made) }
-	return made, nil
+	defer c.giveBack(&res)
+	return readAll(c, res.text, read)
 }
 
-// vacate takes a connection that takes no more requests out of its slot.
-func (l *link) vacate(conn *clientConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range l.slots {
-		if l.slots[i].conn == conn {
-			l.slots[i].conn = nil
+// freeAnswer is the size of an answer to a read up to which its memory is not counted.
+const freeAnswer = 4 << 10
+
+// Range implements [kv.Service].
+func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	q := call{method: methodRange, size: len(r.Key) + len(r.End) + 64, append: func(b []byte) []byte { return kv.AppendRange(b, r) }}
+	res, err := c.hold(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	page, err := readAll(c, res.text, (*kv.Decoder).Page)
+	if err != nil {
+		c.giveBack(&res)
+		return nil, err
+	}
+	if res.memory.Size() > 0 {
+		held := res // so that res stays on the stack for short answers
+		page.Free = func() { c.giveBack(&held) }
+		// Callers keep the node and the last key for longer than the page, which has their bytes.
+		page.Node = strings.Clone(page.Node)
+		for _, e := range page.Entries {
+			e.Key = strings.Clone(e.Key)
 		}
 	}
+	page.ReadOn(r, c.Range)
+	return page, nil
+}
+
+// hold returns an answer whose memory is counted until the caller gives it back.
+func (c *Client) hold(ctx context.Context, q call) (reply, error) {
+	res, err := c.ask(ctx, q)
+	if size := int64(len(res.text)); err == nil && res.memory.Size() == 0 && size > freeAnswer {
+		res.memory = c.options.Budget.Memory()
+		err = res.memory.Acquire(ctx, size)
+	}
+	return res, err
+}
+
+// ask sends a call and returns its answer without the first byte. The error wraps ErrNotSent or ErrLost, or is
+// the other side's, a [problem.Error].
+func (c *Client) ask(ctx context.Context, q call) (reply, error) {
+	q.forward = c.options.Forward
+	res, err := c.do(ctx, &q)
+	if err != nil {
+		return res, err
+	}
+	if res.text != "" && res.text[0] == answerOK {
+		res.text = res.text[1:]
+		return res, nil
+	}
+	defer c.giveBack(&res)
+	if res.text != "" && res.text[0] == answerError {
+		refused, err := readAll(c, res.text[1:], (*kv.Decoder).Error)
+		switch {
+		case err != nil:
+			return reply{}, err
+		case refused.Code == problem.Unauthenticated:
+			// The password of this connection was dropped, and the other side is about to close it. The
+			// next connection may have a newer one. Without %w: the refusal is not final.
+			return reply{}, c.notSent(errors.New(refused.Detail))
+		}
+		return reply{}, refused
+	}
+	return reply{}, c.garbled(errors.New("it begins with no known byte"))
+}
+
+// readAll reads the whole of an answer.
+func readAll[T any](c *Client, text string, read func(*kv.Decoder) T) (result T, err error) {
+	d := kv.NewDecoder(text)
+	result = read(d)
+	return result, c.garbled(d.End())
+}
+
+// garbled is the error of an answer that cannot be read. The call may have been carried out.
+func (c *Client) garbled(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w from %s: the answer cannot be read (do all processes run the same release?): %w", ErrLost, c.options.Address, err)
 }

@@ -204,3 +204,6 @@ func (w *watch) beat(c *conn, halves int) error {
 	}
 	return nil
 }
+
+// isSilent tells whether nothing has arrived since a ping was left without an answer.
+func (c *conn) isSilent() bool { return c.silentAt.Load() == c.heard.Load()+1 }

@@ -17,6 +17,7 @@
 package reroute
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"net"
@@ -27,6 +28,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
@@ -224,4 +226,110 @@ func (c *Client) disconnect(n Node) {
 	if n, ok := n.(interface{ Close() }); ok {
 		c.closing.Go(n.Close)
 	}
+}
+
+// waiters are the requests that wait for a primary, in the order in which they came.
+type waiters struct {
+	queue list.List // of chan struct{}
+}
+
+func (w *waiters) len() int { return w.queue.Len() }
+
+// release lets all go, the first first.
+func (w *waiters) release() {
+	for e := w.queue.Front(); e != nil; e = e.Next() {
+		close(e.Value.(chan struct{}))
+	}
+	w.queue.Init()
+}
+
+// await returns the route after the pause, as soon as there is one.
+func (c *Client) await(ctx context.Context, pause time.Duration) (*route, error) {
+	if err := wake.Sleep(ctx, pause); err != nil {
+		return nil, err
+	}
+	for {
+		if r := c.route.Load(); r != nil {
+			return r, nil
+		}
+		if err := c.join(ctx); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// join waits in the queue until the next opening.
+func (c *Client) join(ctx context.Context) error {
+	turn := make(chan struct{})
+	c.mu.Lock()
+	refused := c.View().Refused // with mu held: whoever waits is released after a newer view is there
+	switch {
+	case c.route.Load() != nil:
+		c.mu.Unlock()
+		return nil
+	case c.stopped != nil:
+		defer c.mu.Unlock()
+		return c.stopped
+	case refused != "":
+		c.mu.Unlock()
+		return errors.New(refused)
+	case c.waiting.len() >= maxHeld:
+		c.mu.Unlock()
+		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxHeld)
+	}
+	place := c.waiting.queue.PushBack(turn)
+	c.mu.Unlock()
+	select {
+	case <-turn:
+		return nil
+	case <-ctx.Done():
+		c.mu.Lock()
+		select {
+		case <-turn: // released meanwhile: the place is gone
+		default:
+			c.waiting.queue.Remove(place)
+		}
+		c.mu.Unlock()
+		return ctx.Err()
+	}
+}
+
+// release ends the wait of all requests for a primary. Those that may wait do so again.
+func (c *Client) release() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiting.release()
+}
+
+// shut closes a route, if it is still the one in use.
+func (c *Client) shut(r *route) {
+	if r == nil {
+		return
+	}
+	c.mu.Lock()
+	if c.route.CompareAndSwap(r, nil) {
+		c.closed = time.Now()
+	}
+	c.mu.Unlock()
+}
+
+// doubt closes a route that a request has lost: the resolver looks whether it still leads
+// to a primary.
+func (c *Client) doubt(r *route) {
+	c.shut(r)
+	c.doubts.Ring()
+}
+
+// Drain ends the wait of all requests for a primary, and lets none wait from now on. What
+// is under way goes on.
+func (c *Client) Drain() { c.drain(c.options.Stopped) }
+
+// drain is Drain with the reason that requests are told. The first reason stays.
+func (c *Client) drain(why error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stopped == nil {
+		c.stopped = why
+	}
+	c.waiting.release()
 }

@@ -97,13 +97,6 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 }
 
-// release ends the wait of all requests for a primary. Those that may wait do so again.
-func (c *Client) release() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.waiting.release()
-}
-
 // aim turns to another target. What is under way to the old one is sent again.
 func (p *resolver) aim(t Target) {
 	if t == p.target {
@@ -238,39 +231,6 @@ func (p *resolver) open(node *candidate) {
 	p.route.Store(next)
 	p.waiting.release()
 	p.closed = time.Time{}
-}
-
-// shut closes a route, if it is still the one in use.
-func (c *Client) shut(r *route) {
-	if r == nil {
-		return
-	}
-	c.mu.Lock()
-	if c.route.CompareAndSwap(r, nil) {
-		c.closed = time.Now()
-	}
-	c.mu.Unlock()
-}
-
-// doubt closes a route that a request has lost: the resolver looks whether it still leads
-// to a primary.
-func (c *Client) doubt(r *route) {
-	c.shut(r)
-	c.doubts.Ring()
-}
-
-// Drain ends the wait of all requests for a primary, and lets none wait from now on. What
-// is under way goes on.
-func (c *Client) Drain() { c.drain(c.options.Stopped) }
-
-// drain is Drain with the reason that requests are told. The first reason stays.
-func (c *Client) drain(why error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.stopped == nil {
-		c.stopped = why
-	}
-	c.waiting.release()
 }
 
 // stop ends the resolver.

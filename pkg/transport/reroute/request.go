@@ -3,6 +3,7 @@ package reroute
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -320,4 +321,23 @@ func (x *request) giveUp(err error) error {
 		held += "waited for " + time.Since(x.began).Round(time.Millisecond).String() + ": " // the caller may have set less than the hold
 	}
 	return problem.RetryLater(code, "%s%s", held, why)
+}
+
+// pauses is how long a request waits before its n-th attempt on a route that is open; the
+// last one is repeated. The first two are at once: a broken connection says nothing about
+// the next.
+var pauses = []time.Duration{0, 0, 5, 10, 20, 40, 50}
+
+// overloadPause is how long a request waits, on average, before it is sent again to a primary
+// that was overloaded, or on another connection than the one on which it was stuck.
+const overloadPause = 250 * time.Millisecond
+
+// pause returns how long to wait before an attempt, which counts from 0. After an overload it is
+// random: requests that were held together would otherwise come together again. Those that were stuck
+// together would make large packets, which may be what the network loses.
+func (x *request) pause(attempt int) time.Duration {
+	if x.stuck || x.last != nil && x.last.Code == problem.Overloaded {
+		return overloadPause/2 + rand.N(overloadPause)
+	}
+	return pauses[min(attempt, len(pauses)-1)] * time.Millisecond
 }

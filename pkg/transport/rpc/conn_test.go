@@ -2,11 +2,14 @@ package rpc
 
 import (
 	"bufio"
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,8 +17,166 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
 )
+
+// within checks a time that is judged in ticks.
+func within(t *testing.T, ticks int, start time.Time) {
+	t.Helper()
+	took := time.Since(start)
+	require.GreaterOrEqual(t, took, time.Duration(ticks)*tick-tick)
+	require.LessOrEqual(t, took, time.Duration(ticks)*tick+tick+100*time.Millisecond)
+}
+
+func TestSilentServerIsGivenUp(t *testing.T) {
+	playServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, s *scene) {
+		start := time.Now()
+		err := s.Serves(t.Context())
+		require.ErrorIs(t, err, ErrLost)
+		require.ErrorIs(t, err, errSilent)
+		within(t, silentTicks, start)
+	})
+}
+
+func TestServerWithoutPowerIsNoticed(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.wait()
+		time.AfterFunc(100*time.Millisecond, func() { s.net.PowerOff("b") })
+		start := time.Now()
+		require.ErrorIs(t, s.put(t.Context(), "k", "v"), errSilent)
+		within(t, silentTicks, start)
+	})
+}
+
+// A call that takes long is no reason to give the server up: it answers pings.
+func TestBusyServerIsWaitedFor(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
+		require.NoError(t, s.Serves(t.Context()))
+	})
+}
+
+func TestSilentClientIsGivenUp(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		ended := s.service.wait()
+		text := txnText(writing("k", "v"))
+		s.peer().write(callFrame(1, methodTxn, text, len(text)))
+		start := time.Now()
+		require.ErrorIs(t, <-ended, context.Canceled)
+		within(t, silentTicks, start)
+	})
+}
+
+// A client that talks but does not read is cut.
+func TestStuckClientIsGivenUp(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			return &kv.TxnResult{Header: kv.Header{Node: pattern(maxPart - 1000)}}, nil
+		}
+		p, text := s.peer(), txnText(&kv.Txn{})
+		for i := range uint64(100) {
+			p.write(callFrame(i, methodTxn, text, len(text)))
+		}
+		start := time.Now()
+		for {
+			time.Sleep(50 * time.Millisecond)
+			if _, err := p.conn.Write(frame.Append(nil, framePong, 0, nil)); err != nil {
+				break
+			}
+		}
+		within(t, stuckTicks, start)
+	})
+}
+
+func TestNothingIsSaidOnAnIdleConnection(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		require.NoError(t, s.Serves(t.Context()))
+		heard := s.slots[0].conn.heard.Load()
+		time.Sleep(time.Minute)
+		require.Equal(t, heard, s.slots[0].conn.heard.Load())
+		require.NoError(t, s.Serves(t.Context()))
+		require.Equal(t, 1, s.net.Open(), "and it is still there")
+	})
+}
+
+// A large call on a slow line lets small ones pass.
+func TestLargeCallHoldsUpNobody(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.connect(1)
+		require.NoError(t, s.Serves(t.Context()))
+		s.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
+		large := s.under("k", pattern(kv.MaxValue))
+		time.Sleep(100 * time.Millisecond)
+		start := time.Now()
+		require.NoError(t, s.Serves(t.Context()))
+		require.Less(t, time.Since(start), 700*time.Millisecond, "not behind 1 MiB, which takes a second")
+		require.NoError(t, <-large)
+		require.GreaterOrEqual(t, time.Since(start), 800*time.Millisecond)
+	})
+}
+
+func TestCallsBeyondTheBoundWait(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		release := make(chan struct{})
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			<-release
+			return &kv.TxnResult{}, nil
+		}
+		s.connect(1)
+		var wait sync.WaitGroup
+		for range MaxInFlight {
+			wait.Go(func() { require.NoError(t, s.put(t.Context(), "k", "v")) })
+		}
+		synctest.Wait()
+		err := s.put(limited(t, time.Second), "k", "v")
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorContains(t, err, "8192 requests are in flight")
+		waits := s.under("k", "v")
+		synctest.Wait()
+		close(release)
+		wait.Wait()
+		require.NoError(t, <-waits)
+		require.True(t, s.settled())
+	})
+}
+
+func TestBytesBeyondTheBoundWait(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.connect(1)
+		require.NoError(t, s.Serves(t.Context()))
+		conn := s.slots[0].conn
+		hold := func(bytes int) {
+			conn.mu.Lock()
+			defer conn.mu.Unlock()
+			conn.held += bytes
+			conn.callIn()
+		}
+		hold(MaxHeld)
+		require.ErrorIs(t, s.put(limited(t, time.Second), "k", "v"), ErrNotSent)
+		under := s.under("k", "v")
+		synctest.Wait()
+		require.Empty(t, under)
+		hold(-MaxHeld)
+		require.NoError(t, <-under)
+	})
+}
+
+// Where the server's memory is taken, large calls are refused unread, and small ones go on.
+func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		const most = sceneBudget * 3 / 4 // that large requests may take
+		other := s.memory.Memory()
+		require.True(t, other.TryAcquire(t.Context(), most))
+		err := s.put(t.Context(), "k", pattern(kv.MaxValue))
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorContains(t, err, "take all the memory")
+		require.NoError(t, s.put(t.Context(), "k", "v"))
+		other.Release()
+		require.NoError(t, s.put(t.Context(), "k", pattern(kv.MaxValue)))
+	})
+}
 
 // calls returns the beginnings of n calls whose messages have size bytes.
 func calls(n, size int) (frames []byte) {
@@ -215,5 +376,67 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 				require.ErrorContains(t, txn, fmt.Sprintf("from %s: the answer cannot be read", address))
 			})
 		})
+	}
+}
+
+// Whatever a client says, the server ends the connection, and keeps no memory for it.
+func FuzzServer(f *testing.F) {
+	text := txnText(writing("k", "value"))
+	whole := callFrame(1, methodTxn, text, len(text))
+	f.Add(append(bytes.Clone(whole), appendPart(nil, frameCancel, 1, nil)...))
+	f.Add(append(bytes.Clone(whole), appendPart(nil, frameFetch, 1, nil)...))
+	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...))
+	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameCancel, 1, nil)...))
+	f.Add(appendPart(frame.Append(nil, framePing, 0, nil), frameVoid, 1, nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		play(t, func(t *testing.T, s *scene) {
+			s.follow()
+			p := s.peer()
+			_, _ = p.conn.Write(b) // the server may have cut the connection
+			_ = p.conn.(interface{ CloseWrite() error }).CloseWrite()
+			_, _ = io.Copy(io.Discard, p.in)
+			_ = p.conn.Close()
+		})
+	})
+}
+
+// Whatever a server says, a call has an outcome, and it is one of three.
+func FuzzClient(f *testing.F) {
+	f.Add(okFrame(frameLast, 1, string(kv.AppendText(nil, string(kv.AppendResult(nil, &kv.TxnResult{Copies: 2}))))))
+	f.Add(append(append(longFrame(1, 7), okFrame(framePart, 1, "\x03\x00")...), appendPart(nil, frameLast, 1, []byte("\x05\x01\x01"))...))
+	f.Add(append(longFrame(1, 9), reasonFrame(frameAbort, 1, "no")...))
+	f.Add(reasonFrame(frameRefuse, 1, "no"))
+	f.Add(frame.Append(frame.Append(nil, frameLeave, 0, nil), frameBye, 0, []byte("enough")))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		playServer(t, func(conn net.Conn, in *bufio.Reader) {
+			numberOf(in)
+			_, _ = conn.Write(b)
+		}, func(t *testing.T, s *scene) {
+			_, err := s.Txn(t.Context(), &kv.Txn{})
+			requireOutcome(t, err)
+			res, err := s.all()
+			for entries := []*kv.Entry{nil}; err == nil && len(entries) > 0; {
+				entries, err = res.Next(t.Context())
+			}
+			requireOutcome(t, err)
+			if res != nil {
+				res.Close()
+			}
+			w, err := s.Watch(t.Context(), &kv.WatchRequest{})
+			for err == nil {
+				_, err = w.Next(t.Context(), time.Minute)
+			}
+			requireOutcome(t, err)
+			if w != nil {
+				w.Close()
+			}
+		})
+	})
+}
+
+func requireOutcome(t *testing.T, err error) {
+	t.Helper()
+	if _, refused := errors.AsType[*problem.Error](err); err != nil && !refused {
+		require.NotEqual(t, errors.Is(err, ErrLost), errors.Is(err, ErrNotSent), "%v", err)
 	}
 }

@@ -1,0 +1,564 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/web"
+)
+
+func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		entries := []*kv.Entry{{Key: "a", Value: "\x00\xff", Create: 1, Mod: 1 << 60, Version: 3}, {Key: "b", Mod: 4}}
+		header := kv.Header{Node: "app1", Revision: 42, Seq: 1042}
+		txn := &kv.Txn{
+			Map: 1, ID: kv.ID{Key: "mine"}, If: []kv.Cond{kv.Absent("a")},
+			Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: "1", Prev: true}}, Else: []kv.Op{{Kind: kv.OpRange, Key: "a", End: "b", Limit: 3}},
+		}
+		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Copies: 2, Repeated: true}
+		s.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
+			require.Equal(t, txn, got)
+			return done, nil
+		}
+		res, err := s.Txn(t.Context(), txn)
+		require.NoError(t, err)
+		require.Equal(t, done, res)
+
+		read := &kv.RangeRequest{Map: 1, Key: "a", End: "c", Limit: 2, Level: kv.Session, Least: 41}
+		s.service.read = func(_ context.Context, got *kv.RangeRequest) (*kv.RangeResult, error) {
+			require.Equal(t, read, got)
+			return &kv.RangeResult{Header: header, Entries: entries, More: true}, nil
+		}
+		found, err := s.Range(t.Context(), read)
+		require.NoError(t, err)
+		require.Equal(t, kv.RangeResult{Header: header, Entries: entries, More: true}, kv.RangeResult{Header: found.Header, Entries: found.Entries, More: found.More})
+	})
+}
+
+func TestErrorsArriveAsTheyWere(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		refused := error(&problem.Error{Code: problem.OutcomeUnknown, Detail: "perhaps", Key: "us1.x", RetryAfter: time.Second, Seq: 9})
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, refused }
+		s.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, refused }
+		s.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, refused }
+		s.service.serves = func(context.Context, bool) error { return refused }
+		errs := func() []error {
+			_, txn := s.Txn(t.Context(), &kv.Txn{})
+			_, read := s.Range(t.Context(), &kv.RangeRequest{})
+			_, watch := s.Watch(t.Context(), &kv.WatchRequest{})
+			return []error{txn, read, watch, s.Serves(t.Context())}
+		}
+		for _, err := range errs() {
+			require.Equal(t, refused, err)
+		}
+		refused = errors.New("plain")
+		for _, err := range errs() {
+			require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err), "a call that failed may have been carried out")
+			require.EqualError(t, err, "plain")
+		}
+	})
+}
+
+// Sizes at which a text goes another way, or fills a part to the last byte.
+func TestTextsOfAllSizes(t *testing.T) {
+	sizes := []int{0, 1, kv.MaxValue}
+	for _, edge := range []int{maxInline, maxPart, 2 * maxPart} {
+		for n := edge - 300; n < edge+10; n += 7 {
+			sizes = append(sizes, n)
+		}
+	}
+	play(t, func(t *testing.T, s *scene) {
+		s.service.read = func(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(r.Limit)}}}, nil
+		}
+		for _, n := range sizes {
+			require.NoError(t, s.put(t.Context(), "k", pattern(n)), n)
+			// A condition travels as well as a value does.
+			txn := writing("k", "v")
+			txn.If = []kv.Cond{{Key: "k", Target: kv.TargetValue, Value: pattern(n)}}
+			_, err := s.Txn(t.Context(), txn)
+			require.NoError(t, err, n)
+
+			res, err := s.Range(t.Context(), &kv.RangeRequest{Limit: n})
+			require.NoError(t, err, n)
+			entries, err := res.Next(t.Context())
+			require.NoError(t, err, n)
+			require.Equal(t, []*kv.Entry{{Value: pattern(n)}}, entries, n)
+			entries, err = res.Next(t.Context())
+			require.NoError(t, err, n)
+			require.Empty(t, entries, n)
+			res.Close()
+		}
+		require.True(t, s.settled())
+	})
+}
+
+// An answer that is a whole number of parts is followed by an empty one.
+func TestAnswersThatFillTheirParts(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		extra := 0
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			return &kv.TxnResult{Header: kv.Header{Node: pattern(extra)}}, nil
+		}
+		for _, parts := range []int{1, 2, 5} {
+			for extra = parts*maxPart - 12; extra < parts*maxPart+2; extra++ {
+				res, err := s.Txn(t.Context(), &kv.Txn{})
+				require.NoError(t, err, extra)
+				require.Equal(t, pattern(extra), res.Node)
+			}
+		}
+	})
+}
+
+func TestLargestTransaction(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		txn := &kv.Txn{ID: kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}}
+		for i := range 8 {
+			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: pattern(1<<20 - 100)})
+		}
+		require.NoError(t, txn.Check())
+		res, err := s.Txn(t.Context(), txn)
+		require.NoError(t, err)
+		require.Equal(t, txn.Then[7].Value, res.Ops[7].Entries[0].Value)
+
+		txn.Then = append(txn.Then, txn.Then...)
+		_, err = s.Txn(t.Context(), txn)
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorContains(t, err, "at most 9437184 can be sent")
+		require.NoError(t, s.Serves(t.Context()), "the connection goes on")
+	})
+}
+
+// Who asks says whether a call may go on to the primary.
+func TestForward(t *testing.T) {
+	said := func(name string) *service {
+		return &service{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			return &kv.TxnResult{Header: kv.Header{Node: name}}, nil
+		}}
+	}
+	server := NewServer(Services{Local: said("local"), Any: said("any"), Serves: func(_ context.Context, _ protocol.MapID, forward bool) error {
+		if forward {
+			return nil
+		}
+		return problem.Errorf(problem.NotPrimary, "no")
+	}}, nil, zerolog.Nop())
+	srv := httptest.NewServer(server)
+	defer srv.Close()
+	defer server.Close()
+	for _, forward := range []bool{false, true} {
+		c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: srv.Listener.Addr().String(), Forward: forward})
+		res, err := c.Txn(t.Context(), &kv.Txn{})
+		require.NoError(t, err)
+		require.Equal(t, map[bool]string{false: "local", true: "any"}[forward], res.Node)
+		require.Equal(t, forward, c.Serves(t.Context()) == nil)
+		c.Close()
+	}
+}
+
+// Answers come as they are ready, not in the order of the calls.
+func TestAnswersInAnyOrder(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		release := map[string]chan struct{}{}
+		for i := range 50 {
+			release[fmt.Sprint(i)] = make(chan struct{})
+		}
+		s.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+			<-release[t.Then[0].Key]
+			return &kv.TxnResult{}, nil
+		}
+		answered := make(chan string)
+		var wait sync.WaitGroup
+		for key := range release {
+			wait.Go(func() {
+				require.NoError(t, s.put(t.Context(), key, ""))
+				answered <- key
+			})
+			time.Sleep(moreAfter / 10) // later calls while one is in flight have the other connection made
+		}
+		for key, ready := range release {
+			close(ready)
+			require.Equal(t, key, <-answered)
+		}
+		wait.Wait()
+		require.Equal(t, defaultConns, s.net.Open(), "all on the connections that the client may have")
+	})
+}
+
+func TestLoneCallerUsesOneConnection(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		for range 5 {
+			require.NoError(t, s.put(t.Context(), "k", "v"))
+		}
+		require.Equal(t, 1, s.net.Open())
+	})
+}
+
+func TestUpgradeToSomethingElseIsRefused(t *testing.T) {
+	w := httptest.NewRecorder()
+	NewServer(Services{}, nil, zerolog.Nop()).ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path, nil))
+	require.Equal(t, problem.UnsupportedVersion, web.ParseError(w.Code, w.Header(), w.Body.Bytes()).Code)
+}
+
+func TestCancelEndsTheCall(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		ended := s.service.wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		err := s.put(ctx, "k", "v")
+		require.ErrorIs(t, err, ErrLost)
+		require.ErrorIs(t, err, context.Canceled)
+		require.Equal(t, context.Canceled, <-ended)
+		synctest.Wait()
+		require.True(t, s.settled(), "the number is free again")
+	})
+}
+
+func TestDeadlineIsTheServicesToo(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		ended := s.service.wait()
+		start := time.Now()
+		// The word of the cancellation is held up.
+		time.AfterFunc(500*time.Millisecond, func() { s.net.CutBoth("a", "b") })
+		err := s.put(limited(t, time.Second), "k", "v")
+		require.ErrorIs(t, err, ErrLost)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, context.DeadlineExceeded, <-ended)
+		require.Equal(t, time.Second, time.Since(start))
+		s.net.HealBoth("a", "b")
+	})
+}
+
+func TestCallWithoutADeadlineHasNone(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.serves = func(ctx context.Context, _ bool) error {
+			_, bounded := ctx.Deadline()
+			require.False(t, bounded)
+			return nil
+		}
+		require.NoError(t, s.Serves(t.Context()))
+		err := s.Serves(limited(t, -time.Second))
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
+
+func TestDeadlineOfAnyLengthTravels(t *testing.T) {
+	for within, want := range map[time.Duration]time.Duration{
+		-time.Second:         time.Microsecond,
+		time.Millisecond * 7: time.Millisecond * 7,
+		1 << 61:              maxWithin,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var x exchange
+			x.write(limited(t, within), &call{method: methodServes, append: func(b []byte) []byte { return b }})
+			head, err := cursor{rest: string(x.frame[headAt:])}.callHead()
+			require.NoError(t, err)
+			require.Equal(t, want, head.within)
+		})
+	}
+}
+
+// What was taken back before it left is never carried out, also where the peer reads on
+// later.
+func TestWhatIsTakenBackIsNeverCarriedOut(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		var mu sync.Mutex
+		calls := map[string]bool{}
+		s.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			calls[t.Then[0].Key] = true
+			return &kv.TxnResult{}, nil
+		}
+		s.connect(1)
+		require.NoError(t, s.put(t.Context(), "first", ""))
+		s.net.Freeze("b")
+		large := make(chan error, 1)
+		go func() { // more than the kernel takes
+			txn := writing("large", pattern(kv.MaxValue))
+			txn.Then = append(txn.Then, txn.Then[0], txn.Then[0])
+			_, err := s.Txn(limited(t, 2*time.Second), txn)
+			large <- err
+		}()
+		for key, size := range map[string]int{"small": 10, "medium": 100 << 10} {
+			go func() { _ = s.put(limited(t, 2*time.Second), key, pattern(size)) }()
+		}
+		time.Sleep(time.Second)
+		behind := s.put(limited(t, time.Second), "behind", "v")
+		for _, err := range []error{behind, <-large} {
+			require.ErrorIs(t, err, ErrNotSent)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+		}
+		synctest.Wait()
+		s.net.Unfreeze("b")
+		require.NoError(t, s.put(t.Context(), "last", ""))
+		synctest.Wait()
+		mu.Lock()
+		defer mu.Unlock()
+		require.NotContains(t, calls, "large")
+		require.NotContains(t, calls, "behind")
+		require.True(t, s.settled(), "the server has ended every number")
+	})
+}
+
+func TestAnswerThatComesWithTheDeadline(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+			time.Sleep(time.Second)
+			return &kv.TxnResult{}, nil
+		}
+		for range 20 {
+			if err := s.put(limited(t, time.Second), "k", "v"); err != nil {
+				require.ErrorIs(t, err, ErrLost)
+			}
+		}
+		synctest.Wait()
+		require.True(t, s.settled())
+	})
+}
+
+// A server that answers an abandoned call all the same changes nothing.
+func TestLateAnswerIsDropped(t *testing.T) {
+	playServer(t, func(conn net.Conn, in *bufio.Reader) {
+		number := numberOf(in)
+		_, _, _ = frame.Read(in, nil) // the cancel
+		_, _ = conn.Write(okFrame(frameLast, number, "too late"))
+		_, _ = conn.Write(okFrame(frameLast, numberOf(in), ""))
+		_, _ = io.Copy(io.Discard, in)
+	}, func(t *testing.T, s *scene) {
+		s.connect(1)
+		require.ErrorIs(t, s.Serves(limited(t, tick/4)), ErrLost) // before a ping
+		require.NoError(t, s.Serves(t.Context()))
+	})
+}
+
+func TestServerThatCannotBeReached(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.net.Cut("a", "b")
+		start := time.Now()
+		err := s.Serves(t.Context())
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, defaultDial, time.Since(start))
+		require.ErrorIs(t, s.Serves(limited(t, time.Millisecond)), ErrNotSent)
+
+		s.net.Crash("b") // first: the last dial is still under way
+		s.net.Heal("a", "b")
+		err = s.Serves(t.Context())
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+	})
+}
+
+func TestProcessThatTakesNoCalls(t *testing.T) {
+	perform(t, func(*scene) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, s *scene) {
+		err := s.Serves(t.Context())
+		require.ErrorIs(t, err, ErrNotSent)
+		require.ErrorContains(t, err, "the server answered 404")
+	})
+}
+
+func other(err error) error {
+	if err == ErrLost { //nolint:errorlint // one of the two, itself
+		return ErrNotSent
+	}
+	return ErrLost
+}
+
+// The caller learns whether the call may have been carried out, wherever it was when the
+// connection broke.
+func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
+	for name, tc := range map[string]struct {
+		server func(conn net.Conn, in *bufio.Reader)
+		size   int
+		err    error
+	}{
+		"after the call":                {func(_ net.Conn, in *bufio.Reader) { numberOf(in) }, 0, ErrLost},
+		"in the middle of the call":     {func(_ net.Conn, in *bufio.Reader) { _, _ = in.Peek(5) }, 0, ErrLost},
+		"in the middle of a large call": {func(_ net.Conn, in *bufio.Reader) { _, _ = io.CopyN(io.Discard, in, 1<<20) }, 7 << 20, ErrNotSent},
+		"after the size": {func(conn net.Conn, in *bufio.Reader) {
+			_, _ = conn.Write(longFrame(numberOf(in), 100))
+		}, 0, ErrLost},
+		"after a part": {func(conn net.Conn, in *bufio.Reader) {
+			number := numberOf(in)
+			_, _ = conn.Write(longFrame(number, 100))
+			numberOf(in)
+			_, _ = conn.Write(okFrame(framePart, number, "begun"))
+		}, 0, ErrLost},
+		"by a refusal": {func(conn net.Conn, in *bufio.Reader) {
+			_, _ = conn.Write(reasonFrame(frameRefuse, numberOf(in), "no"))
+		}, 0, ErrNotSent},
+		"by a refusal of a large call": {func(conn net.Conn, in *bufio.Reader) {
+			_, _ = conn.Write(reasonFrame(frameRefuse, numberOf(in), "no"))
+			_, _ = io.Copy(io.Discard, in)
+		}, 7 << 20, ErrNotSent},
+		"by a farewell": {func(conn net.Conn, in *bufio.Reader) {
+			numberOf(in)
+			_, _ = conn.Write(frame.Append(nil, frameBye, 0, []byte("enough")))
+		}, 0, ErrLost},
+	} {
+		t.Run(name, func(t *testing.T) {
+			playServer(t, tc.server, func(t *testing.T, s *scene) {
+				_, err := s.Txn(t.Context(), writing("k", pattern(tc.size)))
+				require.ErrorIs(t, err, tc.err)
+				require.NotErrorIs(t, err, other(tc.err))
+				synctest.Wait()
+				require.True(t, s.settled())
+			})
+		})
+	}
+}
+
+func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
+	answer := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Header: kv.Header{Node: "app1"}})))
+	for n := range answer {
+		playServer(t, func(conn net.Conn, in *bufio.Reader) {
+			numberOf(in)
+			_, _ = conn.Write(answer[:n])
+		}, func(t *testing.T, s *scene) {
+			_, err := s.Txn(t.Context(), &kv.Txn{})
+			require.ErrorIs(t, err, ErrLost, "cut at %d", n)
+		})
+	}
+}
+
+// A call that did not come whole is not carried out, and the memory that it was promised is
+// free again.
+func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
+	text := txnText(writing("k", "value"))
+	whole := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
+	play(t, func(t *testing.T, s *scene) {
+		calls := 0
+		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { calls++; return &kv.TxnResult{}, nil }
+		for n := range whole {
+			p := s.peer()
+			p.write(whole[:n])
+			require.NoError(t, p.conn.Close())
+		}
+		synctest.Wait()
+		require.Zero(t, s.memory.Used())
+		p := s.peer()
+		p.write(whole)
+		answer, _ := p.read()
+		require.Equal(t, frameLast, answer)
+		require.NoError(t, p.conn.Close())
+		require.Equal(t, 1, calls)
+	})
+}
+
+func TestBreakEndsTheCall(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		ended := s.service.wait()
+		time.AfterFunc(time.Second, func() { s.net.Reset("a", "b") })
+		require.ErrorIs(t, s.put(t.Context(), "k", "v"), ErrLost)
+		require.Equal(t, context.Canceled, <-ended)
+	})
+}
+
+// After a break the next call makes a new connection.
+func TestConnectionIsMadeAnew(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		for range 3 {
+			require.NoError(t, s.Serves(t.Context()))
+			s.net.Reset("a", "b")
+			synctest.Wait()
+		}
+	})
+}
+
+// Many callers, with texts of all sizes, of whom some leave early: each gets its own answer
+// or the truth, and nothing is left in flight.
+func TestManyCallers(t *testing.T) {
+	const size, entries = 900, 3000
+	memory := quota.NewBudget(quota.DefaultBudget, nil)
+	s := &service{read: (&series{entries: entries, size: size}).read}
+	server := NewServer(Services{Local: s, Any: s, Serves: s.Serves}, memory, zerolog.Nop())
+	srv := httptest.NewServer(server)
+	defer srv.Close()
+	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: strings.TrimPrefix(srv.URL, "http://"), Budget: memory})
+	var wait sync.WaitGroup
+	var answered atomic.Int32
+	for i := range 500 {
+		wait.Go(func() {
+			rng := rand.New(rand.NewPCG(uint64(i), 7))
+			for range 5 {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				if rng.IntN(4) == 0 {
+					time.AfterFunc(time.Duration(rng.IntN(int(20*time.Millisecond))), cancel)
+				}
+				err := callOnce(ctx, t, c, rng)
+				cancel()
+				if err == nil {
+					answered.Add(1)
+					continue
+				}
+				require.ErrorIs(t, err, context.Canceled)
+				require.NotEqual(t, errors.Is(err, ErrLost), errors.Is(err, ErrNotSent))
+			}
+		})
+	}
+	wait.Wait()
+	require.NotZero(t, answered.Load())
+	require.Eventually(t, func() bool { return settled(c) && idle(server) }, 10*time.Second, time.Millisecond)
+	c.Close()
+	server.Close()
+	require.Zero(t, memory.Used())
+}
+
+// callOnce makes one call.
+func callOnce(ctx context.Context, t *testing.T, c *Client, rng *rand.Rand) error {
+	size := rng.IntN(2000)
+	switch rng.IntN(200) {
+	case 0:
+		size = rng.IntN(kv.MaxValue)
+	case 1, 2, 3, 4, 5:
+		size = rng.IntN(150 << 10)
+	case 6, 7:
+		res, err := c.Range(ctx, &kv.RangeRequest{End: kv.NoEnd})
+		if err == nil && rng.IntN(3) > 0 {
+			_, err = drain(ctx, t, res, 900)
+		}
+		if err == nil {
+			res.Close()
+		}
+		return err
+	}
+	return put(ctx, c, "k", source[rng.IntN(len(source)-size):][:size])
+}
+
+// idle tells whether no job is left at the server.
+func idle(s *Server) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for conn := range s.conns {
+		conn.mu.Lock()
+		left := len(conn.jobs) + conn.count + conn.held
+		conn.mu.Unlock()
+		if left != 0 {
+			return false
+		}
+	}
+	return true
+}
