@@ -1,5 +1,8 @@
-// Package frame encodes the messages on long-lived connections between processes. Each message
-// has a length, a type and an epoch. A connection starts as an HTTP upgrade.
+// Package frame encodes the messages on long-lived connections between processes. Replication, heartbeats and package
+// rpc each build a protocol on it. A frame is a [Header], with a length, a [Type] and an epoch, followed by a payload.
+//
+// frame.go has the format. upgrade.go opens connections: each begins as an HTTP upgrade ([Dial], [Accept]), so all
+// protocols share the one port of a process.
 package frame
 
 import (
@@ -22,8 +25,11 @@ const HeaderSize = 13
 // MaxPayload is the largest payload, in bytes. A longer frame is refused before it is read.
 const MaxPayload = 16 << 20
 
-// ErrTooLong is returned for a frame whose header has a length above the limit: the peer uses
-// another protocol.
+// Part is how many bytes of a payload [ReadInParts] reads between two reports of progress.
+const Part = 256 << 10
+
+// ErrTooLong is returned for a frame whose header has a length above the limit. The peer probably uses another
+// protocol, and the connection cannot be read any further.
 var ErrTooLong = errors.New("frame is longer than its protocol allows")
 
 // Header is the header of a frame.
@@ -51,7 +57,7 @@ func AppendNumber(dst []byte, t Type, epoch protocol.Epoch, n uint64) []byte {
 	return binary.LittleEndian.AppendUint64(AppendHeader(dst, t, epoch, 8), n)
 }
 
-// Number decodes the payload of AppendNumber.
+// Number decodes the payload of a frame that [AppendNumber] has encoded.
 func Number(payload []byte) (uint64, error) {
 	if len(payload) != 8 {
 		return 0, fmt.Errorf("frame has %d bytes instead of a number of 8 bytes", len(payload))
@@ -68,11 +74,9 @@ func Read(r *bufio.Reader, buf []byte) (Header, []byte, error) {
 	return ReadUpTo(r, buf, MaxPayload)
 }
 
-// Part is the most bytes that [ReadInParts] reads of a payload before it says so.
-const Part = 256 << 10
-
-// ReadInParts is [Read] for frames that a slow connection takes long for. It calls progress after each part but the
-// last. An error of progress ends it.
+// ReadInParts is [Read] for a caller that must tell a slow connection from a dead one during a long frame. It calls
+// progress after every [Part] bytes of the payload, except at its end. If progress returns an error, so does
+// ReadInParts.
 func ReadInParts(r *bufio.Reader, buf []byte, progress func() error) (Header, []byte, error) {
 	return read(r, buf, MaxPayload, progress)
 }
@@ -95,15 +99,20 @@ func read(r *bufio.Reader, buf []byte, limit int, progress func() error) (Header
 	if uint64(length) > uint64(limit) {
 		return Header{}, nil, ErrTooLong
 	}
-	h := Header{Type: Type(head[4]), Epoch: protocol.Epoch(binary.LittleEndian.Uint64(head[5:])), Length: int(length)}
-	_, _ = r.Discard(HeaderSize) // cannot fail: it is buffered
+	h := Header{
+		Type:   Type(head[4]),
+		Epoch:  protocol.Epoch(binary.LittleEndian.Uint64(head[5:])),
+		Length: int(length),
+	}
+	_, _ = r.Discard(HeaderSize) // This cannot fail, because the bytes are buffered.
 	if cap(buf) < h.Length {
 		buf = make([]byte, h.Length)
 	}
 	buf = buf[:h.Length]
-	for at := 0; ; {
-		n, err := io.ReadFull(r, buf[at:min(at+Part, len(buf))])
-		if at += n; err == nil && at == len(buf) {
+	for filled := 0; ; {
+		n, err := io.ReadFull(r, buf[filled:min(filled+Part, len(buf))])
+		filled += n
+		if err == nil && filled == len(buf) {
 			return h, buf, nil
 		}
 		if err == nil {

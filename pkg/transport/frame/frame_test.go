@@ -117,7 +117,7 @@ func TestAnswerWithoutAnEnd(t *testing.T) {
 			_, _ = http.ReadRequest(bufio.NewReader(there))
 			_, err := io.WriteString(there, "HTTP/1.1 200 OK\r\n")
 			sent := 0
-			for ; err == nil && sent < 100*maxAnswer; sent += 100 {
+			for ; err == nil && sent < 100*maxResponse; sent += 100 {
 				_, err = io.WriteString(there, strings.Repeat("x:\r\n", 25))
 			}
 			took <- sent
@@ -125,7 +125,7 @@ func TestAnswerWithoutAnEnd(t *testing.T) {
 		return here, nil
 	}, "a:1", "/x", "understudy-test/1")
 	require.Error(t, err)
-	require.LessOrEqual(t, <-took, maxAnswer+100)
+	require.LessOrEqual(t, <-took, maxResponse+100)
 }
 
 func FuzzRead(f *testing.F) {

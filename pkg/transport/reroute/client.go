@@ -1,19 +1,19 @@
-// Package reroute is a [kv.Service] that finds the primary. Monitors, nodes and the client
-// library all use it, so that clients of each of them see a pause and no error when a
-// primary dies. It does not choose the primary: pkg/protocol/failover does.
+// Package reroute sends requests to the primary of a map, and sends them again when the primary fails. Monitors, nodes
+// and the Go library all use it, so their clients see a pause during a failover instead of an error. It does not choose
+// the primary: pkg/protocol/failover does, and a [View] names the result.
 //
-// It holds a request while there is no primary, sends it again when a connection breaks or
-// the primary is replaced, and ends it after the hold at the latest. Every write gets an
-// id, so that it is carried out once however often it is sent.
+// A [Client] is a [kv.Service] for one map, and [Maps] has a client for each map. While no primary is known to serve, a
+// client holds its requests in a queue. The hold is the longest time that a request may take, with all its attempts.
+// Every write gets an id, so it is applied once however often it is sent.
 //
-// The rule about writes: once an attempt may have reached a replica and its answer is lost,
-// only an answer that the map remembers ends the request. Any other one is tried again. At
-// the end of the hold the caller is told that the outcome is unknown, with the key to ask
-// again.
+// Read request.go first: it says when a request is sent again, and when the outcome of a write is unknown. The other
+// files have one subject each:
 //
-// A [View] names the primary. One resolver asks that node whether it serves, for all requests:
-// ten thousand held requests do not each try a dead node. They are let go in the order in which
-// they came.
+//   - resolver.go finds the route to the primary, and forwarder.go lets other processes use it.
+//   - ids.go makes the ids of writes.
+//   - lease.go keeps late answers about leases from reaching the caller.
+//   - spread.go spreads reads over the standbys, and replicas.go reads from a replica that the caller names.
+//   - watch.go resumes watches at another replica.
 package reroute
 
 import (
@@ -35,116 +35,117 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// Limits of what waits.
-const (
-	// DefaultHold is how long a request is held unless the settings say otherwise.
-	DefaultHold = 10 * time.Second
-	maxHeld     = 10_000 // requests that wait for a primary
-)
+// DefaultHold is how long a request may take, unless the settings say otherwise.
+const DefaultHold = 10 * time.Second
 
-// Node is one replica, or a process that passes requests on to the primary. [rpc.Client]
-// is one. A method Close, if there is one, ends all requests, and returns when nothing is left of them.
+// maxHeld is how many requests of a map may wait for a primary. Further ones are refused as overloaded.
+const maxHeld = 10_000
+
+// Node is a connection to a replica, or to a process that forwards requests to the primary. [rpc.Client] implements it.
+// Its methods are called concurrently. If it has a method Close, that must end all its requests and wait for them.
 type Node interface {
 	kv.Service
-	// Serves returns an error unless requests to the primary can be sent here.
+	// Serves returns nil if requests for the primary can be sent to this node now.
 	Serves(ctx context.Context) error
 }
 
-// Own is the replica of this very process.
+// Own is the replica in this process. It is called directly, and is never closed. It must bound its waits itself: the
+// context of a request's first attempt does not have the deadline of the hold.
 type Own interface {
 	kv.Service
+	// Serves returns nil if the replica is the primary, and serves.
 	Serves(ctx context.Context) error
 }
 
-// Reopening tells how a time without a serving primary ended.
-type Reopening struct {
-	Target Target
-	Closed time.Time // when the first request found no primary, or lost it
-	Opened time.Time // when the primary said that it serves
-	First  time.Time // when it had answered the first request
-	Held   int       // requests that waited at the end
-}
+// localNode marks the replica in this process among the nodes. It also hides a method Close that the replica may have.
+type localNode struct{ Own }
 
-// Options are what [New] needs. View and Dial are required.
+// Options configure a [Client]. View and Dial are required.
 type Options struct {
-	// View returns what is known of the map now, and a channel that is closed as soon as there is more to
-	// know. It may be called at any time, and must not block.
+	// View returns what is known about the map now, and a channel that is closed when that is out of date. It may be
+	// called at any time, and must not block.
 	View func() (View, <-chan struct{})
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	Map  protocol.MapID
-	// Hold bounds a request, from its arrival to its answer; 0 is DefaultHold.
+	// Hold bounds a request from its arrival to its answer. 0 means DefaultHold.
 	Hold time.Duration
-	// Own is the replica of this process; nil: it has none.
-	Own        Own
-	OwnAddress string        // of this process; empty: it accepts no requests
-	Budget     *quota.Budget // bounds what long answers take; nil: nothing does
-	Pool       *rpc.Pool     // of all clients of this process; nil: this one has connections of its own
-	// Connect makes the connection to a process; nil is an [rpc.Client].
+	// Own is the replica in this process, or nil if there is none.
+	Own Own
+	// OwnAddress is the address of this process, or empty if it accepts no requests.
+	OwnAddress string
+	// Budget bounds the memory of long answers. nil means no bound.
+	Budget *quota.Budget
+	// Pool has the connections that all clients of this process share. If it is nil, the client shares none.
+	Pool *rpc.Pool
+	// Connect returns a connection to a process, without blocking. forward says whether that process may forward
+	// requests to the primary. If Connect is nil, the connection is an [rpc.Client].
 	Connect func(address string, forward bool) Node
-	// Reopened is called after every time without a primary. It must not block.
-	// It may be nil.
+	// Reopened is called with the first answer after each time without a primary. It must not block. It may be nil.
 	Reopened func(Reopening)
-	// Resent is called with the name of each standby that did not answer a read, which then went to the primary. It may be nil.
+	// Resent is called with the name of a standby that did not answer a read, which then went to the primary. It may be
+	// nil.
 	Resent func(standby string)
-	// Stopped is the reason for requests that need a primary once Run has returned; nil: this
-	// process is stopping.
+	// Stopped is the reason given to requests that would have to wait for a primary after Drain, or after Run has
+	// returned. nil means "this process is stopping".
 	Stopped error
-	Log     zerolog.Logger // of detours
+	// Log gets a line when a detour begins or ends.
+	Log zerolog.Logger
 }
 
-// Client is a [kv.Service] for one map. Run must be running. Its methods may be called at the
-// same time.
+// Reopening describes a time without a serving primary, after it has ended.
+type Reopening struct {
+	Target Target    // the primary that serves now
+	Closed time.Time // when the route was closed, or the client was made
+	Opened time.Time // when the primary answered a probe
+	First  time.Time // when the primary answered the first request
+	Held   int       // how many requests were waiting when the route was opened
+}
+
+// Client is a [kv.Service] for one map. [Client.Run] must be running. The methods may be called concurrently.
 type Client struct {
+	// Replicas reads from a replica that the caller names.
 	Replicas *Replicas
 
-	options Options
-	hold    atomic.Int64
-	ids     *source
-	newest  atomic.Uint64 // revision that was answered here
-	view    atomic.Pointer[View]
-	spread  spread
-	closing sync.WaitGroup // connections that were left
-	// searching counts the probes under way. The clients of a [Maps] share it.
-	searching *atomic.Int64
+	options        Options
+	hold           atomic.Int64 // a time.Duration
+	ids            *idSource
+	newestRevision atomic.Uint64 // the highest revision in any answer
+	view           atomic.Pointer[View]
+	spreader       spreader
+	disconnects    sync.WaitGroup // the goroutines that close nodes
+	// probesInFlight counts the probes of the resolver. The clients of a [Maps] share one counter.
+	probesInFlight *atomic.Int64
 
-	// route is where requests go now; nil while no primary is known to serve.
-	route  atomic.Pointer[route]
-	doubts wake.Bell // a request has lost the route
+	// route is where requests go now. It is nil, or closed, while no primary is known to serve. Requests read it
+	// without a lock. It is written only with mu held, so a request cannot join the queue just after it was opened.
+	route     atomic.Pointer[route]
+	routeLost wake.Bell // wakes the resolver when a request has failed on a route
 
-	mu      sync.Mutex // guards the fields below
-	waiting waiters
-	closed  time.Time // since when there is no route; zero: there is one
-	stopped error     // why no request waits any more; nil: they do
+	mu       sync.Mutex // guards the fields below
+	held     list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
+	closedAt time.Time  // since when there is no route; zero while there is one
+	drainErr error      // if set, requests fail with it instead of waiting for a route
 }
 
-// route leads to a primary that said that it serves.
+// route leads to a primary that has answered a probe.
 type route struct {
 	target Target
 	node   *candidate
-	detour bool // it goes through another process
-	// reopening is reported with the first answer; nil once it has been.
+	detour bool // node is another process, which forwards requests to the target
+	// reopening is reported with the first answer on this route, and is nil afterwards.
 	reopening atomic.Pointer[Reopening]
 }
 
-// candidate is a node that the resolver asks whether it serves. Requests are sent to it if it does.
-type candidate struct {
-	Node
-	own bool // it is the replica of this process
-}
-
-func newCandidate(n Node) *candidate {
-	_, isOwn := n.(own)
-	return &candidate{Node: n, own: isOwn}
-}
-
-// New makes a client.
+// New returns a client. It has no route until Run has found one.
 func New(o Options) *Client {
-	c := &Client{options: o, ids: newSource(), doubts: wake.NewBell(), searching: new(atomic.Int64)}
+	c := &Client{options: o, ids: newIDSource(), routeLost: wake.NewBell(), probesInFlight: new(atomic.Int64)}
 	c.Replicas = &Replicas{client: c, nodes: map[string]Node{}}
-	c.spread.client = c
+	c.spreader.client = c
 	if o.Connect == nil {
 		c.options.Connect = func(address string, forward bool) Node {
-			return rpc.NewClient(rpc.ClientOptions{Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Budget: o.Budget, Pool: o.Pool})
+			return rpc.NewClient(rpc.ClientOptions{
+				Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Budget: o.Budget, Pool: o.Pool,
+			})
 		}
 	}
 	if o.Reopened == nil {
@@ -157,22 +158,25 @@ func New(o Options) *Client {
 		c.options.Stopped = errors.New("this process is stopping")
 	}
 	c.SetHold(o.Hold)
-	c.closed = time.Now()
-	c.look()
+	c.closedAt = time.Now()
+	c.refreshView()
 	return c
 }
 
-// look takes the newest view, and returns it with a channel that is closed when there is a newer one.
-func (c *Client) look() (*View, <-chan struct{}) {
+// View returns what this client knows about its map. The result must not be modified.
+func (c *Client) View() *View { return c.view.Load() }
+
+// refreshView stores and returns the newest view. The channel is closed when there is a newer one.
+func (c *Client) refreshView() (*View, <-chan struct{}) {
 	view, changed := c.options.View()
 	c.view.Store(&view)
 	return &view, changed
 }
 
-// View returns what this client knows of its map.
-func (c *Client) View() *View { return c.view.Load() }
+// Hold returns how long a request may take.
+func (c *Client) Hold() time.Duration { return time.Duration(c.hold.Load()) }
 
-// SetHold changes how long a request that comes from now on is held; 0 is DefaultHold.
+// SetHold changes the hold for later requests. 0 means DefaultHold.
 func (c *Client) SetHold(d time.Duration) {
 	if d <= 0 {
 		d = DefaultHold
@@ -180,156 +184,159 @@ func (c *Client) SetHold(d time.Duration) {
 	c.hold.Store(int64(d))
 }
 
-// SetSpread says who answers the reads that come from now on: every replica in sync, chosen at random,
-// or the primary alone. The primary also answers what a standby does not.
-func (c *Client) SetSpread(on bool) { c.spread.on.Store(on) }
+// SetSpread chooses where later reads go. If on is true, each goes to a random replica in sync, and the primary answers
+// those that a standby does not. Otherwise no read goes to the standby of another process.
+func (c *Client) SetSpread(on bool) { c.spreader.enabled.Store(on) }
 
-// Hold returns how long a request is held.
-func (c *Client) Hold() time.Duration { return time.Duration(c.hold.Load()) }
-
-// Open tells whether a primary is known to serve.
+// Open reports whether a primary is known to serve.
 func (c *Client) Open() bool { return c.route.Load() != nil }
 
 // Held returns how many requests wait for a primary.
 func (c *Client) Held() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.waiting.len()
+	return c.held.Len()
 }
 
-// Newest returns the highest revision that was answered here.
-func (c *Client) Newest() kv.Revision { return kv.Revision(c.newest.Load()) }
+// Newest returns the highest revision that this client has seen in an answer.
+func (c *Client) Newest() kv.Revision { return kv.Revision(c.newestRevision.Load()) }
 
-// saw notes the header of an answer.
-func (c *Client) saw(h *kv.Header) {
+// noteRevision raises newestRevision to the revision of an answer.
+func (c *Client) noteRevision(revision kv.Revision) {
 	for {
-		have := c.newest.Load()
-		if uint64(h.Revision) <= have || c.newest.CompareAndSwap(have, uint64(h.Revision)) {
+		newest := c.newestRevision.Load()
+		if uint64(revision) <= newest || c.newestRevision.CompareAndSwap(newest, uint64(revision)) {
 			return
 		}
 	}
 }
 
-// connect returns the connection to a replica.
-func (c *Client) connect(address string) Node {
-	if c.options.Own != nil && address == c.options.OwnAddress {
-		return own{c.options.Own}
+// Drain fails the requests that wait for a primary, and all that would have to wait later. Attempts in flight go on.
+func (c *Client) Drain() { c.drain(c.options.Stopped) }
+
+// drain is Drain with the reason for the requests. Only the first reason is kept.
+func (c *Client) drain(reason error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.drainErr == nil {
+		c.drainErr = reason
 	}
-	return c.options.Connect(address, false)
+	c.wakeHeldLocked()
 }
 
-// own is the replica of this process as a [Node]. It ends with the process.
-type own struct{ Own }
-
-// disconnect ends the connection to a node, and the requests on it, without waiting for them.
-func (c *Client) disconnect(n Node) {
-	if n, ok := n.(interface{ Close() }); ok {
-		c.closing.Go(n.Close)
-	}
-}
-
-// waiters are the requests that wait for a primary, in the order in which they came.
-type waiters struct {
-	queue list.List // of chan struct{}
-}
-
-func (w *waiters) len() int { return w.queue.Len() }
-
-// release lets all go, the first first.
-func (w *waiters) release() {
-	for e := w.queue.Front(); e != nil; e = e.Next() {
-		close(e.Value.(chan struct{}))
-	}
-	w.queue.Init()
-}
-
-// await returns the route after the pause, as soon as there is one.
-func (c *Client) await(ctx context.Context, pause time.Duration) (*route, error) {
-	if err := wake.Sleep(ctx, pause); err != nil {
+// awaitRoute sleeps for delay, and then returns the route as soon as there is one.
+func (c *Client) awaitRoute(ctx context.Context, delay time.Duration) (*route, error) {
+	if err := wake.Sleep(ctx, delay); err != nil {
 		return nil, err
 	}
 	for {
-		if r := c.route.Load(); r != nil {
-			return r, nil
+		if rt := c.route.Load(); rt != nil {
+			return rt, nil
 		}
-		if err := c.join(ctx); err != nil {
+		if err := c.waitInQueue(ctx); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// join waits in the queue until the next opening.
-func (c *Client) join(ctx context.Context) error {
-	turn := make(chan struct{})
+// waitInQueue holds a request until the queue is woken. It returns an error if the request must not wait, or if ctx
+// ends. After nil the caller must check the route again.
+func (c *Client) waitInQueue(ctx context.Context) error {
+	woken := make(chan struct{})
 	c.mu.Lock()
-	refused := c.View().Refused // with mu held: whoever waits is released after a newer view is there
+	// The view is read with mu held. The resolver stores a view before it wakes the queue, so this request either sees
+	// a refusal here, or is in the queue when the resolver wakes it.
+	refused := c.View().Refused
 	switch {
 	case c.route.Load() != nil:
 		c.mu.Unlock()
 		return nil
-	case c.stopped != nil:
+	case c.drainErr != nil:
 		defer c.mu.Unlock()
-		return c.stopped
+		return c.drainErr
 	case refused != "":
 		c.mu.Unlock()
 		return errors.New(refused)
-	case c.waiting.len() >= maxHeld:
+	case c.held.Len() >= maxHeld:
 		c.mu.Unlock()
 		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxHeld)
 	}
-	place := c.waiting.queue.PushBack(turn)
+	element := c.held.PushBack(woken)
 	c.mu.Unlock()
+
 	select {
-	case <-turn:
+	case <-woken:
 		return nil
 	case <-ctx.Done():
 		c.mu.Lock()
 		select {
-		case <-turn: // released meanwhile: the place is gone
+		case <-woken: // The queue was emptied meanwhile. Removing the element now would corrupt the list.
 		default:
-			c.waiting.queue.Remove(place)
+			c.held.Remove(element)
 		}
 		c.mu.Unlock()
 		return ctx.Err()
 	}
 }
 
-// release ends the wait of all requests for a primary. Those that may wait do so again.
-func (c *Client) release() {
+// wakeHeld empties the queue, and wakes its requests in the order of their arrival. Each checks again whether it has a
+// route, must fail, or goes on waiting.
+func (c *Client) wakeHeld() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.waiting.release()
+	c.wakeHeldLocked()
 }
 
-// shut closes a route, if it is still the one in use.
-func (c *Client) shut(r *route) {
-	if r == nil {
+func (c *Client) wakeHeldLocked() {
+	for e := c.held.Front(); e != nil; e = e.Next() {
+		close(e.Value.(chan struct{}))
+	}
+	c.held.Init()
+}
+
+// openRoute makes rt the route, and wakes the requests that wait for one. Only the resolver calls it.
+func (c *Client) openRoute(rt *route) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.closedAt.IsZero() {
+		// This is stored before requests can see the route, because the first answer reports it.
+		rt.reopening.Store(&Reopening{Target: rt.target, Closed: c.closedAt, Opened: time.Now(), Held: c.held.Len()})
+	}
+	c.route.Store(rt)
+	c.wakeHeldLocked()
+	c.closedAt = time.Time{}
+}
+
+// closeRoute closes rt if it is still the route. So a late failure on an old route does not close a new one. rt may be
+// nil.
+func (c *Client) closeRoute(rt *route) {
+	if rt == nil {
 		return
 	}
 	c.mu.Lock()
-	if c.route.CompareAndSwap(r, nil) {
-		c.closed = time.Now()
-	}
-	c.mu.Unlock()
-}
-
-// doubt closes a route that a request has lost: the resolver looks whether it still leads
-// to a primary.
-func (c *Client) doubt(r *route) {
-	c.shut(r)
-	c.doubts.Ring()
-}
-
-// Drain ends the wait of all requests for a primary, and lets none wait from now on. What
-// is under way goes on.
-func (c *Client) Drain() { c.drain(c.options.Stopped) }
-
-// drain is Drain with the reason that requests are told. The first reason stays.
-func (c *Client) drain(why error) {
-	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stopped == nil {
-		c.stopped = why
+	if c.route.CompareAndSwap(rt, nil) {
+		c.closedAt = time.Now()
 	}
-	c.waiting.release()
+}
+
+// suspectRoute closes a route on which a request has failed. The resolver opens a new one when a probe succeeds.
+func (c *Client) suspectRoute(rt *route) {
+	c.closeRoute(rt)
+	c.routeLost.Ring()
+}
+
+// connect returns a connection to the replica at address, which may be the one in this process.
+func (c *Client) connect(address string) Node {
+	if c.options.Own != nil && address == c.options.OwnAddress {
+		return localNode{c.options.Own}
+	}
+	return c.options.Connect(address, false)
+}
+
+// disconnect closes a node in the background, which fails the attempts in flight on it.
+func (c *Client) disconnect(n Node) {
+	if closer, ok := n.(interface{ Close() }); ok {
+		c.disconnects.Go(closer.Close)
+	}
 }

@@ -21,63 +21,63 @@ import (
 )
 
 // atNode has the client be at a node.
-func atNode(name string) func(s *scene, o *Options) {
-	return func(s *scene, o *Options) { o.Own, o.OwnAddress = s.nodes[name], name }
+func atNode(name string) func(f *fixture, o *Options) {
+	return func(f *fixture, o *Options) { o.Own, o.OwnAddress = f.nodes[name], name }
 }
 
 func TestTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *scene) {
-		node, err := s.get()
+	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+		node, err := f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node, "a replica may answer although no primary is known")
 
 		// It is a standby.
-		s.names("b")
+		f.names("b")
 		synctest.Wait()
-		node, err = s.put("v")
+		node, err = f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
-		node, err = s.get()
+		node, err = f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node)
-		require.EqualValues(t, 2, s.Newest())
+		require.EqualValues(t, 2, f.Newest())
 
 		// What it does not answer, or not in time, the primary does.
 		for _, c := range []struct {
 			act  act
 			took time.Duration
-		}{{says(problem.NotPrimary), 0}, {says(problem.Overloaded), 0}, {hangs, nearWait}} {
-			s.does("a", c.act)
+		}{{says(problem.NotPrimary), 0}, {says(problem.Overloaded), 0}, {hangs, localTimeout}} {
+			f.does("a", c.act)
 			began := time.Now()
-			node, err = s.get()
+			node, err = f.get()
 			require.NoError(t, err)
 			require.Equal(t, "b", node)
 			require.Equal(t, c.took, time.Since(began))
 		}
 
 		// It becomes the primary. No connection is made to it.
-		s.does("a", answers)
-		s.cuts("a")
-		s.names("a")
+		f.does("a", answers)
+		f.cuts("a")
+		f.names("a")
 		synctest.Wait()
-		for _, fn := range []func() (string, error){s.get, func() (string, error) { return s.put("w") }} {
+		for _, fn := range []func() (string, error){f.get, func() (string, error) { return f.put("w") }} {
 			node, err = fn()
 			require.NoError(t, err)
 			require.Equal(t, "a", node)
 		}
-		before := len(s.asked("a"))
-		s.does("a", inTurn(says(problem.NotPrimary), answers))
-		_, err = s.get()
+		before := len(f.asked("a"))
+		f.does("a", inTurn(says(problem.NotPrimary), answers))
+		_, err = f.get()
 		require.NoError(t, err)
-		require.Len(t, s.asked("a"), before+2, "it is asked once at a time")
+		require.Len(t, f.asked("a"), before+2, "it is asked once at a time")
 
 		// The replica bounds the wait itself, but not what comes after it.
-		s.does("a", func(context.Context, func() error) error {
+		f.does("a", func(context.Context, func() error) error {
 			time.Sleep(DefaultHold + time.Second)
 			return problem.Errorf(problem.OutcomeUnknown, "so it is")
 		})
 		began := time.Now()
-		_, err = s.put("x")
+		_, err = f.put("x")
 		requireProblem(t, err, problem.OutcomeUnknown, "so it is")
 		require.Equal(t, DefaultHold+time.Second, time.Since(began))
 	})
@@ -85,22 +85,22 @@ func TestTheOwnReplica(t *testing.T) {
 
 // Pages come from the replica that has begun the answer. The own one may be behind, and would wait with each.
 func TestAnswerInPagesThatTheOwnReplicaDidNotBegin(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *scene) {
-		s.names("b")
-		s.does("a", hangs)
+	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+		f.names("b")
+		f.does("a", hangs)
 		began := time.Now()
-		s.pages(s, 20)
-		require.Equal(t, nearWait, time.Since(began))
-		s.does("a", answers)
-		before := len(s.asked("b"))
-		s.pages(s, 20)
-		require.Len(t, s.asked("b"), before)
+		f.pages(f, 20)
+		require.Equal(t, localTimeout, time.Since(began))
+		f.does("a", answers)
+		before := len(f.asked("b"))
+		f.pages(f, 20)
+		require.Len(t, f.asked("b"), before)
 	})
 }
 
 // A watch begins at the own replica, and goes on at the primary where that fails.
 func TestAWatchAtTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *scene) {
+	play(t, atNode("a"), func(t *testing.T, s *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		var order []string
 		for _, name := range []string{"a", "b"} {
@@ -138,39 +138,39 @@ func TestAWatchAtTheOwnReplica(t *testing.T) {
 
 // A follower may be hours behind. It would use up the hold, and leave no time to ask the primary.
 func TestAWatchThatTheOwnReplicaHasNotReached(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *scene) {
-		s.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
+	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
 			<-ctx.Done()
 			return nil, problem.RetryLater(problem.Overloaded, "it is behind")
 		}
-		s.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return &feed{}, nil }
-		s.names("b")
+		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return &feed{}, nil }
+		f.names("b")
 		began := time.Now()
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		w.Close()
-		require.Equal(t, nearWait, time.Since(began))
+		require.Equal(t, localTimeout, time.Since(began))
 	})
 }
 
 // The own replica may drop changes that a slow watch has not read yet. The primary may still
 // have them.
 func TestAWatchThatIsTooSlowForTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *scene) {
+	play(t, atNode("a"), func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
-		s.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return compacted{}, nil }
-		s.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return compacted{}, nil }
+		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all[:1], at: r.After}, nil
 		}
-		s.names("b")
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		f.names("b")
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
 		e, err := w.Next(t.Context(), time.Second)
 		require.NoError(t, err)
 		require.Equal(t, all[0], e)
 
-		s.names("a")
+		f.names("a")
 		_, err = w.Next(t.Context(), time.Minute)
 		requireProblem(t, err, problem.Compacted, "so it is")
 	})
@@ -201,25 +201,25 @@ func (s *short) Next(ctx context.Context, quiet time.Duration) (kv.Event, error)
 
 // playRPC is play with real connections to the nodes a and b. Their reads have so many
 // entries.
-func playRPC(t *testing.T, entries int, fn func(t *testing.T, s *scene, net *memnet.Net)) {
+func playRPC(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *memnet.Net)) {
 	t.Helper()
 	var end []func()
 	var net *memnet.Net
-	play(t, func(s *scene, o *Options) {
+	play(t, func(f *fixture, o *Options) {
 		net = memnet.New(1)
 		o.Connect, o.Dial = nil, net.Host("client").Dial
 		for _, name := range []string{"a", "b"} {
-			end = append(end, serve(s.t, net, name, &paging{s.nodes[name], entries}))
+			end = append(end, serve(f.t, net, name, &paging{f.nodes[name], entries}))
 		}
-	}, func(t *testing.T, s *scene) {
+	}, func(t *testing.T, f *fixture) {
 		defer net.Close()
 		defer func() {
-			s.names("")
+			f.names("")
 			for _, fn := range end {
 				fn()
 			}
 		}()
-		fn(t, s, net)
+		fn(t, f, net)
 	})
 }
 
@@ -239,8 +239,8 @@ func serve(t *testing.T, net *memnet.Net, host string, n *paging) (end func()) {
 }
 
 // moves makes a node the primary of the next epoch, at its real address.
-func (s *scene) moves(name string) {
-	s.change(func() { s.target = Target{Name: name, Address: name + ":80", Epoch: s.target.Epoch + 1} })
+func (f *fixture) moves(name string) {
+	f.change(func() { f.target = Target{Name: name, Address: name + ":80", Epoch: f.target.Epoch + 1} })
 }
 
 // paging is a node that answers reads with many entries.
@@ -257,7 +257,8 @@ func (p *paging) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 	}
 	for i := range p.entries {
 		if key := fmt.Sprintf("%05d", i); key >= r.Key {
-			if res.More = len(res.Entries) == 50; res.More {
+			res.More = len(res.Entries) == 50
+			if res.More {
 				break
 			}
 			res.Entries = append(res.Entries, &kv.Entry{Key: key, Value: string(make([]byte, 1000)), Version: 1})
@@ -269,16 +270,16 @@ func (p *paging) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 // A long answer is whole, although the hold ends and the primary is replaced while it is read.
 func TestALongAnswerIsNotCut(t *testing.T) {
 	const entries = 3000
-	playRPC(t, entries, func(t *testing.T, s *scene, _ *memnet.Net) {
-		s.moves("a")
-		long, err := s.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	playRPC(t, entries, func(t *testing.T, f *fixture, _ *memnet.Net) {
+		f.moves("a")
+		long, err := f.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 		require.NoError(t, err)
 		defer long.Close()
-		time.Sleep(s.Hold() + time.Second)
-		s.moves("b")
+		time.Sleep(f.Hold() + time.Second)
+		f.moves("b")
 		synctest.Wait()
 		began := time.Now()
-		node, err := s.put("v")
+		node, err := f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
 		require.Less(t, time.Since(began), 10*ms)
@@ -298,32 +299,32 @@ func TestALongAnswerIsNotCut(t *testing.T) {
 
 // A write whose connection breaks is sent again on another one, and carried out once.
 func TestAWriteWhoseConnectionBreaks(t *testing.T) {
-	playRPC(t, 0, func(t *testing.T, s *scene, net *memnet.Net) {
-		s.does("a", inTurn(func(ctx context.Context, apply func() error) error {
+	playRPC(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
+		f.does("a", inTurn(func(ctx context.Context, apply func() error) error {
 			err := apply()
 			net.Reset("client", "a")
 			<-ctx.Done()
 			return err
 		}, answers))
-		s.moves("a")
-		_, err := s.put("v")
+		f.moves("a")
+		_, err := f.put("v")
 		require.NoError(t, err)
-		ids := s.asked("a")
+		ids := f.asked("a")
 		require.Len(t, ids, 2)
 		require.Equal(t, ids[0], ids[1])
-		require.Equal(t, 1, s.ledger.count("v"))
+		require.Equal(t, 1, f.ledger.count("v"))
 	})
 }
 
 // A primary that loses its power is given up as soon as another one is named.
 func TestAPrimaryThatLosesItsPower(t *testing.T) {
-	playRPC(t, 0, func(t *testing.T, s *scene, net *memnet.Net) {
-		s.does("a", hangs)
-		s.moves("a")
+	playRPC(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
+		f.does("a", hangs)
+		f.moves("a")
 		time.AfterFunc(time.Second, func() { net.PowerOff("a") })
-		time.AfterFunc(2*time.Second, func() { s.moves("b") })
+		time.AfterFunc(2*time.Second, func() { f.moves("b") })
 		began := time.Now()
-		node, err := s.put("v")
+		node, err := f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
 		require.InDelta(t, 2*time.Second, time.Since(began), float64(10*ms))

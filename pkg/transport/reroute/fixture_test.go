@@ -23,9 +23,9 @@ const ms = time.Millisecond
 
 func wait(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d) }
 
-// scene is a client in front of nodes that a test plays. It is also what the client knows of
+// fixture is a client in front of nodes that a test plays. It is also what the client knows of
 // them. The nodes share one map.
-type scene struct {
+type fixture struct {
 	*Client
 	t      *testing.T
 	ledger *ledger
@@ -46,35 +46,35 @@ type scene struct {
 
 // play runs fn in a bubble with a client and the nodes a, b and c, none of which is known to
 // be the primary. change may change the client's options.
-func play(t *testing.T, change func(s *scene, o *Options), fn func(t *testing.T, s *scene)) {
+func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t)
-		o := Options{View: s.known, Connect: s.connect, Reopened: func(r Reopening) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.opened = append(s.opened, r)
+		f := newFixture(t)
+		o := Options{View: f.known, Connect: f.connect, Reopened: func(r Reopening) {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.opened = append(f.opened, r)
 		}}
 		if change != nil {
-			change(s, &o)
+			change(f, &o)
 		}
-		s.Client = New(o)
-		s.ids.saw(s.ledger.newest) // it is not a new client, which has to learn a position first
-		defer s.run(s.Client.Run)()
-		fn(t, s)
+		f.Client = New(o)
+		f.ids.notePosition(f.ledger.newest) // it is not a new client, which has to learn a position first
+		defer f.run(f.Client.Run)()
+		fn(t, f)
 	})
 }
 
-func newScene(t *testing.T) *scene {
-	s := &scene{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]Own{}, cut: map[string]bool{}}
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]Own{}, cut: map[string]bool{}}
 	for _, name := range []string{"a", "b", "c"} {
-		s.nodes[name] = &node{scene: s, name: name, ready: yes, act: answers}
+		f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: answers}
 	}
-	return s
+	return f
 }
 
 // run runs what ends with its context, and returns what ends it.
-func (s *scene) run(fn func(context.Context) error) (stop func()) {
+func (f *fixture) run(fn func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = fn(ctx) }) // it ends without an error
@@ -86,59 +86,59 @@ func (s *scene) run(fn func(context.Context) error) (stop func()) {
 }
 
 // change changes what the client knows.
-func (s *scene) change(how func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (f *fixture) change(how func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	how()
-	close(s.changed)
-	s.changed = make(chan struct{})
+	close(f.changed)
+	f.changed = make(chan struct{})
 }
 
 // names makes a node the primary of the next epoch, as the client knows it; "": there is none.
-func (s *scene) names(name string) {
-	s.change(func() { s.target = Target{Name: name, Address: name, Epoch: s.target.Epoch + 1} })
+func (f *fixture) names(name string) {
+	f.change(func() { f.target = Target{Name: name, Address: name, Epoch: f.target.Epoch + 1} })
 }
 
 // does changes what a node does with requests.
-func (s *scene) does(name string, act act) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.nodes[name].act = act
+func (f *fixture) does(name string, act act) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.nodes[name].act = act
 }
 
 // serves changes what a node says when it is asked whether it serves.
-func (s *scene) serves(name string, says func(context.Context) error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.nodes[name].ready = says
+func (f *fixture) serves(name string, says func(context.Context) error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.nodes[name].ready = says
 }
 
 // cuts cuts the client off from other processes, and from no others.
-func (s *scene) cuts(from ...string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.cut)
+func (f *fixture) cuts(from ...string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	clear(f.cut)
 	for _, name := range from {
-		s.cut[name] = true
+		f.cut[name] = true
 	}
 }
 
 // asked returns the ids of the writes that a node got, and "" for each read.
-func (s *scene) asked(name string) []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.nodes[name].asked)
+func (f *fixture) asked(name string) []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.nodes[name].asked)
 }
 
-func (s *scene) probes(name string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.nodes[name].probes
+func (f *fixture) probes(name string) int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.nodes[name].probes
 }
 
 // put writes a value that no other write has, and returns who answered.
-func (s *scene) put(value string) (node string, err error) {
-	return put(s.t.Context(), s, kv.ID{}, value)
+func (f *fixture) put(value string) (node string, err error) {
+	return put(f.t.Context(), f, kv.ID{}, value)
 }
 
 func put(ctx context.Context, to kv.Service, id kv.ID, value string) (node string, err error) {
@@ -150,20 +150,20 @@ func put(ctx context.Context, to kv.Service, id kv.ID, value string) (node strin
 }
 
 // get reads a key, and returns who answered.
-func (s *scene) get() (node string, err error) { return get(s.t.Context(), s) }
+func (f *fixture) get() (node string, err error) { return get(f.t.Context(), f) }
 
 // pages reads so many pages of an answer that has more.
-func (s *scene) pages(from kv.Service, n int) {
-	for _, node := range s.nodes {
+func (f *fixture) pages(from kv.Service, n int) {
+	for _, node := range f.nodes {
 		node.pages = true
 	}
-	res, err := from.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
-	require.NoError(s.t, err)
+	res, err := from.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(f.t, err)
 	defer res.Close()
 	for range n {
-		entries, err := res.Next(s.t.Context())
-		require.NoError(s.t, err)
-		require.Len(s.t, entries, 1)
+		entries, err := res.Next(f.t.Context())
+		require.NoError(f.t, err)
+		require.Len(f.t, entries, 1)
 	}
 }
 
@@ -175,33 +175,33 @@ func get(ctx context.Context, from kv.Service) (node string, err error) {
 	return res.Node, nil
 }
 
-func (s *scene) known() (View, <-chan struct{}) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: s.target.Epoch} }
-	v := View{Standby: at(s.standby), Monitors: s.others, Refused: s.refused}
-	v.Primary = wire.PrimaryEvent{Name: s.target.Name, Address: s.target.Address, Epoch: s.target.Epoch}
-	for _, name := range s.inSync {
+func (f *fixture) known() (View, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: f.target.Epoch} }
+	v := View{Standby: at(f.standby), Monitors: f.others, Refused: f.refused}
+	v.Primary = wire.PrimaryEvent{Name: f.target.Name, Address: f.target.Address, Epoch: f.target.Epoch}
+	for _, name := range f.inSync {
 		v.InSync = append(v.InSync, at(name))
 	}
-	for name := range s.nodes {
+	for name := range f.nodes {
 		v.Nodes = append(v.Nodes, wire.NodeInfo{Name: name, Address: name})
 	}
-	return v, s.changed
+	return v, f.changed
 }
 
 // node is a fake node.
 type node struct {
-	scene  *scene
-	name   string
-	ready  func(ctx context.Context) error // what it says when it is asked whether it serves
-	act    act
-	watch  func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
-	free   func()          // of its answers to reads
-	pages  bool            // its answers to reads go on
-	asked  []string        // ids of writes, and "" for each read
-	read   kv.RangeRequest // the last one
-	probes int
+	fixture *fixture
+	name    string
+	ready   func(ctx context.Context) error // what it says when it is asked whether it serves
+	act     act
+	watch   func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
+	free    func()          // of its answers to reads
+	pages   bool            // its answers to reads go on
+	asked   []string        // ids of writes, and "" for each read
+	read    kv.RangeRequest // the last one
+	probes  int
 }
 
 // act is what a node does with a request. apply carries the request out.
@@ -270,12 +270,12 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	n.scene.mu.Lock()
+	n.fixture.mu.Lock()
 	n.read = *r
-	n.scene.mu.Unlock()
+	n.fixture.mu.Unlock()
 	var res *kv.RangeResult
 	err := n.do(ctx, "", func() error {
-		res = &kv.RangeResult{Header: n.scene.ledger.header(n.name), Free: n.free}
+		res = &kv.RangeResult{Header: n.fixture.ledger.header(n.name), Free: n.free}
 		if n.pages {
 			res.More, res.Entries = true, []*kv.Entry{{Key: "k"}}
 		}
@@ -288,7 +288,7 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	var res *kv.TxnResult
 	err := n.do(ctx, t.ID.AsKey(), func() (err error) {
-		res, err = n.scene.ledger.txn(n.name, t)
+		res, err = n.fixture.ledger.txn(n.name, t)
 		return err
 	})
 	return res, err
@@ -296,10 +296,10 @@ func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // do plays a request.
 func (n *node) do(ctx context.Context, mark string, apply func() error) error {
-	n.scene.mu.Lock()
+	n.fixture.mu.Lock()
 	n.asked = append(n.asked, mark)
 	act := n.act
-	n.scene.mu.Unlock()
+	n.fixture.mu.Unlock()
 	return act(ctx, apply)
 }
 
@@ -314,9 +314,9 @@ func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResu
 
 // Watch implements [kv.Service].
 func (n *node) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	n.scene.mu.Lock()
+	n.fixture.mu.Lock()
 	watch := n.watch
-	n.scene.mu.Unlock()
+	n.fixture.mu.Unlock()
 	if watch == nil {
 		return nil, problem.Errorf(problem.NotPrimary, "%s is not watched", n.name)
 	}
@@ -325,29 +325,30 @@ func (n *node) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error
 
 // Serves implements [Own].
 func (n *node) Serves(ctx context.Context) error {
-	n.scene.mu.Lock()
+	n.fixture.mu.Lock()
 	n.probes++
 	ready := n.ready
-	n.scene.mu.Unlock()
+	n.fixture.mu.Unlock()
 	return ready(ctx)
 }
 
 // conn is what the client has to a process, until it is closed.
 type conn struct {
 	Own
-	scene *scene
-	to    string
-	open  context.Context
-	close context.CancelFunc
+	fixture *fixture
+	to      string
+	open    context.Context
+	close   context.CancelFunc
 }
 
-func (s *scene) connect(address string, forward bool) Node {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	c := &conn{Own: s.nodes[address], scene: s, to: address}
+func (f *fixture) connect(address string, forward bool) Node {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c := &conn{Own: f.nodes[address], fixture: f, to: address}
 	if forward {
-		if c.Own = s.passing[address]; c.Own == nil {
-			c.Own = &node{scene: s, ready: no} // the nodes reach no other
+		c.Own = f.passing[address]
+		if c.Own == nil {
+			c.Own = &node{fixture: f, ready: no} // the nodes reach no other
 		}
 	}
 	c.open, c.close = context.WithCancel(context.Background())
@@ -357,9 +358,9 @@ func (s *scene) connect(address string, forward bool) Node {
 // Close implements [Node].
 func (c *conn) Close() {
 	c.close()
-	c.scene.mu.Lock()
-	defer c.scene.mu.Unlock()
-	c.scene.left++
+	c.fixture.mu.Lock()
+	defer c.fixture.mu.Unlock()
+	c.fixture.left++
 }
 
 // silence is how long a connection may be silent.
@@ -373,9 +374,9 @@ func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.open, cancel)()
-	c.scene.mu.Lock()
-	cut := c.scene.cut[c.to]
-	c.scene.mu.Unlock()
+	c.fixture.mu.Lock()
+	cut := c.fixture.cut[c.to]
+	c.fixture.mu.Unlock()
 	if cut {
 		_ = wait(ctx, silence)
 		return errUnsent
@@ -415,9 +416,9 @@ type connected struct {
 }
 
 // Next implements [kv.Watcher].
-func (w *connected) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
-	err = w.conn.do(ctx, func(ctx context.Context) error {
-		e, err = w.Watcher.Next(ctx, quiet)
+func (c *connected) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
+	err = c.conn.do(ctx, func(ctx context.Context) error {
+		e, err = c.Watcher.Next(ctx, quiet)
 		return err
 	})
 	return e, err
@@ -495,7 +496,8 @@ func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 		}
 	}
 	res, ok := m.known[t.ID.Serial]
-	if res.Repeated = ok; !ok {
+	res.Repeated = ok
+	if !ok {
 		res = l.apply(node, t)
 		m.known[t.ID.Serial] = res
 	}

@@ -8,71 +8,73 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// Once returns a service for requests that another process has passed on: it sends them to
-// the primary once, if that is reached directly from here. It holds nothing, since the first
-// process does, and never sends them further around.
-func (c *Client) Once() kv.Service { return once{c} }
+// Once returns the service for requests that another process sends here as a detour. The service makes one attempt,
+// and only on a direct route, so requests cannot travel in a circle. It neither holds nor repeats a request, because
+// the process that sent it does both.
+func (c *Client) Once() kv.Service { return forwarder{c} }
 
-// Reached returns an error unless requests of others can be passed on to the primary.
+// Reached returns nil if the service of [Client.Once] has a route to the primary now.
 func (c *Client) Reached() error {
-	_, err := once{c}.route()
+	_, err := forwarder{c}.directRoute()
 	return err
 }
 
-type once struct{ client *Client }
-
-func (o once) route() (*route, error) {
-	r := o.client.route.Load()
-	if r == nil || r.detour {
-		return nil, problem.RetryLater(problem.NoPrimary, "no primary is reached from here")
-	}
-	return r, nil
-}
-
-// said turns the failure of a connection into the answer to a request.
-func (o once) said(ctx context.Context, r *route, err error) error {
-	if _, ok := errors.AsType[*problem.Error](err); ok || err == nil {
-		return err
-	}
-	return o.client.unanswered(ctx, r, err)
-}
+// forwarder is the service of [Client.Once].
+type forwarder struct{ client *Client }
 
 // Range implements [kv.Service].
-func (o once) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	r, err := o.route()
+func (f forwarder) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	rt, err := f.directRoute()
 	if err != nil {
 		return nil, err
 	}
-	res, err := r.node.Range(ctx, q)
-	return res, o.said(ctx, r, err)
+	res, err := rt.node.Range(ctx, req)
+	return res, f.asAnswer(ctx, rt, err)
 }
 
 // Txn implements [kv.Service].
-func (o once) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	r, err := o.route()
+func (f forwarder) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	rt, err := f.directRoute()
 	if err != nil {
 		return nil, err
 	}
-	res, err := r.node.Txn(ctx, t)
-	return res, o.said(ctx, r, err)
+	res, err := rt.node.Txn(ctx, t)
+	return res, f.asAnswer(ctx, rt, err)
 }
 
 // Lease implements [kv.Service].
-func (o once) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	r, err := o.route()
+func (f forwarder) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	rt, err := f.directRoute()
 	if err != nil {
 		return nil, err
 	}
-	res, err := r.node.Lease(ctx, q)
-	return res, o.said(ctx, r, err)
+	res, err := rt.node.Lease(ctx, req)
+	return res, f.asAnswer(ctx, rt, err)
 }
 
 // Watch implements [kv.Service].
-func (o once) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	r, err := o.route()
+func (f forwarder) Watch(ctx context.Context, req *kv.WatchRequest) (kv.Watcher, error) {
+	rt, err := f.directRoute()
 	if err != nil {
 		return nil, err
 	}
-	events, err := r.node.Watch(ctx, w)
-	return events, o.said(ctx, r, err)
+	events, err := rt.node.Watch(ctx, req)
+	return events, f.asAnswer(ctx, rt, err)
+}
+
+func (f forwarder) directRoute() (*route, error) {
+	rt := f.client.route.Load()
+	if rt == nil || rt.detour {
+		return nil, problem.RetryLater(problem.NoPrimary, "no primary is reached from here")
+	}
+	return rt, nil
+}
+
+// asAnswer gives a failure of the transport a code, from which the sender learns whether a write may have been applied.
+// It returns nil and the errors of the primary unchanged.
+func (f forwarder) asAnswer(ctx context.Context, rt *route, err error) error {
+	if _, answered := errors.AsType[*problem.Error](err); answered || err == nil {
+		return err
+	}
+	return f.client.classifyUnanswered(ctx, rt, err)
 }

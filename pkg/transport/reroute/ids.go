@@ -9,120 +9,120 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// maxSpan is how far a source lets the serials of one session run ahead of the lowest that
-// is unanswered. It is well below the number of answers that a map keeps for a session, so
-// that one request that stays unanswered does not get the others refused.
+// maxSpan is how far the serials of a session may run ahead of the lowest unanswered one. Then a new session begins. It
+// is well below the number of answers that a map keeps for a session, so one write that stays unanswered does not get
+// the others refused.
 const maxSpan = 8192
 
-// freshFor is how long after the newest answer a position is good for a birth, and after its
-// newest write a session for more. The map may drop the session after ten minutes, or earlier if
-// 10,000 others are used. If that coincides with a failover, the outcome of the write is unknown.
-// With no fresh position, a write is born at 0, like the first one of a new client.
-const freshFor = time.Minute
+// staleAfter is the age at which an idle session is no longer used, and at which a position is no longer used as a
+// birth. The map may drop a session after ten minutes, or earlier if 10,000 others write. If a write in a dropped
+// session then loses its answer in a failover, its outcome is unknown. A new session avoids that risk.
+const staleAfter = time.Minute
 
-// source makes the ids of writes. Its methods, and those of its tickets, may be called at
-// the same time.
-type source struct {
-	mu      sync.Mutex // guards the fields below, and all sessions and tickets
-	newest  protocol.Seq
-	seen    time.Time // when newest was
-	current *session  // of the next ticket; nil: a new one
+// idSource makes the ids of writes. See [kv.ID], and section 8 of pkg/protocol/DESIGN.md.
+//
+// An id is a serial number in a session. The map keeps the answer for each id, so that a repeated write is not applied
+// again. It cannot keep all answers forever, so an id has two more numbers:
+//
+//   - Lowest is the lowest serial of the session that is still unanswered here. The map forgets the answers below it,
+//     and refuses late copies of those writes. So Lowest must never pass a write that may be sent again.
+//   - Birth is a position that was committed before the session began. By it, the map tells a new session from one that
+//     it has dropped. Taking a dropped session for a new one would apply its writes a second time.
+//
+// The source learns positions from the answers to writes. Without a recent one, it gives a session the birth 0. Every
+// map refuses that, and names its position in the refusal. The write then moves to a session with a valid birth.
+//
+// The methods of a source and of its tickets may be called concurrently.
+type idSource struct {
+	mu         sync.Mutex   // guards the fields below, and all sessions and tickets
+	position   protocol.Seq // from the last answer; the birth of the next session
+	positionAt time.Time    // when position was learned
+	current    *session     // of the next ticket; nil if that begins a new session
 }
 
-// session is a run of serials. It lives as long as one of its tickets, or as the source
-// makes tickets of it.
+// session is a series of serial numbers. Its tickets keep it alive after the source has moved on to another one.
 type session struct {
-	id     kv.SessionID
-	birth  protocol.Seq
-	used   time.Time // when it began, or its newest write that was carried out did
-	lowest uint64    // the lowest serial that is unanswered, or the next one
-	// answered tells of each serial from lowest on whether it was.
-	answered []bool
+	id       kv.SessionID
+	birth    protocol.Seq
+	lastUsed time.Time // when the session began, or the write that succeeded last
+	lowest   uint64    // the lowest unanswered serial, or the next serial if all are answered
+	answered []bool    // answered[i] is for the serial lowest+i
 }
 
-func newSource() *source { return &source{} }
+func newIDSource() *idSource { return &idSource{} }
 
-// saw notes the position of the newest answer, from which later sessions take their birth.
-// It counts also if it is lower than one before: after acknowledged writes were lost
-// positions go back, and a birth may be any position that was committed.
-func (s *source) saw(seq protocol.Seq) {
+// notePosition records a committed position as the birth of later sessions. It also accepts one that is lower than the
+// last. Positions go back when acknowledged writes were lost, and the map refuses a birth beyond its own position.
+func (s *idSource) notePosition(seq protocol.Seq) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.newest, s.seen = seq, time.Now()
+	s.position, s.positionAt = seq, time.Now()
 }
 
-// next returns the ticket of a write.
-func (s *source) next() *ticket {
+// newTicket returns the ticket for a new write.
+func (s *idSource) newTicket() *ticket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.make()
+	return s.newTicketLocked()
 }
 
-func (s *source) make() *ticket {
+func (s *idSource) newTicketLocked() *ticket {
 	now := time.Now()
-	if now.Sub(s.seen) > freshFor {
-		s.newest = 0
+	if now.Sub(s.positionAt) > staleAfter {
+		s.position = 0
 	}
-	if s.current == nil || now.Sub(s.current.used) > freshFor || len(s.current.answered) >= maxSpan {
-		c := &session{birth: s.newest, used: now, lowest: 1}
-		_, _ = rand.Read(c.id[:]) // it does not fail: without randomness it ends the process
-		s.current = c
+	if s.current == nil || now.Sub(s.current.lastUsed) > staleAfter || len(s.current.answered) >= maxSpan {
+		s.current = &session{birth: s.position, lastUsed: now, lowest: 1}
+		_, _ = rand.Read(s.current.id[:]) // It never returns an error: without randomness it ends the process.
 	}
-	c := s.current
-	c.answered = append(c.answered, false)
-	return &ticket{source: s, session: c, serial: c.lowest + uint64(len(c.answered)) - 1}
+	current := s.current
+	serial := current.lowest + uint64(len(current.answered))
+	current.answered = append(current.answered, false)
+	return &ticket{source: s, session: current, serial: serial}
 }
 
-// ticket is the id of one write, from its first copy to its answer. Exactly one of done,
-// abandon and renew ends it; what comes after is ignored.
+// ticket reserves a serial for one write, from its first attempt to its answer. One of finish, finishApplied, abandon
+// and reissue must end it. Only the first of them decides whether the serial counts as answered.
 type ticket struct {
-	source  *source
+	source  *idSource
 	session *session
 	serial  uint64
 	ended   bool
 }
 
-// id returns the id to send a copy of the write with now.
+// id returns the id for the next attempt. Only its field Lowest differs between attempts.
 func (t *ticket) id() kv.ID {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
-	return kv.ID{Session: t.session.id, Birth: t.session.birth, Serial: t.serial, Lowest: min(t.session.lowest, t.serial)}
+	return kv.ID{
+		Session: t.session.id,
+		Birth:   t.session.birth,
+		Serial:  t.serial,
+		Lowest:  min(t.session.lowest, t.serial),
+	}
 }
 
-// done says that the write was answered: no copy of it will be sent any more, and one that
-// is still on its way must not count.
-func (t *ticket) done() {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	t.finish()
-}
-
-// accepted is done for a write that was carried out. Its position is noted as by saw, with the time when
-// the write began: that spares a look at the clock.
-func (t *ticket) accepted(seq protocol.Seq, sent time.Time) {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	t.source.newest, t.source.seen, t.session.used = seq, sent, sent
-	t.finish()
-}
-
+// finish ends the ticket of a write that will not be sent again. Later ids let the map forget its answer, and refuse a
+// copy of the write that is still in the network.
 func (t *ticket) finish() {
-	if t.ended {
-		return
-	}
-	t.ended = true
-	c := t.session
-	c.answered[t.serial-c.lowest] = true
-	n := 0
-	for n < len(c.answered) && c.answered[n] {
-		n++
-	}
-	c.lowest, c.answered = c.lowest+uint64(n), c.answered[n:]
+	t.source.mu.Lock()
+	defer t.source.mu.Unlock()
+	t.markAnswered()
 }
 
-// abandon says that the outcome is unknown and that the caller was told the key. The write
-// stays unanswered for ever, so that the map goes on remembering it; later writes get
-// another session, whose memory it does not burden.
+// finishApplied is finish for a write that has succeeded at the position seq. It also records that position, as
+// notePosition does. It dates the position by the start of the write, which saves reading the clock.
+func (t *ticket) finishApplied(seq protocol.Seq, began time.Time) {
+	t.source.mu.Lock()
+	defer t.source.mu.Unlock()
+	t.source.position, t.source.positionAt = seq, began
+	t.session.lastUsed = began
+	t.markAnswered()
+}
+
+// abandon ends the ticket of a write whose outcome is unknown. The caller has the id as a key, and may ask again. So
+// the serial stays unanswered forever, and the map keeps its answer as long as the session. Later writes get a new
+// session, because the map could never forget their answers in this one.
 func (t *ticket) abandon() {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -130,22 +130,38 @@ func (t *ticket) abandon() {
 		return
 	}
 	t.ended = true
-	t.leave()
+	t.retireSession()
 }
 
-// renew returns a ticket of another session, for a write that the map refused because it
-// has forgotten this one. saw is called first, with the position of the refusal. The caller
-// is sure that no copy of the write was or will be applied under the old id.
-func (t *ticket) renew() *ticket {
+// reissue ends the ticket of a write whose session the map has refused, and returns a ticket of another session. The
+// caller must be sure that no attempt with the old id was or will be applied. It must first pass the position in the
+// refusal to notePosition.
+func (t *ticket) reissue() *ticket {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
-	t.leave()
-	t.finish()
-	return t.source.make()
+	t.retireSession()
+	t.markAnswered()
+	return t.source.newTicketLocked()
 }
 
-// leave makes later tickets be of another session than this one's.
-func (t *ticket) leave() {
+// markAnswered ends the ticket, and advances the session's lowest unanswered serial. The source's mutex must be held.
+func (t *ticket) markAnswered() {
+	if t.ended {
+		return
+	}
+	t.ended = true
+	s := t.session
+	s.answered[t.serial-s.lowest] = true
+	n := 0
+	for n < len(s.answered) && s.answered[n] {
+		n++
+	}
+	s.lowest += uint64(n)
+	s.answered = s.answered[n:]
+}
+
+// retireSession keeps later tickets out of this ticket's session. The source's mutex must be held.
+func (t *ticket) retireSession() {
 	if t.source.current == t.session {
 		t.source.current = nil
 	}

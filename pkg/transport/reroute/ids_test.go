@@ -19,7 +19,7 @@ import (
 func TestIDsAgainstAModel(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		s := newSource()
+		s := newIDSource()
 		type held struct {
 			ticket *ticket
 			id     kv.ID
@@ -42,9 +42,9 @@ func TestIDsAgainstAModel(t *testing.T) {
 		for range 500 {
 			switch n := rng.IntN(20); {
 			case n < 8:
-				take(s.next())
+				take(s.newTicket())
 			case n == 8:
-				s.saw(protocol.Seq(rng.IntN(1000)))
+				s.notePosition(protocol.Seq(rng.IntN(1000)))
 			case len(open) > 0:
 				i := rng.IntN(len(open))
 				tk, id := open[i].ticket, open[i].id
@@ -53,7 +53,7 @@ func TestIDsAgainstAModel(t *testing.T) {
 				require.Equal(t, id, tk.id())
 				switch {
 				case n < 16:
-					tk.done()
+					tk.finish()
 					delete(unanswered[id.Session], id.Serial)
 				case n < 18:
 					tk.abandon() // it stays unanswered for ever
@@ -61,9 +61,9 @@ func TestIDsAgainstAModel(t *testing.T) {
 				default:
 					delete(unanswered[id.Session], id.Serial)
 					retired[id.Session] = true
-					take(tk.renew())
+					take(tk.reissue())
 				}
-				tk.done() // what comes after the end is ignored
+				tk.finish() // what comes after the end is ignored
 			}
 		}
 	}
@@ -79,45 +79,45 @@ func least(serials map[uint64]bool) uint64 {
 
 func TestBirths(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSource()
-		first := s.next()
+		s := newIDSource()
+		first := s.newTicket()
 		require.Zero(t, first.id().Birth, "nothing was seen yet")
-		s.saw(100)
-		second := s.next()
+		s.notePosition(100)
+		second := s.newTicket()
 		require.Zero(t, second.id().Birth, "the birth of a session does not change")
-		third := second.renew()
+		third := second.reissue()
 		require.Equal(t, protocol.Seq(100), third.id().Birth)
 		require.Equal(t, uint64(1), third.id().Serial)
-		s.saw(40)
-		require.Equal(t, third.id().Session, first.renew().id().Session, "the session that was left is renewed once")
-		require.Equal(t, protocol.Seq(40), third.renew().id().Birth, "positions may go back")
+		s.notePosition(40)
+		require.Equal(t, third.id().Session, first.reissue().id().Session, "the session that was left is renewed once")
+		require.Equal(t, protocol.Seq(40), third.reissue().id().Birth, "positions may go back")
 
-		time.Sleep(freshFor)
-		last := s.next().id()
+		time.Sleep(staleAfter)
+		last := s.newTicket().id()
 		require.Equal(t, protocol.Seq(40), last.Birth)
 		time.Sleep(time.Nanosecond)
-		old := s.next().id()
+		old := s.newTicket().id()
 		require.Zero(t, old.Birth, "a position that is old is not used")
 		require.NotEqual(t, last.Session, old.Session)
-		require.Equal(t, old.Session, s.next().id().Session)
+		require.Equal(t, old.Session, s.newTicket().id().Session)
 	})
 }
 
 // A map drops a session that does not write, whatever the client reads meanwhile.
 func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSource()
-		s.saw(1)
-		first := s.next()
-		time.Sleep(freshFor)
-		first.accepted(2, time.Now())
-		time.Sleep(freshFor)
-		s.saw(3)
-		second := s.next()
+		s := newIDSource()
+		s.notePosition(1)
+		first := s.newTicket()
+		time.Sleep(staleAfter)
+		first.finishApplied(2, time.Now())
+		time.Sleep(staleAfter)
+		s.notePosition(3)
+		second := s.newTicket()
 		require.Equal(t, first.session, second.session)
-		second.done() // it was refused, so the map does not know of it
+		second.finish() // it was refused, so the map does not know of it
 		time.Sleep(time.Nanosecond)
-		third := s.next().id()
+		third := s.newTicket().id()
 		require.NotEqual(t, first.session.id, third.Session)
 		require.Equal(t, protocol.Seq(3), third.Birth)
 	})
@@ -125,13 +125,13 @@ func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
 
 // One request that stays unanswered must not fill the memory of its session.
 func TestSpanIsBounded(t *testing.T) {
-	s := newSource()
-	stuck := s.next()
+	s := newIDSource()
+	stuck := s.newTicket()
 	sessions := map[kv.SessionID]int{}
 	for range 2 * maxSpan {
-		tk := s.next()
+		tk := s.newTicket()
 		sessions[tk.id().Session]++
-		tk.done()
+		tk.finish()
 	}
 	require.Equal(t, maxSpan-1, sessions[stuck.id().Session])
 	require.Len(t, sessions, 2, "in the second session all are answered")
@@ -139,19 +139,19 @@ func TestSpanIsBounded(t *testing.T) {
 }
 
 func TestIDsFromManyGoroutines(t *testing.T) {
-	s := newSource()
+	s := newIDSource()
 	var mu sync.Mutex // guards keys
 	keys := map[string]bool{}
 	var all sync.WaitGroup
 	for worker := range 16 {
 		all.Go(func() {
 			for i := range 200 {
-				tk := s.next()
+				tk := s.newTicket()
 				id := tk.id()
 				if id.Lowest == 0 || id.Lowest > id.Serial {
 					t.Errorf("%+v", id)
 				}
-				s.saw(protocol.Seq(i))
+				s.notePosition(protocol.Seq(i))
 				mu.Lock()
 				keys[id.AsKey()] = true
 				mu.Unlock()
@@ -159,9 +159,9 @@ func TestIDsFromManyGoroutines(t *testing.T) {
 				case 0:
 					tk.abandon()
 				case 1:
-					tk.renew().done()
+					tk.reissue().finish()
 				default:
-					tk.done()
+					tk.finish()
 				}
 			}
 		})
@@ -171,12 +171,12 @@ func TestIDsFromManyGoroutines(t *testing.T) {
 }
 
 func BenchmarkTicket(b *testing.B) {
-	s := newSource()
-	s.saw(1)
+	s := newIDSource()
+	s.notePosition(1)
 	b.ReportAllocs()
 	for b.Loop() {
-		tk := s.next()
+		tk := s.newTicket()
 		_ = tk.id()
-		tk.done()
+		tk.finish()
 	}
 }

@@ -10,24 +10,35 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// maxLeaseAge is the most that an answer about a lease's time may have taken. Clients count the
-// time from the answer, and the primary lets a lock last two seconds longer than it says.
+// A caller counts the time of a lease from the moment at which it gets the answer. But retries can deliver an answer
+// long after the primary gave it. The caller would then rely on a lock that has expired, and that another client may
+// hold. So an answer about a lease is returned only if it is recent. A lease request is simply repeated until it is. A
+// transaction must not be applied again, so the leases that it has granted are renewed instead. See section 4 of
+// pkg/kv/DESIGN.md.
+
+// maxLeaseAge is the longest time that a request may have taken if its answer says how long a lease lasts. That is safe
+// because the primary lets a lock last two seconds longer than it says.
 const maxLeaseAge = time.Second
 
-// Lease implements [kv.Service]. Only the primary knows how much time leases have left.
-func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	if err := r.Check(); err != nil {
+// maxParallelRenewals is how many leases of a transaction are renewed concurrently. One after the other, thousands of
+// them would take longer than maxLeaseAge.
+const maxParallelRenewals = 64
+
+// Lease implements [kv.Service]. It always asks the primary, because no other replica knows how much time a lease has
+// left. It repeats a request that took more than a second, until the hold is over.
+func (c *Client) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	if err := req.Check(); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Hold())
 	defer cancel()
 	for {
-		x := request{Client: c, lease: r, began: time.Now()}
-		if err := x.carry(ctx); err != nil {
+		r := request{client: c, leaseReq: req, began: time.Now()}
+		if err := r.run(ctx); err != nil {
 			return nil, err
 		}
-		if time.Since(x.began) <= maxLeaseAge {
-			return x.leases, nil
+		if time.Since(r.began) <= maxLeaseAge {
+			return r.leaseRes, nil
 		}
 		if ctx.Err() != nil {
 			return nil, problem.RetryLater(problem.Overloaded, "answers about leases take too long to count on")
@@ -35,131 +46,138 @@ func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult
 	}
 }
 
-// freshen renews the leases that a transaction has granted, if the answer is old, or a kept one: they
-// may nearly have ended. The transaction was applied, also where there is an error.
-func (x *request) freshen(ctx context.Context) error {
-	if x.done.Cut && x.done.Ops == nil && x.txn.Conditional() && x.mayHaveRunOut(branch(x.txn, &x.done.Outcome)) {
-		return x.timeIsOver() // the answer was kept without its leases, so they cannot be renewed
+// grant is a lease that a transaction has granted.
+type grant struct {
+	id  kv.LeaseID
+	ttl time.Duration
+	key string // the key that was put with a time to live; empty if the lease itself was requested
+}
+
+// renewStaleGrants renews the leases that a transaction has granted, if its answer is late or is a stored one. It
+// returns nil if the answer may be passed to the caller. The transaction has been applied even if it returns an error.
+func (r *request) renewStaleGrants(ctx context.Context) error {
+	res := r.txnRes
+	storedWithoutResults := res.Cut && res.Ops == nil
+	if storedWithoutResults && r.txn.Conditional() && r.anyMayHaveExpired(executedOps(r.txn, &res.Outcome)) {
+		return r.expiredError() // The answer does not name its leases, so they cannot be renewed.
 	}
-	grants := granted(nil, x.txn, &x.done.Outcome)
-	if len(grants) == 0 || !x.done.Repeated && time.Since(x.began) <= maxLeaseAge {
+	grants := appendGrants(nil, r.txn, &res.Outcome)
+	if len(grants) == 0 || (!res.Repeated && time.Since(r.began) <= maxLeaseAge) {
 		return nil
 	}
-	ctx, cancel := context.WithDeadline(ctx, x.began.Add(x.Hold()+maxLeaseAge))
+	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()+maxLeaseAge))
 	defer cancel()
 	for {
 		began := time.Now()
-		if err := x.renew(ctx, grants); err != nil {
+		if err := r.renewAll(ctx, grants); err != nil {
 			return err
 		}
-		if time.Since(began) <= maxLeaseAge {
+		if time.Since(began) <= maxLeaseAge { // Otherwise the first renewals are stale again.
 			return nil
 		}
 	}
 }
 
-// renewals is how many leases of a transaction are renewed at the same time. One after the other,
-// thousands of them would take longer than maxLeaseAge.
-const renewals = 64
-
-func (x *request) renew(ctx context.Context, grants []grant) error {
-	var all sync.WaitGroup
-	failed := make(chan error, renewals)
-	for first := range min(renewals, len(grants)) {
-		all.Go(func() {
-			for i := first; i < len(grants); i += renewals {
-				if err := x.renewOne(ctx, grants[i]); err != nil {
-					failed <- err
+// renewAll calls renew for all grants, and returns the first error. Its goroutines only read r.
+func (r *request) renewAll(ctx context.Context, grants []grant) error {
+	var workers sync.WaitGroup
+	errs := make(chan error, maxParallelRenewals)
+	for first := range min(maxParallelRenewals, len(grants)) {
+		workers.Go(func() {
+			for i := first; i < len(grants); i += maxParallelRenewals {
+				if err := r.renew(ctx, grants[i]); err != nil {
+					errs <- err
 					return
 				}
 			}
 		})
 	}
-	all.Wait()
-	close(failed)
-	return <-failed
+	workers.Wait()
+	close(errs)
+	return <-errs
 }
 
-// grant is a lease that a transaction has granted.
-type grant struct {
-	id  kv.LeaseID
-	ttl time.Duration
-	key string // that was put with it; empty: the lease itself was asked for
-}
-
-// branch returns the operations that were executed.
-func branch(t *kv.Txn, o *kv.Outcome) []kv.Op {
-	if o.Succeeded {
-		return t.Then
+// renew renews one lease. It returns nil if that succeeds, or if the lease has ended in a harmless way.
+func (r *request) renew(ctx context.Context, g grant) error {
+	_, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id, Renew: true})
+	if problem.CodeOf(err) == problem.LeaseNotFound {
+		var harmless bool
+		harmless, err = r.endedHarmlessly(ctx, g)
+		if err == nil && !harmless {
+			return r.expiredError()
+		}
 	}
-	return t.Else
+	if err != nil {
+		return r.outcomeUnknownError("the write was applied, but its time may be over", err)
+	}
+	return nil
 }
 
-// granted adds to grants the leases that t has granted.
-func granted(grants []grant, t *kv.Txn, o *kv.Outcome) []grant {
-	ops := branch(t, o)
+// endedHarmlessly reports whether the write counts as a success although the lease g is gone. The lease of a key also
+// ends when a later write replaces or deletes the key. That can happen before any answer arrives, so it is no error.
+// Only a lock that has expired must not be reported as taken, because another client may hold it now.
+func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
+	if g.key == "" {
+		return false, nil
+	}
+	if !r.txn.Conditional() {
+		return true, nil // A write without a condition cannot have taken a lock.
+	}
+	if r.tooRecentToExpire(g.ttl) {
+		return true, nil
+	}
+	// An expiry deletes the key. So if the key has existed ever since the write, a later write has ended the lease.
+	res, err := r.client.Range(ctx, &kv.RangeRequest{Map: r.txn.Map, Key: g.key})
+	if err != nil {
+		return false, err
+	}
+	defer res.Close()
+	return len(res.Entries) == 1 && res.Entries[0].Create <= r.txnRes.Revision && res.Entries[0].Lease != g.id, nil
+}
+
+// tooRecentToExpire reports whether a lock that this write has taken for ttl cannot have expired yet. The age of a
+// stored answer under the caller's own id is unknown: an earlier request may have been applied long ago.
+func (r *request) tooRecentToExpire(ttl time.Duration) bool {
+	appliedByThisRequest := r.ticket != nil || !r.txnRes.Repeated
+	return appliedByThisRequest && time.Since(r.began) <= ttl+maxLeaseAge
+}
+
+// anyMayHaveExpired reports whether the time to live of any of ops may be over. It checks both branches of a nested
+// transaction, because an answer without results does not say which was executed.
+func (r *request) anyMayHaveExpired(ops []kv.Op) bool {
+	return slices.ContainsFunc(ops, func(op kv.Op) bool {
+		if op.TTL != 0 && !r.tooRecentToExpire(op.TTL) {
+			return true
+		}
+		return op.Kind == kv.OpTxn && (r.anyMayHaveExpired(op.Txn.Then) || r.anyMayHaveExpired(op.Txn.Else))
+	})
+}
+
+// expiredError returns the error for a write that was applied, and whose lock may have expired.
+func (r *request) expiredError() error {
+	return problem.Errorf(problem.LeaseNotFound,
+		"the write was applied at revision %s, but its time may be over: do not count on it as a lock",
+		r.txnRes.Revision)
+}
+
+// appendGrants appends the leases that t and its nested transactions have granted.
+func appendGrants(grants []grant, t *kv.Txn, outcome *kv.Outcome) []grant {
+	ops := executedOps(t, outcome)
 	for i := range ops {
-		if done := o.Op(i); done.Lease.ID != 0 {
-			grants = append(grants, grant{done.Lease.ID, ops[i].TTL, ops[i].Key})
-		} else if done.Txn != nil && ops[i].Txn != nil {
-			grants = granted(grants, ops[i].Txn, done.Txn)
+		result := outcome.Op(i)
+		if result.Lease.ID != 0 {
+			grants = append(grants, grant{id: result.Lease.ID, ttl: ops[i].TTL, key: ops[i].Key})
+		} else if result.Txn != nil && ops[i].Txn != nil {
+			grants = appendGrants(grants, ops[i].Txn, result.Txn)
 		}
 	}
 	return grants
 }
 
-// renewOne returns nil if the answer that has granted g may be passed on.
-func (x *request) renewOne(ctx context.Context, g grant) error {
-	_, err := x.Lease(ctx, &kv.LeaseRequest{Map: x.txn.Map, ID: g.id, Renew: true})
-	if problem.CodeOf(err) == problem.LeaseNotFound {
-		var harmless bool
-		if harmless, err = x.endIsHarmless(ctx, g); err == nil && !harmless {
-			return x.timeIsOver()
-		}
+// executedOps returns the branch of t that was executed.
+func executedOps(t *kv.Txn, outcome *kv.Outcome) []kv.Op {
+	if outcome.Succeeded {
+		return t.Then
 	}
-	if err == nil {
-		return nil
-	}
-	e := problem.Errorf(problem.OutcomeUnknown, "the write was applied, but its time may be over: %v; ask again with the same request and the idempotency key %s", err, x.key())
-	e.Key = x.key()
-	return e
-}
-
-// endIsHarmless reports whether a write has succeeded although g cannot be renewed. The lease of a key also
-// ends when a later write replaces or deletes the key. That can happen before any answer arrives, so it is
-// no error. Only a lock that ran out must not be passed on: another client may have taken it.
-func (x *request) endIsHarmless(ctx context.Context, g grant) (bool, error) {
-	if g.key == "" {
-		return false, nil
-	}
-	if !x.txn.Conditional() {
-		return true, nil // no lock can hang on it
-	}
-	if x.youngerThan(g.ttl) {
-		return true, nil
-	}
-	// A lease that runs out deletes its key.
-	res, err := x.Range(ctx, &kv.RangeRequest{Map: x.txn.Map, Key: g.key})
-	if err != nil {
-		return false, err
-	}
-	defer res.Close()
-	return len(res.Entries) == 1 && res.Entries[0].Create <= x.done.Revision && res.Entries[0].Lease != g.id, nil
-}
-
-// youngerThan reports whether it is too early for a lock of this write to have run out. Under an id of the
-// caller, an earlier request may have been applied long ago.
-func (x *request) youngerThan(ttl time.Duration) bool {
-	return (x.ticket != nil || !x.done.Repeated) && time.Since(x.began) <= ttl+maxLeaseAge
-}
-
-// mayHaveRunOut reports whether the time of any of the operations may be over.
-func (x *request) mayHaveRunOut(ops []kv.Op) bool {
-	return slices.ContainsFunc(ops, func(op kv.Op) bool {
-		return op.TTL != 0 && !x.youngerThan(op.TTL) || op.Kind == kv.OpTxn && (x.mayHaveRunOut(op.Txn.Then) || x.mayHaveRunOut(op.Txn.Else))
-	})
-}
-
-func (x *request) timeIsOver() error {
-	return problem.Errorf(problem.LeaseNotFound, "the write was applied at revision %s, but its time may be over: do not count on it as a lock", x.done.Revision)
+	return t.Else
 }

@@ -19,11 +19,11 @@ func forAMinute(value string, conditions ...kv.Cond) *kv.Txn {
 }
 
 // leaves carries out a request after a while, and then its node is gone.
-func (s *scene) leaves(name string) act {
+func (f *fixture) leaves(name string) act {
 	return func(ctx context.Context, apply func() error) error {
 		err := after(2*maxLeaseAge)(ctx, apply)
-		s.does(name, refuses)
-		s.serves(name, gone)
+		f.does(name, refuses)
+		f.serves(name, gone)
 		return err
 	}
 }
@@ -31,23 +31,23 @@ func (s *scene) leaves(name string) act {
 // A write with a lease was applied, and the primary dies before the lease is renewed. The caller learns
 // how to ask again, and what has become of it.
 func TestAnAppliedWriteWithALeaseIsNotDenied(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		s.does("a", s.leaves("a"))
-		_, err := s.Txn(t.Context(), forAMinute("v"))
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		f.does("a", f.leaves("a"))
+		_, err := f.Txn(t.Context(), forAMinute("v"))
 		requireProblem(t, err, problem.OutcomeUnknown, "the write was applied")
-		require.Equal(t, 1, s.ledger.count("v"))
+		require.Equal(t, 1, f.ledger.count("v"))
 
-		s.names("b")
+		f.names("b")
 		e, _ := errors.AsType[*problem.Error](err)
 		again := forAMinute("v")
 		again.ID, err = kv.ParseKey(e.Key)
 		require.NoError(t, err)
-		res, err := s.Txn(t.Context(), again)
+		res, err := f.Txn(t.Context(), again)
 		require.NoError(t, err)
 		require.True(t, res.Repeated, "the map remembers it")
-		require.Contains(t, s.asked("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
-		require.Equal(t, 1, s.ledger.count("v"))
+		require.Contains(t, f.asked("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
+		require.Equal(t, 1, f.ledger.count("v"))
 	})
 }
 
@@ -61,57 +61,57 @@ func TestALeaseThatEndedBeforeItsAnswer(t *testing.T) {
 		"a lock":  {forAMinute("v", kv.Absent("k")), ""}, // another write has ended it, for its minute is not over
 		"a lease": {&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Value: "v", TTL: time.Minute}}}, problem.LeaseNotFound},
 	} {
-		play(t, nil, func(t *testing.T, s *scene) {
-			s.names("a")
-			s.does("a", inTurn(after(2*maxLeaseAge), says(problem.LeaseNotFound)))
-			_, err := s.Txn(t.Context(), tc.txn)
+		play(t, nil, func(t *testing.T, f *fixture) {
+			f.names("a")
+			f.does("a", inTurn(after(2*maxLeaseAge), says(problem.LeaseNotFound)))
+			_, err := f.Txn(t.Context(), tc.txn)
 			require.Equal(t, tc.code, problem.CodeOf(err), name)
-			require.Equal(t, 1, s.ledger.count("v"))
+			require.Equal(t, 1, f.ledger.count("v"))
 		})
 	}
 }
 
 // A transaction may grant thousands of leases. They are renewed in time, too.
 func TestManyLeasesAfterALostAnswer(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		txn := &kv.Txn{}
 		for i := range 5000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: "v", TTL: time.Minute})
 		}
-		s.names("a")
-		s.does("a", inTurn(loses, after(2*time.Millisecond)))
-		res, err := s.Txn(t.Context(), txn)
+		f.names("a")
+		f.does("a", inTurn(loses, after(2*time.Millisecond)))
+		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.True(t, res.Repeated)
-		require.Len(t, s.asked("a"), 2+len(txn.Then))
+		require.Len(t, f.asked("a"), 2+len(txn.Then))
 	})
 }
 
 // Answers about leases that took more than a second are not passed on.
 func TestNoOldAnswerAboutLeases(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
 		for _, tc := range []struct {
 			late  time.Duration
 			asked int
 		}{{0, 1}, {maxLeaseAge, 1}, {maxLeaseAge + time.Millisecond, 2}} {
-			before := len(s.asked("a"))
-			s.does("a", inTurn(after(tc.late), answers))
-			_, err := s.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
+			before := len(f.asked("a"))
+			f.does("a", inTurn(after(tc.late), answers))
+			_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
 			require.NoError(t, err)
-			require.Len(t, s.asked("a"), before+tc.asked)
+			require.Len(t, f.asked("a"), before+tc.asked)
 
-			before = len(s.asked("a"))
-			s.does("a", inTurn(after(tc.late), answers))
-			_, err = s.Txn(t.Context(), forAMinute("v"))
+			before = len(f.asked("a"))
+			f.does("a", inTurn(after(tc.late), answers))
+			_, err = f.Txn(t.Context(), forAMinute("v"))
 			require.NoError(t, err)
-			require.Len(t, s.asked("a"), before+tc.asked)
+			require.Len(t, f.asked("a"), before+tc.asked)
 		}
-		s.does("a", after(2*maxLeaseAge))
+		f.does("a", after(2*maxLeaseAge))
 		began := time.Now()
-		_, err := s.Lease(t.Context(), &kv.LeaseRequest{ID: 7})
+		_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7})
 		require.True(t, problem.CodeOf(err).Meaning().Retryable, "%v", err)
-		require.LessOrEqual(t, time.Since(began), s.Hold()+maxLeaseAge)
+		require.LessOrEqual(t, time.Since(began), f.Hold()+maxLeaseAge)
 	})
 }
 
@@ -123,5 +123,5 @@ func TestGrantedLeasesAreFound(t *testing.T) {
 	nested := &kv.Txn{Then: []kv.Op{put("not taken")}, Else: []kv.Op{{Kind: kv.OpDelete}, put("c")}}
 	txn := &kv.Txn{Then: []kv.Op{put("a"), {Kind: kv.OpTxn, Txn: nested}, put("b")}}
 	require.Equal(t, []grant{{1, time.Minute, "a"}, {3, time.Minute, "c"}, {2, time.Minute, "b"}},
-		granted(nil, txn, &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{lease(1), {Txn: inner}, lease(2)}}))
+		appendGrants(nil, txn, &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{lease(1), {Txn: inner}, lease(2)}}))
 }

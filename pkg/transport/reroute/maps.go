@@ -13,33 +13,41 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Maps has a [Client] for each map, made when the map is first asked for. Run must be
-// running. Its methods may be called at the same time.
-type Maps struct {
-	open      func(protocol.MapID) (*Client, error)
-	clients   atomic.Pointer[map[protocol.MapID]*Client] // replaced, never changed, with mu held
-	searching atomic.Int64                               // see the field of [Client]
+// newClientTimeout is how long [Maps.Reached] waits for a route. A client that was just made for the question has none
+// yet. Without the wait, the process that asks would turn to the next one.
+const newClientTimeout = 100 * time.Millisecond
 
-	mu      sync.Mutex // guards the fields below
-	ctx     context.Context
+// errDropped is the reason given to requests that wait for the primary of a dropped map.
+var errDropped = errors.New("the map was dropped")
+
+// Maps has a [Client] for each map. It makes and runs a client when the map is first used. [Maps.Run] must be running.
+// The methods may be called concurrently.
+type Maps struct {
+	newClient func(protocol.MapID) (*Client, error)
+	// clients is copied on write, with mu held. So requests find their client without a lock.
+	clients        atomic.Pointer[map[protocol.MapID]*Client]
+	probesInFlight atomic.Int64 // shared by all clients
+
+	mu      sync.Mutex      // guards the fields below
+	ctx     context.Context // the parent of the contexts in which the clients run
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	ends    map[protocol.MapID]context.CancelFunc // of the clients
-	hold    time.Duration
-	spread  bool
-	drained bool
+	stops   map[protocol.MapID]context.CancelFunc // each ends the Run of one client
+	hold    time.Duration                         // for new clients
+	spread  bool                                  // for new clients
+	drained bool                                  // no more clients are made
 }
 
-// NewMaps returns the clients of all maps. open makes one, or returns an error if there is no
-// such map. It must not call the Maps.
-func NewMaps(open func(protocol.MapID) (*Client, error)) *Maps {
-	m := &Maps{open: open, ends: map[protocol.MapID]context.CancelFunc{}}
+// NewMaps returns a Maps without clients. newClient makes the client of a map, or returns an error if there is no such
+// map. It is called with a lock held, and must not call the Maps.
+func NewMaps(newClient func(protocol.MapID) (*Client, error)) *Maps {
+	m := &Maps{newClient: newClient, stops: map[protocol.MapID]context.CancelFunc{}}
 	m.clients.Store(&map[protocol.MapID]*Client{})
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
 }
 
-// Run ends everything when ctx does.
+// Run waits until ctx ends. Then it drains and stops all clients, and waits for them. It always returns nil.
 func (m *Maps) Run(ctx context.Context) error {
 	<-ctx.Done()
 	m.Drain()
@@ -48,7 +56,7 @@ func (m *Maps) Run(ctx context.Context) error {
 	return nil
 }
 
-// Of returns the client of a map.
+// Of returns the client of a map, and makes it if necessary. That fails if there is no such map, and after Drain.
 func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 	if c := m.All()[id]; c != nil {
 		return c, nil
@@ -62,26 +70,26 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 	case m.drained:
 		return nil, problem.RetryLater(problem.NoPrimary, "this process is stopping")
 	}
-	c, err := m.open(id)
+	c, err := m.newClient(id)
 	if err != nil {
 		return nil, err
 	}
-	c.searching = &m.searching
+	c.probesInFlight = &m.probesInFlight
 	c.SetHold(m.hold)
 	c.SetSpread(m.spread)
-	ctx, end := context.WithCancel(m.ctx)
-	m.ends[id] = end
-	m.running.Go(func() { _ = c.Run(ctx) }) // it has no error
+	ctx, stop := context.WithCancel(m.ctx)
+	m.stops[id] = stop
+	m.running.Go(func() { _ = c.Run(ctx) }) // Run always returns nil.
 	next := maps.Clone(all)
 	next[id] = c
 	m.clients.Store(&next)
 	return c, nil
 }
 
-// All returns the clients that were made. The result must not be changed.
+// All returns the clients that exist now. The result must not be modified.
 func (m *Maps) All() map[protocol.MapID]*Client { return *m.clients.Load() }
 
-// View returns what this process knows of a map; nothing if there is none.
+// View returns what this process knows about a map. The view is empty if [Maps.Of] fails.
 func (m *Maps) View(id protocol.MapID) *View {
 	c, err := m.Of(id)
 	if err != nil {
@@ -90,33 +98,30 @@ func (m *Maps) View(id protocol.MapID) *View {
 	return c.View()
 }
 
-// errDropped is why requests end that waited for the primary of a dropped map.
-var errDropped = errors.New("the map was dropped")
-
-// Keep ends the clients of the maps for which there is false: they were dropped.
-func (m *Maps) Keep(there func(protocol.MapID) bool) {
+// Keep stops the clients of dropped maps, which are those for which exists returns false. Their held requests fail.
+// exists is called with a lock held, and must not call the Maps.
+func (m *Maps) Keep(exists func(protocol.MapID) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := maps.Clone(m.All())
 	for id, c := range next {
-		if !there(id) {
+		if !exists(id) {
 			c.drain(errDropped)
-			m.ends[id]()
-			delete(m.ends, id)
+			m.stops[id]()
+			delete(m.stops, id)
 			delete(next, id)
 		}
 	}
 	m.clients.Store(&next)
 }
 
-// Closed reports whether no primary of a map is known to serve. It is false before the map's
-// client is made.
+// Closed reports whether a map's client has no route to a serving primary. It is false if the map has no client yet.
 func (m *Maps) Closed(id protocol.MapID) bool {
 	c := m.All()[id]
 	return c != nil && !c.Open()
 }
 
-// SetHold changes how long requests are held, for all maps.
+// SetHold is [Client.SetHold] for all present and future clients.
 func (m *Maps) SetHold(hold time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -126,7 +131,7 @@ func (m *Maps) SetHold(hold time.Duration) {
 	}
 }
 
-// SetSpread is [Client.SetSpread] for all maps.
+// SetSpread is [Client.SetSpread] for all present and future clients.
 func (m *Maps) SetSpread(on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -136,7 +141,7 @@ func (m *Maps) SetSpread(on bool) {
 	}
 }
 
-// Drain ends the wait of all requests for a primary, and lets none wait from now on.
+// Drain is [Client.Drain] for all clients. No more clients are made afterwards.
 func (m *Maps) Drain() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -146,12 +151,12 @@ func (m *Maps) Drain() {
 	}
 }
 
-// Service returns a [kv.Service] for all maps.
+// Service returns a [kv.Service] that passes each request to the client of its map.
 func (m *Maps) Service() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return m.Of(id) })
 }
 
-// Once returns a service for requests that another process has passed on: see [Client.Once].
+// Once is [Client.Once] for all maps.
 func (m *Maps) Once() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
 		c, err := m.Of(id)
@@ -162,23 +167,19 @@ func (m *Maps) Once() kv.Service {
 	})
 }
 
-// newClientWait is how long another process waits for a client that was just made to find the
-// primary. Otherwise it would turn to the next process first.
-const newClientWait = 100 * time.Millisecond
-
-// Reached returns an error unless requests of others can be passed on to a map's primary.
+// Reached is [Client.Reached] for a map. If the map has no route, it first waits up to 100 ms for one.
 func (m *Maps) Reached(ctx context.Context, id protocol.MapID) error {
 	c, err := m.Of(id)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, newClientWait)
+	ctx, cancel := context.WithTimeout(ctx, newClientTimeout)
 	defer cancel()
-	_, _ = c.await(ctx, 0) // Reached says what is wrong
+	_, _ = c.awaitRoute(ctx, 0) // If this fails, so does the check below.
 	return c.Reached()
 }
 
-// Range reads the copy of a replica: see [Replicas.Range].
+// Range is [Replicas.Range] for the map that r names.
 func (m *Maps) Range(ctx context.Context, from string, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	c, err := m.Of(r.Map)
 	if err != nil {

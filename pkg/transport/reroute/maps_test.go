@@ -14,60 +14,60 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// several has a scene for each map, in one bubble.
-type several struct {
+// mapsFixture has a fixture for each map, in one bubble.
+type mapsFixture struct {
 	*Maps
 	t *testing.T
 
-	mu     sync.Mutex // guards the fields below
-	scenes map[protocol.MapID]*scene
-	made   int // clients
+	mu       sync.Mutex // guards the fields below
+	fixtures map[protocol.MapID]*fixture
+	made     int // clients
 }
 
 // playMaps runs fn with the clients of the maps 0 and 7. Neither has a primary.
-func playMaps(t *testing.T, fn func(t *testing.T, m *several)) {
+func playMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &several{t: t, scenes: map[protocol.MapID]*scene{0: newScene(t), 7: newScene(t)}}
+		m := &mapsFixture{t: t, fixtures: map[protocol.MapID]*fixture{0: newFixture(t), 7: newFixture(t)}}
 		m.Maps = NewMaps(func(id protocol.MapID) (*Client, error) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			s := m.scenes[id]
+			s := m.fixtures[id]
 			if s == nil {
 				return nil, problem.Errorf(problem.NotFound, "there is no map %d", id)
 			}
 			m.made++
 			return New(Options{View: s.known, Connect: s.connect, Map: id}), nil
 		})
-		defer m.scenes[0].run(m.Run)()
+		defer m.fixtures[0].run(m.Run)()
 		fn(t, m)
 	})
 }
 
-func (m *several) drops(id protocol.MapID) {
+func (m *mapsFixture) drops(id protocol.MapID) {
 	m.mu.Lock()
-	delete(m.scenes, id)
+	delete(m.fixtures, id)
 	m.mu.Unlock()
 	m.Keep(func(other protocol.MapID) bool { return other != id })
 }
 
-func (m *several) put(id protocol.MapID, value string) error {
+func (m *mapsFixture) put(id protocol.MapID, value string) error {
 	_, err := m.Service().Txn(m.t.Context(), &kv.Txn{Map: id, Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Value: value}}})
 	return err
 }
 
 func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *several) {
-		m.scenes[0].names("a")
-		m.scenes[7].names("b")
+	playMaps(t, func(t *testing.T, m *mapsFixture) {
+		m.fixtures[0].names("a")
+		m.fixtures[7].names("b")
 		var all sync.WaitGroup
 		for range 10 {
 			all.Go(func() { require.NoError(t, m.put(7, "x")) })
 		}
 		all.Wait()
 		require.NoError(t, m.put(0, "y"))
-		require.Equal(t, 10, m.scenes[7].ledger.count("x"))
-		require.Zero(t, m.scenes[0].ledger.count("x"))
-		require.Equal(t, 1, m.scenes[0].ledger.count("y"))
+		require.Equal(t, 10, m.fixtures[7].ledger.count("x"))
+		require.Zero(t, m.fixtures[0].ledger.count("x"))
+		require.Equal(t, 1, m.fixtures[0].ledger.count("y"))
 		require.Equal(t, 2, m.made, "one client for each map")
 
 		for name, read := range map[string]func(*kv.RangeRequest) (*kv.RangeResult, error){
@@ -84,8 +84,8 @@ func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
 }
 
 func TestADroppedMapHasNoClient(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *several) {
-		m.scenes[0].names("a")
+	playMaps(t, func(t *testing.T, m *mapsFixture) {
+		m.fixtures[0].names("a")
 		require.NoError(t, m.put(0, "x"))
 		held := make(chan error)
 		go func() { held <- m.put(7, "x") }()
@@ -103,16 +103,16 @@ func TestADroppedMapHasNoClient(t *testing.T) {
 }
 
 func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *several) {
+	playMaps(t, func(t *testing.T, m *mapsFixture) {
 		m.SetHold(time.Minute)
 		held := make(chan error)
-		for id := range m.scenes {
+		for id := range m.fixtures {
 			go func() { held <- m.put(id, "x") }()
 		}
 		time.Sleep(DefaultHold + time.Second) // the hold is also that of later clients
 		began := time.Now()
 		m.Drain()
-		for range m.scenes {
+		for range m.fixtures {
 			requireProblem(t, <-held, problem.NoPrimary, "this process is stopping")
 		}
 		require.Zero(t, time.Since(began))
@@ -122,12 +122,12 @@ func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
 
 func TestManyMapsAskForTheirPrimariesLessOften(t *testing.T) {
 	const count = 400
-	playMaps(t, func(t *testing.T, m *several) {
-		s := m.scenes[7]
+	playMaps(t, func(t *testing.T, m *mapsFixture) {
+		s := m.fixtures[7]
 		s.serves("a", func(context.Context) error { return problem.Errorf(problem.NotPrimary, "not yet") })
 		s.names("a")
 		for id := range protocol.MapID(count) {
-			m.scenes[100+id] = s
+			m.fixtures[100+id] = s
 			_, err := m.Of(100 + id)
 			require.NoError(t, err)
 		}

@@ -15,42 +15,160 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// maxReplicas bounds the nodes to which connections are kept. Addresses change seldom, so
-// that starting afresh beyond it is good enough.
-const maxReplicas = 32
+const (
+	// maxReplicas bounds the nodes to which connections are kept. When one more is needed, all are closed. That is good
+	// enough, because addresses seldom change.
+	maxReplicas = 32
+	// standbyTimeout bounds a read from any standby. It is long enough for a failover, which changes the standbys. It
+	// is not meant to wait for a standby to be started.
+	standbyTimeout = time.Second
+	// standbyRetryDelay is the time between two attempts of such a read.
+	standbyRetryDelay = 20 * time.Millisecond
+)
 
-// Replicas reads the copies of single replicas, as they are.
+// Replicas reads from a replica that the caller chooses, even if that replica is behind. Its methods may be called
+// concurrently.
 type Replicas struct {
 	client *Client
 
 	mu    sync.Mutex      // guards nodes
-	nodes map[string]Node // by address; nil: the client has ended
+	nodes map[string]Node // by address; nil after close
 }
 
-// end ends all connections, and what is under way on them.
-func (r *Replicas) end() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.makeRoom()
-	r.nodes = nil
-}
-
-// makeRoom lets all connections go. mu is held.
-func (r *Replicas) makeRoom() {
-	for _, n := range r.nodes {
-		r.client.disconnect(n)
+// Range reads from the replica that from names: "primary", "standby" for the best standby, or the name of a node. The
+// primary answers at the level of the request. At a standby or a named node, a session read is not older than its
+// revision, and any other read is [kv.Stale]. The error is a [problem.Error], with the code not_found for an unknown
+// name.
+func (r *Replicas) Range(ctx context.Context, from string, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	res, err := r.readPage(ctx, from, req)
+	if err == nil {
+		res.ReadOn(req, func(ctx context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) {
+			return r.Range(ctx, from, next)
+		})
 	}
-	clear(r.nodes)
+	return res, err
 }
 
-// node returns the connection to a node; nil after end.
+func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	if from == "primary" {
+		return r.client.rangeAtPrimary(ctx, req)
+	}
+	view := r.client.View()
+	ctx, cancel := context.WithTimeout(ctx, r.client.Hold())
+	defer cancel()
+	adjusted := *req
+	switch {
+	case req.Node != "":
+		// This is a further page, so the first page has fixed the replica and the state. Another replica takes over
+		// only if the caller accepts any standby.
+		if address, ok := view.Address(req.Node); ok {
+			res, err := r.readAtNode(ctx, req.Node, address, req)
+			if err == nil || isFinal(err) || from != "standby" {
+				return res, err
+			}
+		}
+	case req.Level != kv.Session:
+		adjusted.Level = kv.Stale
+		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.Newest()))
+	default:
+		if err := r.checkRevisionExists(ctx, req); err != nil {
+			return nil, err
+		}
+	}
+	if from == "standby" {
+		return r.readAtStandby(ctx, &adjusted)
+	}
+	address, ok := view.Address(from)
+	if !ok {
+		return nil, unknownNodeError(view, from)
+	}
+	if adjusted.Level == kv.Stale && adjusted.At == 0 {
+		adjusted.Node = cmp.Or(adjusted.Node, from) // A spare answers from its old copy only if the request names it.
+	}
+	return r.readAtNode(ctx, from, address, &adjusted)
+}
+
+func unknownNodeError(view *View, name string) error {
+	var names []string
+	for _, n := range view.Nodes {
+		names = append(names, n.Name)
+	}
+	slices.Sort(names)
+	return problem.Errorf(problem.NotFound, "no node is named %q; the nodes are: %s", name, strings.Join(names, ", "))
+}
+
+// checkRevisionExists returns an error if the primary refuses a session read, as it does when the revision does not
+// exist yet. Another replica would wait for that revision for the whole hold. If the primary does not answer soon, the
+// check passes.
+func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest) error {
+	if req.Least <= r.client.Newest() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	oneKey := *req
+	oneKey.Limit = 1
+	res, err := r.client.rangeAtPrimary(ctx, &oneKey)
+	if err == nil {
+		res.Close()
+	} else if isFinal(err) {
+		return err
+	}
+	return nil
+}
+
+// readAtStandby reads from the best standby of the newest view. It tries again until standbyTimeout is over.
+func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
+	defer cancel()
+	for {
+		best := r.client.View().Standby
+		var lastErr error = problem.RetryLater(problem.NoPrimary, "no standby can be reached now")
+		if best.Name != "" {
+			res, err := r.readAtNode(ctx, best.Name, best.Address, req)
+			if err == nil || isFinal(err) {
+				return res, err
+			}
+			lastErr = err
+			if req.Level == kv.Session && ctx.Err() != nil { // A standby holds such a read until it has the revision.
+				lastErr = problem.RetryLater(problem.NoPrimary,
+					"the standby %s has not reached revision %s, or does not answer", best.Name, req.Least)
+			}
+		}
+		if wake.Sleep(ctx, standbyRetryDelay) != nil {
+			return nil, lastErr
+		}
+	}
+}
+
+// readAtNode reads from one node. It tries again only if the connection was closed here, to stay within maxReplicas.
+func (r *Replicas) readAtNode(
+	ctx context.Context, name, address string, req *kv.RangeRequest,
+) (*kv.RangeResult, error) {
+	for {
+		n := r.node(address)
+		if n == nil {
+			return nil, problem.RetryLater(problem.NoPrimary, "%v", r.client.options.Stopped)
+		}
+		res, err := n.Range(ctx, req)
+		if errors.Is(err, rpc.ErrClosed) && ctx.Err() == nil {
+			continue
+		}
+		if _, answered := errors.AsType[*problem.Error](err); err != nil && !answered {
+			err = problem.RetryLater(problem.NoPrimary, "%s did not answer: %v", name, err)
+		}
+		return res, err
+	}
+}
+
+// node returns the connection to an address, and makes one if necessary. It returns nil after close.
 func (r *Replicas) node(address string) Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := r.nodes[address]
 	if n == nil && r.nodes != nil {
 		if len(r.nodes) >= maxReplicas {
-			r.makeRoom()
+			r.disconnectAll()
 		}
 		n = r.client.connect(address)
 		r.nodes[address] = n
@@ -58,120 +176,18 @@ func (r *Replicas) node(address string) Node {
 	return n
 }
 
-// A caller that asks for a standby waits through a failover, which changes which one that
-// is, and not for one to be started.
-const (
-	standbyWait  = time.Second
-	standbyPause = 20 * time.Millisecond // before another one is looked for
-)
-
-// Range reads what the replica from has: "primary", "standby" or the name of a node. Of a
-// standby or a named node, a session read is not older than its revision. Any other read is
-// [kv.Stale].
-func (r *Replicas) Range(ctx context.Context, from string, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	res, err := r.read(ctx, from, q)
-	if err == nil {
-		res.ReadOn(q, func(ctx context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) {
-			return r.Range(ctx, from, next)
-		})
-	}
-	return res, err
+// close closes all connections, which fails the reads on them. No connection is made afterwards.
+func (r *Replicas) close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.disconnectAll()
+	r.nodes = nil
 }
 
-func (r *Replicas) read(ctx context.Context, from string, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	if from == "primary" {
-		return r.client.rangeAtPrimary(ctx, q)
+// disconnectAll closes and forgets all connections. mu must be held.
+func (r *Replicas) disconnectAll() {
+	for _, n := range r.nodes {
+		r.client.disconnect(n)
 	}
-	view := r.client.View()
-	ctx, cancel := context.WithTimeout(ctx, r.client.Hold())
-	defer cancel()
-	own := *q
-	if q.Node != "" { // it is a further page: the first one has settled which replica, and which state
-		if address, ok := view.Address(q.Node); ok {
-			if res, err := r.ask(ctx, q.Node, address, q); err == nil || conclusive(err) || from != "standby" {
-				return res, err
-			}
-		}
-	} else if q.Level != kv.Session {
-		own.Level, own.Least = kv.Stale, cmp.Or(q.At, max(q.Least, r.client.Newest()))
-	} else if err := r.reached(ctx, q); err != nil {
-		return nil, err
-	}
-	if from == "standby" {
-		return r.standby(ctx, &own)
-	}
-	address, ok := view.Address(from)
-	if !ok {
-		var names []string
-		for _, n := range view.Nodes {
-			names = append(names, n.Name)
-		}
-		slices.Sort(names)
-		return nil, problem.Errorf(problem.NotFound, "no node is named %q; the nodes are: %s", from, strings.Join(names, ", "))
-	}
-	if own.Level == kv.Stale && own.At == 0 {
-		own.Node = cmp.Or(own.Node, from) // so a spare answers from the copy that it keeps
-	}
-	return r.ask(ctx, from, address, &own)
-}
-
-// reached returns an error if the primary says that a session read's revision is still to come:
-// the replica would wait for it for the whole hold.
-func (r *Replicas) reached(ctx context.Context, q *kv.RangeRequest) error {
-	if q.Least <= r.client.Newest() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, nearWait)
-	defer cancel()
-	one := *q
-	one.Limit = 1
-	res, err := r.client.rangeAtPrimary(ctx, &one)
-	if err == nil {
-		res.Close()
-	} else if conclusive(err) {
-		return err
-	}
-	return nil
-}
-
-// ask asks a node. That its connection had to make room says nothing of the node.
-func (r *Replicas) ask(ctx context.Context, name, address string, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	for {
-		n := r.node(address)
-		if n == nil {
-			return nil, problem.RetryLater(problem.NoPrimary, "%v", r.client.options.Stopped)
-		}
-		res, err := n.Range(ctx, q)
-		if errors.Is(err, rpc.ErrClosed) && ctx.Err() == nil {
-			continue
-		}
-		if _, ok := errors.AsType[*problem.Error](err); err != nil && !ok {
-			err = problem.RetryLater(problem.NoPrimary, "%s did not answer: %v", name, err)
-		}
-		return res, err
-	}
-}
-
-// standby asks the best standby, and another one if that is gone.
-func (r *Replicas) standby(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	ctx, cancel := context.WithTimeout(ctx, standbyWait)
-	defer cancel()
-	for {
-		best := r.client.View().Standby
-		var why error = problem.RetryLater(problem.NoPrimary, "no standby can be reached now")
-		if best.Name != "" {
-			res, err := r.ask(ctx, best.Name, best.Address, q)
-			if err == nil || conclusive(err) {
-				return res, err
-			}
-			why = err
-			if q.Level == kv.Session && ctx.Err() != nil { // a standby holds the read until it has the revision
-				why = problem.RetryLater(problem.NoPrimary, "the standby %s has not reached revision %s, or does not answer",
-					best.Name, q.Least)
-			}
-		}
-		if wake.Sleep(ctx, standbyPause) != nil {
-			return nil, why
-		}
-	}
+	clear(r.nodes)
 }

@@ -14,18 +14,18 @@ import (
 )
 
 // from reads the copy of a replica.
-func (s *scene) from(name string, least kv.Revision) (node string, err error) {
-	return s.asks(name, &kv.RangeRequest{Key: "k", Least: least})
+func (f *fixture) from(name string, least kv.Revision) (node string, err error) {
+	return f.asks(name, &kv.RangeRequest{Key: "k", Least: least})
 }
 
 // mayRead makes a node the best standby, and lets the client learn it; "": there is none.
-func (s *scene) mayRead(standby string) {
-	s.change(func() { s.standby = standby })
+func (f *fixture) mayRead(standby string) {
+	f.change(func() { f.standby = standby })
 	synctest.Wait()
 }
 
-func (s *scene) asks(name string, q *kv.RangeRequest) (node string, err error) {
-	res, err := s.Replicas.Range(s.t.Context(), name, q)
+func (f *fixture) asks(name string, q *kv.RangeRequest) (node string, err error) {
+	res, err := f.Replicas.Range(f.t.Context(), name, q)
 	if err != nil {
 		return "", err
 	}
@@ -33,43 +33,43 @@ func (s *scene) asks(name string, q *kv.RangeRequest) (node string, err error) {
 }
 
 func TestReplicasByName(t *testing.T) {
-	play(t, atNode("c"), func(t *testing.T, s *scene) {
-		s.names("a")
-		s.mayRead("b")
+	play(t, atNode("c"), func(t *testing.T, f *fixture) {
+		f.names("a")
+		f.mayRead("b")
 		for name, want := range map[string]string{"primary": "a", "standby": "b", "a": "a", "b": "b", "c": "c"} {
-			node, err := s.from(name, 0)
+			node, err := f.from(name, 0)
 			require.NoError(t, err)
 			require.Equal(t, want, node, name)
 		}
-		_, err := s.from("x", 0)
+		_, err := f.from("x", 0)
 		requireProblem(t, err, problem.NotFound, `no node is named "x"; the nodes are: a, b, c`)
 
 		// What is read is not older than what was answered here before.
 		for range 5 {
-			_, err = s.put("v")
+			_, err = f.put("v")
 			require.NoError(t, err)
 		}
 		for least, want := range map[kv.Revision]kv.Revision{0: 6, 5: 6, 7: 7} {
-			_, err = s.from("b", least)
+			_, err = f.from("b", least)
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, s.nodes["b"].read.Level)
-			require.Equal(t, want, s.nodes["b"].read.Least)
+			require.Equal(t, kv.Stale, f.nodes["b"].read.Level)
+			require.Equal(t, want, f.nodes["b"].read.Least)
 		}
 
 		// An earlier revision need not be newer than that.
 		for _, name := range []string{"b", "standby"} {
-			_, err = s.asks(name, &kv.RangeRequest{Key: "k", At: 3})
+			_, err = f.asks(name, &kv.RangeRequest{Key: "k", At: 3})
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, s.nodes["b"].read.Level)
-			require.EqualValues(t, 3, s.nodes["b"].read.Least)
+			require.Equal(t, kv.Stale, f.nodes["b"].read.Level)
+			require.EqualValues(t, 3, f.nodes["b"].read.Least)
 		}
 
-		s.does("b", drops)
-		_, err = s.from("b", 0)
+		f.does("b", drops)
+		_, err = f.from("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not answer")
-		s.does("b", hangs)
+		f.does("b", hangs)
 		began := time.Now()
-		_, err = s.from("b", 0)
+		_, err = f.from("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not answer")
 		require.Equal(t, DefaultHold, time.Since(began))
 	})
@@ -77,122 +77,122 @@ func TestReplicasByName(t *testing.T) {
 
 // A session read is never older than its revision, whichever replica answers it.
 func TestASessionReadOfANamedReplica(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		s.mayRead("b")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		f.mayRead("b")
+		_, err := f.put("v")
 		require.NoError(t, err)
 		for _, name := range []string{"b", "standby"} {
-			_, err = s.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
 			require.NoError(t, err)
-			require.Equal(t, kv.Session, s.nodes["b"].read.Level)
-			require.EqualValues(t, 2, s.nodes["b"].read.Least)
+			require.Equal(t, kv.Session, f.nodes["b"].read.Level)
+			require.EqualValues(t, 2, f.nodes["b"].read.Least)
 
-			before := len(s.asked("b"))
-			_, err = s.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
+			before := len(f.asked("b"))
+			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
 			requireProblem(t, err, problem.BadRequest, "revision 3 is still to come: the map is at 2")
-			require.Len(t, s.asked("b"), before, "it would wait for the hold")
+			require.Len(t, f.asked("b"), before, "it would wait for the hold")
 		}
 
 		// Without a primary the replica itself waits for the revision.
-		s.names("")
+		f.names("")
 		synctest.Wait()
-		_, err = s.asks("b", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
+		_, err = f.asks("b", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
 		require.NoError(t, err)
-		require.EqualValues(t, 3, s.nodes["b"].read.Least)
+		require.EqualValues(t, 3, f.nodes["b"].read.Least)
 	})
 }
 
 func TestASessionReadSaysWhichRevisionTheStandbyLacks(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		s.mayRead("b")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		f.mayRead("b")
+		_, err := f.put("v")
 		require.NoError(t, err)
-		s.does("b", hangs)
-		_, err = s.asks("standby", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+		f.does("b", hangs)
+		_, err = f.asks("standby", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
 		requireProblem(t, err, problem.NoPrimary, "the standby b has not reached revision 2")
 	})
 }
 
 // A reader of a standby waits through a failover, and not for a standby to be started.
 func TestTheStandbyMayBeAnotherOne(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.mayRead("a")
-		s.does("a", refuses)
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.mayRead("a")
+		f.does("a", refuses)
 		go func() {
-			time.Sleep(standbyWait / 2)
-			s.change(func() { s.standby = "b" })
+			time.Sleep(standbyTimeout / 2)
+			f.change(func() { f.standby = "b" })
 		}()
-		node, err := s.from("standby", 0)
+		node, err := f.from("standby", 0)
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
 
-		s.does("b", says(problem.BadRequest))
-		_, err = s.from("standby", 0)
+		f.does("b", says(problem.BadRequest))
+		_, err = f.from("standby", 0)
 		requireProblem(t, err, problem.BadRequest, "so it is")
-		s.mayRead("")
+		f.mayRead("")
 		began := time.Now()
-		_, err = s.from("standby", 0)
+		_, err = f.from("standby", 0)
 		requireProblem(t, err, problem.NoPrimary, "no standby can be reached now")
-		require.Equal(t, standbyWait, time.Since(began))
+		require.Equal(t, standbyTimeout, time.Since(began))
 	})
 }
 
 // Where more replicas are asked than connections are kept to, what was not answered is asked
 // again.
 func TestAConnectionThatMakesRoomForOthers(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.change(func() {
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.change(func() {
 			for i := range maxReplicas {
 				name := fmt.Sprint("x", i)
-				s.nodes[name] = &node{scene: s, name: name, ready: yes, act: answers}
+				f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: answers}
 			}
 		})
-		s.does("a", inTurn(hangs, answers))
+		f.does("a", inTurn(hangs, answers))
 		done := make(chan error, 1)
 		go func() {
-			_, err := s.from("a", 0)
+			_, err := f.from("a", 0)
 			done <- err
 		}()
 		synctest.Wait()
 		for i := range maxReplicas {
-			_, err := s.from(fmt.Sprint("x", i), 0)
+			_, err := f.from(fmt.Sprint("x", i), 0)
 			require.NoError(t, err)
 		}
 		require.NoError(t, <-done)
-		require.Len(t, s.asked("a"), 2)
+		require.Len(t, f.asked("a"), 2)
 		synctest.Wait()
-		require.Equal(t, maxReplicas, s.left)
+		require.Equal(t, maxReplicas, f.left)
 
-		s.does("a", hangs)
+		f.does("a", hangs)
 		go func() {
-			_, err := s.from("a", 0)
+			_, err := f.from("a", 0)
 			done <- err
 		}()
 		synctest.Wait()
-		s.Replicas.end()
+		f.Replicas.close()
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
 		synctest.Wait()
-		require.Equal(t, maxReplicas+2, s.left)
+		require.Equal(t, maxReplicas+2, f.left)
 	})
 }
 
 // Nothing is left of an old primary, or of the last one after Run.
 func TestWhatIsLeftOfAnOldPrimary(t *testing.T) {
-	var after *scene
-	play(t, nil, func(t *testing.T, s *scene) {
-		after = s
+	var after *fixture
+	play(t, nil, func(t *testing.T, f *fixture) {
+		after = f
 		for i, name := range []string{"a", "b", "a", "b"} {
-			s.names(name)
+			f.names(name)
 			synctest.Wait()
 			began := time.Now()
-			_, err := s.get()
+			_, err := f.get()
 			require.NoError(t, err)
 			require.Zero(t, time.Since(began))
-			require.Equal(t, i, s.left)
+			require.Equal(t, i, f.left)
 		}
-		require.Len(t, s.asked("b"), 2)
+		require.Len(t, f.asked("b"), 2)
 	})
 	require.Equal(t, 4, after.left)
 	_, err := after.Client.Range(context.Background(), &kv.RangeRequest{Key: "k"})

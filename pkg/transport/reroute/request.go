@@ -12,332 +12,391 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// request is one request on its way.
+// localTimeout bounds a step that the primary can make up for: mainly a read or the start of a watch at the replica in
+// this process, which may be far behind.
+const localTimeout = time.Second
+
+// overloadDelay is the mean delay before the next attempt if the primary was overloaded, or if the connection of the
+// last attempt was replaced.
+const overloadDelay = 250 * time.Millisecond
+
+// attemptDelaysMS has the delay before each attempt, in milliseconds. The last value is repeated. The first retry is
+// immediate, because one broken connection says nothing about the next.
+var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
+
+// request is one read, transaction or lease request, through all its attempts. It waits for a route to the primary,
+// sends an attempt, and classifies the result. It repeats that until an answer is final or the hold is over.
+//
+// The problem. Reads can simply be repeated, but writes cannot. When a connection breaks, the primary may have applied
+// the write, and only the answer is lost. Sending it again as a new write could apply it twice. Reporting a failure
+// could deny a write that took effect. So every attempt of a write has the same id: the caller's, or else one from a
+// [ticket]. The map replicates the first answer together with the write, and any later primary repeats that answer for
+// the same id. See section 8, "Exactly once", of pkg/protocol/DESIGN.md.
+//
+// The invariant. A write is applied at most once, and is never reported as not applied if it may have been. To that end
+// maybeApplied is set as soon as an attempt may have been applied: its answer was lost, or was outcome_unknown. An
+// attempt that was certainly not sent does not set it. It is never reset, and while it is set:
+//
+//   - Only a result, or a refusal that would be the same for every attempt, is passed to the caller. It is not enough
+//     to return the error of the last attempt. "Disk full" or "no primary" describes that attempt alone, and the map
+//     does not remember it. An earlier attempt may still be committed. So the write is sent again.
+//   - The id does not change. If the map has dropped the id's session, it has dropped the stored answers too. Under a
+//     new id the write could be applied a second time. A write moves to a new session only while maybeApplied is false.
+//   - If the request cannot go on, its error is outcome_unknown. That happens when the hold or the caller's context
+//     ends, when the request may not wait for a route, and when the session, the map or the user's right is gone. The
+//     error has the id as an idempotency key, with which the caller can ask again.
+//
+// Goroutines and locks. A request belongs to the goroutine of its caller, and has no lock. It reads the client's route
+// atomically, and takes the client's mutex only to wait for a route or to close one. It never looks for the primary
+// itself, or thousands of requests would each try a dead node. It closes the route that has failed, and the client's
+// one [resolver] opens the next. When the primary is replaced, the resolver closes the old connection, which ends the
+// attempts on it. A node may still be using an attempt that has ended, so what was sent is copied, never modified.
 type request struct {
-	*Client
-	read  *kv.RangeRequest // nil: it is a transaction
-	lease *kv.LeaseRequest // nil, or what is asked
-	txn   *kv.Txn
-	write bool
-	began time.Time
+	client *Client
+	began  time.Time
 
-	ticket *ticket // nil: a read, or the caller brought a key
-	// uncertain: an attempt to write may have been carried out, and its answer is lost.
-	uncertain bool
-	// last is why attempts at target came to nothing; nil: only the end of ctx was the reason.
-	last   *problem.Error
-	target Target
-	stuck  bool // the last attempt was lost with a connection that others have left
+	// One of these three is set. A watch sets none, and uses only the delays and the handling of errors.
+	rangeReq *kv.RangeRequest
+	leaseReq *kv.LeaseRequest
+	txn      *kv.Txn
 
-	found *kv.RangeResult
-	done  *kv.TxnResult
+	// The matching one of these three is set after an attempt has succeeded.
+	rangeRes *kv.RangeResult
+	leaseRes *kv.LeaseResult
+	txnRes   *kv.TxnResult
 
-	leases *kv.LeaseResult
+	isWrite      bool    // txn can change the map
+	ticket       *ticket // has the id of a write; nil for a read, and if the caller has brought an id
+	maybeApplied bool    // an attempt of the write may have been applied, and its answer is unknown
+
+	lastTarget Target // of the last attempt that failed
+	// lastErr is the last failure at lastTarget, for the caller's error. An attempt that only ran into the end of its
+	// context does not count, so lastErr may be nil.
+	lastErr      *problem.Error
+	connReplaced bool // the last attempt failed with rpc.ErrConnReplaced
 }
 
-// Range implements [kv.Service]. ctx bounds the wait beside the hold. The error is a
-// [problem.Error]: no_primary if there was no primary in time, overloaded if it did not answer.
-func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	if err := r.Check(); err != nil {
-		return nil, err
-	}
-	if res := c.near(ctx, r); res != nil {
-		res.ReadOn(r, c.Range)
-		return res, nil
-	}
-	if c.spread.on.Load() && c.Open() { // without a primary, a standby could confirm nothing
-		return c.spread.read(ctx, r)
-	}
-	res, err := c.rangeAtPrimary(ctx, r)
-	if err == nil {
-		res.ReadOn(r, c.rangeAtPrimary)
-	}
-	return res, err
-}
-
-// rangeAtPrimary has the primary answer a read.
-func (c *Client) rangeAtPrimary(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	x := request{Client: c, read: r, began: time.Now()}
-	if r.Level == kv.Session {
-		return x.session(ctx, *r)
-	}
-	if err := x.carry(ctx); err != nil {
-		return nil, err
-	}
-	return x.found, nil
-}
-
-// session has the primary answer a session read. The primary has every revision that was
-// answered. It would wait for any other one for the whole hold, so it is asked what it has: at
-// once, and if that is too old, with a confirmation that nothing is newer.
-func (x *request) session(ctx context.Context, r kv.RangeRequest) (*kv.RangeResult, error) {
-	for _, level := range []kv.Level{kv.Stale, kv.Linearizable} {
-		r := r // an earlier attempt may still be under way
-		r.Level, x.read = level, &r
-		err := x.carry(ctx)
-		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
-			continue // it is behind
-		}
-		if err != nil {
-			return nil, err
-		}
-		if x.found.Revision >= r.Least {
-			return x.found, nil
-		}
-		x.found.Close()
-	}
-	return nil, problem.Errorf(problem.BadRequest, "revision %s is still to come: the map is at %s", r.Least, x.found.Revision)
-}
-
-// nearWait bounds how long the replica of this process may take for a read before the
-// primary is asked.
-const nearWait = time.Second
-
-// near has the replica of this process answer a read, if it can: a standby in sync answers
-// linearizable reads, too. It returns nil where the primary is to be asked.
-func (c *Client) near(ctx context.Context, r *kv.RangeRequest) *kv.RangeResult {
-	if c.options.Own == nil {
-		return nil
-	}
-	if route := c.route.Load(); route != nil && route.node.own {
-		return nil // it is the primary
-	}
-	ctx, cancel := context.WithTimeout(ctx, nearWait)
-	defer cancel()
-	res, err := c.options.Own.Range(ctx, r)
-	if err != nil {
-		return nil
-	}
-	c.saw(&res.Header)
-	return res
-}
-
-// Txn implements [kv.Service]. The error is a [problem.Error]: no_primary or overloaded if
-// nothing was or will be applied, outcome_unknown with the key to ask again if a write may have
-// been.
+// Txn implements [kv.Service]. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error]. The
+// codes no_primary and overloaded mean that this call has applied nothing, and never will. The code outcome_unknown
+// means that the write may have been applied, and comes with the key to ask again.
 func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
 	}
-	x := request{Client: c, txn: t, write: t.Writes(), began: time.Now()}
-	// A caller brings the id of a session only if it was told that the outcome is unknown.
-	x.uncertain = x.write && t.ID.OfSession()
-	if x.write && t.ID.IsZero() {
-		x.ticket = c.ids.next()
+	r := request{client: c, txn: t, isWrite: t.Writes(), began: time.Now()}
+	// A caller has the id of a session only from an outcome_unknown, so an earlier request may have been applied.
+	r.maybeApplied = r.isWrite && t.ID.OfSession()
+	if r.isWrite && t.ID.IsZero() {
+		r.ticket = c.ids.newTicket()
 	}
-	err := x.carry(ctx)
+	err := r.run(ctx)
 	if err == nil {
-		err = x.freshen(ctx)
+		err = r.renewStaleGrants(ctx)
 	}
-	if x.ticket != nil {
-		x.settle(err)
+	if r.ticket != nil {
+		r.endTicket(err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return x.done, nil
+	return r.txnRes, nil
 }
 
-// settle ends the ticket: a caller that was told the key may still ask.
-func (x *request) settle(err error) {
+// endTicket ends the ticket of a write that returns err. The map may then forget the answer, unless the outcome is
+// unknown: in that case the caller has the key, and may ask again.
+func (r *request) endTicket(err error) {
 	switch {
 	case err == nil:
-		x.ticket.accepted(x.done.Seq, x.began)
+		r.ticket.finishApplied(r.txnRes.Seq, r.began)
 	case problem.CodeOf(err) == problem.OutcomeUnknown:
-		x.ticket.abandon()
+		r.ticket.abandon()
 	default:
-		x.ticket.done()
+		r.ticket.finish()
 	}
 }
 
-func (x *request) carry(ctx context.Context) error {
-	if r := x.route.Load(); r != nil && r.node.own { // it bounds its waits itself
-		if again, err := x.attempt(ctx, r); !again {
+// run makes attempts until one has a final answer, or the request must give up. If it returns nil, the result is in r.
+func (r *request) run(ctx context.Context) error {
+	// A primary in this process bounds its waits itself, so the first attempt there needs no timer for the hold.
+	if rt := r.client.route.Load(); rt != nil && rt.node.isLocal {
+		if retry, err := r.attempt(ctx, rt); !retry {
 			return err
 		}
 	}
-	ctx, cancel := context.WithDeadline(ctx, x.began.Add(x.Hold()))
+	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()))
 	defer cancel()
 	for attempt := 0; ; attempt++ {
-		r, err := x.await(ctx, x.pause(attempt))
+		rt, err := r.client.awaitRoute(ctx, r.retryDelay(attempt))
 		if err != nil {
-			return x.giveUp(err)
+			return r.giveUp(err)
 		}
-		if again, err := x.attempt(ctx, r); !again {
+		if retry, err := r.attempt(ctx, rt); !retry {
 			return err
 		}
 	}
 }
 
-// attempt sends the request once, and tells whether it is to be sent again.
-func (x *request) attempt(ctx context.Context, r *route) (again bool, err error) {
-	if x.ticket != nil {
-		named := *x.txn // an earlier attempt may still be under way
-		named.ID = x.ticket.id()
-		x.txn = &named
+// retryDelay returns how long to wait before an attempt. The first attempt is number 0.
+//
+// In two cases the delay is random, so that requests which failed together do not return together. After an overload
+// they would cause the next one. After a silent connection they would fill large packets, which may be the very ones
+// that the network drops.
+func (r *request) retryDelay(attempt int) time.Duration {
+	if r.connReplaced || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
+		return overloadDelay/2 + rand.N(overloadDelay)
 	}
-	return x.judge(ctx, r, x.send(ctx, r))
+	return attemptDelaysMS[min(attempt, len(attemptDelaysMS)-1)] * time.Millisecond
 }
 
-// send makes one attempt.
-func (x *request) send(ctx context.Context, r *route) (err error) {
-	if x.read != nil {
-		if x.found, err = r.node.Range(ctx, x.read); err == nil {
-			x.answered(r, &x.found.Header)
-		}
-		return err
+// attempt sends the request once. Unless retry is true, the request ends with err.
+func (r *request) attempt(ctx context.Context, rt *route) (retry bool, err error) {
+	if r.ticket != nil {
+		withID := *r.txn // The caller owns the original, and an earlier attempt may still use the last copy.
+		withID.ID = r.ticket.id()
+		r.txn = &withID
 	}
-	if x.lease != nil {
-		if x.leases, err = r.node.Lease(ctx, x.lease); err == nil {
-			x.answered(r, &x.leases.Header)
+	return r.classify(ctx, rt, r.send(ctx, rt))
+}
+
+// send calls the route's node, and stores the result in r.
+func (r *request) send(ctx context.Context, rt *route) (err error) {
+	switch {
+	case r.rangeReq != nil:
+		r.rangeRes, err = rt.node.Range(ctx, r.rangeReq)
+		if err == nil {
+			r.noteAnswer(rt, r.rangeRes.Revision)
 		}
-		return err
-	}
-	if x.done, err = r.node.Txn(ctx, x.txn); err == nil {
-		x.answered(r, &x.done.Header)
+	case r.leaseReq != nil:
+		r.leaseRes, err = rt.node.Lease(ctx, r.leaseReq)
+		if err == nil {
+			r.noteAnswer(rt, r.leaseRes.Revision)
+		}
+	default:
+		r.txnRes, err = rt.node.Txn(ctx, r.txn)
+		if err == nil {
+			r.noteAnswer(rt, r.txnRes.Revision)
+		}
 	}
 	return err
 }
 
-// answered takes from an answer what later requests need.
-func (x *request) answered(r *route, h *kv.Header) {
-	x.saw(h)
-	if o := r.reopening.Load(); o != nil && r.reopening.CompareAndSwap(o, nil) {
-		o.First = time.Now()
-		x.options.Reopened(*o)
+// noteAnswer records the revision of an answer. The first answer on a route also reports the end of the outage.
+func (r *request) noteAnswer(rt *route, revision kv.Revision) {
+	r.client.noteRevision(revision)
+	reopening := rt.reopening.Load()
+	if reopening != nil && rt.reopening.CompareAndSwap(reopening, nil) {
+		reopening.First = time.Now()
+		r.client.options.Reopened(*reopening)
 	}
 }
 
-// judge decides what an attempt's error means: whether the request is sent again, and if
-// not, what the caller is told.
-func (x *request) judge(ctx context.Context, r *route, err error) (again bool, answer error) {
+// classify decides what follows from the error of an attempt. Unless retry is true, the request ends with final. It
+// also records the failure in r, and closes a route that no longer seems to lead to the primary.
+func (r *request) classify(ctx context.Context, rt *route, err error) (retry bool, final error) {
 	if err == nil {
 		return false, nil
 	}
-	refused, answered := errors.AsType[*problem.Error](err)
+	failure, answered := errors.AsType[*problem.Error](err)
 	if !answered {
-		refused = x.unanswered(ctx, r, err)
+		failure = r.client.classifyUnanswered(ctx, rt, err)
 	}
-	x.stuck = errors.Is(err, rpc.ErrLeft)
-	if x.target != r.target {
-		x.target, x.last = r.target, nil
+	r.connReplaced = errors.Is(err, rpc.ErrConnReplaced)
+	if r.lastTarget != rt.target {
+		r.lastTarget, r.lastErr = rt.target, nil
 	}
 	if answered || ctx.Err() == nil {
-		x.last = refused
+		r.lastErr = failure
 	}
-	switch code := refused.Code; {
+
+	switch code := failure.Code; {
 	case code == problem.NotPrimary || code == problem.Fenced || code == problem.NoPrimary:
-		if answered { // else unanswered has decided that
-			x.doubt(r)
+		if answered { // Otherwise classifyUnanswered has decided about the route.
+			r.client.suspectRoute(rt)
 		}
 		return true, nil
 	case code == problem.OutcomeUnknown:
-		x.uncertain = x.uncertain || x.countsLost()
+		r.maybeApplied = r.maybeApplied || r.canBeApplied()
 		return true, nil
-	case code == problem.SessionExpired && x.ticket != nil:
-		return x.expired(refused)
-	case code == problem.Overloaded: // for example by all that was held until now
+	case code == problem.SessionExpired && r.ticket != nil:
+		return r.changeSession(failure)
+	case code == problem.Overloaded:
+		// An overload passes. After a failover, it may come from all the held requests arriving at once.
 		return true, nil
-	case x.uncertain && (code == problem.TooFewCopies || code == problem.DiskFull):
-		return true, nil // the map does not remember having said so
-	case x.uncertain && (code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated):
-		return false, x.giveUp(refused) // it may have been applied before the map was dropped, or the user lost the right
+	case r.maybeApplied && (code == problem.TooFewCopies || code == problem.DiskFull):
+		// The map does not remember these refusals, so they say nothing about the earlier attempt.
+		return true, nil
+	case r.maybeApplied && (code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated):
+		// The earlier attempt may have been applied before the map was dropped, or before the user lost the right.
+		return false, r.giveUp(failure)
 	}
-	return false, refused
+	return false, failure
 }
 
-// unanswered returns the answer to a request whose connection failed, and has the resolver
-// check the route.
-func (c *Client) unanswered(ctx context.Context, r *route, err error) *problem.Error {
-	if errors.Is(err, rpc.ErrFull) {
-		return problem.RetryLater(problem.Overloaded, "%s: %v", r.target.Name, err)
+// classifyUnanswered gives a failure of the transport the code that an answer would have had:
+//
+//   - overloaded, if the node had no memory to read the request;
+//   - no_primary, if the request was certainly not executed for another reason;
+//   - outcome_unknown otherwise.
+//
+// It also closes the route, unless the failure says nothing about the node: it was only short of memory, the caller has
+// given up, or a new connection to it works.
+func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *problem.Error {
+	if errors.Is(err, rpc.ErrNoMemory) {
+		return problem.RetryLater(problem.Overloaded, "%s: %v", rt.target.Name, err)
 	}
-	if ctx.Err() == nil && !errors.Is(err, rpc.ErrLeft) { // else it says nothing of the route
-		c.doubt(r)
+	if ctx.Err() == nil && !errors.Is(err, rpc.ErrConnReplaced) {
+		c.suspectRoute(rt)
 	}
 	code := problem.OutcomeUnknown
 	if errors.Is(err, rpc.ErrNotSent) {
 		code = problem.NoPrimary
 	}
-	return problem.RetryLater(code, "%s did not answer: %v", r.target.Name, err)
+	return problem.RetryLater(code, "%s did not answer: %v", rt.target.Name, err)
 }
 
-// countsLost tells whether an attempt whose answer is lost may have changed something. No map
-// takes a session that was born at 0: with its first write a new client only learns a birth.
-func (x *request) countsLost() bool {
-	return x.write && (x.ticket == nil || x.ticket.id().Birth > 0)
+// canBeApplied reports whether an attempt would change the map if it arrived. That is false for a write whose session
+// has the birth 0, because every map refuses such a session. A new client sends its first write that way, only to learn
+// a valid birth from the refusal. See [idSource].
+func (r *request) canBeApplied() bool {
+	return r.isWrite && (r.ticket == nil || r.ticket.id().Birth > 0)
 }
 
-// expired gives a write another id in place of one whose session the map does not know. If an
-// attempt may have been carried out, its answer may have been dropped with the session. Under
-// another id, the write could then be applied twice.
-func (x *request) expired(refused *problem.Error) (again bool, answer error) {
-	if x.uncertain {
-		return false, x.giveUp(refused)
+// changeSession gives a write an id in a new session, because the map has refused the old session. If an attempt may
+// have been applied, it gives up instead: the stored answer may have been dropped with the session, and under another
+// id the write could be applied twice.
+func (r *request) changeSession(refusal *problem.Error) (retry bool, final error) {
+	if r.maybeApplied {
+		return false, r.giveUp(refusal)
 	}
-	x.ids.saw(protocol.Seq(refused.Seq))
-	x.ticket = x.ticket.renew()
+	r.client.ids.notePosition(protocol.Seq(refusal.Seq))
+	r.ticket = r.ticket.reissue()
 	return true, nil
 }
 
-// key returns the key by which the caller can ask again.
-func (x *request) key() string {
-	if x.ticket != nil {
-		return x.ticket.id().AsKey()
-	}
-	return x.txn.ID.AsKey()
-}
-
-// giveUp returns the error of a request that got no answer. err is what ended the wait for it.
-func (x *request) giveUp(err error) error {
-	late, why := errors.Is(err, context.DeadlineExceeded), err
-	switch r := x.route.Load(); {
-	case errors.Is(err, context.Canceled):
-		why = errors.New("the request was cancelled")
-	case !late: // err says why
-	case x.last != nil:
-		why = x.last
-	case r != nil:
-		why = problem.Errorf(problem.Overloaded, "%s is the primary and did not answer in time", r.target.Name)
+// giveUp returns the error of a request that ends without a final answer. cause is what keeps it from going on. The
+// code is outcome_unknown if a write may have been applied, and otherwise no_primary or overloaded.
+func (r *request) giveUp(cause error) error {
+	timedOut := errors.Is(cause, context.DeadlineExceeded)
+	reason := cause
+	switch rt := r.client.route.Load(); {
+	case errors.Is(cause, context.Canceled):
+		reason = errors.New("the request was cancelled")
+	case !timedOut: // The cause explains itself. A timeout does not.
+	case r.lastErr != nil:
+		reason = r.lastErr
+	case rt != nil:
+		reason = problem.Errorf(problem.Overloaded, "%s is the primary and did not answer in time", rt.target.Name)
 	default:
-		why = errors.New("there is no primary now")
+		reason = errors.New("there is no primary now")
 	}
-	if x.uncertain {
-		e := problem.Errorf(problem.OutcomeUnknown, "the write may or may not have been applied: %s; ask again with the same request and the idempotency key %s", why, x.key())
-		e.Key = x.key()
-		return e
+	if r.maybeApplied {
+		return r.outcomeUnknownError("the write may or may not have been applied", reason)
 	}
-	code, held := problem.NoPrimary, ""
-	if problem.CodeOf(why) == problem.Overloaded {
+
+	code := problem.NoPrimary
+	if problem.CodeOf(reason) == problem.Overloaded {
 		code = problem.Overloaded
 	}
+	prefix := ""
 	switch {
-	case x.ticket != nil:
-		held = "nothing was applied: "
-	case x.write: // an earlier request with the same key may have been
-		held = "nothing was applied now: "
+	case r.ticket != nil:
+		prefix = "nothing was applied: "
+	case r.isWrite: // An earlier request with the caller's key may have been applied.
+		prefix = "nothing was applied now: "
 	}
-	if late {
-		held += "waited for " + time.Since(x.began).Round(time.Millisecond).String() + ": " // the caller may have set less than the hold
+	if timedOut {
+		// The time is measured, because the caller's deadline may have come before the end of the hold.
+		prefix += "waited for " + time.Since(r.began).Round(time.Millisecond).String() + ": "
 	}
-	return problem.RetryLater(code, "%s%s", held, why)
+	return problem.RetryLater(code, "%s%s", prefix, reason)
 }
 
-// pauses is how long a request waits before its n-th attempt on a route that is open; the
-// last one is repeated. The first two are at once: a broken connection says nothing about
-// the next.
-var pauses = []time.Duration{0, 0, 5, 10, 20, 40, 50}
-
-// overloadPause is how long a request waits, on average, before it is sent again to a primary
-// that was overloaded, or on another connection than the one on which it was stuck.
-const overloadPause = 250 * time.Millisecond
-
-// pause returns how long to wait before an attempt, which counts from 0. After an overload it is
-// random: requests that were held together would otherwise come together again. Those that were stuck
-// together would make large packets, which may be what the network loses.
-func (x *request) pause(attempt int) time.Duration {
-	if x.stuck || x.last != nil && x.last.Code == problem.Overloaded {
-		return overloadPause/2 + rand.N(overloadPause)
+// outcomeUnknownError returns an error with the write's id as an idempotency key, so that the caller can ask again.
+func (r *request) outcomeUnknownError(summary string, reason error) error {
+	id := r.txn.ID
+	if r.ticket != nil {
+		id = r.ticket.id()
 	}
-	return pauses[min(attempt, len(pauses)-1)] * time.Millisecond
+	key := id.AsKey()
+	err := problem.Errorf(problem.OutcomeUnknown,
+		"%s: %s; ask again with the same request and the idempotency key %s", summary, reason, key)
+	err.Key = key
+	return err
+}
+
+// Range implements [kv.Service]. It tries a standby in this process first. Then it asks the primary, or any replica in
+// sync if reads are spread. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error], with
+// the code no_primary if there was no primary in time, and overloaded if the primary did not answer.
+func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	if err := req.Check(); err != nil {
+		return nil, err
+	}
+	if res := c.rangeAtLocalStandby(ctx, req); res != nil {
+		res.ReadOn(req, c.Range)
+		return res, nil
+	}
+	if c.spreader.enabled.Load() && c.Open() { // A standby needs the primary to confirm a read.
+		return c.spreader.read(ctx, req)
+	}
+	res, err := c.rangeAtPrimary(ctx, req)
+	if err == nil {
+		res.ReadOn(req, c.rangeAtPrimary)
+	}
+	return res, err
+}
+
+// rangeAtLocalStandby reads from the replica in this process, unless that is the primary. A standby in sync can answer
+// linearizable reads, too. The result is nil if another replica must be asked.
+func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) *kv.RangeResult {
+	if c.options.Own == nil {
+		return nil
+	}
+	if rt := c.route.Load(); rt != nil && rt.node.isLocal {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	res, err := c.options.Own.Range(ctx, req)
+	if err != nil {
+		return nil
+	}
+	c.noteRevision(res.Revision)
+	return res
+}
+
+// rangeAtPrimary reads one page from the primary.
+func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	r := request{client: c, rangeReq: req, began: time.Now()}
+	if req.Level == kv.Session {
+		return r.runSessionRead(ctx, *req)
+	}
+	if err := r.run(ctx); err != nil {
+		return nil, err
+	}
+	return r.rangeRes, nil
+}
+
+// runSessionRead reads a state from the primary that has at least the revision req.Least. It does not send the read at
+// the level kv.Session, because the primary would wait for the whole hold for a revision that does not exist. It sends
+// a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves that no
+// newer revision exists.
+func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.RangeResult, error) {
+	for _, level := range []kv.Level{kv.Stale, kv.Linearizable} {
+		atLevel := req // An earlier attempt may still use the last copy.
+		atLevel.Level = level
+		r.rangeReq = &atLevel
+		err := r.run(ctx)
+		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
+			continue // The node may be a former primary that is behind.
+		}
+		if err != nil {
+			return nil, err
+		}
+		if r.rangeRes.Revision >= req.Least {
+			return r.rangeRes, nil
+		}
+		r.rangeRes.Close()
+	}
+	return nil, problem.Errorf(problem.BadRequest,
+		"revision %s is still to come: the map is at %s", req.Least, r.rangeRes.Revision)
 }

@@ -19,27 +19,27 @@ import (
 )
 
 func TestARequestIsHeldUntilThePrimaryServes(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.serves("a", no)
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.serves("a", no)
 		began := time.Now()
 		done := make(chan error, 1)
 		go func() {
-			_, err := s.put("v")
+			_, err := f.put("v")
 			done <- err
 		}()
 		time.Sleep(3 * time.Second)
-		require.Equal(t, 1, s.Held())
-		s.names("a")
+		require.Equal(t, 1, f.Held())
+		f.names("a")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, s.Held(), "it is named, and does not serve")
-		require.False(t, s.Open())
-		s.serves("a", yes)
+		require.Equal(t, 1, f.Held(), "it is named, and does not serve")
+		require.False(t, f.Open())
+		f.serves("a", yes)
 		require.NoError(t, <-done)
 		require.Less(t, time.Since(began), 4100*time.Millisecond)
-		require.Zero(t, s.Held())
-		require.Equal(t, []Reopening{{Target: s.target, Closed: began, Opened: time.Now(), First: time.Now(), Held: 1}}, s.opened)
-		require.Equal(t, 1, s.ledger.count("v"))
-		require.EqualValues(t, 2, s.Newest())
+		require.Zero(t, f.Held())
+		require.Equal(t, []Reopening{{Target: f.target, Closed: began, Opened: time.Now(), First: time.Now(), Held: 1}}, f.opened)
+		require.Equal(t, 1, f.ledger.count("v"))
+		require.EqualValues(t, 2, f.Newest())
 	})
 }
 
@@ -56,23 +56,23 @@ func TestHeldRequestsGoInOrderAndOneProbesForAll(t *testing.T) {
 
 // placesLost holds n writes, and returns by how many places they are answered later than they came, together.
 func placesLost(t *testing.T, n int) (late int) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.serves("a", gone)
-		s.names("a")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.serves("a", gone)
+		f.names("a")
 		order := make(chan int, n)
 		var all sync.WaitGroup
 		for i := range n {
 			all.Go(func() {
-				_, err := s.put(strconv.Itoa(i))
+				_, err := f.put(strconv.Itoa(i))
 				require.NoError(t, err)
 				order <- i
 			})
 			synctest.Wait() // so that the order is certain
 		}
-		require.Equal(t, n, s.Held())
+		require.Equal(t, n, f.Held())
 		time.Sleep(time.Second)
-		require.Less(t, s.probes("a"), 60)
-		s.serves("a", yes)
+		require.Less(t, f.probes("a"), 60)
+		f.serves("a", yes)
 		all.Wait()
 		for place := range n {
 			late += max(place-<-order, 0)
@@ -82,70 +82,70 @@ func placesLost(t *testing.T, n int) (late int) {
 }
 
 func TestTooManyAreNotHeld(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
 		for range maxHeld {
-			all.Go(func() { _, _ = get(ctx, s) })
+			all.Go(func() { _, _ = get(ctx, f) })
 		}
 		synctest.Wait()
-		_, err := s.put("v")
+		_, err := f.put("v")
 		requireProblem(t, err, problem.Overloaded, "10000 requests wait for a primary")
 		cancel()
 		all.Wait()
-		require.Zero(t, s.Held(), "a caller that has gone is not held")
+		require.Zero(t, f.Held(), "a caller that has gone is not held")
 	})
 }
 
 func TestALostAnswerIsAskedForAgainWithTheSameID(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", inTurn(loses, drops, refuses, says(problem.OutcomeUnknown), answers))
-		s.names("a")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", inTurn(loses, drops, refuses, says(problem.OutcomeUnknown), answers))
+		f.names("a")
+		_, err := f.put("v")
 		require.NoError(t, err)
-		ids := s.asked("a")
+		ids := f.asked("a")
 		require.Len(t, ids, 5)
 		for _, id := range ids {
 			require.Equal(t, ids[0], id)
 		}
-		require.Equal(t, 1, s.ledger.count("v"))
+		require.Equal(t, 1, f.ledger.count("v"))
 	})
 }
 
 func TestWhatIsUnderWayToAnOldPrimaryIsSentToTheNext(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", hangs)
-		s.names("a")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", hangs)
+		f.names("a")
 		done := make(chan error, 2)
 		for _, ask := range []func() error{
-			func() error { _, err := s.put("v"); return err },
-			func() error { _, err := s.get(); return err },
+			func() error { _, err := f.put("v"); return err },
+			func() error { _, err := f.get(); return err },
 		} {
 			go func() { done <- ask() }()
 		}
 		time.Sleep(time.Second)
 		began := time.Now()
-		s.names("b")
+		f.names("b")
 		require.NoError(t, <-done)
 		require.NoError(t, <-done)
 		require.Zero(t, time.Since(began))
-		require.ElementsMatch(t, s.asked("a"), s.asked("b"), "the same ids")
+		require.ElementsMatch(t, f.asked("a"), f.asked("b"), "the same ids")
 	})
 }
 
 func TestANodeThatIsNotThePrimaryIsAskedAtAPace(t *testing.T) {
 	for _, code := range []problem.Code{problem.NotPrimary, problem.Fenced, problem.NoPrimary} {
 		t.Run(string(code), func(t *testing.T) {
-			play(t, nil, func(t *testing.T, s *scene) {
-				s.does("a", says(code))
-				s.names("a")
+			play(t, nil, func(t *testing.T, f *fixture) {
+				f.does("a", says(code))
+				f.names("a")
 				go func() {
 					time.Sleep(time.Second)
-					s.names("b")
+					f.names("b")
 				}()
-				_, err := s.put("v")
+				_, err := f.put("v")
 				require.NoError(t, err)
-				require.Less(t, len(s.asked("a")), 40)
+				require.Less(t, len(f.asked("a")), 40)
 			})
 		})
 	}
@@ -154,17 +154,17 @@ func TestANodeThatIsNotThePrimaryIsAskedAtAPace(t *testing.T) {
 // The replica says that the map was dropped, which ends a request at once. A write whose first
 // answer was lost may have been applied before.
 func TestTheMapWasDropped(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
 		for code, act := range map[problem.Code]act{
 			problem.NotFound: says(problem.NotFound), problem.OutcomeUnknown: inTurn(answers, loses, says(problem.NotFound)),
 			problem.KeyNotFound: inTurn(answers, loses, says(problem.KeyNotFound)), // of a map that is there, and has not applied it
 		} {
-			s.does("a", act)
+			f.does("a", act)
 			began := time.Now()
 			var err error
 			for err == nil { // the first write of a client only learns when its session begins
-				_, err = s.put("v")
+				_, err = f.put("v")
 			}
 			requireProblem(t, err, code, "so it is")
 			require.Less(t, time.Since(began), time.Second)
@@ -175,10 +175,10 @@ func TestTheMapWasDropped(t *testing.T) {
 // At the end of the hold the caller learns which is true: nothing was applied, or it cannot
 // be known.
 func TestTheEndOfTheHold(t *testing.T) {
-	write := func(s *scene) error { _, err := s.put("v"); return err }
-	read := func(s *scene) error { _, err := s.get(); return err }
+	write := func(f *fixture) error { _, err := f.put("v"); return err }
+	read := func(f *fixture) error { _, err := f.get(); return err }
 	for name, c := range map[string]struct {
-		ask   func(s *scene) error
+		ask   func(f *fixture) error
 		act   act // nil: there is no primary
 		code  problem.Code
 		words string
@@ -196,13 +196,13 @@ func TestTheEndOfTheHold(t *testing.T) {
 		"a write that is lost, and refused": {write, inTurn(loses, refuses), problem.OutcomeUnknown, "connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, nil, func(t *testing.T, s *scene) {
+			play(t, nil, func(t *testing.T, f *fixture) {
 				if c.act != nil {
-					s.does("a", c.act)
-					s.names("a")
+					f.does("a", c.act)
+					f.names("a")
 				}
 				began := time.Now()
-				err := c.ask(s)
+				err := c.ask(f)
 				require.Equal(t, DefaultHold, time.Since(began))
 				requireProblem(t, err, c.code, c.words)
 				e, _ := errors.AsType[*problem.Error](err)
@@ -215,14 +215,14 @@ func TestTheEndOfTheHold(t *testing.T) {
 				require.Contains(t, e.Detail, e.Key)
 				id, err := kv.ParseKey(e.Key)
 				require.NoError(t, err)
-				s.does("a", answers)
+				f.does("a", answers)
 				for range 3 {
-					_, err = s.put("other")
+					_, err = f.put("other")
 					require.NoError(t, err)
 				}
-				_, err = put(t.Context(), s, id, "v")
+				_, err = put(t.Context(), f, id, "v")
 				require.NoError(t, err)
-				require.Equal(t, 1, s.ledger.count("v"))
+				require.Equal(t, 1, f.ledger.count("v"))
 			})
 		})
 	}
@@ -230,59 +230,59 @@ func TestTheEndOfTheHold(t *testing.T) {
 
 // After a failover more requests are held than the new primary takes at once.
 func TestAPrimaryThatIsOverloadedIsAskedAgainLater(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		overloaded := says(problem.Overloaded)
-		s.does("a", inTurn(overloaded, overloaded, overloaded, answers))
-		s.names("a")
+		f.does("a", inTurn(overloaded, overloaded, overloaded, answers))
+		f.names("a")
 		for _, ask := range []func() error{
-			func() error { _, err := s.put("v"); return err },
-			func() error { _, err := s.get(); return err },
+			func() error { _, err := f.put("v"); return err },
+			func() error { _, err := f.get(); return err },
 		} {
-			s.does("a", inTurn(overloaded, overloaded, overloaded, answers))
+			f.does("a", inTurn(overloaded, overloaded, overloaded, answers))
 			began := time.Now()
 			require.NoError(t, ask())
 			require.InDelta(t, 0.75, time.Since(began).Seconds(), 0.375)
 		}
-		before := len(s.asked("a"))
-		s.does("a", overloaded)
+		before := len(f.asked("a"))
+		f.does("a", overloaded)
 		began := time.Now()
-		_, err := s.put("w")
+		_, err := f.put("w")
 		requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s: so it is")
 		require.Equal(t, DefaultHold, time.Since(began))
-		require.InDelta(t, 40, len(s.asked("a"))-before, 20)
+		require.InDelta(t, 40, len(f.asked("a"))-before, 20)
 	})
 }
 
 // A session read names a revision that was answered, so the primary has it. One that it lacks
 // is a mistake of the caller.
 func TestASessionReadOfARevisionThatIsStillToCome(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		_, err := f.put("v")
 		require.NoError(t, err)
-		_, err = s.Range(t.Context(), &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
 		require.NoError(t, err)
-		require.Len(t, s.asked("a"), 2, "it is asked once")
-		_, err = s.Range(t.Context(), &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
+		require.Len(t, f.asked("a"), 2, "it is asked once")
+		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
 		requireProblem(t, err, problem.BadRequest, "revision 3 is still to come: the map is at 2")
-		require.Equal(t, kv.Linearizable, s.nodes["a"].read.Level, "it has confirmed that")
+		require.Equal(t, kv.Linearizable, f.nodes["a"].read.Level, "it has confirmed that")
 	})
 }
 
 // A further page may come to a replica that is behind, and is not the primary any more.
 func TestAPageThatAnOldPrimaryDoesNotHave(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		s.does("a", inTurn(says(problem.FutureRevision), says(problem.Fenced)))
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		f.does("a", inTurn(says(problem.FutureRevision), says(problem.Fenced)))
 		go func() {
 			time.Sleep(time.Second)
-			s.names("b")
+			f.names("b")
 		}()
-		res, err := s.Range(t.Context(), &kv.RangeRequest{Key: "k", End: kv.NoEnd, Level: kv.Session, Least: 1, At: 1, Node: "c"})
+		res, err := f.Range(t.Context(), &kv.RangeRequest{Key: "k", End: kv.NoEnd, Level: kv.Session, Least: 1, At: 1, Node: "c"})
 		require.NoError(t, err)
 		require.Equal(t, "b", res.Node)
-		s.does("b", says(problem.FutureRevision))
-		_, err = s.Range(t.Context(), &kv.RangeRequest{Key: "k", End: kv.NoEnd, Level: kv.Session, Least: 2, At: 2, Node: "c"})
+		f.does("b", says(problem.FutureRevision))
+		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", End: kv.NoEnd, Level: kv.Session, Least: 2, At: 2, Node: "c"})
 		requireProblem(t, err, problem.FutureRevision, "so it is")
 	})
 }
@@ -290,44 +290,44 @@ func TestAPageThatAnOldPrimaryDoesNotHave(t *testing.T) {
 // A process may know that it will have no primary, for example because the monitors refuse it.
 // Nothing waits then.
 func TestAProcessThatIsRefusedHoldsNothing(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		held := make(chan error, 1)
 		go func() {
-			_, err := s.put("v")
+			_, err := f.put("v")
 			held <- err
 		}()
 		time.Sleep(time.Second)
 		began := time.Now()
-		s.change(func() { s.refused = "m1 refuses this node: its name is in use" })
+		f.change(func() { f.refused = "m1 refuses this node: its name is in use" })
 		requireProblem(t, <-held, problem.NoPrimary, "nothing was applied: m1 refuses this node: its name is in use")
-		_, err := s.get()
+		_, err := f.get()
 		requireProblem(t, err, problem.NoPrimary, "m1 refuses this node")
 		require.Zero(t, time.Since(began))
 
 		// A primary that serves is asked all the same.
-		s.names("a")
+		f.names("a")
 		synctest.Wait()
-		_, err = s.get()
+		_, err = f.get()
 		require.NoError(t, err)
-		s.change(func() { s.refused = "so it is" })
+		f.change(func() { f.refused = "so it is" })
 		synctest.Wait()
-		_, err = s.get()
+		_, err = f.get()
 		require.NoError(t, err)
-		require.Equal(t, 1, s.probes("a"), "the connection stays")
+		require.Equal(t, 1, f.probes("a"), "the connection stays")
 	})
 }
 
 // What an earlier primary said is no reason once another one was asked.
 func TestTheReasonIsThatOfTheNewestPrimary(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", inTurn(says(problem.NotPrimary), hangs))
-		s.does("b", hangs)
-		s.names("a")
-		_, err := s.get()
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", inTurn(says(problem.NotPrimary), hangs))
+		f.does("b", hangs)
+		f.names("a")
+		_, err := f.get()
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: so it is")
-		s.does("a", inTurn(says(problem.NotPrimary), hangs))
-		time.AfterFunc(time.Second, func() { s.names("b") })
-		_, err = s.get()
+		f.does("a", inTurn(says(problem.NotPrimary), hangs))
+		time.AfterFunc(time.Second, func() { f.names("b") })
+		_, err = f.get()
 		requireProblem(t, err, problem.Overloaded, "waited for 10s: b is the primary and did not answer in time")
 	})
 }
@@ -337,25 +337,25 @@ func TestTheReasonIsThatOfTheNewestPrimary(t *testing.T) {
 func TestOnlyARememberedAnswerEndsAWriteThatMayHaveBeenApplied(t *testing.T) {
 	for _, code := range []problem.Code{problem.Overloaded, problem.TooFewCopies, problem.DiskFull} {
 		t.Run(string(code), func(t *testing.T) {
-			play(t, nil, func(t *testing.T, s *scene) {
-				s.does("a", says(code))
-				s.names("a")
-				_, err := s.put("v")
+			play(t, nil, func(t *testing.T, f *fixture) {
+				f.does("a", says(code))
+				f.names("a")
+				_, err := f.put("v")
 				requireProblem(t, err, code, "so it is")
 				if code != problem.Overloaded { // which may pass within the hold
-					require.Len(t, s.asked("a"), 1)
+					require.Len(t, f.asked("a"), 1)
 				}
-				s.does("a", inTurn(loses, says(code), says(code), answers))
-				_, err = s.put("w")
+				f.does("a", inTurn(loses, says(code), says(code), answers))
+				_, err = f.put("w")
 				require.NoError(t, err)
-				require.Equal(t, 1, s.ledger.count("w"))
+				require.Equal(t, 1, f.ledger.count("w"))
 			})
 		})
 	}
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", inTurn(drops, says(problem.OutOfMemory)))
-		s.names("a")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", inTurn(drops, says(problem.OutOfMemory)))
+		f.names("a")
+		_, err := f.put("v")
 		requireProblem(t, err, problem.OutOfMemory, "so it is")
 	})
 }
@@ -366,29 +366,29 @@ func TestASessionThatTheMapHasForgotten(t *testing.T) {
 			return &problem.Error{Code: problem.SessionExpired, Detail: "forgotten", Seq: uint64(seq)}
 		}
 	}
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.names("a")
-		_, err := s.put("first")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.names("a")
+		_, err := f.put("first")
 		require.NoError(t, err)
 		time.Sleep(time.Hour)
-		_, err = s.put("v")
+		_, err = f.put("v")
 		require.NoError(t, err, "it gets another id")
-		ids := s.asked("a")
+		ids := f.asked("a")
 		require.Len(t, ids, 3)
 		require.NotEqual(t, ids[1], ids[2])
 
 		// An attempt may have been carried out, and its answer dropped with the session.
-		s.does("a", inTurn(loses, expired(100), answers))
+		f.does("a", inTurn(loses, expired(100), answers))
 		began := time.Now()
-		_, err = s.put("w")
+		_, err = f.put("w")
 		requireProblem(t, err, problem.OutcomeUnknown, "forgotten")
 		require.Zero(t, time.Since(began))
-		require.Equal(t, 1, s.ledger.count("w"))
+		require.Equal(t, 1, f.ledger.count("w"))
 
 		// The map has lost the history in which the session was born.
-		s.ledger.newest = 90
-		s.does("a", inTurn(expired(90), answers))
-		_, err = s.put("x")
+		f.ledger.newest = 90
+		f.does("a", inTurn(expired(90), answers))
+		_, err = f.put("x")
 		require.NoError(t, err)
 	})
 }
@@ -396,95 +396,95 @@ func TestASessionThatTheMapHasForgotten(t *testing.T) {
 // No map takes what was born at 0: with its first write a new client learns a position, and
 // an attempt of which the answer is lost has changed nothing.
 func TestTheFirstWriteOfANewClient(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.ids = newSource()
-		s.does("a", drops)
-		s.names("a")
-		_, err := s.put("v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.ids = newIDSource()
+		f.does("a", drops)
+		f.names("a")
+		_, err := f.put("v")
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied")
-		s.does("a", answers)
-		_, err = s.put("v")
+		f.does("a", answers)
+		_, err = f.put("v")
 		require.NoError(t, err)
-		require.Equal(t, 1, s.ledger.count("v"))
+		require.Equal(t, 1, f.ledger.count("v"))
 	})
 }
 
 func TestACallersOwnKeyStays(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", inTurn(loses, answers))
-		s.names("a")
-		_, err := put(t.Context(), s, kv.ID{Key: "mine"}, "v")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", inTurn(loses, answers))
+		f.names("a")
+		_, err := put(t.Context(), f, kv.ID{Key: "mine"}, "v")
 		require.NoError(t, err)
-		require.Equal(t, []string{"mine", "mine"}, s.asked("a"))
-		s.does("a", drops)
-		_, err = put(t.Context(), s, kv.ID{Key: "mine"}, "v")
+		require.Equal(t, []string{"mine", "mine"}, f.asked("a"))
+		f.does("a", drops)
+		_, err = put(t.Context(), f, kv.ID{Key: "mine"}, "v")
 		e, _ := errors.AsType[*problem.Error](err)
 		require.Equal(t, "mine", e.Key)
-		require.Equal(t, 1, s.ledger.count("v"))
-		s.does("a", refuses)
-		_, err = put(t.Context(), s, kv.ID{Key: "mine"}, "v")
+		require.Equal(t, 1, f.ledger.count("v"))
+		f.does("a", refuses)
+		_, err = put(t.Context(), f, kv.ID{Key: "mine"}, "v")
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied now")
 
-		_, err = s.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
+		_, err = f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not answer")
-		asked := s.asked("a")
+		asked := f.asked("a")
 		require.Empty(t, asked[len(asked)-1], "a transaction that only reads has no id")
 	})
 }
 
 func TestACallerThatGivesUpSaysNothingOfTheRoute(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.does("a", hangs)
-		s.names("a")
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.does("a", hangs)
+		f.names("a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := put(ctx, s, kv.ID{}, "v")
+		_, err := put(ctx, f, kv.ID{}, "v")
 		requireProblem(t, err, problem.OutcomeUnknown, "us1.")
-		_, err = get(ctx, s)
+		_, err = get(ctx, f)
 		requireProblem(t, err, problem.Overloaded, "a is the primary and did not answer in time")
 		ctx, cancel = context.WithCancel(t.Context())
 		cancel()
-		_, err = put(ctx, s, kv.ID{}, "v")
+		_, err = put(ctx, f, kv.ID{}, "v")
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied: the request was cancelled")
-		require.True(t, s.Open())
-		require.Len(t, s.asked("a"), 1, "nothing is sent for a caller that has gone")
-		require.Equal(t, 1, s.probes("a"))
+		require.True(t, f.Open())
+		require.Len(t, f.asked("a"), 1, "nothing is sent for a caller that has gone")
+		require.Equal(t, 1, f.probes("a"))
 	})
 }
 
 func TestWhatIsNotValidIsNotSent(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		_, err := s.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut}}})
+	play(t, nil, func(t *testing.T, f *fixture) {
+		_, err := f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut}}})
 		requireProblem(t, err, problem.BadRequest, "the key is empty")
-		_, err = s.Range(t.Context(), &kv.RangeRequest{Key: "k", Limit: -1})
+		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Limit: -1})
 		requireProblem(t, err, problem.BadRequest, "limit")
-		_, err = s.Watch(t.Context(), &kv.WatchRequest{Key: "b", End: "a"})
+		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "b", End: "a"})
 		requireProblem(t, err, problem.BadRequest, "ends at")
 	})
 }
 
 func TestDrain(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		done := make(chan error, 1)
 		go func() {
-			_, err := s.put("v")
+			_, err := f.put("v")
 			done <- err
 		}()
 		synctest.Wait()
-		s.Drain()
+		f.Drain()
 		requireProblem(t, <-done, problem.NoPrimary, "nothing was applied: this process is stopping")
-		_, err := s.get()
+		_, err := f.get()
 		requireProblem(t, err, problem.NoPrimary, "this process is stopping")
-		s.names("a")
+		f.names("a")
 		synctest.Wait()
-		_, err = s.put("v")
+		_, err = f.put("v")
 		require.NoError(t, err, "what need not wait goes on")
 	})
 }
 
 // chaos does to requests all that can happen to them.
 type chaos struct {
-	s   *scene
+	s   *fixture
 	mu  sync.Mutex // guards rng
 	rng *rand.Rand
 	// late are copies of requests that arrive after their sender has given them up.
@@ -538,15 +538,15 @@ func (c *chaos) plays(name string, epoch protocol.Epoch) act {
 // once, or not at all, or asking again with the key makes it once.
 func TestWhatTheCallerOfAWriteIsTold(t *testing.T) {
 	for seed := range uint64(20) {
-		play(t, func(_ *scene, o *Options) { o.Hold = 2 * time.Second }, func(t *testing.T, s *scene) {
-			c := &chaos{s: s, rng: rand.New(rand.NewPCG(seed, 1))}
-			failovers := s.run(func(ctx context.Context) error {
+		play(t, func(_ *fixture, o *Options) { o.Hold = 2 * time.Second }, func(t *testing.T, f *fixture) {
+			c := &chaos{s: f, rng: rand.New(rand.NewPCG(seed, 1))}
+			failovers := f.run(func(ctx context.Context) error {
 				for epoch := protocol.Epoch(1); wait(ctx, time.Duration(c.n(2000))*time.Millisecond) == nil; epoch++ {
 					name := []string{"a", "b", ""}[c.n(3)]
 					if name != "" {
-						s.does(name, c.plays(name, epoch))
+						f.does(name, c.plays(name, epoch))
 					}
-					s.names(name)
+					f.names(name)
 				}
 				return nil
 			})
@@ -555,19 +555,19 @@ func TestWhatTheCallerOfAWriteIsTold(t *testing.T) {
 				writers.Go(func() {
 					for i := range 20 {
 						value := strconv.Itoa(w) + "." + strconv.Itoa(i)
-						_, err := s.put(value)
+						_, err := f.put(value)
 						for problem.CodeOf(err) == problem.OutcomeUnknown {
 							e, _ := errors.AsType[*problem.Error](err)
 							id, bad := kv.ParseKey(e.Key)
 							require.NoError(t, bad)
-							_, err = put(t.Context(), s, id, value)
+							_, err = put(t.Context(), f, id, value)
 						}
 						want := 1
 						if err != nil {
 							require.Contains(t, []problem.Code{problem.NoPrimary, problem.Overloaded}, problem.CodeOf(err))
 							want = 0
 						}
-						require.Equal(t, want, s.ledger.count(value), "%v", err)
+						require.Equal(t, want, f.ledger.count(value), "%v", err)
 						time.Sleep(time.Duration(c.n(100)) * time.Millisecond)
 						if i == 10 {
 							time.Sleep(11 * time.Minute) // the map forgets the session
@@ -578,7 +578,7 @@ func TestWhatTheCallerOfAWriteIsTold(t *testing.T) {
 			writers.Wait()
 			failovers()
 			c.late.Wait()
-			for value, n := range s.ledger.applied {
+			for value, n := range f.ledger.applied {
 				require.Equal(t, 1, n, value)
 			}
 		})
@@ -587,13 +587,13 @@ func TestWhatTheCallerOfAWriteIsTold(t *testing.T) {
 
 // Requests that were stuck, or refused, together do not come back together.
 func TestPausesBeforeAnotherAttempt(t *testing.T) {
-	require.Zero(t, (&request{}).pause(1))
-	for _, x := range []*request{{stuck: true}, {last: problem.Errorf(problem.Overloaded, "full")}} {
+	require.Zero(t, (&request{}).retryDelay(1))
+	for _, x := range []*request{{connReplaced: true}, {lastErr: problem.Errorf(problem.Overloaded, "full")}} {
 		seen := map[time.Duration]bool{}
 		for range 100 {
-			d := x.pause(1)
-			require.GreaterOrEqual(t, d, overloadPause/2)
-			require.Less(t, d, 2*overloadPause)
+			d := x.retryDelay(1)
+			require.GreaterOrEqual(t, d, overloadDelay/2)
+			require.Less(t, d, 2*overloadDelay)
 			seen[d] = true
 		}
 		require.Greater(t, len(seen), 50)

@@ -10,237 +10,265 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// probePauses is how long the resolver waits between two probes of the same target; the last
-// one is repeated. A new primary serves a few milliseconds after it was named.
-var probePauses = []time.Duration{0, 1, 2, 2, 3, 5, 5, 10, 20, 40, 50}
+// probeDelaysMS has the delay before each probe of a target, in milliseconds. The last value is repeated. The first
+// delays are short, because a new primary serves a few milliseconds after a view has named it.
+var probeDelaysMS = []time.Duration{0, 1, 2, 2, 3, 5, 5, 10, 20, 40, 50}
 
-// pausePerMap is the least pause for each other map of this process that looks for its primary. So all of
-// them together repeat at most 2,000 probes a second. More would take the CPU from their failover.
-const pausePerMap = 500 * time.Microsecond
-
-// probeTimeout bounds one probe, with the connection that it may need.
-const probeTimeout = 500 * time.Millisecond
-
-// When requests take a detour.
 const (
-	// detourAfter is how long the primary cannot be reached until other processes are asked
-	// whether they reach it, and pass requests on. A primary that fails is replaced in less.
-	detourAfter = 500 * time.Millisecond
-	// directEvery is how often the direct way is tried meanwhile.
-	directEvery = 3 * time.Second
+	// probeDelayPerMap is the least delay of a repeated probe, for each other map of this process that is probing. So
+	// all maps together repeat at most 2,000 probes a second. More would take the CPU that their failovers need.
+	probeDelayPerMap = 500 * time.Microsecond
+	// probeTimeout bounds one probe, together with the dial that it may need.
+	probeTimeout = 500 * time.Millisecond
+	// detourDelay is how long the primary must be unreachable before detours are tried. A primary that has failed is
+	// replaced in less time.
+	detourDelay = 500 * time.Millisecond
+	// directProbeInterval is how often the primary is probed directly while requests take a detour.
+	directProbeInterval = 3 * time.Second
 )
 
-// resolver finds the way to the primary. Its fields belong to Run's goroutine.
+// resolver finds the route to the primary, for all requests of a client.
+//
+// A view only names the primary, which is called the target here. The target may not serve yet, may have died since, or
+// may be unreachable from this process. If each held request found that out by itself, ten thousand of them would try a
+// dead node again and again. So requests wait in the client's queue, and the resolver asks the target whether it
+// serves. It has at most one such probe in flight, and repeats it until it succeeds. Then it opens the route.
+//
+// Only the resolver opens a route, and only to its present target. A request closes the route when it fails on it. The
+// resolver closes it when a view names another target. It then also closes the old connections, so that the attempts
+// on them end and are sent to the new primary, instead of waiting for a timeout. An open, direct route is not probed.
+//
+// A network fault may cut this process off from a primary that the monitors still reach, so no failover comes. After
+// detourDelay, every second probe therefore asks another process whether it reaches the primary. If it does, the route
+// is a detour through that process (see [Client.Once]), until a direct probe succeeds again.
+//
+// The resolver's fields belong to the goroutine of [Client.Run], and need no lock. A probe runs on a goroutine of its
+// own, so that a node that hangs does not delay the reaction to a new view.
 type resolver struct {
-	*Client
-	target  Target
-	direct  *candidate // the target; nil: there is none
-	detour  *candidate // a process that passes requests on; nil: none is asked
-	asked   *candidate // by the last probe
-	detours int        // that were tried
-	probes  int        // since the target was named, or the route was lost
-	probing bool
-	cancel  context.CancelFunc // of the probe under way
-	results chan probed        // capacity 1
-	hurry   wake.Bell          // ends the pause before the probe under way
+	client *Client
+	target Target
+	direct *candidate // the target itself; nil if the view names no primary
+	detour *candidate // the process that was tried last as a detour; nil if there is none
 
-	unreached time.Time // since when the target cannot be reached directly; zero: it can
+	unreachableSince time.Time // since when direct probes get no answer; zero if the last one got one
+	detoursTried     int       // selects the next process to try
+
+	probing     bool               // a probe is in flight, or its result is not yet received
+	lastProbed  *candidate         // the node of the last probe that was started
+	probeCount  int                // the index into probeDelaysMS; reset by a new view and by a change of the route
+	cancelProbe context.CancelFunc // cancels the probe in flight
+	skipDelay   wake.Bell          // ends the delay before the probe in flight
+	results     chan probeResult   // has capacity 1, so a probe never blocks
 }
 
-// probed is the outcome of one probe.
-type probed struct {
-	node  *candidate // that was asked
-	began time.Time
+// candidate is a node that the resolver probes. It becomes the node of the route if it serves. The resolver compares
+// candidates by pointer, to recognize the result of a probe of an earlier target.
+type candidate struct {
+	Node
+	isLocal bool // it is the replica in this process
+}
+
+func newCandidate(n Node) *candidate {
+	_, isLocal := n.(localNode)
+	return &candidate{Node: n, isLocal: isLocal}
+}
+
+type probeResult struct {
+	node  *candidate
+	began time.Time // after the delay
 	err   error
 }
 
-// Run finds the way to the primary until ctx ends. Then every request that waits ends.
+// Run keeps the route to the primary up to date until ctx ends. Then it fails the requests that wait for a primary, and
+// closes all connections. It always returns nil.
 func (c *Client) Run(ctx context.Context) error {
-	p := &resolver{Client: c, results: make(chan probed, 1), hurry: wake.NewBell(), cancel: func() {}}
-	defer p.stop()
-	retry := time.NewTimer(directEvery)
-	defer retry.Stop()
-	var seen <-chan struct{} // closed when the last view is out of date
+	r := &resolver{client: c, results: make(chan probeResult, 1), skipDelay: wake.NewBell(), cancelProbe: func() {}}
+	defer r.stop()
+	r.run(ctx)
+	return nil
+}
+
+func (r *resolver) run(ctx context.Context) {
+	directTimer := time.NewTimer(directProbeInterval)
+	defer directTimer.Stop()
+	var lastViewChanged <-chan struct{}
 	for {
-		view, changed := c.look()
+		view, viewChanged := r.client.refreshView()
+		// A new view is detected here and not in the select below, which may have chosen another event that was ready.
 		select {
-		case <-seen: // it is checked here, because another event may have ended the wait below
-			p.probes = 0
-			p.hurry.Ring()
+		case <-lastViewChanged:
+			r.probeCount = 0
+			r.skipDelay.Ring()
 		default:
 		}
-		seen = changed
+		lastViewChanged = viewChanged
+
 		if view.Refused != "" {
-			c.release()
+			r.client.wakeHeld()
 		}
-		p.aim(view.target())
-		r := c.route.Load()
-		if p.direct != nil && !p.probing && r == nil {
-			p.probe(ctx, p.next())
+		r.setTarget(view.target())
+		rt := r.client.route.Load()
+		if r.direct != nil && !r.probing && rt == nil {
+			r.startProbe(ctx, r.nextCandidate())
 		}
-		c.spread.follow(view.InSync)
+		r.client.spreader.setStandbys(view.InSync)
+
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-changed:
-		case <-c.doubts:
-			p.probes = 0
-		case <-retry.C:
-			retry.Reset(directEvery)
-			if r != nil && r.detour && !p.probing {
-				p.probe(ctx, p.direct)
+			return
+		case <-viewChanged:
+		case <-r.client.routeLost:
+			r.probeCount = 0
+		case <-directTimer.C:
+			directTimer.Reset(directProbeInterval)
+			if rt != nil && rt.detour && !r.probing {
+				r.startProbe(ctx, r.direct)
 			}
-		case res := <-p.results:
-			p.probing = false
-			p.landed(res)
+		case res := <-r.results:
+			r.probing = false
+			r.handleResult(res)
 		}
 	}
 }
 
-// aim turns to another target. What is under way to the old one is sent again.
-func (p *resolver) aim(t Target) {
-	if t == p.target {
+// stop closes all connections of the client, fails the held requests, and waits for the probe in flight.
+func (r *resolver) stop() {
+	r.dropTarget()
+	r.client.Drain()
+	r.client.spreader.setStandbys(nil)
+	r.client.Replicas.close()
+	r.client.disconnects.Wait()
+	if r.probing {
+		<-r.results
+	}
+}
+
+// setTarget turns to the primary that the view names, if that has changed.
+func (r *resolver) setTarget(t Target) {
+	if t == r.target {
 		return
 	}
-	p.leave()
-	p.target, p.probes, p.unreached = t, 0, time.Time{}
+	r.dropTarget()
+	r.target = t
+	r.probeCount = 0
+	r.unreachableSince = time.Time{}
 	if t.Address != "" {
-		p.direct = newCandidate(p.connect(t.Address))
+		r.direct = newCandidate(r.client.connect(t.Address))
 	}
 }
 
-// leave leaves the present target.
-func (p *resolver) leave() {
-	p.cancel()
-	p.shut(p.route.Load())
-	p.drop(&p.direct)
-	p.drop(&p.detour)
+// dropTarget closes the route and the connections that lead to the present target. Their attempts fail, and are sent
+// again when there is a new route.
+func (r *resolver) dropTarget() {
+	r.cancelProbe()
+	r.client.closeRoute(r.client.route.Load())
+	if r.direct != nil {
+		r.client.disconnect(r.direct.Node)
+		r.direct = nil
+	}
+	r.dropDetour()
 }
 
-func (p *resolver) drop(n **candidate) {
-	if *n != nil {
-		p.disconnect((*n).Node)
-		*n = nil
+func (r *resolver) dropDetour() {
+	if r.detour != nil {
+		r.client.disconnect(r.detour.Node)
+		r.detour = nil
 	}
 }
 
-// next returns the node to ask now: the target, or in turn with it another process, if the
-// target cannot be reached from here.
-func (p *resolver) next() *candidate {
-	if p.unreached.IsZero() || time.Since(p.unreached) < detourAfter || p.asked != p.direct {
-		return p.direct
+// nextCandidate returns the node to probe. That is the target, but every second time another process if the target has
+// been unreachable for detourDelay.
+func (r *resolver) nextCandidate() *candidate {
+	if r.unreachableSince.IsZero() || time.Since(r.unreachableSince) < detourDelay || r.lastProbed != r.direct {
+		return r.direct
 	}
-	others := slices.DeleteFunc(p.View().Processes(), func(a string) bool {
-		return a == p.target.Address || a == p.options.OwnAddress
+	others := slices.DeleteFunc(r.client.View().Processes(), func(address string) bool {
+		return address == r.target.Address || address == r.client.options.OwnAddress
 	})
 	if len(others) == 0 {
-		return p.direct
+		return r.direct
 	}
-	p.drop(&p.detour)
-	p.detour = newCandidate(p.options.Connect(others[p.detours%len(others)], true))
-	p.detours++
-	return p.detour
+	r.dropDetour()
+	r.detour = newCandidate(r.client.options.Connect(others[r.detoursTried%len(others)], true))
+	r.detoursTried++
+	return r.detour
 }
 
-// probe asks a node whether it serves, after the pause that is due.
-func (p *resolver) probe(ctx context.Context, node *candidate) {
-	pause := probePauses[min(p.probes, len(probePauses)-1)] * time.Millisecond
-	if p.probes > 0 {
-		pause = max(pause, time.Duration(p.searching.Load())*pausePerMap)
+// startProbe starts a goroutine that waits for the next delay, and then asks node whether it serves.
+func (r *resolver) startProbe(ctx context.Context, node *candidate) {
+	inFlight := r.client.probesInFlight
+	delay := probeDelaysMS[min(r.probeCount, len(probeDelaysMS)-1)] * time.Millisecond
+	if r.probeCount > 0 {
+		delay = max(delay, time.Duration(inFlight.Load())*probeDelayPerMap)
 	}
-	p.probes++
-	p.probing, p.asked = true, node
-	p.searching.Add(1)
+	r.probeCount++
+	r.probing, r.lastProbed = true, node
+	inFlight.Add(1)
 	select {
-	case <-p.hurry: // it was for an earlier probe
+	case <-r.skipDelay: // This signal was meant for an earlier probe.
 	default:
 	}
-	ctx, p.cancel = context.WithTimeout(ctx, pause+probeTimeout)
-	cancel := p.cancel
+	ctx, cancel := context.WithTimeout(ctx, delay+probeTimeout)
+	r.cancelProbe = cancel
 	go func() {
 		defer cancel()
-		defer p.searching.Add(-1)
-		err := p.sleep(ctx, pause)
+		defer inFlight.Add(-1)
+		err := r.sleep(ctx, delay)
 		began := time.Now()
 		if err == nil {
 			err = node.Serves(ctx)
 		}
-		p.results <- probed{node, began, err}
+		r.results <- probeResult{node: node, began: began, err: err}
 	}()
 }
 
-// sleep waits for the pause before a probe. A new view ends it early.
-func (p *resolver) sleep(ctx context.Context, pause time.Duration) error {
-	if pause == 0 {
+// sleep waits for the delay before a probe. A new view ends the wait early.
+func (r *resolver) sleep(ctx context.Context, delay time.Duration) error {
+	if delay == 0 {
 		return ctx.Err()
 	}
-	timer := time.NewTimer(pause)
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 	case <-timer.C:
-	case <-p.hurry:
+	case <-r.skipDelay:
 	}
 	return ctx.Err()
 }
 
-// reached tells whether the other side has answered, whatever it said.
-func reached(err error) bool {
-	return !errors.Is(err, rpc.ErrNotSent) && !errors.Is(err, rpc.ErrLost) && !errors.Is(err, context.DeadlineExceeded)
-}
-
-// landed opens the route if the node serves.
-func (p *resolver) landed(res probed) {
-	if res.node != p.direct && res.node != p.detour {
-		return // of an earlier target
+// handleResult records whether the target is reachable, and opens the route if the probed node serves.
+func (r *resolver) handleResult(res probeResult) {
+	if res.node != r.direct && res.node != r.detour {
+		return // The probe was for an earlier target.
 	}
-	if res.node == p.direct {
+	if res.node == r.direct {
 		switch {
-		case reached(res.err):
-			p.unreached = time.Time{}
-		case p.unreached.IsZero():
-			p.unreached = res.began
+		case wasAnswered(res.err):
+			r.unreachableSince = time.Time{}
+		case r.unreachableSince.IsZero():
+			r.unreachableSince = res.began
 		}
 	}
 	if res.err != nil {
 		return
 	}
-	old := p.route.Load()
-	if old != nil && old.node == res.node {
+	if rt := r.client.route.Load(); rt != nil && rt.node == res.node {
 		return
 	}
-	p.open(res.node)
-	if res.node == p.detour {
-		p.options.Log.Warn().Str("primary", p.target.Name).Msg("the primary is not reached: requests go through another process")
-	} else if p.detour != nil {
-		p.options.Log.Info().Str("primary", p.target.Name).Msg("the primary is reached directly")
-		p.drop(&p.detour)
+	isDetour := res.node == r.detour
+	r.probeCount = 0
+	r.client.openRoute(&route{target: r.target, node: res.node, detour: isDetour})
+	log := &r.client.options.Log
+	if isDetour {
+		log.Warn().Str("primary", r.target.Name).Msg("the primary is not reached: requests go through another process")
+	} else if r.detour != nil {
+		log.Info().Str("primary", r.target.Name).Msg("the primary is reached directly")
+		r.dropDetour()
 	}
 }
 
-// open opens the route and lets the requests go that wait for it.
-func (p *resolver) open(node *candidate) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	next := &route{target: p.target, node: node, detour: node == p.detour}
-	p.probes = 0
-	if !p.closed.IsZero() {
-		// Before the route is seen: its first answer reports the reopening.
-		next.reopening.Store(&Reopening{Target: p.target, Closed: p.closed, Opened: time.Now(), Held: p.waiting.len()})
-	}
-	p.route.Store(next)
-	p.waiting.release()
-	p.closed = time.Time{}
-}
-
-// stop ends the resolver.
-func (p *resolver) stop() {
-	p.leave()
-	p.Drain()
-	p.spread.follow(nil)
-	p.Replicas.end()
-	p.closing.Wait()
-	if p.probing {
-		<-p.results
-	}
+// wasAnswered reports whether a probe that returned err has reached its node. A refusal is an answer, too.
+func wasAnswered(err error) bool {
+	return !errors.Is(err, rpc.ErrNotSent) && !errors.Is(err, rpc.ErrLost) && !errors.Is(err, context.DeadlineExceeded)
 }

@@ -13,158 +13,174 @@ import (
 )
 
 const (
-	// patience is how long a standby may take for a read before the primary is asked as well.
-	patience = 50 * time.Millisecond
-	// restFor is how long a standby that left a read to the primary gets no more. Then one read tries it.
-	restFor = time.Second
+	// hedgeDelay is how long a standby may take for a read before the primary is asked as well.
+	hedgeDelay = 50 * time.Millisecond
+	// standbyBackoff is how long a standby gets no reads after it has failed one, or was late with one.
+	standbyBackoff = time.Second
 )
 
-// spread are the standbys that answer reads as the primary does. Each answers only what the primary has
-// confirmed after the read arrived, so that it makes no difference which replica is asked.
-type spread struct {
-	client *Client
-	on     atomic.Bool
+// spreader spreads reads evenly over the primary and the standbys in sync.
+//
+// The choice of the replica does not affect consistency. A standby answers a linearizable read only after the primary
+// has confirmed what it must have applied: see "A read at a standby" in section 4 of pkg/protocol/DESIGN.md. So a list
+// of standbys that is out of date can cost time, but cannot cause a stale read.
+//
+// But a standby must not make reads fail or hang, and a frozen standby stays in the view for a while. A plain timeout
+// would be either too long for the caller, or too short for a busy standby. So reads are hedged. If a standby has not
+// answered after hedgeDelay, the primary is asked as well, and the first answer counts. If a standby fails, the primary
+// is asked at once. Such a standby then gets no reads for standbyBackoff, after which a single read tests it. A late
+// standby is not blamed if the primary was slow, too: otherwise one stall of the primary would move all reads to it.
+//
+// The further pages of a long read go to the replica that answered the first one, because it keeps that state.
+//
+// Only the resolver's goroutine replaces the list of standbys. Reads run on the goroutines of their callers, and never
+// hold mu while they wait for a replica.
+type spreader struct {
+	client  *Client
+	enabled atomic.Bool
 
-	mu       sync.Mutex // guards standbys
+	mu       sync.Mutex // guards standbys, and the skipUntil of each
 	standbys []*standby
 }
 
-// standby is a replica that reads are sent to, for as long as it is in sync in one epoch.
+// standby is a replica that gets reads, for as long as it is in sync in one epoch.
 type standby struct {
 	Target
-	node  Node
-	rests time.Time // it gets no reads until then; zero: it does. The mutex of the spread guards it
+	node      Node
+	skipUntil time.Time // the end of its backoff; zero if it has answered a read since, or never had one
 }
 
-func (b *standby) is(t Target) bool { return b.Target == t }
+func (s *standby) is(t Target) bool { return s.Target == t }
 
-// follow takes a new set of standbys in sync. What is under way to one that has left it is sent elsewhere.
-func (s *spread) follow(targets []Target) {
-	if slices.EqualFunc(s.standbys, targets, (*standby).is) { // only the resolver replaces them
+// setStandbys replaces the list of standbys in sync. It keeps the connection and the backoff of those that stay. It
+// disconnects the others, so their reads in flight go to the primary.
+func (s *spreader) setStandbys(targets []Target) {
+	if slices.EqualFunc(s.standbys, targets, (*standby).is) { // Only this goroutine writes the list, so it needs no lock.
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before := s.standbys
+	previous := s.standbys
 	s.standbys = make([]*standby, len(targets))
 	for i, t := range targets {
-		if k := slices.IndexFunc(before, func(b *standby) bool { return b.is(t) }); k >= 0 {
-			s.standbys[i] = before[k]
+		if k := slices.IndexFunc(previous, func(old *standby) bool { return old.is(t) }); k >= 0 {
+			s.standbys[i] = previous[k]
 		} else {
 			s.standbys[i] = &standby{Target: t, node: s.client.connect(t.Address)}
 		}
 	}
-	for _, b := range before {
-		if !slices.Contains(s.standbys, b) {
-			s.client.disconnect(b.node)
+	for _, old := range previous {
+		if !slices.Contains(s.standbys, old) {
+			s.client.disconnect(old.node)
 		}
 	}
 }
 
-// choose returns the standby that a read is sent to; nil: the primary has it.
-func (s *spread) choose(r *kv.RangeRequest) *standby {
+// read reads one page from any replica in sync.
+func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.RangeResult, err error) {
+	if chosen := s.choose(req); chosen == nil {
+		res, err = s.client.rangeAtPrimary(ctx, req)
+	} else {
+		res, err = s.readHedged(ctx, chosen, req)
+	}
+	if err == nil {
+		res.ReadOn(req, s.client.Range)
+	}
+	return res, err
+}
+
+// choose returns the standby for a read, or nil for the primary.
+func (s *spreader) choose(req *kv.RangeRequest) *standby {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r.Node != "" && r.Node != kv.Uncounted { // a further page: that replica has the state
-		if i := slices.IndexFunc(s.standbys, func(b *standby) bool { return b.Name == r.Node }); i >= 0 {
+	if req.Node != "" && req.Node != kv.Uncounted { // A further page names the replica of the page before.
+		if i := slices.IndexFunc(s.standbys, func(other *standby) bool { return other.Name == req.Node }); i >= 0 {
 			return s.standbys[i]
 		}
 		return nil
 	}
 	now := time.Now()
-	ready := make([]*standby, 1, 8) // the first is the primary
-	for _, b := range s.standbys {
-		if b.rests.Before(now) {
-			ready = append(ready, b)
+	eligible := make([]*standby, 1, 8) // The first element is nil, and stands for the primary.
+	for _, other := range s.standbys {
+		if other.skipUntil.Before(now) {
+			eligible = append(eligible, other)
 		}
 	}
-	b := ready[rand.IntN(len(ready))]
-	if b != nil && !b.rests.IsZero() {
-		b.rests = now.Add(restFor) // one read tries it
+	chosen := eligible[rand.IntN(len(eligible))]
+	if chosen != nil && !chosen.skipUntil.IsZero() {
+		chosen.skipUntil = now.Add(standbyBackoff) // This read tests the standby. Others avoid it until that succeeds.
 	}
-	return b
+	return chosen
 }
 
-// rest sets until when a standby gets no reads.
-func (s *spread) rest(b *standby, until time.Time) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	b.rests = until
-}
-
-// read has any replica in sync answer a read. The one that has answered a page gets the next one.
-func (s *spread) read(ctx context.Context, r *kv.RangeRequest) (res *kv.RangeResult, err error) {
-	if to := s.choose(r); to == nil {
-		res, err = s.client.rangeAtPrimary(ctx, r)
-	} else {
-		res, err = s.ask(ctx, to, r)
-	}
-	if err == nil {
-		res.ReadOn(r, s.client.Range)
-	}
-	return res, err
-}
-
-// reply is the primary's, asked because a standby was late.
-type reply struct {
+// hedgeResult is the primary's answer to a read for which a standby was late.
+type hedgeResult struct {
 	res  *kv.RangeResult
 	err  error
 	took time.Duration
 }
 
-// ask asks a standby, and the primary as well once the answer is late: the first answer
-// counts. Where the standby has none the primary is asked at once. If the primary took as
-// long, being late says nothing of the standby; nor does it if the request is not valid.
-func (s *spread) ask(ctx context.Context, to *standby, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	caller, began := ctx, time.Now()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	primary := func() (*kv.RangeResult, error) {
-		ctx, cancel := context.WithDeadline(caller, began.Add(s.client.Hold()))
+// readHedged reads from a standby, and from the primary if the standby fails or is late.
+func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.RangeRequest) (*kv.RangeResult, error) {
+	began := time.Now()
+	standbyCtx, cancelStandby := context.WithCancel(ctx)
+	defer cancelStandby()
+	readAtPrimary := func() (*kv.RangeResult, error) {
+		ctx, cancel := context.WithDeadline(ctx, began.Add(s.client.Hold()))
 		defer cancel()
-		return s.client.rangeAtPrimary(ctx, r)
+		return s.client.rangeAtPrimary(ctx, req)
 	}
-	second := make(chan reply, 1)
-	late := time.AfterFunc(patience, func() {
-		asked := time.Now()
-		res, err := primary()
-		cancel() // the standby need not answer any more
-		second <- reply{res, err, time.Since(asked)}
+	hedgeDone := make(chan hedgeResult, 1)
+	hedgeTimer := time.AfterFunc(hedgeDelay, func() {
+		hedgedAt := time.Now()
+		res, err := readAtPrimary()
+		cancelStandby()
+		hedgeDone <- hedgeResult{res: res, err: err, took: time.Since(hedgedAt)}
 	})
-	res, err := to.node.Range(ctx, r)
-	alone := late.Stop() // the primary was not asked
-	if err == nil || conclusive(err) {
-		if !alone {
-			go func() { // it ends within the hold
-				if other := <-second; other.res != nil {
-					other.res.Close()
+
+	res, err := chosen.node.Range(standbyCtx, req)
+	hedged := !hedgeTimer.Stop()
+	if err == nil || isFinal(err) {
+		if hedged {
+			// The primary's page is not needed, but its memory must be freed. This goroutine ends within the hold.
+			go func() {
+				if hedge := <-hedgeDone; hedge.res != nil {
+					hedge.res.Close()
 				}
 			}()
 		}
 		if err == nil {
-			s.client.saw(&res.Header)
-			s.rest(to, time.Time{})
+			s.client.noteRevision(res.Revision)
+			s.setSkipUntil(chosen, time.Time{})
 		}
 		return res, err
 	}
-	if caller.Err() == nil {
-		s.client.options.Resent(to.Name)
+
+	// The standby has no answer. That is not its fault if the caller has given up.
+	if ctx.Err() == nil {
+		s.client.options.Resent(chosen.Name)
 	}
-	if alone {
-		if caller.Err() == nil {
-			s.rest(to, time.Now().Add(restFor))
+	if !hedged {
+		if ctx.Err() == nil {
+			s.setSkipUntil(chosen, time.Now().Add(standbyBackoff))
 		}
-		return primary()
+		return readAtPrimary()
 	}
-	other := <-second
-	if other.took < patience && other.err == nil {
-		s.rest(to, time.Now().Add(restFor))
+	hedge := <-hedgeDone
+	if hedge.took < hedgeDelay && hedge.err == nil {
+		s.setSkipUntil(chosen, time.Now().Add(standbyBackoff))
 	}
-	return other.res, other.err
+	return hedge.res, hedge.err
 }
 
-// conclusive tells whether an error is about the request, and not about the standby.
-func conclusive(err error) bool {
+func (s *spreader) setSkipUntil(chosen *standby, until time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	chosen.skipUntil = until
+}
+
+// isFinal reports whether err is about the request and not about the replica, so that asking another replica is no use.
+func isFinal(err error) bool {
 	code := problem.CodeOf(err)
 	return code != "" && !code.Meaning().Retryable && code != problem.OutcomeUnknown
 }

@@ -14,24 +14,24 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// trio is a spread over the primary a and the standbys b and c. Each answers after a
+// spreadFixture is a spread over the primary a and the standbys b and c. Each answers after a
 // millisecond.
-type trio struct {
-	*scene
+type spreadFixture struct {
+	*fixture
 	resent []string // standbys that left a read to the primary
 }
 
-func playTrio(t *testing.T, fn func(t *testing.T, s *trio)) {
+func playTrio(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 	t.Helper()
-	s := &trio{}
-	play(t, func(_ *scene, o *Options) {
+	s := &spreadFixture{}
+	play(t, func(_ *fixture, o *Options) {
 		o.Resent = func(standby string) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.resent = append(s.resent, standby)
 		}
-	}, func(t *testing.T, sc *scene) {
-		s.scene = sc
+	}, func(t *testing.T, sc *fixture) {
+		s.fixture = sc
 		for name := range s.nodes {
 			s.does(name, after(ms))
 		}
@@ -44,7 +44,7 @@ func playTrio(t *testing.T, fn func(t *testing.T, s *trio)) {
 }
 
 // read reads a key, and returns who answered and after how long.
-func (s *trio) read() (node string, took time.Duration) {
+func (s *spreadFixture) read() (node string, took time.Duration) {
 	s.t.Helper()
 	began := time.Now()
 	node, err := s.get()
@@ -53,7 +53,7 @@ func (s *trio) read() (node string, took time.Duration) {
 }
 
 // shares reads n times, one after the other, and counts who answers.
-func (s *trio) shares(n int) map[string]int {
+func (s *spreadFixture) shares(n int) map[string]int {
 	s.t.Helper()
 	counts := map[string]int{}
 	for range n {
@@ -64,7 +64,7 @@ func (s *trio) shares(n int) map[string]int {
 }
 
 // even checks that the named replicas answer about the same number of reads, and others none.
-func (s *trio) even(names ...string) {
+func (s *spreadFixture) even(names ...string) {
 	s.t.Helper()
 	const each = 1000
 	counts := s.shares(each * len(names))
@@ -75,7 +75,7 @@ func (s *trio) even(names ...string) {
 }
 
 func TestEveryReplicaAnswersItsShare(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.even("a", "b", "c")
 		for range 10 {
 			node, err := s.put("v")
@@ -94,9 +94,9 @@ func TestWhatAStandbyDoesNotAnswerThePrimaryDoes(t *testing.T) {
 		"broken": says(problem.OutcomeUnknown),
 	} {
 		t.Run(name, func(t *testing.T) {
-			playTrio(t, func(t *testing.T, s *trio) {
+			playTrio(t, func(t *testing.T, s *spreadFixture) {
 				s.does("b", act)
-				for began := time.Now(); time.Since(began) < restFor; {
+				for began := time.Now(); time.Since(began) < standbyBackoff; {
 					node, took := s.read()
 					require.NotEqual(t, "b", node)
 					require.Equal(t, ms, took)
@@ -104,7 +104,7 @@ func TestWhatAStandbyDoesNotAnswerThePrimaryDoes(t *testing.T) {
 				require.Len(t, s.asked("b"), 1, "it rests")
 				require.Equal(t, []string{"b"}, s.resent)
 				s.does("b", after(ms))
-				time.Sleep(restFor)
+				time.Sleep(standbyBackoff)
 				s.even("a", "b", "c")
 			})
 		})
@@ -112,7 +112,7 @@ func TestWhatAStandbyDoesNotAnswerThePrimaryDoes(t *testing.T) {
 }
 
 func TestWhatAStandbySaysOfTheRequestCounts(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"a", "b", "c"} {
 			s.does(name, says(problem.BadRequest))
 		}
@@ -127,34 +127,34 @@ func TestWhatAStandbySaysOfTheRequestCounts(t *testing.T) {
 // A standby that is silent, although it is in the set, costs the patience once and is then
 // tried now and then.
 func TestASilentStandbyIsNotWaitedFor(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.does("b", hangs)
 		late := 0
 		for began := time.Now(); time.Since(began) < 10*time.Second; {
 			node, took := s.read()
 			require.NotEqual(t, "b", node)
-			require.LessOrEqual(t, took, patience+ms)
+			require.LessOrEqual(t, took, hedgeDelay+ms)
 			if took > ms {
 				late++
 			}
 		}
 		require.InDelta(t, 9, late, 2)
 		s.does("b", after(ms))
-		time.Sleep(2 * restFor)
+		time.Sleep(2 * standbyBackoff)
 		s.even("a", "b", "c")
 	})
 }
 
 // Where the primary is as late no standby is to blame.
 func TestAStallOfAllIsNoStandbysFault(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.does("a", after(200*ms))
 		s.does("b", hangs)
 		s.does("c", hangs)
 		for range 20 {
 			node, took := s.read()
 			require.Equal(t, "a", node)
-			require.LessOrEqual(t, took, patience+200*ms)
+			require.LessOrEqual(t, took, hedgeDelay+200*ms)
 		}
 		for _, name := range []string{"a", "b", "c"} {
 			s.does(name, after(ms))
@@ -166,20 +166,20 @@ func TestAStallOfAllIsNoStandbysFault(t *testing.T) {
 // The standby that was asked first may still be the first to answer. The other answer is
 // closed.
 func TestTheFirstAnswerCounts(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		var closed atomic.Int32
 		s.nodes["a"].free = func() { closed.Add(1) }
 		s.does("a", func(_ context.Context, apply func() error) error {
 			time.Sleep(30 * ms) // and takes no notice of the end
 			return apply()
 		})
-		s.does("b", after(patience+20*ms))
+		s.does("b", after(hedgeDelay+20*ms))
 		s.change(func() { s.inSync = []string{"b"} })
 		synctest.Wait()
 		for {
 			before := closed.Load()
 			if node, took := s.read(); node == "b" {
-				require.Equal(t, patience+20*ms, took)
+				require.Equal(t, hedgeDelay+20*ms, took)
 				time.Sleep(20 * ms)
 				synctest.Wait()
 				require.Equal(t, before+1, closed.Load())
@@ -192,12 +192,12 @@ func TestTheFirstAnswerCounts(t *testing.T) {
 
 // What is under way to a standby that leaves the set is asked elsewhere.
 func TestAStandbyThatLeavesTheSet(t *testing.T) {
-	for name, leave := range map[string]func(s *trio){
-		"removed":   func(s *trio) { s.inSync = []string{"c"} },
-		"new epoch": func(s *trio) { s.target.Epoch++ },
+	for name, leave := range map[string]func(s *spreadFixture){
+		"removed":   func(s *spreadFixture) { s.inSync = []string{"c"} },
+		"new epoch": func(s *spreadFixture) { s.target.Epoch++ },
 	} {
 		t.Run(name, func(t *testing.T) {
-			playTrio(t, func(t *testing.T, s *trio) {
+			playTrio(t, func(t *testing.T, s *spreadFixture) {
 				s.does("b", hangs)
 				var reading sync.WaitGroup
 				for range 10 {
@@ -217,7 +217,7 @@ func TestAStandbyThatLeavesTheSet(t *testing.T) {
 
 // A standby that stays in the set is not disturbed by other news.
 func TestAStandbyThatStaysInTheSet(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.does("c", after(20*ms))
 		var reading sync.WaitGroup
 		for range 10 {
@@ -240,7 +240,7 @@ func TestAStandbyThatStaysInTheSet(t *testing.T) {
 
 // The hold is for all of a read, and is that of its beginning.
 func TestTheHoldOfASpreadRead(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"a", "b", "c"} {
 			s.does(name, hangs)
 		}
@@ -254,7 +254,7 @@ func TestTheHoldOfASpreadRead(t *testing.T) {
 }
 
 func TestACallerOfASpreadReadGivesUp(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.does("b", after(20*ms))
 		s.does("c", after(20*ms))
 		for range 20 {
@@ -271,7 +271,7 @@ func TestACallerOfASpreadReadGivesUp(t *testing.T) {
 
 // Without a primary no standby can confirm anything.
 func TestASpreadReadWaitsForAPrimary(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.names("")
 		synctest.Wait()
 		go func() {
@@ -288,7 +288,7 @@ func TestASpreadReadWaitsForAPrimary(t *testing.T) {
 
 // All pages of an answer come from the replica that has begun it, as long as it is there.
 func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
 			r := &kv.RangeRequest{End: kv.NoEnd, At: 1, Node: name}
 			for range 10 {
@@ -306,14 +306,14 @@ func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
 
 // If that replica is silent, the other pages come from the one that answers instead.
 func TestAnswerInPagesLeavesASilentStandby(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *trio) {
+	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
 			s.does(name, inTurn(answers, hangs))
 		}
 		for range 10 {
 			began := time.Now()
 			s.pages(s, 20)
-			require.Less(t, time.Since(began), 3*patience)
+			require.Less(t, time.Since(began), 3*hedgeDelay)
 		}
 	})
 }

@@ -7,39 +7,46 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// View is what a process knows of a map: the primary, the standbys, and the processes that pass requests on.
-// Monitors, nodes and the client library each make it from what they have. It is replaced, never modified.
+// View is what a process knows about a map: its primary, its standbys, and the processes that can forward requests.
+// Monitors, nodes and the Go library each make it from their own sources. It may be out of date. It is replaced, never
+// modified. It is not the primary's view of the in-sync set, of which pkg/protocol speaks.
 type View struct {
-	Primary wire.PrimaryEvent // without a name: there is none
-	// InSync are the standbys that are up, in sync and mean to stay so: each can answer linearizable reads.
+	// Primary has an empty name if the map has no primary.
+	Primary wire.PrimaryEvent
+	// InSync are the standbys that can answer linearizable reads: they are up, in sync, and not about to leave.
 	InSync []Target
-	// Standby is the best standby to read from, one in sync if there is any. Without a name there is none.
+	// Standby is the best standby to read from, one in sync if there is any. Its name is empty if there is none.
 	Standby Target
-	// Nodes are all nodes of the cluster, and Monitors the addresses of the monitors. The views of all maps
-	// share them.
+	// Nodes are all nodes of the cluster, and Monitors the addresses of the monitors. The views of all maps share these
+	// slices.
 	Nodes    []wire.NodeInfo
 	Monitors []string
-	// Followers are the nodes that are far away.
+	// Followers are the nodes that copy all maps without being members. They may be behind a slow link.
 	Followers []protocol.UUID
-	// Refused is why this process will have no primary, for example because the monitors refuse it; empty: it
-	// may have one. While it is set, no request waits for a primary.
+	// Refused is the reason why this process cannot learn of a primary, for example that the monitors refuse it. While
+	// it is not empty, requests fail with this reason instead of waiting for a primary.
 	Refused string
 }
 
-// Target is a replica of an epoch.
+// Target is a replica in one epoch. The same node in a later epoch is another target.
 type Target struct {
-	Name    string // empty: there is none
+	Name    string // of the node; empty in the absence of a replica
 	Address string // host:port
 	Epoch   protocol.Epoch
 }
 
-// ViewOf returns what a map's record says. The slices must not be modified afterwards.
-func ViewOf(cluster string, rec protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) View {
+// ViewOf returns a view with the primary and the followers of a map's configuration, and without standbys. The view
+// refers to the slices, so they must not be modified afterwards.
+func ViewOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) View {
 	v := View{
-		Primary: wire.PrimaryEvent{Cluster: cluster, Map: rec.Map, MapName: rec.Name, Epoch: rec.Epoch, Version: rec.Version},
-		Nodes:   nodes, Monitors: monitors, Followers: rec.Followers,
+		Primary: wire.PrimaryEvent{
+			Cluster: cluster, Map: config.Map, MapName: config.Name, Epoch: config.Epoch, Version: config.Version,
+		},
+		Nodes:     nodes,
+		Monitors:  monitors,
+		Followers: config.Followers,
 	}
-	if i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == rec.Primary.UUID }); i >= 0 {
+	if i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == config.Primary.UUID }); i >= 0 {
 		v.Primary.Name, v.Primary.Address = nodes[i].Name, nodes[i].Address
 	}
 	return v
@@ -50,7 +57,7 @@ func (v *View) target() Target {
 	return Target{Name: v.Primary.Name, Address: v.Primary.Address, Epoch: v.Primary.Epoch}
 }
 
-// Address returns the address of a node.
+// Address returns the address of the node with a name, or false if there is no such node.
 func (v *View) Address(node string) (address string, ok bool) {
 	i := slices.IndexFunc(v.Nodes, func(n wire.NodeInfo) bool { return n.Name == node })
 	if i < 0 {
@@ -59,8 +66,8 @@ func (v *View) Address(node string) (address string, ok bool) {
 	return v.Nodes[i].Address, true
 }
 
-// Processes returns the addresses of all processes: each passes requests on to the primary. The monitors
-// come first. A follower is left out unless it is the primary: requests would cross its link twice.
+// Processes returns the addresses of the processes that can forward requests to the primary, monitors first. It leaves
+// out a follower unless that is the primary, because requests would cross the follower's link twice.
 func (v *View) Processes() []string {
 	all := slices.Clone(v.Monitors)
 	for _, n := range v.Nodes {

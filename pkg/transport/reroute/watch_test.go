@@ -46,11 +46,11 @@ type feed struct {
 }
 
 // Next implements [kv.Watcher].
-func (w *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (f *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	var next *kv.Event
-	for i := range w.all {
-		if w.all[i].Revision > w.at {
-			next = &w.all[i]
+	for i := range f.all {
+		if f.all[i].Revision > f.at {
+			next = &f.all[i]
 			break
 		}
 	}
@@ -58,35 +58,35 @@ func (w *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) 
 		if err := wait(ctx, quiet); err != nil {
 			return kv.Event{}, err
 		}
-		return kv.Event{Revision: w.at}, nil
+		return kv.Event{Revision: f.at}, nil
 	}
 	end := len(next.Entries)
-	if w.rng != nil {
-		switch w.rng.IntN(8) {
+	if f.rng != nil {
+		switch f.rng.IntN(8) {
 		case 0:
 			return kv.Event{}, []error{
 				errLost, errUnsent, problem.Errorf(problem.NoPrimary, "it stops"), problem.Errorf(problem.OutcomeUnknown, "it breaks"),
-			}[w.rng.IntN(4)]
+			}[f.rng.IntN(4)]
 		case 1:
-			if w.passed == 0 {
-				w.at = max(w.at, next.Revision-1)
+			if f.passed == 0 {
+				f.at = max(f.at, next.Revision-1)
 			}
-			return kv.Event{Revision: w.at}, nil
+			return kv.Event{Revision: f.at}, nil
 		}
-		end = w.passed + 1 + w.rng.IntN(end-w.passed)
+		end = f.passed + 1 + f.rng.IntN(end-f.passed)
 	}
-	e := kv.Event{Revision: next.Revision, Place: w.passed, Entries: next.Entries[w.passed:end], Before: next.Before[w.passed:end], Partial: end < len(next.Entries)}
-	w.passed = end
+	e := kv.Event{Revision: next.Revision, Place: f.passed, Entries: next.Entries[f.passed:end], Before: next.Before[f.passed:end], Partial: end < len(next.Entries)}
+	f.passed = end
 	if !e.Partial {
-		w.at, w.passed = next.Revision, 0
+		f.at, f.passed = next.Revision, 0
 	}
 	return e, nil
 }
 
 // Close implements [kv.Watcher].
-func (w *feed) Close() {
-	if w.closed != nil {
-		w.closed()
+func (f *feed) Close() {
+	if f.closed != nil {
+		f.closed()
 	}
 }
 
@@ -96,8 +96,8 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		all, sources := sampleChanges(rng), 0
-		play(t, nil, func(t *testing.T, s *scene) {
-			s.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+		play(t, nil, func(t *testing.T, f *fixture) {
+			f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 				if rng.IntN(4) == 0 {
 					return nil, errLost
 				}
@@ -108,8 +108,8 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				}
 				return w, nil
 			}
-			s.names("a")
-			w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+			f.names("a")
+			w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 			require.NoError(t, err)
 			var got changes
 			part := kv.Event{}
@@ -129,7 +129,7 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				}
 			}
 			require.Equal(t, all, got, "seed %d", seed)
-			require.Equal(t, all[len(all)-1].Revision, s.Newest())
+			require.Equal(t, all[len(all)-1].Revision, f.Newest())
 			w.Close()
 			require.Zero(t, sources, "a source was left open")
 		})
@@ -137,17 +137,17 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 }
 
 func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		closed := 0
-		s.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all[:1], at: r.After, closed: func() { closed++ }}, nil // then it is silent: it is cut off from the others
 		}
-		s.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all, at: r.After}, nil
 		}
-		s.names("a")
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		f.names("a")
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
 		e, err := w.Next(t.Context(), time.Hour)
@@ -155,7 +155,7 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		require.Equal(t, all[0], e)
 		go func() {
 			time.Sleep(time.Second)
-			s.names("b")
+			f.names("b")
 		}()
 		began := time.Now()
 		e, err = w.Next(t.Context(), time.Hour)
@@ -167,29 +167,29 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 }
 
 func TestAWatchGoesOnAfterALongOutage(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		ended := false
-		s.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			if ended {
 				return &feed{all: all, at: r.After}, nil
 			}
 			return &feed{all: all[:1], at: r.After}, nil
 		}
-		s.names("a")
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		f.names("a")
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
 		e, err := w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
 		require.Equal(t, all[0], e)
-		s.names("")
+		f.names("")
 		for range 3 {
 			_, err = w.Next(t.Context(), time.Hour)
 			requireProblem(t, err, problem.NoPrimary, "waited for 10s")
 		}
 		ended = true
-		s.names("a")
+		f.names("a")
 		e, err = w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
 		require.Equal(t, all[1], e)
@@ -197,35 +197,35 @@ func TestAWatchGoesOnAfterALongOutage(t *testing.T) {
 }
 
 func TestAWatchThatFindsNoSource(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		began := time.Now()
-		_, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
+		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: there is no primary now")
 		require.Equal(t, DefaultHold, time.Since(began))
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {
-			s.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
+			f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
 				return nil, problem.Errorf(code, "so it is")
 			}
-			s.names("a")
-			_, err = s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
+			f.names("a")
+			_, err = f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 			requireProblem(t, err, code, "so it is")
 		}
 
 		// The same later, when its source is lost.
 		asked := 0
-		s.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
+		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
 			asked++
 			return broken{}, nil
 		}
-		s.names("b")
+		f.names("b")
 		synctest.Wait()
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		require.NoError(t, err)
 		defer w.Close()
 		go func() {
 			time.Sleep(time.Second)
-			s.names("a")
+			f.names("a")
 		}()
 		_, err = w.Next(t.Context(), time.Minute)
 		requireProblem(t, err, problem.BadRequest, "so it is")
@@ -243,10 +243,10 @@ func (broken) Next(context.Context, time.Duration) (kv.Event, error) { return kv
 func (broken) Close() {}
 
 func TestTheEndOfAWatch(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) { return &feed{at: r.After}, nil }
-		s.names("a")
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 7})
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) { return &feed{at: r.After}, nil }
+		f.names("a")
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 7})
 		require.NoError(t, err)
 		defer w.Close()
 		e, err := w.Next(t.Context(), time.Minute)
@@ -262,10 +262,10 @@ func TestTheEndOfAWatch(t *testing.T) {
 			done <- err
 		}()
 		synctest.Wait()
-		s.Drain()
+		f.Drain()
 		synctest.Wait()
 		require.Empty(t, done, "what is under way goes on")
-		s.names("")
+		f.names("")
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
 		_, is := errors.AsType[*problem.Error](err)
 		require.False(t, is)
@@ -273,14 +273,14 @@ func TestTheEndOfAWatch(t *testing.T) {
 }
 
 func TestTheWaitForASourceIsBounded(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
-		s.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
+	play(t, nil, func(t *testing.T, f *fixture) {
+		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		s.names("a")
+		f.names("a")
 		began := time.Now()
-		_, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
+		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time")
 		require.Equal(t, DefaultHold, time.Since(began))
 	})
@@ -288,11 +288,11 @@ func TestTheWaitForASourceIsBounded(t *testing.T) {
 
 // A caller that does not wait for changes still waits for the rest of an event.
 func TestTheRestOfAnEventIsWaitedFor(t *testing.T) {
-	play(t, nil, func(t *testing.T, s *scene) {
+	play(t, nil, func(t *testing.T, f *fixture) {
 		source := &slowPart{ready: time.Now().Add(time.Minute)}
-		s.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return source, nil }
-		s.names("a")
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
+		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return source, nil }
+		f.names("a")
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
 		for _, partial := range []bool{true, false} {

@@ -30,7 +30,7 @@ import (
 )
 
 func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		entries := []*kv.Entry{{Key: "a", Value: "\x00\xff", Create: 1, Mod: 1 << 60, Version: 3}, {Key: "b", Mod: 4}}
 		header := kv.Header{Node: "app1", Revision: 42, Seq: 1042}
 		txn := &kv.Txn{
@@ -38,37 +38,37 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 			Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: "1", Prev: true}}, Else: []kv.Op{{Kind: kv.OpRange, Key: "a", End: "b", Limit: 3}},
 		}
 		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Copies: 2, Repeated: true}
-		s.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
 			require.Equal(t, txn, got)
 			return done, nil
 		}
-		res, err := s.Txn(t.Context(), txn)
+		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.Equal(t, done, res)
 
 		read := &kv.RangeRequest{Map: 1, Key: "a", End: "c", Limit: 2, Level: kv.Session, Least: 41}
-		s.service.read = func(_ context.Context, got *kv.RangeRequest) (*kv.RangeResult, error) {
+		f.service.read = func(_ context.Context, got *kv.RangeRequest) (*kv.RangeResult, error) {
 			require.Equal(t, read, got)
 			return &kv.RangeResult{Header: header, Entries: entries, More: true}, nil
 		}
-		found, err := s.Range(t.Context(), read)
+		found, err := f.Range(t.Context(), read)
 		require.NoError(t, err)
 		require.Equal(t, kv.RangeResult{Header: header, Entries: entries, More: true}, kv.RangeResult{Header: found.Header, Entries: found.Entries, More: found.More})
 	})
 }
 
 func TestErrorsArriveAsTheyWere(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		refused := error(&problem.Error{Code: problem.OutcomeUnknown, Detail: "perhaps", Key: "us1.x", RetryAfter: time.Second, Seq: 9})
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, refused }
-		s.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, refused }
-		s.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, refused }
-		s.service.serves = func(context.Context, bool) error { return refused }
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, refused }
+		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, refused }
+		f.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, refused }
+		f.service.serves = func(context.Context, bool) error { return refused }
 		errs := func() []error {
-			_, txn := s.Txn(t.Context(), &kv.Txn{})
-			_, read := s.Range(t.Context(), &kv.RangeRequest{})
-			_, watch := s.Watch(t.Context(), &kv.WatchRequest{})
-			return []error{txn, read, watch, s.Serves(t.Context())}
+			_, txn := f.Txn(t.Context(), &kv.Txn{})
+			_, read := f.Range(t.Context(), &kv.RangeRequest{})
+			_, watch := f.Watch(t.Context(), &kv.WatchRequest{})
+			return []error{txn, read, watch, f.Serves(t.Context())}
 		}
 		for _, err := range errs() {
 			require.Equal(t, refused, err)
@@ -84,24 +84,24 @@ func TestErrorsArriveAsTheyWere(t *testing.T) {
 // Sizes at which a text goes another way, or fills a part to the last byte.
 func TestTextsOfAllSizes(t *testing.T) {
 	sizes := []int{0, 1, kv.MaxValue}
-	for _, edge := range []int{maxInline, maxPart, 2 * maxPart} {
+	for _, edge := range []int{maxInlineCall, maxPart, 2 * maxPart} {
 		for n := edge - 300; n < edge+10; n += 7 {
 			sizes = append(sizes, n)
 		}
 	}
-	play(t, func(t *testing.T, s *scene) {
-		s.service.read = func(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.read = func(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(r.Limit)}}}, nil
 		}
 		for _, n := range sizes {
-			require.NoError(t, s.put(t.Context(), "k", pattern(n)), n)
+			require.NoError(t, f.put(t.Context(), "k", pattern(n)), n)
 			// A condition travels as well as a value does.
 			txn := writing("k", "v")
 			txn.If = []kv.Cond{{Key: "k", Target: kv.TargetValue, Value: pattern(n)}}
-			_, err := s.Txn(t.Context(), txn)
+			_, err := f.Txn(t.Context(), txn)
 			require.NoError(t, err, n)
 
-			res, err := s.Range(t.Context(), &kv.RangeRequest{Limit: n})
+			res, err := f.Range(t.Context(), &kv.RangeRequest{Limit: n})
 			require.NoError(t, err, n)
 			entries, err := res.Next(t.Context())
 			require.NoError(t, err, n)
@@ -111,20 +111,20 @@ func TestTextsOfAllSizes(t *testing.T) {
 			require.Empty(t, entries, n)
 			res.Close()
 		}
-		require.True(t, s.settled())
+		require.True(t, f.settled())
 	})
 }
 
 // An answer that is a whole number of parts is followed by an empty one.
 func TestAnswersThatFillTheirParts(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		extra := 0
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: pattern(extra)}}, nil
 		}
 		for _, parts := range []int{1, 2, 5} {
 			for extra = parts*maxPart - 12; extra < parts*maxPart+2; extra++ {
-				res, err := s.Txn(t.Context(), &kv.Txn{})
+				res, err := f.Txn(t.Context(), &kv.Txn{})
 				require.NoError(t, err, extra)
 				require.Equal(t, pattern(extra), res.Node)
 			}
@@ -133,21 +133,21 @@ func TestAnswersThatFillTheirParts(t *testing.T) {
 }
 
 func TestLargestTransaction(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		txn := &kv.Txn{ID: kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}}
 		for i := range 8 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: pattern(1<<20 - 100)})
 		}
 		require.NoError(t, txn.Check())
-		res, err := s.Txn(t.Context(), txn)
+		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.Equal(t, txn.Then[7].Value, res.Ops[7].Entries[0].Value)
 
 		txn.Then = append(txn.Then, txn.Then...)
-		_, err = s.Txn(t.Context(), txn)
+		_, err = f.Txn(t.Context(), txn)
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "at most 9437184 can be sent")
-		require.NoError(t, s.Serves(t.Context()), "the connection goes on")
+		require.NoError(t, f.Serves(t.Context()), "the connection goes on")
 	})
 }
 
@@ -179,12 +179,12 @@ func TestForward(t *testing.T) {
 
 // Answers come as they are ready, not in the order of the calls.
 func TestAnswersInAnyOrder(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		release := map[string]chan struct{}{}
 		for i := range 50 {
 			release[fmt.Sprint(i)] = make(chan struct{})
 		}
-		s.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 			<-release[t.Then[0].Key]
 			return &kv.TxnResult{}, nil
 		}
@@ -192,26 +192,26 @@ func TestAnswersInAnyOrder(t *testing.T) {
 		var wait sync.WaitGroup
 		for key := range release {
 			wait.Go(func() {
-				require.NoError(t, s.put(t.Context(), key, ""))
+				require.NoError(t, f.put(t.Context(), key, ""))
 				answered <- key
 			})
-			time.Sleep(moreAfter / 10) // later calls while one is in flight have the other connection made
+			time.Sleep(extraConnDelay / 10) // later calls while one is in flight have the other connection made
 		}
 		for key, ready := range release {
 			close(ready)
 			require.Equal(t, key, <-answered)
 		}
 		wait.Wait()
-		require.Equal(t, defaultConns, s.net.Open(), "all on the connections that the client may have")
+		require.Equal(t, defaultConns, f.net.Open(), "all on the connections that the client may have")
 	})
 }
 
 func TestLoneCallerUsesOneConnection(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		for range 5 {
-			require.NoError(t, s.put(t.Context(), "k", "v"))
+			require.NoError(t, f.put(t.Context(), "k", "v"))
 		}
-		require.Equal(t, 1, s.net.Open())
+		require.Equal(t, 1, f.net.Open())
 	})
 }
 
@@ -222,43 +222,43 @@ func TestUpgradeToSomethingElseIsRefused(t *testing.T) {
 }
 
 func TestCancelEndsTheCall(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		ended := s.service.wait()
+	play(t, func(t *testing.T, f *fixture) {
+		ended := f.service.wait()
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		err := s.put(ctx, "k", "v")
+		err := f.put(ctx, "k", "v")
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.Canceled)
 		require.Equal(t, context.Canceled, <-ended)
 		synctest.Wait()
-		require.True(t, s.settled(), "the number is free again")
+		require.True(t, f.settled(), "the number is free again")
 	})
 }
 
 func TestDeadlineIsTheServicesToo(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		ended := s.service.wait()
+	play(t, func(t *testing.T, f *fixture) {
+		ended := f.service.wait()
 		start := time.Now()
 		// The word of the cancellation is held up.
-		time.AfterFunc(500*time.Millisecond, func() { s.net.CutBoth("a", "b") })
-		err := s.put(limited(t, time.Second), "k", "v")
+		time.AfterFunc(500*time.Millisecond, func() { f.net.CutBoth("a", "b") })
+		err := f.put(limited(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, context.DeadlineExceeded, <-ended)
 		require.Equal(t, time.Second, time.Since(start))
-		s.net.HealBoth("a", "b")
+		f.net.HealBoth("a", "b")
 	})
 }
 
 func TestCallWithoutADeadlineHasNone(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.serves = func(ctx context.Context, _ bool) error {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.serves = func(ctx context.Context, _ bool) error {
 			_, bounded := ctx.Deadline()
 			require.False(t, bounded)
 			return nil
 		}
-		require.NoError(t, s.Serves(t.Context()))
-		err := s.Serves(limited(t, -time.Second))
+		require.NoError(t, f.Serves(t.Context()))
+		err := f.Serves(limited(t, -time.Second))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
@@ -268,14 +268,14 @@ func TestDeadlineOfAnyLengthTravels(t *testing.T) {
 	for within, want := range map[time.Duration]time.Duration{
 		-time.Second:         time.Microsecond,
 		time.Millisecond * 7: time.Millisecond * 7,
-		1 << 61:              maxWithin,
+		1 << 61:              maxTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var x exchange
-			x.write(limited(t, within), &call{method: methodServes, append: func(b []byte) []byte { return b }})
-			head, err := cursor{rest: string(x.frame[headAt:])}.callHead()
+			var x clientCall
+			x.encode(limited(t, within), &callSpec{method: methodServes, appendBody: func(b []byte) []byte { return b }})
+			head, err := headReader{rest: string(x.frame[headOffset:])}.callHead()
 			require.NoError(t, err)
-			require.Equal(t, want, head.within)
+			require.Equal(t, want, head.timeout)
 		})
 	}
 }
@@ -283,59 +283,59 @@ func TestDeadlineOfAnyLengthTravels(t *testing.T) {
 // What was taken back before it left is never carried out, also where the peer reads on
 // later.
 func TestWhatIsTakenBackIsNeverCarriedOut(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		var mu sync.Mutex
 		calls := map[string]bool{}
-		s.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 			mu.Lock()
 			defer mu.Unlock()
 			calls[t.Then[0].Key] = true
 			return &kv.TxnResult{}, nil
 		}
-		s.connect(1)
-		require.NoError(t, s.put(t.Context(), "first", ""))
-		s.net.Freeze("b")
+		f.connect(1)
+		require.NoError(t, f.put(t.Context(), "first", ""))
+		f.net.Freeze("b")
 		large := make(chan error, 1)
 		go func() { // more than the kernel takes
 			txn := writing("large", pattern(kv.MaxValue))
 			txn.Then = append(txn.Then, txn.Then[0], txn.Then[0])
-			_, err := s.Txn(limited(t, 2*time.Second), txn)
+			_, err := f.Txn(limited(t, 2*time.Second), txn)
 			large <- err
 		}()
 		for key, size := range map[string]int{"small": 10, "medium": 100 << 10} {
-			go func() { _ = s.put(limited(t, 2*time.Second), key, pattern(size)) }()
+			go func() { _ = f.put(limited(t, 2*time.Second), key, pattern(size)) }()
 		}
 		time.Sleep(time.Second)
-		behind := s.put(limited(t, time.Second), "behind", "v")
+		behind := f.put(limited(t, time.Second), "behind", "v")
 		for _, err := range []error{behind, <-large} {
 			require.ErrorIs(t, err, ErrNotSent)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		}
 		synctest.Wait()
-		s.net.Unfreeze("b")
-		require.NoError(t, s.put(t.Context(), "last", ""))
+		f.net.Unfreeze("b")
+		require.NoError(t, f.put(t.Context(), "last", ""))
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
 		require.NotContains(t, calls, "large")
 		require.NotContains(t, calls, "behind")
-		require.True(t, s.settled(), "the server has ended every number")
+		require.True(t, f.settled(), "the server has ended every number")
 	})
 }
 
 func TestAnswerThatComesWithTheDeadline(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Second)
 			return &kv.TxnResult{}, nil
 		}
 		for range 20 {
-			if err := s.put(limited(t, time.Second), "k", "v"); err != nil {
+			if err := f.put(limited(t, time.Second), "k", "v"); err != nil {
 				require.ErrorIs(t, err, ErrLost)
 			}
 		}
 		synctest.Wait()
-		require.True(t, s.settled())
+		require.True(t, f.settled())
 	})
 }
 
@@ -347,34 +347,34 @@ func TestLateAnswerIsDropped(t *testing.T) {
 		_, _ = conn.Write(okFrame(frameLast, number, "too late"))
 		_, _ = conn.Write(okFrame(frameLast, numberOf(in), ""))
 		_, _ = io.Copy(io.Discard, in)
-	}, func(t *testing.T, s *scene) {
-		s.connect(1)
-		require.ErrorIs(t, s.Serves(limited(t, tick/4)), ErrLost) // before a ping
-		require.NoError(t, s.Serves(t.Context()))
+	}, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		require.ErrorIs(t, f.Serves(limited(t, tick/4)), ErrLost) // before a ping
+		require.NoError(t, f.Serves(t.Context()))
 	})
 }
 
 func TestServerThatCannotBeReached(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.net.Cut("a", "b")
+	play(t, func(t *testing.T, f *fixture) {
+		f.net.Cut("a", "b")
 		start := time.Now()
-		err := s.Serves(t.Context())
+		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, defaultDial, time.Since(start))
-		require.ErrorIs(t, s.Serves(limited(t, time.Millisecond)), ErrNotSent)
+		require.Equal(t, defaultDialTimeout, time.Since(start))
+		require.ErrorIs(t, f.Serves(limited(t, time.Millisecond)), ErrNotSent)
 
-		s.net.Crash("b") // first: the last dial is still under way
-		s.net.Heal("a", "b")
-		err = s.Serves(t.Context())
+		f.net.Crash("b") // first: the last dial is still under way
+		f.net.Heal("a", "b")
+		err = f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	})
 }
 
 func TestProcessThatTakesNoCalls(t *testing.T) {
-	perform(t, func(*scene) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, s *scene) {
-		err := s.Serves(t.Context())
+	perform(t, func(*fixture) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, f *fixture) {
+		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "the server answered 404")
 	})
@@ -420,12 +420,12 @@ func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
 		}, 0, ErrLost},
 	} {
 		t.Run(name, func(t *testing.T) {
-			playServer(t, tc.server, func(t *testing.T, s *scene) {
-				_, err := s.Txn(t.Context(), writing("k", pattern(tc.size)))
+			playServer(t, tc.server, func(t *testing.T, f *fixture) {
+				_, err := f.Txn(t.Context(), writing("k", pattern(tc.size)))
 				require.ErrorIs(t, err, tc.err)
 				require.NotErrorIs(t, err, other(tc.err))
 				synctest.Wait()
-				require.True(t, s.settled())
+				require.True(t, f.settled())
 			})
 		})
 	}
@@ -437,8 +437,8 @@ func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
 		playServer(t, func(conn net.Conn, in *bufio.Reader) {
 			numberOf(in)
 			_, _ = conn.Write(answer[:n])
-		}, func(t *testing.T, s *scene) {
-			_, err := s.Txn(t.Context(), &kv.Txn{})
+		}, func(t *testing.T, f *fixture) {
+			_, err := f.Txn(t.Context(), &kv.Txn{})
 			require.ErrorIs(t, err, ErrLost, "cut at %d", n)
 		})
 	}
@@ -449,17 +449,17 @@ func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
 func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
 	text := txnText(writing("k", "value"))
 	whole := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		calls := 0
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { calls++; return &kv.TxnResult{}, nil }
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { calls++; return &kv.TxnResult{}, nil }
 		for n := range whole {
-			p := s.peer()
+			p := f.peer()
 			p.write(whole[:n])
 			require.NoError(t, p.conn.Close())
 		}
 		synctest.Wait()
-		require.Zero(t, s.memory.Used())
-		p := s.peer()
+		require.Zero(t, f.memory.Used())
+		p := f.peer()
 		p.write(whole)
 		answer, _ := p.read()
 		require.Equal(t, frameLast, answer)
@@ -469,20 +469,20 @@ func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
 }
 
 func TestBreakEndsTheCall(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		ended := s.service.wait()
-		time.AfterFunc(time.Second, func() { s.net.Reset("a", "b") })
-		require.ErrorIs(t, s.put(t.Context(), "k", "v"), ErrLost)
+	play(t, func(t *testing.T, f *fixture) {
+		ended := f.service.wait()
+		time.AfterFunc(time.Second, func() { f.net.Reset("a", "b") })
+		require.ErrorIs(t, f.put(t.Context(), "k", "v"), ErrLost)
 		require.Equal(t, context.Canceled, <-ended)
 	})
 }
 
 // After a break the next call makes a new connection.
 func TestConnectionIsMadeAnew(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		for range 3 {
-			require.NoError(t, s.Serves(t.Context()))
-			s.net.Reset("a", "b")
+			require.NoError(t, f.Serves(t.Context()))
+			f.net.Reset("a", "b")
 			synctest.Wait()
 		}
 	})
@@ -554,7 +554,7 @@ func idle(s *Server) bool {
 	defer s.mu.Unlock()
 	for conn := range s.conns {
 		conn.mu.Lock()
-		left := len(conn.jobs) + conn.count + conn.held
+		left := len(conn.calls) + conn.callCount + conn.bytesInFlight
 		conn.mu.Unlock()
 		if left != 0 {
 			return false

@@ -1,9 +1,11 @@
 package rpc
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,229 +15,226 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// errMoved tells that a connection takes no more requests: another must be
-// asked for.
-var errMoved = errors.New("the connection takes no more requests")
+// maxInlineCall is the estimated size in bytes up to which the body of a call is sent in its first frame. A longer body
+// follows in parts.
+const maxInlineCall = 16 << 10
 
-// clientConn is the client's end of a connection.
+// errDraining means that a connection takes no more calls. Nothing was sent, and the call may try another connection.
+var errDraining = errors.New("the connection takes no more requests")
+
+// clientConn is the client's end of a connection. [conn] explains the goroutines, the flow control and the locks.
+//
+// The caller's goroutine runs roundTrip: it registers the call, posts it, and waits. The reader collects the answer and
+// wakes the caller. A caller that gives up only marks its call as abandoned. The call stays registered until its final
+// frame arrives or the connection ends, because the server counts it for that long.
 type clientConn struct {
 	conn
-	client *link
-	made   time.Time
-	passed atomic.Bool // others are in use because it, or one beside it, was silent
+	set       *connSet
+	createdAt time.Time
+	replaced  atomic.Bool // the set has replaced this connection, because it or another one was silent
 
-	mu        sync.Mutex           // guards the fields below, and every exchange
-	exchanges map[uint64]*exchange // without a final frame
-	newest    uint64               // number given
-	held      int                  // bytes of the calls
-	leaving   bool                 // begins no more
-	room      chan struct{}        // closed when an exchange has ended; nil: nobody waits
+	mu            sync.Mutex             // guards the fields below, and the state of every registered call
+	calls         map[uint64]*clientCall // the calls in flight, by number
+	lastNumber    uint64
+	bytesInFlight int
+	draining      bool          // no more calls are registered, and the connection ends with the last one
+	capacityFreed chan struct{} // closed to wake the callers that wait for capacity; nil if there are none
 }
 
-// run carries exchanges until the connection ends, and then tells them all.
+func newClientConn(set *connSet, socket net.Conn, in *bufio.Reader) *clientConn {
+	c := &clientConn{
+		conn:      newConn(socket, in, set.ctx.Done()),
+		set:       set,
+		createdAt: time.Now(),
+		calls:     map[uint64]*clientCall{},
+	}
+	c.onSilence = func() { set.replaceSilent(c) }
+	return c
+}
+
+// run serves the connection until it ends, and then fails all calls in flight.
 func (c *clientConn) run() {
-	cause := c.serve(c.take)
-	if c.passed.Load() {
-		cause = fmt.Errorf("%w: %w", ErrLeft, cause)
+	cause := c.serve(c.handleFrame)
+	if c.replaced.Load() {
+		cause = fmt.Errorf("%w: %w", ErrConnReplaced, cause)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leaving = true
-	for _, x := range c.exchanges {
-		c.settle(x)
-		x.fail(c.broken(!c.out.gone(&x.message), cause))
+	c.draining = true
+	for _, call := range c.calls {
+		c.unregister(call)
+		unsent := !c.out.maybeSent(&call.message)
+		call.fail(c.callError(unsent, cause))
 	}
 }
 
-// do carries one call.
-func (c *clientConn) do(ctx context.Context, q *call) (reply, error) {
-	x := c.client.blank()
-	if x.write(ctx, q); x.held > MaxMessage {
-		return reply{}, c.client.notSent(fmt.Errorf("the call has %d bytes: at most %d can be sent", x.held, MaxMessage))
+// roundTrip sends a call and waits for its answer. It returns errDraining if the connection takes no more calls.
+func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) (answer, error) {
+	call := c.set.newCall()
+	call.encode(ctx, spec)
+	if call.size > MaxCall {
+		err := fmt.Errorf("the call has %d bytes: at most %d can be sent", call.size, MaxCall)
+		return answer{}, c.set.notSentError(err)
 	}
-	err := c.enter(ctx, x)
-	if errors.Is(err, errMoved) {
-		return reply{}, err
+	err := c.register(ctx, call)
+	if errors.Is(err, errDraining) {
+		return answer{}, err
 	}
 	if err != nil {
-		return reply{}, c.client.notSent(err)
+		return answer{}, c.set.notSentError(err)
 	}
-	x.seal()
-	if !c.post(x) {
-		return reply{}, errMoved // and run ends the exchange
+	call.seal()
+	if !c.post(call) {
+		return answer{}, errDraining // The connection is ending, and run unregisters the call.
 	}
-	if err := c.await(ctx, x); err != nil {
-		return reply{}, err
+	if err := c.await(ctx, call); err != nil {
+		return answer{}, err
 	}
-	if c.waiting.Load() == 0 {
-		c.out.answered(&x.message)
+	if c.awaited.Load() == 0 {
+		c.out.noteAnswered(&call.message) // The next call may be a lone one.
 	}
-	var res reply
-	if x.size > 0 {
-		res.memory = c.client.options.Budget.Memory()
-		if err := res.memory.Acquire(ctx, int64(x.size)); err != nil {
-			c.abandon(x)
-			c.takeBack(x)
-			return reply{}, fmt.Errorf("%w from %s: %w", ErrLost, c.client.options.Address, err)
+	var ans answer
+	if call.longSize > 0 {
+		ans.memory = c.set.options.Budget.Memory()
+		if err := ans.memory.Acquire(ctx, int64(call.longSize)); err != nil {
+			c.abandon(call)
+			c.cancel(call)
+			return answer{}, c.set.lostError(err)
 		}
-		err := c.fetch(x)
+		err := c.fetch(call)
 		if err == nil {
-			err = c.await(ctx, x)
+			err = c.await(ctx, call)
 		}
 		if err != nil {
-			c.client.giveBack(&res)
-			return reply{}, err
+			ans.release()
+			return answer{}, err
 		}
 	}
-	res.text = x.answer.String()
-	c.client.reuse(x)
-	return res, nil
+	ans.text = call.answer.String()
+	c.set.recycle(call)
+	return ans, nil
 }
 
-// post sends a call. It reports false if nothing is sent any more.
-func (c *clientConn) post(x *exchange) bool {
-	if c.waiting.Load() > 1 {
-		return c.out.post(&x.message, x.frame) // other calls may share the write
-	}
-	return c.out.postCall(&x.message, x.frame)
-}
-
-// await waits until there is an outcome, and returns the error if it is one.
-func (c *clientConn) await(ctx context.Context, x *exchange) (err error) {
-	select {
-	case err = <-x.done:
-	case <-ctx.Done():
-		if c.abandon(x) {
-			return c.broken(c.takeBack(x), ctx.Err())
-		}
-		err = <-x.done // the answer was quicker
-	case <-x.left:
-		if c.abandon(x) {
-			return c.broken(c.takeBack(x), ErrClosed)
-		}
-		err = <-x.done
-	}
-	if x.body != nil {
-		c.out.drop(x.body) // an answer need not wait for the whole call
-	}
-	return err
-}
-
-// fetch requests a long answer. It returns an error if the exchange has ended meanwhile.
-func (c *clientConn) fetch(x *exchange) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if x.ended {
-		return x.err
-	}
-	x.told = false
-	x.answer.Grow(x.size)
-	c.out.add(appendPart(nil, frameFetch, x.number, nil))
-	return nil
-}
-
-// enter gives the exchange a number as soon as the bounds allow it.
-func (c *clientConn) enter(ctx context.Context, x *exchange) error {
+// register gives a call its number. It waits until the call is within the limits of the connection.
+func (c *clientConn) register(ctx context.Context, call *clientCall) error {
 	for {
-		room, err := c.tryEnter(x)
-		if room == nil {
+		capacityFreed, err := c.tryRegister(call)
+		if capacityFreed == nil {
 			return err
 		}
 		select {
-		case <-room:
+		case <-capacityFreed:
 		case <-c.ended:
-			return errMoved
+			return errDraining
 		case <-ctx.Done():
 			return fmt.Errorf("%d requests are in flight on the connection: %w", c.inFlight.Load(), ctx.Err())
 		}
 	}
 }
 
-// tryEnter returns what to wait for if there is no room.
-func (c *clientConn) tryEnter(x *exchange) (room <-chan struct{}, err error) {
+// tryRegister is register without the wait. If the connection is full, it returns a channel to wait for.
+func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.leaving || c.over() {
-		return nil, errMoved
+	if c.draining || c.hasEnded() {
+		return nil, errDraining
 	}
-	if len(c.exchanges) >= MaxInFlight || c.held+x.held > MaxHeld {
-		if x.left != nil {
-			return nil, errNoRoom // the calls of other maps may never end
+	if len(c.calls) >= MaxInFlight || c.bytesInFlight+call.size > MaxBytesInFlight {
+		if call.clientClosed != nil {
+			return nil, errPoolFull // The connection is shared, and the calls of other maps may never end.
 		}
-		if c.room == nil {
-			c.room = make(chan struct{})
+		if c.capacityFreed == nil {
+			c.capacityFreed = make(chan struct{})
 		}
-		return c.room, nil
+		return c.capacityFreed, nil
 	}
-	c.newest++
-	x.number = c.newest
-	c.exchanges[x.number] = x
-	c.held += x.held
+	c.lastNumber++
+	call.number = c.lastNumber
+	c.calls[call.number] = call
+	c.bytesInFlight += call.size
 	c.inFlight.Add(1)
-	if x.waits = !x.patient; x.waits {
-		c.waiting.Add(1)
+	call.awaited = !call.longPoll
+	if call.awaited {
+		c.awaited.Add(1)
 	}
 	return nil, nil
 }
 
-// begun notes that something of an answer has come, or will not. mu is held.
-func (c *clientConn) begun(x *exchange) {
-	if x.waits {
-		x.waits = false
-		c.waiting.Add(-1)
+// post hands a call to the outbox. It returns false if the outbox is closed.
+func (c *clientConn) post(call *clientCall) bool {
+	if c.awaited.Load() > 1 {
+		return c.out.post(&call.message, call.frame) // Other callers are active, and may share the write.
 	}
+	return c.out.postLoneCall(&call.message, call.frame)
 }
 
-// settle ends an exchange: its number is free. mu is held.
-func (c *clientConn) settle(x *exchange) {
-	c.begun(x)
-	x.ended = true
-	delete(c.exchanges, x.number)
-	c.held -= x.held
-	c.inFlight.Add(-1)
-	c.callIn()
-	c.endUnused()
-}
-
-// callIn has those who wait for room look again. mu is held.
-func (c *clientConn) callIn() {
-	if c.room != nil {
-		close(c.room)
-		c.room = nil
+// await waits for the next outcome of a call. It returns nil if the answer is complete, or if a long one was announced.
+// It cancels the call if ctx ends or the client is closed first.
+func (c *clientConn) await(ctx context.Context, call *clientCall) (err error) {
+	select {
+	case err = <-call.outcome:
+	case <-ctx.Done():
+		if c.abandon(call) {
+			return c.callError(c.cancel(call), ctx.Err())
+		}
+		err = <-call.outcome // The outcome came first.
+	case <-call.clientClosed:
+		if c.abandon(call) {
+			return c.callError(c.cancel(call), ErrClosed)
+		}
+		err = <-call.outcome
 	}
+	if call.body != nil {
+		c.out.dropBody(call.body) // The server can refuse a call before it has the whole body.
+	}
+	return err
 }
 
-// abandon leaves an exchange to its end, unless it has an outcome.
-func (c *clientConn) abandon(x *exchange) bool {
+// fetch requests the long answer that was announced. It returns the call's error if the call has ended meanwhile.
+func (c *clientConn) fetch(call *clientCall) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if x.told {
+	if call.ended {
+		return call.err
+	}
+	call.notified = false
+	call.answer.Grow(call.longSize)
+	c.out.add(appendPart(nil, frameFetch, call.number, nil))
+	return nil
+}
+
+// abandon makes the reader discard the answer to a call. It returns false, and does nothing, if the call has an outcome
+// already.
+func (c *clientConn) abandon(call *clientCall) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if call.notified {
 		return false
 	}
-	x.abandoned = true
+	call.abandoned = true
 	return true
 }
 
-// takeBack keeps what it can of an abandoned request from the server, tells the
-// server to end the rest, and reports whether it kept enough.
-func (c *clientConn) takeBack(x *exchange) (kept bool) {
-	kept = c.out.retract(&x.message)
-	c.out.add(appendPart(nil, frameCancel, x.number, nil))
-	return kept
+// cancel withholds what is not yet sent of a call, and asks the server to end the call. It returns true if the server
+// will never have the whole call.
+func (c *clientConn) cancel(call *clientCall) (unsent bool) {
+	unsent = c.out.retract(&call.message)
+	c.out.add(appendPart(nil, frameCancel, call.number, nil))
+	return unsent
 }
 
-// broken says what a failure means for a request.
-func (c *clientConn) broken(kept bool, cause error) error {
-	if kept {
-		return c.client.notSent(cause)
+// callError wraps cause in ErrNotSent if the call is certainly not executed, and otherwise in ErrLost.
+func (c *clientConn) callError(unsent bool, cause error) error {
+	if unsent {
+		return c.set.notSentError(cause)
 	}
-	return fmt.Errorf("%w from %s: %w", ErrLost, c.client.options.Address, cause)
+	return c.set.lostError(cause)
 }
 
-// take takes a frame of the server.
-func (c *clientConn) take(t frame.Type, payload []byte) error {
-	if t == frameLeave {
-		c.leave()
+// handleFrame is the client's [frameHandler].
+func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
+	if t == frameGoAway {
+		c.drain()
 		return nil
 	}
 	number, payload, err := cutNumber(payload)
@@ -244,179 +243,194 @@ func (c *clientConn) take(t frame.Type, payload []byte) error {
 	}
 	switch t {
 	case frameLong:
-		return c.takeSize(number, payload)
+		return c.handleLong(number, payload)
 	case framePart, frameLast:
-		return c.takePart(number, payload, t == frameLast)
+		return c.handlePart(number, payload, t == frameLast)
 	case frameAbort:
-		return c.takeEnd(number, false, errors.New("the other side broke the answer off: "+string(payload)))
+		return c.handleFailure(number, false, errors.New("the other side broke the answer off: "+string(payload)))
 	case frameRefuse:
-		return c.takeEnd(number, true, errors.New("refused: "+string(payload)))
-	case frameFull:
-		return c.takeEnd(number, true, fmt.Errorf("%w: %s", ErrFull, payload))
+		return c.handleFailure(number, true, errors.New("refused: "+string(payload)))
+	case frameNoMemory:
+		return c.handleFailure(number, true, fmt.Errorf("%w: %s", ErrNoMemory, payload))
 	}
-	return violation(fmt.Sprintf("frame of type %d from a server", t))
+	return protocolError(fmt.Sprintf("frame of type %d from a server", t))
 }
 
-// leave takes the connection out of use. It ends with what is in flight.
-func (c *clientConn) leave() {
-	c.client.vacate(c)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.leaving = true
-	c.callIn()
-	c.endUnused()
-}
-
-// endUnused ends a connection that takes no more calls and has none. mu is held.
-func (c *clientConn) endUnused() {
-	if c.leaving && len(c.exchanges) == 0 {
-		c.end(errMoved)
-	}
-}
-
-// takeSize takes the size of a long answer.
-func (c *clientConn) takeSize(number uint64, payload []byte) error {
-	size, err := sizeOf(payload)
+// handleLong processes the announcement of a long answer. The caller is woken to acquire the memory, because the reader
+// must not wait for that.
+func (c *clientConn) handleLong(number uint64, payload []byte) error {
+	size, err := parseLongSize(payload)
 	if err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x := c.exchanges[number]
-	if x == nil || x.size > 0 {
-		return violation("the size of an answer that was not requested")
+	call := c.calls[number]
+	if call == nil || call.longSize > 0 {
+		return protocolError("the size of an answer that was not requested")
 	}
-	x.size = size
-	c.begun(x)
-	x.tell(nil)
+	call.longSize = size
+	c.stopAwaiting(call)
+	call.notify(nil)
 	return nil
 }
 
-// takePart takes an answer, or a part of a long one.
-func (c *clientConn) takePart(number uint64, data []byte, last bool) error {
+// handlePart processes a short answer, or a part of a long one.
+func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x := c.exchanges[number]
-	if x == nil || x.told { // a long answer has to be fetched
-		return violation("a part of an answer that was not requested")
+	call := c.calls[number]
+	if call == nil || call.notified { // If notified is set, a long answer was announced and not yet fetched.
+		return protocolError("a part of an answer that was not requested")
 	}
-	if !x.abandoned {
-		x.answer.Write(data)
-	}
-	if have := x.answer.Len(); !x.abandoned && (have > x.size && x.size > 0 || last && have < x.size || !last && x.size == 0) {
-		return violation("a long answer that has not the size that was announced")
+	if !call.abandoned {
+		call.answer.Write(data)
+		announced := call.longSize > 0
+		tooLong := announced && call.answer.Len() > call.longSize
+		tooShort := last && call.answer.Len() < call.longSize
+		if tooLong || tooShort || (!announced && !last) {
+			return protocolError("a long answer that has not the size that was announced")
+		}
 	}
 	if last {
-		c.settle(x)
-		x.tell(nil) // as the last thing: who waits may use the exchange again
+		c.unregister(call)
+		call.notify(nil) // This must come last, because the caller may recycle the call at once.
 	}
 	return nil
 }
 
-// takeEnd takes a final frame that is no answer.
-func (c *clientConn) takeEnd(number uint64, unread bool, why error) error {
+// handleFailure processes a final frame without an answer. refused means that the server has not executed the call.
+func (c *clientConn) handleFailure(number uint64, refused bool, cause error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x := c.exchanges[number]
-	if x == nil {
-		return violation("an end of a request that is not in flight")
+	call := c.calls[number]
+	if call == nil {
+		return protocolError("an end of a request that is not in flight")
 	}
-	c.settle(x)
-	x.fail(c.broken(unread, why))
+	c.unregister(call)
+	call.fail(c.callError(refused, cause))
 	return nil
 }
 
-// exchange is a call and its answer, at the client. Until it is in the connection's table
-// it belongs to who makes it; from then on the connection's mutex guards it, but for its
-// message, which the outbox guards.
-type exchange struct {
-	message
-	number  uint64
-	frame   []byte // with which the call begins
-	head    int    // where its head ends
-	held    int    // bytes of the whole call
-	patient bool   // the answer may take long
+// drain takes the connection out of use. It ends as soon as no call is in flight.
+func (c *clientConn) drain() {
+	c.set.vacate(c)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.draining = true
+	c.wakeWaiters()
+	c.endIfDrained()
+}
 
-	left <-chan struct{} // as in the call
+// unregister stops counting a call against the limits of the connection. mu must be held.
+func (c *clientConn) unregister(call *clientCall) {
+	c.stopAwaiting(call)
+	call.ended = true
+	delete(c.calls, call.number)
+	c.bytesInFlight -= call.size
+	c.inFlight.Add(-1)
+	c.wakeWaiters()
+	c.endIfDrained()
+}
 
+// stopAwaiting records that the answer to a call has begun, or will never come. mu must be held.
+func (c *clientConn) stopAwaiting(call *clientCall) {
+	if call.awaited {
+		call.awaited = false
+		c.awaited.Add(-1)
+	}
+}
+
+// wakeWaiters makes the callers that wait in register try again. mu must be held.
+func (c *clientConn) wakeWaiters() {
+	if c.capacityFreed != nil {
+		close(c.capacityFreed)
+		c.capacityFreed = nil
+	}
+}
+
+// endIfDrained ends a draining connection that has no call in flight. mu must be held.
+func (c *clientConn) endIfDrained() {
+	if c.draining && len(c.calls) == 0 {
+		c.end(errDraining)
+	}
+}
+
+// clientCall is a call and its answer, at the client. It belongs to the caller until it is registered.
+type clientCall struct {
+	message // guarded by the outbox's mutex once it is posted
+
+	number       uint64
+	frame        []byte          // the frameCall
+	headEnd      int             // the offset in frame at which the head ends
+	size         int             // bytes of frame and of a long body
+	longPoll     bool            // see callSpec
+	clientClosed <-chan struct{} // see callSpec
+
+	// outcome wakes the caller. It receives one value for a short answer or a failure. A long answer has two: one for
+	// the announcement, and one after the fetch. The capacity is 1, so the reader never blocks.
+	outcome chan error
+
+	// The connection's mutex guards these fields while the call is registered.
 	answer    strings.Builder
-	size      int        // of a long answer; 0: it is none
-	err       error      // why it ended without its answer
-	waits     bool       // nothing has come of the answer, and it should have
-	ended     bool       // by its final frame, or with the connection
-	told      bool       // there is an outcome: the answer, the size of a long one, or err
-	abandoned bool       // nobody waits for it
-	done      chan error // capacity 1: told, with err
+	longSize  int   // the announced size of a long answer; 0 if none was announced
+	err       error // why the call ended without its answer
+	awaited   bool  // the call is counted in conn.awaited
+	ended     bool  // the final frame has arrived, or the connection has ended
+	notified  bool  // a value was sent on outcome; fetch resets this
+	abandoned bool  // the caller no longer waits
 }
 
-// blank returns an exchange to be filled in.
-func (l *link) blank() *exchange {
-	x, ok := l.exchanges.Get().(*exchange)
-	if !ok {
-		return &exchange{done: make(chan error, 1)}
-	}
-	*x = exchange{done: x.done, frame: x.frame}
-	return x
-}
-
-// reuse keeps an exchange that nobody refers to.
-func (l *link) reuse(x *exchange) {
-	x.answer, x.body = strings.Builder{}, nil
-	if cap(x.frame) <= 2*maxInline {
-		l.exchanges.Put(x)
-	}
-}
-
-// write begins the message. Its number is not known yet.
-func (x *exchange) write(ctx context.Context, q *call) {
-	x.patient, x.left = q.patient, q.left
-	h := callHead{method: q.method, forward: q.forward, user: access.UserOf(ctx)}
+// encode builds the frame of the call, except for what seal fills in.
+func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
+	c.longPoll, c.clientClosed = spec.longPoll, spec.clientClosed
+	head := callHead{method: spec.method, forward: spec.forward, user: access.UserOf(ctx)}
 	if deadline, ok := ctx.Deadline(); ok {
-		h.within = min(max(time.Until(deadline), time.Microsecond), maxWithin)
+		head.timeout = min(max(time.Until(deadline), time.Microsecond), maxTimeout)
 	}
-	if q.size > maxInline {
-		text := q.append(make([]byte, 0, q.size))
-		h.length = len(text)
-		x.body = &bulk{part: frameMore, last: frameMore, data: text}
-		x.frame = appendCallHead(begin(x.frame[:0]), h)
-		x.head = len(x.frame)
-		x.held = x.head + len(text)
+	if spec.size > maxInlineCall {
+		body := spec.appendBody(make([]byte, 0, spec.size))
+		head.length = len(body)
+		c.body = &longBody{partType: frameMore, lastType: frameMore, data: body}
+		c.frame = appendCallHead(beginCallFrame(c.frame[:0]), head)
+		c.headEnd = len(c.frame)
+		c.size = c.headEnd + len(body)
 		return
 	}
-	// The length comes before a message that is not written yet: it is written where it
-	// would begin behind the longest head, and then moved.
-	x.frame = begin(x.frame[:0])
-	at := len(x.frame) + maxHead
-	if cap(x.frame) < at {
-		x.frame = append(make([]byte, 0, at+q.size), x.frame...)
+	// The head has the length of the body, so its own size is not known before the body is encoded. To do without a
+	// second buffer, the body is encoded behind the longest possible head, and then moved down.
+	c.frame = beginCallFrame(c.frame[:0])
+	scratch := len(c.frame) + maxHead
+	if cap(c.frame) < scratch {
+		c.frame = append(make([]byte, 0, scratch+spec.size), c.frame...)
 	}
-	text := q.append(x.frame[:at])[at:]
-	h.length = len(text)
-	x.frame = appendCallHead(x.frame, h)
-	x.head = len(x.frame)
-	x.frame = append(x.frame, text...)
-	x.held = len(x.frame)
+	body := spec.appendBody(c.frame[:scratch])[scratch:]
+	head.length = len(body)
+	c.frame = appendCallHead(c.frame, head)
+	c.headEnd = len(c.frame)
+	c.frame = append(c.frame, body...)
+	c.size = len(c.frame)
 }
 
-// seal puts the number into the message.
-func (x *exchange) seal() {
-	seal(x.frame, frameCall, x.number, x.head)
-	if x.body != nil {
-		x.body.number = x.number
+// seal completes the frame, once the call has its number.
+func (c *clientCall) seal() {
+	sealCallFrame(c.frame, frameCall, c.number, c.headEnd)
+	if c.body != nil {
+		c.body.number = c.number
 	}
 }
 
-// fail ends an exchange without its answer.
-func (x *exchange) fail(err error) {
-	x.err = err
-	x.tell(err)
+// fail ends the call with an error. The connection's mutex must be held.
+func (c *clientCall) fail(err error) {
+	c.err = err
+	c.notify(err)
 }
 
-// tell wakes who waits for the outcome.
-func (x *exchange) tell(err error) {
-	if x.abandoned || x.told {
+// notify wakes the caller, unless it has left or has been woken already. The connection's mutex must be held.
+func (c *clientCall) notify(err error) {
+	if c.abandoned || c.notified {
 		return
 	}
-	x.told = true
-	x.done <- err
+	c.notified = true
+	c.outcome <- err
 }

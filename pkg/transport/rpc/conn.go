@@ -14,58 +14,121 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-var (
-	errSilent   = errors.New("the peer has been silent for 3 s")
-	errStuck    = errors.New("the peer has taken nothing for 5 s")
-	errPeerLeft = errors.New("the peer closed the connection")
+// The liveness timeouts are counted in ticks, so each can expire up to one tick early or late.
+const (
+	tick        = 500 * time.Millisecond
+	pingTicks   = 2  // A peer is pinged after 1 s of silence, at the latest.
+	silentTicks = 6  // A peer is disconnected after 3 s of silence.
+	stuckTicks  = 10 // A peer is disconnected when one write has been blocked for 5 s.
 )
 
-// violation is what a peer did that the protocol does not allow.
-type violation string
+// byeTimeout bounds the write that tells a peer why it is disconnected.
+const byeTimeout = time.Second
+
+var (
+	errSilent     = errors.New("the peer has been silent for 3 s")
+	errStuck      = errors.New("the peer has taken nothing for 5 s")
+	errPeerClosed = errors.New("the peer closed the connection")
+)
+
+// protocolError describes something that the peer did and that the protocol does not allow.
+type protocolError string
 
 // Error implements error.
-func (v violation) Error() string { return "the peer broke the protocol: " + string(v) }
+func (p protocolError) Error() string { return "the peer broke the protocol: " + string(p) }
 
-// farewell is the reason for which the peer has cut the connection.
-type farewell string
+// byeError is the reason that the peer gave for closing the connection.
+type byeError string
 
 // Error implements error.
-func (f farewell) Error() string { return "the peer cut the connection: " + string(f) }
+func (b byeError) Error() string { return "the peer cut the connection: " + string(b) }
 
-// conn is what both ends of a connection have in common. Three goroutines live
-// as long as it: the reader, which runs serve, and the two that serve starts.
+// conn is the part of a connection that is the same at both ends. [clientConn] and [serverConn] embed it, and each
+// adds a table of the calls in flight. Thousands of calls of many maps share one socket. So no call may hold up the
+// others, memory must stay bounded whatever the peer does, and a dead peer must be noticed within seconds.
+//
+// Goroutines. Three live as long as the connection. The reader (readLoop) passes each frame to the embedding type.
+// The writer (outbox.run) writes the frames that other goroutines have queued in the outbox. The keeper (keepAlive)
+// checks that the peer is alive. Any goroutine may call end, which closes the socket and so stops all three.
+//
+// Invariant. While the connection is in use, the reader waits for nothing but the next frame: not for a write, a
+// handler, a caller or memory. If it wrote its own replies, two peers with full sockets would wait for each other
+// forever. If it waited for one slow call, it would hold up all others, and would leave pings unanswered.
+//
+// Flow control. So TCP's back pressure cannot limit the calls. Instead, both ends count the calls in flight and
+// their bytes. A client waits before it exceeds [MaxInFlight] or [MaxBytesInFlight], and a server disconnects a
+// client that does not. The server ends every call with exactly one final frame, and stops counting the call before
+// it sends that. The client counts the call until that frame arrives, even if the caller has cancelled. So the
+// server's count is never above the client's. If a cancellation freed the call at once, a correct client could exceed
+// the limit at the server. A long answer is only announced, and is sent when the client has memory for it.
+//
+// Liveness. A timeout for each call cannot tell a slow handler from a dead peer, and TCP needs minutes to notice a
+// machine without power. So the keeper pings a silent peer, whose reader answers however busy the handlers are. Any
+// frame is a sign of life. The keeper ends the connection after 3 s of silence with calls in flight, or when a write
+// has been blocked for 5 s. An idle connection is not pinged. A client reacts sooner: if its ping stays unanswered
+// for half a tick, it tries a new connection (see [connSet]).
+//
+// Locks. conn has no mutex: the keeper reads only atomic counters. The embedding type guards its table with a mutex
+// of its own, and may take the outbox's mutex while it holds that, never the reverse. Neither is held during a read
+// or a write. See also "Long-lived goroutines" in docs/internals.md.
 type conn struct {
-	net      net.Conn
-	in       *bufio.Reader
-	stop     <-chan struct{} // closed when whoever owns the connection closes it
-	out      outbox
-	doubt    func()        // called while a ping is without an answer; nil at a server
-	heard    atomic.Uint64 // frames received
-	silentAt atomic.Uint64 // heard + 1 when a ping was last found without an answer
-	waiting  atomic.Int64  // requests without the beginning of an answer; 0 at a server
-	inFlight atomic.Int64  // requests without a final frame; at a server that leaves, one more
+	socket net.Conn
+	in     *bufio.Reader // used only by the reader
+	out    outbox
+	stop   <-chan struct{} // closed when the client or server that owns the connection is closed
+	// onSilence is called by the keeper at each check that finds a ping unanswered while a call awaits its answer. It
+	// is nil at a server.
+	onSilence func()
 
-	once  sync.Once
-	ended chan struct{} // closed by end
-	cause error         // why; to be read after ended
+	framesRead atomic.Uint64
+	// silentMark is framesRead + 1 as of the last call of onSilence, and 0 before the first. See isSilent.
+	silentMark atomic.Uint64
+	// inFlight counts the calls that have no final frame yet. A server that shuts down adds one, so that its keeper
+	// checks an idle client, too.
+	inFlight atomic.Int64
+	// awaited counts the calls whose answer should come promptly and has not begun. The long polls of watches are not
+	// among them. It is always 0 at a server.
+	awaited atomic.Int64
+
+	endOnce sync.Once
+	ended   chan struct{} // closed by end
+	cause   error         // why the connection ended; valid once ended is closed
 }
 
-func newConn(c net.Conn, in *bufio.Reader, stop <-chan struct{}) conn {
-	return conn{net: c, in: in, stop: stop, ended: make(chan struct{}), out: newOutbox(c)}
+// frameHandler processes a frame on the reader's goroutine, and must not block. The payload is valid only until the
+// handler returns. An error ends the connection.
+type frameHandler func(t frame.Type, payload []byte) error
+
+func newConn(socket net.Conn, in *bufio.Reader, stop <-chan struct{}) conn {
+	return conn{socket: socket, in: in, stop: stop, ended: make(chan struct{}), out: newOutbox(socket)}
 }
 
-// end gives the connection up for the reason given. The first reason stays.
+// serve runs the connection until it ends, and returns the cause. The calling goroutine becomes the reader. The writer
+// and the keeper have exited when serve returns.
+func (c *conn) serve(handle frameHandler) error {
+	var goroutines sync.WaitGroup
+	goroutines.Go(func() {
+		if err := c.out.run(); err != nil {
+			c.end(fmt.Errorf("write: %w", err))
+		}
+	})
+	goroutines.Go(c.keepAlive)
+	c.end(c.readLoop(handle))
+	goroutines.Wait()
+	return c.cause
+}
+
+// end closes the connection, and discards the frames that are still queued. Only the first cause is kept.
 func (c *conn) end(cause error) {
-	c.once.Do(func() {
+	c.endOnce.Do(func() {
 		c.cause = cause
 		close(c.ended)
 		c.out.close(false)
-		_ = c.net.Close() // it is given up either way
+		_ = c.socket.Close() // The socket is not used again, whatever Close returns.
 	})
 }
 
-// over tells whether the connection has ended.
-func (c *conn) over() bool {
+func (c *conn) hasEnded() bool {
 	select {
 	case <-c.ended:
 		return true
@@ -74,51 +137,37 @@ func (c *conn) over() bool {
 	}
 }
 
-// serve hands every frame to take until the connection ends, and tells why it
-// did. All its goroutines but those of take have ended when it returns.
-func (c *conn) serve(take func(t frame.Type, payload []byte) error) error {
-	var own sync.WaitGroup
-	own.Go(func() {
-		if err := c.out.run(); err != nil {
-			c.end(fmt.Errorf("write: %w", err))
-		}
-	})
-	own.Go(c.keep)
-	c.end(c.read(take))
-	own.Wait()
-	return c.cause
-}
-
-// read takes frames until the connection ends or the peer breaks the protocol,
-// which it is then told.
-func (c *conn) read(take func(t frame.Type, payload []byte) error) error {
+// readLoop reads and dispatches frames until that fails, and returns the error. If the peer has broken the protocol,
+// readLoop first sends it the reason.
+func (c *conn) readLoop(handle frameHandler) error {
 	var buf []byte
 	for {
-		h, payload, err := frame.ReadUpTo(c.in, buf, maxPayload)
+		header, payload, err := frame.ReadUpTo(c.in, buf, maxPayload)
 		if err == nil {
 			buf = payload
-			c.heard.Add(1)
-			err = c.dispatch(h.Type, payload, take)
+			c.framesRead.Add(1)
+			err = c.dispatch(header.Type, payload, handle)
 		}
-		switch broken, ok := errors.AsType[violation](err); {
-		case err == nil:
+		if err == nil {
 			continue
-		case ok || errors.Is(err, frame.ErrTooLong) || errors.Is(err, errGarbled):
-			if !ok {
-				broken = violation(err.Error())
-			}
-			c.bye(string(broken))
-			return broken
+		}
+		violation, violated := errors.AsType[protocolError](err)
+		if !violated && (errors.Is(err, frame.ErrTooLong) || errors.Is(err, errMalformed)) {
+			violation, violated = protocolError(err.Error()), true
+		}
+		switch {
+		case violated:
+			c.sendBye(string(violation))
+			return violation
 		case errors.Is(err, io.EOF):
-			return errPeerLeft
+			return errPeerClosed
 		}
 		return err
 	}
 }
 
-// dispatch answers the frames that concern the connection itself, and passes
-// the others on.
-func (c *conn) dispatch(t frame.Type, payload []byte, take func(t frame.Type, payload []byte) error) error {
+// dispatch processes the frames that concern the connection itself, and passes all others to handle.
+func (c *conn) dispatch(t frame.Type, payload []byte, handle frameHandler) error {
 	switch t {
 	case framePing:
 		c.out.add(frame.Append(nil, framePong, 0, nil))
@@ -126,30 +175,30 @@ func (c *conn) dispatch(t frame.Type, payload []byte, take func(t frame.Type, pa
 	case framePong:
 		return nil
 	case frameBye:
-		return farewell(payload[:min(len(payload), maxReason)])
+		return byeError(payload[:min(len(payload), maxReason)])
 	default:
-		return take(t, payload)
+		return handle(t, payload)
 	}
 }
 
-// bye tells the peer why the connection is cut, and waits a little for the
-// words to leave.
-func (c *conn) bye(reason string) {
+// sendBye sends the reason for which the connection is about to be closed. It waits until the writer has written all
+// queued frames, but at most for byeTimeout.
+func (c *conn) sendBye(reason string) {
 	c.out.add(frame.Append(nil, frameBye, 0, []byte(reason)))
-	_ = c.net.SetWriteDeadline(time.Now().Add(farewellWait)) // an error shows at the write
+	_ = c.socket.SetWriteDeadline(time.Now().Add(byeTimeout)) // If this fails, so does the write.
 	c.out.close(true)
-	<-c.out.over // at the latest when that has passed
+	<-c.out.stopped
 }
 
-// keep ends the connection when its owner does. It watches over one on which
-// something is in flight: it asks a silent peer for a sign of life, and gives up
-// one that has none. A client looks every half tick while it has calls.
-func (c *conn) keep() {
-	w := watch{active: true}
+// keepAlive is the keeper's loop. It ends the connection when the peer fails a liveness check, or when stop is closed.
+// It checks once a tick. A client checks twice as often while it receives frames or awaits answers, because it can
+// move further calls to another connection.
+func (c *conn) keepAlive() {
+	state := liveness{active: true}
 	for {
-		halves := 2
-		if c.doubt != nil && (w.active || c.waiting.Load() > 0) {
-			halves = 1
+		halfTicks := 2
+		if c.onSilence != nil && (state.active || c.awaited.Load() > 0) {
+			halfTicks = 1
 		}
 		select {
 		case <-c.ended:
@@ -157,53 +206,62 @@ func (c *conn) keep() {
 		case <-c.stop:
 			c.end(ErrClosed)
 			return
-		case <-time.After(wake.Until(time.Duration(halves) * tick / 2)):
+		case <-time.After(wake.Until(time.Duration(halfTicks) * tick / 2)):
 		}
-		if err := w.beat(c, halves); err != nil {
+		if err := state.check(c, halfTicks); err != nil {
 			c.end(err)
 			return
 		}
 	}
 }
 
-// watch is what keep remembers from tick to tick.
-type watch struct {
-	heard, steps  uint64
-	silent, stuck int  // half ticks
-	pinged        bool // since something was heard
-	active        bool // something was heard since the last beat
+// liveness is what the keeper remembers from one check to the next. It counts checks instead of reading the clock.
+// So a process that was frozen does not take its own pause for the silence of its peer.
+type liveness struct {
+	framesRead      uint64 // conn.framesRead at the last check
+	writeProgress   uint64 // outbox.progress at the last check
+	silentHalfTicks int    // for how long calls have been in flight and no frame has arrived
+	stuckHalfTicks  int    // for how long the same write has been blocked
+	pinged          bool   // a ping was sent during the present silence
+	active          bool   // a frame arrived between the last two checks
 }
 
-// beat judges the time since the last one, in half ticks.
-func (w *watch) beat(c *conn, halves int) error {
-	heard := c.heard.Load()
-	w.active = heard != w.heard
-	if w.active || c.inFlight.Load() == 0 {
-		w.heard, w.silent, w.pinged = heard, 0, false
+// check accounts for the half ticks since the last check, and pings a silent peer. It returns an error if the
+// connection must end.
+func (l *liveness) check(c *conn, halfTicks int) error {
+	framesRead := c.framesRead.Load()
+	l.active = framesRead != l.framesRead
+	if l.active || c.inFlight.Load() == 0 {
+		l.framesRead, l.silentHalfTicks, l.pinged = framesRead, 0, false
 	} else {
-		w.silent += halves
+		l.silentHalfTicks += halfTicks
 	}
-	if steps := c.out.steps.Load(); steps != w.steps || steps%2 == 0 {
-		w.steps, w.stuck = steps, 0
+
+	progress := c.out.progress.Load()
+	writing := progress%2 == 1
+	if writing && progress == l.writeProgress {
+		l.stuckHalfTicks += halfTicks
 	} else {
-		w.stuck += halves
+		l.writeProgress, l.stuckHalfTicks = progress, 0
 	}
-	waiting := c.waiting.Load() > 0
+
+	awaiting := c.awaited.Load() > 0
 	switch {
-	case w.stuck >= 2*stuckTicks:
+	case l.stuckHalfTicks >= 2*stuckTicks:
 		return errStuck
-	case w.silent >= 2*silentTicks:
+	case l.silentHalfTicks >= 2*silentTicks:
 		return errSilent
-	case w.silent >= 2*pingTicks || w.silent > 0 && waiting:
-		if w.pinged && waiting {
-			c.silentAt.Store(w.heard + 1)
-			c.doubt()
+	case l.silentHalfTicks >= 2*pingTicks || (l.silentHalfTicks > 0 && awaiting):
+		if l.pinged && awaiting {
+			c.silentMark.Store(l.framesRead + 1)
+			c.onSilence()
 		}
 		c.out.add(frame.Append(nil, framePing, 0, nil))
-		w.pinged = true
+		l.pinged = true
 	}
 	return nil
 }
 
-// isSilent tells whether nothing has arrived since a ping was left without an answer.
-func (c *conn) isSilent() bool { return c.silentAt.Load() == c.heard.Load()+1 }
+// isSilent reports whether the keeper has found a ping unanswered, and no frame has arrived since. The next frame makes
+// it false by raising framesRead, so the reader has no flag to clear.
+func (c *conn) isSilent() bool { return c.silentMark.Load() == c.framesRead.Load()+1 }

@@ -31,9 +31,9 @@ func within(t *testing.T, ticks int, start time.Time) {
 }
 
 func TestSilentServerIsGivenUp(t *testing.T) {
-	playServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, s *scene) {
+	playServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, f *fixture) {
 		start := time.Now()
-		err := s.Serves(t.Context())
+		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, errSilent)
 		within(t, silentTicks, start)
@@ -41,28 +41,28 @@ func TestSilentServerIsGivenUp(t *testing.T) {
 }
 
 func TestServerWithoutPowerIsNoticed(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.wait()
-		time.AfterFunc(100*time.Millisecond, func() { s.net.PowerOff("b") })
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.wait()
+		time.AfterFunc(100*time.Millisecond, func() { f.net.PowerOff("b") })
 		start := time.Now()
-		require.ErrorIs(t, s.put(t.Context(), "k", "v"), errSilent)
+		require.ErrorIs(t, f.put(t.Context(), "k", "v"), errSilent)
 		within(t, silentTicks, start)
 	})
 }
 
 // A call that takes long is no reason to give the server up: it answers pings.
 func TestBusyServerIsWaitedFor(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
-		require.NoError(t, s.Serves(t.Context()))
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
+		require.NoError(t, f.Serves(t.Context()))
 	})
 }
 
 func TestSilentClientIsGivenUp(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		ended := s.service.wait()
+	play(t, func(t *testing.T, f *fixture) {
+		ended := f.service.wait()
 		text := txnText(writing("k", "v"))
-		s.peer().write(callFrame(1, methodTxn, text, len(text)))
+		f.peer().write(callFrame(1, methodTxn, text, len(text)))
 		start := time.Now()
 		require.ErrorIs(t, <-ended, context.Canceled)
 		within(t, silentTicks, start)
@@ -71,11 +71,11 @@ func TestSilentClientIsGivenUp(t *testing.T) {
 
 // A client that talks but does not read is cut.
 func TestStuckClientIsGivenUp(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: pattern(maxPart - 1000)}}, nil
 		}
-		p, text := s.peer(), txnText(&kv.Txn{})
+		p, text := f.peer(), txnText(&kv.Txn{})
 		for i := range uint64(100) {
 			p.write(callFrame(i, methodTxn, text, len(text)))
 		}
@@ -91,26 +91,26 @@ func TestStuckClientIsGivenUp(t *testing.T) {
 }
 
 func TestNothingIsSaidOnAnIdleConnection(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		require.NoError(t, s.Serves(t.Context()))
-		heard := s.slots[0].conn.heard.Load()
+	play(t, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.Serves(t.Context()))
+		heard := f.slots[0].conn.framesRead.Load()
 		time.Sleep(time.Minute)
-		require.Equal(t, heard, s.slots[0].conn.heard.Load())
-		require.NoError(t, s.Serves(t.Context()))
-		require.Equal(t, 1, s.net.Open(), "and it is still there")
+		require.Equal(t, heard, f.slots[0].conn.framesRead.Load())
+		require.NoError(t, f.Serves(t.Context()))
+		require.Equal(t, 1, f.net.Open(), "and it is still there")
 	})
 }
 
 // A large call on a slow line lets small ones pass.
 func TestLargeCallHoldsUpNobody(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		require.NoError(t, s.Serves(t.Context()))
-		s.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
-		large := s.under("k", pattern(kv.MaxValue))
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		require.NoError(t, f.Serves(t.Context()))
+		f.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
+		large := f.under("k", pattern(kv.MaxValue))
 		time.Sleep(100 * time.Millisecond)
 		start := time.Now()
-		require.NoError(t, s.Serves(t.Context()))
+		require.NoError(t, f.Serves(t.Context()))
 		require.Less(t, time.Since(start), 700*time.Millisecond, "not behind 1 MiB, which takes a second")
 		require.NoError(t, <-large)
 		require.GreaterOrEqual(t, time.Since(start), 800*time.Millisecond)
@@ -118,63 +118,63 @@ func TestLargeCallHoldsUpNobody(t *testing.T) {
 }
 
 func TestCallsBeyondTheBoundWait(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			<-release
 			return &kv.TxnResult{}, nil
 		}
-		s.connect(1)
+		f.connect(1)
 		var wait sync.WaitGroup
 		for range MaxInFlight {
-			wait.Go(func() { require.NoError(t, s.put(t.Context(), "k", "v")) })
+			wait.Go(func() { require.NoError(t, f.put(t.Context(), "k", "v")) })
 		}
 		synctest.Wait()
-		err := s.put(limited(t, time.Second), "k", "v")
+		err := f.put(limited(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "8192 requests are in flight")
-		waits := s.under("k", "v")
+		waits := f.under("k", "v")
 		synctest.Wait()
 		close(release)
 		wait.Wait()
 		require.NoError(t, <-waits)
-		require.True(t, s.settled())
+		require.True(t, f.settled())
 	})
 }
 
 func TestBytesBeyondTheBoundWait(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		require.NoError(t, s.Serves(t.Context()))
-		conn := s.slots[0].conn
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		require.NoError(t, f.Serves(t.Context()))
+		conn := f.slots[0].conn
 		hold := func(bytes int) {
 			conn.mu.Lock()
 			defer conn.mu.Unlock()
-			conn.held += bytes
-			conn.callIn()
+			conn.bytesInFlight += bytes
+			conn.wakeWaiters()
 		}
-		hold(MaxHeld)
-		require.ErrorIs(t, s.put(limited(t, time.Second), "k", "v"), ErrNotSent)
-		under := s.under("k", "v")
+		hold(MaxBytesInFlight)
+		require.ErrorIs(t, f.put(limited(t, time.Second), "k", "v"), ErrNotSent)
+		under := f.under("k", "v")
 		synctest.Wait()
 		require.Empty(t, under)
-		hold(-MaxHeld)
+		hold(-MaxBytesInFlight)
 		require.NoError(t, <-under)
 	})
 }
 
 // Where the server's memory is taken, large calls are refused unread, and small ones go on.
 func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		const most = sceneBudget * 3 / 4 // that large requests may take
-		other := s.memory.Memory()
+	play(t, func(t *testing.T, f *fixture) {
+		const most = fixtureBudget * 3 / 4 // that large requests may take
+		other := f.memory.Memory()
 		require.True(t, other.TryAcquire(t.Context(), most))
-		err := s.put(t.Context(), "k", pattern(kv.MaxValue))
+		err := f.put(t.Context(), "k", pattern(kv.MaxValue))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "take all the memory")
-		require.NoError(t, s.put(t.Context(), "k", "v"))
+		require.NoError(t, f.put(t.Context(), "k", "v"))
 		other.Release()
-		require.NoError(t, s.put(t.Context(), "k", pattern(kv.MaxValue)))
+		require.NoError(t, f.put(t.Context(), "k", pattern(kv.MaxValue)))
 	})
 }
 
@@ -189,7 +189,7 @@ func calls(n, size int) (frames []byte) {
 func TestClientsThatBreakTheProtocol(t *testing.T) {
 	more := func(text string) []byte { return appendPart(nil, frameMore, 1, []byte(text)) }
 	garbled := calls(1, 3)
-	garbled[headAt+1] = 0xff
+	garbled[headOffset+1] = 0xff
 	for name, tc := range map[string]struct {
 		frames []byte
 		why    string
@@ -206,8 +206,8 @@ func TestClientsThatBreakTheProtocol(t *testing.T) {
 		"empty part": {append(calls(1, 3), more("")...), "longer than announced"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
-				p := s.peer()
+			play(t, func(t *testing.T, f *fixture) {
+				p := f.peer()
 				p.write(tc.frames)
 				got, payload := p.read()
 				require.Equal(t, frameBye, got)
@@ -222,16 +222,16 @@ func TestClientsThatBreakTheProtocol(t *testing.T) {
 
 // A part after the last one must not start the call again, nor give its memory back again.
 func TestClientThatRepeatsTheLastPart(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		started, end := 0, make(chan struct{})
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			started++
 			<-end
 			return &kv.TxnResult{}, nil
 		}
 		text := txnText(writing("k", pattern(1000)))
 		last := appendPart(nil, frameMore, 1, []byte(text[10:]))
-		p := s.peer()
+		p := f.peer()
 		p.write(callFrame(1, methodTxn, text, 10))
 		p.write(last)
 		synctest.Wait()
@@ -242,38 +242,38 @@ func TestClientThatRepeatsTheLastPart(t *testing.T) {
 		require.Equal(t, frameLast, got)
 		synctest.Wait()
 		require.Equal(t, 1, started)
-		require.Zero(t, s.memory.Used())
+		require.Zero(t, f.memory.Used())
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // What is only announced takes no memory, and is bounded for each connection.
 func TestClientThatAnnouncesTooMuch(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		p := s.peer()
-		p.write(calls(MaxHeld/MaxMessage, MaxMessage))
+	play(t, func(t *testing.T, f *fixture) {
+		p := f.peer()
+		p.write(calls(MaxBytesInFlight/MaxCall, MaxCall))
 		synctest.Wait()
-		require.Zero(t, s.memory.Used())
-		p.write(callFrame(99, methodTxn, pattern(MaxMessage), 0))
+		require.Zero(t, f.memory.Used())
+		p.write(callFrame(99, methodTxn, pattern(MaxCall), 0))
 		got, payload := p.read()
 		require.Equal(t, frameBye, got)
 		require.Contains(t, string(payload), "too large together")
-		require.NoError(t, s.put(t.Context(), "k", "v"), "others go on")
+		require.NoError(t, f.put(t.Context(), "k", "v"), "others go on")
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // A client that answers, but never sends the rest of its calls, loses their memory.
 func TestClientThatNeverSendsTheRest(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		p := s.peer()
+	play(t, func(t *testing.T, f *fixture) {
+		p := f.peer()
 		const sent = maxPart / 2
 		for i := range uint64(3) {
 			p.write(callFrame(i, methodTxn, pattern(kv.MaxValue), 0))
 			p.write(appendPart(nil, frameMore, i, []byte(pattern(sent))))
 		}
 		synctest.Wait()
-		require.EqualValues(t, 3*sent, s.memory.Used())
+		require.EqualValues(t, 3*sent, f.memory.Used())
 		start := time.Now()
 		for refused := 0; refused < 3; {
 			switch got, payload := p.read(); got {
@@ -285,7 +285,7 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			}
 		}
 		require.Less(t, time.Since(start), 30*time.Second)
-		require.Zero(t, s.memory.Used())
+		require.Zero(t, f.memory.Used())
 		p.write(appendPart(nil, frameMore, 1, []byte("late"))) // is ignored
 		text := txnText(writing("k", "v"))
 		p.write(callFrame(9, methodTxn, text, len(text)))
@@ -296,8 +296,8 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 }
 
 func TestCallThatCannotBeRead(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		p := s.peer()
+	play(t, func(t *testing.T, f *fixture) {
+		p := f.peer()
 		for i, m := range []Method{methodRange, methodTxn, methodWatch, 99} {
 			p.write(callFrame(uint64(i), m, "\xff", 1))
 			got, payload := p.read()
@@ -341,13 +341,13 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 						told <- string(payload)
 					}
 				}
-			}, func(t *testing.T, s *scene) {
+			}, func(t *testing.T, f *fixture) {
 				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
-					all := s.own.Memory()
-					all.ForceAcquire(t.Context(), sceneBudget)
+					all := f.own.Memory()
+					all.ForceAcquire(t.Context(), fixtureBudget)
 					time.AfterFunc(time.Millisecond, all.Release)
 				}
-				_, err := s.Txn(t.Context(), &kv.Txn{})
+				_, err := f.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, err, ErrLost)
 				require.ErrorContains(t, err, tc.why)
 				time.Sleep(time.Second) // the server reads the reason before the client closes the connection
@@ -370,8 +370,8 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 			playServer(t, func(conn net.Conn, in *bufio.Reader) {
 				_, _ = conn.Write(appendPart(nil, frameLast, numberOf(in), []byte(answer)))
 				_, _ = io.Copy(io.Discard, in)
-			}, func(t *testing.T, s *scene) {
-				_, txn := s.Txn(t.Context(), &kv.Txn{})
+			}, func(t *testing.T, f *fixture) {
+				_, txn := f.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, txn, ErrLost)
 				require.ErrorContains(t, txn, fmt.Sprintf("from %s: the answer cannot be read", address))
 			})
@@ -389,7 +389,7 @@ func FuzzServer(f *testing.F) {
 	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameCancel, 1, nil)...))
 	f.Add(appendPart(frame.Append(nil, framePing, 0, nil), frameVoid, 1, nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		play(t, func(t *testing.T, s *scene) {
+		play(t, func(t *testing.T, s *fixture) {
 			s.follow()
 			p := s.peer()
 			_, _ = p.conn.Write(b) // the server may have cut the connection
@@ -406,12 +406,12 @@ func FuzzClient(f *testing.F) {
 	f.Add(append(append(longFrame(1, 7), okFrame(framePart, 1, "\x03\x00")...), appendPart(nil, frameLast, 1, []byte("\x05\x01\x01"))...))
 	f.Add(append(longFrame(1, 9), reasonFrame(frameAbort, 1, "no")...))
 	f.Add(reasonFrame(frameRefuse, 1, "no"))
-	f.Add(frame.Append(frame.Append(nil, frameLeave, 0, nil), frameBye, 0, []byte("enough")))
+	f.Add(frame.Append(frame.Append(nil, frameGoAway, 0, nil), frameBye, 0, []byte("enough")))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		playServer(t, func(conn net.Conn, in *bufio.Reader) {
 			numberOf(in)
 			_, _ = conn.Write(b)
-		}, func(t *testing.T, s *scene) {
+		}, func(t *testing.T, s *fixture) {
 			_, err := s.Txn(t.Context(), &kv.Txn{})
 			requireOutcome(t, err)
 			res, err := s.all()

@@ -13,264 +13,310 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// One request may hold up all others on its connection: its packets are lost because they are too
-// large for the way, or a firewall has forgotten the connection. So a client whose peer answers no
-// ping asks on a new connection. If that is answered, all further requests go there. What is under
-// way stays on the old one: sent again at once, it would hold up the new one, too. For a while, large
-// calls and small ones then have connections of their own.
-
 const (
-	// questionPause is the least time between two questions on new connections.
-	questionPause = time.Second
-	// needlessPause is the same after a question about a peer that was only slow.
-	needlessPause = 10 * time.Second
-	// apartFor is how long large calls are kept apart from small ones after a connection was silent.
-	apartFor = time.Minute
-	// smallCall is the most bytes of a small call. With what belongs to it, it fits into one packet on
-	// any usual path.
-	smallCall = 1 << 10
+	// redialDelay is the least time from a failed dial to the next one of the same slot. All calls of that time wait
+	// for the same dial. A dead process refuses so quickly that each map would otherwise dial it by itself.
+	redialDelay = 10 * time.Millisecond
+	// extraConnDelay is how old a connection must be before another one is added. One is enough for a short use.
+	extraConnDelay = time.Second
+	// extraRedialDelay is the least time from a failed dial to the next one while another connection works.
+	extraRedialDelay = time.Second
+
+	// replaceInterval is the least time between two attempts to replace a silent connection.
+	replaceInterval = time.Second
+	// needlessReplaceInterval is used instead after an attempt which showed that the peer was only slow.
+	needlessReplaceInterval = 10 * time.Second
+	// separationPeriod is how long large and small calls use different connections after one was replaced.
+	separationPeriod = time.Minute
+	// maxSmallCall is the size in bytes up to which a call is small. With all headers it fits into one packet on any
+	// usual network path.
+	maxSmallCall = 1 << 10
 )
 
-// doubt asks the peer of a silent connection on a new one, unless a new one is being made.
-func (l *link) doubt(silent *clientConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var place *slot
-	for i := range l.slots {
-		s := &l.slots[i]
-		if s.dialing != nil {
-			return
-		}
-		if s.conn == silent {
-			place = s
-		}
-	}
-	if place == nil || l.closed || time.Now().Before(l.nextQuestion) {
-		return
-	}
-	l.nextQuestion = time.Now().Add(questionPause)
-	l.dial(place)
-}
-
-func (l *link) isApart() bool { return !l.apart.IsZero() && time.Now().Before(l.apart) }
-
-// slotsFor returns the places of the connections for a call with so many bytes. mu is held.
-func (l *link) slotsFor(size int) []slot {
-	switch {
-	case len(l.slots) == 1 || !l.isApart():
-		return l.slots
-	case size > smallCall:
-		return l.slots[1:]
-	}
-	return l.slots[:1]
-}
-
-// place takes in the outcome of a dial. It returns the connections that are to begin no more calls.
-func (l *link) place(s *slot, conn *clientConn, err error) (leaving []*clientConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	silent := slices.ContainsFunc(l.slots, func(s slot) bool { return s.conn != nil && s.conn.isSilent() })
-	s.dialing = nil
-	switch {
-	case err != nil:
-		s.failed = time.Now()
-		return nil
-	case silent:
-		known := l.isApart() // else those that are idle may be silent, too
-		l.apart = time.Now().Add(apartFor)
-		for i := range l.slots {
-			if old := l.slots[i].conn; old != nil && (!known || old.isSilent() || s == &l.slots[i]) {
-				old.passed.Store(true)
-				leaving = append(leaving, old)
-				l.slots[i].conn = nil
-			}
-		}
-	case s.conn != nil && !s.conn.over():
-		l.nextQuestion = time.Now().Add(needlessPause)
-		return []*clientConn{conn}
-	}
-	s.conn = conn
-	return leaving
-}
-
-// link is a few connections to one process. It makes them when they are needed, and again when they broke.
-type link struct {
+// connSet is a few connections to one process, each in a slot. It dials them when they are needed, and again after they
+// have failed. A call goes to the connection with the fewest calls in flight.
+//
+// A connection can fall silent although the server is alive. A firewall may have forgotten it. Or the network may drop
+// the large packets of one call, which then holds up all calls behind it. Waiting for the keeper to end the connection
+// would stall them for 3 s. So as soon as a ping is unanswered, the set dials a new connection:
+//
+//   - If the dial fails, the old connection stays in use.
+//   - If the old connection has received a frame meanwhile, the peer was only slow. The new connection is closed.
+//   - Otherwise further calls use the new connection. The calls in flight stay on the old one, until it recovers or
+//     ends: sent again at once, a large one would stall the new connection, too. For the same reason, large and small
+//     calls use different connections for the next minute.
+//
+// Each connection has a goroutine that dials it and then becomes its reader. The set's mutex is never held together
+// with the mutex of a connection, nor during a dial.
+type connSet struct {
 	options   ClientOptions
-	exchanges sync.Pool // of *exchange that nobody refers to
+	freeCalls sync.Pool // of *clientCall
 
-	context context.Context // ends with close
-	cancel  context.CancelFunc
-	wait    sync.WaitGroup // connections and dials
+	ctx        context.Context // cancelled by close
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup // one for each dial and its connection
 
-	mu           sync.Mutex // guards the fields below
-	slots        []slot
-	closed       bool
-	nextQuestion time.Time // not before
-	apart        time.Time // until then, large calls have connections of their own; zero: none was silent
+	mu               sync.Mutex // guards the fields below
+	slots            []slot
+	closed           bool
+	replaceNotBefore time.Time // the earliest time for the next attempt to replace a silent connection
+	separateUntil    time.Time // the end of the separation of large and small calls; zero if there never was one
 }
 
-// slot is the place of one connection.
+// slot holds one connection that takes new calls. A connection that only finishes its calls is in no slot.
 type slot struct {
-	conn    *clientConn // nil: none, or one that takes no more requests
-	dialing *dialing    // nil: nobody dials. There may be a conn that is silent
-	failed  time.Time   // the last dial that failed
+	conn     *clientConn  // nil if there is none
+	dial     *pendingDial // nil if there is none; if conn is set too, the dial is to replace it
+	failedAt time.Time    // when the last dial failed
 }
 
-// dialing is a dial that requests may wait for.
-type dialing struct {
+// pendingDial is a dial that calls can wait for.
+type pendingDial struct {
 	done chan struct{}
-	err  error // to be read after done
+	err  error // valid once done is closed
 }
 
-func newLink(o ClientOptions) *link {
+func newConnSet(o ClientOptions) *connSet {
 	if o.Conns <= 0 {
 		o.Conns = defaultConns
 	}
 	if o.DialTimeout <= 0 {
-		o.DialTimeout = defaultDial
+		o.DialTimeout = defaultDialTimeout
 	}
-	l := &link{options: o, slots: make([]slot, o.Conns)}
-	l.context, l.cancel = context.WithCancel(context.Background())
-	return l
+	c := &connSet{options: o, slots: make([]slot, o.Conns)}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c
 }
 
-// close ends the connections and every call on them, and waits until nothing of them is left.
-func (l *link) close() {
-	l.mu.Lock()
-	l.closed = true
-	l.mu.Unlock()
-	l.cancel()
-	l.wait.Wait()
+// close ends the connections and all calls on them, and waits for their goroutines.
+func (c *connSet) close() {
+	c.mu.Lock()
+	c.closed = true
+	c.mu.Unlock()
+	c.cancel()
+	c.goroutines.Wait()
 }
 
-// carry is [Client.do] on these connections.
-func (l *link) carry(ctx context.Context, q *call) (reply, error) {
-	// A connection may end before a call has been put on it.
-	for range len(l.slots) + 1 {
-		conn, err := l.pick(ctx, q)
+// roundTrip sends a call on one of the connections, and returns the answer. Every error wraps ErrNotSent or ErrLost,
+// and also the error of ctx if that was the cause.
+func (c *connSet) roundTrip(ctx context.Context, spec *callSpec) (answer, error) {
+	// A connection may stop taking calls just after it was chosen. Nothing was sent then, so another one is tried.
+	for range len(c.slots) + 1 {
+		conn, err := c.awaitConn(ctx, spec)
 		if err != nil {
-			return reply{}, l.notSent(err)
+			return answer{}, c.notSentError(err)
 		}
-		res, err := conn.do(ctx, q)
-		if !errors.Is(err, errMoved) {
-			return res, err
+		ans, err := conn.roundTrip(ctx, spec)
+		if !errors.Is(err, errDraining) {
+			return ans, err
 		}
 	}
-	return reply{}, l.notSent(errMoved)
+	return answer{}, c.notSentError(errDraining)
 }
 
-func (l *link) notSent(err error) error {
-	return fmt.Errorf("%w to %s: %w", ErrNotSent, l.options.Address, err)
+func (c *connSet) notSentError(cause error) error {
+	return fmt.Errorf("%w to %s: %w", ErrNotSent, c.options.Address, cause)
 }
 
-// pick returns the connection with the fewest requests in flight, and sees to
-// it that all are made once one does not suffice.
-func (l *link) pick(ctx context.Context, q *call) (*clientConn, error) {
+func (c *connSet) lostError(cause error) error {
+	return fmt.Errorf("%w from %s: %w", ErrLost, c.options.Address, cause)
+}
+
+// awaitConn returns a connection for a call. If there is none, it waits for a dial.
+func (c *connSet) awaitConn(ctx context.Context, spec *callSpec) (*clientConn, error) {
 	for {
-		conn, dialing, err := l.choose(ctx, q.size)
+		conn, dial, err := c.choose(ctx, spec.size)
 		if conn != nil || err != nil {
 			return conn, err
 		}
 		select {
-		case <-dialing.done:
-			if dialing.err != nil {
-				return nil, dialing.err
+		case <-dial.done:
+			if dial.err != nil {
+				return nil, dial.err
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-q.left:
+		case <-spec.clientClosed:
 			return nil, ErrClosed
 		}
 	}
 }
 
-// choose returns a connection for a call with so many bytes, or a dial to wait for.
-func (l *link) choose(ctx context.Context, size int) (*clientConn, *dialing, error) {
+// choose returns the least busy connection for a call of size bytes, or else a dial to wait for. If even that
+// connection is busy, choose starts to dial another one for later calls.
+func (c *connSet) choose(ctx context.Context, size int) (*clientConn, *pendingDial, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, nil, err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
 		return nil, nil, ErrClosed
 	}
 	var best *clientConn
-	var empty, dials *slot
-	slots := l.slotsFor(size)
+	var empty, dialing *slot
+	slots := c.slotsFor(size)
 	for i := range slots {
 		switch s := &slots[i]; {
-		case s.conn != nil && !s.conn.over():
+		case s.conn != nil && !s.conn.hasEnded():
 			if best == nil || s.conn.inFlight.Load() < best.inFlight.Load() {
 				best = s.conn
 			}
-		case s.dialing != nil:
-			dials = s
+		case s.dial != nil:
+			dialing = s
 		default:
 			empty = cmp.Or(empty, s)
 		}
 	}
-	switch {
-	case best == nil && dials == nil:
-		dials = empty
-		l.dial(empty)
-	case best != nil && empty != nil && best.inFlight.Load() > 0 && time.Since(empty.failed) > redialAfter && time.Since(best.made) > moreAfter:
-		l.dial(empty) // no call waits for it
+	if best == nil {
+		if dialing == nil {
+			dialing = empty
+			c.startDial(dialing)
+		}
+		return nil, dialing.dial, nil
 	}
-	if best != nil {
-		return best, nil, nil
+	if empty != nil && best.inFlight.Load() > 0 &&
+		time.Since(empty.failedAt) > extraRedialDelay && time.Since(best.createdAt) > extraConnDelay {
+		c.startDial(empty)
 	}
-	return nil, dials.dialing, nil
+	return best, nil, nil
 }
 
-// dial makes a connection for the slot. mu is held.
-func (l *link) dial(s *slot) {
-	d := &dialing{done: make(chan struct{})}
-	s.dialing = d
-	pause := time.Until(s.failed.Add(dialPause))
-	l.wait.Go(func() {
-		conn, err := l.connect(pause)
-		for _, old := range l.place(s, conn, err) {
-			old.leave()
+// slotsFor returns the slots that a call of size bytes may use. mu must be held.
+func (c *connSet) slotsFor(size int) []slot {
+	switch {
+	case len(c.slots) == 1 || !c.separatesBySize():
+		return c.slots
+	case size > maxSmallCall:
+		return c.slots[1:]
+	}
+	return c.slots[:1]
+}
+
+// separatesBySize reports whether the first slot is reserved for small calls now. mu must be held.
+func (c *connSet) separatesBySize() bool {
+	return !c.separateUntil.IsZero() && time.Now().Before(c.separateUntil)
+}
+
+// startDial starts the goroutine that dials a connection for s, and then runs it. mu must be held.
+func (c *connSet) startDial(s *slot) {
+	dial := &pendingDial{done: make(chan struct{})}
+	s.dial = dial
+	delay := time.Until(s.failedAt.Add(redialDelay))
+	c.goroutines.Go(func() {
+		conn, err := c.connect(delay)
+		for _, retired := range c.finishDial(s, conn, err) {
+			retired.drain()
 		}
-		d.err = err
-		close(d.done)
+		dial.err = err
+		close(dial.done)
 		if err == nil {
 			conn.run()
-			l.vacate(conn)
+			c.vacate(conn)
 		}
 	})
 }
 
-// connect makes a connection after a pause.
-func (l *link) connect(pause time.Duration) (*clientConn, error) {
-	if pause > 0 && wake.Sleep(l.context, pause) != nil {
+// connect waits for delay, and then dials and upgrades a connection.
+func (c *connSet) connect(delay time.Duration) (*clientConn, error) {
+	if delay > 0 && wake.Sleep(c.ctx, delay) != nil {
 		return nil, ErrClosed
 	}
-	ctx, cancel := context.WithTimeout(l.context, l.options.DialTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, c.options.DialTimeout)
 	defer cancel()
 	authorization := ""
-	if l.options.Authorization != nil {
-		authorization = l.options.Authorization()
+	if c.options.Authorization != nil {
+		authorization = c.options.Authorization()
 	}
-	conn, in, err := frame.DialAs(ctx, l.options.Dial, authorization, l.options.Address, Path, Protocol)
+	socket, in, err := frame.DialAs(ctx, c.options.Dial, authorization, c.options.Address, Path, Protocol)
 	if err != nil {
-		if l.context.Err() != nil {
+		if c.ctx.Err() != nil {
 			err = ErrClosed
 		}
 		return nil, fmt.Errorf("connect: %w", err)
 	}
-	made := &clientConn{client: l, made: time.Now(), conn: newConn(conn, in, l.context.Done()), exchanges: map[uint64]*exchange{}}
-	made.doubt = func() { l.doubt(made) }
-	return made, nil
+	return newClientConn(c, socket, in), nil
 }
 
-// vacate takes a connection that takes no more requests out of its slot.
-func (l *link) vacate(conn *clientConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range l.slots {
-		if l.slots[i].conn == conn {
-			l.slots[i].conn = nil
+// finishDial records the result of the dial for s. It returns the connections that must take no more calls. These are
+// the old ones if one of them is still silent, or the new one if it is not needed.
+func (c *connSet) finishDial(s *slot, conn *clientConn, err error) (retired []*clientConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	anySilent := slices.ContainsFunc(c.slots, func(s slot) bool { return s.conn != nil && s.conn.isSilent() })
+	s.dial = nil
+	switch {
+	case err != nil:
+		s.failedAt = time.Now()
+		return nil
+	case anySilent:
+		// The first time, all connections are replaced: an idle one may be broken too, and has not been pinged.
+		replaceAll := !c.separatesBySize()
+		c.separateUntil = time.Now().Add(separationPeriod)
+		for i := range c.slots {
+			old := c.slots[i].conn
+			if old != nil && (replaceAll || old.isSilent() || s == &c.slots[i]) {
+				old.replaced.Store(true)
+				retired = append(retired, old)
+				c.slots[i].conn = nil
+			}
 		}
+	case s.conn != nil && !s.conn.hasEnded():
+		c.replaceNotBefore = time.Now().Add(needlessReplaceInterval)
+		return []*clientConn{conn}
+	}
+	s.conn = conn
+	return retired
+}
+
+// replaceSilent starts to dial a replacement for a silent connection. It does nothing if any dial is in progress, or
+// if the last attempt was too recent.
+func (c *connSet) replaceSilent(silent *clientConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var silentSlot *slot
+	for i := range c.slots {
+		s := &c.slots[i]
+		if s.dial != nil {
+			return
+		}
+		if s.conn == silent {
+			silentSlot = s
+		}
+	}
+	if silentSlot == nil || c.closed || time.Now().Before(c.replaceNotBefore) {
+		return
+	}
+	c.replaceNotBefore = time.Now().Add(replaceInterval)
+	c.startDial(silentSlot)
+}
+
+// vacate removes a connection from its slot, if it is still in one.
+func (c *connSet) vacate(conn *clientConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range c.slots {
+		if c.slots[i].conn == conn {
+			c.slots[i].conn = nil
+		}
+	}
+}
+
+// newCall returns an empty clientCall. It reuses the channel and the buffer of an earlier one if it can.
+func (c *connSet) newCall() *clientCall {
+	call, ok := c.freeCalls.Get().(*clientCall)
+	if !ok {
+		return &clientCall{outcome: make(chan error, 1)}
+	}
+	*call = clientCall{outcome: call.outcome, frame: call.frame}
+	return call
+}
+
+// recycle keeps a call for newCall. No other goroutine may refer to the call any more.
+func (c *connSet) recycle(call *clientCall) {
+	call.answer.Reset()
+	call.body = nil
+	if cap(call.frame) <= 2*maxInlineCall {
+		c.freeCalls.Put(call)
 	}
 }

@@ -46,9 +46,9 @@ func (c *narrowConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// through gives the scene clients whose connections are narrow.
-func (s *scene) through(clients int) (*narrow, []*Client) {
-	n := &narrow{dial: s.net.Host("a").Dial}
+// through gives the fixture clients whose connections are narrow.
+func (f *fixture) through(clients int) (*narrow, []*Client) {
+	n := &narrow{dial: f.net.Host("a").Dial}
 	all := make([]*Client, clients)
 	pool := new(Pool)
 	for i := range all {
@@ -59,8 +59,8 @@ func (s *scene) through(clients int) (*narrow, []*Client) {
 
 // One request that does not get through holds up no others for long, and is not sent again.
 func TestSilentConnectionIsLeft(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		n, clients := s.through(1)
+	play(t, func(t *testing.T, f *fixture) {
+		n, clients := f.through(1)
 		c := clients[0]
 		defer c.Close()
 		require.NoError(t, put(t.Context(), c, "a", "1"))
@@ -77,7 +77,7 @@ func TestSilentConnectionIsLeft(t *testing.T) {
 		require.Empty(t, stuck)
 		err := <-stuck
 		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, ErrLeft)
+		require.ErrorIs(t, err, ErrConnReplaced)
 		within(t, silentTicks, start)
 		require.EqualValues(t, 2, n.dials.Load())
 	})
@@ -85,11 +85,11 @@ func TestSilentConnectionIsLeft(t *testing.T) {
 
 // After that, what is too large for the path holds up no small calls at all.
 func TestLargeCallsAreKeptApart(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		n, clients := s.through(1)
+	play(t, func(t *testing.T, f *fixture) {
+		n, clients := f.through(1)
 		c := clients[0]
 		defer c.Close()
-		require.ErrorIs(t, put(t.Context(), c, "large", pattern(3000)), ErrLeft)
+		require.ErrorIs(t, put(t.Context(), c, "large", pattern(3000)), ErrConnReplaced)
 		before := n.dials.Load()
 		for range 5 {
 			ended := make(chan error, 1)
@@ -109,11 +109,11 @@ func TestLargeCallsAreKeptApart(t *testing.T) {
 
 // A peer that takes long for an answer is not asked on a new connection.
 func TestSlowAnswersMakeNoConnections(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		n, clients := s.through(1)
+	play(t, func(t *testing.T, f *fixture) {
+		n, clients := f.through(1)
 		defer clients[0].Close()
-		s.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Minute)
 			return &kv.TxnResult{}, nil
 		}
@@ -129,9 +129,9 @@ func TestSlowAnswersMakeNoConnections(t *testing.T) {
 // While a peer does not answer, all clients together ask once a second. Once it does, the new
 // connection serves them all.
 func TestQuestionsAreBounded(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		const maps = 100
-		n, clients := s.through(maps)
+		n, clients := f.through(maps)
 		for _, c := range clients {
 			defer c.Close()
 			require.NoError(t, put(t.Context(), c, "a", "1"))

@@ -25,9 +25,9 @@ import (
 
 const address = "b:80"
 
-// scene is a client at host a and a server at host b, in a bubble. When play returns, no
+// fixture is a client at host a and a server at host b, in a bubble. When play returns, no
 // goroutine of either is left, and no memory of their budgets is taken.
-type scene struct {
+type fixture struct {
 	*Client
 	t       *testing.T
 	net     *memnet.Net
@@ -37,21 +37,21 @@ type scene struct {
 	own, memory *quota.Budget
 }
 
-const sceneBudget = 64 << 20
+const fixtureBudget = 64 << 20
 
 // play runs fn with a client and a server.
-func play(t *testing.T, fn func(t *testing.T, s *scene)) {
+func play(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
-	perform(t, func(s *scene) http.Handler {
-		s.server = NewServer(Services{Local: s.service, Any: s.service, Serves: s.service.Serves}, s.memory, zerolog.Nop())
-		return s.server
+	perform(t, func(f *fixture) http.Handler {
+		f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves}, f.memory, zerolog.Nop())
+		return f.server
 	}, fn)
 }
 
 // playServer runs fn with a server of the test's own.
-func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, s *scene)) {
+func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
-	perform(t, func(*scene) http.Handler {
+	perform(t, func(*fixture) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			conn, in, err := frame.Accept(w, r, Protocol)
 			if err != nil {
@@ -63,45 +63,45 @@ func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn fu
 	}, fn)
 }
 
-func perform(t *testing.T, handler func(s *scene) http.Handler, fn func(t *testing.T, s *scene)) {
+func perform(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t: t, net: memnet.New(1), service: new(service), own: quota.NewBudget(sceneBudget, nil), memory: quota.NewBudget(sceneBudget, nil)}
-		ln, err := s.net.Host("b").Listen(t.Context(), address)
+		f := &fixture{t: t, net: memnet.New(1), service: new(service), own: quota.NewBudget(fixtureBudget, nil), memory: quota.NewBudget(fixtureBudget, nil)}
+		ln, err := f.net.Host("b").Listen(t.Context(), address)
 		require.NoError(t, err)
-		srv := &http.Server{Handler: handler(s), ReadHeaderTimeout: time.Second}
+		srv := &http.Server{Handler: handler(f), ReadHeaderTimeout: time.Second}
 		var wait sync.WaitGroup
 		wait.Go(func() { _ = srv.Serve(ln) })
-		s.connect(defaultConns)
+		f.connect(defaultConns)
 		defer func() { // also when fn fails
-			s.Client.Close()
-			if s.server != nil {
-				s.server.Close()
+			f.Client.Close()
+			if f.server != nil {
+				f.server.Close()
 			}
 			_ = srv.Close()
 			wait.Wait()
-			s.net.Close()
+			f.net.Close()
 		}()
-		fn(t, s)
-		s.Client.Close()
-		if s.server != nil {
-			s.server.Close()
+		fn(t, f)
+		f.Client.Close()
+		if f.server != nil {
+			f.server.Close()
 		}
-		require.Zero(t, s.own.Used(), "memory is given back")
-		require.Zero(t, s.memory.Used(), "memory is given back")
+		require.Zero(t, f.own.Used(), "memory is given back")
+		require.Zero(t, f.memory.Used(), "memory is given back")
 	})
 }
 
-// connect gives the scene another client, of so many connections.
-func (s *scene) connect(conns int) {
-	if s.Client != nil {
-		s.Client.Close()
+// connect gives the fixture another client, of so many connections.
+func (f *fixture) connect(conns int) {
+	if f.Client != nil {
+		f.Client.Close()
 	}
-	s.Client = NewClient(ClientOptions{Dial: s.net.Host("a").Dial, Address: address, Conns: conns, Budget: s.own})
+	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Budget: f.own})
 }
 
 // settled tells whether nothing is in flight at the client any more.
-func (s *scene) settled() bool { return settled(s.Client) }
+func (f *fixture) settled() bool { return settled(f.Client) }
 
 func settled(c *Client) bool {
 	c.mu.Lock()
@@ -117,7 +117,7 @@ func settled(c *Client) bool {
 func (c *clientConn) settled() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.exchanges) == 0 && c.held == 0 && c.inFlight.Load() == 0
+	return len(c.calls) == 0 && c.bytesInFlight == 0 && c.inFlight.Load() == 0
 }
 
 // service is a [kv.Service] made of functions. Where there is none it answers at once.
@@ -177,8 +177,8 @@ func (s *service) wait() (ended chan error) {
 }
 
 // put writes a value, and expects it back.
-func (s *scene) put(ctx context.Context, key, value string) error {
-	return put(ctx, s.Client, key, value)
+func (f *fixture) put(ctx context.Context, key, value string) error {
+	return put(ctx, f.Client, key, value)
 }
 
 func put(ctx context.Context, c *Client, key, value string) error {
@@ -194,9 +194,9 @@ func writing(key, value string) *kv.Txn {
 }
 
 // under puts a transaction under way, and returns where its error comes.
-func (s *scene) under(key, value string) chan error {
+func (f *fixture) under(key, value string) chan error {
 	err := make(chan error, 1)
-	go func() { err <- s.put(s.t.Context(), key, value) }()
+	go func() { err <- f.put(f.t.Context(), key, value) }()
 	return err
 }
 
@@ -234,8 +234,8 @@ func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, e
 }
 
 // all asks for everything.
-func (s *scene) all() (*kv.RangeResult, error) {
-	return s.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+func (f *fixture) all() (*kv.RangeResult, error) {
+	return f.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 }
 
 // drain reads a series to its end, and returns how many entries came.
@@ -263,10 +263,10 @@ type peer struct {
 	in   *bufio.Reader
 }
 
-func (s *scene) peer() *peer {
-	conn, in, err := frame.Dial(s.t.Context(), s.net.Host("a").Dial, address, Path, Protocol)
-	require.NoError(s.t, err)
-	return &peer{s.t, conn, in}
+func (f *fixture) peer() *peer {
+	conn, in, err := frame.Dial(f.t.Context(), f.net.Host("a").Dial, address, Path, Protocol)
+	require.NoError(f.t, err)
+	return &peer{f.t, conn, in}
 }
 
 func (p *peer) write(frames []byte) {
@@ -282,10 +282,10 @@ func (p *peer) read() (frame.Type, []byte) {
 
 // callFrame is a call whose frame holds so many bytes of its text.
 func callFrame(number uint64, m Method, text string, bytes int) []byte {
-	b := appendCallHead(begin(nil), callHead{method: m, length: len(text)})
+	b := appendCallHead(beginCallFrame(nil), callHead{method: m, length: len(text)})
 	head := len(b)
 	b = append(b, text[:bytes]...)
-	seal(b, frameCall, number, head)
+	sealCallFrame(b, frameCall, number, head)
 	return b
 }
 
@@ -305,7 +305,7 @@ func numberOf(in *bufio.Reader) uint64 {
 
 // source is a text that shows where bytes are lost or swapped.
 var source = func() string {
-	b := make([]byte, MaxMessage+1<<10)
+	b := make([]byte, MaxCall+1<<10)
 	for i := range b {
 		b[i] = byte(i ^ i>>8 ^ i>>16)
 	}

@@ -11,226 +11,158 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
+// These are sizes in bytes.
 const (
-	maxWrite  = 256 << 10 // bytes handed to the kernel at once
-	maxBodies = 256 << 10 // bytes of bodies in a batch, so that small frames need not wait long
+	// maxWrite is the most that one write hands to the socket. The keeper sees progress only between two writes.
+	maxWrite = 256 << 10
+	// maxBatchParts is about how much of long bodies one batch takes. Short frames wait for at most that much.
+	maxBatchParts = 256 << 10
+	// maxReserved bounds the answers of medium size in the next batch. See [outbox.reserve].
+	maxReserved = 1 << 20
+	// maxKeptBatch is the capacity up to which the buffer of a batch is reused.
+	maxKeptBatch = 1 << 20
 )
 
-// outbox gathers the frames that go out on a connection. One goroutine, run,
-// takes all there is as a batch and writes it; what comes meanwhile is the next
-// batch.
+// outbox queues the frames that are to be sent on a connection. The writer (run) takes all that is queued as one
+// batch, and writes it. What is queued meanwhile becomes the next batch. So many calls share a system call under load,
+// without a timer. Long bodies are cut into parts and take turns, so a short call never waits for a long one to end.
 //
-// Waking run takes more CPU than a short write. So the goroutine that has a lone message writes
-// it, as a batch of its own. It takes the place of run for that time: idle is false, so run is not
-// woken, and other goroutines queue their frames and go on. It does not hold mu while it writes.
+// The outbox numbers its batches, and records where in them each message is. So it knows whether a call that fails
+// may have reached the peer completely. That is the difference between [ErrNotSent] and [ErrLost].
 //
-// A write cannot be interrupted without losing the connection, so a caller must not wait in one: its
-// context could end. A caller therefore writes only into an empty socket. The answer to the last
-// frame that was written proves that. The number of calls in flight does not, because pings, cancels
-// and the rest of a refused call may be unread. A server has no such proof, and needs none: its
-// worker has nothing else to do, and waits no longer than run would.
+// The lone write. Waking the writer takes more CPU than a short write. So a goroutine that has the only message to
+// send writes it itself, as a batch of its own. The invariant is that at most one goroutine writes at a time. A
+// goroutine may begin a lone write only while idle is true, and sets idle to false. Until it has finished, the writer
+// is not woken, and other goroutines queue their frames and go on.
+//
+// Why not every lone message? A blocked write cannot be interrupted without losing the connection, and a caller must
+// return when its context ends. So a caller writes only if the write cannot block: the message has at most
+// [frame.NoWait] bytes, and the socket is empty. An answer to the last frame that was written proves that the socket
+// is empty. The absence of calls in flight does not: pings, cancellations and the rest of a refused call may be
+// unread. A server has no such proof, and needs none. Its worker has nothing else to do, and waits no longer than the
+// writer would.
+//
+// Locks. All methods may be called concurrently. mu is never held during a write, and no other mutex of this package
+// is taken while it is held.
 type outbox struct {
-	net  net.Conn
-	wake wake.Bell     // there is something to write
-	shut chan struct{} // closed by close
-	over chan struct{} // closed when run has returned
-	// steps is odd while the kernel takes bytes, and changes whenever it has
-	// taken some.
-	steps atomic.Uint64
+	socket  net.Conn
+	wake    wake.Bell     // wakes the writer
+	stopped chan struct{} // closed when the writer has exited
+	// progress is incremented before and after each write. If it stays at the same odd number, a write is blocked.
+	progress atomic.Uint64
 
-	mu      sync.Mutex // guards the fields below
-	pending []byte     // whole frames of the next batch
-	claimed int        // bytes of long frames that are, or will be, in pending
-	turns   []*bulk    // bodies of which bytes may be sent, in turn
-	taken   uint64     // batches taken to be written; the next is taken + 1
-	reached int        // how far the kernel has taken the last of them, once it failed; -1: it did not
-	size    int        // bytes of the last of them
-	read    uint64     // batches that the peer has certainly read; only a client knows
-	err     error      // of a write that run did not make
-	idle    bool       // run waits for wake, and no other goroutine writes
-	closing bool       // nothing is added any more
-	dead    bool       // nothing is written any more
+	mu       sync.Mutex  // guards the fields below, and every message and longBody that was posted
+	pending  []byte      // whole frames for the next batch
+	reserved int         // bytes that reserve has granted since the writer took the last batch
+	bodies   []*longBody // that have parts to send, in the order of their turns
+
+	lastBatch uint64 // number of the last batch that was taken to be written; the first is 1
+	lastSize  int    // bytes of that batch
+	failedAt  int    // bytes of that batch that the socket took before a write failed; -1 if no write has failed
+	peerRead  uint64 // number of the last batch that the peer has certainly read; only a client learns it
+
+	loneErr error // the error of a lone write, which the writer returns as its own
+	idle    bool  // the writer sleeps, and no lone write is in progress
+	closed  bool  // no more frames are accepted
+	aborted bool  // no more batches are written
 }
 
-func newOutbox(c net.Conn) outbox {
-	return outbox{net: c, reached: -1, wake: wake.NewBell(), shut: make(chan struct{}), over: make(chan struct{})}
-}
-
-// receipt tells where a frame was put.
-type receipt struct {
-	batch  uint64 // 0: nowhere yet
-	at, to int    // where in the batch it begins and ends
-}
-
-// message is whole frames and what follows them. The outbox's mutex guards it
-// once it is posted.
+// message is whole frames, and the long body that may follow them.
 type message struct {
-	sent receipt // of the frames
-	body *bulk   // nil: nothing follows
+	frames span
+	body   *longBody // nil if nothing follows
 }
 
-// add queues whole frames.
+// span is the position of frames in a batch.
+type span struct {
+	batch      uint64 // 0 if the frames are in no batch yet
+	start, end int    // offsets in the batch
+}
+
+// longBody is the body of a call, or an answer, that is sent in parts.
+type longBody struct {
+	number   uint64     // of the call
+	partType frame.Type // of all frames but the last
+	lastType frame.Type
+	data     []byte // what is in no batch yet
+	queued   bool   // the body is in outbox.bodies
+	dropped  bool   // the rest is never sent
+	lastPart span
+	// released is closed when the outbox no longer refers to data. It is nil if no goroutine waits for that.
+	released chan struct{}
+}
+
+func newOutbox(socket net.Conn) outbox {
+	return outbox{socket: socket, failedAt: -1, wake: wake.NewBell(), stopped: make(chan struct{})}
+}
+
+// add queues a copy of whole frames, unless the outbox is closed. It does not block.
 func (o *outbox) add(frames []byte) {
 	var m message
 	o.post(&m, frames)
 }
 
-// post queues a message. It reports false if nothing is sent any more.
+// post is like add, but also queues m's body, and records the position of the frames in m. It returns false if the
+// outbox is closed.
 func (o *outbox) post(m *message, frames []byte) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.closing {
+	if o.closed {
 		return false
 	}
-	at := len(o.pending)
+	start := len(o.pending)
 	o.pending = append(o.pending, frames...)
-	m.sent = receipt{batch: o.taken + 1, at: at, to: len(o.pending)}
+	m.frames = span{batch: o.lastBatch + 1, start: start, end: len(o.pending)}
 	if m.body != nil {
-		o.queue(m.body)
+		o.queueBody(m.body)
 	}
-	o.ring()
+	o.wakeWriter()
 	return true
 }
 
-// postCall is post for a lone call. The caller writes it if the socket is certainly empty.
-func (o *outbox) postCall(m *message, frames []byte) bool {
+// reserve reports whether an answer of so many bytes may be queued without being announced first. Without this limit,
+// the answers for a peer that reads slowly would pile up here, outside the memory budget.
+func (o *outbox) reserve(bytes int) bool {
 	o.mu.Lock()
-	mine := o.read == o.taken && o.takeAlone(m, frames)
-	o.mu.Unlock()
-	if !mine {
-		return o.post(m, frames)
-	}
-	o.writeAlone(frames)
-	return true
-}
-
-// addAnswer is add for a lone answer. It may wait for the peer, until the connection ends.
-func (o *outbox) addAnswer(frames []byte) {
-	o.mu.Lock()
-	mine := o.takeAlone(new(message), frames)
-	o.mu.Unlock()
-	if !mine {
-		o.add(frames)
-		return
-	}
-	o.writeAlone(frames)
-}
-
-// takeAlone makes a short message the next batch, if nothing else is to be written. The caller
-// must then call writeAlone. mu is held.
-func (o *outbox) takeAlone(m *message, frames []byte) bool {
-	if !o.idle || o.closing || m.body != nil || len(frames) > frame.NoWait {
+	defer o.mu.Unlock()
+	if o.reserved+bytes > maxReserved {
 		return false
 	}
-	o.idle = false
-	o.taken++
-	o.size = len(frames)
-	m.sent = receipt{batch: o.taken, to: len(frames)}
+	o.reserved += bytes
 	return true
 }
 
-// writeAlone writes the batch of takeAlone, and leaves the connection to run again.
-func (o *outbox) writeAlone(frames []byte) {
-	err := o.write(frames)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if err != nil {
-		o.err, o.dead = err, true
-		o.wake.Ring()
-		return
-	}
-	o.idle = true
-	o.ring()
-}
-
-// answered notes that the peer has answered a message, and so has read everything up to its end.
-func (o *outbox) answered(m *message) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if m.body == nil && m.sent.batch == o.taken && m.sent.to == o.size {
-		o.read = o.taken
-	}
-}
-
-// claim tells whether so many bytes may be added at once. Else a peer that reads slowly would
-// have many answers wait here.
-func (o *outbox) claim(bytes int) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.claimed+bytes > keepBuffer {
-		return false
-	}
-	o.claimed += bytes
-	return true
-}
-
-// ring wakes run if it waits.
-func (o *outbox) ring() {
-	if o.idle && (len(o.pending) > 0 || len(o.turns) > 0 || o.closing) {
+// wakeWriter wakes the writer if it sleeps and has something to do. mu must be held.
+func (o *outbox) wakeWriter() {
+	if o.idle && (len(o.pending) > 0 || len(o.bodies) > 0 || o.closed) {
 		o.idle = false
 		o.wake.Ring()
 	}
 }
 
-// retract takes a message back as far as it has not left: its frames become
-// void, its body is dropped. It reports whether the peer was kept from
-// receiving the whole message.
-func (o *outbox) retract(m *message) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	kept := !o.whole(m)
-	if m.sent.batch > o.taken {
-		frame.Retype(o.pending[m.sent.at:], frameVoid)
-	}
-	if m.body != nil {
-		o.forget(m.body)
-	}
-	return kept
-}
-
-// gone reports whether the whole message may have left.
-func (o *outbox) gone(m *message) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.whole(m)
-}
-
-func (o *outbox) whole(m *message) bool {
-	return o.left(m.sent) && (m.body == nil || o.left(m.body.end))
-}
-
-// left tells whether the whole frame may have been handed to the kernel.
-func (o *outbox) left(r receipt) bool {
-	if r.batch == o.taken && o.reached >= 0 {
-		return r.to <= o.reached
-	}
-	return r.batch != 0 && r.batch <= o.taken
-}
-
-// close ends the outbox. What is queued is written first if flush, else never.
+// close makes the outbox refuse further frames, and drops the long bodies. The queued frames are still written if flush
+// is true.
 func (o *outbox) close(flush bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.closing {
-		o.closing = true
-		close(o.shut)
+	o.closed = true
+	o.aborted = o.aborted || !flush
+	for len(o.bodies) > 0 {
+		o.dropBodyLocked(o.bodies[0])
 	}
-	o.dead = o.dead || !flush
-	for len(o.turns) > 0 {
-		o.forget(o.turns[0])
-	}
-	o.ring()
+	o.wakeWriter()
 }
 
-// run writes until the outbox is closed or a write fails.
+// run is the writer's loop. It returns when the outbox is closed, or when a write has failed.
 func (o *outbox) run() error {
-	defer close(o.over)
+	defer close(o.stopped)
 	var batch []byte
 	for {
-		runtime.Gosched() // who is about to add something may do so: fewer writes, and no timer
-		var more bool
-		if batch, more = o.take(batch); !more {
-			return o.err // no other goroutine writes any more
+		runtime.Gosched() // Goroutines that are about to queue a frame get it into this batch.
+		var open bool
+		batch, open = o.nextBatch(batch)
+		if !open {
+			return o.loneErr // No lone write can be in progress or begin, so mu is not needed.
 		}
 		if len(batch) == 0 {
 			<-o.wake
@@ -242,130 +174,216 @@ func (o *outbox) run() error {
 	}
 }
 
-// write hands a batch to the kernel in pieces, so that the progress of a slow
-// peer shows.
+// nextBatch takes the next batch, and reuses the buffer of the previous one for pending. If the batch is empty, the
+// writer must sleep. If open is false, it must exit.
+func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
+	if cap(previous) > maxKeptBatch {
+		previous = nil
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.aborted {
+		return nil, false
+	}
+	if len(o.pending) == 0 && len(o.bodies) == 0 {
+		o.idle = true
+		return previous[:0], !o.closed
+	}
+	batch, o.pending = o.pending, previous[:0]
+	o.reserved = 0
+	o.lastBatch++
+	batch = o.appendParts(batch)
+	o.lastSize = len(batch)
+	return batch, true
+}
+
+// write writes the batch that was taken last. mu must not be held.
 func (o *outbox) write(batch []byte) error {
-	for at := 0; at < len(batch); {
-		o.steps.Add(1)
-		n, err := o.net.Write(batch[at:min(len(batch), at+maxWrite)])
-		o.steps.Add(1)
-		if at += n; err != nil {
-			o.fail(at)
+	for written := 0; written < len(batch); {
+		o.progress.Add(1)
+		n, err := o.socket.Write(batch[written:min(len(batch), written+maxWrite)])
+		o.progress.Add(1)
+		written += n
+		if err != nil {
+			o.mu.Lock()
+			o.failedAt = written
+			o.mu.Unlock()
 			return err
 		}
 	}
 	return nil
 }
 
-// fail notes how far the kernel took the last batch.
-func (o *outbox) fail(reached int) {
+// postLoneCall is post for a call that no other call is likely to join. If the write cannot block, the calling
+// goroutine makes it.
+func (o *outbox) postLoneCall(m *message, frames []byte) bool {
+	o.mu.Lock()
+	socketIsEmpty := o.peerRead == o.lastBatch
+	lone := socketIsEmpty && o.beginLoneWrite(m, frames)
+	o.mu.Unlock()
+	if !lone {
+		return o.post(m, frames)
+	}
+	o.finishLoneWrite(frames)
+	return true
+}
+
+// addLoneAnswer is add for an answer that no other answer is likely to join. It may block until the peer reads or the
+// connection ends.
+func (o *outbox) addLoneAnswer(frames []byte) {
+	o.mu.Lock()
+	lone := o.beginLoneWrite(new(message), frames)
+	o.mu.Unlock()
+	if !lone {
+		o.add(frames)
+		return
+	}
+	o.finishLoneWrite(frames)
+}
+
+// beginLoneWrite makes a short message the next batch, if nothing else is being written or queued. If it returns true,
+// the caller must call finishLoneWrite. mu must be held.
+func (o *outbox) beginLoneWrite(m *message, frames []byte) bool {
+	if !o.idle || o.closed || m.body != nil || len(frames) > frame.NoWait {
+		return false
+	}
+	o.idle = false
+	o.lastBatch++
+	o.lastSize = len(frames)
+	m.frames = span{batch: o.lastBatch, end: len(frames)}
+	return true
+}
+
+// finishLoneWrite writes the batch of beginLoneWrite, and hands the socket back to the writer. After an error the
+// writer wakes up only to return it, which ends the connection.
+func (o *outbox) finishLoneWrite(frames []byte) {
+	err := o.write(frames)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.reached = reached
+	if err != nil {
+		o.loneErr, o.aborted = err, true
+		o.wake.Ring()
+		return
+	}
+	o.idle = true
+	o.wakeWriter()
 }
 
-// take takes the next batch and leaves the buffer of the last one in its place.
-// An empty batch means that there is nothing to write; no more, that there never
-// will be.
-func (o *outbox) take(last []byte) (batch []byte, more bool) {
-	if cap(last) > keepBuffer {
-		last = nil
-	}
+// noteAnswered records that the peer has answered m, and so has read everything up to m's end. If nothing was written
+// after m, the socket is empty.
+func (o *outbox) noteAnswered(m *message) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.dead {
-		return nil, false
+	if m.body == nil && m.frames.batch == o.lastBatch && m.frames.end == o.lastSize {
+		o.peerRead = o.lastBatch
 	}
-	if len(o.pending) == 0 && len(o.turns) == 0 {
-		o.idle = true
-		return last[:0], !o.closing
-	}
-	batch, o.pending, o.claimed = o.pending, last[:0], 0
-	o.taken++
-	batch = o.takeBodies(batch)
-	o.size = len(batch)
-	return batch, true
 }
 
-// bulk is a long body on its way out, in parts. The outbox's mutex guards it.
-type bulk struct {
-	number  uint64
-	part    frame.Type    // of its parts
-	last    frame.Type    // of the one that ends it
-	data    []byte        // not yet sent
-	queued  bool          // in turns
-	dropped bool          // nothing of it is sent any more
-	end     receipt       // of its last part
-	taken   chan struct{} // closed when all is taken, or dropped; nil: nobody waits for that
-}
-
-// send sends data as the body, and waits until the outbox is done with it. It reports false if the body was dropped.
-func (o *outbox) send(b *bulk, data []byte) bool {
+// retract withholds as much of a call as is in no batch yet. It returns true if the peer will never have the whole
+// call. A queued frameCall is not removed, but becomes a frameVoid: the positions of later frames stay valid, and the
+// server still ends the call's number with a final frame.
+func (o *outbox) retract(m *message) (unsent bool) {
 	o.mu.Lock()
-	if o.closing || b.dropped {
+	defer o.mu.Unlock()
+	unsent = !o.maybeSentLocked(m)
+	if m.frames.batch > o.lastBatch {
+		frame.Retype(o.pending[m.frames.start:], frameVoid)
+	}
+	if m.body != nil {
+		o.dropBodyLocked(m.body)
+	}
+	return unsent
+}
+
+// maybeSent reports whether the peer may receive all of m, or may have received it.
+func (o *outbox) maybeSent(m *message) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.maybeSentLocked(m)
+}
+
+func (o *outbox) maybeSentLocked(m *message) bool {
+	return o.maybeWritten(m.frames) && (m.body == nil || o.maybeWritten(m.body.lastPart))
+}
+
+// maybeWritten reports whether the socket may have taken all of s. A batch counts as written as soon as it is taken,
+// unless its write has failed before the end of s. mu must be held.
+func (o *outbox) maybeWritten(s span) bool {
+	if s.batch == o.lastBatch && o.failedAt >= 0 {
+		return s.end <= o.failedAt
+	}
+	return s.batch != 0 && s.batch <= o.lastBatch
+}
+
+// sendBody sends data as the body b, and waits until the outbox no longer refers to data. It returns false if the body
+// was dropped before its last part.
+func (o *outbox) sendBody(b *longBody, data []byte) bool {
+	o.mu.Lock()
+	if o.closed || b.dropped {
 		o.mu.Unlock()
 		return false
 	}
-	b.data, b.taken = data, make(chan struct{})
-	o.queue(b)
-	o.ring()
+	b.data, b.released = data, make(chan struct{})
+	o.queueBody(b)
+	o.wakeWriter()
 	o.mu.Unlock()
-	<-b.taken
+
+	<-b.released
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return !b.dropped
 }
 
-// drop ends a body unsent.
-func (o *outbox) drop(b *bulk) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.forget(b)
+// queueBody gives b a turn after all other bodies. mu must be held.
+func (o *outbox) queueBody(b *longBody) {
+	b.queued = true
+	o.bodies = append(o.bodies, b)
 }
 
-func (o *outbox) forget(b *bulk) {
-	if b.end.batch != 0 || b.dropped {
-		return // what has its last part cannot be dropped
+// appendParts appends parts of the queued bodies to a batch, one part of each in turn. mu must be held.
+func (o *outbox) appendParts(batch []byte) []byte {
+	limit := len(batch) + maxBatchParts
+	for len(o.bodies) > 0 && len(batch) < limit {
+		b := o.bodies[0]
+		o.bodies = slices.Delete(o.bodies, 0, 1)
+		b.queued = false
+		n := min(len(b.data), maxPart)
+		if n < len(b.data) {
+			batch = appendPart(batch, b.partType, b.number, b.data[:n])
+			b.data = b.data[n:]
+			o.queueBody(b)
+			continue
+		}
+		b.lastPart = span{batch: o.lastBatch, start: len(batch), end: len(batch) + partHeader + n}
+		batch = appendPart(batch, b.lastType, b.number, b.data)
+		b.release()
+	}
+	return batch
+}
+
+// dropBody stops sending b. It has no effect once the last part of b is in a batch.
+func (o *outbox) dropBody(b *longBody) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.dropBodyLocked(b)
+}
+
+func (o *outbox) dropBodyLocked(b *longBody) {
+	if b.lastPart.batch != 0 || b.dropped {
+		return
 	}
 	b.dropped = true
 	if b.queued {
 		b.queued = false
-		o.turns = slices.DeleteFunc(o.turns, func(t *bulk) bool { return t == b })
+		o.bodies = slices.DeleteFunc(o.bodies, func(other *longBody) bool { return other == b })
 	}
-	b.finish()
+	b.release()
 }
 
-// finish releases the data, and wakes the goroutine that waits for that.
-func (b *bulk) finish() {
-	b.data = nil
-	if b.taken != nil {
-		close(b.taken)
+// release lets go of the data, and wakes the goroutine that waits in sendBody.
+func (l *longBody) release() {
+	l.data = nil
+	if l.released != nil {
+		close(l.released)
 	}
-}
-
-// queue gives the body a turn.
-func (o *outbox) queue(b *bulk) {
-	b.queued = true
-	o.turns = append(o.turns, b)
-}
-
-// takeBodies appends parts of the bodies whose turn it is.
-func (o *outbox) takeBodies(batch []byte) []byte {
-	limit := len(batch) + maxBodies
-	for len(o.turns) > 0 && len(batch) < limit {
-		b := o.turns[0]
-		o.turns = slices.Delete(o.turns, 0, 1)
-		b.queued = false
-		n := min(len(b.data), maxPart)
-		if n < len(b.data) {
-			batch = appendPart(batch, b.part, b.number, b.data[:n])
-			b.data = b.data[n:]
-			o.queue(b)
-			continue
-		}
-		b.end = receipt{batch: o.taken, at: len(batch), to: len(batch) + partHeader + n}
-		batch = appendPart(batch, b.last, b.number, b.data)
-		b.finish()
-	}
-	return batch
 }

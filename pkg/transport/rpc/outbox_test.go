@@ -29,7 +29,7 @@ func TestWhichCallsTheCallerWrites(t *testing.T) {
 		writes := func(m *message, size int) bool {
 			synctest.Wait()
 			posted := make(chan bool, 1)
-			go func() { posted <- o.postCall(m, make([]byte, size)) }()
+			go func() { posted <- o.postLoneCall(m, make([]byte, size)) }()
 			synctest.Wait()
 			waits := len(posted) == 0
 			_, err := io.ReadFull(far, make([]byte, size))
@@ -40,27 +40,27 @@ func TestWhichCallsTheCallerWrites(t *testing.T) {
 		var m, later message
 		for _, size := range []int{frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 1} {
 			require.Equal(t, size <= frame.NoWait, writes(&m, size), "%d bytes", size)
-			o.answered(&m)
+			o.noteAnswered(&m)
 		}
 		require.True(t, writes(&m, 1))
 		require.False(t, writes(&later, 1), "the last call has no answer")
-		o.answered(&m)
+		o.noteAnswered(&m)
 		require.False(t, writes(&m, 1), "the answer was for an earlier call")
 	})
 }
 
 func TestLoneCallsEndInTimeIfTheServerStopsReading(t *testing.T) {
 	for _, size := range []int{10, frame.NoWait - 100, frame.NoWait, 2 * frame.NoWait} {
-		play(t, func(t *testing.T, s *scene) {
-			s.connect(1)
-			require.NoError(t, s.put(t.Context(), "k", "v"))
-			s.net.SetLink("a", "b", smallSocket)
+		play(t, func(t *testing.T, f *fixture) {
+			f.connect(1)
+			require.NoError(t, f.put(t.Context(), "k", "v"))
+			f.net.SetLink("a", "b", smallSocket)
 			synctest.Wait()
-			s.net.Freeze("b")
-			defer s.net.Unfreeze("b")
+			f.net.Freeze("b")
+			defer f.net.Unfreeze("b")
 			for range 50 {
 				began := time.Now()
-				require.ErrorIs(t, s.put(limited(t, time.Millisecond), "k", pattern(size)), context.DeadlineExceeded)
+				require.ErrorIs(t, f.put(limited(t, time.Millisecond), "k", pattern(size)), context.DeadlineExceeded)
 				require.Equal(t, time.Millisecond, time.Since(began))
 			}
 		})
@@ -69,24 +69,24 @@ func TestLoneCallsEndInTimeIfTheServerStopsReading(t *testing.T) {
 
 // The server answers a call while the cancel of an earlier one, and more, may be unread.
 func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		s.net.SetLink("b", "a", memnet.Link{Delay: 2 * time.Millisecond})
-		require.NoError(t, s.put(t.Context(), "k", "v"))
-		s.net.SetLink("a", "b", smallSocket)
-		answered := s.under("k", "v")
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		f.net.SetLink("b", "a", memnet.Link{Delay: 2 * time.Millisecond})
+		require.NoError(t, f.put(t.Context(), "k", "v"))
+		f.net.SetLink("a", "b", smallSocket)
+		answered := f.under("k", "v")
 		synctest.Wait()
-		s.net.Cut("a", "b")
-		defer s.net.Heal("a", "b")
-		s.Client.mu.Lock()
-		conn := s.slots[0].conn
-		s.Client.mu.Unlock()
+		f.net.Cut("a", "b")
+		defer f.net.Heal("a", "b")
+		f.Client.mu.Lock()
+		conn := f.slots[0].conn
+		f.Client.mu.Unlock()
 		for range frame.NoWait / frame.HeaderSize {
 			conn.out.add(frame.Append(nil, framePong, 0, nil))
 		}
 		require.NoError(t, <-answered)
 		began := time.Now()
-		require.ErrorIs(t, s.put(limited(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
+		require.ErrorIs(t, f.put(limited(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
 		require.Equal(t, time.Millisecond, time.Since(began))
 	})
 }
@@ -95,12 +95,12 @@ func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
 func TestAWorkerThatWritesHoldsUpNoOtherCall(t *testing.T) {
 	for _, readsOn := range []bool{true, false} {
 		t.Run(fmt.Sprint("reads on: ", readsOn), func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
-				p := s.peer()
+			play(t, func(t *testing.T, f *fixture) {
+				p := f.peer()
 				defer p.conn.Close()
-				s.net.SetLink("b", "a", memnet.Link{Buffer: 1})
+				f.net.SetLink("b", "a", memnet.Link{Buffer: 1})
 				cancelled := make(chan error, 1)
-				s.service.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+				f.service.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 					if t.Then[0].Key == "waits" {
 						<-ctx.Done()
 						cancelled <- ctx.Err()
@@ -118,7 +118,7 @@ func TestAWorkerThatWritesHoldsUpNoOtherCall(t *testing.T) {
 				if readsOn {
 					require.Equal(t, []uint64{1, 2, 3}, []uint64{numberOf(p.in), numberOf(p.in), numberOf(p.in)})
 				} else {
-					s.server.Close() // it waits for the workers
+					f.server.Close() // it waits for the workers
 				}
 				require.Zero(t, time.Since(began))
 			})
@@ -135,8 +135,8 @@ func TestALoneCallThatCannotBeWrittenIsNotSent(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, far.Close())
 		var m message
-		o.postCall(&m, make([]byte, 10))
+		o.postLoneCall(&m, make([]byte, 10))
 		require.ErrorIs(t, <-ended, io.ErrClosedPipe)
-		require.False(t, o.gone(&m))
+		require.False(t, o.maybeSent(&m))
 	})
 }

@@ -7,86 +7,91 @@ import (
 	"sync/atomic"
 )
 
-// What the calls of one client may take of the pool's connections to a process.
+// One client may have at most so many calls, and bytes of calls, on the pool's connections to a process.
 const (
-	shareCalls = MaxInFlight / 8
-	shareBytes = MaxHeld / 8
+	maxMemberCalls = MaxInFlight / 8
+	maxMemberBytes = MaxBytesInFlight / 8
 )
 
-// errNoRoom tells that a call was not sent on the pool's connections, and needs those of its client.
-var errNoRoom = errors.New("the common connections have no room for the call")
+// errPoolFull means that a call was not sent on the pool's connections, and must use the private ones of its client.
+var errPoolFull = errors.New("the common connections have no room for the call")
 
-// Pool lets the clients of a process use the same connections to another process. There is a client
-// for each map. Without a pool, a failover of hundreds of maps makes hundreds of connections to each new
-// primary, and each map dials the dead one again and again.
+// Pool lets the clients of a process share their connections to other processes. There is a client for each map.
+// Without a pool, a failover of hundreds of maps would make hundreds of connections to each new primary, and each map
+// would dial the dead primary again and again.
 //
-// A connection carries a bounded number of calls and bytes, and the calls of a stuck map do not end. So
-// a call never waits for room on a connection of the pool. It goes on the connections of its own
-// client if that client has used up its share, or if many clients together have filled the connection.
-// There it waits only for calls of its own map. Most clients never dial connections of their own.
+// Sharing must not let one map block the others. A connection takes a bounded number of calls and bytes, and the calls
+// of a stuck map do not end. If calls waited for capacity on a shared connection, one stuck map would stop all maps.
+// So a call never waits for capacity there. It uses the private connections of its client instead, in two cases:
 //
-// The other side cannot tell the two kinds of connections apart, so any release serves both.
+//   - Its client has an eighth of a connection's calls or bytes in the pool already.
+//   - Many clients together have filled the shared connection.
 //
-// The clients of a pool must have the same options, except for Address, Map and Forward. The zero value
-// is ready for use.
+// On a private connection a call waits only for calls of its own map. Connections are dialed on demand, so most clients
+// never have a private one. A server cannot tell the two kinds apart, so every release serves both.
+//
+// The clients of a pool must have the same options, except for Address, Map and Forward: the shared connections to an
+// address use the options of the first client. The zero value is ready for use, also by concurrent goroutines. A
+// call does not take the pool's mutex.
 type Pool struct {
-	mu    sync.Mutex             // guards links, and their counts of clients
-	links map[string]*pooledLink // by address
+	mu   sync.Mutex            // guards sets, and their counts of members
+	sets map[string]*sharedSet // by address
 }
 
-// pooledLink lasts as long as it has clients.
-type pooledLink struct {
-	*link
-	clients int
+// sharedSet is the pool's connections to one process. It is closed when its last member leaves.
+type sharedSet struct {
+	*connSet
+	members int
 }
 
-// share is one client's use of a pooled link.
-type share struct {
-	link  *pooledLink
-	leave func()       // may be called more than once
-	calls atomic.Int64 // whose callers wait
+// poolMember is one client's use of a sharedSet.
+type poolMember struct {
+	set   *sharedSet
+	leave func()       // ends the membership; may be called more than once
+	calls atomic.Int64 // counts the calls whose callers are in roundTrip
 	bytes atomic.Int64 // of those calls
 }
 
-// join adds a client to the link to o.Address.
-func (p *Pool) join(o ClientOptions) *share {
+// join makes a client a member of the set for o.Address, which it creates if necessary.
+func (p *Pool) join(o ClientOptions) *poolMember {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.links == nil {
-		p.links = map[string]*pooledLink{}
+	if p.sets == nil {
+		p.sets = map[string]*sharedSet{}
 	}
-	l := p.links[o.Address]
-	if l == nil {
-		l = &pooledLink{link: newLink(o)}
-		p.links[o.Address] = l
+	set := p.sets[o.Address]
+	if set == nil {
+		set = &sharedSet{connSet: newConnSet(o)}
+		p.sets[o.Address] = set
 	}
-	l.clients++
-	return &share{link: l, leave: sync.OnceFunc(func() { p.leave(l) })}
+	set.members++
+	return &poolMember{set: set, leave: sync.OnceFunc(func() { p.leave(set) })}
 }
 
-// leave takes a client from a link, and closes the link after the last one.
-func (p *Pool) leave(l *pooledLink) {
+// leave removes a member from a set. After the last one it closes the set, and waits for the set's goroutines.
+func (p *Pool) leave(set *sharedSet) {
 	p.mu.Lock()
-	l.clients--
-	last := l.clients == 0
+	set.members--
+	last := set.members == 0
 	if last {
-		delete(p.links, l.options.Address)
+		delete(p.sets, set.options.Address)
 	}
 	p.mu.Unlock()
 	if last {
-		l.close()
+		set.close()
 	}
 }
 
-// carry is [Client.do] on the pool's connections. The call ends when left is closed. If the error
-// wraps errNoRoom, nothing was sent.
-func (s *share) carry(ctx context.Context, q call, left <-chan struct{}) (reply, error) {
-	calls, bytes := s.calls.Add(1), s.bytes.Add(int64(q.size))
-	defer s.calls.Add(-1)
-	defer s.bytes.Add(-int64(q.size))
-	if calls > shareCalls || bytes > shareBytes {
-		return reply{}, errNoRoom
+// roundTrip is [connSet.roundTrip] on the shared connections. They outlive the client, so the call also ends when
+// clientClosed is closed. If the error wraps errPoolFull, nothing was sent.
+func (p *poolMember) roundTrip(ctx context.Context, spec callSpec, clientClosed <-chan struct{}) (answer, error) {
+	calls := p.calls.Add(1)
+	bytes := p.bytes.Add(int64(spec.size))
+	defer p.calls.Add(-1)
+	defer p.bytes.Add(-int64(spec.size))
+	if calls > maxMemberCalls || bytes > maxMemberBytes {
+		return answer{}, errPoolFull
 	}
-	q.left = left
-	return s.link.carry(ctx, &q)
+	spec.clientClosed = clientClosed
+	return p.set.roundTrip(ctx, &spec)
 }

@@ -17,15 +17,15 @@ import (
 )
 
 // pooled returns the clients of so many maps, and counts their dials.
-func (s *scene) pooled(maps int, address string) (clients []*Client, dials *atomic.Int32) {
+func (f *fixture) pooled(maps int, address string) (clients []*Client, dials *atomic.Int32) {
 	pool, dials := new(Pool), new(atomic.Int32)
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		dials.Add(1)
-		return s.net.Host("a").Dial(ctx, network, address)
+		return f.net.Host("a").Dial(ctx, network, address)
 	}
 	for id := range protocol.MapID(maps) {
 		c := NewClient(ClientOptions{Dial: dial, Address: address, Map: id, Conns: 1, Pool: pool})
-		s.t.Cleanup(c.Close)
+		f.t.Cleanup(c.Close)
 		clients = append(clients, c)
 	}
 	return clients, dials
@@ -46,10 +46,10 @@ func (s *service) stick() *atomic.Int32 {
 }
 
 func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		clients, dials := s.pooled(20, address)
+	play(t, func(t *testing.T, f *fixture) {
+		clients, dials := f.pooled(20, address)
 		for i, c := range clients {
-			s.server.services.Serves = func(_ context.Context, id protocol.MapID, _ bool) error {
+			f.server.services.Serves = func(_ context.Context, id protocol.MapID, _ bool) error {
 				require.EqualValues(t, i, id)
 				return nil
 			}
@@ -59,19 +59,19 @@ func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
 		}
 		require.EqualValues(t, 1, dials.Load())
 		synctest.Wait()
-		require.Empty(t, s.server.conns)
-		require.Empty(t, clients[0].options.Pool.links)
+		require.Empty(t, f.server.conns)
+		require.Empty(t, clients[0].options.Pool.sets)
 	})
 }
 
 func TestDeadProcessIsDialledOnceForAllMaps(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		clients, dials := s.pooled(100, "b:81")
+	play(t, func(t *testing.T, f *fixture) {
+		clients, dials := f.pooled(100, "b:81")
 		require.ErrorIs(t, clients[0].Serves(t.Context()), ErrNotSent)
 		var wait sync.WaitGroup
 		for _, c := range clients {
 			wait.Go(func() { require.ErrorIs(t, c.Serves(t.Context()), ErrNotSent) })
-			time.Sleep(dialPause / 200)
+			time.Sleep(redialDelay / 200)
 		}
 		wait.Wait()
 		require.EqualValues(t, 2, dials.Load())
@@ -79,9 +79,9 @@ func TestDeadProcessIsDialledOnceForAllMaps(t *testing.T) {
 }
 
 func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		stuck := s.service.stick()
-		clients, dials := s.pooled(4, address)
+	play(t, func(t *testing.T, f *fixture) {
+		stuck := f.service.stick()
+		clients, dials := f.pooled(4, address)
 		begin := func(c *Client, value string) chan error {
 			ended := make(chan error, 1)
 			go func() { ended <- put(t.Context(), c, "stuck", value) }()
@@ -97,7 +97,7 @@ func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
 			require.ErrorIs(t, err, want)
 			require.NotErrorIs(t, err, not)
 		}
-		s.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
+		f.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
 		closed(clients[0], begin(clients[0], "waits for the dial"), ErrNotSent, ErrLost)
 		other, arrived := begin(clients[3], "v"), begin(clients[1], "v")
 		time.Sleep(tick / 5)
@@ -115,16 +115,16 @@ func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
 
 // The server has as many stuck calls as it accepts, and more wait at the client.
 func TestStuckMapsBlockNoOther(t *testing.T) {
-	const full = MaxInFlight / shareCalls
+	const full = MaxInFlight / maxMemberCalls
 	for name, c := range map[string]struct{ maps, calls, size, arrive, dials int }{
-		"one fills its share and its own connection": {1, shareCalls + MaxInFlight + 1, 1, shareCalls + MaxInFlight, 0},
-		"one fills its share of the bytes":           {1, 9, shareBytes / 9, 9, 0},
-		"many fill the common connection":            {full, shareCalls, 1, MaxInFlight, 1},
+		"one fills its share and its own connection": {1, maxMemberCalls + MaxInFlight + 1, 1, maxMemberCalls + MaxInFlight, 0},
+		"one fills its share of the bytes":           {1, 9, maxMemberBytes / 9, 9, 0},
+		"many fill the common connection":            {full, maxMemberCalls, 1, MaxInFlight, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
-				stuck := s.service.stick()
-				clients, dials := s.pooled(c.maps+1, address)
+			play(t, func(t *testing.T, f *fixture) {
+				stuck := f.service.stick()
+				clients, dials := f.pooled(c.maps+1, address)
 				for _, client := range clients[1:] {
 					for range c.calls {
 						go func() { _ = put(t.Context(), client, "stuck", pattern(c.size)) }()

@@ -16,104 +16,115 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Services are what a server calls.
+// maxKeptAnswer is the capacity in bytes up to which the buffer of an answer is reused.
+const maxKeptAnswer = 2 * maxPart
+
+// Services execute the calls that a [Server] receives. They are called concurrently, and only for a call that has
+// arrived completely. Their context ends at the caller's deadline, when the caller cancels, and when the connection
+// ends.
 type Services struct {
-	// Local answers calls that must end here. Any may pass them on to the primary.
-	Local, Any kv.Service
-	// Serves returns nil if Local is the primary of a map and serves; with forward, if Any
-	// knows it.
+	// Local executes the calls that the replica in this process must answer.
+	Local kv.Service
+	// Any executes the calls that may be forwarded to the primary.
+	Any kv.Service
+	// Serves returns nil if Local is the primary of a map, and serves. With forward, it returns nil if Any can reach
+	// such a primary.
 	Serves func(ctx context.Context, id protocol.MapID, forward bool) error
-	// Users checks the rights for each call; nil: everybody may do everything.
+	// Users checks the rights for each call. If it is nil, all calls are allowed.
 	Users *access.Users
 }
 
-// Server is the accepting end of connections: an [http.Handler] for [Path]. Its methods may
-// be called at the same time.
+// Server accepts connections and serves their calls. It is the [http.Handler] for [Path]. Its methods may be called
+// concurrently.
 type Server struct {
-	services Services
-	budget   *quota.Budget
-	log      zerolog.Logger
-	answers  sync.Pool     // of *answer
-	users    quota.Limit   // for their calls
-	stop     chan struct{} // closed when the connections are to end
-	ending   sync.Once     // of stop
+	services    Services
+	budget      *quota.Budget
+	log         zerolog.Logger
+	freeBuffers sync.Pool     // of *[]byte, for answers
+	userCalls   quota.Limit   // bounds the calls of each user, on all connections together
+	stop        chan struct{} // closed to end all connections
+	stopOnce    sync.Once
 
-	mu      sync.Mutex // guards the fields below
+	mu      sync.Mutex // guards the fields below; taken before the mutex of a connection
 	conns   map[*serverConn]struct{}
-	closing bool          // takes no more calls
-	empty   chan struct{} // closed when it is closing and no connection is left
+	closing bool          // no more connections or calls are accepted
+	drained chan struct{} // closed when closing is set and no connection is left
 }
 
-// NewServer returns a server. A call is there as a whole before a service is asked. Its
-// context ends when the caller's does, with the caller's deadline, and when the connection
-// breaks.
+// NewServer returns a server. The budget b bounds the memory of the bodies of calls, and of long answers.
 func NewServer(s Services, b *quota.Budget, log zerolog.Logger) *Server {
 	return &Server{
-		services: s, budget: b, log: log, users: quota.Limit{Name: "calls under way", PerClient: MaxInFlight}, stop: make(chan struct{}),
-		conns: map[*serverConn]struct{}{}, empty: make(chan struct{}),
+		services:  s,
+		budget:    b,
+		log:       log,
+		userCalls: quota.Limit{Name: "calls under way", PerClient: MaxInFlight},
+		stop:      make(chan struct{}),
+		conns:     map[*serverConn]struct{}{},
+		drained:   make(chan struct{}),
 	}
 }
 
-// ServeHTTP takes the connection over and serves it to its end.
+// ServeHTTP upgrades the connection, and serves it until it ends.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// It has the peer, and the user. Without encryption, a monitor that passes requests on looks like
-	// any client. So its address has no share.
+	// The handlers inherit the peer and the user from the request, but not its address. Without encryption, a monitor
+	// that forwards the requests of many clients looks like one client, and must not get the quota of only one.
 	ctx, cancel := context.WithCancel(access.WithAddress(context.WithoutCancel(r.Context()), ""))
 	defer cancel()
-	c := s.newConn(ctx)
-	if !s.admit(c) {
+	c := newServerConn(ctx, s)
+	if !s.addConn(c) {
 		web.WriteError(w, problem.Errorf(problem.NoPrimary, "this process is stopping"))
 		return
 	}
-	defer s.remove(c)
-	conn, in, err := frame.Accept(w, r, Protocol)
+	defer s.removeConn(c)
+	socket, in, err := frame.Accept(w, r, Protocol)
 	if err != nil {
 		s.log.Warn().Err(err).Msg("connection not opened")
 		return
 	}
-	c.open(conn, in)
-	// The port is served no longer, or the user may do nothing any more.
-	defer context.AfterFunc(r.Context(), func() { c.end(ErrClosed) })()
-	cause := c.serve(c.take)
+	c.open(socket, in)
+	// The request's context ends when the port is no longer served, or when the user has lost all rights.
+	stopWatching := context.AfterFunc(r.Context(), func() { c.end(ErrClosed) })
+	defer stopWatching()
+	cause := c.serve(c.handleFrame)
 	cancel()
-	c.wait.Wait()
-	c.dropAll()
+	c.workers.Wait()
+	c.dropAllIncomplete()
 	s.log.Debug().Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")
 }
 
-// Shutdown takes no more calls, lets those in flight end until ctx does, and
-// closes the connections. It returns when nothing is left of them, and the
-// context's error if calls had to be ended for it.
+// Shutdown refuses new calls, and asks the clients to close their connections once they have their answers. When ctx
+// ends first, it closes the remaining connections, and returns the error of ctx. In both cases it waits for all
+// handlers.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.closing {
 		s.closing = true
-		s.checkEmpty()
+		s.signalIfDrained()
 	}
 	for c := range s.conns {
-		c.leave()
+		c.drain()
 	}
 	s.mu.Unlock()
 	var err error
 	select {
-	case <-s.empty: // the clients close what they no longer use
+	case <-s.drained:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
-	s.ending.Do(func() { close(s.stop) })
-	<-s.empty
+	s.stopOnce.Do(func() { close(s.stop) })
+	<-s.drained
 	return err
 }
 
-// Close ends all connections and waits for the handlers, whose contexts end.
+// Close closes all connections at once, which cancels the handlers. It waits for the handlers.
 func (s *Server) Close() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = s.Shutdown(ctx) // says only that it did not wait
+	_ = s.Shutdown(ctx) // The only possible error is that of ctx.
 }
 
-// admit notes a connection that begins.
-func (s *Server) admit(c *serverConn) bool {
+// addConn registers a new connection. It returns false if the server is shutting down.
+func (s *Server) addConn(c *serverConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
@@ -123,15 +134,32 @@ func (s *Server) admit(c *serverConn) bool {
 	return true
 }
 
-func (s *Server) remove(c *serverConn) {
+func (s *Server) removeConn(c *serverConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
-	s.checkEmpty()
+	s.signalIfDrained()
 }
 
-func (s *Server) checkEmpty() {
+// signalIfDrained lets Shutdown return if no connection is left. mu must be held.
+func (s *Server) signalIfDrained() {
 	if s.closing && len(s.conns) == 0 {
-		close(s.empty)
+		close(s.drained)
+	}
+}
+
+// answerBuffer returns a buffer to append an answer to. Its first partHeader bytes are reserved, so that a short answer
+// becomes a frame without being copied.
+func (s *Server) answerBuffer() []byte {
+	if b, ok := s.freeBuffers.Get().(*[]byte); ok {
+		return (*b)[:partHeader]
+	}
+	return make([]byte, partHeader)
+}
+
+// recycle keeps the buffer of an answer that was sent, for answerBuffer.
+func (s *Server) recycle(b []byte) {
+	if cap(b) <= maxKeptAnswer {
+		s.freeBuffers.Put(&b)
 	}
 }

@@ -22,41 +22,41 @@ import (
 )
 
 // shutdown stops the server meanwhile, and returns where its error comes.
-func (s *scene) shutdown(within time.Duration) chan error {
+func (f *fixture) shutdown(within time.Duration) chan error {
 	down := make(chan error, 1)
-	go func() { down <- s.server.Shutdown(limited(s.t, within)) }()
+	go func() { down <- f.server.Shutdown(limited(f.t, within)) }()
 	synctest.Wait()
 	return down
 }
 
 func TestShutdownLetsAnswersEnd(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		s.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Second)
 			return &kv.TxnResult{}, ctx.Err()
 		}
-		under := s.under("k", "v")
+		under := f.under("k", "v")
 		synctest.Wait()
-		down := s.shutdown(5 * time.Second)
-		err := s.Serves(t.Context())
+		down := f.shutdown(5 * time.Second)
+		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.NoError(t, <-under)
 		require.NoError(t, <-down)
-		require.NoError(t, s.server.Shutdown(t.Context()), "once more is nothing more")
+		require.NoError(t, f.server.Shutdown(t.Context()), "once more is nothing more")
 	})
 }
 
 // A call that crosses the word that the server stops is refused, not lost.
 func TestCallThatCrossesTheShutdownIsRefused(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		require.NoError(t, s.Serves(t.Context()))
-		s.net.Cut("b", "a")
-		down := s.shutdown(5 * time.Second)
-		time.AfterFunc(time.Second, func() { s.net.Heal("b", "a") })
-		err := s.put(t.Context(), "k", "v")
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		require.NoError(t, f.Serves(t.Context()))
+		f.net.Cut("b", "a")
+		down := f.shutdown(5 * time.Second)
+		time.AfterFunc(time.Second, func() { f.net.Heal("b", "a") })
+		err := f.put(t.Context(), "k", "v")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "this process is stopping")
 		require.NoError(t, <-down)
@@ -64,12 +64,12 @@ func TestCallThatCrossesTheShutdownIsRefused(t *testing.T) {
 }
 
 func TestShutdownEndsWhatTakesTooLong(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		ended := s.service.wait()
-		under := s.under("k", "v")
+	play(t, func(t *testing.T, f *fixture) {
+		ended := f.service.wait()
+		under := f.under("k", "v")
 		synctest.Wait()
 		start := time.Now()
-		require.ErrorIs(t, s.server.Shutdown(limited(t, time.Second)), context.DeadlineExceeded)
+		require.ErrorIs(t, f.server.Shutdown(limited(t, time.Second)), context.DeadlineExceeded)
 		require.Equal(t, time.Second, time.Since(start))
 		require.Equal(t, context.Canceled, <-ended)
 		require.ErrorIs(t, <-under, ErrLost)
@@ -78,11 +78,11 @@ func TestShutdownEndsWhatTakesTooLong(t *testing.T) {
 
 // A client that is gone does not use up the time that the others are given.
 func TestShutdownDoesNotWaitForTheDead(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		require.NoError(t, s.Serves(t.Context()))
-		s.net.PowerOff("a")
+	play(t, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.Serves(t.Context()))
+		f.net.PowerOff("a")
 		start := time.Now()
-		require.NoError(t, s.server.Shutdown(limited(t, time.Minute)))
+		require.NoError(t, f.server.Shutdown(limited(t, time.Minute)))
 		within(t, silentTicks, start)
 	})
 }
@@ -128,20 +128,20 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 	for _, peer := range []access.Peer{node, client} {
 		users := new(access.Users)
 		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayWrite}, {Name: "bob", Can: protocol.MayRead}}})
-		perform(t, func(s *scene) http.Handler {
-			s.server = NewServer(Services{Local: s.service, Any: s.service, Serves: s.service.Serves, Users: users}, s.memory, zerolog.Nop())
+		perform(t, func(f *fixture) http.Handler {
+			f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}, f.memory, zerolog.Nop())
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				s.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
+				f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
 			})
-		}, func(t *testing.T, s *scene) {
-			s.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
+		}, func(t *testing.T, f *fixture) {
+			f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 				require.Contains(t, []string{"ann", "root"}, access.UserOf(ctx))
 				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long answer
 			}
 			put := func(user string) problem.Code {
 				ctx, err := access.For(access.WithPeer(t.Context(), node), user)
 				require.NoError(t, err)
-				_, err = s.Txn(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
+				_, err = f.Txn(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
 				if problem.CodeOf(err) == "" {
 					require.NoError(t, err)
 				}
@@ -160,18 +160,18 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 
 			synctest.Wait() // the server gives a place back after its answer has arrived
 			for range MaxInFlight - 1 {
-				require.NoError(t, s.server.users.Acquire("user ann"))
+				require.NoError(t, f.server.userCalls.Acquire("user ann"))
 			}
 			require.Empty(t, put("ann"))
 			synctest.Wait()
-			require.NoError(t, s.server.users.Acquire("user ann"))
+			require.NoError(t, f.server.userCalls.Acquire("user ann"))
 			require.Equal(t, problem.Overloaded, put("ann"))
 			require.Empty(t, put("root"), "others have places")
 			for range MaxInFlight {
-				s.server.users.Release("user ann")
+				f.server.userCalls.Release("user ann")
 			}
 
-			ended, code := s.service.wait(), make(chan problem.Code)
+			ended, code := f.service.wait(), make(chan problem.Code)
 			go func() { code <- put("ann") }()
 			synctest.Wait()
 			users.Set(protocol.Users{Version: 2})
@@ -183,11 +183,11 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 
 // A call can arrive between the drop of a password and the end of its connection.
 func TestACallWithADroppedPasswordCanBeSentAgain(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return nil, problem.Errorf(problem.Unauthenticated, "not valid any more")
 		}
-		_, err := s.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
+		_, err := f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
 		require.ErrorIs(t, err, ErrNotSent)
 		require.Empty(t, problem.CodeOf(err))
 	})

@@ -17,256 +17,296 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// job is a call at the server. The reader fills it in; once it is started it belongs to the
-// goroutine that runs it.
-type job struct {
-	conn    *serverConn
-	number  uint64
-	head    callHead
-	refused bool
-	started bool // the reader's
+const (
+	// maxSmallAnswer is the size in bytes up to which an answer is always sent without being announced.
+	maxSmallAnswer = 8 << 10
+	// fetchTimeout is how long a long answer is kept for the client to fetch it.
+	fetchTimeout = time.Minute
+)
 
-	// The connection's mutex guards these until the message is whole.
-	body   strings.Builder
-	memory quota.Memory // for the body
-	whole  bool         // all of the message is here
-	late   *time.Timer  // ends the wait for more; nil: the message came at once
-	last   time.Time    // by which the message must be whole
+// serverCall is a call at the server. The reader fills it in, and then hands it to a worker. See [serverConn].
+type serverCall struct {
+	conn      *serverConn
+	number    uint64
+	head      callHead
+	arrivedAt time.Time // set only if the head has a timeout
+	started   bool      // the call was handed to a worker; only the reader uses this field
 
-	arrived time.Time
-	context context.Context // ends at the caller's deadline, or when the caller cancels
-	cancel  context.CancelFunc
-	leave   func()        // ends the call for its user, once it is answered; nil: the user was not let in
-	bulk    bulk          // a long answer
-	fetch   sync.Once     // of wanted
-	wanted  chan struct{} // closed when the client fetches the long answer
+	// The connection's mutex guards these fields until the body is complete. Then they belong to the worker.
+	body         strings.Builder
+	memory       quota.Memory // what body has taken from the budget
+	complete     bool         // the whole body has arrived
+	bodyTimer    *time.Timer  // drops the call if the next part is late; nil if the first frame had the whole body
+	bodyDeadline time.Time    // for the whole body
+
+	ctx        context.Context // ends at the caller's deadline, when the caller cancels, and with the connection
+	cancel     context.CancelFunc
+	endForUser func() // undoes authorize; nil unless that has succeeded
+	longAnswer longBody
+	fetched    chan struct{} // closed when the client requests the long answer
+	fetchOnce  sync.Once
 }
 
-func (c *serverConn) newJob(number uint64, head callHead) *job {
-	j := &job{conn: c, number: number, head: head, whole: head.length == 0, memory: c.server.budget.Memory(), wanted: make(chan struct{})}
-	j.bulk = bulk{number: number, part: framePart, last: frameLast}
-	if head.within > 0 {
-		j.arrived = time.Now()
+func newServerCall(conn *serverConn, number uint64, head callHead) *serverCall {
+	s := &serverCall{
+		conn:       conn,
+		number:     number,
+		head:       head,
+		complete:   head.length == 0,
+		memory:     conn.server.budget.Memory(),
+		longAnswer: longBody{number: number, partType: framePart, lastType: frameLast},
+		fetched:    make(chan struct{}),
 	}
-	return j
+	if head.timeout > 0 {
+		s.arrivedAt = time.Now()
+	}
+	return s
 }
 
-// from returns a context for a message that is arriving, whose user may have no right to send it. That of a
-// large one has the user, for its share of the memory.
-func (j *job) from(size int) context.Context {
+// growBody makes the body's buffer hold at least size bytes. It returns false if the budget has no memory for that. The
+// buffer grows to at most four times what has arrived, so a client cannot take memory by only announcing a long body.
+// The connection's mutex must be held.
+func (s *serverCall) growBody(size int) bool {
+	acquired := int(s.memory.Size())
+	if size <= acquired {
+		return true
+	}
+	size = min(s.head.length, max(size, 4*acquired))
+	if !s.memory.TryAcquire(s.budgetContext(size), int64(size-acquired)) {
+		return false
+	}
+	arrived := s.body.String()
+	s.body.Reset()
+	s.body.Grow(size)
+	s.body.WriteString(arrived)
+	return true
+}
+
+// budgetContext returns the context with which a body of size bytes is charged to the budget. A large body counts
+// against the quota of the user that the head names. That user's rights are checked only later, by authorize.
+func (s *serverCall) budgetContext(size int) context.Context {
 	if size > quota.SmallRequest {
-		if ctx, err := access.For(j.conn.context, j.head.user); err == nil {
+		if ctx, err := access.For(s.conn.ctx, s.head.user); err == nil {
 			return ctx
 		}
 	}
-	return j.conn.context
+	return s.conn.ctx
 }
 
-// enter checks the rights of the call's user. The job's context then has the user, and ends with its rights.
-func (j *job) enter(id protocol.MapID, write bool) error {
-	ctx, err := access.For(j.context, j.head.user)
+// run executes the call and sends its answer. It does not recover from a panic: a process with a broken invariant must
+// not go on serving.
+func (s *serverCall) run() {
+	defer s.cancel()
+	buf := s.conn.server.answerBuffer()
+	out, err := s.execute(append(buf, answerOK))
+	if err != nil {
+		out = appendErrorAnswer(buf, err)
+	}
+	s.sendAnswer(out)
+	if s.endForUser != nil {
+		s.endForUser()
+	}
+	s.conn.server.recycle(out)
+}
+
+// execute decodes the body, passes it to the service, and appends the result to b.
+func (s *serverCall) execute(b []byte) ([]byte, error) {
+	services := &s.conn.server.services
+	service := services.Local
+	if s.head.forward {
+		service = services.Any
+	}
+	in := kv.NewDecoder(s.body.String())
+	s.body.Reset() // Only the decoder and what it returns keep the body alive now.
+	switch s.head.method {
+	case methodTxn:
+		return s.executeTxn(b, service, in)
+	case methodRange:
+		return s.executeRange(b, service, in)
+	case methodWatch:
+		return s.executeWatch(b, service, in)
+	case methodLease:
+		return s.executeLease(b, service, in)
+	case methodServes:
+		id := in.MapID()
+		if err := in.End(); err != nil {
+			return b, unreadableCallError(err)
+		}
+		return b, services.Serves(s.ctx, id, s.head.forward)
+	default:
+		return b, unreadableCallError(errors.New("its method is not known"))
+	}
+}
+
+func (s *serverCall) executeTxn(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+	txn := in.Txn()
+	if err := s.admit(in, txn.Map, txn.Writes()); err != nil {
+		return b, err
+	}
+	if txn.Restores() {
+		if err := s.requireAdmin(); err != nil {
+			return b, err
+		}
+	}
+	txn.ID = txn.ID.ChosenBy(access.ClientOf(s.ctx))
+	res, err := service.Txn(s.ctx, txn)
+	if err != nil {
+		return b, err
+	}
+	return kv.AppendResult(b, res), nil
+}
+
+func (s *serverCall) executeRange(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+	req := in.Range()
+	if err := s.admit(in, req.Map, false); err != nil {
+		return b, err
+	}
+	if req.Source == kv.FromStage {
+		if err := s.requireAdmin(); err != nil {
+			return b, err
+		}
+	}
+	res, err := service.Range(s.ctx, req)
+	if err != nil {
+		return b, err
+	}
+	b = kv.AppendPage(b, res)
+	res.Close()
+	return b, nil
+}
+
+func (s *serverCall) executeWatch(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+	req := in.Watch()
+	longPoll := in.Byte() == 1
+	if err := s.admit(in, req.Map, false); err != nil {
+		return b, err
+	}
+	return appendEvents(s.ctx, b, service, req, longPoll)
+}
+
+func (s *serverCall) executeLease(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+	req := in.LeaseRequest()
+	if err := s.admit(in, req.Map, req.Renew); err != nil {
+		return b, err
+	}
+	res, err := service.Lease(s.ctx, req)
+	if err != nil {
+		return b, err
+	}
+	return kv.AppendLeases(b, res), nil
+}
+
+// admit returns nil if the whole body was decoded without an error, and authorize allows the call.
+func (s *serverCall) admit(in *kv.Decoder, id protocol.MapID, write bool) error {
+	if err := in.End(); err != nil {
+		return unreadableCallError(err)
+	}
+	return s.authorize(id, write)
+}
+
+// authorize checks that the call's user may read or write a map, and counts the call against the user's limit. It
+// replaces s.ctx by a context that has the user, and that ends if the user loses the right.
+func (s *serverCall) authorize(id protocol.MapID, write bool) error {
+	ctx, err := access.For(s.ctx, s.head.user)
 	if err != nil {
 		return err
 	}
-	client, users := access.ClientOf(ctx), &j.conn.server.users
-	if err := users.Acquire(client); err != nil {
+	client, userCalls := access.ClientOf(ctx), &s.conn.server.userCalls
+	if err := userCalls.Acquire(client); err != nil {
 		return err
 	}
-	ctx, end, err := j.conn.server.services.Users.Enter(ctx, id, write)
+	ctx, end, err := s.conn.server.services.Users.Enter(ctx, id, write)
 	if err != nil {
-		users.Release(client)
+		userCalls.Release(client)
 		return err
 	}
-	j.context, j.leave = ctx, func() { end(); users.Release(client) }
+	s.ctx = ctx
+	s.endForUser = func() {
+		end()
+		userCalls.Release(client)
+	}
 	return nil
 }
 
-// admin returns an error if the right admin is needed, and the call's user lacks it.
-func (j *job) admin(ctx context.Context, needed bool) error {
-	if !needed {
-		return nil
-	}
-	return j.conn.server.services.Users.MayOrder(ctx)
+// requireAdmin returns an error unless the call's user has the right admin. It must be called after authorize.
+func (s *serverCall) requireAdmin() error {
+	return s.conn.server.services.Users.MayOrder(s.ctx)
 }
 
-// run carries the call out and answers it. A panic ends the process, as everywhere: a
-// broken invariant must not be served on.
-func (j *job) run() {
-	defer j.cancel()
-	b := j.conn.server.buffer()
-	out, err := j.serve(append(b, answerOK))
-	if err != nil {
-		out = refusal(b, err)
-	}
-	j.answer(out)
-	if j.leave != nil {
-		j.leave()
-	}
-	j.conn.server.reuse(out)
-}
-
-// serve carries the call out, and appends its result to b.
-func (j *job) serve(b []byte) ([]byte, error) {
-	s := j.conn.server.services
-	service := s.Local
-	if j.head.forward {
-		service = s.Any
-	}
-	in := kv.NewDecoder(j.body.String())
-	j.body.Reset() // the decoder has it
-	var err error
-	switch j.head.method {
-	case methodTxn:
-		t := in.Txn()
-		err = j.checked(in, t.Map, t.Writes(), func(ctx context.Context) error {
-			if err := j.admin(ctx, t.Restores()); err != nil {
-				return err
-			}
-			t.ID = t.ID.ChosenBy(access.ClientOf(ctx))
-			res, err := service.Txn(ctx, t)
-			if err == nil {
-				b = kv.AppendResult(b, res)
-			}
-			return err
-		})
-	case methodRange:
-		r := in.Range()
-		err = j.checked(in, r.Map, false, func(ctx context.Context) error {
-			if err := j.admin(ctx, r.Source == kv.FromStage); err != nil {
-				return err
-			}
-			res, err := service.Range(ctx, r)
-			if err == nil {
-				b = kv.AppendPage(b, res)
-				res.Close()
-			}
-			return err
-		})
-	case methodWatch:
-		w, waits := in.Watch(), in.Byte() == 1
-		err = j.checked(in, w.Map, false, func(ctx context.Context) (err error) {
-			b, err = appendEvents(ctx, b, service, w, waits)
-			return err
-		})
-	case methodLease:
-		r := in.LeaseRequest()
-		err = j.checked(in, r.Map, r.Renew, func(ctx context.Context) error {
-			res, err := service.Lease(ctx, r)
-			if err == nil {
-				b = kv.AppendLeases(b, res)
-			}
-			return err
-		})
-	case methodServes:
-		id := in.MapID()
-		if err = in.End(); err == nil {
-			return b, s.Serves(j.context, id, j.head.forward)
-		}
-		err = malformed(err)
-	default:
-		err = malformed(errors.New("its method is not known"))
-	}
-	return b, err
-}
-
-// checked calls fn if the message was read to its end and the user may call this.
-func (j *job) checked(in *kv.Decoder, id protocol.MapID, write bool, fn func(context.Context) error) error {
-	if err := in.End(); err != nil {
-		return malformed(err)
-	}
-	if err := j.enter(id, write); err != nil {
-		return err
-	}
-	return fn(j.context)
-}
-
-func malformed(err error) error {
-	return problem.Errorf(problem.UnsupportedVersion, "the call cannot be read (do all processes run the same release?): %v", err)
-}
-
-// An answer begins with one of these bytes.
-const (
-	answerOK    = 0 // the result follows, as package kv encodes it
-	answerError = 1 // kv.AppendError follows
-)
-
-// keepAnswer is the size up to which the buffer of an answer is used again.
-const keepAnswer = 2 * maxPart
-
-// buffer returns a buffer for an answer. It has room for the head of a frame.
-func (s *Server) buffer() []byte {
-	if b, ok := s.answers.Get().(*[]byte); ok {
-		return (*b)[:partHeader]
-	}
-	return make([]byte, partHeader)
-}
-
-// reuse keeps the buffer of an answer that was sent.
-func (s *Server) reuse(b []byte) {
-	if cap(b) <= keepAnswer {
-		s.answers.Put(&b)
-	}
-}
-
-// refusal appends an error as the answer.
-func refusal(b []byte, err error) []byte {
-	e, ok := errors.AsType[*problem.Error](err)
-	if !ok {
-		e = &problem.Error{Code: problem.OutcomeUnknown, Detail: err.Error()}
-	}
-	return kv.AppendError(append(b, answerError), e)
-}
-
-// answer sends the answer, which follows the room for a head in b. A short one is sent at once. Of a long one,
-// the client is told the size: it requests the answer when it has memory for it.
-func (j *job) answer(b []byte) {
-	c, size := j.conn, len(b)-partHeader
-	defer c.forget(j)
-	if size <= maxSmall || size <= maxPart && c.out.claim(size) {
-		j.final(b)
+// sendAnswer sends the answer that follows the first partHeader bytes of b, and ends the call. A small answer is sent
+// at once. So is one that fits into a frame, unless too many of those are queued. Any other answer is long: it is
+// charged to the budget and announced, and the worker waits until the client fetches it.
+func (s *serverCall) sendAnswer(b []byte) {
+	conn, size := s.conn, len(b)-partHeader
+	defer conn.unregister(s)
+	if size <= maxSmallAnswer || (size <= maxPart && conn.out.reserve(size)) {
+		s.sendShort(b)
 		return
 	}
 	if size > MaxAnswer {
-		j.final(refusal(make([]byte, partHeader), fmt.Errorf("the answer has %d bytes: at most %d can be sent", size, MaxAnswer)))
+		s.sendError(fmt.Errorf("the answer has %d bytes: at most %d can be sent", size, MaxAnswer))
 		return
 	}
-	memory := c.server.budget.Memory()
-	if !memory.TryAcquire(j.context, int64(cap(b))) {
-		err := problem.RetryLater(problem.Overloaded, "the requests under way take all the memory that there is for long answers")
-		if j.head.method == methodTxn {
-			err.Code = problem.OutcomeUnknown // it was carried out
+	memory := conn.server.budget.Memory()
+	if !memory.TryAcquire(s.ctx, int64(cap(b))) {
+		err := problem.RetryLater(problem.Overloaded,
+			"the requests under way take all the memory that there is for long answers")
+		if s.head.method == methodTxn {
+			err.Code = problem.OutcomeUnknown // The transaction was executed, and Overloaded would deny that.
 		}
-		j.final(refusal(make([]byte, partHeader), err))
+		s.sendError(err)
 		return
 	}
 	defer memory.Release()
-	c.out.add(longFrame(j.number, size))
-	late := time.NewTimer(readerWait)
-	defer late.Stop()
-	why := ""
+
+	conn.out.add(longFrame(s.number, size))
+	timeout := time.NewTimer(fetchTimeout)
+	defer timeout.Stop()
+	reason := ""
 	select {
-	case <-j.wanted:
-		c.release(j)
-		if c.out.send(&j.bulk, b[partHeader:]) {
+	case <-s.fetched:
+		conn.release(s)
+		if conn.out.sendBody(&s.longAnswer, b[partHeader:]) {
 			return
 		}
-	case <-j.context.Done():
-		c.release(j)
-	case <-late.C:
-		c.release(j)
-		why = "it was not read"
+	case <-s.ctx.Done():
+		conn.release(s)
+	case <-timeout.C:
+		conn.release(s)
+		reason = "it was not read"
 	}
-	c.out.add(reasonFrame(frameAbort, j.number, why))
+	conn.out.add(reasonFrame(frameAbort, s.number, reason))
 }
 
-// final sends the answer as a single frame.
-func (j *job) final(b []byte) {
+// sendShort sends an answer as one final frame. It writes the frame's header into the first partHeader bytes of b.
+func (s *serverCall) sendShort(b []byte) {
 	frame.AppendHeader(b[:0], frameLast, 0, len(b)-frame.HeaderSize)
-	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], j.number)
-	j.conn.release(j)
-	if j.conn.inFlight.Load() > 0 {
-		j.conn.out.add(b) // other answers may share the write
+	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], s.number)
+	s.conn.release(s)
+	if s.conn.inFlight.Load() > 0 {
+		s.conn.out.add(b) // The answers to other calls may share the write.
 		return
 	}
-	j.conn.out.addAnswer(b)
+	s.conn.out.addLoneAnswer(b)
+}
+
+// sendError sends err in place of an answer that cannot be sent.
+func (s *serverCall) sendError(err error) {
+	s.sendShort(appendErrorAnswer(make([]byte, partHeader), err))
+}
+
+// appendErrorAnswer appends err as an answer. An error without a code says nothing about whether the call was executed,
+// so it gets the code outcome_unknown.
+func appendErrorAnswer(b []byte, err error) []byte {
+	coded, ok := errors.AsType[*problem.Error](err)
+	if !ok {
+		coded = &problem.Error{Code: problem.OutcomeUnknown, Detail: err.Error()}
+	}
+	return kv.AppendError(append(b, answerError), coded)
+}
+
+// unreadableCallError returns the answer to a call whose body cannot be decoded.
+func unreadableCallError(cause error) error {
+	return problem.Errorf(problem.UnsupportedVersion,
+		"the call cannot be read (do all processes run the same release?): %v", cause)
 }

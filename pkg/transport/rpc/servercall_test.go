@@ -18,26 +18,26 @@ import (
 )
 
 // long has reads answered with so many entries of 1000 bytes.
-func (s *scene) long(entries int) *series {
+func (f *fixture) long(entries int) *series {
 	all := &series{entries: entries, size: 1000}
-	s.service.read = all.read
+	f.service.read = all.read
 	return all
 }
 
 // A reader that does not read costs a page, and holds up nobody else on its connection.
 func TestSlowReaderHoldsUpNobody(t *testing.T) {
 	const entries = 16_000
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		all := s.long(entries)
-		res, err := s.all()
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		all := f.long(entries)
+		res, err := f.all()
 		require.NoError(t, err)
 		require.Equal(t, kv.Header{Node: "app1", Revision: 7, Seq: 9}, res.Header)
 		for range 100 {
-			require.NoError(t, s.Serves(t.Context()))
+			require.NoError(t, f.Serves(t.Context()))
 		}
 		time.Sleep(time.Hour)
-		require.True(t, s.settled())
+		require.True(t, f.settled())
 		require.LessOrEqual(t, int(all.given.Load())*all.size, kv.PageBytes)
 		n, err := drain(t.Context(), t, res, all.size)
 		require.NoError(t, err)
@@ -48,14 +48,15 @@ func TestSlowReaderHoldsUpNobody(t *testing.T) {
 
 // A page that is lost can be requested again: nothing is missing, and nothing comes twice.
 func TestLongAnswerGoesOnAfterAnError(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		all := s.long(2000)
-		res, err := s.all()
+	play(t, func(t *testing.T, f *fixture) {
+		all := f.long(2000)
+		res, err := f.all()
 		require.NoError(t, err)
 		defer res.Close()
 		failures := 0
 		all.fail = func() error {
-			if failures++; failures%2 == 1 {
+			failures++
+			if failures%2 == 1 {
 				return problem.Errorf(problem.NotPrimary, "not now")
 			}
 			return nil
@@ -82,63 +83,64 @@ func TestLongAnswerGoesOnAfterAnError(t *testing.T) {
 
 // A long answer that is not fetched takes memory for a bounded time.
 func TestAnswerThatIsNotFetched(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.large(kv.MaxValue, 1)
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(kv.MaxValue, 1)
 		text := txnText(&kv.Txn{})
-		p := s.peer()
+		p := f.peer()
 		p.write(callFrame(1, methodTxn, text, len(text)))
 		got, payload := p.read()
 		require.Equal(t, frameLong, got)
 		_, payload, err := cutNumber(payload)
 		require.NoError(t, err)
-		size, err := sizeOf(payload)
+		size, err := parseLongSize(payload)
 		require.NoError(t, err)
 		require.Greater(t, size, kv.MaxValue)
-		require.GreaterOrEqual(t, s.memory.Used(), int64(size))
+		require.GreaterOrEqual(t, f.memory.Used(), int64(size))
 		start := time.Now()
 		for got != frameAbort {
-			if got, payload = p.read(); got == framePing {
+			got, payload = p.read()
+			if got == framePing {
 				p.write(frame.Append(nil, framePong, 0, nil))
 			}
 		}
-		require.Equal(t, readerWait, time.Since(start))
+		require.Equal(t, fetchTimeout, time.Since(start))
 		require.Contains(t, string(payload), "it was not read")
 		synctest.Wait()
-		require.Zero(t, s.memory.Used())
+		require.Zero(t, f.memory.Used())
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // The call ends with its context also while the long answer is on its way.
 func TestDeadlineWithinALongAnswer(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		s.large(kv.MaxValue, 4)
-		s.net.SetLink("b", "a", memnet.Link{Rate: 1 << 20})
-		_, err := s.Txn(limited(t, time.Second), &kv.Txn{})
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		f.large(kv.MaxValue, 4)
+		f.net.SetLink("b", "a", memnet.Link{Rate: 1 << 20})
+		_, err := f.Txn(limited(t, time.Second), &kv.Txn{})
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		start := time.Now()
-		require.NoError(t, s.Serves(t.Context()))
+		require.NoError(t, f.Serves(t.Context()))
 		require.Less(t, time.Since(start), time.Second, "the rest is not sent")
 		synctest.Wait()
-		require.True(t, s.settled())
+		require.True(t, f.settled())
 	})
 }
 
 // A long answer waits for memory, and ends where there is none.
 func TestLongAnswerNeedsMemory(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
 			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(kv.MaxValue)}}}, nil
 		}
-		const most = sceneBudget * 3 / 4 // that large requests may take
-		other := s.own.Memory()
+		const most = fixtureBudget * 3 / 4 // that large requests may take
+		other := f.own.Memory()
 		require.True(t, other.TryAcquire(t.Context(), most))
-		_, err := s.all()
+		_, err := f.all()
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 		time.AfterFunc(quota.AcquireTimeout/2, other.Release)
-		res, err := s.all()
+		res, err := f.all()
 		require.NoError(t, err)
 		res.Close()
 	})
@@ -146,10 +148,10 @@ func TestLongAnswerNeedsMemory(t *testing.T) {
 
 // A client may give an answer up as soon as it has requested it.
 func TestAnswerThatIsFetchedAndCancelled(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.large(kv.MaxValue, 1)
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(kv.MaxValue, 1)
 		text := txnText(&kv.Txn{})
-		p := s.peer()
+		p := f.peer()
 		for i := range uint64(100) {
 			p.write(callFrame(i, methodTxn, text, len(text)))
 			got, _ := p.read()
@@ -160,7 +162,7 @@ func TestAnswerThatIsFetchedAndCancelled(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		require.Zero(t, s.memory.Used())
+		require.Zero(t, f.memory.Used())
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -175,19 +177,19 @@ func heap() int64 {
 }
 
 // grown returns what the bubble keeps since before, without what the budgets have of it.
-func (s *scene) grown(before int64) int64 {
+func (f *fixture) grown(before int64) int64 {
 	synctest.Wait()
-	return heap() - before - s.own.Used() - s.memory.Used()
+	return heap() - before - f.own.Used() - f.memory.Used()
 }
 
 // large has reads and transactions answered with the same entry of so many bytes, several times.
-func (s *scene) large(size, times int) {
+func (f *fixture) large(size, times int) {
 	entries := make([]*kv.Entry, times)
 	for i := range entries {
 		entries[i] = &kv.Entry{Key: "k", Value: pattern(size), Mod: 5, Version: 1}
 	}
-	s.service.read = (&series{entries: times, size: size}).read
-	s.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+	f.service.read = (&series{entries: times, size: size}).read
+	f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 		return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries}}}}, nil
 	}
 }
@@ -196,12 +198,12 @@ func (s *scene) large(size, times int) {
 func TestReadersThatWaitTakeTheBudget(t *testing.T) {
 	const readers = 30
 	for _, values := range []int{1, 8} {
-		play(t, func(t *testing.T, s *scene) {
-			s.large(kv.MaxValue, values)
-			require.NoError(t, s.Serves(t.Context()))
+		play(t, func(t *testing.T, f *fixture) {
+			f.large(kv.MaxValue, values)
+			require.NoError(t, f.Serves(t.Context()))
 			before := heap()
 			for range readers {
-				res, err := s.all()
+				res, err := f.all()
 				require.NoError(t, err)
 				defer res.Close()
 				for range min(2, values-1) {
@@ -210,16 +212,16 @@ func TestReadersThatWaitTakeTheBudget(t *testing.T) {
 					require.Len(t, entries, 1)
 				}
 			}
-			require.Less(t, s.grown(before)/readers, int64(maxPart))
+			require.Less(t, f.grown(before)/readers, int64(maxPart))
 		})
 	}
 }
 
 // A key that is kept does not keep its value.
 func TestKeysDoNotKeepValues(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.large(kv.MaxValue, 30)
-		res, err := s.all()
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(kv.MaxValue, 30)
+		res, err := f.all()
 		require.NoError(t, err)
 		before := heap()
 		var keys []string
@@ -232,7 +234,7 @@ func TestKeysDoNotKeepValues(t *testing.T) {
 			keys = append(keys, entries[0].Key)
 		}
 		res.Close()
-		require.Less(t, s.grown(before), int64(kv.MaxValue))
+		require.Less(t, f.grown(before), int64(kv.MaxValue))
 		require.Len(t, keys, 30)
 	})
 }
@@ -240,9 +242,9 @@ func TestKeysDoNotKeepValues(t *testing.T) {
 // A write under way takes the budget of the server, and nothing at the client, which has sent it.
 func TestWritesUnderWayTakeTheBudget(t *testing.T) {
 	const writes = 30
-	play(t, func(t *testing.T, s *scene) {
-		require.NoError(t, s.Serves(t.Context()))
-		s.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
+	play(t, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.Serves(t.Context()))
+		f.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
 			<-ctx.Done()
 			runtime.KeepAlive(txn)
 			return nil, ctx.Err()
@@ -250,9 +252,9 @@ func TestWritesUnderWayTakeTheBudget(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		before := heap()
 		for range writes {
-			go func() { _ = s.put(ctx, "k", pattern(kv.MaxValue)) }() // it is given up below
+			go func() { _ = f.put(ctx, "k", pattern(kv.MaxValue)) }() // it is given up below
 		}
-		require.Less(t, s.grown(before)/writes, int64(maxPart))
+		require.Less(t, f.grown(before)/writes, int64(maxPart))
 		cancel()
 	})
 }
@@ -265,14 +267,14 @@ func TestAnswersThatNobodyReadsTakeTheBudget(t *testing.T) {
 		"short": {2000, 60 << 10, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
-				s.large(tc.size, tc.times)
-				p, text := s.peer(), txnText(&kv.Txn{})
+			play(t, func(t *testing.T, f *fixture) {
+				f.large(tc.size, tc.times)
+				p, text := f.peer(), txnText(&kv.Txn{})
 				before := heap()
 				for i := range tc.calls {
 					p.write(callFrame(uint64(i), methodTxn, text, len(text)))
 				}
-				require.Less(t, s.grown(before), int64(16<<20))
+				require.Less(t, f.grown(before), int64(16<<20))
 				require.NoError(t, p.conn.Close())
 			})
 		})
@@ -281,29 +283,29 @@ func TestAnswersThatNobodyReadsTakeTheBudget(t *testing.T) {
 
 // A transaction was carried out, even if one of the two ends has no memory for its answer.
 func TestNoMemoryForTheAnswerToATransaction(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.large(kv.MaxValue, 1)
-		other := s.memory.Memory()
-		require.True(t, other.TryAcquire(t.Context(), sceneBudget*3/4))
-		_, err := s.Txn(t.Context(), &kv.Txn{})
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(kv.MaxValue, 1)
+		other := f.memory.Memory()
+		require.True(t, other.TryAcquire(t.Context(), fixtureBudget*3/4))
+		_, err := f.Txn(t.Context(), &kv.Txn{})
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		other.Release()
-		other = s.own.Memory()
-		require.True(t, other.TryAcquire(t.Context(), sceneBudget*3/4))
-		_, err = s.Txn(t.Context(), &kv.Txn{})
+		other = f.own.Memory()
+		require.True(t, other.TryAcquire(t.Context(), fixtureBudget*3/4))
+		_, err = f.Txn(t.Context(), &kv.Txn{})
 		require.ErrorIs(t, err, ErrLost)
 		require.Empty(t, problem.CodeOf(err))
 		other.Release()
-		_, err = s.Txn(t.Context(), &kv.Txn{})
+		_, err = f.Txn(t.Context(), &kv.Txn{})
 		require.NoError(t, err)
 	})
 }
 
 // The next bytes of a call have to come as soon as those of a request over HTTP.
 func TestClientThatStopsWithinACall(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		p := s.peer()
-		p.write(callFrame(1, methodTxn, pattern(MaxMessage), 0))
+	play(t, func(t *testing.T, f *fixture) {
+		p := f.peer()
+		p.write(callFrame(1, methodTxn, pattern(MaxCall), 0))
 		start := time.Now()
 		sent := start
 		for refused := false; !refused; {
@@ -319,23 +321,23 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 			}
 		}
 		require.Equal(t, web.BodyPatience, time.Since(sent))
-		require.Zero(t, s.memory.Used())
+		require.Zero(t, f.memory.Used())
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // Readers that keep their pages leave room for small requests, however many they are.
 func TestPagesLeaveRoomForSmallRequests(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.large(10_000, 100)
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(10_000, 100)
 		for {
-			res, err := s.all()
+			res, err := f.all()
 			if err != nil {
 				require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 				break
 			}
 			defer res.Close()
 		}
-		require.LessOrEqual(t, s.own.Used(), int64(sceneBudget*3/4))
+		require.LessOrEqual(t, f.own.Used(), int64(fixtureBudget*3/4))
 	})
 }

@@ -13,298 +13,292 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// serverConn is the server's end of a connection.
+// maxIdleWorkers is how many workers of a connection are kept while they have nothing to do.
+const maxIdleWorkers = 128
+
+// serverConn is the server's end of a connection. [conn] explains the goroutines, the flow control and the locks.
+//
+// A call passes through these steps:
+//
+//  1. The reader registers it, and collects its body. Until the body is complete, the call can be dropped unexecuted:
+//     if memory is lacking, if the rest comes too late, or if the client cancels.
+//  2. The reader starts it on a worker, which executes it and sends the answer. A cancellation now only ends the
+//     handler's context and stops a long answer. The worker still sends the final frame.
+//  3. The worker releases it before it queues the final frame. The client may send another call as soon as it has that
+//     frame, and that call must be within the limits.
+//  4. The worker unregisters it afterwards. Until then a frameCancel must find the call, to stop a long answer.
 type serverConn struct {
 	conn
-	server  *Server
-	context context.Context // of its handlers; ends with the connection
-	wait    sync.WaitGroup  // for its workers
-	work    chan *job       // to a worker that has nothing to do
-	idle    atomic.Int32    // workers that have nothing to do
+	server      *Server
+	ctx         context.Context // the parent of the handlers' contexts; ends with the connection
+	workers     sync.WaitGroup
+	work        chan *serverCall // unbuffered, so a send succeeds only if a worker is idle
+	idleWorkers atomic.Int32
 
-	mu      sync.Mutex // guards the fields below
-	opened  bool       // conn is there
-	jobs    map[uint64]*job
-	count   int  // of those whose final frame is not on its way
-	held    int  // bytes of their bodies
-	leaving bool // takes no more requests
+	mu            sync.Mutex             // guards the fields below
+	opened        bool                   // the upgrade has succeeded, and conn is initialized
+	draining      bool                   // new calls are refused
+	calls         map[uint64]*serverCall // the registered calls, by number
+	callCount     int                    // of the registered calls that are not released
+	bytesInFlight int                    // announced for the bodies of those calls
 }
 
-// newConn returns a connection that is to be opened. ctx ends with it.
-func (s *Server) newConn(ctx context.Context) *serverConn {
-	return &serverConn{server: s, context: ctx, jobs: map[uint64]*job{}, work: make(chan *job)}
+// newServerConn returns a connection without a socket. The server registers it before the upgrade, so that a shutdown
+// cannot miss it.
+func newServerConn(ctx context.Context, s *Server) *serverConn {
+	return &serverConn{server: s, ctx: ctx, calls: map[uint64]*serverCall{}, work: make(chan *serverCall)}
 }
 
-// open begins to use the connection.
-func (c *serverConn) open(conn net.Conn, in *bufio.Reader) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.conn = newConn(conn, in, c.server.stop)
-	c.opened = true
-	if c.leaving {
-		c.sayLeave()
+// open gives the connection its socket, after the upgrade.
+func (s *serverConn) open(socket net.Conn, in *bufio.Reader) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conn = newConn(socket, in, s.server.stop)
+	s.opened = true
+	if s.draining {
+		s.sendGoAway()
 	}
 }
 
-// leave refuses the requests that come from now on.
-func (c *serverConn) leave() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.leaving && c.opened {
-		c.sayLeave()
+// drain makes the connection refuse new calls. It may be called before open.
+func (s *serverConn) drain() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.draining && s.opened {
+		s.sendGoAway()
 	}
-	c.leaving = true
+	s.draining = true
 }
 
-// sayLeave asks the client to end the connection once it has its answers.
-func (c *serverConn) sayLeave() {
-	c.inFlight.Add(1) // so that a client which is gone is noticed
-	c.out.add(frame.Append(nil, frameLeave, 0, nil))
+// sendGoAway asks the client to close the connection once it has its answers.
+func (s *serverConn) sendGoAway() {
+	s.inFlight.Add(1) // A dead client would never close the connection. This makes the keeper check it.
+	s.out.add(frame.Append(nil, frameGoAway, 0, nil))
 }
 
-// take takes a frame of the client.
-func (c *serverConn) take(t frame.Type, payload []byte) error {
+// handleFrame is the server's [frameHandler].
+func (s *serverConn) handleFrame(t frame.Type, payload []byte) error {
 	number, payload, err := cutNumber(payload)
 	if err != nil {
 		return err
 	}
 	switch t {
 	case frameCall:
-		return c.takeCall(number, payload)
+		return s.handleCall(number, payload)
 	case frameMore:
-		return c.takeBody(number, payload)
+		return s.handleMore(number, payload)
 	case frameCancel:
-		c.takeCancel(number)
+		s.handleCancel(number)
 		return nil
 	case frameFetch:
-		if j := c.find(number); j != nil && j.started {
-			j.fetch.Do(func() { close(j.wanted) })
+		if call := s.find(number); call != nil && call.started {
+			call.fetchOnce.Do(func() { close(call.fetched) })
 		}
 		return nil
 	case frameVoid:
-		c.out.add(reasonFrame(frameAbort, number, "")) // nobody waits
+		s.out.add(reasonFrame(frameAbort, number, "")) // The client needs a final frame, but no caller reads a reason.
 		return nil
 	}
-	return violation(fmt.Sprintf("frame of type %d from a client", t))
+	return protocolError(fmt.Sprintf("frame of type %d from a client", t))
 }
 
-func (c *serverConn) takeCall(number uint64, payload []byte) error {
-	cur, body, err := cutHead(payload)
+// handleCall processes the first frame of a call.
+func (s *serverConn) handleCall(number uint64, payload []byte) error {
+	reader, body, err := cutHead(payload)
 	if err != nil {
 		return err
 	}
-	head, err := cur.callHead()
+	head, err := reader.callHead()
 	if err != nil {
 		return err
 	}
 	if len(body) > min(head.length, maxPart) {
-		return violation("a body that is longer than announced")
+		return protocolError("a body that is longer than announced")
 	}
-	j := c.newJob(number, head)
-	if err := c.enter(j); err != nil || j.refused {
+	call := newServerCall(s, number, head)
+	if registered, err := s.register(call); !registered {
 		return err
 	}
-	if j.whole {
-		c.start(j)
-		return nil
+	if call.complete {
+		s.start(call)
+	} else {
+		s.appendBody(call, body)
 	}
-	return c.fill(j, body)
+	return nil
 }
 
-// enter notes a job within the bounds, or refuses it. It takes no memory: that is for what
-// comes.
-func (c *serverConn) enter(j *job) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+// handleMore processes a part of a body. It ignores a part for a call that was refused or has ended. It also ignores
+// one for a call that has started: the worker has emptied the body, so the call could be completed and started again.
+func (s *serverConn) handleMore(number uint64, data []byte) error {
+	call := s.find(number)
+	if call == nil || call.started {
+		return nil
+	}
+	if len(data) == 0 || call.body.Len()+len(data) > call.head.length {
+		return protocolError("a body that is longer than announced")
+	}
+	s.appendBody(call, data)
+	return nil
+}
+
+// handleCancel cancels the handler of a call, or drops the call if it has not started.
+func (s *serverConn) handleCancel(number uint64) {
+	call := s.find(number)
 	switch {
-	case c.leaving:
-		j.refused = true
-		c.out.add(reasonFrame(frameRefuse, j.number, "this process is stopping"))
-		return nil
-	case c.jobs[j.number] != nil:
-		return violation("a number that is in flight already")
-	case c.count >= MaxInFlight:
-		return violation("too many requests in flight")
-	case c.held+j.head.length > MaxHeld:
-		return violation("the requests in flight are too large together")
+	case call == nil: // The call has ended already.
+	case call.started:
+		call.cancel()
+		s.out.dropBody(&call.longAnswer)
+	default:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.dropIncomplete(call, frameAbort, "")
 	}
-	c.jobs[j.number] = j
-	c.count++
-	c.held += j.head.length
-	c.inFlight.Add(1)
-	return nil
 }
 
-// fill adds to the message of a job, and starts the job once that is whole.
-func (c *serverConn) fill(j *job, data []byte) error {
-	c.mu.Lock()
-	if c.jobs[j.number] != j { // its time was over
-		c.mu.Unlock()
-		return nil
-	}
-	if !c.grow(j, j.body.Len()+len(data)) {
-		c.dropUnread(j, frameFull, "the requests under way take all the memory that there is for them")
-		c.mu.Unlock()
-		return nil
-	}
-	j.body.Write(data)
-	if j.whole = j.body.Len() == j.head.length; !j.whole {
-		c.expect(j)
-	} else if j.late != nil {
-		j.late.Stop()
-	}
-	c.mu.Unlock()
-	if j.whole {
-		c.start(j)
-	}
-	return nil
+func (s *serverConn) find(number uint64) *serverCall {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.calls[number]
 }
 
-// expect ends a job whose message does not go on in time. The limits are those for the body of
-// a request over HTTP. mu is held.
-func (c *serverConn) expect(j *job) {
-	if j.late != nil {
-		j.late.Reset(min(web.BodyPatience, time.Until(j.last)))
+// register counts a new call against the limits of the connection. It returns an error if the client has exceeded one.
+// A draining connection refuses the call instead, which is no error.
+func (s *serverConn) register(call *serverCall) (registered bool, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.draining:
+		s.out.add(reasonFrame(frameRefuse, call.number, "this process is stopping"))
+		return false, nil
+	case s.calls[call.number] != nil:
+		return false, protocolError("a number that is in flight already")
+	case s.callCount >= MaxInFlight:
+		return false, protocolError("too many requests in flight")
+	case s.bytesInFlight+call.head.length > MaxBytesInFlight:
+		return false, protocolError("the requests in flight are too large together")
+	}
+	s.calls[call.number] = call
+	s.callCount++
+	s.bytesInFlight += call.head.length
+	s.inFlight.Add(1)
+	return true, nil
+}
+
+// appendBody adds data to the body of a call, and starts the call if that completes the body.
+func (s *serverConn) appendBody(call *serverCall, data []byte) {
+	s.mu.Lock()
+	if s.calls[call.number] != call { // The call's timer has just dropped it.
+		s.mu.Unlock()
 		return
 	}
-	j.last = time.Now().Add(web.BodyPatience + time.Duration(j.head.length)*time.Second/web.BodyRate)
-	j.late = time.AfterFunc(web.BodyPatience, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.dropUnread(j, frameRefuse, "the rest of the call did not come in time")
+	if !call.growBody(call.body.Len() + len(data)) {
+		s.dropIncomplete(call, frameNoMemory, "the requests under way take all the memory that there is for them")
+		s.mu.Unlock()
+		return
+	}
+	call.body.Write(data)
+	call.complete = call.body.Len() == call.head.length
+	if !call.complete {
+		s.resetBodyTimer(call)
+	} else if call.bodyTimer != nil {
+		call.bodyTimer.Stop()
+	}
+	s.mu.Unlock()
+	if call.complete {
+		s.start(call)
+	}
+}
+
+// resetBodyTimer drops a call unless the next part of its body arrives in time. Otherwise a client could hold memory
+// forever. The limits are those for the body of an HTTP request. mu must be held.
+func (s *serverConn) resetBodyTimer(call *serverCall) {
+	if call.bodyTimer != nil {
+		call.bodyTimer.Reset(min(web.BodyPatience, time.Until(call.bodyDeadline)))
+		return
+	}
+	call.bodyDeadline = time.Now().Add(web.BodyPatience + time.Duration(call.head.length)*time.Second/web.BodyRate)
+	call.bodyTimer = time.AfterFunc(web.BodyPatience, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.dropIncomplete(call, frameRefuse, "the rest of the call did not come in time")
 	})
 }
 
-// grow makes room for so many bytes of a message, and for up to four times as many: what was
-// only announced takes no memory. mu is held.
-func (c *serverConn) grow(j *job, size int) bool {
-	taken := int(j.memory.Size())
-	if size <= taken {
-		return true
-	}
-	size = min(j.head.length, max(size, 4*taken))
-	if !j.memory.TryAcquire(j.from(size), int64(size-taken)) {
-		return false
-	}
-	begun := j.body.String()
-	j.body.Reset()
-	j.body.Grow(size)
-	j.body.WriteString(begun)
-	return true
-}
-
-// dropUnread ends a job whose message has not come whole. mu is held.
-func (c *serverConn) dropUnread(j *job, t frame.Type, why string) {
-	if c.jobs[j.number] != j || j.whole {
+// dropIncomplete ends a call with a final frame of type t, unless the call is complete or has ended. mu must be held.
+func (s *serverConn) dropIncomplete(call *serverCall, t frame.Type, reason string) {
+	if s.calls[call.number] != call || call.complete {
 		return
 	}
-	if j.late != nil {
-		j.late.Stop()
+	if call.bodyTimer != nil {
+		call.bodyTimer.Stop()
 	}
-	c.settle(j)
-	delete(c.jobs, j.number)
-	c.out.add(reasonFrame(t, j.number, why))
+	s.releaseLocked(call)
+	delete(s.calls, call.number)
+	s.out.add(reasonFrame(t, call.number, reason))
 }
 
-// release makes room for another job: the final frame of this one is next.
-func (c *serverConn) release(j *job) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.settle(j)
-}
-
-func (c *serverConn) settle(j *job) {
-	j.memory.Release()
-	c.count--
-	c.held -= j.head.length
-	c.inFlight.Add(-1)
-}
-
-// forget ends a job: its final frame has left, or will not.
-func (c *serverConn) forget(j *job) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.jobs, j.number)
-}
-
-// dropAll ends the jobs whose message has not come whole. The connection has ended, and its
-// workers have.
-func (c *serverConn) dropAll() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, j := range c.jobs {
-		c.dropUnread(j, frameAbort, "")
+// dropAllIncomplete frees the memory and the timers of the calls that are left when the connection and its workers have
+// ended.
+func (s *serverConn) dropAllIncomplete() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, call := range s.calls {
+		s.dropIncomplete(call, frameAbort, "")
 	}
 }
 
-func (c *serverConn) find(number uint64) *job {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.jobs[number]
-}
-
-// takeBody takes a part of a body. That of a job which was refused, was started or has ended is
-// dropped: a started job has emptied its body, and would be started again.
-func (c *serverConn) takeBody(number uint64, data []byte) error {
-	j := c.find(number)
-	if j == nil || j.started {
-		return nil
-	}
-	if len(data) == 0 || j.body.Len()+len(data) > j.head.length {
-		return violation("a body that is longer than announced")
-	}
-	return c.fill(j, data)
-}
-
-// takeCancel ends a job: its handler's context, or itself if the handler was
-// not called.
-func (c *serverConn) takeCancel(number uint64) {
-	j := c.find(number)
-	switch {
-	case j == nil: // it has ended
-	case j.started:
-		j.cancel()
-		c.out.drop(&j.bulk)
-	default:
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.dropUnread(j, frameAbort, "") // nobody waits
-	}
-}
-
-// start has a job done. Only the reader starts jobs.
-func (c *serverConn) start(j *job) {
-	j.started = true
-	if j.head.within > 0 {
-		j.context, j.cancel = context.WithDeadline(c.context, j.arrived.Add(j.head.within))
+// start hands a complete call to an idle worker, or to a new one. Only the reader calls it.
+func (s *serverConn) start(call *serverCall) {
+	call.started = true
+	if call.head.timeout > 0 {
+		call.ctx, call.cancel = context.WithDeadline(s.ctx, call.arrivedAt.Add(call.head.timeout))
 	} else {
-		j.context, j.cancel = context.WithCancel(c.context)
+		call.ctx, call.cancel = context.WithCancel(s.ctx)
 	}
 	select {
-	case c.work <- j:
-	default: // all are busy
-		c.wait.Go(func() { c.worker(j) })
+	case s.work <- call:
+	default:
+		s.workers.Go(func() { s.runWorker(call) })
 	}
 }
 
-// maxIdle is how many workers of a connection stay when there is nothing to do.
-const maxIdle = 128
-
-// worker runs one job after the other until the connection ends. A goroutine that
-// has served a request has the stack for the next, which a new one would have to
-// grow.
-func (c *serverConn) worker(j *job) {
+// runWorker runs one call after the other, until the connection ends or enough other workers are idle. Workers are
+// reused because a new goroutine for each call would have to grow its stack each time.
+func (s *serverConn) runWorker(call *serverCall) {
 	for {
-		j.run()
-		if c.idle.Add(1) > maxIdle {
-			c.idle.Add(-1)
+		call.run()
+		if s.idleWorkers.Add(1) > maxIdleWorkers {
+			s.idleWorkers.Add(-1)
 			return
 		}
 		select {
-		case j = <-c.work:
-			c.idle.Add(-1)
-		case <-c.context.Done():
+		case call = <-s.work:
+			s.idleWorkers.Add(-1)
+		case <-s.ctx.Done():
 			return
 		}
 	}
+}
+
+// release stops counting a call against the limits of the connection, and returns the memory of its body to the budget.
+// It must be called before the final frame is queued.
+func (s *serverConn) release(call *serverCall) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.releaseLocked(call)
+}
+
+func (s *serverConn) releaseLocked(call *serverCall) {
+	call.memory.Release()
+	s.callCount--
+	s.bytesInFlight -= call.head.length
+	s.inFlight.Add(-1)
+}
+
+// unregister forgets a call that was released, once its final frame is with the outbox.
+func (s *serverConn) unregister(call *serverCall) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.calls, call.number)
 }

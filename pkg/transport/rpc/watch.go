@@ -7,145 +7,94 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// A watch is a series of calls. Each asks for the changes after a revision, and after a number of changes of the
-// next one: a single transaction can have more than an answer. So a client that is slow holds no more than
-// one answer, and nothing at the other side.
-
 const (
-	// watchWait is how long a call waits for changes.
-	watchWait = 30 * time.Second
-	// progressEvery is how soon a call without changes is answered if the map has a newer revision.
-	progressEvery = time.Second
+	// watchPollTimeout is how long the server holds a poll while the map does not change.
+	watchPollTimeout = 30 * time.Second
+	// progressInterval is how often the server checks whether the map has a newer revision, although no watched key has
+	// changed. If it has, the poll is answered with that revision.
+	progressInterval = time.Second
 )
 
-// appendEvents appends the next events of a watch, at most a page of them. If there are none it waits for some,
-// or for a newer revision, if waits is set.
-func appendEvents(ctx context.Context, b []byte, s kv.Service, w *kv.WatchRequest, waits bool) ([]byte, error) {
-	events, err := s.Watch(ctx, w)
-	if err != nil {
-		return b, err
-	}
-	defer events.Close()
-	quiet, until := time.Duration(0), time.Now()
-	if waits {
-		quiet, until = progressEvery, until.Add(watchWait)
-	}
-	e, err := events.Next(ctx, quiet)
-	for err == nil && len(e.Entries) == 0 && e.Revision <= w.After && time.Now().Before(until) {
-		e, err = events.Next(ctx, quiet)
-	}
-	if err != nil {
-		return b, err
-	}
-	first, room := len(b), kv.PageBytes
-	for at := *w; err == nil && at.Take(&e); e, err = events.Next(ctx, 0) {
-		part, rest := e.Cut(room)
-		before := len(b)
-		b = kv.AppendEvent(b, &part)
-		if room -= len(b) - before; room < 0 && before > first {
-			return b[:before], nil // the next call has it
-		}
-		if room <= 0 || len(rest.Entries) > 0 {
-			break
-		}
-	}
-	return b, nil // the next call returns the error
+// watcher is the client's side of a watch, and implements [kv.Watcher].
+//
+// A watch is not a stream, but a series of calls, the polls. Each poll asks for at most a page of the changes after a
+// revision. One transaction can have more changes than fit into a page, so a poll also says how many changes of the
+// next revision the client has already. The next poll is sent only when the application has consumed the last answer.
+// So a slow application holds one answer at the client, and nothing at the server. A stream would need a flow control
+// of its own. See section 5 of pkg/kv/DESIGN.md.
+//
+// A poll runs on a goroutine of its own, because it may last longer than one call of Next.
+type watcher struct {
+	client   *Client
+	request  kv.WatchRequest // asks for what follows the buffered events
+	buffered []kv.Event      // received, and not yet returned by Next
+	answer   answer          // has the memory of the buffered events
+	pending  chan pollResult // receives the result of the poll in flight; nil if there is none
+	ctx      context.Context // of the polls; cancelled by Close
+	cancel   context.CancelFunc
 }
 
-// Watch implements [kv.Service].
-func (c *Client) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	e := &events{client: c, request: *w}
-	a := e.ask(ctx, false)
-	if a.err != nil {
-		return nil, a.err
-	}
-	e.take(&a)
-	e.context, e.cancel = context.WithCancel(context.WithoutCancel(ctx)) // the watch goes on after ctx
-	return e, nil
-}
-
-// events implements [kv.Watcher].
-type events struct {
-	client  *Client
-	request kv.WatchRequest // for what follows found
-	found   []kv.Event      // and not returned yet
-	memory  reply           // that found takes
-	next    chan answered   // of the call under way; nil: there is none
-	context context.Context // of the calls
-	cancel  context.CancelFunc
-}
-
-// answered is the answer to a call of a watch.
-type answered struct {
-	reply
+// pollResult is the decoded answer to a poll, or its error.
+type pollResult struct {
+	answer answer
 	events []kv.Event
 	err    error
 }
 
-// ask requests the next events.
-func (e *events) ask(ctx context.Context, waits bool) (a answered) {
-	w := e.request
-	q := call{method: methodWatch, patient: waits, size: len(w.Key) + len(w.End) + 64, append: func(b []byte) []byte {
-		if b = kv.AppendWatch(b, &w); waits {
-			return append(b, 1)
-		}
-		return append(b, 0)
-	}}
-	if a.reply, a.err = e.client.hold(ctx, q); a.err != nil {
-		return a
+// Watch implements [kv.Service]. ctx bounds only the first poll, which the server answers without waiting for changes.
+func (c *Client) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+	w := &watcher{client: c, request: *r}
+	res := w.poll(ctx, false)
+	if res.err != nil {
+		return nil, res.err
 	}
-	a.events, a.err = readAll(e.client, a.text, func(d *kv.Decoder) (events []kv.Event) {
-		for d.More() {
-			events = append(events, d.Event())
-		}
-		return events
-	})
-	if a.err != nil {
-		e.client.giveBack(&a.reply)
-	}
-	return a
-}
-
-// take takes in the answer to a call.
-func (e *events) take(a *answered) {
-	e.found, e.memory, e.request.Resumed = a.events, a.reply, true
-	for i := range a.events {
-		e.request.Take(&a.events[i])
-	}
+	w.accept(&res)
+	w.ctx, w.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	return w, nil
 }
 
 // Next implements [kv.Watcher].
-func (e *events) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	if len(e.found) == 0 {
-		if err := e.await(ctx, quiet); err != nil {
+func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	if len(w.buffered) == 0 {
+		if err := w.awaitPoll(ctx, quiet); err != nil {
 			return kv.Event{}, err
 		}
 	}
-	if len(e.found) == 0 {
-		return kv.Event{Revision: e.request.After}, nil
+	if len(w.buffered) == 0 {
+		return kv.Event{Revision: w.request.After}, nil
 	}
-	next := e.found[0]
-	e.found = e.found[1:]
+	next := w.buffered[0]
+	w.buffered = w.buffered[1:]
 	return next, nil
 }
 
-// await waits for the next answer, at most for quiet.
-func (e *events) await(ctx context.Context, quiet time.Duration) error {
-	if e.next == nil {
-		e.client.giveBack(&e.memory)
-		next := make(chan answered, 1)
-		e.next = next
-		go func() { next <- e.ask(e.context, true) }()
+// Close implements [kv.Watcher].
+func (w *watcher) Close() {
+	w.cancel()
+	if w.pending != nil {
+		res := <-w.pending // The cancellation ends the poll at once.
+		res.answer.release()
+	}
+	w.answer.release()
+}
+
+// awaitPoll starts a poll unless one is in flight, and waits for its result, at most for quiet.
+func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
+	if w.pending == nil {
+		w.answer.release()
+		pending := make(chan pollResult, 1)
+		w.pending = pending
+		go func() { pending <- w.poll(w.ctx, true) }()
 	}
 	timer := time.NewTimer(quiet)
 	defer timer.Stop()
 	select {
-	case a := <-e.next:
-		e.next = nil
-		if a.err == nil {
-			e.take(&a)
+	case res := <-w.pending:
+		w.pending = nil
+		if res.err == nil {
+			w.accept(&res)
 		}
-		return a.err
+		return res.err
 	case <-timer.C:
 		return nil
 	case <-ctx.Done():
@@ -153,12 +102,80 @@ func (e *events) await(ctx context.Context, quiet time.Duration) error {
 	}
 }
 
-// Close implements [kv.Watcher].
-func (e *events) Close() {
-	e.cancel()
-	if e.next != nil {
-		a := <-e.next // it has ended, or ends now
-		e.client.giveBack(&a.reply)
+// poll requests the next events. With longPoll, the server waits if there are none.
+func (w *watcher) poll(ctx context.Context, longPoll bool) (res pollResult) {
+	req := w.request
+	spec := callSpec{
+		method:   methodWatch,
+		longPoll: longPoll,
+		size:     len(req.Key) + len(req.End) + 64,
+		appendBody: func(b []byte) []byte {
+			b = kv.AppendWatch(b, &req)
+			if longPoll {
+				return append(b, 1)
+			}
+			return append(b, 0)
+		},
 	}
-	e.client.giveBack(&e.memory)
+	res.answer, res.err = w.client.callBudgeted(ctx, spec)
+	if res.err != nil {
+		return res
+	}
+	res.events, res.err = decodeAll(w.client, res.answer.text, func(d *kv.Decoder) (events []kv.Event) {
+		for d.More() {
+			events = append(events, d.Event())
+		}
+		return events
+	})
+	if res.err != nil {
+		res.answer.release()
+	}
+	return res
+}
+
+// accept buffers the events of a poll, and advances the request past them.
+func (w *watcher) accept(res *pollResult) {
+	w.buffered, w.answer = res.events, res.answer
+	w.request.Resumed = true
+	for i := range res.events {
+		w.request.Take(&res.events[i])
+	}
+}
+
+// appendEvents is the server's side of a poll. It opens a watch, appends at most a page of its events to b, and closes
+// the watch again. With longPoll, it first waits for a change or a newer revision.
+func appendEvents(ctx context.Context, b []byte, s kv.Service, req *kv.WatchRequest, longPoll bool) ([]byte, error) {
+	events, err := s.Watch(ctx, req)
+	if err != nil {
+		return b, err
+	}
+	defer events.Close()
+	quiet, deadline := time.Duration(0), time.Now()
+	if longPoll {
+		quiet, deadline = progressInterval, deadline.Add(watchPollTimeout)
+	}
+	event, err := events.Next(ctx, quiet)
+	for err == nil && len(event.Entries) == 0 && event.Revision <= req.After && time.Now().Before(deadline) {
+		event, err = events.Next(ctx, quiet)
+	}
+	if err != nil {
+		return b, err
+	}
+
+	start, bytesLeft := len(b), kv.PageBytes
+	position := *req
+	for err == nil && position.Take(&event) {
+		part, rest := event.Cut(bytesLeft)
+		before := len(b)
+		b = kv.AppendEvent(b, &part)
+		bytesLeft -= len(b) - before
+		if bytesLeft < 0 && before > start {
+			return b[:before], nil // The event does not fit, and is left to the next poll.
+		}
+		if bytesLeft <= 0 || len(rest.Entries) > 0 {
+			break
+		}
+		event, err = events.Next(ctx, 0)
+	}
+	return b, nil // An error after the first event is left to the next poll, so that the events are not lost.
 }

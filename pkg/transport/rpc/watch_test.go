@@ -29,21 +29,22 @@ type feed struct {
 }
 
 // follow has watches answered from a feed. The map is at revision 2.
-func (s *scene) follow() *feed {
-	f := &feed{now: 2, changed: make(chan struct{})}
-	s.service.watch = func(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-		f.calls.Add(1)
-		f.open.Add(1)
-		return &following{f, max(w.After, 1)}, nil
+func (f *fixture) follow() *feed {
+	changes := &feed{now: 2, changed: make(chan struct{})}
+	f.service.watch = func(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+		changes.calls.Add(1)
+		changes.open.Add(1)
+		return &following{changes, max(w.After, 1)}, nil
 	}
-	return f
+	return changes
 }
 
 // add adds an event, or progress, or an error.
 func (f *feed) add(e kv.Event, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.err = err; len(e.Entries) > 0 {
+	f.err = err
+	if len(e.Entries) > 0 {
 		f.events = append(f.events, e)
 	}
 	f.now = max(f.now, e.Revision)
@@ -95,9 +96,9 @@ func putAt(at kv.Revision, size int) kv.Event {
 }
 
 func TestWatch(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		f := s.follow()
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 1})
+	play(t, func(t *testing.T, f *fixture) {
+		changes := f.follow()
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 1})
 		require.NoError(t, err)
 		next := func(quiet time.Duration) kv.Event {
 			e, err := w.Next(t.Context(), quiet)
@@ -108,11 +109,11 @@ func TestWatch(t *testing.T) {
 		began := time.Now()
 		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "nothing has come")
 		require.Equal(t, 100*time.Millisecond, time.Since(began))
-		f.add(kv.Event{Revision: 3}, nil)
+		changes.add(kv.Event{Revision: 3}, nil)
 		require.Equal(t, kv.Event{Revision: 3}, next(time.Minute))
-		require.LessOrEqual(t, time.Since(began), 2*progressEvery)
+		require.LessOrEqual(t, time.Since(began), 2*progressInterval)
 		for at := range kv.Revision(3) {
-			f.add(putAt(4+at, 1), nil)
+			changes.add(putAt(4+at, 1), nil)
 		}
 		for at := range kv.Revision(3) {
 			require.Equal(t, putAt(4+at, 1), next(time.Minute))
@@ -121,40 +122,40 @@ func TestWatch(t *testing.T) {
 		_, err = w.Next(limited(t, time.Millisecond), time.Minute)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		gone := problem.Errorf(problem.Compacted, "gone")
-		f.add(kv.Event{}, gone)
+		changes.add(kv.Event{}, gone)
 		_, err = w.Next(t.Context(), time.Minute)
 		require.Equal(t, gone, err, "the end comes as it was, also after a wait that was given up")
 		w.Close()
 		synctest.Wait()
-		require.Zero(t, f.open.Load())
-		_, err = s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 6})
+		require.Zero(t, changes.open.Load())
+		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 6})
 		require.Equal(t, gone, err, "and at once to a new one")
 	})
 }
 
 // A watch whose keys are quiet calls seldom, and does not raise the pings on its connection.
 func TestQuietWatchesCostLittle(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		s.connect(1)
-		f := s.follow()
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+	play(t, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		changes := f.follow()
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 		require.NoError(t, err)
 		defer w.Close()
-		heard := s.slots[0].conn.heard.Load()
-		for began := time.Now(); time.Since(began) < 10*watchWait; {
+		heard := f.slots[0].conn.framesRead.Load()
+		for began := time.Now(); time.Since(began) < 10*watchPollTimeout; {
 			_, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
 		}
-		require.LessOrEqual(t, f.calls.Load(), int32(12))
-		require.Less(t, s.slots[0].conn.heard.Load()-heard, uint64(15*watchWait/time.Second))
+		require.LessOrEqual(t, changes.calls.Load(), int32(12))
+		require.Less(t, f.slots[0].conn.framesRead.Load()-heard, uint64(15*watchPollTimeout/time.Second))
 	})
 }
 
 // The entries before take much more than a deletion itself. Each answer has as many of both as fit.
 func TestWatchOfALargeDeletion(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		f := s.follow()
-		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 8, Before: true})
+	play(t, func(t *testing.T, f *fixture) {
+		changes := f.follow()
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 8, Before: true})
 		require.NoError(t, err)
 		defer w.Close()
 		gone := kv.Event{Revision: 9}
@@ -164,7 +165,7 @@ func TestWatchOfALargeDeletion(t *testing.T) {
 			gone.Before = append(gone.Before, e)
 		}
 		gone.Before[7].Value = pattern(kv.MaxValue)
-		f.add(gone, nil)
+		changes.add(gone, nil)
 		var got kv.Event
 		for len(got.Entries) < len(gone.Entries) {
 			e, err := w.Next(t.Context(), time.Minute)
@@ -181,17 +182,17 @@ func TestWatchOfALargeDeletion(t *testing.T) {
 // A large event waits for memory, also when the context of the call has ended. Close ends
 // the wait.
 func TestWatchWaitsForMemory(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		const most = sceneBudget * 3 / 4 // that large requests may take
-		other := s.own.Memory()
+	play(t, func(t *testing.T, f *fixture) {
+		const most = fixtureBudget * 3 / 4 // that large requests may take
+		other := f.own.Memory()
 		require.True(t, other.TryAcquire(t.Context(), most))
 		for _, room := range []bool{false, true} {
-			f := s.follow()
+			changes := f.follow()
 			ctx, cancel := context.WithCancel(t.Context())
-			w, err := s.Watch(ctx, &kv.WatchRequest{Key: "a", After: 2})
+			w, err := f.Watch(ctx, &kv.WatchRequest{Key: "a", After: 2})
 			require.NoError(t, err)
 			cancel()
-			f.add(putAt(5, kv.MaxValue), nil)
+			changes.add(putAt(5, kv.MaxValue), nil)
 			e, err := w.Next(t.Context(), quota.AcquireTimeout/2)
 			require.NoError(t, err)
 			require.Empty(t, e.Entries)
@@ -205,19 +206,19 @@ func TestWatchWaitsForMemory(t *testing.T) {
 			w.Close()
 			require.Zero(t, time.Since(began))
 			synctest.Wait()
-			require.Zero(t, f.open.Load())
+			require.Zero(t, changes.open.Load())
 		}
 	})
 }
 
 // An answer with several events can be sent at once.
 func TestEventsThatAreAnsweredTogether(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
-		f, w := s.follow(), kv.WatchRequest{Key: "a", After: 2}
+	play(t, func(t *testing.T, f *fixture) {
+		changes, w := f.follow(), kv.WatchRequest{Key: "a", After: 2}
 		for at := range kv.Revision(100) {
-			f.add(putAt(3+at, 10_000), nil)
+			changes.add(putAt(3+at, 10_000), nil)
 		}
-		b, err := appendEvents(t.Context(), nil, s.service, &w, false)
+		b, err := appendEvents(t.Context(), nil, f.service, &w, false)
 		require.NoError(t, err)
 		require.Greater(t, len(b), kv.PageBytes/2)
 		require.LessOrEqual(t, len(b), kv.PageBytes)
@@ -225,21 +226,21 @@ func TestEventsThatAreAnsweredTogether(t *testing.T) {
 }
 
 func TestWatchThatIsClosedOrLost(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	play(t, func(t *testing.T, f *fixture) {
 		for _, lost := range []bool{false, true} {
-			f := s.follow()
-			w, err := s.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+			changes := f.follow()
+			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 			require.NoError(t, err)
 			_, err = w.Next(t.Context(), time.Millisecond) // a call is under way
 			require.NoError(t, err)
 			if lost {
-				s.net.Reset("a", "b")
+				f.net.Reset("a", "b")
 				_, err = w.Next(t.Context(), time.Minute)
 				require.ErrorIs(t, err, ErrLost)
 			}
 			w.Close()
 			synctest.Wait()
-			require.Zero(t, f.open.Load())
+			require.Zero(t, changes.open.Load())
 		}
 	})
 }

@@ -8,168 +8,201 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// The frames. All but those without a number begin with it.
+// These are the types of frames. A payload begins with the number of its call, unless the frame concerns the whole
+// connection. A final frame is the last one that the server sends for a call.
 const (
-	// From the client.
-	frameCall   frame.Type = iota + 1 // a call with its message, or with as much as will do to begin
-	frameMore                         // a part of the message
-	frameCancel                       // nobody waits for the answer
-	frameFetch                        // the long answer may be sent
-	frameVoid                         // a call that was taken back before it left: not to be read
+	// The client sends these.
+	frameCall   frame.Type = iota + 1 // Begins a call. It has the head, and the body if that is short.
+	frameMore                         // Has a part of a long body.
+	frameCancel                       // The caller no longer waits for the answer.
+	frameFetch                        // Requests the long answer that frameLong has announced.
+	frameVoid                         // A frameCall that was retracted before it was written. It is not executed.
 
-	// From the server.
-	frameLong   // the answer has so many bytes, and waits until it is fetched
-	framePart   // a part of a long answer
-	frameLast   // the answer, or the last part of a long one: final
-	frameAbort  // the answer ends unfinished, for the reason given: final
-	frameRefuse // the call was not read, for the reason given: final
-	frameFull   // the same, where the reason is that there is no memory now: final
-	frameLeave  // without a number: begin no more calls here
+	// The server sends these.
+	frameLong     // Announces the size of a long answer.
+	framePart     // Has a part of a long answer.
+	frameLast     // Final. Has a short answer, or the last part of a long one.
+	frameAbort    // Final. The answer stays incomplete, for the reason given.
+	frameRefuse   // Final. The call was not executed, for the reason given.
+	frameNoMemory // Final. Like frameRefuse, but the reason is a lack of memory, which may pass.
+	frameGoAway   // Without a number. The client must begin no more calls on this connection.
 
-	// From either, without a number.
+	// Either end sends these. They have no number.
 	framePing
 	framePong
-	frameBye // the connection is cut, for the reason given
+	frameBye // The sender closes the connection, for the reason given.
 )
+
+// These are sizes in bytes. The payload of a frameCall has the call's number, the length of its head, the head (see
+// [callHead]), and then the body, as package kv encodes it.
+const (
+	numberSize     = 8
+	headLengthSize = 4
+	partHeader     = frame.HeaderSize + numberSize // precedes the data in a frame of appendPart
+	headOffset     = partHeader + headLengthSize   // precedes the head in a frameCall
+
+	maxHead    = 96       // a head, with the name of a user
+	maxPart    = 64 << 10 // the part of a body or an answer that one frame has
+	maxPayload = numberSize + headLengthSize + maxHead + maxPart
+	maxReason  = 256 // the text that explains a failure
+)
+
+// Method identifies the operation that a call requests.
+type Method uint8
 
 const (
-	numberSize = 8
-	partHeader = frame.HeaderSize + numberSize // bytes of a part's frame before the part
+	methodRange Method = iota + 1
+	methodTxn
+	methodWatch
+	methodLease
+	methodServes // asks whether the process has a primary that serves
 )
 
-// errGarbled tells that a frame's payload is not what its type promises.
-var errGarbled = errors.New("frame is garbled")
+// forwardBit is set in the method's byte if the server may forward the call to the primary. Without it, only the
+// server's own replica may answer.
+const forwardBit = 0x80
 
-// begin reserves the room of a frame's header, a number and the length of a
-// head in dst, which is empty.
-func begin(dst []byte) []byte {
-	return append(dst, make([]byte, frame.HeaderSize+numberSize+4)...)
+// An answer begins with one of these bytes.
+const (
+	answerOK    = 0 // The result follows, as package kv encodes it.
+	answerError = 1 // An error follows, as kv.AppendError encodes it.
+)
+
+// errMalformed means that a frame's payload does not have the format of its type.
+var errMalformed = errors.New("frame is garbled")
+
+// beginCallFrame reserves the bytes that precede the head of a frameCall. dst must be empty.
+func beginCallFrame(dst []byte) []byte {
+	return append(dst, make([]byte, headOffset)...)
 }
 
-// headAt is where the head lies in a frame that began with begin.
-const headAt = frame.HeaderSize + numberSize + 4
-
-// seal fills in what begin has reserved. The head ends at headEnd.
-func seal(b []byte, t frame.Type, number uint64, headEnd int) {
+// sealCallFrame fills in the bytes that beginCallFrame has reserved. The head ends at the offset headEnd.
+func sealCallFrame(b []byte, t frame.Type, number uint64, headEnd int) {
 	frame.AppendHeader(b[:0], t, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
-	binary.LittleEndian.PutUint32(b[frame.HeaderSize+numberSize:], uint32(headEnd-headAt))
+	binary.LittleEndian.PutUint32(b[partHeader:], uint32(headEnd-headOffset))
 }
 
-// appendPart appends a frame that is a number and bytes.
+// appendPart appends a frame whose payload is a call's number and data.
 func appendPart(dst []byte, t frame.Type, number uint64, data []byte) []byte {
 	dst = frame.AppendHeader(dst, t, 0, numberSize+len(data))
 	dst = binary.LittleEndian.AppendUint64(dst, number)
 	return append(dst, data...)
 }
 
-// reasonFrame is a frame that is a number and a sentence.
+// reasonFrame returns a frame whose payload is a call's number and a reason, which is cut to maxReason bytes.
 func reasonFrame(t frame.Type, number uint64, reason string) []byte {
 	return appendPart(nil, t, number, []byte(reason[:min(len(reason), maxReason)]))
 }
 
-// longFrame tells the size of a long answer.
+// longFrame returns the frameLong that announces an answer of size bytes.
 func longFrame(number uint64, size int) []byte {
 	return appendPart(nil, frameLong, number, binary.LittleEndian.AppendUint32(nil, uint32(size)))
 }
 
-// sizeOf reads what longFrame has put after the number.
-func sizeOf(payload []byte) (int, error) {
+// parseLongSize parses what follows the number in a frameLong.
+func parseLongSize(payload []byte) (int, error) {
 	if len(payload) != 4 {
-		return 0, errGarbled
+		return 0, errMalformed
 	}
 	size := binary.LittleEndian.Uint32(payload)
 	if size == 0 || size > MaxAnswer {
-		return 0, violation("an answer of a size that is not allowed")
+		return 0, protocolError("an answer of a size that is not allowed")
 	}
 	return int(size), nil
 }
 
-// cutNumber takes the number off a payload.
+// cutNumber splits a payload into the call's number and the rest.
 func cutNumber(payload []byte) (number uint64, rest []byte, err error) {
 	if len(payload) < numberSize {
-		return 0, nil, errGarbled
+		return 0, nil, errMalformed
 	}
 	return binary.LittleEndian.Uint64(payload), payload[numberSize:], nil
 }
 
-// cutHead takes the head off a payload from which the number was cut. The body
-// is valid until the buffer is used again.
-func cutHead(payload []byte) (head cursor, body []byte, err error) {
-	if len(payload) < 4 {
-		return cursor{}, nil, errGarbled
+// cutHead splits what follows the number in a frameCall. The head is copied, but body is a slice of payload.
+func cutHead(payload []byte) (head headReader, body []byte, err error) {
+	if len(payload) < headLengthSize {
+		return headReader{}, nil, errMalformed
 	}
 	length := binary.LittleEndian.Uint32(payload)
-	payload = payload[4:]
+	payload = payload[headLengthSize:]
 	if uint64(length) > uint64(min(len(payload), maxHead)) {
-		return cursor{}, nil, errGarbled
+		return headReader{}, nil, errMalformed
 	}
-	return cursor{rest: string(payload[:length])}, payload[length:], nil
+	return headReader{rest: string(payload[:length])}, payload[length:], nil
 }
 
-// callHead is what comes before the message of a call.
+// maxTimeout is the longest timeout that a head may have. Without a limit, a timeout could overflow and become a
+// deadline in the past.
+const maxTimeout = 24 * time.Hour
+
+// callHead precedes the body of a call.
 type callHead struct {
-	within  time.Duration // from its arrival: the caller's deadline; 0: none
-	length  int           // of the message
+	// timeout is the caller's deadline, counted from the arrival of the call, because the clocks of two machines may
+	// differ. 0 means that there is no deadline.
+	timeout time.Duration
+	length  int // of the body, in bytes
 	method  Method
-	forward bool
-	// user is for whom a monitor or a node sends the call. Clients leave it empty: their
-	// connection has the user.
+	forward bool // see forwardBit
+	// user is the user on whose behalf a monitor or a node sends the call. Clients leave it empty, because their
+	// connection is logged in.
 	user string
 }
 
 func appendCallHead(dst []byte, h callHead) []byte {
-	dst = binary.AppendUvarint(dst, uint64(h.within/time.Microsecond))
+	dst = binary.AppendUvarint(dst, uint64(h.timeout/time.Microsecond))
 	dst = binary.AppendUvarint(dst, uint64(h.length))
-	m := byte(h.method)
+	method := byte(h.method)
 	if h.forward {
-		m |= forward
+		method |= forwardBit
 	}
-	return append(append(dst, m), h.user...)
+	dst = append(dst, method)
+	return append(dst, h.user...)
 }
 
-func (c cursor) callHead() (callHead, error) {
-	// A duration that does not fit would become a deadline in the past.
-	within := time.Duration(c.number(uint64(maxWithin/time.Microsecond))) * time.Microsecond
-	h := callHead{within: within, length: int(c.number(MaxMessage))}
-	m := c.byte()
-	h.method, h.forward, h.user = Method(m&^forward), m&forward != 0, c.rest
-	if c.bad {
-		return callHead{}, errGarbled
+// headReader decodes a head. A field that is missing or invalid sets failed, so one check at the end is enough.
+type headReader struct {
+	rest   string
+	failed bool
+}
+
+// callHead decodes what appendCallHead has encoded.
+func (h headReader) callHead() (callHead, error) {
+	var head callHead
+	head.timeout = time.Duration(h.uvarint(uint64(maxTimeout/time.Microsecond))) * time.Microsecond
+	head.length = int(h.uvarint(MaxCall))
+	method := h.byte()
+	head.method = Method(method &^ forwardBit)
+	head.forward = method&forwardBit != 0
+	head.user = h.rest
+	if h.failed {
+		return callHead{}, errMalformed
 	}
-	return h, nil
+	return head, nil
 }
 
-// maxWithin is the longest deadline that travels.
-const maxWithin = 24 * time.Hour
-
-// cursor reads a head. What is not there reads as nothing, and is noted.
-type cursor struct {
-	rest string
-	bad  bool
-}
-
-func (c *cursor) byte() byte {
-	if c.rest == "" {
-		c.bad = true
-		return 0
-	}
-	b := c.rest[0]
-	c.rest = c.rest[1:]
-	return b
-}
-
-// number reads a uvarint of at most limit.
-func (c *cursor) number(limit uint64) uint64 {
+// uvarint reads a number. One above limit is invalid.
+func (h *headReader) uvarint(limit uint64) uint64 {
 	var n uint64
 	for shift := 0; shift < 63; shift += 7 {
-		b := c.byte()
+		b := h.byte()
 		n |= uint64(b&0x7f) << shift
 		if b < 0x80 {
-			c.bad = c.bad || n > limit
+			h.failed = h.failed || n > limit
 			return min(n, limit)
 		}
 	}
-	c.bad = true
+	h.failed = true
 	return 0
+}
+
+func (h *headReader) byte() byte {
+	if h.rest == "" {
+		h.failed = true
+		return 0
+	}
+	b := h.rest[0]
+	h.rest = h.rest[1:]
+	return b
 }

@@ -9,133 +9,152 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// kept is how many seconds an [Hour] has.
-const kept = 3600
+const (
+	// hourSeconds is how many seconds an [Hour] keeps.
+	hourSeconds = 3600
+	// maxSteps is the most steps that a [Summary] has.
+	maxSteps = 120
+)
 
-// Count is what happened in some time.
+// Hour adds up the reports of all processes, for each second of the last hour. It takes 113 KiB. Its methods may be
+// called concurrently.
+type Hour struct {
+	began time.Time
+
+	mu      sync.Mutex          // guards the fields below
+	buckets [hourSeconds]bucket // a ring, indexed by the number of the second
+	reports map[string]report   // the last one of each process
+}
+
+// bucket has the requests of one second. It is reset when it is needed for another second.
+type bucket struct {
+	second int64 // counted from Hour.began
+	Count
+}
+
+// report has the totals that a process has reported. The next report counts only with what it adds to them.
+type report struct {
+	answered uint64
+	wire.Waits
+	receivedAt int64 // a second, counted from Hour.began
+}
+
+// NewHour returns an hour that begins now.
+func NewHour() *Hour { return &Hour{began: time.Now(), reports: map[string]report{}} }
+
+// now returns the number of the present second.
+func (h *Hour) now() int64 { return int64(time.Since(h.began) / time.Second) }
+
+// Hear adds what is new in the report of a process. answered is how many requests its replicas have answered since its
+// start. Reports may be lost, repeated or reordered. The first report of a process adds nothing, because its totals may
+// be older than the hour.
+func (h *Hour) Hear(process string, answered uint64, w wire.Waits) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := h.now()
+	last, known := h.reports[process]
+	switch {
+	case !known:
+		h.forgetSilent(now)
+		last = report{answered: answered, Waits: w}
+	case last.Run != w.Run:
+		last = report{} // The process has restarted, and counts from zero.
+	case answered < last.answered || w.Failed < last.Failed || w.Second < last.Second:
+		return // The report is older than the last one. A heartbeat can overtake the answer to a probe.
+	}
+	failed := w.Failed - last.Failed
+	h.add(now, Count{Requests: answered - last.answered + failed, Failed: failed})
+
+	// A report repeats the durations of earlier seconds. These must not be added again: the seconds of two processes
+	// begin at different moments, so a repetition could land in the next bucket.
+	elapsed := w.Second - last.Second
+	for ago, us := range w.LongestUS {
+		agoInLast := int64(ago) - elapsed
+		if agoInLast >= 0 && agoInLast <= int64(ago) && us <= last.LongestUS[agoInLast] {
+			w.LongestUS[ago] = last.LongestUS[agoInLast]
+			continue
+		}
+		h.add(max(0, now-int64(ago)), Count{LongestUS: us})
+	}
+	h.reports[process] = report{answered: answered, Waits: w, receivedAt: now}
+}
+
+// add adds c to the bucket of a recent second. mu must be held.
+func (h *Hour) add(second int64, c Count) {
+	b := &h.buckets[second%hourSeconds]
+	if b.second != second {
+		*b = bucket{second: second}
+	}
+	b.add(c)
+}
+
+// forgetSilent drops the processes that have not reported for an hour. mu must be held.
+func (h *Hour) forgetSilent(now int64) {
+	for process, last := range h.reports {
+		if now-last.receivedAt > hourSeconds {
+			delete(h.reports, process)
+		}
+	}
+}
+
+// Summary is an [Hour] in the form in which it is displayed.
+type Summary struct {
+	// Count is the total of all steps.
+	Count
+	// Line is that total as text.
+	Line string `json:"line"`
+	// Seconds is the time that the summary covers: an hour, or less if the monitor has started since.
+	Seconds int64 `json:"seconds"`
+	// Steps divide that time, the oldest first. The last step has not ended yet.
+	Steps []Count `json:"steps"`
+	// StepSeconds is the length of a step. It grows from 1 to 30 with the time that is covered.
+	StepSeconds int64 `json:"step_seconds"`
+	// Now is the time on the monitor's clock, which also dates the events of the cluster's history.
+	Now time.Time `json:"now"`
+}
+
+// Summary returns the requests of the last hour.
+func (h *Hour) Summary() Summary {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := h.now()
+	s := Summary{Now: time.Now(), Seconds: min(now+1, hourSeconds), StepSeconds: stepSeconds(now)}
+	// Steps begin at multiples of their length, so that a step which has ended no longer changes.
+	lastStep := now / s.StepSeconds
+	firstStep := max(0, lastStep-maxSteps+1)
+	s.Steps = make([]Count, lastStep-firstStep+1)
+	for i := range h.buckets {
+		b := &h.buckets[i]
+		if step := b.second / s.StepSeconds; step >= firstStep {
+			s.Steps[step-firstStep].add(b.Count)
+			s.add(b.Count)
+		}
+	}
+	s.Line = s.Count.Text()
+	return s
+}
+
+// stepSeconds returns the shortest length of a step with which maxSteps cover the time up to the second now, or an hour.
+func stepSeconds(now int64) int64 {
+	for _, seconds := range []int64{1, 5, 15} {
+		if now < maxSteps*seconds {
+			return seconds
+		}
+	}
+	return hourSeconds / maxSteps
+}
+
+// Count describes the requests of a period.
 type Count struct {
 	Requests  uint64 `json:"requests"` // answered or failed
 	Failed    uint64 `json:"failed,omitempty"`
-	LongestUS uint32 `json:"longest_us,omitempty"`
+	LongestUS uint32 `json:"longest_us,omitempty"` // the duration of the longest request, in microseconds
 }
 
 func (c *Count) add(more Count) {
 	c.Requests += more.Requests
 	c.Failed += more.Failed
 	c.LongestUS = max(c.LongestUS, more.LongestUS)
-}
-
-// Hour has the requests of all processes for each second of the last hour, in 113 KiB. Its methods may
-// be called concurrently.
-type Hour struct {
-	began time.Time
-
-	mu      sync.Mutex // guards the fields below
-	seconds [kept]second
-	sources map[string]source
-}
-
-// second is an element of the ring. It is replaced when its place is needed, an hour later.
-type second struct {
-	number int64 // since began
-	Count
-}
-
-// source is the most that a process has reported.
-type source struct {
-	answered uint64
-	wire.Waits
-	heard int64 // the second of its last report
-}
-
-// NewHour returns an hour that begins now.
-func NewHour() *Hour { return &Hour{began: time.Now(), sources: map[string]source{}} }
-
-func (h *Hour) now() int64 { return int64(time.Since(h.began) / time.Second) }
-
-// Hear adds what is new in the report of a process. answered is how many requests its replicas have
-// answered since its start. The first report of a process adds nothing: it may tell of any time.
-func (h *Hour) Hear(process string, answered uint64, w wire.Waits) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	now := h.now()
-	before, known := h.sources[process]
-	switch {
-	case !known:
-		h.forget(now)
-		before = source{answered: answered, Waits: w}
-	case before.Run != w.Run:
-		before = source{}
-	case answered < before.answered || w.Failed < before.Failed || w.Second < before.Second:
-		return // a probe's answer was overtaken by a heartbeat
-	}
-	failed := w.Failed - before.Failed
-	h.add(now, Count{Requests: answered - before.answered + failed, Failed: failed})
-	for ago, us := range w.LongestUS {
-		if i := int64(ago) - (w.Second - before.Second); i >= 0 && i <= int64(ago) && us <= before.LongestUS[i] {
-			w.LongestUS[ago] = before.LongestUS[i]
-			continue // the seconds of two processes begin at different times: a repetition could count in the next one
-		}
-		h.add(max(0, now-int64(ago)), Count{LongestUS: us})
-	}
-	h.sources[process] = source{answered, w, now}
-}
-
-// add counts in one of the last seconds. h.mu is held.
-func (h *Hour) add(number int64, c Count) {
-	s := &h.seconds[number%kept]
-	if s.number != number {
-		*s = second{number: number}
-	}
-	s.add(c)
-}
-
-// forget drops the processes that have not reported for an hour. h.mu is held.
-func (h *Hour) forget(now int64) {
-	for name, s := range h.sources {
-		if now-s.heard > kept {
-			delete(h.sources, name)
-		}
-	}
-}
-
-// steps is the most that a [Summary] has.
-const steps = 120
-
-// Summary is an [Hour] for people.
-type Summary struct {
-	Count
-	Line    string `json:"line"`    // the count as text
-	Seconds int64  `json:"seconds"` // that it covers: an hour, or less after the monitor's start
-	// Steps divide that time, the oldest first. The last one has not ended yet. They are the longer,
-	// the more time there is.
-	Steps       []Count   `json:"steps"`
-	StepSeconds int64     `json:"step_seconds"`
-	Now         time.Time `json:"now"` // on the monitor's clock, as the times in the history
-}
-
-// Summary returns the last hour.
-func (h *Hour) Summary() Summary {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	now := h.now()
-	s := Summary{Now: time.Now()}
-	for _, s.StepSeconds = range []int64{1, 5, 15, kept / steps} {
-		if now < steps*s.StepSeconds {
-			break
-		}
-	}
-	// Steps begin at multiples of their length, so that one which has ended no longer changes.
-	first := max(0, now/s.StepSeconds-steps+1)
-	s.Steps, s.Seconds = make([]Count, now/s.StepSeconds-first+1), min(now+1, kept)
-	for i := range h.seconds {
-		if one := &h.seconds[i]; one.number/s.StepSeconds >= first {
-			s.Steps[one.number/s.StepSeconds-first].add(one.Count)
-			s.add(one.Count)
-		}
-	}
-	s.Line = s.Count.Text()
-	return s
 }
 
 // Text returns a line such as "12,431 requests, 0 failed, longest 74 ms". The time is rounded up.
@@ -147,13 +166,15 @@ func (c Count) Text() string {
 	if c.Requests == 1 {
 		noun = "request"
 	}
-	return fmt.Sprintf("%s %s, %s failed, longest %s ms", grouped(c.Requests), noun, grouped(c.Failed), grouped((uint64(c.LongestUS)+999)/1000))
+	longestMS := (uint64(c.LongestUS) + 999) / 1000
+	return fmt.Sprintf("%s %s, %s failed, longest %s ms",
+		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(longestMS))
 }
 
-// grouped returns a number with commas between the thousands.
-func grouped(n uint64) string {
+// withCommas returns a number with commas between the thousands.
+func withCommas(n uint64) string {
 	if n < 1000 {
 		return strconv.FormatUint(n, 10)
 	}
-	return fmt.Sprintf("%s,%03d", grouped(n/1000), n%1000)
+	return fmt.Sprintf("%s,%03d", withCommas(n/1000), n%1000)
 }

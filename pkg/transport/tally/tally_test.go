@@ -105,17 +105,17 @@ func TestTheHourEnds(t *testing.T) {
 		h, c := process()
 		c.Add(1, time.Second)
 		stepsAt := map[int][2]int{0: {1, 1}, 119: {120, 1}, 120: {25, 5}, 600: {41, 15}, 1800: {61, 30}, 3599: {120, 30}, 3600: {120, 30}}
-		for second := range 2*kept + 30 {
+		for second := range 2*hourSeconds + 30 {
 			h.Hear("a", uint64(second+1), c.Read())
 			if want, ok := stepsAt[second]; ok {
 				s := h.Summary()
 				require.Equal(t, want, [2]int{len(s.Steps), int(s.StepSeconds)}, second)
-				require.Equal(t, second < kept, s.Failed == 1 && s.LongestUS == 1e6, second)
-				require.EqualValues(t, min(second+1, kept), s.Seconds)
+				require.Equal(t, second < hourSeconds, s.Failed == 1 && s.LongestUS == 1e6, second)
+				require.EqualValues(t, min(second+1, hourSeconds), s.Seconds)
 			}
 			time.Sleep(time.Second)
 		}
-		require.Equal(t, Count{Requests: kept - 30}, h.Summary().Count, "the last step has just begun")
+		require.Equal(t, Count{Requests: hourSeconds - 30}, h.Summary().Count, "the last step has just begun")
 		time.Sleep(time.Hour)
 		require.Zero(t, h.Summary().Count, "also without reports")
 	})
@@ -128,14 +128,14 @@ func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
 			h.Hear(fmt.Sprint(i), 0, wire.Waits{})
 			time.Sleep(time.Minute)
 		}
-		require.Len(t, h.sources, 61)
+		require.Len(t, h.reports, 61)
 	})
 }
 
 func TestWhatIsAFailure(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	no := func(code problem.Code) error { return problem.Errorf(code, "no") }
+	refusal := func(code problem.Code) error { return problem.Errorf(code, "no") }
 	for _, c := range []struct {
 		ctx    context.Context
 		took   time.Duration
@@ -143,16 +143,16 @@ func TestWhatIsAFailure(t *testing.T) {
 		failed uint64
 	}{
 		{t.Context(), time.Second, nil, 0},
-		{t.Context(), 0, no(problem.BadRequest), 0},
-		{t.Context(), 0, no(problem.LeaseNotFound), 0},
-		{t.Context(), 0, no(problem.Forbidden), 0},
-		{t.Context(), 0, no(problem.NoPrimary), 1},
-		{t.Context(), 0, no(problem.OutcomeUnknown), 1},
-		{t.Context(), 0, no(problem.DiskFull), 1},
-		{t.Context(), 0, no(problem.OutOfMemory), 1},
+		{t.Context(), 0, refusal(problem.BadRequest), 0},
+		{t.Context(), 0, refusal(problem.LeaseNotFound), 0},
+		{t.Context(), 0, refusal(problem.Forbidden), 0},
+		{t.Context(), 0, refusal(problem.NoPrimary), 1},
+		{t.Context(), 0, refusal(problem.OutcomeUnknown), 1},
+		{t.Context(), 0, refusal(problem.DiskFull), 1},
+		{t.Context(), 0, refusal(problem.OutOfMemory), 1},
 		{t.Context(), 0, errors.New("without a code"), 1},
-		{cancelled, patience - 1, no(problem.NoPrimary), 0},
-		{cancelled, patience, no(problem.NoPrimary), 1},
+		{cancelled, minCanceledWait - 1, refusal(problem.NoPrimary), 0},
+		{cancelled, minCanceledWait, refusal(problem.NoPrimary), 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls := 0
