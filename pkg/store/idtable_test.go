@@ -240,6 +240,22 @@ func TestKeysOfOneClientAreBounded(t *testing.T) {
 	require.False(t, found)
 }
 
+// The writer returns to an earlier view after a full disk. The keys of the dropped batch must not count there.
+func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
+	send := func(m *Map, key string) {
+		txn := named(kv.ID{Key: key}.ChosenBy("ann"), do(put(key, "v")))
+		_, _, err := m.Execute(txn, at(1, m.position.Seq+1), 1, nil)
+		require.NoError(t, err)
+	}
+	m := NewMap()
+	send(m, "kept")
+	view, ann := m.View(), m.ids.keys.oldest().client
+	next := view.Map(0)
+	send(next, "dropped")
+	require.Equal(t, 2, next.ids.keys.countOf(ann))
+	require.Equal(t, 1, view.ids.keys.countOf(ann))
+}
+
 // colliding returns two keys of the same hash.
 func colliding(t *testing.T) (string, string) {
 	seen := map[uint32]string{}

@@ -68,6 +68,7 @@ func (v *View) Map(limit int64) *Map {
 	s.ids.sessions = copyOf(s.ids.sessions)
 	s.ids.keys.byHash = copyOf(s.ids.keys.byHash)
 	s.ids.keys.bySeq = copyOf(s.ids.keys.bySeq)
+	s.ids.keys.counts = copyOf(s.ids.keys.counts)
 	s.history.runs = copyOf(s.history.runs)
 	s.history.deletions = s.history.deletions.copyWith(copyOfEntries)
 	s.history.tail = slices.Clip(s.history.tail)
