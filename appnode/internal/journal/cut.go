@@ -271,7 +271,8 @@ func (d directory) writeCutIntent(intent cutIntent) error {
 	if disk.IsFull(err) {
 		// The error may have come after the rename, so the file may exist.
 		if removeErr := d.removeFiles("journal cut", []string{cutName}); removeErr != nil {
-			return fmt.Errorf("take back the note of a cut: %w", removeErr)
+			// The cause is not wrapped: even if it is a full disk, the journal must not take further writes.
+			return errors.New("take back the note of a cut: " + removeErr.Error())
 		}
 	}
 	return err

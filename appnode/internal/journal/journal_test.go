@@ -387,6 +387,22 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 	}
 }
 
+// The file of the cut may survive if its removal fails. The next Open would then erase what is written now.
+func TestACutThatCannotBeTakenBackEndsTheJournal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		faulty := memdisk.NewFaulty(memdisk.New())
+		j, _ := reopen(t, faulty)
+		write(t, j, 1, 4, 6, 1)
+		synctest.Wait()
+		require.NoError(t, j.preparer.dropNext()) // so that the intent is the first to meet the full disk
+		faulty.FailAlways("journal cut", syscall.ENOSPC)
+		_, err := j.Cut(7)
+		require.ErrorContains(t, err, "take back the note of a cut")
+		require.False(t, disk.IsFull(err), "%v", err)
+		require.Error(t, j.Err())
+	})
+}
+
 func TestBytesAfter(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	require.Zero(t, j.BytesAfter(0))
