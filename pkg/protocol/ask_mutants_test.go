@@ -15,7 +15,7 @@ func askMutants() []mutant.Mutant {
 		mutant.One("a node that is down is probed seldom", "failover/suspicion.go", "later(w.probedAt, w.downAt).Add(askAbsent)", "later(w.probedAt, w.downAt)"),
 		mutant.One("the other monitors are asked about the primary", "failover/suspicion.go", "\t\tw.askPeers()\n", ""),
 		mutant.One("a node has time to learn where the monitor is", "failover/suspicion.go", "Add(cutOffAfter)", "Add(0)"),
-		mutant.One("an answer to a probe is no heartbeat", "failover/heard.go", "\treturn m.hear(n, now)\n}\n\n// hear handles", "\treturn m.Heard(n, now)\n}\n\n// hear handles"),
+		mutant.One("an answer to a probe is no heartbeat", "failover/node.go", "\treturn m.hear(n, now)\n}\n\n// hear handles", "\treturn m.Heard(n, now)\n}\n\n// hear handles"),
 	}
 }
 

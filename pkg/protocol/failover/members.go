@@ -181,11 +181,97 @@ func (x *members) heaviest() (out *watchedNode) {
 	return out
 }
 
-// Spares returns the names of the nodes that could replace a member.
-func (m *Monitor) Spares(id protocol.MapID, now time.Time) []string {
-	var out []string
-	for _, w := range m.facts(id, now).spares() {
-		out = append(out, w.name)
+// firstMembers returns the nodes that become the members of a map without any. It is
+// empty until enough were heard, or BirthWait is over.
+func (s *facts) firstMembers() []*watchedNode {
+	if len(s.rec.Members) > 0 {
+		return nil
 	}
-	return out
+	nodes, want := s.heardNodes(), s.reg.Settings.WantCopies
+	if len(nodes) < want && s.now.Sub(s.firstHeard) < s.cfg.BirthWait {
+		return nil
+	}
+	slices.SortStableFunc(nodes, s.byLoad)
+	return nodes[:min(len(nodes), want)]
+}
+
+func (s *decision) setFirstMembers() {
+	var names []string
+	nodes := s.firstMembers()
+	for _, w := range nodes {
+		names = append(names, w.name)
+	}
+	s.propose(registry.Command{SetMembers: s.addMembers("", "born with "+strings.Join(names, ", "), nodes...)})
+}
+
+func (s *decision) promoteFirst() {
+	able := slices.DeleteFunc(s.heardNodes(), func(w *watchedNode) bool {
+		return !s.rec.IsMember(w.entry.UUID) || w.report.Map(s.id).IsCorrupt()
+	})
+	if len(able) > 0 {
+		w := slices.MinFunc(able, byPriority)
+		s.propose(registry.Command{Promote: &registry.Promote{
+			Map: s.id, Version: s.rec.Version, Primary: w.boot(), Reason: w.name + " is the first primary",
+		}})
+	}
+}
+
+// byPriority puts nodes with priority 0 last: they become primary only if there is no
+// other.
+func byPriority(a, b *watchedNode) int {
+	return cmp.Compare(min(b.entry.Priority, 1), min(a.entry.Priority, 1))
+}
+
+// The monitors keep copies and primaries evenly spread. They move one at a time, and only
+// after all maps have been unchanged for BalanceAfter, so that a move never adds to a
+// failover. A difference of one between two nodes is even.
+
+// isQuiet reports whether nothing has changed for long enough to move a copy.
+func (s *facts) isQuiet() bool {
+	return len(s.reg.Maps) > 1 && !s.reg.Settings.Paused && s.now.Sub(s.changedAt) >= s.cfg.BalanceAfter && s.isSettled()
+}
+
+// lighter returns the spare that is to hold the copy of the heaviest member instead, or nil.
+func (x *members) lighter() *watchedNode {
+	from, to := x.heaviest(), x.spare()
+	if len(x.rec.Members) != x.want || len(x.rec.InSync) < x.want || from == nil || to == nil ||
+		byPriority(to, from) != 0 || x.load[to.entry.UUID].Copies+1 >= x.load[from.entry.UUID].Copies {
+		return nil
+	}
+	return to
+}
+
+// balanceCopy makes the spare an additional member. When it is in sync, there is one
+// member too many, and the heaviest leaves.
+func (s *decision) balanceCopy() {
+	x := s.members()
+	from, to := x.heaviest(), x.lighter()
+	s.m.changedAt = s.now
+	s.propose(registry.Command{SetMembers: s.addMembers(registry.KindReplaced, fmt.Sprintf("%s holds %d copies, and %s %d: %s takes one over",
+		from.name, s.load[from.entry.UUID].Copies, to.name, s.load[to.entry.UUID].Copies, to.name), to)})
+}
+
+// whyBirthHeld returns why a new map must not get a primary yet, because the registry of
+// an existing map may have been lost; "" if it can.
+func (s *facts) whyBirthHeld() string {
+	if s.rec.Epoch > 0 {
+		return ""
+	}
+	n, there := s.refused.withData(s.now)
+	switch {
+	case !there && s.reg.Held == nil:
+		return ""
+	case !there:
+		return s.reg.Held.Detail()
+	case n.Cluster == s.reg.Cluster:
+		return refuseUnknown(n.Name).Error()
+	}
+	return s.refuseForeign(n).Error()
+}
+
+func (s *decision) holdBirth() {
+	s.refuse(LogError, s.whyBirthHeld())
+	if n, there := s.refused.withData(s.now); there && s.reg.Held == nil {
+		s.propose(registry.Command{Hold: &registry.Hold{Node: n.Name, Cluster: n.Cluster}})
+	}
 }

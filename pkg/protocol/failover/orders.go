@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -273,4 +274,149 @@ func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, error) 
 		return &registry.Move{Node: node, UUID: c.UUID, Boot: c.Boot, By: by, Register: w.registration(c)}, nil
 	}
 	return &registry.Move{Node: node, UUID: w.entry.UUID, Boot: w.entry.Boot, By: by}, nil
+}
+
+// CreateMap checks an operator's order for a new map. It returns the command that creates
+// it on the nodes that are well, or a refusal. id is a random number.
+func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
+	}
+	if err := protocol.CheckName("map", name); err != nil {
+		return nil, err
+	}
+	if _, there := m.refused.withData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !there {
+		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
+	}
+	if _, err := m.reg.MapNamed(name); err == nil {
+		return nil, problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
+	}
+	for id, l := range m.upkeep.lost {
+		if l.name == name {
+			return nil, problem.Errorf(problem.RegistryBehind, "%s", l.detail(id))
+		}
+	}
+	c := &registry.CreateMap{Map: id, Name: name, By: by}
+	for _, w := range m.facts(id, now).spares() {
+		c.Nodes = append(c.Nodes, w.boot())
+	}
+	if len(c.Nodes) == 0 {
+		return nil, problem.Errorf(problem.TooFewCopies, "no node can hold map %s now: start one, and try again", name)
+	}
+	return c, nil
+}
+
+// DropMap checks an operator's order to delete a map. It is refused while the map has no
+// primary and the old one may still answer clients, unless the operator has stopped it
+// (stopped): that one would go on acknowledging writes.
+func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
+	}
+	r, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
+	}
+	s := m.facts(r.Map, now)
+	switch why := s.whyOldMayAnswer(stopped); {
+	case r.Epoch == 0 || s.cause == "":
+	case s.candidate != nil && !m.reg.Settings.Paused:
+		return nil, problem.Errorf(problem.NoPrimary, "%s is about to take over map %s: ask again in a moment", s.candidate.name, name)
+	case why != "":
+		return nil, problem.Errorf(problem.WouldLoseData, "%s", why)
+	}
+	return &registry.DropMap{Map: r.Map, Name: name, By: by}, nil
+}
+
+// whyNoOrder returns why this monitor can take no order now, or nil.
+func (c *cluster) whyNoOrder(now time.Time) error {
+	switch {
+	case !c.leader || c.reg.Cluster == "":
+		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
+	case c.Learning(now):
+		return problem.Errorf(problem.NoLeader, "%s", c.whyLearning)
+	}
+	return nil
+}
+
+// CheckCurrent refuses a backup or a restore while the registry may lack maps or users.
+func (m *Monitor) CheckCurrent(now time.Time) error {
+	if err := m.whyNoOrder(now); err != nil {
+		return err
+	}
+	s := m.facts(protocol.DefaultMap, now)
+	switch why := s.whyBehind(); {
+	case why != "":
+		return problem.Errorf(problem.RegistryBehind, "%s", why)
+	case s.rec.Epoch == 0:
+		return problem.Errorf(problem.NoPrimary, "the cluster has no primary yet: see client -status")
+	}
+	return nil
+}
+
+// RaiseEpoch returns the command that prepares a map for a restore. It is like a promotion of the
+// present primary, so that must serve, and no node may know more than the registry.
+func (m *Monitor) RaiseEpoch(name, by string, least protocol.Epoch, now time.Time) (*registry.RaiseEpoch, error) {
+	if err := m.whyNoOrder(now); err != nil {
+		return nil, err
+	}
+	r, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
+	}
+	if s := m.facts(r.Map, now); !s.isSettled() || s.g.plan != nil || s.outcomeAwaited() {
+		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary now, or is changing it: see client -status", name)
+	}
+	return &registry.RaiseEpoch{Map: r.Map, Version: r.Version, Epoch: least, By: by}, nil
+}
+
+// MayRemove refuses to remove a node if no other healthy replica in sync is heard. The
+// registry cannot check that: it does not know which nodes are up. nil means that the
+// monitor has no objection.
+func (m *Monitor) MayRemove(name string, now time.Time) error {
+	n, ok := m.reg.Nodes[name]
+	if !ok {
+		return nil // Registry.remove refuses an unknown name
+	}
+	for _, id := range sortedKeys(m.reg.Maps) {
+		s := m.facts(id, now)
+		if !s.rec.IsInSync(n.UUID) || slices.ContainsFunc(s.rec.InSync, func(u protocol.UUID) bool {
+			w := m.byUUID(u)
+			return u != n.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == ""
+		}) {
+			continue
+		}
+		return problem.Errorf(problem.WouldLoseData, "%s is the only replica of map %s in sync that is well: start another one first", name, m.reg.MapName(id))
+	}
+	return nil
+}
+
+// Needed returns why a node in maintenance cannot be switched off yet, and what to do
+// about it; "" if it can. passing means that the reason will go away by itself in a
+// moment.
+func (m *Monitor) Needed(node string, now time.Time) (why string, passing bool) {
+	w := m.nodes[node]
+	if w == nil || !w.entry.Maintenance {
+		return "", false
+	}
+	for _, id := range sortedKeys(m.reg.Maps) {
+		s := m.facts(id, now)
+		if !s.rec.IsInSync(w.entry.UUID) {
+			if least := m.reg.Settings.MinCopies; s.rec.IsMember(w.entry.UUID) && len(s.rec.InSync) < least {
+				return fmt.Sprintf("all writes are refused without it, since min_copies is %d", least), false
+			}
+			continue
+		}
+		_, noHeir := s.switchoverTarget()
+		switch {
+		case len(s.rec.InSync) == 1:
+			return node + " holds the only copy of every acknowledged write: bring another node in sync first, which -status shows", false
+		case w != s.primary && s.cause != "":
+			return m.reg.NameOf(s.rec.Primary.UUID) + " cannot serve, and " + node + " may have to take over: bring " + m.reg.NameOf(s.rec.Primary.UUID) + " back first", false
+		case w == s.primary && noHeir != "":
+			return node + " is the primary, and no other node can take over: " + noHeir, false
+		}
+		why, passing = node+" is still in sync: -status shows when it is not", true
+	}
+	return why, passing
 }
