@@ -18,13 +18,13 @@ func followerMutants() []mutant.Mutant {
 		mutant.One("a follower in sync is leaving", "registry/follower.go", "config.IsInSync(u) && !config.IsLeaving(u)", "false"),
 		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Follower", ""),
 		mutant.One("no write waits for a follower", "mapconfig.go", "return c.IsMember(u) && !c.IsLeaving(u)", "return c.WantsCopy(u) && !c.IsLeaving(u)"),
-		mutant.One("a follower is no spare", "failover/monitor.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
+		mutant.One("a follower is no spare", "failover/members.go", " && !w.report.Stopping && !w.isFollower()", " && !w.report.Stopping"),
 		mutant.One("a follower does not show that the monitor hears nodes", "failover/monitor.go", "if !w.isFollower() {", "if true {"),
-		mutant.One("nor does it make the monitor wait for them", "failover/node.go", "silence > 0 && !n.Follower", "silence > 0"),
-		mutant.One("a follower with the only copy is promoted again", "failover/promote.go", " || w.entry.Follower {", " {"),
+		mutant.One("nor does it make the monitor wait for them", "failover/node.go", "silence > 0 && !report.Follower", "silence > 0"),
+		mutant.One("a follower with the only copy is promoted again", "failover/promote.go", "w.entry.Priority == 0 && !w.entry.Follower {", "w.entry.Priority == 0 {"),
 		mutant.One("a follower that is the last member is replaced", "failover/members.go", "w.entry.Removed || w.entry.Follower || ", "w.entry.Removed || "),
-		mutant.One("an adoption prefers other nodes", "failover/adopt.go", "count(v.Follower)-count(w.Follower), ", ""),
-		mutant.One("an adoption makes no follower a member", "failover/adopt.go", "old.Maintenance || w.Follower", "old.Maintenance"),
+		mutant.One("an adoption prefers other nodes", "failover/adopt.go", "\t\tcmp.Compare(oneIf(other.Follower), oneIf(w.Follower)),\n", ""),
+		mutant.One("an adoption makes no follower a member", "failover/adopt.go", "entry.Maintenance) || w.Follower", "entry.Maintenance)"),
 	}
 }
 

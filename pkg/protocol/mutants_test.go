@@ -35,7 +35,7 @@ func mutants() []mutant.Mutant {
 			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
 		{Rule: "Promote takes only a replica of the in-sync set", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: outside, New: "case !birth && !config.IsMember(p.Primary.UUID):"},
-			{File: "failover/promote.go", Old: "for _, u := range s.rec.InSync {\n\t\tw := s.byUUID(u)\n\t\tisOld := u == s.rec.Primary.UUID && !includePrimary", New: "for _, u := range s.rec.Members {\n\t\tw := s.byUUID(u)\n\t\tisOld := u == s.rec.Primary.UUID && !includePrimary"},
+			{File: "failover/promote.go", Old: "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded", New: "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded"},
 		}},
 		{Rule: "Promote is judged on the set that it is applied to", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
@@ -91,10 +91,10 @@ func copyMutants() []mutant.Mutant {
 		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.Found != \"\" && h.Found == required:", "case promotable && !isRegistered:"),
 		{Rule: "a replica is promoted only at its address", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: "case !birth && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
-			{File: "failover/node.go", Old: "if rec.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
+			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
-		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || !c.reg.Stamps.Knows(w.report.Stamp)", ""),
-		mutant.One("a replica that returned with less than was committed is not promoted", "failover/node.go", "end.Compare(known) < 0 &&", "false &&"),
+		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || !reg.Stamps.Knows(w.report.Stamp)", ""),
+		mutant.One("a replica that returned with less than was committed is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
 	}
 }
 

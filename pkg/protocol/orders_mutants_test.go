@@ -13,21 +13,21 @@ func orderMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		// The plan of the monitor.
 		mutant.One("only a sealed primary is replaced by a switchover", "failover/rules.go", "planSealed, planPromoting)", "planSealing, planPromoting)"),
-		mutant.One("the primary's death ends a switchover", "failover/switchover.go", "case p.kind == registry.KindSwitchover && s.cause != \"\":", "case false:"),
-		mutant.One("a plan is bounded in time", "failover/switchover.go", "!s.now.Before(p.until)", "false"),
-		mutant.One("an answer belongs to its order", "failover/switchover.go", "p.order != a.Order || ", ""),
-		mutant.One("an automatic switchover that failed waits longer each time", "failover/switchover.go", " && s.now.Before(r.until)\n", " && r.pause < 0\n"),
-		mutant.One("a node that is stopping comes last", "failover/promote.go", ", count(w.report.Stopping))", ", 0)"),
-		mutant.One("a node with a full disk comes last", "failover/promote.go", "count(w.report.Disk.Full), //", "0, //"),
+		mutant.One("the primary's death ends a switchover", "failover/switchover.go", "case p.kind == registry.KindSwitchover && f.cause != \"\":", "case false:"),
+		mutant.One("a plan is bounded in time", "failover/switchover.go", "!f.now.Before(p.deadline)", "false"),
+		mutant.One("an answer belongs to its order", "failover/switchover.go", "p.order != answer.Order || ", ""),
+		mutant.One("an automatic switchover that failed waits longer each time", "failover/switchover.go", " && f.now.Before(b.until)\n", " && b.delay < 0\n"),
+		mutant.One("a node that is stopping comes last", "failover/promote.go", ", oneIf(w.report.Stopping))", ", 0)"),
+		mutant.One("a node with a full disk comes last", "failover/promote.go", "oneIf(w.report.Disk.Full),", "0,"),
 		mutant.One("no planned change to a full disk", "failover/node.go", "\treturn w.whyDiskFull()\n}", "\treturn \"\"\n}"),
-		mutant.One("a primary that is well keeps its place before a full disk", "failover/orders.go", "why != \"\" && s.cause == \"\"", "why != \"\" && false"),
+		mutant.One("a primary that is well keeps its place before a full disk", "failover/orders.go", "why != \"\" && f.cause == \"\"", "why != \"\" && false"),
 		// The seal.
 		mutant.One("a seal ends in time", "replication/seal.go", "now.Sub(p.seal.since) >= p.limits.SealTimeout", "false"),
 		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map's record has changed\")\n", ""),
 		mutant.One("a primary is sealed only when everything is committed", "replication/seal.go", "!p.seal.reported && p.last.Seq == p.commit", "!p.seal.reported"),
 		mutant.One("no standby is added during a seal", "replication/insync.go", "case p.Sealed():", "case false:"),
 		// Copies of a directory.
-		mutant.One("what is committed is stored when a node goes", "failover/upkeep.go", "!stamp && !u.storeDue ||", "!stamp ||"),
+		mutant.One("what is committed is stored when a node goes", "failover/upkeep.go", "(!needsStamp && !u.storeWanted) ||", "!needsStamp ||"),
 		{Rule: "only the registered process is added", Edits: []mutant.Edit{
 			{File: "registry/insync.go", Old: "if !ok || !slices.Contains(c.Added, protocol.ReplicaBoot{UUID: u, Boot: node.Boot}) {", New: "if !ok {"},
 			{File: "replication/insync.go", Old: "return p.registered[standby.uuid].Boot == standby.boot", New: "return true"},
@@ -43,8 +43,8 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("a primary hands over before it leaves", "registry/insync.go", "config.IsInSync(l.UUID) && config.Primary.UUID != l.UUID &&", "config.IsInSync(l.UUID) &&"),
 		// Overrides.
 		mutant.One("an override leaves one copy that counts", "registry/promote.go", "config.InSync = []protocol.UUID{u}", "config.InSync = append(config.InSync, u)"),
-		mutant.One("an override waits until the old primary is silent", "failover/orders.go", "known && ago >= s.cfg.OverrideGuard", "true"),
-		mutant.One("an override requires that no replica in sync can take over", "failover/orders.go", "case s.candidate != nil:\n\t\treturn problem.Errorf(problem.WouldLoseData", "case false:\n\t\treturn problem.Errorf(problem.WouldLoseData"),
+		mutant.One("an override waits until the old primary is silent", "failover/orders.go", "(known && ago >= f.m.cfg.OverrideDelay)", "true"),
+		mutant.One("an override requires that no replica in sync can take over", "failover/orders.go", "case f.candidate != nil:", "case false:"),
 		mutant.One("history is given up only after an override", "replication/standby.go", "r.config.OverrideEpoch > r.last.Epoch && ", ""),
 		mutant.One("records that an override gave up are not cut off silently", "replication/standby.go", "if commonEnd < r.commit && r.mayBeOverridden() {", "if commonEnd < r.commit && r.mayBeOverridden() {\n\t\tr.commit = commonEnd\n\t}\n\tif false {"),
 	}

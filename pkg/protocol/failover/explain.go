@@ -13,289 +13,306 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// Prospect says whether a failover of a map is possible now.
-type Prospect struct {
-	Candidate string // the replica that would be promoted; empty: none
-	Reason    string // why there is none, and what to do about it
-	Loss      string // which writes would be lost
-	// Crashed is the longest time until a promotion after a crash, when the primary's
-	// connections close at once. Silent is the time after a power cut or a network
-	// fault. Both follow from the settings alone.
-	Crashed, Silent time.Duration
-	Rule            string // the rule that applies now
-	Planned         string // the planned change that is under way or waiting; empty: none
+// NodeState is a node as the monitor sees it.
+type NodeState struct {
+	Entry         registry.NodeEntry
+	Report        protocol.NodeReport // the newest one of the registered boot
+	Heard         time.Time           // when Report arrived; zero if this monitor has not heard that boot
+	LastHeartbeat time.Time           // like Heard, but answers to probes do not count
+	Down          bool
+	Suspected     bool   // the node is being probed, and is not declared down yet
+	Closed        string // a sentence if the node answers no new connections; otherwise empty
 }
 
-// Explanation says which nodes of a map could be promoted, and what would happen if the
-// primary failed now.
+// Nodes returns the registered nodes in the order of their names.
+func (m *Monitor) Nodes() []NodeState {
+	nodes := make([]NodeState, 0, len(m.registered))
+	for _, w := range m.registered {
+		nodes = append(nodes, NodeState{
+			Entry:         w.entry,
+			Report:        w.report,
+			Heard:         w.heardAt,
+			LastHeartbeat: w.lastHeartbeat,
+			Down:          w.down,
+			Suspected:     w.suspicion != nil,
+			Closed:        w.whyClosed(),
+		})
+	}
+	return nodes
+}
+
+// Holds reports whether the data directory u has a copy of a map, by its node's last report.
+func (m *Monitor) Holds(id protocol.MapID, u protocol.UUID) bool {
+	w := m.byUUID[u]
+	return w != nil && w.report.Holds(id)
+}
+
+// Spares returns the names of the nodes that could replace a member of a map, the best first.
+func (m *Monitor) Spares(id protocol.MapID, now time.Time) []string {
+	var names []string
+	for _, w := range m.facts(id, now).spares() {
+		names = append(names, w.name)
+	}
+	return names
+}
+
+// RegistryStuck sets why the registry accepts no changes now, or "" if it does. Only [Monitor.Prospect] and
+// [Monitor.Explain] depend on it. The rules still propose commands.
+func (m *Monitor) RegistryStuck(why string) { m.registryStuck = why }
+
+// Prospect says whether a failover of a map is possible now. Either Candidate or Reason is set.
+type Prospect struct {
+	Candidate string // the node that would be promoted
+	Reason    string // why there is none, and what to do about it
+	Loss      string // a sentence about which writes would be lost
+	// Crashed is the longest time until a promotion after a crash, when the primary's connections close at once. Silent
+	// is that time after a power cut or a network fault. Both follow from the settings alone.
+	Crashed, Silent time.Duration
+	Rule            string // the name of the rule that applies now
+	Planned         string // the planned change that is under way or waiting; empty if there is none
+}
+
+// Prospect returns what would happen if the primary of a map failed now. If it has already failed, it says what the
+// failover waits for. All APIs show this result, so that they agree.
+func (m *Monitor) Prospect(id protocol.MapID, now time.Time) Prospect {
+	return m.facts(id, now).prospect()
+}
+
+// Explanation is a [Prospect] with the details for each node.
 type Explanation struct {
 	Prospect
-	// When and Do are the texts of the rule that applies.
-	When, Do string
-	Primary  string // empty: there is none
+	When, Do string // the texts of the rule that applies
+	Primary  string // the name of the primary; empty if there is none
 	Nodes    []NodeProspect
 }
 
 // NodeProspect says whether a node could be promoted now.
 type NodeProspect struct {
 	Name   string
-	Can    bool
-	Why    string // why not, and what to do about it
+	Can    bool   // the node could be promoted
+	Why    string // why it could not, and what to do about it
 	InSync bool
 }
 
-// Prospect returns what would happen if the primary of a map failed now. If it has
-// already failed, it says what the failover waits for. All APIs show this result, so
-// that they agree.
-func (m *Monitor) Prospect(id protocol.MapID, now time.Time) Prospect {
-	return m.facts(id, now).prospect()
-}
-
-// Explain returns the explanation for a map.
+// Explain returns the [Prospect] of a map, and says for each registered node whether it could be promoted.
 func (m *Monitor) Explain(id protocol.MapID, now time.Time) Explanation {
-	s := m.facts(id, now)
-	x := Explanation{Prospect: s.prospect(), When: s.g.rule.When, Do: s.g.rule.Do, Primary: m.reg.NameOf(s.rec.Primary.UUID)}
+	f := m.facts(id, now)
+	e := Explanation{Prospect: f.prospect(), When: f.watched.rule.When, Do: f.watched.rule.Do, Primary: f.primaryName()}
 	for _, w := range m.registered {
-		x.Nodes = append(x.Nodes, s.nodeProspect(w))
+		e.Nodes = append(e.Nodes, f.nodeProspect(w))
 	}
-	return x
+	return e
 }
 
-func (s *facts) prospect() Prospect {
-	p := Prospect{Rule: s.g.rule.Name, Planned: s.planned(), Reason: s.obstacle()}
+func (f *facts) prospect() Prospect {
+	p := Prospect{Rule: f.watched.rule.Name, Planned: f.describePlan(), Reason: f.whyNoFailover()}
 	if p.Reason == "" {
-		p.Candidate = s.candidate.name
+		p.Candidate = f.candidate.name
 	}
-	p.Loss = s.loss(p.Candidate)
-	set := s.reg.Settings
-	p.Crashed = time.Duration(set.Retries) * s.cfg.FastInterval
-	p.Silent = time.Duration(set.HeartbeatExpiry) + time.Duration(set.Retries)*time.Duration(set.RetryInterval) + ProbeDeadline
+	p.Loss = f.describeLoss(p.Candidate)
+	settings := f.m.reg.Settings
+	retries := time.Duration(settings.Retries)
+	p.Crashed = retries * f.m.cfg.FastProbeInterval
+	p.Silent = time.Duration(settings.HeartbeatExpiry) + retries*time.Duration(settings.RetryInterval) + probeTimeout
 	return p
 }
 
-// obstacle returns why no failover of the map is possible now, and what to do about it;
-// "" if one is.
-func (s *facts) obstacle() string {
-	undecided := s.undecided(s.now)
+func (f *facts) nodeProspect(w *watchedNode) NodeProspect {
+	name, u := w.entry.Name, w.entry.UUID
+	p := NodeProspect{Name: name, InSync: f.config.IsInSync(u)}
+	onlyByForce := func(what string) string {
+		return name + " is " + what + ": it may lack acknowledged writes, " +
+			"so only client -failover -to " + name + " -force promotes it"
+	}
 	switch {
-	case undecided != "":
-		return undecided
-	case s.g.refusal != "":
-		return s.g.refusal
-	case s.rec.Epoch == 0:
+	case w == f.primary && f.cause == "":
+		p.Why = cmp.Or(w.whyClosed(), "it is the primary")
+	case p.InSync:
+		p.Why = cmp.Or(f.whyNotPromotable(u, w), f.whyCannotDecide())
+		p.Can = p.Why == ""
+	case w.isFollower():
+		p.Why = onlyByForce("a follower")
+	case w.entry.Maintenance:
+		p.Why = name + " is in maintenance: end that with client -maintenance " + name + "=off"
+	case !f.config.IsMember(u) && w.report.Map(f.id).Position.Seq > 0:
+		p.Why = onlyByForce("a spare that keeps an earlier copy")
+	case !f.config.IsMember(u):
+		p.Why = name + " is a spare: it holds no copy"
+	default:
+		p.Why = name + " is not in the in-sync set: acknowledged writes may be missing from it until it has caught up"
+		if why := w.whyUnhealthyOrFull(f.id, f.now); why != "" {
+			p.Why += "; " + why
+		}
+	}
+	return p
+}
+
+// whyNoFailover returns why no failover of the map is possible now, or "".
+func (f *facts) whyNoFailover() string {
+	switch why := f.whyCannotDecide(); {
+	case why != "":
+		return why
+	case f.watched.refusal != "":
+		return f.watched.refusal
+	case f.config.Epoch == 0:
 		return "the map has no primary yet"
-	case s.reg.Settings.Paused:
+	case f.m.reg.Settings.Paused:
 		return whyPaused
 	}
-	return s.whyNone
+	return f.whyNoCandidate
 }
 
-// planned describes the planned change that is under way or waiting, or returns "".
-func (s *facts) planned() string {
-	if p := s.g.plan; p != nil {
-		return fmt.Sprintf("%s to %s, %s", p.kind, p.name, [...]string{"begun", "sealing", "sealed", "promoting"}[p.phase])
+// whyCannotDecide returns why this monitor cannot promote a replica of any map now, or "".
+func (f *facts) whyCannotDecide() string { return cmp.Or(f.m.registryStuck, f.m.WhyLearning(f.now)) }
+
+// describePlan describes the planned change that is under way or waiting, or returns "".
+func (f *facts) describePlan() string {
+	if p := f.watched.plan; p != nil {
+		phases := [...]string{planBegun: "begun", planSealing: "sealing", planSealed: "sealed", planPromoting: "promoting"}
+		return fmt.Sprintf("%s to %s, %s", p.kind, p.toName, phases[p.phase])
 	}
-	return s.whySwitchoverWaits()
+	return f.whySwitchoverWaits()
 }
 
-// undecided returns why this monitor cannot promote any replica now; "" if it can.
-func (c *cluster) undecided(now time.Time) string { return cmp.Or(c.registryStuck, c.WhyLearning(now)) }
-
-// RegistryStuck sets why the registry accepts no changes now; "" if it does. Only the
-// displayed state depends on it. The rules still propose commands.
-func (c *cluster) RegistryStuck(why string) { c.registryStuck = why }
-
-func (s *facts) nodeProspect(w *watchedNode) NodeProspect {
-	n := w.entry
-	p := NodeProspect{Name: n.Name, InSync: s.rec.IsInSync(n.UUID)}
-	switch {
-	case w == s.primary && s.cause == "":
-		p.Why = cmp.Or(w.whyClosed(), "it is the primary")
-	case w.isFollower() && !p.InSync:
-		p.Why = n.Name + " is a follower: it may lack acknowledged writes, so only client -failover -to " + n.Name + " -force promotes it"
-	case n.Maintenance && !p.InSync:
-		p.Why = n.Name + " is in maintenance: end that with client -maintenance " + n.Name + "=off"
-	case !p.InSync && !s.rec.IsMember(n.UUID) && w.report.Map(s.id).Position.Seq > 0:
-		p.Why = n.Name + " is a spare that keeps an earlier copy: it may lack acknowledged writes, " +
-			"so only client -failover -to " + n.Name + " -force promotes it"
-	case !p.InSync && !s.rec.IsMember(n.UUID):
-		p.Why = n.Name + " is a spare: it holds no copy"
-	case !p.InSync:
-		p.Why = n.Name + " is not in the in-sync set: acknowledged writes may be missing from it until it has caught up"
-		if ailment := w.whyUnhealthyOrFull(s.id, s.now); ailment != "" {
-			p.Why += "; " + ailment
-		}
-	default:
-		p.Why = cmp.Or(s.whyNotPromotable(n.UUID, w), s.undecided(s.now))
-		p.Can = p.Why == ""
-	}
-	return p
-}
-
-// loss describes which writes would be lost if the primary failed now. candidate is the node that
-// would be promoted, or "".
-func (s *facts) loss(candidate string) string {
-	var others []string
-	for _, u := range s.rec.InSync {
-		if u != s.rec.Primary.UUID {
-			others = append(others, s.reg.NameOf(u))
+// describeLoss says which writes would be lost if the primary failed now. candidate is the node that would be promoted,
+// or "".
+func (f *facts) describeLoss(candidate string) string {
+	var standbys []string
+	for _, u := range f.config.InSync {
+		if u != f.config.Primary.UUID {
+			standbys = append(standbys, f.m.reg.NameOf(u))
 		}
 	}
-	slices.Sort(others)
-	switch primary := s.reg.NameOf(s.rec.Primary.UUID); {
+	slices.Sort(standbys)
+	switch primary := f.primaryName(); {
 	case primary == "":
 		return "nothing: there is no primary"
 	case candidate != "":
 		return "nothing: " + candidate + " holds every acknowledged write"
-	case len(others) > 0:
-		return fmt.Sprintf("nothing as long as %s or %s returns with its disk: reads and writes wait for it", primary, strings.Join(others, " or "))
+	case len(standbys) > 0:
+		return fmt.Sprintf("nothing as long as %s or %s returns with its disk: reads and writes wait for it",
+			primary, strings.Join(standbys, " or "))
 	default:
-		return fmt.Sprintf("nothing as long as %s returns with its disk: reads and writes wait for it. If its disk is lost, so is every write since it was alone", primary)
+		return fmt.Sprintf("nothing as long as %s returns with its disk: reads and writes wait for it. "+
+			"If its disk is lost, so is every write since it was alone", primary)
 	}
 }
 
-// Lag is how far a copy is behind the last report of its primary. Age and Bytes are exact to a
-// heartbeat interval if they are small, and else to about a tenth. If the monitor has started
-// after the first missing record was written, Age is too low, and Bytes is an estimate.
+// Lag is how far a copy is behind the last report of its primary. Small values of Age and Bytes are exact to a
+// heartbeat interval, and large ones to about a tenth. If the monitor has started after the first missing record was
+// written, Age is too low, and Bytes is an estimate.
 type Lag struct {
 	Records int64
 	Bytes   int64         // of the missing records
 	Age     time.Duration // of the oldest missing record
 }
 
-// trail remembers when a map's journal grew, and by how many bytes. The monitor keeps it, not the
-// primary: so it outlasts failovers, and can say what a copy lacks when the primary is gone.
-type trail struct {
-	runs []run // the oldest first
-	// writer is the primary that reported last, and written its count of bytes then.
+// Lag returns how far the copy of a map on a node is behind. It is zero for the primary, and for an unknown map or node.
+func (m *Monitor) Lag(id protocol.MapID, node string, now time.Time) Lag {
+	watched, w, config := m.maps[id], m.nodes[node], m.reg.Maps[id]
+	if watched == nil || w == nil || w.entry.UUID == config.Primary.UUID {
+		return Lag{}
+	}
+	end := w.report.Map(id).Position.Seq
+	if primary := m.byUUID[config.Primary.UUID]; primary != nil {
+		// The node's own report may be older than the primary's, which has the ends of both journals at one moment.
+		for _, peer := range primary.report.Map(id).Peers {
+			if peer.UUID == w.entry.UUID && peer.Connected {
+				end = max(end, peer.Durable)
+			}
+		}
+	}
+	return watched.growth.lag(end, now)
+}
+
+// maxSpans bounds the spans of a journalGrowth.
+const maxSpans = 128
+
+// journalGrowth remembers when a map's journal grew, and by how many bytes. It turns the seq at which a copy ends into
+// a [Lag]. The monitor keeps it, and not the primary. So it outlasts failovers, and can say what a copy lacks when the
+// primary is gone.
+//
+// Each report of the primary with new records adds a span. A copy can be days behind, so old spans cannot be dropped.
+// They are merged instead, and become longer with their age. That keeps the error a small share of the lag.
+type journalGrowth struct {
+	spans []span // the oldest first
+	// writer is the primary that reported last, and written its count of bytes then. Counts of different boots cannot
+	// be compared.
 	writer  protocol.ReplicaBoot
 	written int64
 }
 
-// run is the records after those of the run before.
-type run struct {
-	last         protocol.Seq
-	bytes        int64
-	first, until time.Time // when the first and the last of them were reported
+// span stands for the records after those of the previous span, up to last.
+type span struct {
+	last            protocol.Seq
+	bytes           int64
+	firstAt, lastAt time.Time // when the first and the last of the records were reported
 }
 
-// maxRuns bounds a trail. Older runs are merged into longer ones.
-const maxRuns = 128
-
-// note handles a report of the primary.
-func (t *trail) note(from protocol.ReplicaBoot, g protocol.MapReport, now time.Time) {
-	next := run{last: g.Position.Seq, first: now, until: now}
+// add handles a report of the serving primary.
+func (j *journalGrowth) add(primary protocol.ReplicaBoot, report protocol.MapReport, now time.Time) {
+	next := span{last: report.Position.Seq, firstAt: now, lastAt: now}
 	switch {
-	case len(t.runs) == 0:
-		next.bytes = g.Bytes // what was written before is not known
-	case from == t.writer && g.Written < t.written:
-		return // a late report
-	case from == t.writer:
-		next.bytes = g.Written - t.written
+	case len(j.spans) == 0:
+		next.bytes = report.Bytes // What was written before is not known. The size of the map is an estimate.
+	case primary == j.writer && report.Written < j.written:
+		return // A newer report has overtaken this one.
+	case primary == j.writer:
+		next.bytes = report.Written - j.written
 	}
-	if i := t.after(next.last); from != t.writer && i < len(t.runs) { // the new primary lacks these records
-		t.runs[i].last = next.last
-		t.runs = t.runs[:i+1]
+	if i := j.firstAfter(next.last); primary != j.writer && i < len(j.spans) {
+		// A new primary lacks the last records of the old one.
+		j.spans[i].last = next.last
+		j.spans = j.spans[:i+1]
 	}
-	t.writer, t.written = from, g.Written
-	if n := len(t.runs); n > 0 && next.last <= t.runs[n-1].last {
-		t.runs[n-1].bytes += next.bytes // a record is counted when it is on the disk
+	j.writer, j.written = primary, report.Written
+	if n := len(j.spans); n > 0 && next.last <= j.spans[n-1].last {
+		j.spans[n-1].bytes += next.bytes // A record's bytes are counted once it is on disk, which can be a report later.
 		return
 	}
-	if t.runs = append(t.runs, next); len(t.runs) > maxRuns {
-		t.merge(now)
+	j.spans = append(j.spans, next)
+	if len(j.spans) > maxSpans {
+		j.mergeShortest(now)
 	}
 }
 
-// merge joins the two runs that are shortest together, in relation to their age.
-func (t *trail) merge(now time.Time) {
-	best, least := 0, math.Inf(1)
-	for i := range len(t.runs) - 1 {
-		end := t.runs[i+1].until
-		if share := float64(end.Sub(t.runs[i].first)) / float64(now.Sub(end)+1); share < least {
-			best, least = i, share
+// mergeShortest merges the two neighbouring spans that together are shortest in relation to their age.
+func (j *journalGrowth) mergeShortest(now time.Time) {
+	best, bestRatio := 0, math.Inf(1)
+	for i := range len(j.spans) - 1 {
+		start, end := j.spans[i].firstAt, j.spans[i+1].lastAt
+		if ratio := float64(end.Sub(start)) / float64(now.Sub(end)+1); ratio < bestRatio {
+			best, bestRatio = i, ratio
 		}
 	}
-	a, b := &t.runs[best], t.runs[best+1]
-	a.last, a.until, a.bytes = b.last, b.until, a.bytes+b.bytes
-	t.runs = slices.Delete(t.runs, best+1, best+2)
+	older, newer := &j.spans[best], j.spans[best+1]
+	older.last, older.lastAt = newer.last, newer.lastAt
+	older.bytes += newer.bytes
+	j.spans = slices.Delete(j.spans, best+1, best+2)
 }
 
-// after returns the index of the first run that has records after seq.
-func (t *trail) after(seq protocol.Seq) int {
-	return sort.Search(len(t.runs), func(i int) bool { return t.runs[i].last > seq })
+// firstAfter returns the index of the first span that has records after seq, or len(j.spans).
+func (j *journalGrowth) firstAfter(seq protocol.Seq) int {
+	return sort.Search(len(j.spans), func(i int) bool { return j.spans[i].last > seq })
 }
 
-// lag returns what a copy lacks that ends at have.
-func (t *trail) lag(have protocol.Seq, now time.Time) Lag {
-	i := t.after(have)
-	if i == len(t.runs) {
+// lag returns what a copy lacks whose journal ends at end. It assumes that the records of a span have equal sizes.
+func (j *journalGrowth) lag(end protocol.Seq, now time.Time) Lag {
+	i := j.firstAfter(end)
+	if i == len(j.spans) {
 		return Lag{}
 	}
-	r, before := t.runs[i], protocol.Seq(0)
+	first, before := j.spans[i], protocol.Seq(0)
 	if i > 0 {
-		before = t.runs[i-1].last
+		before = j.spans[i-1].last
 	}
-	l := Lag{
-		Records: int64(t.runs[len(t.runs)-1].last - have),
-		Bytes:   int64(float64(r.bytes) * float64(r.last-have) / float64(r.last-before)),
-		Age:     now.Sub(r.first),
+	lag := Lag{
+		Records: int64(j.spans[len(j.spans)-1].last - end),
+		Bytes:   int64(float64(first.bytes) * float64(first.last-end) / float64(first.last-before)),
+		Age:     now.Sub(first.firstAt),
 	}
-	for _, later := range t.runs[i+1:] {
-		l.Bytes += later.bytes
+	for _, s := range j.spans[i+1:] {
+		lag.Bytes += s.bytes
 	}
-	return l
-}
-
-// Lag returns how far the copy of a map on a node is behind; nothing for the primary.
-func (m *Monitor) Lag(id protocol.MapID, node string, now time.Time) Lag {
-	g, w, rec := m.allMaps[id], m.nodes[node], m.reg.Maps[id]
-	if g == nil || w == nil || w.entry.UUID == rec.Primary.UUID {
-		return Lag{}
-	}
-	have := w.report.Map(id).Position.Seq
-	if primary := m.byUUID(rec.Primary.UUID); primary != nil {
-		// The primary's report has both ends at one moment, and the monitor may not hear the node.
-		for _, p := range primary.report.Map(id).Peers {
-			if p.UUID == w.entry.UUID && p.Connected {
-				have = max(have, p.Durable)
-			}
-		}
-	}
-	return g.trail.lag(have, now)
-}
-
-// NodeState is a node as the monitor sees it.
-type NodeState struct {
-	Entry         registry.NodeEntry
-	Report        protocol.NodeReport
-	Heard         time.Time // zero if not heard since the monitor started
-	LastHeartbeat time.Time // Heard also counts answers to probes
-	Down          bool
-	Suspected     bool   // not declared down yet
-	Closed        string // a sentence, if no process can connect to it
-}
-
-// Nodes returns every registered node, by name.
-func (c *cluster) Nodes() []NodeState {
-	out := make([]NodeState, 0, len(c.registered))
-	for _, w := range c.registered {
-		out = append(out, NodeState{Entry: w.entry, Report: w.report, Heard: w.heard, LastHeartbeat: w.lastHeartbeat, Down: w.down, Suspected: w.suspicion != nil, Closed: w.whyClosed()})
-	}
-	return out
-}
-
-// Spares returns the names of the nodes that could replace a member.
-func (m *Monitor) Spares(id protocol.MapID, now time.Time) []string {
-	var out []string
-	for _, w := range m.facts(id, now).spares() {
-		out = append(out, w.name)
-	}
-	return out
-}
-
-// Holds reports whether a replica has a copy of a map, by its node's last report.
-func (c *cluster) Holds(id protocol.MapID, u protocol.UUID) bool {
-	w := c.byUUID(u)
-	return w != nil && w.report.Holds(id)
+	return lag
 }

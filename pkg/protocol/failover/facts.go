@@ -9,70 +9,73 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// facts is what the monitor knows about one map at one moment. The rules decide by it. To
-// compute and to read it changes nothing.
+// facts is what the monitor knows about one map at one moment. The conditions of the rules, the checks of orders and
+// the explanations for operators all read it, so they agree.
+//
+// Neither computing it nor any of its methods changes anything. What acts on the facts is a method of [decision]. Both
+// types have their methods in the file of the feature that they serve.
 type facts struct {
-	*cluster
-	g   *watchedMap // what the monitor remembers about the map
-	id  protocol.MapID
-	rec protocol.MapConfig
-	now time.Time
-	// primary is the node of the configuration's primary, nil if its directory belongs
-	// to no registered node any more. atPrimary is what that node reports about the map.
-	primary   *watchedNode
-	atPrimary protocol.MapReport
-	// sameBoot is set if the primary's process has not restarted since it was promoted,
-	// serves if it also reports that it serves in the present epoch.
-	sameBoot, serves bool
-	// cause is the rule that says why the primary cannot serve, or why a standby relieves
-	// it; "" if neither is so.
+	m       *Monitor    // only to be read
+	watched *watchedMap // only to be read
+	id      protocol.MapID
+	config  protocol.MapConfig
+	now     time.Time
+
+	// primary is the node of the configuration's primary. It is nil if the map has none yet, or if no registered node
+	// has that data directory any more.
+	primary       *watchedNode
+	primaryReport protocol.MapReport // what that node reports about the map
+	sameBoot      bool               // the primary has not restarted since it was promoted
+	serving       bool               // that boot reports that it serves in the present epoch
+	// notServingSince is since when the primary has accepted its epoch without serving. Otherwise it is zero.
+	notServingSince time.Time
+
+	// cause names the rule that says why the primary must be replaced: it cannot serve, or a standby relieves it. It is
+	// empty if the primary can stay.
 	cause string
-	// candidate is the replica that can be promoted now. If it is nil, whyNone says why
-	// there is none.
-	candidate *watchedNode
-	whyNone   string
-	// ahead is a node that knows more than the registry, nil if there is none.
-	ahead *watchedNode
-	since since
+	// candidate is the replica that a failover would promote now. If it is nil, whyNoCandidate says why.
+	candidate      *watchedNode
+	whyNoCandidate string
+
+	// ahead is a node that knows more than the registry, or nil. behindSince is since when there has been one.
+	ahead       *watchedNode
+	behindSince time.Time
 }
 
-// since says since when the conditions hold that must last for a while; zero: they do not
-// hold.
-type since struct {
-	notServing time.Time // the primary has accepted its epoch, and does not serve
-	behind     time.Time // a node knows more than the registry
-}
-
+// facts computes the facts about a map. The map need not exist yet.
 func (m *Monitor) facts(id protocol.MapID, now time.Time) *facts {
-	s := &facts{cluster: &m.cluster, g: m.allMaps[id], id: id, rec: m.reg.Maps[id], now: now}
-	if s.g == nil {
-		s.g = &watchedMap{} // the map does not exist yet
+	f := &facts{m: m, watched: m.maps[id], id: id, config: m.reg.Maps[id], now: now}
+	if f.watched == nil {
+		f.watched = &watchedMap{}
 	}
-	if s.primary = m.byUUID(s.rec.Primary.UUID); s.primary != nil {
-		s.atPrimary = s.primary.report.Map(id)
-		s.sameBoot = s.primary.entry.Boot == s.rec.Primary.Boot
+
+	f.primary = m.byUUID[f.config.Primary.UUID]
+	if f.primary != nil {
+		f.primaryReport = f.primary.report.Map(id)
+		f.sameBoot = f.primary.entry.Boot == f.config.Primary.Boot
 	}
-	accepted := s.sameBoot && s.atPrimary.Epoch == s.rec.Epoch
-	s.serves = accepted && s.atPrimary.Serving
-	s.ahead = m.ahead(s.rec)
-	s.since = since{
-		notServing: sinceWhen(accepted && !s.serves, s.g.since.notServing, now),
-		behind:     sinceWhen(s.ahead != nil, s.g.since.behind, now),
+	accepted := f.sameBoot && f.primaryReport.Epoch == f.config.Epoch
+	f.serving = accepted && f.primaryReport.Serving
+	f.notServingSince = sinceWhen(accepted && !f.serving, f.watched.notServingSince, now)
+
+	f.ahead = f.findNodeAhead()
+	f.behindSince = sinceWhen(f.ahead != nil, f.watched.behindSince, now)
+
+	f.cause = f.failureCause()
+	var candidates []*watchedNode
+	candidates, f.whyNoCandidate = f.candidates(f.cause == causeRestarted)
+	if len(candidates) > 0 {
+		f.candidate = candidates[0]
 	}
-	s.cause = s.whyNotServing()
-	ready, whyNone := s.candidates(s.cause == causeRestarted)
-	if s.whyNone = whyNone; len(ready) > 0 {
-		s.candidate = ready[0]
-	}
-	if s.cause == "" && s.rec.Epoch > 0 {
-		if cause, to := s.relief(ready); to != nil {
-			s.cause, s.candidate, s.whyNone = cause, to, ""
+	if f.cause == "" && f.config.Epoch > 0 {
+		if cause, to := f.findRelief(candidates); to != nil {
+			f.cause, f.candidate, f.whyNoCandidate = cause, to, ""
 		}
 	}
-	return s
+	return f
 }
 
-// sinceWhen returns since when a condition holds, if before is what it returned last.
+// sinceWhen returns since when a condition has held, or zero if it does not hold. before is the previous result.
 func sinceWhen(holds bool, before, now time.Time) time.Time {
 	switch {
 	case !holds:
@@ -83,239 +86,292 @@ func sinceWhen(holds bool, before, now time.Time) time.Time {
 	return before
 }
 
-// whyNotServing returns the rule that says why the primary cannot serve, or "".
-func (s *facts) whyNotServing() string {
+// failureCause returns the name of the rule that says why the primary cannot serve, or "".
+func (f *facts) failureCause() string {
 	switch {
-	case s.rec.Epoch == 0:
+	case f.config.Epoch == 0:
 		return ""
-	case s.primary == nil:
+	case f.primary == nil:
 		return causeReplaced
-	case !s.sameBoot:
+	case !f.sameBoot:
 		return causeRestarted
-	case s.primary.down:
+	case f.primary.down:
 		return causeDown
-	case s.atPrimary.IsCorrupt():
+	case f.primaryReport.IsCorrupt():
 		return causeCorrupt
 	}
 	return ""
 }
 
-// isSettled reports whether the primary serves, and nothing speaks against it. Only then
-// do members change, or does the monitor begin a switchover.
-func (s *facts) isSettled() bool {
-	return s.rec.Epoch > 0 && s.cause == "" && s.primary.suspicion == nil && s.serves
+// isSettled reports whether the primary serves, is not suspected, and can stay. Only then does a member leave, or a
+// switchover begin.
+func (f *facts) isSettled() bool {
+	return f.config.Epoch > 0 && f.cause == "" && f.primary.suspicion == nil && f.serving
 }
 
-// whyBehind returns why the registry has lost changes, and what to do about it; "" if it has
-// not. It waits a moment first: a node may get a new configuration from another monitor
-// before this one has applied it.
-func (s *facts) whyBehind() string {
-	if s.ahead == nil || s.now.Sub(s.since.behind) < s.cfg.ProposeAgain {
-		return ""
-	}
-	name, r := s.ahead.name, s.ahead.report.Map(s.id)
-	if r.Epoch <= s.rec.Epoch && r.Version <= s.rec.Version {
-		return name + " has followed a newer registry than this one: the monitor's disk is an old copy, and acknowledged writes may be missing on the nodes that it counts as in sync. Start all nodes, then have the registry rebuilt from them with client -adopt-all"
-	}
-	return fmt.Sprintf("%s knows epoch %d, version %d, and the registry epoch %d, version %d: the registry is older than the nodes; bring back the newest copy of it, or have it rebuilt from the nodes with client -adopt",
-		name, r.Epoch, r.Version, s.rec.Epoch, s.rec.Version)
+// mayBalance reports whether a copy or the primary may be moved to spread the load. All maps must have been unchanged
+// for BalanceDelay. So there is one move at a time, and it never adds to a failover.
+func (f *facts) mayBalance() bool {
+	return len(f.m.reg.Maps) > 1 && !f.m.reg.Settings.Paused &&
+		f.now.Sub(f.m.changedAt) >= f.m.cfg.BalanceDelay && f.isSettled()
 }
 
-// outcomeAwaited reports whether a newer configuration is probably about to arrive.
-func (s *facts) outcomeAwaited() bool {
-	return s.ahead != nil || !s.g.proposed.IsZero() && s.g.proposedOn == s.rec.Version && s.now.Sub(s.g.proposed) < s.cfg.ProposeAgain
+// primaryName returns the name of the configuration's primary. Unlike f.primary.name, it works if f.primary is nil.
+func (f *facts) primaryName() string { return f.m.reg.NameOf(f.config.Primary.UUID) }
+
+// primaryHeardAt returns when this monitor last heard the boot that is the primary, and whether it knows that.
+func (f *facts) primaryHeardAt() (time.Time, bool) {
+	if !f.sameBoot || f.primary.heardAt.IsZero() {
+		return time.Time{}, false
+	}
+	return f.primary.heardAt, true
 }
 
-// A node can be up and send heartbeats, and still be of no use to others. The rules here
-// replace such a primary, if a standby does better.
-
-const (
-	// ReachEvery is the interval of the questions on new connections, and how long each
-	// may take. [protocol.ClosedAfter] of them in a row must stay without an answer.
-	ReachEvery = time.Second
-	// relieveAgain is the least time between two changes of a map's primary because it was
-	// closed or full. The load moves along with the map, and could otherwise drive it back.
-	relieveAgain = 10 * time.Minute
-	// slowFor is how long a slow write counts against a node's disk.
-	slowFor = 20 * time.Second
-	// muchFaster is how many times faster than the primary a standby's disk must be. If
-	// both are slow, a change only adds another pause.
-	muchFaster = 4
-)
-
-// reach is what this monitor's questions on new connections have shown about a node.
-type reach struct {
-	answered   bool      // the newest one; false if there was none
-	unanswered int       // the newest ones in a row
-	since      time.Time // when the first of these was done
-}
-
-// Reached handles the outcome of a question on a new connection. Any answer counts.
-// Questions to a node that is not heard say nothing: it may be down.
-func (m *Monitor) Reached(name string, answered bool, now time.Time) {
-	w := m.nodes[name]
-	if w == nil || w.entry.Name == "" {
-		return
-	}
-	before := w.reach
-	switch {
-	case answered || w.down || w.suspicion != nil || w.heard.IsZero():
-		w.reach = reach{answered: answered}
-	case before.unanswered == 0:
-		w.reach = reach{unanswered: 1, since: now}
-	default:
-		w.reach.unanswered = min(before.unanswered+1, protocol.ClosedAfter)
-	}
-	if w.reach.unanswered > 0 {
-		w.ailedAt = now
-	}
-	if w.reach != before {
-		m.judge(now)
-	}
-}
-
-// closedTo returns the nodes that get no answer from w on new connections either, if
-// this monitor gets none; empty: w is not closed.
-func (w *watchedNode) closedTo() []string {
-	if w.reach.unanswered < protocol.ClosedAfter {
-		return nil
-	}
-	if w.isFollower() {
-		return nil // its answers may take longer than these questions wait
-	}
-	// What a node reported before this monitor's questions may be about an earlier fault.
-	return w.unansweredBy(w.reach.since)
-}
-
-// unansweredBy returns the nodes that have reported since then that w does not answer them.
-func (w *watchedNode) unansweredBy(since time.Time) (names []string) {
-	for _, n := range w.m.nodes {
-		if n != w && n.entry.Name != "" && n.heard.After(since) && slices.Contains(n.report.Closed, w.name) {
-			names = append(names, n.name)
+// findNodeAhead returns a node that reports a higher epoch or version of the map than the registry's, or a stamp that
+// the registry does not know. It returns the first by name, or nil.
+func (f *facts) findNodeAhead() (first *watchedNode) {
+	reg := &f.m.reg
+	for _, w := range f.m.registered {
+		replica := w.report.Map(f.config.Map)
+		if replica.Epoch > f.config.Epoch || replica.Version > f.config.Version || !reg.Stamps.Knows(w.report.Stamp) {
+			first = w
+			break
 		}
 	}
-	slices.Sort(names)
-	return names
+	// An old copy of the registry refuses the nodes that have joined since it was made. Their stamps count, too.
+	for _, refused := range f.m.refused {
+		report := refused.report
+		if report.Cluster == reg.Cluster && !reg.Stamps.Knows(report.Stamp) && (first == nil || report.Name < first.name) {
+			first = &watchedNode{name: report.Name, report: report}
+		}
+	}
+	return first
 }
 
-// whyClosed returns a sentence if no process can connect to a node, or "".
-func (w *watchedNode) whyClosed() string {
-	names := w.closedTo()
-	if len(names) == 0 {
+// whyRegistryBehind returns how the monitor knows that the registry has lost changes, or "". A node must have been
+// ahead for ProposalTimeout: it may get a new configuration from another monitor before this one has applied it.
+func (f *facts) whyRegistryBehind() string {
+	if f.ahead == nil || f.now.Sub(f.behindSince) < f.m.cfg.ProposalTimeout {
 		return ""
 	}
-	return fmt.Sprintf("%s sends heartbeats, but answers no new connections at %s: neither the monitor nor %s reaches it there; check its -advertise, its port and the firewall",
-		w.name, w.entry.Address, strings.Join(names, " or "))
-}
-
-// fullAfter is how long a disk must be full. The standbys hold the same data, so theirs may
-// fill up at the same time. Their next heartbeats say so.
-func (c *cluster) fullAfter() time.Duration {
-	return time.Duration(c.reg.Settings.HeartbeatInterval) + sameMoment
-}
-
-// recoveredAfter is how long a standby must have been neither closed nor full. One repair often
-// ends the fault at the primary as well, and the monitor learns that up to two checks later.
-func (c *cluster) recoveredAfter() time.Duration { return 2*ReachEvery + c.fullAfter() }
-
-// slowest is the longest time that a node was busy with one write, over the last slowFor
-// and up to twice as long.
-type slowest struct {
-	since       time.Time
-	now, before time.Duration
-}
-
-func (s *slowest) note(d time.Duration, now time.Time) {
-	if now.Sub(s.since) >= slowFor {
-		s.before, s.now, s.since = s.now, 0, now
+	name, replica := f.ahead.name, f.ahead.report.Map(f.id)
+	if replica.Epoch <= f.config.Epoch && replica.Version <= f.config.Version {
+		return name + " has followed a newer registry than this one: the monitor's disk is an old copy, " +
+			"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
+			"Start all nodes, then have the registry rebuilt from them with client -adopt-all"
 	}
-	s.now = max(s.now, d)
+	return fmt.Sprintf("%s knows epoch %d, version %d, and the registry epoch %d, version %d: "+
+		"the registry is older than the nodes; bring back the newest copy of it, "+
+		"or have it rebuilt from the nodes with client -adopt",
+		name, replica.Epoch, replica.Version, f.config.Epoch, f.config.Version)
 }
 
-func (s slowest) longest() time.Duration { return max(s.now, s.before) }
-
-// ailment returns the rule that says why the node, which is up, does not serve the clients
-// of a map well, or "".
-func (w *watchedNode) ailment(id protocol.MapID, now time.Time) string {
-	r := w.report.Map(id)
-	switch {
-	case len(w.closedTo()) > 0:
-		return causeClosed
-	case w.report.Disk.Unsynced() >= w.m.cfg.DiskStall:
-		return causeDisk
-	case r.Serving && r.Busy() >= w.m.cfg.DiskStall:
-		return causeBusy
-	case w.report.Disk.Full && now.Sub(w.fullSince) >= w.m.fullAfter():
-		return causeFull
-	}
-	return ""
+// isOutcomeAwaited reports whether a newer configuration is probably about to arrive: a node has it already, or a
+// command on this version was just proposed.
+func (f *facts) isOutcomeAwaited() bool {
+	proposedAt := f.watched.proposedAt
+	justProposed := !proposedAt.IsZero() && f.watched.proposedOn == f.config.Version &&
+		f.now.Sub(proposedAt) < f.m.cfg.ProposalTimeout
+	return f.ahead != nil || justProposed
 }
 
-// relief returns the rule by which a standby relieves a primary that is up, and the first
-// of the ready standbys that does better.
-func (s *facts) relief(ready []*watchedNode) (cause string, to *watchedNode) {
-	if ailment := s.primary.ailment(s.id, s.now); ailment != "" {
-		for _, w := range ready {
-			if s.doesBetter(w, ailment) {
-				return ailment, w
+// Relief is the replacement of a primary that is up, but of no use to clients.
+//
+// Heartbeats arrive on a connection that exists already, and need no disk. So they go on while the node is impaired:
+//   - It is closed: it answers no new connections. The leader and the nodes find that out by reach checks, which are
+//     small requests on new connections.
+//   - It has been busy for StallTimeout with one write to its disk, or with one batch.
+//   - Its disk is full.
+//
+// The obvious rule would treat such a primary as down. But the standbys often share the fault: they hold the same
+// data, get the same load, and may sit behind the same firewall. A failover then only adds a pause, and the next one
+// moves the map back. So an impairment becomes a cause only together with a standby that does better in that very
+// respect. Without one, the primary stays.
+//
+// Three more limits keep a map from moving needlessly:
+//   - This monitor alone never decides that a node is closed, because the fault may be its own. A node must agree.
+//   - A standby that was closed or full itself must have been well for recoveryDelay.
+//   - A closed or full primary is relieved at most once per reliefInterval. The map's configuration has the time, so
+//     the limit outlasts a change of the leader.
+//
+// Relief is as safe as any failover, because the standby is one of the candidates. See ../DESIGN.md, section 11.
+
+const (
+	// ReachEvery is the time between two reach checks, and also how long each may take. A node must fail
+	// [protocol.ClosedAfter] of them in a row to count as closed.
+	ReachEvery = time.Second
+	// reliefInterval is the least time between two changes of a map's primary because it was closed or full. The load
+	// moves along with the map, and could otherwise drive it back.
+	reliefInterval = 10 * time.Minute
+	// busyInterval is the least time for which a slow write counts against a node.
+	busyInterval = 20 * time.Second
+	// minSpeedup is how many times faster than a stalled primary a standby must be.
+	minSpeedup = 4
+)
+
+// findRelief returns the primary's impairment and the first of the candidates that does better, or "" and nil.
+func (f *facts) findRelief(candidates []*watchedNode) (cause string, to *watchedNode) {
+	if impairment := f.primary.impairment(f.id, f.now); impairment != "" {
+		for _, w := range candidates {
+			if f.doesBetter(w, impairment) {
+				return impairment, w
 			}
 		}
 	}
 	return "", nil
 }
 
-// doesBetter reports whether a standby would serve the clients of a primary with this
-// ailment better.
-func (s *facts) doesBetter(w *watchedNode, ailment string) bool {
-	if w == s.primary || w.reach.unanswered > 0 || w.report.Stopping {
+// doesBetter reports whether a standby would serve the clients better than a primary with this impairment.
+func (f *facts) doesBetter(w *watchedNode, impairment string) bool {
+	if w == f.primary || w.reach.failures > 0 || w.report.Stopping {
 		return false
 	}
-	recovered := s.now.Sub(w.ailedAt) >= w.m.recoveredAfter()
-	switch ailment {
+	recovered := f.now.Sub(w.impairedAt) >= w.recoveryDelay()
+	switch impairment {
 	case causeClosed:
-		return w.reach.answered && recovered && !s.wasRelieved() && s.isReachedByMore(w)
+		return w.reach.answered && recovered && !f.wasRelieved() && f.isReachedByMore(w)
 	case causeFull:
-		// A new primary that does not serve in time cannot even answer reads, so that no limit
-		// on the changes holds.
-		cannotBegin := !s.since.notServing.IsZero() && s.now.Sub(s.since.notServing) >= s.cfg.TakeOver
-		return !w.report.Disk.Full && (cannotBegin || recovered && !s.wasRelieved())
+		// A new primary that cannot write its epoch-start does not even answer reads. Then no limit on changes applies.
+		cannotBegin := !f.notServingSince.IsZero() && f.now.Sub(f.notServingSince) >= f.m.cfg.TakeoverTimeout
+		return !w.report.Disk.Full && (cannotBegin || (recovered && !f.wasRelieved()))
 	}
-	wait := max(s.primary.report.Disk.Unsynced(), s.atPrimary.Busy())
-	return !w.report.Disk.Full && w.slowest.longest() < wait/muchFaster
+	stall := max(f.primary.report.Disk.Unsynced(), f.primaryReport.Busy())
+	return !w.report.Disk.Full && w.busy.longest() < stall/minSpeedup
 }
 
-// isReachedByMore reports whether fewer nodes get no answer from a standby than from the closed
-// primary. Otherwise the standby may be cut off, together with this monitor. What the primary says
-// does not count: its own connections may be at fault.
-func (s *facts) isReachedByMore(w *watchedNode) bool {
-	expiry := time.Duration(s.reg.Settings.HeartbeatExpiry) // heartbeats may be rarer than questions
-	without := w.unansweredBy(s.now.Add(-expiry))
-	without = slices.DeleteFunc(without, func(name string) bool { return name == s.primary.name })
-	return len(without) < len(s.primary.closedTo())
+// isReachedByMore reports whether fewer nodes fail to reach a standby than the closed primary. Otherwise the standby
+// may be cut off together with this monitor. The primary's own checks do not count: its connections may be at fault.
+func (f *facts) isReachedByMore(w *watchedNode) bool {
+	// Reports of a whole expiry count, because heartbeats may be rarer than reach checks.
+	expiry := time.Duration(f.m.reg.Settings.HeartbeatExpiry)
+	failing := w.unreachedBy(f.now.Add(-expiry))
+	failing = slices.DeleteFunc(failing, func(name string) bool { return name == f.primary.name })
+	return len(failing) < len(f.primary.closedTo())
 }
 
-// wasRelieved reports whether the map has changed its primary a short time ago because
-// that was closed or full. The time is that of the monitor that led then.
-func (s *facts) wasRelieved() bool {
-	return !s.rec.Relieved.IsZero() && s.now.Sub(s.rec.Relieved).Abs() < relieveAgain
+// wasRelieved reports whether a closed or full primary of the map was replaced within reliefInterval. The time is from
+// the monitor that led then, whose clock may be ahead of this one's.
+func (f *facts) wasRelieved() bool {
+	return !f.config.Relieved.IsZero() && f.now.Sub(f.config.Relieved).Abs() < reliefInterval
 }
 
-// ahead returns a node that reports a higher epoch or version of a map than the registry's,
-// or a stamp that the registry does not know: the first by name, or nil. That can also be a
-// node that joined after the copy was made, and is refused.
-func (c *cluster) ahead(rec protocol.MapConfig) (first *watchedNode) {
-	for _, w := range c.registered {
-		r := w.report.Map(rec.Map)
-		if r.Epoch > rec.Epoch || r.Version > rec.Version || !c.reg.Stamps.Knows(w.report.Stamp) {
-			first = w
-			break
+// impairment returns the name of the rule that says why the node serves the clients of a map badly, or "".
+func (w *watchedNode) impairment(id protocol.MapID, now time.Time) string {
+	replica := w.report.Map(id)
+	switch {
+	case len(w.closedTo()) > 0:
+		return causeClosed
+	case w.report.Disk.Unsynced() >= w.m.cfg.StallTimeout:
+		return causeDisk
+	case replica.Serving && replica.Busy() >= w.m.cfg.StallTimeout:
+		return causeBusy
+	case w.report.Disk.Full && now.Sub(w.fullSince) >= w.fullDiskDelay():
+		return causeFull
+	}
+	return ""
+}
+
+// fullDiskDelay returns how long a primary's disk must have been full. The standbys hold the same data, so their disks
+// may fill up at the same time. Their next heartbeats show that.
+func (w *watchedNode) fullDiskDelay() time.Duration {
+	return time.Duration(w.m.reg.Settings.HeartbeatInterval) + reportSkew
+}
+
+// recoveryDelay returns how long a standby must have been neither closed nor full. One repair often ends the fault at
+// the primary as well, and the monitor learns that up to two reach checks later.
+func (w *watchedNode) recoveryDelay() time.Duration { return 2*ReachEvery + w.fullDiskDelay() }
+
+// reachChecks is what this monitor's reach checks have shown about a node.
+type reachChecks struct {
+	answered     bool      // the newest check got an answer; false if there was no check yet
+	failures     int       // how many of the newest checks have failed in a row, up to protocol.ClosedAfter
+	failingSince time.Time // when the first of those ended
+}
+
+// Reached handles the outcome of a reach check: a request to the named node on a new connection. Any answer counts. A
+// failure does not count while the node sends no heartbeats either: it is then down, not closed.
+func (m *Monitor) Reached(name string, answered bool, now time.Time) {
+	w := m.registeredNode(name)
+	if w == nil {
+		return
+	}
+	before := w.reach
+	switch {
+	case answered || w.down || w.suspicion != nil || w.heardAt.IsZero():
+		w.reach = reachChecks{answered: answered}
+	case before.failures == 0:
+		w.reach = reachChecks{failures: 1, failingSince: now}
+	default:
+		w.reach.failures = min(before.failures+1, protocol.ClosedAfter)
+	}
+	if w.reach.failures > 0 {
+		w.impairedAt = now
+	}
+	if w.reach != before {
+		m.decide(now)
+	}
+}
+
+// closedTo returns the names of the nodes that fail to reach w, if this monitor fails too. The node is closed if there
+// are any.
+func (w *watchedNode) closedTo() []string {
+	if w.reach.failures < protocol.ClosedAfter {
+		return nil
+	}
+	if w.isFollower() {
+		return nil // Its answers may take longer than a reach check waits.
+	}
+	// What a node reported before this monitor's checks began to fail may be about an earlier fault.
+	return w.unreachedBy(w.reach.failingSince)
+}
+
+// unreachedBy returns the sorted names of the nodes that fail to reach w, by a report that arrived after since.
+func (w *watchedNode) unreachedBy(since time.Time) (names []string) {
+	for _, other := range w.m.nodes {
+		if other != w && other.isRegistered() && other.heardAt.After(since) && slices.Contains(other.report.Closed, w.name) {
+			names = append(names, other.name)
 		}
 	}
-	for _, n := range c.refused {
-		r := n.report
-		if r.Cluster == c.reg.Cluster && !c.reg.Stamps.Knows(r.Stamp) && (first == nil || r.Name < first.name) {
-			first = &watchedNode{name: r.Name, report: r}
-		}
-	}
-	return first
+	slices.Sort(names)
+	return names
 }
+
+// whyClosed returns a sentence if the node is closed, or "".
+func (w *watchedNode) whyClosed() string {
+	names := w.closedTo()
+	if len(names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s sends heartbeats, but answers no new connections at %s: "+
+		"neither the monitor nor %s reaches it there; check its -advertise, its port and the firewall",
+		w.name, w.entry.Address, strings.Join(names, " or "))
+}
+
+// noteDisk remembers what the node's newest report says about its disk and its slowest write.
+func (w *watchedNode) noteDisk(now time.Time) {
+	busy := w.report.LongestBusy()
+	w.busy.add(busy, now)
+	if busy >= w.m.cfg.StallTimeout {
+		w.stalledAt = now
+	}
+	if w.report.Disk.Full {
+		w.impairedAt = now
+	}
+	w.fullSince = sinceWhen(w.report.Disk.Full, w.fullSince, now)
+}
+
+// busyWindow remembers the longest time that a node was busy with one write. It keeps the maximum of the current
+// busyInterval and that of the previous one, so a slow write counts for one to two intervals.
+type busyWindow struct {
+	start             time.Time // of the current interval
+	current, previous time.Duration
+}
+
+func (b *busyWindow) add(busy time.Duration, now time.Time) {
+	if now.Sub(b.start) >= busyInterval {
+		*b = busyWindow{start: now, previous: b.current}
+	}
+	b.current = max(b.current, busy)
+}
+
+func (b *busyWindow) longest() time.Duration { return max(b.current, b.previous) }

@@ -12,9 +12,9 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// desk is a monitor with simulated nodes and a registry. The nodes send heartbeats and
+// fixture is a monitor with simulated nodes and a registry. The nodes send heartbeats and
 // answer probes, and the registry applies what the monitor proposes.
-type desk struct {
+type fixture struct {
 	t   *testing.T
 	m   *Monitor
 	reg registry.Registry
@@ -34,7 +34,7 @@ type desk struct {
 	probes   []Effect    // unanswered ones to silent nodes
 	sent     []time.Time // when each was sent
 	proposed []registry.Command
-	story    []Effect
+	logs     []Effect
 	finished []Failover
 	seals    []Effect
 	ended    []Effect // finished orders
@@ -49,138 +49,138 @@ type probed struct {
 }
 
 // at returns a monitor that leads and has finished learning.
-func at(t *testing.T, reg registry.Registry) *desk {
+func at(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	d := deskOf(t, reg)
-	d.passes(400 * ms)
-	d.forget()
-	return d
+	f := newFixture(t, reg)
+	f.passes(400 * ms)
+	f.forget()
+	return f
 }
 
-func deskOf(t *testing.T, reg registry.Registry) *desk {
+func newFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	d := &desk{t: t, reg: reg, now: wall, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, refusing: map[string]bool{}, mute: map[string]bool{}, rules: map[string]bool{}}
+	f := &fixture{t: t, reg: reg, now: wall, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, refusing: map[string]bool{}, mute: map[string]bool{}, rules: map[string]bool{}}
 	for _, n := range reg.Nodes {
 		r := reg.Maps[0]
-		d.nodes[n.Name] = &protocol.NodeReport{
+		f.nodes[n.Name] = &protocol.NodeReport{
 			Cluster: reg.Cluster, Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority,
 			Maps: []protocol.MapReport{{Epoch: r.Epoch, Position: protocol.Position{Epoch: r.Epoch, Seq: 10}, Serving: r.Primary.UUID == n.UUID}},
 		}
 	}
-	d.m = New(DefaultConfig(), reg, wall)
-	d.m.Lead(true, wall)
-	d.carryOut()
-	return d
+	f.m = New(DefaultConfig(), reg, wall)
+	f.m.Lead(true, wall)
+	f.carryOut()
+	return f
 }
 
-func (d *desk) forget() {
-	d.probed, d.proposed, d.story, d.finished, d.seals, d.ended = nil, nil, nil, nil, nil, nil
-	d.asked, d.yields = nil, nil
+func (f *fixture) forget() {
+	f.probed, f.proposed, f.logs, f.finished, f.seals, f.ended = nil, nil, nil, nil, nil, nil
+	f.asked, f.yields = nil, nil
 }
 
-func (d *desk) carryOut() {
-	d.t.Helper()
+func (f *fixture) carryOut() {
+	f.t.Helper()
 	turns := 0
-	for effects := d.m.Effects(); len(effects) > 0; effects = d.m.Effects() {
+	for effects := f.m.Effects(); len(effects) > 0; effects = f.m.Effects() {
 		turns++
-		require.Less(d.t, turns, 100, "one decision leads to another without end")
+		require.Less(f.t, turns, 100, "one decision leads to another without end")
 		for _, e := range effects {
 			switch e.Kind {
 			case EffectProbe:
-				d.probed = append(d.probed, probed{e.Node, d.now})
-				d.answer(e)
+				f.probed = append(f.probed, probed{e.Node, f.now})
+				f.answer(e)
 			case EffectPropose:
-				d.proposed = append(d.proposed, e.Command)
-				if !d.keep {
-					_ = d.applies(e.Command) // a refusal shows in later effects
+				f.proposed = append(f.proposed, e.Command)
+				if !f.keep {
+					_ = f.applies(e.Command) // a refusal shows in later effects
 				}
 			case EffectLog:
-				d.story = append(d.story, e)
+				f.logs = append(f.logs, e)
 			case EffectAnswered: // the history has it too
 			case EffectFailover:
-				d.finished = append(d.finished, e.Report)
+				f.finished = append(f.finished, e.Report)
 			case EffectSeal:
-				d.seals = append(d.seals, e)
+				f.seals = append(f.seals, e)
 			case EffectOrderDone:
-				d.ended = append(d.ended, e)
+				f.ended = append(f.ended, e)
 			case EffectAskPeers:
-				d.asked = append(d.asked, e.Node)
+				f.asked = append(f.asked, e.Node)
 			case EffectYield:
-				d.yields = append(d.yields, e)
+				f.yields = append(f.yields, e)
 			}
 		}
 	}
-	p := d.m.Prospect(0, d.now)
-	require.NotEqual(d.t, p.Candidate == "", p.Reason == "", "a prospect is a candidate or a reason: %+v", p)
-	d.rules[p.Rule] = true
+	p := f.m.Prospect(0, f.now)
+	require.NotEqual(f.t, p.Candidate == "", p.Reason == "", "a prospect is a candidate or a reason: %+v", p)
+	f.rules[p.Rule] = true
 }
 
 // applies applies a command to the registry, and gives the monitor the new state.
-func (d *desk) applies(c registry.Command) error {
-	c.At = d.now
-	next, err := d.reg.Apply(c)
+func (f *fixture) applies(c registry.Command) error {
+	c.At = f.now
+	next, err := f.reg.Apply(c)
 	if err == nil {
-		d.reg = next
-		d.m.Registry(d.reg, d.now)
+		f.reg = next
+		f.m.Registry(f.reg, f.now)
 	}
 	return err
 }
 
-func (d *desk) answer(e Effect) {
+func (f *fixture) answer(e Effect) {
 	switch {
-	case d.elsewhere != nil && e.Address == d.elsewhere.Address:
-		d.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *d.elsewhere, d.now)
-	case d.refusing[e.Node] || e.Address == d.refusingAt:
-		d.m.ProbeDone(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, d.now)
-	case d.silent[e.Node] || d.nodes[e.Node] == nil:
-		d.probes, d.sent = append(d.probes, e), append(d.sent, d.now)
+	case f.elsewhere != nil && e.Address == f.elsewhere.Address:
+		f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.elsewhere, f.now)
+	case f.refusing[e.Node] || e.Address == f.refusingAt:
+		f.m.ProbeDone(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, f.now)
+	case f.silent[e.Node] || f.nodes[e.Node] == nil:
+		f.probes, f.sent = append(f.probes, e), append(f.sent, f.now)
 	default:
-		d.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *d.nodes[e.Node], d.now)
+		f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes[e.Node], f.now)
 	}
 }
 
 // passes lets time pass, with heartbeats every 100 ms and a tick when one is due.
-func (d *desk) passes(t time.Duration) {
-	d.t.Helper()
+func (f *fixture) passes(t time.Duration) {
+	f.t.Helper()
 	for range t / (10 * ms) {
-		d.now = d.now.Add(10 * ms)
-		for len(d.sent) > 0 && d.now.Sub(d.sent[0]) >= 100*ms {
-			e := d.probes[0]
-			d.probes, d.sent = d.probes[1:], d.sent[1:]
-			d.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, d.now)
+		f.now = f.now.Add(10 * ms)
+		for len(f.sent) > 0 && f.now.Sub(f.sent[0]) >= 100*ms {
+			e := f.probes[0]
+			f.probes, f.sent = f.probes[1:], f.sent[1:]
+			f.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, f.now)
 		}
-		if d.now.Sub(wall)%(100*ms) == 0 {
-			for _, name := range sortedKeys(d.nodes) {
-				d.beats(name)
+		if f.now.Sub(wall)%(100*ms) == 0 {
+			for _, name := range sortedKeys(f.nodes) {
+				f.beats(name)
 			}
 		}
-		if !d.now.Before(d.m.NextTick()) {
-			d.m.Tick(d.now)
-			d.carryOut()
+		if !f.now.Before(f.m.NextTick()) {
+			f.m.Tick(f.now)
+			f.carryOut()
 		}
 	}
 }
 
 // beats sends a node's heartbeat, unless the node is silent.
-func (d *desk) beats(name string) {
-	d.t.Helper()
-	if !d.silent[name] && !d.refusing[name] && !d.mute[name] {
-		_ = d.m.Heard(*d.nodes[name], d.now) // a refusal shows in later effects
-		d.carryOut()
+func (f *fixture) beats(name string) {
+	f.t.Helper()
+	if !f.silent[name] && !f.refusing[name] && !f.mute[name] {
+		_ = f.m.Heard(*f.nodes[name], f.now) // a refusal shows in later effects
+		f.carryOut()
 	}
 }
 
 // crashes closes a node's connection. From then on its address refuses connections.
-func (d *desk) crashes(name string) {
-	d.t.Helper()
-	d.refusing[name] = true
-	d.m.ConnClosed(name, d.nodes[name].Boot, d.now)
-	d.carryOut()
+func (f *fixture) crashes(name string) {
+	f.t.Helper()
+	f.refusing[name] = true
+	f.m.ConnClosed(name, f.nodes[name].Boot, f.now)
+	f.carryOut()
 }
 
 // returns starts a node again with another boot or directory.
-func (d *desk) returns(name string, as protocol.ReplicaBoot) {
-	n := d.nodes[name]
+func (f *fixture) returns(name string, as protocol.ReplicaBoot) {
+	n := f.nodes[name]
 	if n.UUID != as.UUID {
 		n.Maps = nil
 	}
@@ -188,31 +188,31 @@ func (d *desk) returns(name string, as protocol.ReplicaBoot) {
 	for i := range n.Maps {
 		n.Maps[i].Serving = false
 	}
-	delete(d.silent, name)
-	delete(d.refusing, name)
+	delete(f.silent, name)
+	delete(f.refusing, name)
 }
 
-func (d *desk) down(name string) bool {
-	i := slices.IndexFunc(d.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name })
-	require.GreaterOrEqual(d.t, i, 0)
-	return d.m.Nodes()[i].Down
+func (f *fixture) down(name string) bool {
+	i := slices.IndexFunc(f.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name })
+	require.GreaterOrEqual(f.t, i, 0)
+	return f.m.Nodes()[i].Down
 }
 
-func (d *desk) doubts(name string) bool {
-	return slices.ContainsFunc(d.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name && n.Suspected })
+func (f *fixture) suspects(name string) bool {
+	return slices.ContainsFunc(f.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name && n.Suspected })
 }
 
 // promotion requires exactly one new promotion, and returns it.
-func (d *desk) promotion() registry.Promote {
-	d.t.Helper()
-	ps := d.promotions()
-	require.Len(d.t, ps, 1, "%+v", d.story)
+func (f *fixture) promotion() registry.Promote {
+	f.t.Helper()
+	ps := f.promotions()
+	require.Len(f.t, ps, 1, "%+v", f.logs)
 	return ps[0]
 }
 
-func (d *desk) promotions() []registry.Promote {
+func (f *fixture) promotions() []registry.Promote {
 	var out []registry.Promote
-	for _, c := range d.proposed {
+	for _, c := range f.proposed {
 		if c.Promote != nil {
 			out = append(out, *c.Promote)
 		}
@@ -221,12 +221,12 @@ func (d *desk) promotions() []registry.Promote {
 }
 
 // serves makes the primary report that it serves.
-func (d *desk) serves(name string) {
-	d.nodes[name].Maps = []protocol.MapReport{{Epoch: d.reg.Maps[0].Epoch, Position: protocol.Position{Epoch: d.reg.Maps[0].Epoch, Seq: 11}, Serving: true}}
+func (f *fixture) serves(name string) {
+	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: 11}, Serving: true}}
 }
 
-func (d *desk) told(text string) (out []Effect) {
-	for _, e := range d.story {
+func (f *fixture) logged(text string) (out []Effect) {
+	for _, e := range f.logs {
 		if e.Text == text {
 			out = append(out, e)
 		}
@@ -235,9 +235,10 @@ func (d *desk) told(text string) (out []Effect) {
 }
 
 // damages makes all journals of a node unusable.
-func (d *desk) damages(name string) {
-	n := d.nodes[name]
-	if n.Maps = slices.Clone(n.Maps); len(n.Maps) == 0 { // the monitor has the old list
+func (f *fixture) damages(name string) {
+	n := f.nodes[name]
+	n.Maps = slices.Clone(n.Maps)
+	if len(n.Maps) == 0 { // the monitor has the old list
 		n.Maps = []protocol.MapReport{{}}
 	}
 	for i := range n.Maps {

@@ -15,19 +15,19 @@ import (
 func TestHoleMonitorSetByName(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	d := at(t, c.Reg)
-	d.crashes("A")
-	d.passes(time.Second)
-	require.Empty(t, d.promotions())
-	require.Contains(t, d.m.Prospect(0, d.now).Reason, "B (a replaced data directory)")
+	f := at(t, c.Reg)
+	f.crashes("A")
+	f.passes(time.Second)
+	require.Empty(t, f.promotions())
+	require.Contains(t, f.m.Prospect(0, f.now).Reason, "B (a replaced data directory)")
 }
 
 // The same, as the monitor sees it.
 func TestHoleMonitorEpochWithoutBoot(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.returns("A", of("A", 2))
-	d.passes(200 * ms)
-	require.Equal(t, protocol.Epoch(2), d.reg.Maps[0].Epoch, "another epoch is the way on")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.returns("A", of("A", 2))
+	f.passes(200 * ms)
+	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "another epoch is the way on")
 }
 
 // The only monitor loses its disk. Without a check, the first node that it hears would
@@ -36,36 +36,36 @@ func TestHoleMonitorEpochWithoutBoot(t *testing.T) {
 func TestHoleLostRegistry(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
-	d := deskOf(t, c.Reg)
+	f := newFixture(t, c.Reg)
 	for _, cluster := range []string{"", "c-1", "c-2"} {
-		err := d.m.Heard(protocol.NodeReport{
+		err := f.m.Heard(protocol.NodeReport{
 			Cluster: cluster, Name: "C", UUID: "C", Boot: boot(9), Address: "C:1",
 			Maps: []protocol.MapReport{{Epoch: 5, Position: protocol.Position{Epoch: 4, Seq: 7}}},
-		}, d.now)
+		}, f.now)
 		require.Error(t, err)
 	}
-	d.passes(3 * time.Second)
-	for _, c := range d.proposed {
+	f.passes(3 * time.Second)
+	for _, c := range f.proposed {
 		require.NotNil(t, c.Hold, "nothing but a note that there is data")
 	}
 
 	// Restored from an old copy: the registry knows the nodes, but has a lower epoch.
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.nodes["B"].Maps[0].Epoch = 3
-	d.crashes("A")
-	d.passes(time.Second)
-	require.Empty(t, d.promotions())
-	require.Contains(t, d.m.Prospect(0, d.now).Reason, "B knows epoch 3")
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.nodes["B"].Maps[0].Epoch = 3
+	f.crashes("A")
+	f.passes(time.Second)
+	require.Empty(t, f.promotions())
+	require.Contains(t, f.m.Prospect(0, f.now).Reason, "B knows epoch 3")
 }
 
 // The monitor hears B, and not A. It decides on the configuration that it knows.
 func TestHoleMonitorDecidesOnAVersion(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	d := at(t, c.Reg)
-	d.keep = true
-	d.silent["A"] = true // only the monitor does not hear it
-	d.passes(600 * ms)
-	order := d.promotion()
+	f := at(t, c.Reg)
+	f.keep = true
+	f.silent["A"] = true // only the monitor does not hear it
+	f.passes(600 * ms)
+	order := f.promotion()
 	require.Equal(t, protocol.UUID("B"), order.Primary.UUID)
 	require.Equal(t, c.Version(), order.Version)
 }

@@ -16,49 +16,49 @@ import (
 
 // mapsOf returns a monitor with nodes that carry out what the registry says, and with so
 // many maps beside the default one.
-func mapsOf(t *testing.T, maps int, nodes ...string) *desk {
+func mapsOf(t *testing.T, maps int, nodes ...string) *fixture {
 	t.Helper()
-	d := unborn(t, nodes...)
-	d.live(2 * time.Second)
+	f := unborn(t, nodes...)
+	f.live(2 * time.Second)
 	for i := range maps {
-		d.creates(fmt.Sprintf("m%02d", i))
+		f.creates(fmt.Sprintf("m%02d", i))
 	}
-	d.live(time.Second)
-	return d
+	f.live(time.Second)
+	return f
 }
 
-func (d *desk) creates(name string) protocol.MapID {
-	d.t.Helper()
-	c, err := d.m.CreateMap(name, "ann", protocol.MapID(len(d.reg.History)+1_000_000), d.now)
-	require.NoError(d.t, err)
-	require.NoError(d.t, d.applies(registry.Command{CreateMap: c}))
+func (f *fixture) creates(name string) protocol.MapID {
+	f.t.Helper()
+	c, err := f.m.CreateMap(name, "ann", protocol.MapID(len(f.reg.History)+1_000_000), f.now)
+	require.NoError(f.t, err)
+	require.NoError(f.t, f.applies(registry.Command{CreateMap: c}))
 	return c.Map
 }
 
 // live lets time pass, in which nodes follow the registry, and primaries add and remove
 // standbys.
-func (d *desk) live(t time.Duration) {
-	d.t.Helper()
+func (f *fixture) live(t time.Duration) {
+	f.t.Helper()
 	for range t / (100 * ms) {
-		for _, name := range sortedKeys(d.nodes) {
-			d.obeys(d.nodes[name])
+		for _, name := range sortedKeys(f.nodes) {
+			f.obeys(f.nodes[name])
 		}
-		for _, id := range sortedKeys(d.reg.Maps) {
-			d.leads(d.reg.Maps[id])
+		for _, id := range sortedKeys(f.reg.Maps) {
+			f.leads(f.reg.Maps[id])
 		}
-		for _, e := range d.seals {
-			d.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, d.now)
+		for _, e := range f.seals {
+			f.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
 		}
-		d.seals = nil
-		d.carryOut()
-		d.passes(100 * ms)
+		f.seals = nil
+		f.carryOut()
+		f.passes(100 * ms)
 	}
 }
 
-func (d *desk) obeys(n *protocol.NodeReport) {
-	n.Cluster, n.Maps = d.reg.Cluster, nil
-	for _, id := range sortedKeys(d.reg.Maps) {
-		if r := d.reg.Maps[id]; r.Epoch > 0 && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)) {
+func (f *fixture) obeys(n *protocol.NodeReport) {
+	n.Cluster, n.Maps = f.reg.Cluster, nil
+	for _, id := range sortedKeys(f.reg.Maps) {
+		if r := f.reg.Maps[id]; r.Epoch > 0 && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)) {
 			n.Maps = append(n.Maps, protocol.MapReport{
 				Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Position: protocol.Position{Epoch: r.Epoch, Seq: 10},
 				Serving: r.Primary == protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot},
@@ -67,39 +67,39 @@ func (d *desk) obeys(n *protocol.NodeReport) {
 	}
 }
 
-func (d *desk) leads(r protocol.MapConfig) {
-	if r.Epoch == 0 || d.refusing[d.reg.NameOf(r.Primary.UUID)] {
+func (f *fixture) leads(r protocol.MapConfig) {
+	if r.Epoch == 0 || f.refusing[f.reg.NameOf(r.Primary.UUID)] {
 		return
 	}
 	var set []protocol.UUID
 	var added []protocol.ReplicaBoot
 	for _, u := range r.Members {
-		n, _ := d.reg.NodeOf(u)
-		if !d.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
+		n, _ := f.reg.NodeOf(u)
+		if !f.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
 			set, added = append(set, u), append(added, protocol.ReplicaBoot{UUID: u, Boot: n.Boot})
 		}
 	}
 	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
-		require.NoError(d.t, d.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
-		d.carryOut()
+		require.NoError(f.t, f.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
+		f.carryOut()
 	}
 }
 
 func sorted(us []protocol.UUID) []protocol.UUID { return slices.Sorted(slices.Values(us)) }
 
 // spread returns how many copies and primaries each node has, by name.
-func (d *desk) spread() map[string]registry.NodeLoad {
+func (f *fixture) spread() map[string]registry.NodeLoad {
 	out := map[string]registry.NodeLoad{}
-	for u, l := range d.reg.Load() {
-		out[d.reg.NameOf(u)] = l
+	for u, l := range f.reg.Load() {
+		out[f.reg.NameOf(u)] = l
 	}
 	return out
 }
 
 func TestNewMapsAreSpread(t *testing.T) {
-	d := mapsOf(t, 5, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}, "c": {Copies: 4, Primaries: 2}}, d.spread())
-	for _, r := range d.reg.Maps {
+	f := mapsOf(t, 5, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}, "c": {Copies: 4, Primaries: 2}}, f.spread())
+	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
 }
@@ -107,83 +107,83 @@ func TestNewMapsAreSpread(t *testing.T) {
 // The maps of a dead node are spread over the others. When it returns, so does the
 // balance, one map at a time. What an operator has chosen stays.
 func TestMapsOfADeadNodeAreSpread(t *testing.T) {
-	d := mapsOf(t, 11, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, d.spread())
-	d.crashes("a")
-	d.live(time.Second)
-	require.Equal(t, 6, d.spread()["b"].Primaries)
-	require.Equal(t, 6, d.spread()["c"].Primaries)
-	d.live(time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"b": {Copies: 12, Primaries: 6}, "c": {Copies: 12, Primaries: 6}}, d.spread(), "spares have taken the place of its copies")
+	f := mapsOf(t, 11, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, f.spread())
+	f.crashes("a")
+	f.live(time.Second)
+	require.Equal(t, 6, f.spread()["b"].Primaries)
+	require.Equal(t, 6, f.spread()["c"].Primaries)
+	f.live(time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Copies: 12, Primaries: 6}, "c": {Copies: 12, Primaries: 6}}, f.spread(), "spares have taken the place of its copies")
 
-	d.returns("a", of("ua", 2))
-	before := d.reg.NextID
-	d.live(5 * time.Second)
-	require.Equal(t, registry.NodeLoad{}, d.spread()["a"], "nothing moves at once")
-	d.live(10 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, d.spread())
-	for _, r := range d.reg.Maps {
+	f.returns("a", of("ua", 2))
+	before := f.reg.NextID
+	f.live(5 * time.Second)
+	require.Equal(t, registry.NodeLoad{}, f.spread()["a"], "nothing moves at once")
+	f.live(10 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, f.spread())
+	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
-	require.Less(t, d.reg.NextID-before, uint64(100), "no map moves back and forth")
+	require.Less(t, f.reg.NextID-before, uint64(100), "no map moves back and forth")
 
-	quiet := d.reg.NextID
-	d.live(time.Minute)
-	require.Equal(t, quiet, d.reg.NextID, "a balance is the end of it")
+	quiet := f.reg.NextID
+	f.live(time.Minute)
+	require.Equal(t, quiet, f.reg.NextID, "a balance is the end of it")
 }
 
 func TestAnOperatorsChoiceStays(t *testing.T) {
-	d := mapsOf(t, 3, "a", "b")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, d.spread())
+	f := mapsOf(t, 3, "a", "b")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, f.spread())
 	var placed []protocol.MapID
-	for _, id := range sortedKeys(d.reg.Maps) {
-		if d.reg.NameOf(d.reg.Maps[id].Primary.UUID) == "a" {
+	for _, id := range sortedKeys(f.reg.Maps) {
+		if f.reg.NameOf(f.reg.Maps[id].Primary.UUID) == "a" {
 			placed = append(placed, id)
-			_, err := d.m.Switchover(Order{Map: id, To: "b", By: "ann"}, d.now)
+			_, err := f.m.Switchover(Order{Map: id, To: "b", By: "ann"}, f.now)
 			require.NoError(t, err)
-			d.live(time.Second)
+			f.live(time.Second)
 		}
 	}
-	require.Equal(t, 4, d.spread()["b"].Primaries)
-	d.live(5 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, d.spread(), "the others have moved")
+	require.Equal(t, 4, f.spread()["b"].Primaries)
+	f.live(5 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, f.spread(), "the others have moved")
 	for _, id := range placed {
-		require.Equal(t, protocol.UUID("ub"), d.reg.Maps[id].Primary.UUID)
+		require.Equal(t, protocol.UUID("ub"), f.reg.Maps[id].Primary.UUID)
 	}
 }
 
 func TestMapsAreCreatedAndDropped(t *testing.T) {
-	d := mapsOf(t, 1, "a", "b")
-	_, err := d.m.CreateMap("m00", "", 7, d.now)
+	f := mapsOf(t, 1, "a", "b")
+	_, err := f.m.CreateMap("m00", "", 7, f.now)
 	require.ErrorContains(t, err, "there is a map m00 already")
 	for _, name := range []string{"", "a b", "-x", "/", string(make([]byte, 65))} {
-		_, err = d.m.CreateMap(name, "", 7, d.now)
+		_, err = f.m.CreateMap(name, "", 7, f.now)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), "%q", name)
 	}
-	first, _ := d.reg.MapNamed("m00")
+	first, _ := f.reg.MapNamed("m00")
 	drop := func(id protocol.MapID, name string) error {
-		return d.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
+		return f.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
 	}
 	require.Equal(t, problem.Forbidden, problem.CodeOf(drop(protocol.DefaultMap, protocol.DefaultMapName)))
 	require.Equal(t, problem.NotFound, problem.CodeOf(drop(7, "m01")))
 	require.NoError(t, drop(first.Map, "m00"))
-	d.live(time.Second)
-	require.Len(t, d.reg.Maps, 1)
-	require.Equal(t, []protocol.MapID{first.Map}, d.reg.Dropped)
+	f.live(time.Second)
+	require.Len(t, f.reg.Maps, 1)
+	require.Equal(t, []protocol.MapID{first.Map}, f.reg.Dropped)
 
-	again := d.creates("m00")
+	again := f.creates("m00")
 	require.NotEqual(t, first.Map, again)
-	r := d.reg.Maps[again]
+	r := f.reg.Maps[again]
 	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
 	require.Equal(t, r.Epoch, r.OverrideEpoch, "so its revisions are new, too")
 	require.Equal(t, problem.NotFound, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, problem.CodeOf(d.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}})), "an id is never used again")
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}})), "an id is never used again")
 }
 
 // Each node holds the newest of another map. An adoption without a name takes each map from
 // the node that has everything, and no dropped map comes back.
 func TestAnAdoptionJudgesEachMap(t *testing.T) {
-	d := unborn(t)
+	f := unborn(t)
 	report := func(a, b protocol.Seq) []protocol.MapReport {
 		return []protocol.MapReport{
 			{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 5}},
@@ -193,29 +193,29 @@ func TestAnAdoptionJudgesEachMap(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"A", "B"} {
-		d.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Boot: boot(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
+		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Boot: boot(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
 	}
-	d.nodes["A"].Maps, d.nodes["B"].Maps, d.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
-	d.passes(time.Second)
-	d.refusesAdoption(adoptA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
-	c := d.adopts(AdoptOrder{Reason: "disk lost"})
+	f.nodes["A"].Maps, f.nodes["B"].Maps, f.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
+	f.passes(time.Second)
+	f.refusesAdoption(adoptA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
+	c := f.adopts(AdoptOrder{Reason: "disk lost"})
 	require.Empty(t, c.Loss)
-	require.Len(t, d.reg.Maps, 3)
+	require.Len(t, f.reg.Maps, 3)
 	for id, primary := range map[protocol.MapID]protocol.UUID{0: "A", 8: "A", 9: "B"} {
-		require.Equal(t, primary, d.reg.Maps[id].Primary.UUID, d.reg.Maps[id].Name)
+		require.Equal(t, primary, f.reg.Maps[id].Primary.UUID, f.reg.Maps[id].Name)
 	}
-	require.Equal(t, "users", d.reg.Maps[9].Name)
-	require.Equal(t, []protocol.MapID{7}, d.reg.Dropped)
+	require.Equal(t, "users", f.reg.Maps[9].Name)
+	require.Equal(t, []protocol.MapID{7}, f.reg.Dropped)
 }
 
 // Each of two nodes has a damaged journal of one map, and a healthy one of the other.
 func TestADamagedJournalConcernsItsMapAlone(t *testing.T) {
-	d := mapsOf(t, 1, "a", "b")
-	other, _ := d.reg.MapNamed("m00")
-	a, b := d.reg.NameOf(d.reg.Maps[0].Primary.UUID), d.reg.NameOf(other.Primary.UUID)
+	f := mapsOf(t, 1, "a", "b")
+	other, _ := f.reg.MapNamed("m00")
+	a, b := f.reg.NameOf(f.reg.Maps[0].Primary.UUID), f.reg.NameOf(other.Primary.UUID)
 	require.NotEqual(t, a, b)
 	for name, id := range map[string]protocol.MapID{a: 0, b: other.Map} {
-		n := d.nodes[name]
+		n := f.nodes[name]
 		n.Maps = slices.Clone(n.Maps)
 		for i := range n.Maps {
 			if n.Maps[i].Map == id {
@@ -223,41 +223,41 @@ func TestADamagedJournalConcernsItsMapAlone(t *testing.T) {
 			}
 		}
 	}
-	d.passes(time.Second)
-	require.Equal(t, d.nodes[b].UUID, d.reg.Maps[0].Primary.UUID)
-	require.Equal(t, d.nodes[a].UUID, d.reg.Maps[other.Map].Primary.UUID)
+	f.passes(time.Second)
+	require.Equal(t, f.nodes[b].UUID, f.reg.Maps[0].Primary.UUID)
+	require.Equal(t, f.nodes[a].UUID, f.reg.Maps[other.Map].Primary.UUID)
 }
 
 // restored returns a cluster whose registry was restored from an old copy: the nodes do not
 // carry out what it says, and their reports are changed.
-func restored(t *testing.T, maps int, change func(n *protocol.NodeReport)) *desk {
+func restored(t *testing.T, maps int, change func(n *protocol.NodeReport)) *fixture {
 	t.Helper()
-	d := mapsOf(t, maps, "a", "b")
-	for _, n := range d.nodes {
+	f := mapsOf(t, maps, "a", "b")
+	for _, n := range f.nodes {
 		n.Knows, n.Maps = knowing(n.Name, "a", "b"), slices.Clone(n.Maps)
 		for other := range n.Knows {
-			n.Knows[other] = d.nodes[other].UUID
+			n.Knows[other] = f.nodes[other].UUID
 		}
 		change(n)
 	}
-	d.passes(time.Second)
-	return d
+	f.passes(time.Second)
+	return f
 }
 
 func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
-	d := restored(t, 2, func(n *protocol.NodeReport) {
+	f := restored(t, 2, func(n *protocol.NodeReport) {
 		n.Maps = slices.DeleteFunc(n.Maps, func(g protocol.MapReport) bool { return g.Name == "m00" })
 		if n.Name == "b" {
 			n.Dropped = append(n.Dropped, 1, 2) // not in this registry
 		}
 	})
-	old, err := d.reg.MapNamed("m00")
+	old, err := f.reg.MapNamed("m00")
 	require.NoError(t, err)
-	d.nodes["b"].Dropped = append(d.nodes["b"].Dropped, old.Map)
-	d.passes(time.Second)
-	_, err = d.reg.MapNamed("m00")
+	f.nodes["b"].Dropped = append(f.nodes["b"].Dropped, old.Map)
+	f.passes(time.Second)
+	_, err = f.reg.MapNamed("m00")
 	require.Error(t, err)
-	_, err = d.reg.MapNamed("m01")
+	_, err = f.reg.MapNamed("m01")
 	require.NoError(t, err)
 }
 
@@ -267,134 +267,134 @@ func TestAMapThatTheRegistryHasLost(t *testing.T) {
 	lost := func(n *protocol.NodeReport) {
 		n.Maps = append(n.Maps, protocol.MapReport{Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100}, Serving: n.Name == "b"})
 	}
-	d := restored(t, 0, lost)
-	require.Equal(t, "registry-behind", d.reg.History[len(d.reg.History)-1].Kind)
-	_, err := d.m.CreateMap("orders", "", 78, d.now)
+	f := restored(t, 0, lost)
+	require.Equal(t, "registry-behind", f.reg.History[len(f.reg.History)-1].Kind)
+	_, err := f.m.CreateMap("orders", "", 78, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	require.ErrorContains(t, err, "holds a map orders (77), which the registry does not know")
-	d.creates("other")
-	c := d.adopts(AdoptOrder{Reason: "old copy"})
+	f.creates("other")
+	c := f.adopts(AdoptOrder{Reason: "old copy"})
 	require.Empty(t, c.Loss)
-	require.Equal(t, "orders", d.reg.Maps[77].Name)
+	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
-	d = restored(t, 0, func(*protocol.NodeReport) {})
-	again := d.creates("orders")
-	d.live(time.Second)
-	for _, n := range d.nodes {
+	f = restored(t, 0, func(*protocol.NodeReport) {})
+	again := f.creates("orders")
+	f.live(time.Second)
+	for _, n := range f.nodes {
 		n.Maps = slices.Clone(n.Maps)
 		lost(n)
 	}
-	d.passes(time.Second)
-	d.adopts(AdoptOrder{Reason: "old copy"})
-	require.Equal(t, "orders", d.reg.Maps[77].Name, "the one with the higher epoch")
-	require.Equal(t, fmt.Sprint("orders-", again), d.reg.Maps[again].Name)
+	f.passes(time.Second)
+	f.adopts(AdoptOrder{Reason: "old copy"})
+	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
+	require.Equal(t, fmt.Sprint("orders-", again), f.reg.Maps[again].Name)
 }
 
 func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
-	d := mapsOf(t, 1, "a", "b")
-	r, _ := d.reg.MapNamed("m00")
-	primary, standby := d.reg.NameOf(r.Primary.UUID), "a"
+	f := mapsOf(t, 1, "a", "b")
+	r, _ := f.reg.MapNamed("m00")
+	primary, standby := f.reg.NameOf(r.Primary.UUID), "a"
 	if primary == "a" {
 		standby = "b"
 	}
-	d.crashes(standby)
-	d.live(time.Second)
-	d.silent[primary] = true
-	d.passes(2 * time.Second)
-	_, err := d.m.DropMap("m00", "ann", false, d.now)
+	f.crashes(standby)
+	f.live(time.Second)
+	f.silent[primary] = true
+	f.passes(2 * time.Second)
+	_, err := f.m.DropMap("m00", "ann", false, f.now)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
 	require.ErrorContains(t, err, primary+" was heard")
-	c, err := d.m.DropMap("m00", "ann", true, d.now)
+	c, err := f.m.DropMap("m00", "ann", true, f.now)
 	require.NoError(t, err)
 	require.Equal(t, r.Map, c.Map)
-	d.silent[primary] = false
-	d.live(time.Second)
-	_, err = d.m.DropMap("m00", "ann", false, d.now)
+	f.silent[primary] = false
+	f.live(time.Second)
+	_, err = f.m.DropMap("m00", "ann", false, f.now)
 	require.NoError(t, err)
 }
 
 func TestTheBalanceNeverMovesThePrimaryOfTheDefaultMap(t *testing.T) {
-	d := mapsOf(t, 1, "a", "b")
-	d.crashes("a")
-	d.live(time.Second)
-	before := d.reg.Maps[protocol.DefaultMap]
-	d.returns("a", of("ua", 2))
-	d.live(time.Minute)
-	require.Equal(t, before.Epoch, d.reg.Maps[protocol.DefaultMap].Epoch)
-	require.Equal(t, 1, d.spread()["a"].Primaries, "the other map has moved")
+	f := mapsOf(t, 1, "a", "b")
+	f.crashes("a")
+	f.live(time.Second)
+	before := f.reg.Maps[protocol.DefaultMap]
+	f.returns("a", of("ua", 2))
+	f.live(time.Minute)
+	require.Equal(t, before.Epoch, f.reg.Maps[protocol.DefaultMap].Epoch)
+	require.Equal(t, 1, f.spread()["a"].Primaries, "the other map has moved")
 }
 
 func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
-	d := mapsOf(t, 3, "a", "b")
-	d.crashes("a")
-	d.live(time.Second)
-	d.returns("a", of("ua", 2))
-	d.live(5 * time.Second)
+	f := mapsOf(t, 3, "a", "b")
+	f.crashes("a")
+	f.live(time.Second)
+	f.returns("a", of("ua", 2))
+	f.live(5 * time.Second)
 	seals := 0
 	for range 5 * 600 {
-		for _, name := range sortedKeys(d.nodes) {
-			d.obeys(d.nodes[name])
+		for _, name := range sortedKeys(f.nodes) {
+			f.obeys(f.nodes[name])
 		}
-		for _, id := range sortedKeys(d.reg.Maps) {
-			d.leads(d.reg.Maps[id])
+		for _, id := range sortedKeys(f.reg.Maps) {
+			f.leads(f.reg.Maps[id])
 		}
-		for _, e := range d.seals {
+		for _, e := range f.seals {
 			seals++
-			d.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Err: "not everything was committed in time"}, d.now)
+			f.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Err: "not everything was committed in time"}, f.now)
 		}
-		d.seals = nil
-		d.carryOut()
-		d.passes(100 * ms)
+		f.seals = nil
+		f.carryOut()
+		f.passes(100 * ms)
 	}
 	require.NotZero(t, seals)
 	require.Less(t, seals, 30)
 }
 
 func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
-	d := mapsOf(t, 3, "a", "b")
+	f := mapsOf(t, 3, "a", "b")
 	var placed []protocol.MapID
-	for _, id := range sortedKeys(d.reg.Maps) {
-		r := d.reg.Maps[id]
-		if d.reg.NameOf(r.Primary.UUID) == "a" {
+	for _, id := range sortedKeys(f.reg.Maps) {
+		r := f.reg.Maps[id]
+		if f.reg.NameOf(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
-			require.NoError(t, d.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
-			d.live(time.Second)
+			require.NoError(t, f.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
+			f.live(time.Second)
 		}
 	}
-	d.live(2 * time.Minute)
+	f.live(2 * time.Minute)
 	for _, id := range placed {
-		require.Equal(t, protocol.UUID("ub"), d.reg.Maps[id].Primary.UUID)
+		require.Equal(t, protocol.UUID("ub"), f.reg.Maps[id].Primary.UUID)
 	}
 }
 
 func TestNothingMovesWhilePaused(t *testing.T) {
-	d := mapsOf(t, 3, "a", "b")
-	d.crashes("a")
-	d.live(time.Second)
-	settings := d.reg.Settings
+	f := mapsOf(t, 3, "a", "b")
+	f.crashes("a")
+	f.live(time.Second)
+	settings := f.reg.Settings
 	settings.Paused = true
-	require.NoError(t, d.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
-	d.returns("a", of("ua", 2))
-	d.live(time.Minute)
-	require.Zero(t, d.spread()["a"].Primaries)
+	require.NoError(t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
+	f.returns("a", of("ua", 2))
+	f.live(time.Minute)
+	require.Zero(t, f.spread()["a"].Primaries)
 }
 
 // A surplus member that cannot get in sync leaves before the others.
 func TestASurplusMemberWithAFullDiskLeaves(t *testing.T) {
-	d := mapsOf(t, 3, "a", "b")
-	n := *d.nodes["a"]
+	f := mapsOf(t, 3, "a", "b")
+	n := *f.nodes["a"]
 	n.Name, n.UUID, n.Boot, n.Address, n.Maps, n.Disk.Full = "c", "uc", boot(1), "c:1", nil, true
-	d.nodes["c"] = &n
-	d.passes(time.Second)
-	r := d.reg.Maps[0]
-	require.NoError(t, d.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
+	f.nodes["c"] = &n
+	f.passes(time.Second)
+	r := f.reg.Maps[0]
+	require.NoError(t, f.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
 	for range 600 { // the primary does not take it in
-		for _, name := range sortedKeys(d.nodes) {
-			d.obeys(d.nodes[name])
+		for _, name := range sortedKeys(f.nodes) {
+			f.obeys(f.nodes[name])
 		}
-		d.passes(100 * ms)
+		f.passes(100 * ms)
 	}
-	require.ElementsMatch(t, r.Members, d.reg.Maps[0].Members)
+	require.ElementsMatch(t, r.Members, f.reg.Maps[0].Members)
 }
 
 // crowded returns a registry with so many maps on three nodes, and the nodes' reports. Each node
@@ -458,9 +458,9 @@ func TestAMapIsFoundInAnyReport(t *testing.T) {
 		slices.Reverse(nodes[i].Maps)
 	}
 	m, now := watching(reg, nodes)
-	for id, rec := range reg.Maps {
-		require.NotEmpty(t, m.Prospect(id, now).Candidate, rec.Name)
-		require.True(t, m.nodes[string(rec.Primary.UUID)].report.Map(id).Serving, rec.Name)
+	for id, config := range reg.Maps {
+		require.NotEmpty(t, m.Prospect(id, now).Candidate, config.Name)
+		require.True(t, m.nodes[string(config.Primary.UUID)].report.Map(id).Serving, config.Name)
 	}
 	require.Greater(t, nodes[0].Maps[0].Map, nodes[0].Maps[1].Map, "the caller's list stays as it was")
 }
@@ -471,7 +471,7 @@ func TestASuspensionIsLoggedOnceForAllMaps(t *testing.T) {
 	m, now := watching(reg, nodes)
 	for range 10 {
 		now = now.Add(100 * ms)
-		if m.lastRun.Equal(wall.Add(500 * ms)) {
+		if m.lastAwake.Equal(wall.Add(500 * ms)) {
 			now = now.Add(time.Second)
 		}
 		m.Awake(now)
@@ -536,7 +536,8 @@ func BenchmarkTakeover(b *testing.B) {
 							next, err := reg.Apply(e.Command)
 							require.NoError(b, err)
 							reg = next
-							if applied++; applied%10 == 0 {
+							applied++
+							if applied%10 == 0 {
 								m.Registry(reg, now)
 								m.Tick(now)
 							}
@@ -552,11 +553,11 @@ func BenchmarkTakeover(b *testing.B) {
 // A monitor that is short of CPU takes itself for suspended again and again. A dead node must be
 // declared down all the same.
 func TestASuspensionKeepsTheSuspicionOfAClosedPort(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.crashes("A")
-	d.now = d.now.Add(time.Second)
-	d.passes(100 * ms)
-	require.True(t, d.m.Nodes()[0].Down)
-	d.passes(300 * ms)
-	d.promotes("B", "primary-down")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.crashes("A")
+	f.now = f.now.Add(time.Second)
+	f.passes(100 * ms)
+	require.True(t, f.m.Nodes()[0].Down)
+	f.passes(300 * ms)
+	f.promotes("B", "primary-down")
 }

@@ -1,13 +1,25 @@
-// Package failover decides, for the leading monitor, when another replica becomes primary,
-// which one, and which nodes have a copy of a map.
+// Package failover decides, for the leading monitor, when another replica becomes primary, which one, and which nodes
+// have a copy of a map. It does no I/O and reads no clock: [Monitor] takes events and returns each [Effect] as a value.
 //
-// For each map, the monitor computes the facts (facts.go). The first row of the table that
-// fits them is the verdict (rules.go). Whether a node is down is decided in suspicion.go, and
-// which replica can be promoted in candidate.go.
+// Read monitor.go first, then rules.go. The terms are in section 2 of ../DESIGN.md.
+//
+//   - monitor.go: how an event becomes effects.
+//   - node.go: heartbeats, and which process is registered under a node's name.
+//   - suspicion.go: when a silent node counts as down.
+//   - facts.go: whether the primary of a map must be replaced.
+//   - rules.go: the table that chooses an action by the facts.
+//   - promote.go: which replica takes over, and the report of a failover.
+//   - switchover.go: planned changes of the primary.
+//   - members.go: which nodes have a copy of a map.
+//   - orders.go: the checks of operators' orders.
+//   - adopt.go: rebuilding a lost registry from the nodes.
+//   - upkeep.go: what the leader does for the registry as a whole.
+//   - explain.go: the state that operators see.
 package failover
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -15,298 +27,476 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// Monitor is the state machine of one monitor. It watches the nodes, and decides by
-// [Rules] what to propose to the registry. It is not safe for concurrent use.
+// Config holds the monitor's time limits that are not cluster settings, and the id of its stamps.
+type Config struct {
+	// FastProbeInterval is the pause between probes after a connection was refused or closed.
+	FastProbeInterval time.Duration
+	// BirthTimeout is how long to wait for more nodes after the first, before a new map gets its members.
+	BirthTimeout time.Duration
+	// StallTimeout is how long the primary may be busy with one write to its disk, or with one batch, before a
+	// standby with a faster disk is promoted.
+	StallTimeout time.Duration
+	// TakeoverTimeout is how long a new primary with a full disk may take to serve before another standby is promoted.
+	TakeoverTimeout time.Duration
+	// ProposalTimeout is how long to wait for the outcome of a command before deciding again.
+	ProposalTimeout time.Duration
+	// SuspensionTimeout is the longest gap between two events or ticks. After a longer one the monitor assumes that
+	// its process was suspended, and begins to learn. SuspensionTimeout plus a heartbeat interval must not exceed the
+	// heartbeat expiry, so that a shorter suspension makes no node seem silent.
+	SuspensionTimeout time.Duration
+	// SwitchoverTimeout bounds a planned change of the primary. After it, the monitor gives the change up. A sealed
+	// primary reopens by itself.
+	SwitchoverTimeout time.Duration
+	// SwitchoverDelay is the pause after an automatic switchover has failed. It doubles with each further failure, up
+	// to MaxSwitchoverDelay.
+	SwitchoverDelay, MaxSwitchoverDelay time.Duration
+	// OverrideDelay is how long the old primary must have been silent before an override is accepted without
+	// -primary-is-stopped.
+	OverrideDelay time.Duration
+	// LeadTransferInterval is the least time between two transfers of the leadership to a monitor that hears the primary.
+	LeadTransferInterval time.Duration
+	// BalanceDelay is how long all maps must have been unchanged before a copy or a primary is moved for the balance.
+	BalanceDelay time.Duration
+	// StampEvery is the time between two stamps of the registry by the leading monitor.
+	StampEvery time.Duration
+	// Stamp is the random id of this monitor's stamps. Each start needs another one.
+	Stamp string
+}
+
+// DefaultConfig returns the limits for which the documented failover times hold. The caller sets Stamp.
+func DefaultConfig() Config {
+	return Config{
+		FastProbeInterval:    5 * time.Millisecond,
+		BirthTimeout:         time.Second,
+		StallTimeout:         2 * time.Second,
+		TakeoverTimeout:      2 * time.Second,
+		ProposalTimeout:      500 * time.Millisecond,
+		SuspensionTimeout:    200 * time.Millisecond,
+		SwitchoverTimeout:    3 * time.Second,
+		SwitchoverDelay:      time.Second,
+		MaxSwitchoverDelay:   time.Minute,
+		OverrideDelay:        time.Minute,
+		LeadTransferInterval: 10 * time.Second,
+		BalanceDelay:         10 * time.Second,
+		StampEvery:           time.Minute,
+	}
+}
+
+// Monitor is the state machine of one monitor. It watches the nodes, and decides by [Rules] what to propose to the
+// registry. It has no lock and starts no goroutine, so the caller must serialize all calls. Package coordinator does
+// that with one mutex.
+//
+// An event becomes effects in four steps:
+//  1. The caller calls [Monitor.Awake], and then the method of the event: [Monitor.Heard] for a heartbeat,
+//     [Monitor.Registry] for a new state of the registry, [Monitor.Tick] for the passing of time, and so on.
+//  2. That method updates what the monitor knows about nodes and maps.
+//  3. If the event can change a decision, the monitor computes the facts about each map concerned (facts.go), and
+//     applies the first rule that fits them (rules.go). Most heartbeats bring no news, and skip this step. Some events
+//     leave it to a tick, which is then due at once.
+//  4. The caller fetches [Monitor.Effects] and carries them out. Their outcomes return as further events. It sets its
+//     timer to [Monitor.NextTick].
+//
+// The monitor never assumes that a command was accepted. A promotion has happened only when a state of the registry
+// shows it. If none does within ProposalTimeout, the rules decide again. A list of steps to work off would be the
+// obvious design, but it would be lost with the leader, and would be wrong as soon as a node fails in the middle.
+//
+// What the monitor knows is always a little old: it may have lost the leadership, or the primary may have removed the
+// chosen standby from the in-sync set. That is safe, because a promotion names the version of the configuration that
+// it was decided on, and the registry refuses it on any other. See ../DESIGN.md, sections 3 and 6.
+//
+// Every monitor watches the nodes, so that a new leader can decide at once. Only the leader proposes changes.
 type Monitor struct {
-	cluster
-	allMaps  map[protocol.MapID]*watchedMap
-	probes   uint64
-	orders   uint64
-	lastTick time.Time
-	lastRun  time.Time // when the process was last seen to run
-	tickDue  bool      // see TickDue
-	upkeep   upkeep
-	out      []Effect
+	cfg Config
+
+	// The registry, as the caller last set it.
+	reg           registry.Registry
+	leader        bool   // this monitor leads the registry
+	registryStuck string // see RegistryStuck
+	// load counts the copies and primaries of each node in reg. Promotions that were proposed since are added.
+	load map[protocol.UUID]registry.NodeLoad
+
+	// nodes has the nodes by name, including those that are not registered yet.
+	nodes map[string]*watchedNode
+	// registered has the registry's nodes in the order of their names, and byUUID has them by data directory. The
+	// rules need both for each map, so storeRegistry builds them once.
+	registered []*watchedNode
+	byUUID     map[protocol.UUID]*watchedNode
+	refused    refusedNodes
+
+	maps   map[protocol.MapID]*watchedMap
+	upkeep upkeep
+
+	startedAt      time.Time
+	firstHeardAt   time.Time // when the first node was heard
+	changedAt      time.Time // when a map last changed, or a node started or returned: the balance waits after it
+	leadTransferAt time.Time // when the last transfer of the leadership began
+	learningSince  time.Time // see startLearning
+	whyLearning    string    // a sentence for operators
+
+	lastProbe uint64 // the number of the newest probe
+	lastOrder uint64 // the number of the newest plan
+	lastTick  time.Time
+	lastAwake time.Time // when the process was last seen to run
+	tickDue   bool      // see TickDue
+	effects   []Effect  // those that the caller has not fetched yet
 }
 
-// watchedMap is what the monitor remembers about a map besides its configuration.
-type watchedMap struct {
-	rule              Rule             // that applied last
-	ruleLogged        string           // that was logged last
-	refusal           string           // why no replica was promoted, as logged last
-	failover          *Failover        // the change of the primary under way
-	unrecorded        *Failover        // a complete change that is not in the history yet
-	unrecordedVersion protocol.Version // the version at which it completed
-	plan              *plan
-	retry             retry
-	waitLogged        string // why a switchover waits, as logged last
-	// proposed is when a command was last proposed, and proposedOn the version on which
-	// it was decided. The rules wait for its outcome.
-	proposed   time.Time
-	proposedOn protocol.Version
-	since      since // as of the last judgement
-	// committed is the highest position that any node has reported as committed.
-	committed protocol.Position
-	trail     trail
-}
-
-// New returns a monitor that has just started.
+// New returns a monitor that has just started. It is learning, and does not lead.
 func New(cfg Config, reg registry.Registry, now time.Time) *Monitor {
 	m := &Monitor{
-		cluster: cluster{cfg: cfg, began: now, nodes: map[string]*watchedNode{}, refused: refusedNodes{}},
-		allMaps: map[protocol.MapID]*watchedMap{}, lastTick: now, lastRun: now,
+		cfg:       cfg,
+		nodes:     map[string]*watchedNode{},
+		refused:   refusedNodes{},
+		maps:      map[protocol.MapID]*watchedMap{},
+		startedAt: now,
+		lastTick:  now,
+		lastAwake: now,
 	}
-	m.upkeep = upkeep{Monitor: m, stampedAt: now}
-	m.learn("has just started", 0, now)
-	m.adopt(reg, now)
+	m.upkeep = upkeep{m: m, stampedAt: now}
+	m.startLearning("has just started", 0, now)
+	m.storeRegistry(reg, now)
 	return m
 }
 
-// learn stops the monitor from judging any node for one expiry. Before, it could hear no node
-// for the time of silence, which does not count against them.
-func (m *Monitor) learn(why string, silence time.Duration, now time.Time) {
-	m.learningSince, m.whyLearning = now, "this monitor "+why+", and waits for the nodes' heartbeats: ask again in a moment"
-	for _, w := range m.nodes {
-		w.missing = later(w.missing, m.began).Add(silence)
-	}
-}
-
-// Effects returns the pending actions in order, and clears them.
-func (m *Monitor) Effects() []Effect {
-	out := m.out
-	m.out = nil
-	return out
-}
-
-func (m *Monitor) emit(e Effect) { m.out = append(m.out, e) }
-
-func (m *Monitor) log(level LogLevel, node, text, detail string) {
-	m.emit(Effect{Kind: EffectLog, Level: level, Node: node, Text: text, Detail: detail})
-}
-
-// Lead sets whether this monitor leads the registry. Only the leader decides.
+// Lead sets whether this monitor leads the registry.
 func (m *Monitor) Lead(leader bool, now time.Time) {
 	if leader == m.leader {
 		return
 	}
 	if leader {
+		// Only the leader makes reach checks, so any results are from an earlier leadership.
 		for _, w := range m.nodes {
-			w.reach = reach{} // only the leader asks
+			w.reach = reachChecks{}
 		}
 	}
 	m.leader = leader
-	m.judge(now)
+	m.decide(now)
 }
 
 // Registry sets the newest state of the registry.
 func (m *Monitor) Registry(reg registry.Registry, now time.Time) {
-	if changed := m.adopt(reg, now); len(changed) > 0 {
-		m.judgeMaps(changed, now) // the next tick judges all others
+	if changed := m.storeRegistry(reg, now); len(changed) > 0 {
+		m.decideMaps(changed, now) // The next tick covers the other maps.
 	} else {
-		m.judge(now)
+		m.decide(now)
 	}
 }
 
-// adopt stores the registry's state. It returns the maps with a new version, in order.
-func (m *Monitor) adopt(reg registry.Registry, now time.Time) (changed []protocol.MapID) {
+// storeRegistry replaces m.reg, and updates the watched maps and nodes to match. It returns the maps that have a new
+// version, in order.
+func (m *Monitor) storeRegistry(reg registry.Registry, now time.Time) (changed []protocol.MapID) {
 	m.load = reg.Load()
 	if reg.Stamps.Newest() != m.reg.Stamps.Newest() {
 		m.upkeep.stampedAt = now
 	}
-	for id, g := range m.allMaps {
+
+	for id, watched := range m.maps {
 		if _, ok := reg.Maps[id]; ok {
 			continue
 		}
-		if p := g.plan; p != nil {
-			m.emit(Effect{Kind: EffectOrderDone, Map: id, Node: p.name, Order: p.order, Text: "the map was dropped"})
+		if p := watched.plan; p != nil {
+			m.emit(Effect{Kind: EffectOrderDone, Map: id, Node: p.toName, Order: p.order, Text: "the map was dropped"})
 		}
-		delete(m.allMaps, id)
+		delete(m.maps, id)
 	}
-	for id, rec := range reg.Maps {
-		if rec.Version != m.reg.Maps[id].Version {
+	for id, config := range reg.Maps {
+		if config.Version != m.reg.Maps[id].Version {
 			m.changedAt = now
 			changed = append(changed, id)
 		}
-		m.watchedMap(id).adopt(reg, m.reg.Maps[id], rec, now)
+		m.watchMap(id).updateReport(reg, m.reg.Maps[id], config, now)
 	}
+	slices.Sort(changed)
 	m.reg = reg
+
 	for name, w := range m.nodes {
-		if _, ok := reg.Nodes[name]; !ok && w.entry.Name != "" {
-			delete(m.nodes, name) // its entry was deleted
+		if _, ok := reg.Nodes[name]; !ok && w.isRegistered() {
+			delete(m.nodes, name) // The registry has deleted its entry.
 		}
 	}
 	for name, entry := range reg.Nodes {
-		w := m.node(name)
+		w := m.watchNode(name)
 		if w.entry.Boot != entry.Boot {
 			m.changedAt = now
 		}
-		w.adoptEntry(entry)
-		w.adoptRefused()
+		w.setEntry(entry)
+		w.takeRefusedReport()
 	}
-	m.registered, m.directories = nil, map[protocol.UUID]*watchedNode{}
+	m.registered, m.byUUID = nil, map[protocol.UUID]*watchedNode{}
 	for _, name := range sortedKeys(m.nodes) {
-		if w := m.nodes[name]; w.entry.Name != "" {
+		if w := m.nodes[name]; w.isRegistered() {
 			m.registered = append(m.registered, w)
-			m.directories[w.entry.UUID] = w
+			m.byUUID[w.entry.UUID] = w
 		}
 	}
-	slices.Sort(changed)
 	return changed
 }
 
-func (m *Monitor) watchedMap(id protocol.MapID) *watchedMap {
-	g := m.allMaps[id]
-	if g == nil {
-		g = &watchedMap{}
-		m.allMaps[id] = g
-	}
-	return g
-}
-
-// Tick handles the passing of time. The caller calls it at [Monitor.NextTick].
-// Additional calls do no harm.
+// Tick handles the passing of time. The caller calls it at [Monitor.NextTick]. Additional calls do no harm.
 func (m *Monitor) Tick(now time.Time) {
 	m.Awake(now)
 	m.lastTick = now
-	before := len(m.out)
+	before := len(m.effects)
 	for _, name := range sortedKeys(m.nodes) {
 		m.nodes[name].tick(now)
 	}
-	for _, id := range sortedKeys(m.allMaps) {
-		m.allMaps[id].record(m, now)
+	for _, id := range sortedKeys(m.maps) {
+		m.maps[id].writeHistory(m, now)
 	}
-	m.judge(now)
-	m.upkeep.askForSpares(now)
-	m.tickDue = len(m.out) > before
+	m.decide(now)
+	m.upkeep.requestSpares(now)
+	m.tickDue = len(m.effects) > before // One decision can lead to another.
 }
 
-// judge applies the rules to every map.
-func (m *Monitor) judge(now time.Time) { m.judgeMaps(sortedKeys(m.reg.Maps), now) }
+// TickDue reports whether an event since the last tick may change a decision. The next tick is then due at once. A
+// heartbeat without news is no such event.
+func (m *Monitor) TickDue() bool { return m.tickDue }
 
-// judgeMaps applies the rules to those of these maps that the registry has: to each the first one that
-// fits. If the rule has changed the monitor's own state, it applies the rules again.
-func (m *Monitor) judgeMaps(ids []protocol.MapID, now time.Time) {
+// NextTick returns when [Monitor.Tick] must be called next if no event comes before. A time in the past means at once.
+// It is always early enough that an idle monitor does not take itself for suspended.
+//
+// Nothing polls. So each condition that depends on the time needs a line here or in an addDeadlines method. Otherwise
+// its rule applies late.
+func (m *Monitor) NextTick() time.Time {
+	if m.tickDue {
+		return m.lastTick
+	}
+	// Each heartbeat postpones this time. So on an idle cluster the monitor wakes only for heartbeats.
+	d := deadlines{lastTick: m.lastTick, earliest: m.lastAwake.Add(m.cfg.SuspensionTimeout * 3 / 5)}
+	if m.reg.Cluster == "" {
+		return d.earliest
+	}
+	m.upkeep.addDeadlines(&d)
+	d.addAfter(m.learningSince, time.Duration(m.reg.Settings.HeartbeatExpiry))
+	d.addAfter(m.firstHeardAt, m.cfg.BirthTimeout)
+	d.addAfter(m.leadTransferAt, leadTransferTimeout)
+	d.addAfter(m.leadTransferAt, m.cfg.LeadTransferInterval)
+	for _, w := range m.registered {
+		w.addDeadlines(&d)
+	}
+	for id, watched := range m.maps {
+		watched.addDeadlines(&d, m.cfg)
+		d.addAfter(m.reg.Maps[id].Relieved, reliefInterval)
+	}
+	if len(m.reg.Maps) > 1 {
+		d.addAfter(m.changedAt, m.cfg.BalanceDelay)
+	}
+	for _, node := range m.refused {
+		d.addAfter(node.heardAt, runningTimeout+1)
+	}
+	return d.earliest
+}
+
+// decide applies the rules to every map.
+func (m *Monitor) decide(now time.Time) { m.decideMaps(sortedKeys(m.reg.Maps), now) }
+
+// decideMaps applies the rules to the given maps, except those that the registry does not have.
+func (m *Monitor) decideMaps(ids []protocol.MapID, now time.Time) {
 	for _, id := range ids {
 		if _, ok := m.reg.Maps[id]; !ok {
 			continue
 		}
 		for again := true; again; {
-			s := &decision{facts: m.facts(id, now), m: m}
-			s.observe()
-			s.apply()
-			again = s.judgeAgain
+			d := &decision{m: m, facts: m.facts(id, now)}
+			d.rememberTimes()
+			d.applyFirstRule()
+			again = d.again
 		}
 	}
 	m.upkeep.run(now)
 	m.tickDue = true
 }
 
-// Config holds the monitor's time limits that are not cluster settings.
-type Config struct {
-	// FastInterval is the pause between probes after a connection was refused or
-	// closed.
-	FastInterval time.Duration
-	// BirthWait is how long to wait for more nodes after the first, before a new map
-	// gets its members.
-	BirthWait time.Duration
-	// DiskStall is how long the primary may be busy with one write to its disk, or with one
-	// batch, before a standby with a faster disk is promoted.
-	DiskStall time.Duration
-	// TakeOver is how long a new primary with a full disk may take to serve before
-	// another standby is promoted.
-	TakeOver time.Duration
-	// ProposeAgain is how long to wait for the outcome of a command before deciding
-	// again.
-	ProposeAgain time.Duration
-	// SleptAfter is the gap between two events or ticks that means that the process was
-	// suspended. The monitor then waits for new heartbeats before it judges any node.
-	// SleptAfter plus a heartbeat interval must not exceed the expiry, so that a
-	// shorter suspension makes no node seem silent.
-	SleptAfter time.Duration
-	// SwitchoverWithin bounds a planned change of the primary. After it, the monitor
-	// gives the change up, and the sealed primary reopens by itself.
-	SwitchoverWithin time.Duration
-	// SwitchoverAgain is the pause after an automatic switchover has failed. It doubles
-	// each time, up to SwitchoverAgainMax.
-	SwitchoverAgain, SwitchoverAgainMax time.Duration
-	// OverrideGuard is how long the old primary must have been silent before an
-	// override is accepted without -primary-is-stopped.
-	OverrideGuard time.Duration
-	// YieldAgain is the least time between two hand-overs of the leadership to a
-	// monitor that hears the primary.
-	YieldAgain time.Duration
-	// BalanceAfter is how long all maps must have been unchanged before a copy or a
-	// primary is moved for the balance.
-	BalanceAfter time.Duration
-	// StampEvery is how often the leading monitor stamps the registry.
-	StampEvery time.Duration
-	// Stamp is the random id of the stamps of this monitor. Each start needs another one.
-	Stamp string
-}
-
-// DefaultConfig returns the limits for which the documented failover times hold.
-func DefaultConfig() Config {
-	return Config{
-		FastInterval: 5 * time.Millisecond,
-		BirthWait:    time.Second,
-		DiskStall:    2 * time.Second,
-		TakeOver:     2 * time.Second,
-		ProposeAgain: 500 * time.Millisecond,
-		SleptAfter:   200 * time.Millisecond,
-
-		SwitchoverWithin: 3 * time.Second,
-		SwitchoverAgain:  time.Second, SwitchoverAgainMax: time.Minute,
-		OverrideGuard: time.Minute,
-		YieldAgain:    10 * time.Second,
-		BalanceAfter:  10 * time.Second,
-		StampEvery:    time.Minute,
+// startLearning makes the monitor wait for one heartbeat expiry before it suspects a node or changes a map.
+//
+// The monitor infers that a node is down from its silence. That holds only while the monitor itself can hear, and in
+// three cases it could not:
+//   - It has just started.
+//   - Its process was suspended, for example with its virtual machine: see [Monitor.Awake].
+//   - It heard no node at all, so the fault was probably in its own network: see totalSilence.
+//
+// Afterwards every node looks silent, and the heartbeats return one by one. If the rules applied at once, the first
+// standby to be heard could replace a healthy primary whose heartbeat is a few milliseconds behind. No write would be
+// lost, but clients would wait for a needless failover. Within one expiry every running node sends a heartbeat.
+//
+// So silence is counted from learningSince at the earliest. Meanwhile the rule "learning" holds back the rules below
+// it, and operators' orders that depend on the nodes' state are refused. A closed connection still begins a
+// suspicion, because it is evidence of its own.
+//
+// why completes the sentence "this monitor ...". deafFor is how long the monitor could not hear. That time does not
+// count towards the replacement of a missing member either.
+func (m *Monitor) startLearning(why string, deafFor time.Duration, now time.Time) {
+	m.learningSince = now
+	m.whyLearning = "this monitor " + why + ", and waits for the nodes' heartbeats: ask again in a moment"
+	for _, w := range m.nodes {
+		w.silentSince = later(w.silentSince, m.startedAt).Add(deafFor)
 	}
 }
 
-// EffectKind selects what the caller of the monitor must do.
-type EffectKind uint8
+// isLearning reports whether the monitor still waits for heartbeats: see startLearning.
+func (m *Monitor) isLearning(now time.Time) bool {
+	return now.Sub(m.learningSince) < time.Duration(m.reg.Settings.HeartbeatExpiry)
+}
 
-// The monitor's effects.
-const (
-	// EffectProbe requests a report from Node at Address on a new connection. The
-	// caller passes the outcome to ProbeDone.
-	EffectProbe EffectKind = iota + 1
-	// EffectPropose proposes Command to the registry.
-	EffectPropose
-	// EffectLog writes Text about Node to the log.
-	EffectLog
-	// EffectFailover reports that a change of the primary is complete: Report.
-	EffectFailover
-	// EffectAnswered reports that the new primary has answered its first request. It
-	// follows EffectFailover and has the same Report, with that time added.
-	EffectAnswered
-	// EffectSeal requests that the primary Node at Address seals Epoch for replica To.
-	// The caller passes the answer to SealAnswered with the same Order.
-	EffectSeal
-	// EffectOrderDone reports how Order ended. Report is set if it succeeded.
-	// Otherwise Text says why it was given up.
-	EffectOrderDone
-	// EffectAskPeers asks the other monitors when they last heard Node. The caller
-	// passes the answers to PeerHears.
-	EffectAskPeers
-	// EffectYield proposes Command, a note, and transfers the leadership to the
-	// monitor Peer.
-	EffectYield
-)
+// WhyLearning returns a sentence while the monitor decides nothing because it has just started, was suspended, or
+// heard no node at all. Otherwise it returns "".
+func (m *Monitor) WhyLearning(now time.Time) string {
+	if m.isLearning(now) {
+		return m.whyLearning
+	}
+	return ""
+}
 
-// Effect is one action for the caller of the monitor.
+// Awake notes that the process is running. The caller calls it before each event. A long gap between two calls means
+// that the process was suspended, so the missing heartbeats say nothing about the nodes.
+func (m *Monitor) Awake(now time.Time) {
+	if gap := now.Sub(m.lastAwake); gap > m.cfg.SuspensionTimeout {
+		m.log(LogWarn, "", "monitor was suspended, waiting for heartbeats before judging any node", gap.String())
+		m.startLearning("was suspended for "+gap.Round(time.Millisecond).String(), gap, now)
+		for _, w := range m.nodes {
+			if s := w.suspicion; s != nil && s.connClosed {
+				// A pause of this monitor does not explain a closed port. Only the probes begin anew.
+				w.suspicion = &suspicion{since: s.since, interval: s.interval, nextProbe: now, connClosed: true}
+			} else {
+				w.suspicion = nil
+			}
+		}
+		m.tickDue = true
+	}
+	m.lastAwake = now
+}
+
+// totalSilence returns for how long no node at all has been heard. It returns 0 if that is less than an expiry, if the
+// monitor is learning already, or if there are fewer than two nodes. Followers do not count: they are on another
+// network.
+func (m *Monitor) totalSilence(now time.Time) time.Duration {
+	last, nodes := m.startedAt, 0
+	for _, w := range m.registered {
+		if !w.isFollower() {
+			last = later(last, w.heardAt)
+			nodes++
+		}
+	}
+	silence := now.Sub(last)
+	if nodes < 2 || m.isLearning(now) || silence < time.Duration(m.reg.Settings.HeartbeatExpiry) {
+		return 0
+	}
+	return silence
+}
+
+// Effects returns the pending actions in order, and clears them.
+func (m *Monitor) Effects() []Effect {
+	effects := m.effects
+	m.effects = nil
+	return effects
+}
+
+func (m *Monitor) emit(e Effect) { m.effects = append(m.effects, e) }
+
+func (m *Monitor) log(level LogLevel, node, text, detail string) {
+	m.emit(Effect{Kind: EffectLog, Level: level, Node: node, Text: text, Detail: detail})
+}
+
+// watchNode returns the state of a node name, and creates it if there is none.
+func (m *Monitor) watchNode(name string) *watchedNode {
+	w := m.nodes[name]
+	if w == nil {
+		w = &watchedNode{m: m, name: name}
+		m.nodes[name] = w
+	}
+	return w
+}
+
+// registeredNode returns the node of this name, or nil if the registry has none.
+func (m *Monitor) registeredNode(name string) *watchedNode {
+	if w := m.nodes[name]; w != nil && w.isRegistered() {
+		return w
+	}
+	return nil
+}
+
+// watchMap returns the state of a map, and creates it if there is none.
+func (m *Monitor) watchMap(id protocol.MapID) *watchedMap {
+	watched := m.maps[id]
+	if watched == nil {
+		watched = &watchedMap{}
+		m.maps[id] = watched
+	}
+	return watched
+}
+
+// watchedMap is what the monitor remembers about a map besides its configuration.
+type watchedMap struct {
+	// rule is the rule that applied last. The next three fields keep the log from repeating itself.
+	rule       Rule
+	loggedRule string // the name of the rule that was logged last
+	loggedWait string // the key of the last call of logWait
+	refusal    string // why no replica is promoted; empty if no promotion is being refused
+
+	// proposedAt is when a command was last proposed, and proposedOn the version that it was decided on. The rules
+	// wait for its outcome.
+	proposedAt time.Time
+	proposedOn protocol.Version
+
+	plan    *plan // the planned change of the primary that is under way, or nil
+	backoff backoff
+
+	// report describes the change of the primary that is under way, planned or not. When the new primary serves, it
+	// moves to finished, and waits there until it is written to the history.
+	report          *Failover
+	finished        *Failover
+	finishedVersion protocol.Version // the map's version when the change finished
+
+	// These are the facts of the same names, as of the last decision.
+	notServingSince, behindSince time.Time
+
+	committed protocol.Position // the highest position that any node has reported as committed
+	growth    journalGrowth
+}
+
+// addDeadlines adds the times at which a decision about the map may change.
+func (w *watchedMap) addDeadlines(d *deadlines, cfg Config) {
+	d.addAfter(w.proposedAt, cfg.ProposalTimeout)
+	d.addAfter(w.notServingSince, cfg.TakeoverTimeout)
+	d.addAfter(w.behindSince, cfg.ProposalTimeout)
+	d.add(w.backoff.until)
+	if w.finished != nil {
+		d.addAfter(w.finished.Serving, firstAnswerTimeout)
+	}
+	if w.plan != nil {
+		d.add(w.plan.deadline)
+	}
+}
+
+// deadlines collects times, and keeps the earliest one after the last tick.
+type deadlines struct{ lastTick, earliest time.Time }
+
+func (d *deadlines) add(t time.Time) {
+	if t.After(d.lastTick) && t.Before(d.earliest) {
+		d.earliest = t
+	}
+}
+
+// addAfter adds the end of a wait. A zero start or a zero wait means that there is none.
+func (d *deadlines) addAfter(start time.Time, wait time.Duration) {
+	if !start.IsZero() && wait > 0 {
+		d.add(start.Add(wait))
+	}
+}
+
+// Effect is one action for the caller of the monitor. The comment of each [EffectKind] names the fields that it uses.
 type Effect struct {
 	Kind    EffectKind
 	Node    string
 	Address string
-	Probe   uint64        // the number for ProbeDone
+	Probe   uint64        // the number to pass to ProbeDone
 	Within  time.Duration // how long to wait for the answer to a probe
 	Command registry.Command
 	Level   LogLevel
 	Map     protocol.MapID
 	Text    string
 	Detail  string
-	Retry   int // which retry this is, of Retries
+	Retry   int // in the log line of a probe: which one it is, from 1 to Retries
 	Retries int
 	Report  Failover
 	Order   uint64
@@ -315,202 +505,58 @@ type Effect struct {
 	Peer    string // the name of another monitor
 }
 
-// LogLevel is the level of a EffectLog.
+// EffectKind selects what the caller of the monitor must do.
+type EffectKind uint8
+
+// The monitor's effects.
+const (
+	// EffectProbe requests a report from Node at Address on a new connection. The caller passes the outcome to
+	// [Monitor.ProbeDone].
+	EffectProbe EffectKind = iota + 1
+	// EffectPropose proposes Command to the registry. The monitor needs no answer: it sees the registry's next state.
+	EffectPropose
+	// EffectLog writes Text and Detail about Node or Map to the log, at Level.
+	EffectLog
+	// EffectFailover says that a change of the primary is complete. Report describes it.
+	EffectFailover
+	// EffectAnswered says that the new primary has answered its first request. It follows EffectFailover and has the
+	// same Report, with that time added.
+	EffectAnswered
+	// EffectSeal requests that the primary Node at Address seals Epoch of Map for the replica To. The caller passes
+	// the answer to [Monitor.SealAnswered], with the same Order.
+	EffectSeal
+	// EffectOrderDone says how Order ended. Report is set if it succeeded. Otherwise Text says why it was given up.
+	EffectOrderDone
+	// EffectAskPeers asks the other monitors when they last heard Node. The caller passes the answers to
+	// [Monitor.PeerHears].
+	EffectAskPeers
+	// EffectYield proposes Command, which is a note for the history, and transfers the leadership to the monitor Peer.
+	EffectYield
+)
+
+// LogLevel is the level of an [EffectLog].
 type LogLevel uint8
 
-// The levels of EffectLog.
+// The levels of [EffectLog].
 const (
 	LogInfo LogLevel = iota
 	LogWarn
 	LogError
 )
 
-// cluster is what a monitor knows about the cluster: the registry, and the nodes.
-type cluster struct {
-	cfg           Config
-	reg           registry.Registry
-	load          map[protocol.UUID]registry.NodeLoad
-	registryStuck string // see RegistryStuck
-	leader        bool   // this monitor leads the registry
-	nodes         map[string]*watchedNode
-	// registered and directories have the nodes of the registry: by name, and by data
-	// directory. Only adopt changes them. Each judgement of each map looks nodes up.
-	registered    []*watchedNode
-	directories   map[protocol.UUID]*watchedNode
-	refused       refusedNodes
-	began         time.Time // when this monitor started
-	firstHeard    time.Time // when it first heard a node
-	learningSince time.Time // no node is judged until one expiry after it
-	whyLearning   string    // a sentence
-	changedAt     time.Time // when a map's configuration last changed, or a node came
-	handedOverAt  time.Time // when the leadership was last handed over
+// sortedKeys is used wherever the order of a loop shows in the effects, so that a simulation can be repeated.
+func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
 }
 
-// byUUID returns the registered node with a data directory, or nil.
-func (c *cluster) byUUID(u protocol.UUID) *watchedNode { return c.directories[u] }
-
-// Learning reports whether the monitor judges no node yet, because it has just started,
-// was suspended, or heard no node at all.
-func (c *cluster) Learning(now time.Time) bool {
-	return now.Sub(c.learningSince) < time.Duration(c.reg.Settings.HeartbeatExpiry)
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
 }
-
-// WhyLearning returns why the monitor judges no node yet; "" if it does.
-func (c *cluster) WhyLearning(now time.Time) string {
-	if c.Learning(now) {
-		return c.whyLearning
-	}
-	return ""
-}
-
-// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries,
-// on a connection that is still open. Answers to probes do not count. One expiry would be too short: an
-// overloaded node would get messages with all maps, and these would make its heartbeats later still.
-func (c *cluster) GetsHeartbeats(name string, now time.Time) bool {
-	w := c.nodes[name]
-	return w != nil && w.closedAt == 0 && now.Sub(w.lastHeartbeat) <= 3*w.expiry()
-}
-
-// heardNodes returns, by name, the registered nodes that have been heard and are not
-// down, stopping, in maintenance, removed or followers.
-func (c *cluster) heardNodes() []*watchedNode {
-	var out []*watchedNode
-	for _, w := range c.registered {
-		if !w.heard.IsZero() && !w.down && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isFollower() {
-			out = append(out, w)
-		}
-	}
-	return out
-}
-
-// byLoad orders nodes for a new copy: the one with the fewest copies first.
-func (c *cluster) byLoad(a, b *watchedNode) int {
-	return cmp.Compare(c.load[a.entry.UUID].Copies, c.load[b.entry.UUID].Copies)
-}
-
-// totalSilence returns for how long no node at all has been heard, if that is at least an expiry,
-// and else 0. Then the fault is probably this monitor's network. When nodes are heard again,
-// the monitor must wait for all of them. Otherwise the first one could be promoted although
-// the primary is up. Followers do not count: they are on another network.
-func (c *cluster) totalSilence(now time.Time) time.Duration {
-	last, nodes := c.began, 0
-	for _, w := range c.registered {
-		if !w.isFollower() {
-			last, nodes = later(last, w.heard), nodes+1
-		}
-	}
-	silence := now.Sub(last)
-	if nodes < 2 || c.Learning(now) || silence < time.Duration(c.reg.Settings.HeartbeatExpiry) {
-		return 0
-	}
-	return silence
-}
-
-// NextTick returns when [Monitor.Tick] must be called next if no event comes before. A
-// time in the past means at once. It is always early enough that an idle monitor does
-// not take itself for suspended.
-func (m *Monitor) NextTick() time.Time {
-	if m.tickDue {
-		return m.lastTick
-	}
-	// A heartbeat postpones this time. So on an idle cluster the monitor wakes only for
-	// heartbeats.
-	d := deadline{after: m.lastTick, at: m.lastRun.Add(m.cfg.SleptAfter * 3 / 5)}
-	if m.reg.Cluster == "" {
-		return d.at
-	}
-	m.upkeep.addTo(&d)
-	d.from(m.learningSince, time.Duration(m.reg.Settings.HeartbeatExpiry))
-	d.from(m.firstHeard, m.cfg.BirthWait)
-	d.from(m.handedOverAt, yieldWithin)
-	d.from(m.handedOverAt, m.cfg.YieldAgain)
-	for _, w := range m.registered {
-		w.addTo(&d)
-	}
-	for id, g := range m.allMaps {
-		g.addTo(&d, m.cfg)
-		d.from(m.reg.Maps[id].Relieved, relieveAgain)
-	}
-	if len(m.reg.Maps) > 1 {
-		d.from(m.changedAt, m.cfg.BalanceAfter)
-	}
-	for _, s := range m.refused {
-		d.from(s.heard, refusedFreshFor+1)
-	}
-	return d.at
-}
-
-// addTo adds the times at which a decision about the node may change.
-func (w *watchedNode) addTo(d *deadline) {
-	expiry := w.expiry()
-	heard := later(w.heard, w.m.learningSince)
-	d.from(w.heard, expiry+1) // the expiry must be exceeded
-	d.from(heard, expiry+1)
-	d.from(w.fullSince, w.m.fullAfter())
-	d.from(w.ailedAt, w.m.recoveredAfter())
-	d.from(w.stalledAt, relieveAgain)
-	if w.down {
-		d.from(later(w.missing, w.m.began), time.Duration(w.m.reg.Settings.ReplaceAfter))
-		d.from(w.forgetAt, w.m.cfg.ProposeAgain)
-	}
-	switch s := w.suspicion; {
-	case s == nil:
-		d.until(w.askNext())
-		d.until(w.cutOffFrom())
-	case s.sent < w.m.reg.Settings.Retries:
-		d.until(s.next)
-	}
-}
-
-// addTo adds the times at which a decision about the map may change.
-func (g *watchedMap) addTo(d *deadline, cfg Config) {
-	d.from(g.proposed, cfg.ProposeAgain)
-	d.from(g.since.notServing, cfg.TakeOver)
-	d.from(g.since.behind, cfg.ProposeAgain)
-	d.until(g.retry.until)
-	if g.unrecorded != nil {
-		d.from(g.unrecorded.Serving, answerWait)
-	}
-	if g.plan != nil {
-		d.until(g.plan.until)
-	}
-}
-
-// deadline collects times, and keeps the earliest one after the last tick.
-type deadline struct{ after, at time.Time }
-
-func (d *deadline) until(t time.Time) {
-	if t.After(d.after) && t.Before(d.at) {
-		d.at = t
-	}
-}
-
-func (d *deadline) from(t time.Time, wait time.Duration) {
-	if !t.IsZero() && wait > 0 {
-		d.until(t.Add(wait))
-	}
-}
-
-// Awake notes that the process is running. It must be called before any other event is
-// handled. If the process was suspended, missing heartbeats say nothing about the
-// nodes.
-func (m *Monitor) Awake(now time.Time) {
-	if slept := now.Sub(m.lastRun); slept > m.cfg.SleptAfter {
-		m.log(LogWarn, "", "monitor was suspended, waiting for heartbeats before judging any node", slept.String())
-		m.learn("was suspended for "+slept.Round(time.Millisecond).String(), slept, now)
-		for _, w := range m.nodes {
-			if s := w.suspicion; s != nil && s.closed {
-				// A pause of this monitor does not explain a closed port. Only the probes begin anew.
-				w.suspicion = &suspicion{since: s.since, interval: s.interval, next: now, closed: true}
-			} else {
-				w.suspicion = nil
-			}
-		}
-		m.tickDue = true
-	}
-	m.lastRun = now
-}
-
-// TickDue reports whether an event since the last tick may change a decision. The next
-// tick is then due at once. A heartbeat without news is no such event.
-func (m *Monitor) TickDue() bool { return m.tickDue }

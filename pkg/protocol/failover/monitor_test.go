@@ -178,13 +178,14 @@ func (p *pair) applies(c registry.Command) {
 // standbys then return to the in-sync set.
 func (p *pair) says(name string) protocol.NodeReport {
 	n := p.nodes[name]
-	rec := p.reg.Maps[0]
+	config := p.reg.Maps[0]
 	g := &n.Maps[0]
 	g.Position.Seq += protocol.Seq(p.rng.IntN(3))
-	if g.Serving = rec.Primary == (protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}) && g.Epoch == rec.Epoch && p.rng.IntN(10) > 0; g.Serving && p.rng.IntN(5) == 0 {
+	g.Serving = config.Primary == (protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}) && g.Epoch == config.Epoch && p.rng.IntN(10) > 0
+	if g.Serving && p.rng.IntN(5) == 0 {
 		p.in(p.upTo(20), func() { p.regroups(n) })
 	}
-	g.Epoch, g.Version = rec.Epoch, rec.Version
+	g.Epoch, g.Version = config.Epoch, config.Version
 	out := *n
 	out.Maps = slices.Clone(n.Maps)
 	return out
@@ -192,18 +193,18 @@ func (p *pair) says(name string) protocol.NodeReport {
 
 // regroups makes a primary request all running members as the in-sync set.
 func (p *pair) regroups(n *protocol.NodeReport) {
-	rec := p.reg.Maps[0]
+	config := p.reg.Maps[0]
 	set := []protocol.UUID{n.UUID}
 	for _, name := range sortedKeys(p.nodes) {
-		if o := p.nodes[name]; o != n && rec.IsMember(o.UUID) && !p.away[name] && !p.refuses[name] {
+		if o := p.nodes[name]; o != n && config.IsMember(o.UUID) && !p.away[name] && !p.refuses[name] {
 			set = append(set, o.UUID)
 		}
 	}
-	inSync := slices.Clone(rec.InSync)
+	inSync := slices.Clone(config.InSync)
 	slices.Sort(set)
 	slices.Sort(inSync)
 	if !slices.Equal(set, inSync) {
-		p.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: rec.Version, Epoch: rec.Epoch, Primary: protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}, InSync: set}})
+		p.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}, InSync: set}})
 	}
 }
 
@@ -240,7 +241,8 @@ func (p *pair) mishap() {
 	case 0, 1:
 		p.away[name] = !p.away[name]
 	case 2, 3:
-		if p.refuses[name] = !p.refuses[name]; p.refuses[name] {
+		p.refuses[name] = !p.refuses[name]
+		if p.refuses[name] {
 			p.tell(func(m *Monitor) { m.ConnClosed(name, n.Boot, p.now) })
 		}
 	case 4:

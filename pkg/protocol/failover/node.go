@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -12,340 +11,196 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// watchedNode is what the monitor knows about one node name.
+// watchedNode is what the monitor knows about one node name. The registry names one boot of one data directory under
+// that name. Reports of any other process are kept apart, as a claim. All times are by the monitor's clock.
+//
+// The methods that detect a failure are in suspicion.go, and those for relief in facts.go.
 type watchedNode struct {
 	m     *Monitor
 	name  string
 	entry registry.NodeEntry // zero before the node is registered
-	// report and heard belong to the registered boot. heard is by the monitor's clock,
-	// zero if it was never heard.
+
+	// report is the newest report of the registered boot. It arrived at heardAt, which is zero if none has.
 	report        protocol.NodeReport
-	heard         time.Time
-	lastHeartbeat time.Time // heard also counts answers to probes
-	probedAt      time.Time // when it was last probed because it sends no heartbeats: see ask
-	suspicion     *suspicion
-	down          bool
-	downAt        time.Time
-	suspectedAt   time.Time // if it is down: when the suspicion began
-	heardByPeer   peerSight // if it is suspected: which other monitor hears it
-	// closedAt is the number of the newest probe when the node's connection closed,
-	// until the node is heard again. 0 means that the connection is open.
-	closedAt uint64
-	// claim is another boot or directory that reports under this name.
-	claim         *claim
-	proposedEntry registry.NodeEntry // the entry that was last proposed, and when
+	heardAt       time.Time
+	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
+
+	claim         *claim             // another process that reports under this name, or nil
+	proposedEntry registry.NodeEntry // the entry that was last proposed, at proposedAt
 	proposedAt    time.Time
-	// spareRequested means that the history already asks for another machine in its
-	// place.
-	spareRequested bool
-	// missing is since when the node has been silent, without the time in which the
-	// monitor could hear no node. Zero means since the monitor started.
-	missing  time.Time
-	forgetAt time.Time // when the deletion of its entry was last proposed
-	reach    reach     // since its last start
-	slowest  slowest
-	// stalledAt is when it last reported a write that took DiskStall.
-	stalledAt time.Time
-	// fullSince is since when it has reported a full disk; zero if the disk has room.
-	fullSince time.Time
-	// ailedAt is when it last reported a full disk, or left a question on a new connection unanswered.
-	ailedAt time.Time
+
+	suspicion   *suspicion // nil unless the node is suspected
+	down        bool
+	downAt      time.Time   // when it was declared down
+	suspectedAt time.Time   // when the suspicion began that ended with it being declared down
+	polledAt    time.Time   // see poll
+	heardByPeer peerContact // which other monitor has heard it most recently
+	// closedAtProbe is the number of the newest probe at the moment when the node's connection closed. It is 0 again
+	// once the node is heard. See isStaleAnswer.
+	closedAtProbe uint64
+
+	// silentSince is like heardAt, but moved on by the time in which the monitor could hear no node. Zero means since
+	// the monitor started.
+	silentSince      time.Time
+	spareRequested   bool      // the history already asks for another machine in its place
+	forgetProposedAt time.Time // when the deletion of its entry was last proposed
+
+	reach      reachChecks // of the registered boot
+	busy       busyWindow
+	stalledAt  time.Time // when it last reported a write that took StallTimeout or longer
+	fullSince  time.Time // since when it has reported a full disk; zero if the disk has room
+	impairedAt time.Time // when it last reported a full disk, or failed a reach check
 }
 
-func (m *Monitor) node(name string) *watchedNode {
-	w := m.nodes[name]
-	if w == nil {
-		w = &watchedNode{m: m, name: name}
-		m.nodes[name] = w
-	}
-	return w
-}
-
-// adoptEntry sets the registered entry. If the boot or the directory is new, it takes
-// over the report from the claim.
-func (w *watchedNode) adoptEntry(e registry.NodeEntry) {
-	changed := w.entry.UUID != e.UUID || w.entry.Boot != e.Boot
-	w.entry = e
-	if !changed {
-		return
-	}
-	w.report, w.heard, w.suspicion, w.down, w.closedAt = protocol.NodeReport{}, time.Time{}, nil, false, 0
-	w.reach = reach{}
-	w.missing = time.Time{}
-	if c := w.claim; c != nil && c.report.UUID == e.UUID && c.report.Boot == e.Boot {
-		w.report, w.heard, w.lastHeartbeat, w.missing = c.report, c.heard, c.heard, c.heard
-	}
-	w.claim = nil
-}
-
-// adoptRefused takes over the last report from before the node was registered, if it was
-// refused then. Otherwise it would count as silent until the next heartbeat.
-func (w *watchedNode) adoptRefused() {
-	if n, known := w.m.refused.take(w.entry); known && w.heard.IsZero() && w.matches(n.report) {
-		w.report, w.heard = n.report, n.heard
-	}
-}
-
-// boot returns the registered data directory and boot.
-func (w *watchedNode) boot() protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{UUID: w.entry.UUID, Boot: w.entry.Boot}
-}
-
-func (w *watchedNode) matches(n protocol.NodeReport) bool {
-	return w.entry.UUID == n.UUID && w.entry.Boot == n.Boot
-}
-
-// whyLastChoice returns why a replica is promoted only if there is no other, or "".
-func (w *watchedNode) whyLastChoice(rec protocol.MapConfig) string {
-	switch {
-	case w.entry.Removed:
-		return w.name + " is removed from the cluster"
-	case w.entry.Maintenance:
-		return w.name + " is in maintenance: end that with client -maintenance " + w.name + "=off"
-	case w.report.Stopping:
-		return w.name + " is stopping: start it again"
-	case rec.IsLeaving(w.entry.UUID):
-		return w.name + " is leaving the in-sync set"
-	}
-	return w.whyDiskFull()
-}
-
-// whyWrongCopy returns why the node's data directory is not the copy that is in sync,
-// and what to do about it; "" if it is.
-func (w *watchedNode) whyWrongCopy(rec protocol.MapConfig) string {
-	if rec.Addresses[w.entry.UUID] != w.entry.Address {
-		return w.entry.Misplaced(rec)
-	}
-	known, end := w.entry.Committed[rec.Map], w.report.Map(rec.Map).Position
-	if end.Compare(known) < 0 && known.Epoch >= rec.OverrideEpoch {
-		return fmt.Sprintf("%s came back with a journal that ends at %s, and everything up to %s was committed before: its data directory is an older copy; bring back the newest one", w.name, end, known)
-	}
-	return ""
-}
-
-// whyUnhealthyOrFull returns why a node cannot hold another copy, and what to do about
-// it; "" if it can.
-func (w *watchedNode) whyUnhealthyOrFull(id protocol.MapID, now time.Time) string {
-	return cmp.Or(w.whyUnhealthy(id, now), w.whyDiskFull())
-}
-
-// whyUnhealthy returns why a node cannot take part, and what to do about it; "" if it
-// can. A full disk does not count: the node can still answer reads.
-func (w *watchedNode) whyUnhealthy(id protocol.MapID, now time.Time) string {
-	expiry := w.expiry()
-	switch {
-	case w.isOldAddressSilent() && w.claim.why != "" && now.Sub(w.claim.heard) <= expiry:
-		return w.claim.why // it is set at the claim's next report
-	case w.down:
-		return w.name + " is down: start it again"
-	case w.suspicion != nil && w.suspicion.closed:
-		return w.name + " has just closed its connection: wait a moment, until it is known whether it is down"
-	case w.heard.IsZero() || now.Sub(w.heard) > expiry:
-		return w.name + " has not been heard: check it and its network"
-	case w.report.Map(id).IsCorrupt():
-		return w.name + " has a damaged journal: another copy is needed"
-	case w.report.Disk.Unsynced() >= w.m.cfg.DiskStall:
-		return w.name + " waits for its disk: check it"
-	}
-	return w.whyClosed()
-}
-
-// whyDiskFull returns a sentence if the node's disk is full, or "".
-func (w *watchedNode) whyDiskFull() string {
-	if !w.report.Disk.Full {
-		return ""
-	}
-	return w.name + " has a full disk: make room on it"
-}
-
-// isMissing reports whether a node has been silent for so long that a spare replaces
-// it. Time in which this monitor was suspended does not count. Nodes in maintenance are
-// expected to return.
-func (w *watchedNode) isMissing(now time.Time) bool {
-	after := time.Duration(w.m.reg.Settings.ReplaceAfter)
-	return after > 0 && w.down && !w.entry.Maintenance && now.Sub(later(w.missing, w.m.began)) >= after
-}
-
-func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-// followerProbe is how long to wait for a follower's answer to a probe. An encrypted connection
-// and a request take four round trips.
-const followerProbe = 2 * time.Second
-
-// isFollower reports whether the node is a follower, or waits until it can be registered as one.
-func (w *watchedNode) isFollower() bool { return w.entry.Follower || w.report.Follower }
-
-// expiry returns how long the node may be silent before it is suspected.
-func (w *watchedNode) expiry() time.Duration {
-	d := time.Duration(w.m.reg.Settings.HeartbeatExpiry)
-	if w.isFollower() {
-		return max(d, protocol.FollowerSilence)
-	}
-	return d
-}
-
-// probeDeadline returns how long to wait for the answer to a probe.
-func (w *watchedNode) probeDeadline() time.Duration {
-	if w.isFollower() || w.claim != nil && w.claim.report.Follower {
-		return followerProbe
-	}
-	return ProbeDeadline
-}
-
-// Heard handles a heartbeat. It refuses nodes of other clusters, boots that were
-// replaced, a second process under a name in use, and impossible epochs or versions.
-func (m *Monitor) Heard(n protocol.NodeReport, now time.Time) error {
-	if w := m.nodes[n.Name]; w != nil && w.matches(n) {
-		m.tickDue = m.tickDue || !now.Before(w.cutOffFrom()) // its heartbeats arrive again
+// Heard handles a heartbeat. It returns an error if the node is refused: a node of another cluster, a boot that was
+// replaced, a second process under a name in use, or a report with impossible epochs or versions.
+func (m *Monitor) Heard(report protocol.NodeReport, now time.Time) error {
+	if w := m.nodes[report.Name]; w != nil && w.matches(report) {
+		if !now.Before(w.cutOffAt()) {
+			m.tickDue = true // The node counted as cut off from this monitor, and no longer does.
+		}
 		w.lastHeartbeat = now
 	}
-	return m.hear(n, now)
+	return m.handleReport(report, now)
 }
 
-// HeardAnswer handles a node's answer to a probe. It ignores answers to probes from
-// before the node's connection closed: such an answer may arrive late, after the
-// process has died.
-func (m *Monitor) HeardAnswer(n protocol.NodeReport, question uint64, now time.Time) error {
-	if w := m.nodes[n.Name]; w != nil && w.isOutdated(n, question) {
+// HeardAnswer is [Monitor.Heard] for a node's answer to the probe with the given number. It ignores the answer if the
+// node's connection has closed since the probe was sent.
+func (m *Monitor) HeardAnswer(report protocol.NodeReport, probe uint64, now time.Time) error {
+	if w := m.nodes[report.Name]; w != nil && w.isStaleAnswer(report, probe) {
 		return nil
 	}
-	return m.hear(n, now)
+	return m.handleReport(report, now)
 }
 
-// hear handles a report from a heartbeat or from the answer to a probe.
-func (m *Monitor) hear(n protocol.NodeReport, now time.Time) error {
-	if err := n.CheckPossible(now); err != nil {
+// handleReport checks which process a report is from, and passes it to the registered node or to a claim.
+func (m *Monitor) handleReport(report protocol.NodeReport, now time.Time) error {
+	if err := report.CheckPossible(now); err != nil {
 		return err
 	}
-	n.Maps = byMap(n.Maps)
+	report.Maps = sortedByMap(report.Maps)
 	switch {
 	case m.reg.Cluster == "":
 		// This monitor has no registry yet. Keep the report until it has.
-		m.node(n.Name).claim = &claim{report: n, heard: now}
+		m.watchNode(report.Name).claim = &claim{report: report, heardAt: now}
 		return nil
-	case n.Cluster != "" && n.Cluster != m.reg.Cluster && (n.Cluster != m.reg.Former || !n.IsEmpty()):
+	case m.isForeign(report):
 		m.tickDue = true
-		return m.refuseNode(n, m.refuseForeign(n), now)
-	case n.Cluster == "" && n.StrayMonitors > 0 && !m.reg.InUse():
+		return m.refuseNode(report, m.foreignNodeError(report), now)
+	case report.Cluster == "" && report.StrayMonitors > 0 && !m.reg.InUse():
 		// Several new registries could each form a cluster of the same nodes.
-		return m.refuseNode(n, problem.Errorf(problem.WrongCluster, "%s was given more monitors than belong to this cluster: start all monitors with the same -peers and empty data directories, or give the nodes only those that belong together", n.Name), now)
+		err := problem.Errorf(problem.WrongCluster,
+			"%s was given more monitors than belong to this cluster: start all monitors with the same -peers "+
+				"and empty data directories, or give the nodes only those that belong together", report.Name)
+		return m.refuseNode(report, err, now)
 	}
-	if m.firstHeard.IsZero() {
-		m.firstHeard = now
+	if m.firstHeardAt.IsZero() {
+		m.firstHeardAt = now
 	}
-	w := m.node(n.Name)
-	if w.entry.Name != "" && w.matches(n) {
-		w.hear(n, now)
+	w := m.watchNode(report.Name)
+	if w.isRegistered() && w.matches(report) {
+		w.handleReport(report, now)
 		return nil
 	}
 	m.tickDue = true
-	if w.entry.Name != "" && w.entry.HasReplaced(n.UUID, n.Boot) {
-		return w.entry.RefuseReplaced(n.Boot)
-	}
-	if w.claim == nil || w.claim.report.UUID != n.UUID || w.claim.report.Boot != n.Boot {
-		w.claim = &claim{}
-	}
-	w.claim.report, w.claim.heard, w.claim.why = n, now, ""
-	err := w.checkClaim(now)
-	if err != nil {
-		w.claim.why = err.Error()
-	}
-	return err
+	return w.handleClaim(report, now)
 }
 
-func (w *watchedNode) isOutdated(n protocol.NodeReport, question uint64) bool {
-	return w.matches(n) && question <= w.closedAt
+// isForeign reports whether a node belongs to another cluster. An adoption changes the cluster's id. An empty node
+// that had joined under the former id is not foreign.
+func (m *Monitor) isForeign(report protocol.NodeReport) bool {
+	if report.Cluster == "" || report.Cluster == m.reg.Cluster {
+		return false
+	}
+	return report.Cluster != m.reg.Former || !report.IsEmpty()
 }
 
-func (w *watchedNode) hear(n protocol.NodeReport, now time.Time) {
-	if silence := w.m.totalSilence(now); silence > 0 && !n.Follower {
-		w.m.log(LogInfo, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
-		w.m.learn("heard no node for a while", silence, now)
-		w.m.tickDue = true
+// sortedByMap returns reports in the order of their maps. It does not modify the caller's list.
+func sortedByMap(reports []protocol.MapReport) []protocol.MapReport {
+	byMap := func(a, b protocol.MapReport) int { return cmp.Compare(a.Map, b.Map) }
+	if slices.IsSortedFunc(reports, byMap) {
+		return reports
+	}
+	reports = slices.Clone(reports)
+	slices.SortStableFunc(reports, byMap)
+	return reports
+}
+
+// handleReport stores a report of the registered boot, which ends any suspicion. It applies the rules only if the
+// report has news, because every node sends ten a second.
+func (w *watchedNode) handleReport(report protocol.NodeReport, now time.Time) {
+	m := w.m
+	if silence := m.totalSilence(now); silence > 0 && !report.Follower {
+		m.log(LogInfo, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
+		m.startLearning("heard no node for a while", silence, now)
+		m.tickDue = true
 	}
 	if w.suspicion != nil && w.suspicion.sent > 0 {
-		w.m.log(LogInfo, w.name, "node heard again, suspicion cleared", "")
+		m.log(LogInfo, w.name, "node heard again, suspicion cleared", "")
 	}
 	if w.down {
-		w.m.changedAt = now
-		w.m.log(LogInfo, w.name, "node is back", fmt.Sprintf("after %s", now.Sub(w.downAt).Round(time.Millisecond)))
+		m.changedAt = now
+		m.log(LogInfo, w.name, "node is back", fmt.Sprintf("after %s", now.Sub(w.downAt).Round(time.Millisecond)))
 	}
-	news, changed := w.saysNew(n), w.changedMaps(n)
-	w.report, w.heard, w.suspicion, w.down, w.spareRequested, w.closedAt = n, now, nil, false, false, 0
-	w.missing = now
-	w.slowest.note(n.LongestBusy(), now)
-	if n.LongestBusy() >= w.m.cfg.DiskStall {
-		w.stalledAt = now
-	}
-	if n.Disk.Full {
-		w.ailedAt = now
-	}
-	w.fullSince = sinceWhen(n.Disk.Full, w.fullSince, now)
-	w.m.upkeep.hear(n, now)
+
+	// Compare the report with the previous one before it is replaced.
+	hasNews, changedMaps := w.hasNews(report), w.changedMaps(report)
+	w.report, w.heardAt, w.silentSince = report, now, now
+	w.clearFailure()
+	w.spareRequested = false
+	w.noteDisk(now)
+	m.upkeep.notePositions(report, now)
 	if w.claim != nil {
-		w.claim.confirmed = false // the registered process is still running, or was a moment ago
+		w.claim.confirmed = false // The registered process is still running, or was a moment ago.
 	}
-	for _, g := range w.m.allMaps {
-		if g.failover != nil && g.failover.From == w.name && g.failover.Epoch == 0 {
-			g.failover = nil // it was declared down, but no replica was promoted
+	for _, watched := range m.maps {
+		if r := watched.report; r != nil && r.From == w.name && r.Epoch == 0 {
+			watched.report = nil // The node was declared down, but no replica was promoted.
 		}
 	}
-	if w.differs(n) {
-		w.register(n, now)
+	if w.isEntryOutdated(report) {
+		w.proposeEntry(report, now)
 	}
-	if news {
-		w.m.judge(now)
-	} else if len(changed) > 0 {
-		w.m.judgeMaps(changed, now) // the next tick judges all others
+
+	if hasNews {
+		m.decide(now)
+	} else if len(changedMaps) > 0 {
+		m.decideMaps(changedMaps, now) // The next tick covers the other maps.
 	}
 }
 
-// differs reports whether the entry of the registered boot must change.
-func (w *watchedNode) differs(n protocol.NodeReport) bool {
-	return n.Address != w.entry.Address || n.Priority != w.entry.Priority || w.follows(n) != w.entry.Follower
+// hasNews reports whether a report may change the decision for every map, or the displayed state. It ignores
+// positions, and when the node last heard others. These change all the time, and matter only in decisions that another
+// event causes.
+func (w *watchedNode) hasNews(report protocol.NodeReport) bool {
+	old := w.report
+	isStalled := func(r protocol.NodeReport) bool { return r.LongestBusy() >= w.m.cfg.StallTimeout }
+	return w.heardAt.IsZero() || w.suspicion != nil || w.down || w.spareRequested ||
+		w.isEntryOutdated(report) ||
+		report.State != old.State || report.Stopping != old.Stopping || report.Disk.Full != old.Disk.Full ||
+		isStalled(report) || isStalled(old) ||
+		!slices.Equal(report.Closed, old.Closed) ||
+		w.m.reg.Stamps.Knows(report.Stamp) != w.m.reg.Stamps.Knows(old.Stamp)
 }
 
-// follows reports whether a report is to be registered as that of a follower.
-func (w *watchedNode) follows(n protocol.NodeReport) bool {
-	return n.Follower && (w.entry.Follower && !w.entry.Removed || w.m.reg.MayFollow(w.name) == nil)
-}
-
-// saysNew reports whether a report may change a decision for any map, or the displayed state.
-// Positions, and when other nodes were heard, are left out: they change all the time,
-// and are used only in decisions that another event causes.
-func (w *watchedNode) saysNew(n protocol.NodeReport) bool {
-	o := w.report
-	stalls := func(r protocol.NodeReport) bool { return r.LongestBusy() >= w.m.cfg.DiskStall }
-	return w.heard.IsZero() || w.suspicion != nil || w.down || w.spareRequested ||
-		w.differs(n) || n.State != o.State || n.Stopping != o.Stopping || n.Disk.Full != o.Disk.Full ||
-		stalls(n) || stalls(o) || !slices.Equal(n.Closed, o.Closed) ||
-		w.m.reg.Stamps.Knows(n.Stamp) != w.m.reg.Stamps.Knows(o.Stamp)
-}
-
-// changedMaps is saysNew for each replica. It returns the maps in order, also those that the node no
-// longer has.
-func (w *watchedNode) changedMaps(n protocol.NodeReport) (ids []protocol.MapID) {
+// changedMaps returns, in order, the maps about which a report has news. That includes the maps that the node has
+// gained or lost. Both reports list their maps in order, so one pass compares them.
+func (w *watchedNode) changedMaps(report protocol.NodeReport) (ids []protocol.MapID) {
 	before := w.report.Maps
-	for i := range n.Maps {
-		a := &n.Maps[i]
-		for ; len(before) > 0 && before[0].Map < a.Map; before = before[1:] {
+	for i := range report.Maps {
+		next := &report.Maps[i]
+		for len(before) > 0 && before[0].Map < next.Map {
 			ids = append(ids, before[0].Map)
+			before = before[1:]
 		}
-		if len(before) == 0 || before[0].Map != a.Map {
-			ids = append(ids, a.Map)
+		if len(before) == 0 || before[0].Map != next.Map {
+			ids = append(ids, next.Map)
 			continue
 		}
-		b := &before[0]
-		if a.Name != b.Name || a.Epoch != b.Epoch || a.Version != b.Version || a.Serving != b.Serving ||
-			a.IsCorrupt() != b.IsCorrupt() {
-			ids = append(ids, a.Map)
+		old := &before[0]
+		if next.Name != old.Name || next.Epoch != old.Epoch || next.Version != old.Version ||
+			next.Serving != old.Serving || next.IsCorrupt() != old.IsCorrupt() {
+			ids = append(ids, next.Map)
 		}
 		before = before[1:]
 	}
@@ -355,42 +210,195 @@ func (w *watchedNode) changedMaps(n protocol.NodeReport) (ids []protocol.MapID) 
 	return ids
 }
 
-// byMap returns reports in the order of their maps. The caller's list stays as it is.
-func byMap(reports []protocol.MapReport) []protocol.MapReport {
-	order := func(a, b protocol.MapReport) int { return cmp.Compare(a.Map, b.Map) }
-	if slices.IsSortedFunc(reports, order) {
-		return reports
+// setEntry stores the registry's entry. If that names another boot or directory, it forgets the old process, and takes
+// the report of the new one from the claim.
+func (w *watchedNode) setEntry(entry registry.NodeEntry) {
+	sameProcess := w.entry.UUID == entry.UUID && w.entry.Boot == entry.Boot
+	w.entry = entry
+	if sameProcess {
+		return
 	}
-	reports = slices.Clone(reports)
-	slices.SortStableFunc(reports, order)
-	return reports
+	w.report, w.heardAt, w.silentSince = protocol.NodeReport{}, time.Time{}, time.Time{}
+	w.clearFailure()
+	w.reach = reachChecks{}
+	if c := w.claim; c != nil && w.matches(c.report) {
+		w.report = c.report
+		w.heardAt, w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt, c.heardAt
+	}
+	w.claim = nil
 }
 
-// claim is a process that reports under a registered name with another boot or
-// directory. It is registered once two things are known: the old process is gone, and
-// the new one answers at the address that it reports. Otherwise a delayed heartbeat of
-// a dead process could replace the running one, and so could a copy that reports
-// another machine's address.
-type claim struct {
-	report     protocol.NodeReport
-	heard      time.Time
-	why        string // why it is refused; empty: it is not
-	probe      uint64 // the number of the probe under way; 0: none
-	sentAt     time.Time
-	oldAliveAt time.Time // when the old process was found running
-	oldSilent  bool      // the old address neither accepts nor refuses connections
-	oldGone    bool      // the old address refuses connections
-	probedNew  bool      // the probe went to the claim's own address
-	confirmed  bool      // the claim has answered at its own address
+// takeRefusedReport takes over the node's last report if the node was refused until it was registered, as in an
+// adoption. Otherwise it would count as silent until its next heartbeat.
+func (w *watchedNode) takeRefusedReport() {
+	if refused, ok := w.m.refused.take(w.entry); ok && w.heardAt.IsZero() && w.matches(refused.report) {
+		w.report, w.heardAt = refused.report, refused.heardAt
+	}
 }
 
-// claimTimeout is how long to wait for such a probe before the next. It is also how
-// long a claim is refused after the old process was found running.
+// addDeadlines adds the times at which a decision about the node may change.
+func (w *watchedNode) addDeadlines(d *deadlines) {
+	expired := w.expiry() + 1 // The expiry must be exceeded.
+	d.addAfter(w.heardAt, expired)
+	d.addAfter(later(w.heardAt, w.m.learningSince), expired)
+	d.addAfter(w.fullSince, w.fullDiskDelay())
+	d.addAfter(w.impairedAt, w.recoveryDelay())
+	d.addAfter(w.stalledAt, reliefInterval)
+	if w.down {
+		d.addAfter(later(w.silentSince, w.m.startedAt), time.Duration(w.m.reg.Settings.ReplaceAfter))
+		d.addAfter(w.forgetProposedAt, w.m.cfg.ProposalTimeout)
+	}
+	switch s := w.suspicion; {
+	case s == nil:
+		d.add(w.nextPoll())
+		d.add(w.cutOffAt())
+	case s.sent < w.m.reg.Settings.Retries:
+		d.add(s.nextProbe)
+	}
+}
+
+func (w *watchedNode) isRegistered() bool { return w.entry.Name != "" }
+
+// boot returns the registered data directory and boot.
+func (w *watchedNode) boot() protocol.ReplicaBoot {
+	return protocol.ReplicaBoot{UUID: w.entry.UUID, Boot: w.entry.Boot}
+}
+
+// matches reports whether a report is from the registered data directory and boot.
+func (w *watchedNode) matches(report protocol.NodeReport) bool {
+	return w.entry.UUID == report.UUID && w.entry.Boot == report.Boot
+}
+
+// isFollower reports whether the node is a follower, or waits until it can be registered as one.
+func (w *watchedNode) isFollower() bool { return w.entry.Follower || w.report.Follower }
+
+// isMissing reports whether the node has been silent for so long that a spare replaces it. A node in maintenance is
+// expected to return, so it is never missing.
+func (w *watchedNode) isMissing(now time.Time) bool {
+	limit := time.Duration(w.m.reg.Settings.ReplaceAfter)
+	return limit > 0 && w.down && !w.entry.Maintenance && now.Sub(later(w.silentSince, w.m.startedAt)) >= limit
+}
+
+// Methods whose names begin with "why" are conditions and explanations at once. They return "" if the condition does
+// not hold. Otherwise they return a sentence for operators, which usually says what to do. So a decision and its
+// explanation cannot differ.
+
+// whyUnhealthy returns why the node cannot take part in a map. A full disk does not count: the node can still answer
+// reads.
+func (w *watchedNode) whyUnhealthy(id protocol.MapID, now time.Time) string {
+	expiry := w.expiry()
+	switch {
+	case w.mayHaveMoved() && w.claim.refusal != "" && now.Sub(w.claim.heardAt) <= expiry:
+		return w.claim.refusal
+	case w.down:
+		return w.name + " is down: start it again"
+	case w.suspicion != nil && w.suspicion.connClosed:
+		return w.name + " has just closed its connection: wait a moment, until it is known whether it is down"
+	case w.heardAt.IsZero() || now.Sub(w.heardAt) > expiry:
+		return w.name + " has not been heard: check it and its network"
+	case w.report.Map(id).IsCorrupt():
+		return w.name + " has a damaged journal: another copy is needed"
+	case w.report.Disk.Unsynced() >= w.m.cfg.StallTimeout:
+		return w.name + " waits for its disk: check it"
+	}
+	return w.whyClosed()
+}
+
+// whyUnhealthyOrFull returns why the node cannot store the records of a map.
+func (w *watchedNode) whyUnhealthyOrFull(id protocol.MapID, now time.Time) string {
+	return cmp.Or(w.whyUnhealthy(id, now), w.whyDiskFull())
+}
+
+func (w *watchedNode) whyDiskFull() string {
+	if !w.report.Disk.Full {
+		return ""
+	}
+	return w.name + " has a full disk: make room on it"
+}
+
+// whyLastChoice returns why the node's replica is promoted only if there is no other.
+func (w *watchedNode) whyLastChoice(config protocol.MapConfig) string {
+	switch {
+	case w.entry.Removed:
+		return w.name + " is removed from the cluster"
+	case w.entry.Maintenance:
+		return w.name + " is in maintenance: end that with client -maintenance " + w.name + "=off"
+	case w.report.Stopping:
+		return w.name + " is stopping: start it again"
+	case config.IsLeaving(w.entry.UUID):
+		return w.name + " is leaving the in-sync set"
+	}
+	return w.whyDiskFull()
+}
+
+// whyWrongCopy returns why the node's data directory is not the copy that is in sync, although it has that uuid. It
+// may run at another address, or have been restored from a backup. See ../DESIGN.md, section 7.
+func (w *watchedNode) whyWrongCopy(config protocol.MapConfig) string {
+	if config.Addresses[w.entry.UUID] != w.entry.Address {
+		return w.entry.Misplaced(config)
+	}
+	committed, end := w.entry.Committed[config.Map], w.report.Map(config.Map).Position
+	// An override may have given up what was committed in earlier epochs.
+	if end.Compare(committed) < 0 && committed.Epoch >= config.OverrideEpoch {
+		return fmt.Sprintf("%s came back with a journal that ends at %s, and everything up to %s was committed before: "+
+			"its data directory is an older copy; bring back the newest one", w.name, end, committed)
+	}
+	return ""
+}
+
+// claimTimeout is the least time to wait for the answer to a claim's probe before sending another. It is also how long
+// a claim is refused after the old process was found running.
 const claimTimeout = time.Second
 
-// checkClaim registers a claim if its name is free. Otherwise it probes whether the old
-// process is gone.
-func (w *watchedNode) checkClaim(now time.Time) error {
+// claim is a process that reports under a node's name, and is not the registered boot. Usually it is a new node, or
+// one that has restarted. A free name is registered at once.
+//
+// For a name in use, the report alone is not enough. It may be a delayed heartbeat of a dead process. Or it may come
+// from a copy of the data directory, which reports the address of the original. Either would replace the running node.
+// So the monitor first establishes two things by probes:
+//  1. The old process is gone: its address refuses connections, or the claim answers there.
+//  2. The new process answers at the address that it reports.
+//
+// If the old address is silent, the old process may be alive behind a broken network. A claim with the same data
+// directory then needs an operator: see [Monitor.Moved], and ../DESIGN.md, section 7.
+type claim struct {
+	report  protocol.NodeReport
+	heardAt time.Time
+	refusal string // why its last report was refused; empty if it was not
+
+	probe     uint64 // the number of the probe under way; 0 if there is none
+	probedAt  time.Time
+	probedNew bool // the probe went to the claim's own address, after the old process was found gone
+
+	oldAliveAt time.Time // when the old process was last found running
+	oldSilent  bool      // the old address neither accepts nor refuses connections
+	oldGone    bool      // the old address refuses connections
+	confirmed  bool      // the claim's process has answered a probe, so it can be registered
+}
+
+// matches reports whether a report is from the claim's data directory and boot.
+func (c *claim) matches(report protocol.NodeReport) bool {
+	return c.report.UUID == report.UUID && c.report.Boot == report.Boot
+}
+
+// handleClaim handles a report that is not from the registered boot. It returns an error if the process is refused.
+func (w *watchedNode) handleClaim(report protocol.NodeReport, now time.Time) error {
+	if w.isRegistered() && w.entry.HasReplaced(report.UUID, report.Boot) {
+		return w.entry.RefuseReplaced(report.Boot)
+	}
+	if w.claim == nil || !w.claim.matches(report) {
+		w.claim = &claim{}
+	}
+	w.claim.report, w.claim.heardAt, w.claim.refusal = report, now, ""
+	err := w.advanceClaim(now)
+	if err != nil {
+		w.claim.refusal = err.Error()
+	}
+	return err
+}
+
+// advanceClaim takes the claim's next step: it refuses it, sends a probe, or proposes its entry.
+func (w *watchedNode) advanceClaim(now time.Time) error {
 	c := w.claim
 	if err := w.m.reg.RefuseRemoved(w.name, c.report.UUID); err != nil {
 		return err
@@ -398,87 +406,130 @@ func (w *watchedNode) checkClaim(now time.Time) error {
 	if err := c.report.Program.CheckLevel(w.name, w.m.reg.Level); err != nil {
 		return err
 	}
+	directory := registry.Register{
+		Node:    registry.NodeEntry{UUID: c.report.UUID},
+		Empty:   c.report.IsEmpty(),
+		Cluster: c.report.Cluster,
+		Journal: c.report.JournalEpoch(),
+	}
 	switch {
-	case !w.m.reg.MayBring(registry.Register{Node: registry.NodeEntry{UUID: c.report.UUID}, Empty: c.report.IsEmpty(), Cluster: c.report.Cluster, Journal: c.report.JournalEpoch()}):
-		err := refuseUnknown(w.name)
+	case !w.m.reg.MayBring(directory):
+		err := unknownJournalError(w.name)
 		if c.report.Cluster == "" {
-			return err // it belongs to no cluster, so it has no data
+			return err // It belongs to no cluster, so no adoption needs to know of it.
 		}
 		return w.m.refuseNode(c.report, err, now)
-	case w.entry.Name == "" || c.confirmed:
-		w.register(c.report, now)
-	case c.oldGone || w.down && c.report.UUID != w.entry.UUID:
-		// The old process has another directory. So the new one cannot pass for a
-		// replica in sync, and it is enough that the old one is down.
+	case !w.isRegistered() || c.confirmed:
+		w.proposeEntry(c.report, now)
+	case c.oldGone || (w.down && c.report.UUID != w.entry.UUID):
+		// With another directory, the claim cannot pass for a replica in sync. Then it is enough that the old
+		// process is down.
 		if w.mayProbeClaim(now) {
-			c.probe, c.sentAt, c.probedNew = w.probe(c.report.Address), now, true
+			w.probeClaim(now)
 		}
 	case !c.oldAliveAt.IsZero() && now.Sub(c.oldAliveAt) < claimTimeout:
-		return problem.Errorf(problem.DuplicateNode, "another process named %s is running at %s: stop it, or give this one another name", w.name, w.entry.Address)
+		return problem.Errorf(problem.DuplicateNode,
+			"another process named %s is running at %s: stop it, or give this one another name", w.name, w.entry.Address)
 	case w.mayProbeClaim(now):
-		c.probe, c.sentAt, c.probedNew = w.probe(w.entry.Address), now, false
+		c.probe = w.probe(w.entry.Address)
+		c.probedAt, c.probedNew = now, false
 	}
 	if c.oldSilent {
-		return problem.Errorf(problem.DuplicateNode, "%s is registered at %s, where connections are neither accepted nor refused, so that its old process may be alive: start this one at that address; or, if its data directory was moved and no other machine has it any more, confirm that with client -moved %s", w.name, w.entry.Address, w.name)
+		return problem.Errorf(problem.DuplicateNode,
+			"%s is registered at %s, where connections are neither accepted nor refused, so that its old process "+
+				"may be alive: start this one at that address; or, if its data directory was moved and no other "+
+				"machine has it any more, confirm that with client -moved %s", w.name, w.entry.Address, w.name)
 	}
 	return nil
 }
 
-// mayProbeClaim reports whether no answer to the claim's last probe is to be expected any more.
+// mayProbeClaim reports whether the claim's last probe has ended or is overdue.
 func (w *watchedNode) mayProbeClaim(now time.Time) bool {
-	return w.claim.probe == 0 || now.Sub(w.claim.sentAt) >= max(claimTimeout, w.probeDeadline()+ProbeDeadline)
+	return w.claim.probe == 0 || now.Sub(w.claim.probedAt) >= max(claimTimeout, w.probeTimeout()+probeTimeout)
 }
 
-func (w *watchedNode) claimAnswered(outcome ProbeOutcome, answered protocol.NodeReport, now time.Time) {
+// probeClaim probes the address that the claim reports.
+func (w *watchedNode) probeClaim(now time.Time) {
+	c := w.claim
+	c.probe = w.probe(c.report.Address)
+	c.probedAt, c.probedNew = now, true
+}
+
+// claimProbeDone handles the outcome of the claim's probe, at either address.
+func (w *watchedNode) claimProbeDone(outcome ProbeOutcome, answer protocol.NodeReport, now time.Time) {
 	c := w.claim
 	c.probe, c.oldSilent = 0, false
-	itself := outcome == ProbeAnswered && answered.UUID == c.report.UUID && answered.Boot == c.report.Boot
 	switch {
-	case itself:
+	case outcome == ProbeAnswered && c.matches(answer):
 		c.confirmed = true
-		w.register(c.report, now)
-	case c.probedNew: // the claim's process does not answer there
+		w.proposeEntry(c.report, now)
+	case c.probedNew: // The claim does not answer at its own address, so its check begins anew.
 		c.oldGone = false
 	case outcome == ProbeRefused:
-		if c.oldGone = c.report.Address != w.entry.Address; c.oldGone {
-			c.probe, c.sentAt, c.probedNew = w.probe(c.report.Address), now, true
+		// If the claim reports the same address, it is not running there either.
+		c.oldGone = c.report.Address != w.entry.Address
+		if c.oldGone {
+			w.probeClaim(now)
 		}
 	case outcome == ProbeAnswered:
 		c.oldAliveAt = now
 		w.m.log(LogWarn, w.name, "second process refused, the registered one is running", c.report.Boot.String())
-	default: // it may still be running
+	default:
 		c.oldSilent = true
 	}
 }
 
-// isOldAddressSilent reports whether the data directory, or a copy of it, runs at
-// another address while the registered address does not respond at all. Only an
-// operator can tell which of the two it is.
-func (w *watchedNode) isOldAddressSilent() bool {
+// mayHaveMoved reports whether the registered address is silent while the same data directory, or a copy of it, runs
+// as a claim. Only an operator can tell which of the two it is.
+func (w *watchedNode) mayHaveMoved() bool {
 	c := w.claim
 	return w.down && c != nil && c.oldSilent && c.report.UUID == w.entry.UUID
 }
 
-// register proposes the entry of a node, at most once per ProposeAgain.
-func (w *watchedNode) register(n protocol.NodeReport, now time.Time) {
-	e := entryOf(n)
-	if !w.m.leader || (w.proposedEntry.UUID == e.UUID && w.proposedEntry.Boot == e.Boot && w.proposedEntry.Address == e.Address && now.Sub(w.proposedAt) < w.m.cfg.ProposeAgain) {
+// isEntryOutdated reports whether a report of the registered boot differs from the registry's entry.
+func (w *watchedNode) isEntryOutdated(report protocol.NodeReport) bool {
+	return report.Address != w.entry.Address || report.Priority != w.entry.Priority ||
+		w.registersAsFollower(report) != w.entry.Follower
+}
+
+// registersAsFollower reports whether the node wants to be a follower, and is one already or may become one.
+func (w *watchedNode) registersAsFollower(report protocol.NodeReport) bool {
+	return report.Follower && ((w.entry.Follower && !w.entry.Removed) || w.m.reg.MayFollow(w.name) == nil)
+}
+
+// proposeEntry proposes to register the process of a report. It repeats a proposal at most once per ProposalTimeout.
+func (w *watchedNode) proposeEntry(report protocol.NodeReport, now time.Time) {
+	entry, last := entryOf(report), w.proposedEntry
+	isRepeat := last.UUID == entry.UUID && last.Boot == entry.Boot && last.Address == entry.Address
+	if !w.m.leader || (isRepeat && now.Sub(w.proposedAt) < w.m.cfg.ProposalTimeout) {
 		return
 	}
-	w.proposedEntry, w.proposedAt = e, now
-	w.m.emit(Effect{Kind: EffectPropose, Node: n.Name, Command: registry.Command{Register: w.registration(n)}})
+	w.proposedEntry, w.proposedAt = entry, now
+	w.m.emit(Effect{Kind: EffectPropose, Node: report.Name, Command: registry.Command{Register: w.registration(report)}})
 }
 
-func (w *watchedNode) registration(n protocol.NodeReport) *registry.Register {
-	entry := entryOf(n)
-	entry.Follower = w.follows(n)
+// registration returns the command that registers the process of a report in place of the present one.
+func (w *watchedNode) registration(report protocol.NodeReport) *registry.Register {
+	entry := entryOf(report)
+	entry.Follower = w.registersAsFollower(report)
 	return &registry.Register{
-		Node:  entry,
-		Epoch: n.Epoch(), Empty: n.IsEmpty(), Over: new(w.boot()),
-		Cluster: n.Cluster, Journal: n.JournalEpoch(), Committed: w.m.upkeep.committed(),
+		Node:      entry,
+		Epoch:     report.Epoch(),
+		Empty:     report.IsEmpty(),
+		Over:      new(w.boot()),
+		Cluster:   report.Cluster,
+		Journal:   report.JournalEpoch(),
+		Committed: w.m.upkeep.highestCommitted(),
 	}
 }
 
-func entryOf(n protocol.NodeReport) registry.NodeEntry {
-	return registry.NodeEntry{Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, Program: n.Program.Bounded()}
+func entryOf(report protocol.NodeReport) registry.NodeEntry {
+	return registry.NodeEntry{
+		Name:     report.Name,
+		UUID:     report.UUID,
+		Boot:     report.Boot,
+		Address:  report.Address,
+		Priority: report.Priority,
+		Program:  report.Program.Bounded(),
+	}
 }

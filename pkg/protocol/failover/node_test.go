@@ -14,131 +14,131 @@ import (
 )
 
 func TestNewBootIsBelievedWhenTheOldProcessIsGone(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.refusing["B"] = true
-	newcomer := *d.nodes["B"]
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.refusing["B"] = true
+	newcomer := *f.nodes["B"]
 	newcomer.Boot, newcomer.Address = boot(2), "elsewhere:1"
-	require.NoError(t, d.m.Heard(newcomer, d.now))
-	d.carryOut() // the old process answers
-	require.Equal(t, []probed{{"B", d.now}, {"B", d.now}}, d.probed)
-	require.Equal(t, boot(1), d.reg.Nodes["B"].Boot, "the old address refused, and so did the new one")
-	d.elsewhere = &newcomer
-	d.now = d.now.Add(claimTimeout)
-	require.NoError(t, d.m.Heard(newcomer, d.now))
-	d.carryOut()
-	require.Equal(t, boot(2), d.reg.Nodes["B"].Boot, "the old address refused, and the new one answered")
+	require.NoError(t, f.m.Heard(newcomer, f.now))
+	f.carryOut() // the old process answers
+	require.Equal(t, []probed{{"B", f.now}, {"B", f.now}}, f.probed)
+	require.Equal(t, boot(1), f.reg.Nodes["B"].Boot, "the old address refused, and so did the new one")
+	f.elsewhere = &newcomer
+	f.now = f.now.Add(claimTimeout)
+	require.NoError(t, f.m.Heard(newcomer, f.now))
+	f.carryOut()
+	require.Equal(t, boot(2), f.reg.Nodes["B"].Boot, "the old address refused, and the new one answered")
 
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.returns("B", of("B", 2))
-	d.passes(100 * ms)
-	require.Equal(t, boot(2), d.reg.Nodes["B"].Boot, "the new boot answered there itself")
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.returns("B", of("B", 2))
+	f.passes(100 * ms)
+	require.Equal(t, boot(2), f.reg.Nodes["B"].Boot, "the new boot answered there itself")
 }
 
 func TestNewcomerBesideALivingProcessIsADuplicate(t *testing.T) {
 	for name, as := range map[string]protocol.ReplicaBoot{"a copy of its directory": of("B", 2), "another directory": of("X", 1)} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			newcomer := *d.nodes["B"]
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			newcomer := *f.nodes["B"]
 			newcomer.UUID, newcomer.Boot, newcomer.Address = as.UUID, as.Boot, "elsewhere:1"
 			if as.UUID != "B" {
 				newcomer.Maps = nil
 			}
-			require.NoError(t, d.m.Heard(newcomer, d.now), "not judged yet")
-			d.carryOut() // the old one answers
-			err := d.m.Heard(newcomer, d.now.Add(10*ms))
+			require.NoError(t, f.m.Heard(newcomer, f.now), "not judged yet")
+			f.carryOut() // the old one answers
+			err := f.m.Heard(newcomer, f.now.Add(10*ms))
 			require.Error(t, err)
 			require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
-			d.passes(500 * ms)
-			require.Equal(t, protocol.UUID("B"), d.reg.Nodes["B"].UUID)
-			require.Equal(t, boot(1), d.reg.Nodes["B"].Boot)
-			require.False(t, d.down("B"))
-			d.probed = nil
-			d.passes(600 * ms)
-			require.NoError(t, d.m.Heard(newcomer, d.now), "it is probed again after a second")
-			d.carryOut()
-			require.Len(t, d.probed, 1)
+			f.passes(500 * ms)
+			require.Equal(t, protocol.UUID("B"), f.reg.Nodes["B"].UUID)
+			require.Equal(t, boot(1), f.reg.Nodes["B"].Boot)
+			require.False(t, f.down("B"))
+			f.probed = nil
+			f.passes(600 * ms)
+			require.NoError(t, f.m.Heard(newcomer, f.now), "it is probed again after a second")
+			f.carryOut()
+			require.Len(t, f.probed, 1)
 		})
 	}
 }
 
 func TestSilenceProvesNothingForANewcomer(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["B"] = true
-	newcomer := *d.nodes["B"]
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["B"] = true
+	newcomer := *f.nodes["B"]
 	newcomer.Boot = boot(2)
 	for i := range 30 {
-		err := d.m.Heard(newcomer, d.now)
-		d.carryOut()
-		d.passes(100 * ms)
+		err := f.m.Heard(newcomer, f.now)
+		f.carryOut()
+		f.passes(100 * ms)
 		if i > 15 {
 			require.Error(t, err)
 			require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
 			require.ErrorContains(t, err, "neither accepted nor refused")
 		}
 	}
-	require.Equal(t, boot(1), d.reg.Nodes["B"].Boot)
-	require.True(t, d.down("B"), "which does not prove that it is gone")
+	require.Equal(t, boot(1), f.reg.Nodes["B"].Boot)
+	require.True(t, f.down("B"), "which does not prove that it is gone")
 }
 
 func TestEmptyDirectoryOfADownNodeIsTaken(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["B"] = true
-	d.passes(600 * ms)
-	require.True(t, d.down("B"))
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["B"] = true
+	f.passes(600 * ms)
+	require.True(t, f.down("B"))
 	newcomer := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B2", Boot: boot(1), Address: "elsewhere:1", Priority: 50}
-	d.nodes["B"] = &newcomer
-	delete(d.silent, "B")
-	require.NoError(t, d.m.Heard(newcomer, d.now))
-	require.Equal(t, "elsewhere:1", d.m.out[len(d.m.out)-1].Address, "it answers for itself")
-	d.carryOut()
-	require.Equal(t, protocol.UUID("B2"), d.reg.Nodes["B"].UUID)
-	require.Equal(t, []protocol.UUID{"A", "B"}, d.reg.Maps[0].InSync)
+	f.nodes["B"] = &newcomer
+	delete(f.silent, "B")
+	require.NoError(t, f.m.Heard(newcomer, f.now))
+	require.Equal(t, "elsewhere:1", f.m.effects[len(f.m.effects)-1].Address, "it answers for itself")
+	f.carryOut()
+	require.Equal(t, protocol.UUID("B2"), f.reg.Nodes["B"].UUID)
+	require.Equal(t, []protocol.UUID{"A", "B"}, f.reg.Maps[0].InSync)
 }
 
 // B is frozen when a delayed heartbeat arrives from an empty directory that B had
 // before, and that was never registered. That dead process must not take B's name.
 func TestLateWordOfAnUnregisteredDirectoryLocksNobodyOut(t *testing.T) {
-	for name, gone := range map[string]func(d *desk){
-		"no answer":          func(d *desk) { d.silent["B"] = true },
-		"connection refused": func(d *desk) { d.refusing["B"] = true },
+	for name, gone := range map[string]func(f *fixture){
+		"no answer":          func(f *fixture) { f.silent["B"] = true },
+		"connection refused": func(f *fixture) { f.refusing["B"] = true },
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			gone(d)
-			d.passes(600 * ms)
-			require.True(t, d.down("B"))
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			gone(f)
+			f.passes(600 * ms)
+			require.True(t, f.down("B"))
 			late := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B0", Boot: boot(1), Address: "B:1", Priority: 50}
-			require.NoError(t, d.m.Heard(late, d.now))
-			d.carryOut()
-			d.passes(time.Second)
-			delete(d.silent, "B")
-			delete(d.refusing, "B")
-			d.passes(200 * ms)
-			require.Equal(t, protocol.UUID("B"), d.reg.Nodes["B"].UUID)
-			require.False(t, d.down("B"))
+			require.NoError(t, f.m.Heard(late, f.now))
+			f.carryOut()
+			f.passes(time.Second)
+			delete(f.silent, "B")
+			delete(f.refusing, "B")
+			f.passes(200 * ms)
+			require.Equal(t, protocol.UUID("B"), f.reg.Nodes["B"].UUID)
+			require.False(t, f.down("B"))
 		})
 	}
 }
 
 func TestLateWordOfAReplacedBootIsRefused(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	old := *d.nodes["A"]
-	d.returns("A", of("A", 2))
-	d.passes(100 * ms)
-	d.forget()
-	err := d.m.Heard(old, d.now)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	old := *f.nodes["A"]
+	f.returns("A", of("A", 2))
+	f.passes(100 * ms)
+	f.forget()
+	err := f.m.Heard(old, f.now)
 	require.Error(t, err)
 	require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
-	d.carryOut()
-	require.Empty(t, d.proposed)
-	require.Equal(t, boot(2), d.m.Nodes()[0].Report.Boot)
+	f.carryOut()
+	require.Empty(t, f.proposed)
+	require.Equal(t, boot(2), f.m.Nodes()[0].Report.Boot)
 }
 
 func TestStrangersAreRefused(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	err := d.m.Heard(protocol.NodeReport{Cluster: "c-2", Name: "A", UUID: "A", Boot: boot(1)}, d.now)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	err := f.m.Heard(protocol.NodeReport{Cluster: "c-2", Name: "A", UUID: "A", Boot: boot(1)}, f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
-	err = d.m.Heard(protocol.NodeReport{Name: "D", UUID: "D", Boot: boot(1), Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 4}}}}, d.now)
+	err = f.m.Heard(protocol.NodeReport{Name: "D", UUID: "D", Boot: boot(1), Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 4}}}}, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	require.NoError(t, New(DefaultConfig(), registry.Registry{}, wall).Heard(protocol.NodeReport{Name: "A"}, wall), "no registry yet")
 }
@@ -151,10 +151,10 @@ func TestStrangerAtTheAddressDoesNotKeepADeadNodeAlive(t *testing.T) {
 		"with another journal": func(n *protocol.NodeReport) { n.UUID = "Z" },
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			spoil(d.nodes["A"])
-			d.passes(2 * time.Second)
-			require.Equal(t, protocol.UUID("B"), d.promotion().Primary.UUID)
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			spoil(f.nodes["A"])
+			f.passes(2 * time.Second)
+			require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
 		})
 	}
 }
@@ -162,146 +162,146 @@ func TestStrangerAtTheAddressDoesNotKeepADeadNodeAlive(t *testing.T) {
 // A monitor that did not lead found that a new process could take over the name of a
 // silent node. When the node is heard again, that is outdated.
 func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.m.Lead(false, d.now)
-	d.silent["A"] = true
-	d.passes(time.Second)
-	require.True(t, d.down("A"))
-	n := protocol.NodeReport{Cluster: d.reg.Cluster, Name: "A", UUID: "A2", Boot: boot(1), Address: "A2:1"}
-	require.NoError(t, d.m.Heard(n, d.now))
-	asked := d.m.Effects()
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.m.Lead(false, f.now)
+	f.silent["A"] = true
+	f.passes(time.Second)
+	require.True(t, f.down("A"))
+	n := protocol.NodeReport{Cluster: f.reg.Cluster, Name: "A", UUID: "A2", Boot: boot(1), Address: "A2:1"}
+	require.NoError(t, f.m.Heard(n, f.now))
+	asked := f.m.Effects()
 	require.Equal(t, EffectProbe, asked[len(asked)-1].Kind)
-	d.m.ProbeDone("A", asked[len(asked)-1].Probe, ProbeAnswered, n, d.now)
-	delete(d.silent, "A")
-	d.passes(time.Second)
-	require.False(t, d.down("A"))
-	d.m.Lead(true, d.now)
-	d.forget()
-	require.NoError(t, d.m.Heard(n, d.now))
-	d.carryOut()
-	require.Equal(t, []probed{{"A", d.now}}, d.probed, "is the old one there?")
-	require.Empty(t, d.proposed)
-	require.Equal(t, problem.DuplicateNode, problem.CodeOf(d.m.Heard(n, d.now)))
+	f.m.ProbeDone("A", asked[len(asked)-1].Probe, ProbeAnswered, n, f.now)
+	delete(f.silent, "A")
+	f.passes(time.Second)
+	require.False(t, f.down("A"))
+	f.m.Lead(true, f.now)
+	f.forget()
+	require.NoError(t, f.m.Heard(n, f.now))
+	f.carryOut()
+	require.Equal(t, []probed{{"A", f.now}}, f.probed, "is the old one there?")
+	require.Empty(t, f.proposed)
+	require.Equal(t, problem.DuplicateNode, problem.CodeOf(f.m.Heard(n, f.now)))
 }
 
 // Two new processes claim a name in turn. The first has died. Its delayed registration
 // must not replace the second one.
 func TestLateRegistrationDoesNotReplaceALivingNode(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.crashes("B")
-	d.passes(100 * ms)
-	d.forget()
-	d.keep = true
-	d.returns("B", of("B2", 1))
-	d.passes(100 * ms)
-	late := d.proposed[0]
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.crashes("B")
+	f.passes(100 * ms)
+	f.forget()
+	f.keep = true
+	f.returns("B", of("B2", 1))
+	f.passes(100 * ms)
+	late := f.proposed[0]
 	require.Equal(t, protocol.UUID("B2"), late.Register.Node.UUID)
-	d.keep = false
-	d.returns("B", of("B3", 1))
-	d.passes(100 * ms)
-	require.Equal(t, protocol.UUID("B3"), d.reg.Nodes["B"].UUID)
-	err := d.applies(late)
+	f.keep = false
+	f.returns("B", of("B3", 1))
+	f.passes(100 * ms)
+	require.Equal(t, protocol.UUID("B3"), f.reg.Nodes["B"].UUID)
+	err := f.applies(late)
 	require.Error(t, err)
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
-	d.passes(time.Second)
-	require.Equal(t, protocol.UUID("B3"), d.reg.Nodes["B"].UUID)
-	require.False(t, d.down("B"))
+	f.passes(time.Second)
+	require.Equal(t, protocol.UUID("B3"), f.reg.Nodes["B"].UUID)
+	require.False(t, f.down("B"))
 }
 
 // reports makes a node report the end of its journal, and what it knows to be
 // committed.
-func (d *desk) reports(name string, end, committed protocol.Position) {
-	g := &d.nodes[name].Maps[0]
+func (f *fixture) reports(name string, end, committed protocol.Position) {
+	g := &f.nodes[name].Maps[0]
 	g.Position, g.Commit = end, committed
 }
 
 func TestAnOlderCopyIsNotPromoted(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
-	d.reports("B", protocol.Position{Epoch: 1, Seq: 45}, protocol.Position{Epoch: 1, Seq: 30})
-	d.passes(200 * ms)
-	d.keep = true
-	d.crashes("B")
-	d.crashes("A")
-	d.passes(200 * ms)
-	d.keep = false
-	for _, c := range d.proposed {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
+	f.reports("B", protocol.Position{Epoch: 1, Seq: 45}, protocol.Position{Epoch: 1, Seq: 30})
+	f.passes(200 * ms)
+	f.keep = true
+	f.crashes("B")
+	f.crashes("A")
+	f.passes(200 * ms)
+	f.keep = false
+	for _, c := range f.proposed {
 		if c.Observe != nil {
-			_ = d.applies(c)
+			_ = f.applies(c)
 		}
 	}
-	require.Equal(t, map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 40}}, d.reg.Committed, "it is stored when a node is down")
+	require.Equal(t, map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 40}}, f.reg.Committed, "it is stored when a node is down")
 
 	// A new leader has not heard any of these reports.
-	d.m = New(DefaultConfig(), d.reg, d.now)
-	d.m.Lead(true, d.now)
-	d.returns("B", of("B", 2))
-	d.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
-	d.passes(2 * time.Second)
-	require.Equal(t, protocol.Epoch(1), d.reg.Maps[0].Epoch)
-	why := d.m.Prospect(0, d.now).Reason
+	f.m = New(DefaultConfig(), f.reg, f.now)
+	f.m.Lead(true, f.now)
+	f.returns("B", of("B", 2))
+	f.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
+	f.passes(2 * time.Second)
+	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
+	why := f.m.Prospect(0, f.now).Reason
 	require.Contains(t, why, "B came back with a journal that ends at 1.39, and everything up to 1.40 was committed before")
 
-	d.returns("A", of("A", 2))
-	d.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
-	d.passes(time.Second)
-	require.Equal(t, of("A", 2), d.reg.Maps[0].Primary)
+	f.returns("A", of("A", 2))
+	f.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
+	f.passes(time.Second)
+	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
 }
 
 func TestAnOlderCopyMayBeForced(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
-	d.passes(200 * ms)
-	d.crashes("B")
-	d.crashes("A")
-	d.passes(200 * ms)
-	d.returns("B", of("B", 2))
-	d.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
-	d.passes(time.Second)
-	_, _, err := d.m.Override(Order{To: "B", Reason: "A is lost"}, true, d.now)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
+	f.passes(200 * ms)
+	f.crashes("B")
+	f.crashes("A")
+	f.passes(200 * ms)
+	f.returns("B", of("B", 2))
+	f.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
+	f.passes(time.Second)
+	_, _, err := f.m.Override(Order{To: "B", Reason: "A is lost"}, true, f.now)
 	require.NoError(t, err)
-	d.carryOut()
-	require.Equal(t, of("B", 2), d.reg.Maps[0].Primary)
-	d.returns("B", of("B", 3)) // before it has written anything in the new epoch
-	d.passes(time.Second)
-	require.Equal(t, of("B", 3), d.reg.Maps[0].Primary, "what was given up is not waited for")
+	f.carryOut()
+	require.Equal(t, of("B", 2), f.reg.Maps[0].Primary)
+	f.returns("B", of("B", 3)) // before it has written anything in the new epoch
+	f.passes(time.Second)
+	require.Equal(t, of("B", 3), f.reg.Maps[0].Primary, "what was given up is not waited for")
 }
 
 // The monitor knows that the old address is silent before the moved process reports again.
 func TestADeadStandbyIsNotPromotedWhenItsDirectoryRunsElsewhere(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["B"] = true
-	d.passes(time.Second)
-	d.crashes("A")
-	d.passes(time.Second)
-	moved := *d.nodes["B"]
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["B"] = true
+	f.passes(time.Second)
+	f.crashes("A")
+	f.passes(time.Second)
+	moved := *f.nodes["B"]
 	moved.Boot, moved.Address = boot(2), "elsewhere:1"
-	require.NoError(t, d.m.Heard(moved, d.now))
-	d.carryOut()
+	require.NoError(t, f.m.Heard(moved, f.now))
+	f.carryOut()
 	for range 13 { // the probe of the old address ends after 100 ms
-		d.passes(10 * ms)
-		require.Contains(t, d.m.Prospect(0, d.now).Reason, "B is down")
+		f.passes(10 * ms)
+		require.Contains(t, f.m.Prospect(0, f.now).Reason, "B is down")
 	}
-	require.Empty(t, d.promotions())
+	require.Empty(t, f.promotions())
 }
 
 func TestAMovedLastCopyNeedsAnOperator(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A").Reg)
-	require.Contains(t, d.mayNotMove("A"), "takes A in by itself")
-	d.crashes("A")
-	d.passes(200 * ms)
-	require.Contains(t, d.mayNotMove("A"), "not heard")
-	d.returns("A", of("A", 2))
-	d.nodes["A"].Address = "elsewhere:1"
-	d.refusingAt = "A:1"
-	d.passes(2 * time.Second)
-	require.Equal(t, protocol.Epoch(1), d.reg.Maps[0].Epoch)
-	require.Contains(t, d.m.Prospect(0, d.now).Reason, "A runs at elsewhere:1, and its copy that was in sync at A:1: start it there; or,")
-	c, err := d.m.Moved("A", "ann", d.now)
+	f := at(t, registrytest.Born(t, "A").Reg)
+	require.Contains(t, f.mayNotMove("A"), "takes A in by itself")
+	f.crashes("A")
+	f.passes(200 * ms)
+	require.Contains(t, f.mayNotMove("A"), "not heard")
+	f.returns("A", of("A", 2))
+	f.nodes["A"].Address = "elsewhere:1"
+	f.refusingAt = "A:1"
+	f.passes(2 * time.Second)
+	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
+	require.Contains(t, f.m.Prospect(0, f.now).Reason, "A runs at elsewhere:1, and its copy that was in sync at A:1: start it there; or,")
+	c, err := f.m.Moved("A", "ann", f.now)
 	require.NoError(t, err)
-	require.NoError(t, d.applies(registry.Command{Move: c}))
-	d.carryOut()
-	require.Equal(t, of("A", 2), d.reg.Maps[0].Primary)
+	require.NoError(t, f.applies(registry.Command{Move: c}))
+	f.carryOut()
+	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
 }
 
 // The address of a dead machine does not respond. Only an operator knows that the
@@ -313,123 +313,123 @@ func TestANodeLeavesADeadMachineByOrder(t *testing.T) {
 		primary protocol.ReplicaBoot // at the end: the last copy is promoted, a standby is not
 	}{{"A", []protocol.UUID{"A"}, of("A", 2)}, {"B", []protocol.UUID{"A", "B"}, of("A", 1)}} {
 		t.Run(test.name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, test.cluster...).Reg)
-			newcomer := *d.nodes[test.name]
+			f := at(t, registrytest.Born(t, test.cluster...).Reg)
+			newcomer := *f.nodes[test.name]
 			newcomer.Boot, newcomer.Address = boot(2), "elsewhere:1"
-			d.silent[test.name] = true
-			d.passes(time.Second)
-			d.sync("A")
+			f.silent[test.name] = true
+			f.passes(time.Second)
+			f.sync("A")
 			for range 20 {
-				_ = d.m.Heard(newcomer, d.now) // the result is checked below
-				d.carryOut()
-				d.passes(100 * ms)
+				_ = f.m.Heard(newcomer, f.now) // the result is checked below
+				f.carryOut()
+				f.passes(100 * ms)
 			}
-			require.Equal(t, boot(1), d.reg.Nodes[test.name].Boot)
-			require.ErrorContains(t, d.m.Heard(newcomer, d.now), "client -moved "+test.name)
+			require.Equal(t, boot(1), f.reg.Nodes[test.name].Boot)
+			require.ErrorContains(t, f.m.Heard(newcomer, f.now), "client -moved "+test.name)
 			if test.name == "A" {
-				require.Contains(t, d.m.Prospect(0, d.now).Reason, "client -moved A")
+				require.Contains(t, f.m.Prospect(0, f.now).Reason, "client -moved A")
 			}
-			c, err := d.m.Moved(test.name, "ann", d.now)
+			c, err := f.m.Moved(test.name, "ann", f.now)
 			require.NoError(t, err)
-			require.NoError(t, d.applies(registry.Command{Move: c}))
-			d.carryOut()
-			require.Equal(t, "elsewhere:1", d.reg.Nodes[test.name].Address)
-			require.Equal(t, test.primary, d.reg.Maps[0].Primary)
+			require.NoError(t, f.applies(registry.Command{Move: c}))
+			f.carryOut()
+			require.Equal(t, "elsewhere:1", f.reg.Nodes[test.name].Address)
+			require.Equal(t, test.primary, f.reg.Maps[0].Primary)
 		})
 	}
 }
 
-func (d *desk) mayNotMove(name string) string {
-	d.t.Helper()
-	_, err := d.m.Moved(name, "ann", d.now)
-	require.Error(d.t, err)
+func (f *fixture) mayNotMove(name string) string {
+	f.t.Helper()
+	_, err := f.m.Moved(name, "ann", f.now)
+	require.Error(f.t, err)
 	return err.Error()
 }
 
 func TestWhatIsCommittedIsStoredEachMinute(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
-	d.passes(59 * time.Second)
-	require.Empty(t, d.reg.Committed)
-	d.passes(2 * time.Second)
-	require.Equal(t, map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 40}}, d.reg.Committed)
-	d.forget()
-	d.passes(2 * time.Minute)
-	require.Len(t, d.proposed, 2, "nothing but the stamp has changed")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.reports("A", protocol.Position{Epoch: 1, Seq: 50}, protocol.Position{Epoch: 1, Seq: 40})
+	f.passes(59 * time.Second)
+	require.Empty(t, f.reg.Committed)
+	f.passes(2 * time.Second)
+	require.Equal(t, map[protocol.MapID]protocol.Position{0: {Epoch: 1, Seq: 40}}, f.reg.Committed)
+	f.forget()
+	f.passes(2 * time.Minute)
+	require.Len(t, f.proposed, 2, "nothing but the stamp has changed")
 }
 
 // withFollower returns a monitor with the members A, B and C, of which A and B are in sync, and the follower F.
-func withFollower(t *testing.T) *desk {
+func withFollower(t *testing.T) *fixture {
 	t.Helper()
 	reg := registrytest.Born(t, "A", "B").Reg
 	reg.Level = protocol.FollowerLevel
-	d := at(t, reg)
-	d.joins("F")
-	d.startsToFollow("F")
-	require.True(t, d.reg.Maps[0].IsFollower("uF"))
-	d.forget()
-	return d
+	f := at(t, reg)
+	f.joins("F")
+	f.startsToFollow("F")
+	require.True(t, f.reg.Maps[0].IsFollower("uF"))
+	f.forget()
+	return f
 }
 
-func (d *desk) startsToFollow(name string) {
-	n := d.nodes[name]
+func (f *fixture) startsToFollow(name string) {
+	n := f.nodes[name]
 	n.Follower, n.Priority, n.Program.Level = true, 0, protocol.FollowerLevel
-	d.passes(200 * ms)
+	f.passes(200 * ms)
 }
 
 func TestAFollowerIsNoSpare(t *testing.T) {
-	d := withFollower(t)
-	d.crashes("C")
-	d.passes(replaceAfter + time.Second)
-	require.Empty(t, d.m.Spares(0, d.now))
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, d.members())
+	f := withFollower(t)
+	f.crashes("C")
+	f.passes(replaceAfter + time.Second)
+	require.Empty(t, f.m.Spares(0, f.now))
+	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members())
 }
 
 // The monitor loses the network of the nodes, and still hears the follower over another one.
 func TestAFollowerDoesNotShowThatTheMonitorHearsNodes(t *testing.T) {
-	d := withFollower(t)
-	d.silent["A"], d.silent["B"], d.silent["C"] = true, true, true
-	d.passes(2 * time.Second)
-	delete(d.silent, "B")
-	d.passes(100 * ms)
-	delete(d.silent, "A")
-	d.passes(time.Second)
-	require.Empty(t, d.promotions())
+	f := withFollower(t)
+	f.silent["A"], f.silent["B"], f.silent["C"] = true, true, true
+	f.passes(2 * time.Second)
+	delete(f.silent, "B")
+	f.passes(100 * ms)
+	delete(f.silent, "A")
+	f.passes(time.Second)
+	require.Empty(t, f.promotions())
 }
 
 func TestAFollowerIsPromotedOnlyByForceAndThenAgain(t *testing.T) {
-	d := withFollower(t)
+	f := withFollower(t)
 	for _, name := range []string{"A", "B", "C"} {
-		d.crashes(name)
+		f.crashes(name)
 	}
-	d.passes(2 * time.Second)
-	require.Empty(t, d.promotions())
-	d.overrides(Order{To: "F", Reason: "fire"}, true)
-	d.serves("F")
-	d.passes(200 * ms)
-	require.Equal(t, of("uF", 1), d.reg.Maps[0].Primary)
+	f.passes(2 * time.Second)
+	require.Empty(t, f.promotions())
+	f.overrides(Order{To: "F", Reason: "fire"}, true)
+	f.serves("F")
+	f.passes(200 * ms)
+	require.Equal(t, of("uF", 1), f.reg.Maps[0].Primary)
 
-	d.returns("F", of("uF", 2))
-	d.passes(200 * ms)
-	d.promotes("uF", "primary-restarted")
+	f.returns("F", of("uF", 2))
+	f.passes(200 * ms)
+	f.promotes("uF", "primary-restarted")
 }
 
 func TestAFollowerThatIsTheLastMemberIsReplaced(t *testing.T) {
-	d := withFollower(t)
-	d.wants(1)
-	d.sync("A")
-	d.passes(time.Second)
-	require.Equal(t, []protocol.UUID{"A"}, d.members())
-	d.startsToFollow("A")
-	require.Equal(t, []protocol.UUID{"B"}, d.members())
+	f := withFollower(t)
+	f.wants(1)
+	f.sync("A")
+	f.passes(time.Second)
+	require.Equal(t, []protocol.UUID{"A"}, f.members())
+	f.startsToFollow("A")
+	require.Equal(t, []protocol.UUID{"B"}, f.members())
 }
 
 func TestAnAdoptionLeavesFollowersOut(t *testing.T) {
-	d := lostRegistry(t, "A", "B")
-	d.nodes["A"].Maps[0].Serving = false
-	d.startsToFollow("A")
-	require.Empty(t, d.adopts(AdoptOrder{Reason: "disk lost"}).Loss)
-	require.Equal(t, []protocol.UUID{"B"}, d.members())
+	f := lostRegistry(t, "A", "B")
+	f.nodes["A"].Maps[0].Serving = false
+	f.startsToFollow("A")
+	require.Empty(t, f.adopts(AdoptOrder{Reason: "disk lost"}).Loss)
+	require.Equal(t, []protocol.UUID{"B"}, f.members())
 }
 
 func TestAMonitorBelievesNoImpossibleReport(t *testing.T) {
@@ -439,14 +439,14 @@ func TestAMonitorBelievesNoImpossibleReport(t *testing.T) {
 		"position": func(g *protocol.MapReport) { g.Position.Epoch = 1 << 60 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := lostRegistry(t, "A", "B")
-			says := *d.nodes["B"]
+			f := lostRegistry(t, "A", "B")
+			says := *f.nodes["B"]
 			says.Maps = []protocol.MapReport{says.Maps[0]}
 			spoil(&says.Maps[0])
-			err := d.m.Heard(says, d.now)
+			err := f.m.Heard(says, f.now)
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 			require.ErrorContains(t, err, "which no cluster reaches")
-			c := d.adopts(adoptA())
+			c := f.adopts(adoptA())
 			require.Equal(t, protocol.Epoch(3+1+adoptLeap), c.Maps[0].Epoch, "the adoption goes by what was true")
 		})
 	}
@@ -455,23 +455,23 @@ func TestAMonitorBelievesNoImpossibleReport(t *testing.T) {
 // A replica may have accepted the highest possible number. An adoption must still be
 // able to exceed it.
 func TestAnAdoptionGoesAboveTheHighestNumber(t *testing.T) {
-	d := lostRegistry(t, "A", "B")
-	top := uint64(1<<41 + d.now.UnixMilli())
-	require.True(t, protocol.IsPossible(protocol.Epoch(top), d.now))
-	require.False(t, protocol.IsPossible(protocol.Epoch(top+1), d.now))
-	require.True(t, protocol.IsPossible(protocol.Epoch(top+1+adoptLeap), d.now.Add(2*time.Second)))
-	for _, n := range d.nodes {
+	f := lostRegistry(t, "A", "B")
+	top := uint64(1<<41 + f.now.UnixMilli())
+	require.True(t, protocol.IsPossible(protocol.Epoch(top), f.now))
+	require.False(t, protocol.IsPossible(protocol.Epoch(top+1), f.now))
+	require.True(t, protocol.IsPossible(protocol.Epoch(top+1+adoptLeap), f.now.Add(2*time.Second)))
+	for _, n := range f.nodes {
 		n.Maps[0].Epoch, n.Maps[0].Version = protocol.Epoch(top), protocol.Version(top)
-		require.Equal(t, problem.WrongCluster, problem.CodeOf(d.m.Heard(*n, d.now)))
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(*n, f.now)))
 	}
-	c, err := d.m.Adoption(adoptA(), d.now)
+	c, err := f.m.Adoption(adoptA(), f.now)
 	require.NoError(t, err)
-	err = d.applies(registry.Command{Adopt: c})
+	err = f.applies(registry.Command{Adopt: c})
 	require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 	require.ErrorContains(t, err, "give the order again in two seconds")
-	d.passes(2 * time.Second)
-	require.Greater(t, d.adopts(adoptA()).Maps[0].Epoch, protocol.Epoch(top))
-	d.follow()
-	require.Equal(t, d.reg.Maps[0].Epoch, d.nodes["A"].Maps[0].Epoch)
-	require.NoError(t, d.reg.Maps[0].CheckPossible(d.now))
+	f.passes(2 * time.Second)
+	require.Greater(t, f.adopts(adoptA()).Maps[0].Epoch, protocol.Epoch(top))
+	f.follow()
+	require.Equal(t, f.reg.Maps[0].Epoch, f.nodes["A"].Maps[0].Epoch)
+	require.NoError(t, f.reg.Maps[0].CheckPossible(f.now))
 }

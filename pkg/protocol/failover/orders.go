@@ -11,412 +11,413 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
+// Operators' orders are checked here, because the registry does not know which nodes are up. There are two kinds. An
+// order for another primary begins a plan, which the rules carry out (switchover.go). Every other order changes
+// nothing in the monitor: the caller gets a command or a permission, and proposes the change itself.
+//
+// An error is a refusal with a code of package problem, and a text that says what to do.
+
 // Order is an operator's request for another primary.
 type Order struct {
 	Map    protocol.MapID
 	To     string // the name of the next primary; empty means the best candidate
-	Reason string
-	By     string
+	Reason string // for the history
+	By     string // the operator's name, for the history
 }
 
-// Switchover orders a planned change of the primary, for which the present primary must
-// be up. It returns the number of the order. EffectOrderDone reports the outcome under
-// that number.
+// Switchover orders a change of the primary with its help, so the primary must serve. It returns the number under
+// which [EffectOrderDone] reports the outcome.
 func (m *Monitor) Switchover(o Order, now time.Time) (uint64, error) {
-	s := &orderCheck{m.facts(o.Map, now), o}
-	if err := s.whyNot(); err != nil {
+	f := m.facts(o.Map, now)
+	if err := f.checkOrder(o); err != nil {
 		return 0, err
 	}
-	if !s.isSettled() {
-		return 0, problem.Errorf(problem.StaleVersion, "%s does not serve at the moment, and a switchover needs the old primary: use -failover, which does not", s.reg.NameOf(s.rec.Primary.UUID))
+	if !f.isSettled() {
+		return 0, problem.Errorf(problem.StaleVersion,
+			"%s does not serve at the moment, and a switchover needs the old primary: use -failover, which does not",
+			f.primaryName())
 	}
-	to, err := s.orderedNode()
-	if err == nil && o.To != "" {
-		if why := to.whyLastChoice(s.rec); why != "" {
-			err = problem.Errorf(problem.StaleVersion, "%s", why)
-		}
-	} else if err == nil {
-		var why string
-		if to, why = s.switchoverTarget(); to == nil {
-			err = problem.Errorf(problem.WouldLoseData, "%s", why)
-		}
-	}
+	to, err := f.orderedNode(o.To)
 	if err != nil {
 		return 0, err
 	}
-	return s.begin(m, plan{kind: registry.KindSwitchover}, to), nil
+	if to == nil {
+		var why string
+		to, why = f.switchoverTarget()
+		if to == nil {
+			return 0, problem.Errorf(problem.WouldLoseData, "%s", why)
+		}
+	} else if why := to.whyLastChoice(f.config); why != "" {
+		return 0, problem.Errorf(problem.StaleVersion, "%s", why)
+	}
+	return m.beginOrder(f, o, plan{kind: registry.KindSwitchover}, to), nil
 }
 
-// FailOver orders a change of the primary without its help: a replica in sync is
-// promoted at once, also while failover is paused. No acknowledged write is lost.
+// FailOver orders a change of the primary without its help. A replica in sync is promoted at once, even while failover
+// is paused. No acknowledged write is lost. The result is that of [Monitor.Switchover].
 func (m *Monitor) FailOver(o Order, now time.Time) (uint64, error) {
-	s := &orderCheck{m.facts(o.Map, now), o}
-	if err := s.whyNot(); err != nil {
+	f := m.facts(o.Map, now)
+	if err := f.checkOrder(o); err != nil {
 		return 0, err
 	}
-	to, err := s.orderedNode()
+	to, err := f.orderedNode(o.To)
 	switch {
 	case err != nil:
 		return 0, err
-	case to == nil && s.candidate == nil:
-		return 0, problem.Errorf(problem.WouldLoseData, "%s", s.whyNone)
+	case to == nil && f.candidate == nil:
+		return 0, problem.Errorf(problem.WouldLoseData, "%s", f.whyNoCandidate)
 	case to == nil:
-		to = s.candidate
+		to = f.candidate
 	}
-	if why := to.whyDiskFull(); why != "" && s.cause == "" {
+	// A node with a full disk is better than no primary, but worse than a healthy one.
+	if why := to.whyDiskFull(); why != "" && f.cause == "" {
 		return 0, problem.Errorf(problem.StaleVersion, "%s", why)
 	}
-	p := registry.Promote{Primary: to.boot()}
-	p.Down, p.Unfit = s.unable()
-	if s.rec.IsLeaving(to.entry.UUID) && p.HasOther(s.rec) {
-		return 0, problem.Errorf(problem.StaleVersion, "%s, and another replica holds every acknowledged write as well", to.whyLastChoice(s.rec))
+	// The registry would refuse a leaving replica while there is another. Say so now, and not when the plan expires.
+	promotion := registry.Promote{Primary: to.boot()}
+	promotion.Down, promotion.Unfit = f.downAndUnfit()
+	if f.config.IsLeaving(to.entry.UUID) && promotion.HasOther(f.config) {
+		return 0, problem.Errorf(problem.StaleVersion,
+			"%s, and another replica holds every acknowledged write as well", to.whyLastChoice(f.config))
 	}
-	return s.begin(m, plan{kind: registry.KindFailover}, to), nil
+	return m.beginOrder(f, o, plan{kind: registry.KindFailover}, to), nil
 }
 
-// Override orders the promotion of a replica outside the in-sync set. It returns a
-// sentence about the expected loss. It is refused while a replica in sync can take
-// over. It is also refused while the old primary may still be running, unless the
-// operator has stopped it (stopped).
+// Override orders the promotion of a replica that may lack acknowledged writes. It returns the number of the order, and
+// a sentence about the expected loss. It is refused while a replica in sync can take over. It is also refused while
+// the old primary may still be running, unless the operator states that it is stopped.
 func (m *Monitor) Override(o Order, stopped bool, now time.Time) (order uint64, loss string, err error) {
-	s := &orderCheck{m.facts(o.Map, now), o}
-	if err = s.whyNot(); err != nil {
+	f := m.facts(o.Map, now)
+	if err := f.checkOrder(o); err != nil {
 		return 0, "", err
 	}
-	to := s.registeredNode()
-	switch {
-	case strings.TrimSpace(o.Reason) == "":
-		return 0, "", problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
-	case o.To == "":
-		return 0, "", problem.Errorf(problem.BadRequest, "an override names a node")
-	case to == nil:
-		return 0, "", problem.Errorf(problem.NotFound, "no node is named %q", o.To)
-	case s.whyNotUsable(to.entry.UUID, to) != "":
-		return 0, "", problem.Errorf(problem.StaleVersion, "%s", s.whyNotUsable(to.entry.UUID, to))
-	case s.rec.IsInSync(to.entry.UUID) && to.whyWrongCopy(s.rec) == "":
-		return 0, "", problem.Errorf(problem.StaleVersion, "%s is in the in-sync set and holds every acknowledged write: a failover to it loses nothing", to.name)
-	case to.whyLastChoice(s.rec) != "":
-		return 0, "", problem.Errorf(problem.StaleVersion, "%s", to.whyLastChoice(s.rec))
-	}
-	if err = s.mayOverride(stopped); err != nil {
+	to := m.registeredNode(o.To)
+	if err := f.checkOverride(o, to, stopped); err != nil {
 		return 0, "", err
 	}
-	p := plan{kind: registry.KindOverride, loss: s.lossTo(to)}
-	p.lastHeard, _ = s.primaryHeard()
-	return s.begin(m, p, to), p.loss, nil
+	p := plan{kind: registry.KindOverride, loss: f.describeOverrideLoss(to)}
+	p.lastHeard, _ = f.primaryHeardAt()
+	return m.beginOrder(f, o, p, to), p.loss, nil
 }
 
-// orderCheck is an order while it is checked.
-type orderCheck struct {
-	*facts
-	Order
+// beginOrder begins the plan of an accepted order, and applies the rules at once. It returns the order's number.
+func (m *Monitor) beginOrder(f *facts, o Order, p plan, to *watchedNode) uint64 {
+	p.cause, p.reason, p.by = causeOperator, o.Reason, o.By
+	d := &decision{m: m, facts: f}
+	order := d.beginPlan(p, to)
+	m.decide(f.now)
+	return order
 }
 
-// begin begins the plan of an order, and applies the rules to it at once.
-func (s *orderCheck) begin(m *Monitor, p plan, to *watchedNode) uint64 {
-	p.cause, p.reason, p.by = causeOperator, s.Reason, s.By
-	n := (&decision{facts: s.facts, m: m}).begin(p, to)
-	m.judge(s.now)
-	return n
-}
-
-// whyNot returns why the order cannot be accepted, or nil.
-func (s *orderCheck) whyNot() error {
-	if err := protocol.CheckReason(s.Reason); err != nil {
+// checkOrder makes the checks that all orders for another primary share.
+func (f *facts) checkOrder(o Order) error {
+	if err := protocol.CheckReason(o.Reason); err != nil {
 		return err
 	}
 	switch {
-	case !s.leader || s.reg.Cluster == "":
+	case !f.m.leader || f.m.reg.Cluster == "":
 		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
-	case s.rec.Epoch == 0:
-		return problem.Errorf(problem.StaleVersion, "map %s has no primary yet", s.reg.MapName(s.id))
-	case s.Learning(s.now):
-		return problem.Errorf(problem.NoLeader, "%s", s.whyLearning)
-	case s.whyBehind() != "":
-		return problem.Errorf(problem.RegistryBehind, "%s", s.whyBehind())
-	case s.g.plan != nil:
-		return problem.Errorf(problem.StaleVersion, "another change is under way: %s", s.planned())
-	case s.outcomeAwaited():
-		return problem.Errorf(problem.StaleVersion, "another change of map %s is being decided: try again in a moment", s.reg.MapName(s.id))
+	case f.config.Epoch == 0:
+		return problem.Errorf(problem.StaleVersion, "map %s has no primary yet", f.m.reg.MapName(f.id))
+	case f.m.isLearning(f.now):
+		return problem.Errorf(problem.NoLeader, "%s", f.m.whyLearning)
+	case f.whyRegistryBehind() != "":
+		return problem.Errorf(problem.RegistryBehind, "%s", f.whyRegistryBehind())
+	case f.watched.plan != nil:
+		return problem.Errorf(problem.StaleVersion, "another change is under way: %s", f.describePlan())
+	case f.isOutcomeAwaited():
+		return problem.Errorf(problem.StaleVersion,
+			"another change of map %s is being decided: try again in a moment", f.m.reg.MapName(f.id))
 	}
 	return nil
 }
 
-func (s *orderCheck) registeredNode() *watchedNode {
-	if w := s.nodes[s.To]; w != nil && w.entry.Name != "" {
-		return w
-	}
-	return nil
-}
-
-// orderedNode returns the node that an order names, if it is in sync and healthy. It
-// returns nil if the order names none.
-func (s *orderCheck) orderedNode() (*watchedNode, error) {
-	name := s.To
+// orderedNode returns the node that an order names, or an error if it cannot be promoted without loss. It returns nil
+// and no error if name is empty.
+func (f *facts) orderedNode(name string) (*watchedNode, error) {
 	if name == "" {
 		return nil, nil
 	}
-	w := s.registeredNode()
+	w := f.m.registeredNode(name)
 	switch {
 	case w == nil:
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", name)
-	case w.boot() == s.rec.Primary:
+	case w.boot() == f.config.Primary:
 		return nil, problem.Errorf(problem.StaleVersion, "%s is the primary already", name)
-	case !s.rec.IsInSync(w.entry.UUID):
-		return nil, problem.Errorf(problem.WouldLoseData, "%s is not in the in-sync set: acknowledged writes may be missing from it", name)
-	case s.whyNotPromotable(w.entry.UUID, w) != "":
-		return nil, problem.Errorf(problem.StaleVersion, "%s", s.whyNotPromotable(w.entry.UUID, w))
+	case !f.config.IsInSync(w.entry.UUID):
+		return nil, problem.Errorf(problem.WouldLoseData,
+			"%s is not in the in-sync set: acknowledged writes may be missing from it", name)
+	case f.whyNotPromotable(w.entry.UUID, w) != "":
+		return nil, problem.Errorf(problem.StaleVersion, "%s", f.whyNotPromotable(w.entry.UUID, w))
 	}
 	return w, nil
 }
 
-// mayOverride refuses an override while the old primary may be running, or while a
-// replica in sync can take over. nil allows it.
-func (s *orderCheck) mayOverride(stopped bool) error {
+// checkOverride refuses an override that cannot work, is not needed, or could leave two primaries. to is the node that
+// the order names, or nil.
+func (f *facts) checkOverride(o Order, to *watchedNode, stopped bool) error {
 	switch {
-	case s.cause == "":
-		return problem.Errorf(problem.WouldLoseData, "%s is the primary and not down: a switchover loses nothing", s.reg.NameOf(s.rec.Primary.UUID))
-	case s.candidate != nil:
-		return problem.Errorf(problem.WouldLoseData, "%s holds every acknowledged write and can take over: a failover to it loses nothing", s.candidate.name)
+	case strings.TrimSpace(o.Reason) == "":
+		return problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
+	case o.To == "":
+		return problem.Errorf(problem.BadRequest, "an override names a node")
+	case to == nil:
+		return problem.Errorf(problem.NotFound, "no node is named %q", o.To)
+	case f.whyNotUsable(to.entry.UUID, to) != "":
+		return problem.Errorf(problem.StaleVersion, "%s", f.whyNotUsable(to.entry.UUID, to))
+	case f.config.IsInSync(to.entry.UUID) && to.whyWrongCopy(f.config) == "":
+		return problem.Errorf(problem.StaleVersion,
+			"%s is in the in-sync set and holds every acknowledged write: a failover to it loses nothing", to.name)
+	case to.whyLastChoice(f.config) != "":
+		return problem.Errorf(problem.StaleVersion, "%s", to.whyLastChoice(f.config))
+	case f.cause == "":
+		return problem.Errorf(problem.WouldLoseData,
+			"%s is the primary and not down: a switchover loses nothing", f.primaryName())
+	case f.candidate != nil:
+		return problem.Errorf(problem.WouldLoseData,
+			"%s holds every acknowledged write and can take over: a failover to it loses nothing", f.candidate.name)
 	}
-	if why := s.whyOldMayAnswer(stopped); why != "" {
+	if why := f.whyOldPrimaryMayAnswer(stopped); why != "" {
 		return problem.Errorf(problem.WouldLoseData, "%s", why)
 	}
 	return nil
 }
 
-// whyOldMayAnswer returns why a primary that cannot serve may still answer clients, and
-// what to do; "" if it does not, or if the operator has stopped it.
-func (s *facts) whyOldMayAnswer(stopped bool) string {
-	name := s.reg.NameOf(s.rec.Primary.UUID)
-	heard, known := s.primaryHeard()
-	ago := s.now.Sub(heard)
+// whyOldPrimaryMayAnswer returns why a primary that counts as failed may still answer clients, or "". A failover stops
+// such a primary, because the promoted standby no longer acknowledges its records. An override or a drop does not.
+// stopped is the operator's statement that the primary is not running.
+func (f *facts) whyOldPrimaryMayAnswer(stopped bool) string {
+	const advice = "and may still answer clients: make sure that it is stopped, and add -primary-is-stopped"
+	heardAt, known := f.primaryHeardAt()
+	ago := f.now.Sub(heardAt)
 	switch {
-	case stopped || s.cause == causeRestarted || known && ago >= s.cfg.OverrideGuard:
+	case stopped || f.cause == causeRestarted || (known && ago >= f.m.cfg.OverrideDelay):
 		return ""
 	case !known:
-		return name + " has not been heard since this monitor started, and may still answer clients: make sure that it is stopped, and add -primary-is-stopped"
+		return f.primaryName() + " has not been heard since this monitor started, " + advice
 	}
-	return fmt.Sprintf("%s was heard %s ago, and may still answer clients: make sure that it is stopped, and add -primary-is-stopped", name, ago.Round(time.Millisecond))
+	return fmt.Sprintf("%s was heard %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
 }
 
-// primaryHeard returns when this monitor last heard the primary's boot, if ever.
-func (s *facts) primaryHeard() (time.Time, bool) {
-	if !s.sameBoot || s.primary.heard.IsZero() {
-		return time.Time{}, false
-	}
-	return s.primary.heard, true
-}
-
-// lossTo describes what an override to a replica would lose, by the positions last
-// reported.
-func (s *orderCheck) lossTo(to *watchedNode) string {
-	have := to.report.Map(s.id).Position
-	most, unknown := protocol.Seq(0), []string(nil)
-	positions := []string{fmt.Sprintf("%s ends at %s", to.name, have)}
-	for _, u := range s.rec.InSync {
-		w := s.byUUID(u)
-		if w == nil || w.heard.IsZero() {
-			unknown = append(unknown, s.reg.NameOf(u))
+// describeOverrideLoss says what an override to a replica would lose, by the positions last reported.
+func (f *facts) describeOverrideLoss(to *watchedNode) string {
+	end := to.report.Map(f.id).Position
+	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
+	var lost protocol.Seq
+	var unheard []string
+	for _, u := range f.config.InSync {
+		w := f.m.byUUID[u]
+		if w == nil || w.heardAt.IsZero() {
+			unheard = append(unheard, f.m.reg.NameOf(u))
 			continue
 		}
-		at := w.report.Map(s.id).Position
+		at := w.report.Map(f.id).Position
 		positions = append(positions, fmt.Sprintf("%s was last heard at %s", w.name, at))
-		if at.Seq > have.Seq {
-			most = max(most, at.Seq-have.Seq)
+		if at.Seq > end.Seq {
+			lost = max(lost, at.Seq-end.Seq)
 		}
 	}
-	for _, u := range s.rec.Followers {
-		if w := s.byUUID(u); w != nil && !s.rec.IsInSync(u) && w.report.Map(s.id).Position.Compare(have) > 0 {
-			positions = append(positions, fmt.Sprintf("the follower %s has more, up to %s, and will give it up", w.name, w.report.Map(s.id).Position))
+	for _, u := range f.config.Followers {
+		w := f.m.byUUID[u]
+		if w == nil || f.config.IsInSync(u) {
+			continue
+		}
+		if at := w.report.Map(f.id).Position; at.Compare(end) > 0 {
+			positions = append(positions, fmt.Sprintf("the follower %s has more, up to %s, and will give it up", w.name, at))
 		}
 	}
 	text := strings.Join(positions, ", ")
-	if len(unknown) > 0 {
-		text += "; nothing is known of " + strings.Join(unknown, ", ")
+	if len(unheard) > 0 {
+		text += "; nothing is known of " + strings.Join(unheard, ", ")
 	}
-	text += fmt.Sprintf(": at least %d records are lost", most)
-	if lag := s.g.trail.lag(have.Seq, s.now); lag.Bytes > 0 {
-		text += fmt.Sprintf(" (about %s, written since %s)", protocol.Size(lag.Bytes), s.now.Add(-lag.Age).UTC().Format(time.RFC3339))
+	text += fmt.Sprintf(": at least %d records are lost", lost)
+	if lag := f.watched.growth.lag(end.Seq, f.now); lag.Bytes > 0 {
+		since := f.now.Add(-lag.Age).UTC().Format(time.RFC3339)
+		text += fmt.Sprintf(" (about %s, written since %s)", protocol.Size(lag.Bytes), since)
 	}
 	return text + ", and whatever was acknowledged later"
 }
 
-// Moved checks an operator's statement that the data directory of a replica in sync was
-// moved to the node's present address, and that no other machine has it. It returns the
-// command that records the move.
+// checkReady refuses an order unless this monitor leads, and knows which nodes are up.
+func (m *Monitor) checkReady(now time.Time) error {
+	switch {
+	case !m.leader || m.reg.Cluster == "":
+		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
+	case m.isLearning(now):
+		return problem.Errorf(problem.NoLeader, "%s", m.whyLearning)
+	}
+	return nil
+}
+
+// Moved checks an operator's statement that the data directory of a replica in sync was moved to the node's present
+// address, and that no other machine has it. It returns the command that stores the move.
 func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, error) {
-	if err := m.whyNoOrder(now); err != nil {
+	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
-	w := m.nodes[node]
+	w := m.registeredNode(node)
 	switch {
-	case w == nil || w.entry.Name == "":
+	case w == nil:
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", node)
-	case !w.isOldAddressSilent() && (w.down || w.heard.IsZero()):
+	case !w.mayHaveMoved() && (w.down || w.heardAt.IsZero()):
 		return nil, problem.Errorf(problem.StaleVersion, "%s is not heard: start it where its data directory is now", node)
 	}
-	serving, needed := "", false
+	// A serving primary removes the replica and adds it again, which relies on no statement. So the order is refused
+	// if all maps that have the replica in sync have such a primary.
+	servingPrimary, needed := "", false
 	for _, id := range sortedKeys(m.reg.Maps) {
-		switch s := m.facts(id, now); {
-		case !s.rec.IsInSync(w.entry.UUID):
-		case s.cause != "":
+		f := m.facts(id, now)
+		if !f.config.IsInSync(w.entry.UUID) {
+			continue
+		}
+		if f.cause != "" {
 			needed = true
-		default:
-			serving = m.reg.NameOf(s.rec.Primary.UUID)
+		} else {
+			servingPrimary = f.primaryName()
 		}
 	}
-	if serving != "" && !needed {
-		return nil, problem.Errorf(problem.StaleVersion, "%s is the primary and serves: it takes %s in by itself", serving, node)
+	if servingPrimary != "" && !needed {
+		return nil, problem.Errorf(problem.StaleVersion,
+			"%s is the primary and serves: it takes %s in by itself", servingPrimary, node)
 	}
-	if w.isOldAddressSilent() {
-		c := w.claim.report
-		return &registry.Move{Node: node, UUID: c.UUID, Boot: c.Boot, By: by, Register: w.registration(c)}, nil
+	if w.mayHaveMoved() { // The new process is only a claim so far, so the command registers it, too.
+		report := w.claim.report
+		return &registry.Move{Node: node, UUID: report.UUID, Boot: report.Boot, By: by, Register: w.registration(report)}, nil
 	}
 	return &registry.Move{Node: node, UUID: w.entry.UUID, Boot: w.entry.Boot, By: by}, nil
 }
 
-// CreateMap checks an operator's order for a new map. It returns the command that creates
-// it on the nodes that are well, or a refusal. id is a random number.
-func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, error) {
-	if err := m.whyNoOrder(now); err != nil {
-		return nil, err
-	}
-	if err := protocol.CheckName("map", name); err != nil {
-		return nil, err
-	}
-	if _, there := m.refused.withData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !there {
-		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
-	}
-	if _, err := m.reg.MapNamed(name); err == nil {
-		return nil, problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
-	}
-	for id, l := range m.upkeep.lost {
-		if l.name == name {
-			return nil, problem.Errorf(problem.RegistryBehind, "%s", l.detail(id))
-		}
-	}
-	c := &registry.CreateMap{Map: id, Name: name, By: by}
-	for _, w := range m.facts(id, now).spares() {
-		c.Nodes = append(c.Nodes, w.boot())
-	}
-	if len(c.Nodes) == 0 {
-		return nil, problem.Errorf(problem.TooFewCopies, "no node can hold map %s now: start one, and try again", name)
-	}
-	return c, nil
-}
-
-// DropMap checks an operator's order to delete a map. It is refused while the map has no
-// primary and the old one may still answer clients, unless the operator has stopped it
-// (stopped): that one would go on acknowledging writes.
-func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, error) {
-	if err := m.whyNoOrder(now); err != nil {
-		return nil, err
-	}
-	r, err := m.reg.MapNamed(name)
-	if err != nil {
-		return nil, err
-	}
-	s := m.facts(r.Map, now)
-	switch why := s.whyOldMayAnswer(stopped); {
-	case r.Epoch == 0 || s.cause == "":
-	case s.candidate != nil && !m.reg.Settings.Paused:
-		return nil, problem.Errorf(problem.NoPrimary, "%s is about to take over map %s: ask again in a moment", s.candidate.name, name)
-	case why != "":
-		return nil, problem.Errorf(problem.WouldLoseData, "%s", why)
-	}
-	return &registry.DropMap{Map: r.Map, Name: name, By: by}, nil
-}
-
-// whyNoOrder returns why this monitor can take no order now, or nil.
-func (c *cluster) whyNoOrder(now time.Time) error {
-	switch {
-	case !c.leader || c.reg.Cluster == "":
-		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
-	case c.Learning(now):
-		return problem.Errorf(problem.NoLeader, "%s", c.whyLearning)
-	}
-	return nil
-}
-
-// CheckCurrent refuses a backup or a restore while the registry may lack maps or users.
-func (m *Monitor) CheckCurrent(now time.Time) error {
-	if err := m.whyNoOrder(now); err != nil {
-		return err
-	}
-	s := m.facts(protocol.DefaultMap, now)
-	switch why := s.whyBehind(); {
-	case why != "":
-		return problem.Errorf(problem.RegistryBehind, "%s", why)
-	case s.rec.Epoch == 0:
-		return problem.Errorf(problem.NoPrimary, "the cluster has no primary yet: see client -status")
-	}
-	return nil
-}
-
-// RaiseEpoch returns the command that prepares a map for a restore. It is like a promotion of the
-// present primary, so that must serve, and no node may know more than the registry.
-func (m *Monitor) RaiseEpoch(name, by string, least protocol.Epoch, now time.Time) (*registry.RaiseEpoch, error) {
-	if err := m.whyNoOrder(now); err != nil {
-		return nil, err
-	}
-	r, err := m.reg.MapNamed(name)
-	if err != nil {
-		return nil, err
-	}
-	if s := m.facts(r.Map, now); !s.isSettled() || s.g.plan != nil || s.outcomeAwaited() {
-		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary now, or is changing it: see client -status", name)
-	}
-	return &registry.RaiseEpoch{Map: r.Map, Version: r.Version, Epoch: least, By: by}, nil
-}
-
-// MayRemove refuses to remove a node if no other healthy replica in sync is heard. The
-// registry cannot check that: it does not know which nodes are up. nil means that the
-// monitor has no objection.
+// MayRemove refuses to remove a node if it is in sync in a map that has no other healthy replica in sync.
 func (m *Monitor) MayRemove(name string, now time.Time) error {
-	n, ok := m.reg.Nodes[name]
+	entry, ok := m.reg.Nodes[name]
 	if !ok {
-		return nil // Registry.remove refuses an unknown name
+		return nil // The registry refuses an unknown name.
 	}
 	for _, id := range sortedKeys(m.reg.Maps) {
-		s := m.facts(id, now)
-		if !s.rec.IsInSync(n.UUID) || slices.ContainsFunc(s.rec.InSync, func(u protocol.UUID) bool {
-			w := m.byUUID(u)
-			return u != n.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == ""
-		}) {
-			continue
+		isHealthyOther := func(u protocol.UUID) bool {
+			w := m.byUUID[u]
+			return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == ""
 		}
-		return problem.Errorf(problem.WouldLoseData, "%s is the only replica of map %s in sync that is well: start another one first", name, m.reg.MapName(id))
+		if config := m.reg.Maps[id]; config.IsInSync(entry.UUID) && !slices.ContainsFunc(config.InSync, isHealthyOther) {
+			return problem.Errorf(problem.WouldLoseData,
+				"%s is the only replica of map %s in sync that is well: start another one first", name, m.reg.MapName(id))
+		}
 	}
 	return nil
 }
 
-// Needed returns why a node in maintenance cannot be switched off yet, and what to do
-// about it; "" if it can. passing means that the reason will go away by itself in a
-// moment.
-func (m *Monitor) Needed(node string, now time.Time) (why string, passing bool) {
+// Needed returns why a node in maintenance cannot be switched off yet, and what to do about it. It returns "" if the
+// node can be switched off, or is not in maintenance. temporary means that the reason will end by itself in a moment.
+func (m *Monitor) Needed(node string, now time.Time) (why string, temporary bool) {
 	w := m.nodes[node]
 	if w == nil || !w.entry.Maintenance {
 		return "", false
 	}
 	for _, id := range sortedKeys(m.reg.Maps) {
-		s := m.facts(id, now)
-		if !s.rec.IsInSync(w.entry.UUID) {
-			if least := m.reg.Settings.MinCopies; s.rec.IsMember(w.entry.UUID) && len(s.rec.InSync) < least {
-				return fmt.Sprintf("all writes are refused without it, since min_copies is %d", least), false
+		f := m.facts(id, now)
+		if !f.config.IsInSync(w.entry.UUID) {
+			if minCopies := m.reg.Settings.MinCopies; f.config.IsMember(w.entry.UUID) && len(f.config.InSync) < minCopies {
+				return fmt.Sprintf("all writes are refused without it, since min_copies is %d", minCopies), false
 			}
 			continue
 		}
-		_, noHeir := s.switchoverTarget()
+		_, whyNoTarget := f.switchoverTarget()
 		switch {
-		case len(s.rec.InSync) == 1:
-			return node + " holds the only copy of every acknowledged write: bring another node in sync first, which -status shows", false
-		case w != s.primary && s.cause != "":
-			return m.reg.NameOf(s.rec.Primary.UUID) + " cannot serve, and " + node + " may have to take over: bring " + m.reg.NameOf(s.rec.Primary.UUID) + " back first", false
-		case w == s.primary && noHeir != "":
-			return node + " is the primary, and no other node can take over: " + noHeir, false
+		case len(f.config.InSync) == 1:
+			return node + " holds the only copy of every acknowledged write: " +
+				"bring another node in sync first, which -status shows", false
+		case w != f.primary && f.cause != "":
+			primary := f.primaryName()
+			return primary + " cannot serve, and " + node + " may have to take over: bring " + primary + " back first", false
+		case w == f.primary && whyNoTarget != "":
+			return node + " is the primary, and no other node can take over: " + whyNoTarget, false
 		}
-		why, passing = node+" is still in sync: -status shows when it is not", true
+		why, temporary = node+" is still in sync: -status shows when it is not", true
 	}
-	return why, passing
+	return why, temporary
+}
+
+// CreateMap checks an order for a new map. It returns the command that creates the map, with the healthy nodes from
+// which the registry chooses the members. id must be a random number.
+func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, error) {
+	if err := m.checkReady(now); err != nil {
+		return nil, err
+	}
+	if err := protocol.CheckName("map", name); err != nil {
+		return nil, err
+	}
+	// Creating the default map ends a hold of its birth, once no refused node with data is running: see whyBirthHeld.
+	if _, found := m.refused.findWithData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !found {
+		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
+	}
+	if _, err := m.reg.MapNamed(name); err == nil {
+		return nil, problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
+	}
+	for lostID, lost := range m.upkeep.lostMaps {
+		if lost.name == name {
+			return nil, problem.Errorf(problem.RegistryBehind, "%s", lost.describe(lostID))
+		}
+	}
+	command := &registry.CreateMap{Map: id, Name: name, By: by}
+	for _, w := range m.facts(id, now).spares() {
+		command.Nodes = append(command.Nodes, w.boot())
+	}
+	if len(command.Nodes) == 0 {
+		return nil, problem.Errorf(problem.TooFewCopies, "no node can hold map %s now: start one, and try again", name)
+	}
+	return command, nil
+}
+
+// DropMap checks an order to delete a map, and returns the command. It is refused while the primary counts as failed
+// but may still be running, unless the operator states that it is stopped. That primary would not learn of the drop,
+// and would go on acknowledging writes.
+func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, error) {
+	if err := m.checkReady(now); err != nil {
+		return nil, err
+	}
+	config, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
+	}
+	if f := m.facts(config.Map, now); config.Epoch > 0 && f.cause != "" {
+		if f.candidate != nil && !m.reg.Settings.Paused {
+			return nil, problem.Errorf(problem.NoPrimary,
+				"%s is about to take over map %s: ask again in a moment", f.candidate.name, name)
+		}
+		if why := f.whyOldPrimaryMayAnswer(stopped); why != "" {
+			return nil, problem.Errorf(problem.WouldLoseData, "%s", why)
+		}
+	}
+	return &registry.DropMap{Map: config.Map, Name: name, By: by}, nil
+}
+
+// CheckCurrent refuses a backup or a restore while the registry may lack maps or users.
+func (m *Monitor) CheckCurrent(now time.Time) error {
+	if err := m.checkReady(now); err != nil {
+		return err
+	}
+	f := m.facts(protocol.DefaultMap, now)
+	if why := f.whyRegistryBehind(); why != "" {
+		return problem.Errorf(problem.RegistryBehind, "%s", why)
+	}
+	if f.config.Epoch == 0 {
+		return problem.Errorf(problem.NoPrimary, "the cluster has no primary yet: see client -status")
+	}
+	return nil
+}
+
+// RaiseEpoch returns the command that raises the epoch of a map before a restore. That is a promotion of the present
+// primary. So the primary must serve, and no other change may be under way. See ../DESIGN.md, section 12.
+func (m *Monitor) RaiseEpoch(name, by string, minEpoch protocol.Epoch, now time.Time) (*registry.RaiseEpoch, error) {
+	if err := m.checkReady(now); err != nil {
+		return nil, err
+	}
+	config, err := m.reg.MapNamed(name)
+	if err != nil {
+		return nil, err
+	}
+	if f := m.facts(config.Map, now); !f.isSettled() || f.watched.plan != nil || f.isOutcomeAwaited() {
+		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary now, or is changing it: see client -status", name)
+	}
+	return &registry.RaiseEpoch{Map: config.Map, Version: config.Version, Epoch: minEpoch, By: by}, nil
 }

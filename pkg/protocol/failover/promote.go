@@ -12,325 +12,373 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// candidates returns the replicas that can be promoted now, the best first, or a sentence
-// that says why there are none. A candidate is in sync, was heard within the last expiry,
-// has a healthy disk, and is not closed. The primary is one only if that is asked for: it
-// can begin the next epoch after a restart.
-func (s *facts) candidates(includePrimary bool) (ready []*watchedNode, whyNone string) {
-	var awaited []string
-	for _, u := range s.rec.InSync {
-		w := s.byUUID(u)
-		isOld := u == s.rec.Primary.UUID && !includePrimary
-		if isOld && w != nil && !w.down {
+const (
+	// reportSkew is how far apart two processes may notice the same event. For example, a standby may notice before
+	// the monitor that its primary is gone, and send a heartbeat at once.
+	reportSkew = 20 * time.Millisecond
+	// firstAnswerTimeout is how long the report of a change waits for the new primary's first answer, before it is
+	// written to the history. Without requests there is no answer.
+	firstAnswerTimeout = time.Second
+)
+
+// candidates returns the replicas that can be promoted now, the best first. If there are none, it returns a sentence
+// that says why.
+//
+// A new primary must have every acknowledged write. The obvious choice is the replica with the longest journal, as in
+// Raft. That fails here, because there is no majority to ask: the only replica that is heard may have been removed
+// from the in-sync set, and the primary may have gone on without it. Reported positions are also a heartbeat old. So
+// safety rests on two conditions:
+//   - The replica is in the in-sync set. A write is acknowledged only when the whole set has it on disk.
+//   - Its data directory is the one that was added to the set, and not a copy of it: see whyWrongCopy.
+//
+// The registry checks the set and the address again when it applies the promotion. If no replica meets both conditions,
+// the map has no primary until one returns, or until an operator orders an override.
+//
+// Everything else is about availability. A candidate must be healthy, and must not have priority 0. Among candidates,
+// penalties decides, then the longer journal, then the name. See ../DESIGN.md, sections 6 and 7.
+//
+// The present primary is a candidate only with includePrimary. After a restart it can begin the next epoch.
+func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyNone string) {
+	var reasons []string
+	for _, u := range f.config.InSync {
+		w := f.m.byUUID[u]
+		isExcluded := u == f.config.Primary.UUID && !includePrimary
+		if isExcluded && w != nil && !w.down {
+			continue // The reasons name the primary only if it is gone: then its return would help.
+		}
+		if why := f.whyNotPromotable(u, w); why != "" || isExcluded {
+			reasons = append(reasons, why)
 			continue
 		}
-		if why := s.whyNotPromotable(u, w); why != "" || isOld {
-			awaited = append(awaited, why)
-			continue
-		}
-		ready = append(ready, w)
+		candidates = append(candidates, w)
 	}
 	switch {
-	case len(ready) > 0:
-		slices.SortFunc(ready, func(a, b *watchedNode) int {
-			x, y := s.rank(a), s.rank(b)
+	case len(candidates) > 0:
+		slices.SortFunc(candidates, func(a, b *watchedNode) int {
+			againstA, againstB := f.penalties(a), f.penalties(b)
 			return cmp.Or(
-				slices.Compare(x[:], y[:]),
-				-a.report.Map(s.id).Position.Compare(b.report.Map(s.id).Position),
+				slices.Compare(againstA[:], againstB[:]),
+				-a.report.Map(f.id).Position.Compare(b.report.Map(f.id).Position),
 				strings.Compare(a.name, b.name),
 			)
 		})
-		return ready, ""
-	case len(awaited) == 0:
-		return nil, "no other replica is in sync: only " + s.reg.NameOf(s.rec.Primary.UUID) + " holds every acknowledged write"
+		return candidates, ""
+	case len(reasons) == 0:
+		return nil, "no other replica is in sync: only " + f.primaryName() + " holds every acknowledged write"
 	}
-	return nil, "no replica that holds every acknowledged write can take over now: " + strings.Join(awaited, "; ")
+	return nil, "no replica that holds every acknowledged write can take over now: " + strings.Join(reasons, "; ")
 }
 
-// sameMoment is how much earlier than the monitor a standby may notice that its primary is
-// gone. It then sends a heartbeat.
-const sameMoment = 20 * time.Millisecond
-
-// rank returns what speaks against a candidate, the most important first.
-func (s *facts) rank(w *watchedNode) [6]int {
-	p := s.primary
-	// The registry accepts a leaving replica only if there is no other.
-	leaving := s.rec.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
+// penalties returns what speaks against a candidate, the most important first. Lower is better.
+func (f *facts) penalties(w *watchedNode) [6]int {
+	p := f.primary
+	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
+	silentSincePrimaryFailed := p != nil && p.down && w.heardAt.Before(p.suspectedAt.Add(-reportSkew))
 	return [...]int{
-		count(w.report.Disk.Full), // it can answer only reads
-		max(2*count(leaving), count(w.report.Stopping)),
-		count(w == p), // it has restarted, and a standby has the map in memory
-		count(p != nil && p.down && w.heard.Before(p.suspectedAt.Add(-sameMoment))), // it may have failed together with the primary
+		// With a full disk it can answer only reads.
+		oneIf(w.report.Disk.Full),
+		// Leaving is worse than stopping: the registry accepts a leaving replica only if there is no other.
+		max(2*oneIf(leaving), oneIf(w.report.Stopping)),
+		// The old primary has restarted, whereas a standby has the map in memory.
+		oneIf(w == p),
+		// It may have failed together with the primary.
+		oneIf(silentSincePrimaryFailed),
 		-w.entry.Priority,
-		s.load[w.entry.UUID].Primaries,
+		f.m.load[w.entry.UUID].Primaries,
 	}
 }
 
-// count returns 1 if a condition holds, and else 0.
-func count(holds bool) int {
-	if holds {
-		return 1
-	}
-	return 0
-}
-
-// switchoverTarget returns the replica for a planned change of the primary, or says why
-// there is none. Unlike a failover, a switchover never chooses a replica that is
-// stopping, leaving or out of disk space.
-func (s *facts) switchoverTarget() (*watchedNode, string) {
-	ready, why := s.candidates(false)
-	if why == "" {
-		why = ready[0].whyLastChoice(s.rec)
-	}
-	if why != "" {
-		return nil, why
-	}
-	return ready[0], ""
-}
-
-// whyNotPromotable returns why an in-sync replica cannot be promoted, and what to do
-// about it; "" if it can.
-func (s *facts) whyNotPromotable(u protocol.UUID, w *watchedNode) string {
-	if why := s.whyNotUsable(u, w); why != "" || !s.rec.IsInSync(u) {
+// whyNotPromotable returns why the replica u cannot be promoted, or "". w is its node, or nil if it has none. The
+// caller checks that u is in sync.
+func (f *facts) whyNotPromotable(u protocol.UUID, w *watchedNode) string {
+	if why := f.whyNotUsable(u, w); why != "" || !f.config.IsInSync(u) {
 		return why
 	}
-	return w.whyWrongCopy(s.rec)
+	return w.whyWrongCopy(f.config)
 }
 
-// whyNotUsable is whyNotPromotable without the check for an older copy of the data
-// directory.
-func (s *facts) whyNotUsable(u protocol.UUID, w *watchedNode) string {
+// whyNotUsable returns why the replica u cannot be a primary, whatever its data, or "". An override checks only this.
+func (f *facts) whyNotUsable(u protocol.UUID, w *watchedNode) string {
 	if w == nil {
-		return s.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back"
+		return f.m.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back"
 	}
-	// A follower is in sync only until a member takes over from it. Until then it may have the only copy.
-	if why := w.whyUnhealthy(s.id, s.now); why != "" || w.entry.Priority != 0 || w.entry.Follower {
+	if why := w.whyUnhealthy(f.id, f.now); why != "" {
 		return why
 	}
-	return w.name + " has priority 0, so it is never promoted"
+	// A follower has priority 0, too. But after an override it may have the only copy, until a member is in sync.
+	if w.entry.Priority == 0 && !w.entry.Follower {
+		return w.name + " has priority 0, so it is never promoted"
+	}
+	return ""
 }
 
 // failOver promotes the candidate.
-func (s *decision) failOver() {
-	s.startReport()
-	f := s.g.failover
-	f.Sight = s.candidateSaw()
-	f.Kind, f.Epoch, f.To, f.Cause = registry.KindFailover, s.rec.Epoch+1, s.candidate.name, s.cause
-	level := s.primary.alarm(LogWarn)
-	if f.Cause == causeRestarted {
-		level = LogInfo // as at each start of a cluster. A crash before it was a warning
+func (d *decision) failOver() {
+	f := d.facts
+	report := d.startReport()
+	report.CandidateView = f.describeCandidateView()
+	report.Kind, report.Cause = registry.KindFailover, f.cause
+	report.Epoch, report.To = f.config.Epoch+1, f.candidate.name
+	level := f.primary.absenceLevel(LogWarn)
+	if f.cause == causeRestarted {
+		level = LogInfo // This happens at each start of a cluster. A crash has had its warning already.
 	}
-	s.m.emit(Effect{
-		Kind: EffectLog, Level: level, Map: s.id, Node: f.From, Text: "primary down, failing over",
-		Detail: fmt.Sprintf("%s; %s takes over in epoch %d", f.Cause, f.To, f.Epoch),
-	})
-	s.g.refusal = ""
-	down, unfit := s.unable()
-	s.promote(s.candidate.boot(), down, unfit)
+	d.log(level, report.From, "primary down, failing over",
+		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
+	f.watched.refusal = ""
+	down, unfit := f.downAndUnfit()
+	d.promote(f.candidate.boot(), down, unfit)
 }
 
-// promote proposes the next primary, with the reason from the failover's report.
-func (s *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID) {
-	f := s.g.failover
-	// The other maps that are judged now choose with this one in mind.
-	load := s.load[to.UUID]
+// promote proposes the next primary. The map's report must have been started: it gives the reason.
+func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID) {
+	f := d.facts
+	report := f.watched.report
+	// Count the promotion at once. Otherwise all maps of a failed node would choose the same successor.
+	load := d.m.load[to.UUID]
 	load.Primaries++
-	s.load[to.UUID] = load
-	s.m.changedAt = s.now
-	s.propose(registry.Command{Promote: &registry.Promote{
-		Map: s.id, Version: s.rec.Version, Primary: to, Down: down, Unfit: unfit, Placed: f.Cause == causeOperator, Relieves: f.Cause == causeClosed || f.Cause == causeFull,
-		Reason: fmt.Sprintf("%s took over from %s (%s)", f.To, f.From, f.why()),
+	d.m.load[to.UUID] = load
+	d.m.changedAt = f.now
+	d.propose(registry.Command{Promote: &registry.Promote{
+		Map:      f.id,
+		Version:  f.config.Version,
+		Primary:  to,
+		Down:     down,
+		Unfit:    unfit,
+		Placed:   report.Cause == causeOperator,
+		Relieves: report.Cause == causeClosed || report.Cause == causeFull,
+		Reason:   fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})
 }
 
-// unable lists the replicas of the in-sync set that the new primary need not wait for,
-// because they are down or damaged, or their disk does not respond; and those that are up,
-// but cannot be promoted or could not write.
-func (s *facts) unable() (down, unfit []protocol.UUID) {
-	for _, u := range s.rec.InSync {
-		switch w := s.byUUID(u); {
-		case w == nil || w.down || w.report.Map(s.id).IsCorrupt() || w == s.primary && s.cause == causeDisk:
+// downAndUnfit returns two lists of in-sync replicas for a promotion. The new primary does not wait for those in down:
+// they are gone or damaged, or they are the old primary whose disk has stalled. Those in unfit are up, but are full or
+// cannot be promoted. The registry does not count them as an alternative to a candidate that is leaving.
+func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
+	for _, u := range f.config.InSync {
+		switch w := f.m.byUUID[u]; {
+		case w == nil || w.down || w.report.Map(f.id).IsCorrupt() || (w == f.primary && f.cause == causeDisk):
 			down = append(down, u)
-		case w.report.Disk.Full || s.whyNotPromotable(u, w) != "":
+		case w.report.Disk.Full || f.whyNotPromotable(u, w) != "":
 			unfit = append(unfit, u)
 		}
 	}
 	return down, unfit
 }
 
-// startReport begins the report of a change, unless the judgement that the primary is
-// down has already begun it.
-func (s *decision) startReport() {
-	if f := s.g.failover; f != nil && !f.isCommitted() {
+// describeCandidateView says whether the candidate still heard the old primary after this monitor had lost it. It
+// returns "" if that is not known. The text helps operators to tell a crash from a network fault. No decision depends
+// on it: a primary that no monitor hears cannot serve clients through them.
+func (f *facts) describeCandidateView() string {
+	c := f.candidate
+	heardHere, known := f.primaryHeardAt()
+	if !known || c == f.primary {
+		return ""
+	}
+	agoMS, ok := c.report.SeenMS[f.primary.name]
+	if !ok {
+		return ""
+	}
+	heardThere := c.heardAt.Add(-time.Duration(agoMS) * time.Millisecond)
+	if f.isClearlyLater(heardThere, heardHere) {
+		return fmt.Sprintf("%s still heard %s %s after this monitor did",
+			c.name, f.primary.name, heardThere.Sub(heardHere).Round(time.Millisecond))
+	}
+	return fmt.Sprintf("%s did not hear %s any more either", c.name, f.primary.name)
+}
+
+// startReport returns the report of the change that is being decided. It begins one, unless there is one whose
+// promotion is not committed yet: declareDown or an earlier attempt may have begun it.
+func (d *decision) startReport() *Failover {
+	f := d.facts
+	if report := f.watched.report; report != nil && !report.isCommitted() {
+		return report
+	}
+	report := &Failover{Map: f.id, From: f.primaryName(), Suspected: f.now, Declared: f.now, LastHeard: f.now}
+	if heardAt, known := f.primaryHeardAt(); known {
+		report.LastHeard = heardAt
+	}
+	f.watched.report = report
+	return report
+}
+
+// updateReport notes in the report of the change under way that the map's configuration has gone from old to config.
+//
+// A monitor that does not lead keeps its report up to date, too. If the leader fails before the end, the next one can
+// then still write the report to the history.
+func (w *watchedMap) updateReport(reg registry.Registry, old, config protocol.MapConfig, now time.Time) {
+	report := w.report
+	if report == nil {
 		return
 	}
-	f := &Failover{Map: s.id, From: s.reg.NameOf(s.rec.Primary.UUID), Suspected: s.now, Declared: s.now, LastHeard: s.now}
-	if heard, known := s.primaryHeard(); known {
-		f.LastHeard = heard
+	if report.Epoch == 0 && config.Epoch > old.Epoch { // Another monitor has decided the change.
+		report.Epoch, report.Cause = config.Epoch, causeDown
 	}
-	s.g.failover = f
-}
-
-// completeFailover reports that the new primary serves, and ends the plan if there was
-// one.
-func (s *decision) completeFailover() {
-	f := s.g.failover
-	f.Serving = s.now
-	s.g.failover, s.g.refusal, s.judgeAgain = nil, "", true
-	s.m.emit(Effect{Kind: EffectFailover, Map: s.id, Node: f.To, Report: *f})
-	if earlier := s.g.unrecorded; earlier != nil {
-		s.g.record(s.m, earlier.Serving.Add(answerWait)) // now, before this one takes its place
-	}
-	s.g.unrecorded, s.g.unrecordedVersion = f, s.rec.Version
-	s.g.record(s.m, s.now)
-	if p := s.g.plan; p != nil {
-		s.g.plan = nil
-		s.m.emit(Effect{Kind: EffectOrderDone, Map: s.id, Node: f.To, Order: p.order, Report: *f})
+	switch {
+	case report.Epoch == 0 || report.isCommitted() || config.Epoch < report.Epoch:
+		// The promotion is still to come, or was noted before.
+	case config.Epoch > report.Epoch:
+		w.report = nil // This monitor never saw the report's epoch.
+	default:
+		// The registry may have accepted an earlier promotion on the same version, of another replica.
+		report.Committed, report.To = now, reg.NameOf(config.Primary.UUID)
 	}
 }
 
-// dropFinishedReport drops the report of a finished change at a monitor that does not
-// lead, and its reasons for not promoting a replica. The leader reports both.
-func (s *decision) dropFinishedReport() {
-	s.g.refusal, s.g.waitLogged = "", ""
-	if f := s.g.failover; f != nil && f.Epoch > 0 && (s.serves || s.rec.Epoch > f.Epoch) {
-		s.g.failover = nil
+// finishFailover reports that the new primary serves, and ends the plan if there is one.
+func (d *decision) finishFailover() {
+	f, watched := d.facts, d.facts.watched
+	report := watched.report
+	report.Serving = f.now
+	watched.report, watched.refusal = nil, ""
+	d.again = true
+	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
+	if earlier := watched.finished; earlier != nil {
+		// Write the earlier report now, as if its time were up, before this one takes its place.
+		watched.writeHistory(d.m, earlier.Serving.Add(firstAnswerTimeout))
+	}
+	watched.finished, watched.finishedVersion = report, f.config.Version
+	watched.writeHistory(d.m, f.now)
+	if p := watched.plan; p != nil {
+		watched.plan = nil
+		d.m.emit(Effect{Kind: EffectOrderDone, Map: f.id, Node: report.To, Order: p.order, Report: *report})
 	}
 }
 
-// Failover is the report of one change of the primary: what caused it, and when each
-// step happened by the deciding monitor's clock.
+// dropFinishedReport is the action of a monitor that does not lead. It drops the report of a finished change, and the
+// reasons for not promoting a replica, because the leader reports both.
+func (d *decision) dropFinishedReport() {
+	f, watched := d.facts, d.facts.watched
+	watched.refusal, watched.loggedWait = "", ""
+	if report := watched.report; report != nil && report.Epoch > 0 && (f.serving || f.config.Epoch > report.Epoch) {
+		watched.report = nil
+	}
+}
+
+// Answered notes when the primary of a new epoch first answered a request through this monitor, and how many requests
+// had been held for it. Both go into the report of the change.
+func (m *Monitor) Answered(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
+	watched := m.watchMap(id)
+	for _, report := range []*Failover{watched.report, watched.finished} {
+		if report.isCommitted() && report.Epoch == epoch && report.FirstAnswer.IsZero() {
+			report.FirstAnswer, report.Held = first, held
+		}
+	}
+	watched.writeHistory(m, now)
+	m.tickDue = true
+}
+
+// writeHistory writes the report of a finished change to the registry's history, once it has the first answer or
+// firstAnswerTimeout has passed.
+func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
+	report := w.finished
+	if report == nil || (report.FirstAnswer.IsZero() && now.Sub(report.Serving) < firstAnswerTimeout) {
+		return
+	}
+	w.finished = nil
+	if !report.FirstAnswer.IsZero() {
+		m.emit(Effect{Kind: EffectAnswered, Map: report.Map, Node: report.To, Report: *report})
+	}
+	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{Note: &registry.HistoryEvent{
+		Kind:       report.Kind,
+		Map:        report.Map,
+		Epoch:      report.Epoch,
+		Version:    w.finishedVersion,
+		Node:       report.To,
+		Held:       report.Held,
+		Detail:     fmt.Sprintf("%s from %s to %s complete (%s)", report.Kind, report.From, report.To, report.describeCause()),
+		TimelineMS: report.Timeline(),
+	}}})
+}
+
+// Failover is the report of one change of the primary, planned or not: what caused it, and when each step happened.
+// The times are by the clock of the reporting monitor. Those of steps that it has not seen are zero.
 type Failover struct {
 	Map        protocol.MapID
-	Kind       string
-	Epoch      protocol.Epoch // the new epoch
-	From, To   string
-	Cause      string    // the rule, or operator
-	Reason, By string    // of an operator's order
-	Sight      string    // whether the next primary still heard the old one
-	LastHeard  time.Time // the old primary's last sign of life
-	Suspected  time.Time
-	Declared   time.Time
-	Asked      time.Time // when a planned change was requested
-	Sealed     time.Time // when the next primary had every record
-	Committed  time.Time
-	Accepted   time.Time // when the new primary was heard in its epoch
-	Serving    time.Time
-	// FirstAnswer is when the new primary first answered a request through a monitor.
-	// Held is how many requests waited there for it.
+	Kind       string         // registry.KindFailover, KindSwitchover or KindOverride
+	Epoch      protocol.Epoch // the new epoch; 0 until a promotion is decided
+	From, To   string         // the names of the old and the new primary
+	Cause      string         // the name of the rule, or "operator"
+	Reason, By string         // why a planned change was begun, and by which operator
+	// CandidateView is a sentence about whether the new primary still heard the old one. It may be empty.
+	CandidateView string
+
+	LastHeard time.Time // the old primary's last sign of life
+	Suspected time.Time // when the suspicion of the old primary began
+	Declared  time.Time // when the old primary was declared down
+	Asked     time.Time // when a planned change was requested
+	Sealed    time.Time // when the next primary had every record
+	Committed time.Time // when the registry showed the promotion
+	Accepted  time.Time // when the new primary was heard in its epoch
+	Serving   time.Time // when it reported that it serves
+	// FirstAnswer is when the new primary first answered a request through the monitor. Held is how many requests had
+	// waited there for it.
 	FirstAnswer time.Time
 	Held        int
 }
 
-// isCommitted reports whether the change has begun and is committed.
+// isCommitted reports whether the registry has accepted the promotion. f may be nil.
 func (f *Failover) isCommitted() bool { return f != nil && !f.Committed.IsZero() }
 
-// adopt notes a newer record of the map in the report of the change under way. Another
-// monitor may have decided the change; if that one fails before the end, the next leader can
-// still write the report to the history. The committed promotion may be an earlier one on the
-// same version, of another replica. If the epoch was skipped, the report is dropped.
-func (g *watchedMap) adopt(reg registry.Registry, old, rec protocol.MapConfig, now time.Time) {
-	f := g.failover
-	if f == nil {
-		return
-	}
-	if f.Epoch == 0 && rec.Epoch > old.Epoch {
-		f.Epoch, f.Cause = rec.Epoch, causeDown
-	}
-	switch {
-	case f.Epoch == 0 || !f.Committed.IsZero() || rec.Epoch < f.Epoch:
-	case rec.Epoch > f.Epoch:
-		g.failover = nil
-	default:
-		f.Committed, f.To = now, reg.NameOf(rec.Primary.UUID)
-	}
-}
-
-// answerWait is how long a report waits for the first answer before it goes to the
-// history. Without requests there is no answer.
-const answerWait = time.Second
-
-// Answered notes the first answer of a new primary to a request through this monitor,
-// and how many requests had waited for it.
-func (m *Monitor) Answered(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
-	g := m.watchedMap(id)
-	for _, f := range []*Failover{g.failover, g.unrecorded} {
-		if f.isCommitted() && f.Epoch == epoch && f.FirstAnswer.IsZero() {
-			f.FirstAnswer, f.Held = first, held
-		}
-	}
-	g.record(m, now)
-	m.tickDue = true
-}
-
-// record writes the report of a complete change to the history, after the first
-// answer or after answerWait.
-func (g *watchedMap) record(m *Monitor, now time.Time) {
-	f := g.unrecorded
-	if f == nil || f.FirstAnswer.IsZero() && now.Sub(f.Serving) < answerWait {
-		return
-	}
-	g.unrecorded = nil
-	if !f.FirstAnswer.IsZero() {
-		m.emit(Effect{Kind: EffectAnswered, Map: f.Map, Node: f.To, Report: *f})
-	}
-	m.emit(Effect{Kind: EffectPropose, Map: f.Map, Command: registry.Command{Note: &registry.HistoryEvent{
-		Kind: f.Kind, Map: f.Map, Epoch: f.Epoch, Version: g.unrecordedVersion, Node: f.To, Held: f.Held,
-		Detail: fmt.Sprintf("%s from %s to %s complete (%s)", f.Kind, f.From, f.To, f.why()), TimelineMS: f.Timeline(),
-	}}})
-}
-
-// Timeline returns the milliseconds to each step that was seen. They count from the old
-// primary's last sign of life, or for a switchover from its request.
+// Timeline returns the milliseconds to each step that was seen. They count from the old primary's last sign of life,
+// or for a switchover from its request.
 func (f Failover) Timeline() map[string]float64 {
 	type step struct {
 		name string
 		at   time.Time
 	}
-	from, steps := f.LastHeard, []step{{"suspected", f.Suspected}, {"declared", f.Declared}, {"asked", f.Asked}}
+	start := f.LastHeard
+	steps := []step{{"suspected", f.Suspected}, {"declared", f.Declared}, {"asked", f.Asked}}
 	if f.Kind == registry.KindSwitchover {
-		from, steps = f.Asked, []step{{"asked", f.Asked}, {"sealed", f.Sealed}}
+		start = f.Asked
+		steps = []step{{"asked", f.Asked}, {"sealed", f.Sealed}}
 	}
-	out := map[string]float64{}
-	for _, s := range append(steps, step{"committed", f.Committed}, step{"accepted", f.Accepted}, step{"serving", f.Serving}, step{"first_answer", f.FirstAnswer}) {
+	steps = append(steps,
+		step{"committed", f.Committed},
+		step{"accepted", f.Accepted},
+		step{"serving", f.Serving},
+		step{"first_answer", f.FirstAnswer},
+	)
+	timeline := map[string]float64{}
+	for _, s := range steps {
 		if !s.at.IsZero() {
-			out[s.name] = float64(s.at.Sub(from).Microseconds()) / 1000
+			timeline[s.name] = float64(s.at.Sub(start).Microseconds()) / 1000
 		}
 	}
-	return out
+	return timeline
 }
 
-// Summary tells a complete change from its beginning to its end, in one line.
+// Summary describes a complete change from its beginning to its end, in one line for the log.
 func (f Failover) Summary() string {
+	const timeOfDay = "15:04:05.000Z" // The log line has the date.
 	timeline := f.Timeline()
-	did, began := f.To+" took over from "+f.From, f.LastHeard
+	outcome := f.To + " took over from " + f.From
 	if f.To == f.From {
-		did = f.To + " is the primary again"
+		outcome = f.To + " is the primary again"
 	}
+	start := f.LastHeard
 	if f.Kind == registry.KindSwitchover {
-		began = f.Asked
+		start = f.Asked
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s in %d ms (%s): began at %s", did, registry.DurationMS(timeline), f.why(), began.UTC().Format(clock))
-	for _, step := range [][2]string{
+	fmt.Fprintf(&text, "%s in %d ms (%s): began at %s",
+		outcome, registry.DurationMS(timeline), f.describeCause(), start.UTC().Format(timeOfDay))
+	for _, step := range []struct{ name, text string }{
 		{"suspected", "suspected"},
 		{"declared", "declared failed"},
 		{"sealed", "all writes at " + f.To},
 		{"committed", f.To + " promoted"},
 		{"serving", "serving"},
 	} {
-		if ms, ok := timeline[step[0]]; ok {
-			fmt.Fprintf(&text, ", %s after %.0f ms", step[1], math.Round(ms))
+		if ms, ok := timeline[step.name]; ok {
+			fmt.Fprintf(&text, ", %s after %.0f ms", step.text, math.Round(ms))
 		}
 	}
 	return text.String()
 }
 
-// clock is the form of a time in a line of the log, which has the date.
-const clock = "15:04:05.000Z"
-
-// why returns the cause, the reason and the operator, for texts.
-func (f Failover) why() string {
+// describeCause returns the cause, followed by all that is known about it.
+func (f Failover) describeCause() string {
 	text := f.Cause
 	if f.Reason != "" {
 		text += ": " + f.Reason
@@ -338,8 +386,8 @@ func (f Failover) why() string {
 	if f.By != "" {
 		text += ", by " + f.By
 	}
-	if f.Sight != "" {
-		text += "; " + f.Sight
+	if f.CandidateView != "" {
+		text += "; " + f.CandidateView
 	}
 	return text
 }

@@ -5,25 +5,14 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// Rule is one row of the monitor's table. For each map, the first row whose condition
-// holds applies.
-type Rule struct {
-	Name string
-	// When and Do describe the condition and the action, for the log and for client
-	// -explain.
-	When, Do string
-
-	when func(*facts) bool
-	do   func(*decision) // nil: nothing
-}
-
-// The rules that replace a primary. Each is the cause of the change that it begins.
+// The names of the rules that replace a primary. Each is also the cause in the report of the change that it begins.
 const (
+	// The primary cannot serve: see failureCause.
 	causeDown      = "primary-down"
 	causeRestarted = "primary-restarted"
 	causeReplaced  = "primary-replaced"
 	causeCorrupt   = "primary-corrupt"
-	// The primary is up, and a standby relieves it: see relief.go.
+	// The primary is up, and a standby relieves it: see findRelief.
 	causeClosed = "primary-closed"
 	causeDisk   = "primary-disk"
 	causeBusy   = "primary-busy"
@@ -35,223 +24,397 @@ const (
 	causeBalance     = "primary-balance"
 )
 
-// The rules that change the members: see members.go.
+// The names of the other rules that the code refers to.
 const (
-	ruleWanted   = "members-wanted"
-	ruleReplaced = "member-replaced"
-	ruleStepsIn  = "spare-steps-in"
+	ruleLearning  = "learning"
+	ruleAwaited   = "outcome-awaited"
+	ruleSuspected = "primary-suspected"
+	ruleWanted    = "members-wanted"
+	ruleReplaced  = "member-replaced"
+	ruleStepsIn   = "spare-steps-in"
 )
 
 // whyPaused is the reason for no failover while an operator has paused them.
 const whyPaused = "failover is paused: resume it with client -resume"
 
-// ruleAwaited applies for a moment after every command, so it is not logged.
-const ruleAwaited = "outcome-awaited"
+// Rule is one row of the monitor's table. For each map, the first row whose condition holds applies.
+type Rule struct {
+	Name string
+	// When and Do describe the condition and the action, for the log, for client -explain and for ../DESIGN.md.
+	When, Do string
 
-// These rules apply to hundreds of maps at the same time, so they are logged for the default map only.
-// A suspected node has lines of its own.
-const (
-	ruleLearning  = "learning"
-	ruleSuspected = "primary-suspected"
-)
+	condition func(*facts) bool
+	action    func(*decision) // nil if the rule only keeps those below it from applying
+}
+
+// rules is the table that decisions use. It is built once.
+var rules = Rules()
 
 // Rules returns the monitor's rules in their order.
+//
+// Several things can be wrong with a map at once: its primary dies during a switchover, while a member is missing and
+// the registry is an old copy. With a handler for each event, each handler would have to know all these combinations.
+// Here events only update what the monitor knows. The table then chooses one action for each map from the present
+// facts, whichever event came last. The log names the row, so an operator can see why the monitor acts or waits.
+//
+// The order is part of the logic: a condition may assume that none above it holds. For example, no failover rule checks
+// that this monitor leads, that the registry is current, or that failover is not paused. The last row always holds.
+//
+// A condition only reads the facts. An action emits effects, and changes what the monitor remembers. It proposes at
+// most one change of the map. After that, "outcome-awaited" holds until the map has a new version or ProposalTimeout
+// has passed. If an action begins or ends a plan, or ends a failover, the table is applied again at once.
+//
+// Section 11 of ../DESIGN.md lists the rows. After a change, run UPDATE_RULES=1 go test ./pkg/protocol.
 func Rules() []Rule {
 	return []Rule{
+		// This row comes first, so that a monitor also drops its plan when it loses the leadership.
 		{
-			"switchover-aborted", "a planned change of the primary can no longer succeed", "give it up, log why, and apply the rules again",
-			func(s *facts) bool { return s.whyAbort() != "" }, (*decision).abort,
+			Name:      "switchover-aborted",
+			When:      "a planned change of the primary can no longer succeed",
+			Do:        "give it up, log why, and apply the rules again",
+			condition: func(f *facts) bool { return f.whyAbort() != "" },
+			action:    (*decision).abortPlan,
+		},
+
+		// The monitor cannot decide now.
+		{
+			Name:      "not-leader",
+			When:      "this monitor does not lead the registry",
+			Do:        "nothing: the leader decides",
+			condition: func(f *facts) bool { return !f.m.leader || f.m.reg.Cluster == "" },
+			action:    (*decision).dropFinishedReport,
 		},
 		{
-			"not-leader", "this monitor does not lead the registry", "nothing: the leader decides",
-			func(s *facts) bool { return !s.leader || s.reg.Cluster == "" }, (*decision).dropFinishedReport,
+			Name:      ruleLearning,
+			When:      "the monitor has just started, was suspended, or heard no node",
+			Do:        "wait one expiry: a silent node may still be up",
+			condition: func(f *facts) bool { return f.m.isLearning(f.now) },
 		},
 		{
-			ruleLearning, "the monitor has just started, was suspended, or heard no node", "wait one expiry: a silent node may still be up",
-			func(s *facts) bool { return s.Learning(s.now) }, nil,
+			Name: "registry-behind",
+			When: "a node reports a higher epoch or version than the registry's, " +
+				"or a stamp that the registry does not know",
+			Do:        "promote no replica until the registry is restored or adopted",
+			condition: func(f *facts) bool { return f.whyRegistryBehind() != "" },
+			action:    func(d *decision) { d.refuse(LogError, d.facts.whyRegistryBehind()) },
 		},
 		{
-			"registry-behind", "a node reports a higher epoch or version than the registry's, or a stamp that the registry does not know", "promote no replica until the registry is restored or adopted",
-			func(s *facts) bool { return s.whyBehind() != "" }, func(s *decision) { s.refuse(LogError, s.whyBehind()) },
+			Name:      ruleAwaited,
+			When:      "a command on this version was just proposed, or a node reports a newer version",
+			Do:        "wait for the outcome",
+			condition: (*facts).isOutcomeAwaited,
+		},
+
+		// The map has no primary yet: see members.go.
+		{
+			Name:      "birth-held",
+			When:      "the map never had a primary, and a refused node has taken part in an epoch",
+			Do:        "wait for client -adopt, or for client -create-map default",
+			condition: func(f *facts) bool { return f.whyBirthHeld() != "" },
+			action:    (*decision).holdBirth,
 		},
 		{
-			ruleAwaited, "a command on this version was just proposed, or a node reports a newer version", "wait for the outcome",
-			(*facts).outcomeAwaited, nil,
+			Name:      "birth-members",
+			When:      "the map has no members, and enough nodes were heard or the birth wait is over",
+			Do:        "make them members",
+			condition: func(f *facts) bool { return len(f.firstMembers()) > 0 },
+			action:    (*decision).setFirstMembers,
 		},
 		{
-			"birth-held", "the map never had a primary, and a refused node has taken part in an epoch", "wait for client -adopt, or for client -create-map default",
-			func(s *facts) bool { return s.whyBirthHeld() != "" }, (*decision).holdBirth,
+			Name:      "birth-waits",
+			When:      "the map has no members yet",
+			Do:        "wait for nodes",
+			condition: func(f *facts) bool { return len(f.config.Members) == 0 },
 		},
 		{
-			"birth-members", "the map has no members, and enough nodes were heard or the birth wait is over", "make them members",
-			func(s *facts) bool { return len(s.firstMembers()) > 0 }, (*decision).setFirstMembers,
+			Name:      "birth-primary",
+			When:      "the map has members and never had a primary",
+			Do:        "promote the first one by name",
+			condition: func(f *facts) bool { return f.config.Epoch == 0 },
+			action:    (*decision).promoteFirst,
+		},
+
+		// A change of the primary is under way: see switchover.go. Orders come before "paused", so they still work.
+		{
+			Name:      "failover-served",
+			When:      "the new primary of a failover serves",
+			Do:        "write the times of the failover to the history",
+			condition: func(f *facts) bool { return f.serving && f.watched.report.isCommitted() },
+			action:    (*decision).finishFailover,
 		},
 		{
-			"birth-waits", "the map has no members yet", "wait for nodes",
-			func(s *facts) bool { return len(s.rec.Members) == 0 }, nil,
+			Name:      "operator-failover",
+			When:      "an operator has ordered a failover",
+			Do:        "promote the chosen replica, without the old primary's help",
+			condition: func(f *facts) bool { return f.isPlanBetween(registry.KindFailover, planBegun, planPromoting) },
+			action:    (*decision).promoteOrdered,
 		},
 		{
-			"birth-primary", "the map has members and never had a primary", "promote the first one by name",
-			func(s *facts) bool { return s.rec.Epoch == 0 }, (*decision).promoteFirst,
+			Name:      "operator-override",
+			When:      "an operator has ordered an override, to a replica that is not in sync",
+			Do:        "promote it, alone in the in-sync set",
+			condition: func(f *facts) bool { return f.isPlanBetween(registry.KindOverride, planBegun, planPromoting) },
+			action:    (*decision).promoteOverride,
 		},
 		{
-			"failover-served", "the new primary of a failover serves", "write the times of the failover to the history",
-			func(s *facts) bool { return s.serves && s.g.failover.isCommitted() }, (*decision).completeFailover,
+			Name:      "switchover-seal",
+			When:      "a switchover begins",
+			Do:        "ask the primary to seal",
+			condition: func(f *facts) bool { return f.isPlanBetween(registry.KindSwitchover, planBegun, planBegun) },
+			action:    (*decision).requestSeal,
 		},
 		{
-			"operator-failover", "an operator has ordered a failover", "promote the chosen replica, without the old primary's help",
-			func(s *facts) bool { return s.inPhase(registry.KindFailover, planBegun, planPromoting) }, (*decision).promoteOrdered,
+			Name:      "switchover-promote",
+			When:      "the primary is sealed, and its successor has every record",
+			Do:        "promote the successor",
+			condition: func(f *facts) bool { return f.isPlanBetween(registry.KindSwitchover, planSealed, planPromoting) },
+			action:    (*decision).promoteSealed,
 		},
 		{
-			"operator-override", "an operator has ordered an override, to a replica that is not in sync", "promote it, alone in the in-sync set",
-			func(s *facts) bool { return s.inPhase(registry.KindOverride, planBegun, planPromoting) }, (*decision).promoteOverride,
+			Name:      "switchover-waits",
+			When:      "a planned change of the primary is under way",
+			Do:        "wait for the seal, or until the new primary serves",
+			condition: func(f *facts) bool { return f.watched.plan != nil },
+		},
+
+		// The primary must be replaced without its help: see facts.go and promote.go.
+		{
+			Name:      "paused",
+			When:      "the primary cannot serve, and an operator has paused failover",
+			Do:        "wait for client -resume",
+			condition: func(f *facts) bool { return f.cause != "" && f.m.reg.Settings.Paused },
+			action:    func(d *decision) { d.refuse(LogWarn, whyPaused) },
 		},
 		{
-			"switchover-seal", "a switchover begins", "ask the primary to seal",
-			func(s *facts) bool { return s.inPhase(registry.KindSwitchover, planBegun, planBegun) }, (*decision).askSeal,
+			Name:      "leader-deaf",
+			When:      "this monitor does not hear the primary, and another monitor does",
+			Do:        "transfer the leadership to that monitor, at most once per 10 s",
+			condition: func(f *facts) bool { return f.betterLeader() != "" },
+			action:    (*decision).transferLead,
+		},
+		failoverRule(causeDown,
+			"the primary is down and a candidate is ready",
+			"promote it"),
+		failoverRule(causeRestarted,
+			"the primary's process has restarted",
+			"promote a standby that is in sync, or else the same node in the next epoch"),
+		failoverRule(causeReplaced,
+			"the primary's node returned with an empty data directory",
+			"promote a standby that is in sync"),
+		failoverRule(causeCorrupt,
+			"the primary's journal is damaged",
+			"promote a standby that is in sync"),
+		failoverRule(causeClosed,
+			"the primary answers no new connections, neither the monitor's nor another node's, and a standby does",
+			"promote the standby, at most once in ten minutes"),
+		failoverRule(causeDisk,
+			"the primary's disk has not completed a write for 2 s, and a standby's disk is much faster",
+			"promote the standby"),
+		failoverRule(causeBusy,
+			"the primary has been busy with one batch for 2 s, and a standby is much faster",
+			"promote the standby"),
+		failoverRule(causeFull,
+			"the primary's disk is full, and a standby has room",
+			"promote the standby, at most once in ten minutes"),
+		{
+			Name:      "failover-refused",
+			When:      "the primary cannot serve, and no replica in sync can be promoted",
+			Do:        "wait for one of them, and log which",
+			condition: func(f *facts) bool { return f.cause != "" },
+			action:    (*decision).refuseFailover,
+		},
+
+		// From here on the primary is up, and f.primary is not nil. A node must hand its role over.
+		{
+			Name:      "standby-stopping",
+			When:      "a standby that is in sync is stopping",
+			Do:        "mark it as leaving, so that the primary removes it from the set",
+			condition: func(f *facts) bool { return f.stoppingStandby() != nil },
+			action:    (*decision).markStopping,
+		},
+		switchoverRule(causeStopping,
+			"the primary is stopping, and a standby can take over",
+			"begin a switchover to it"),
+		switchoverRule(causeMaintenance,
+			"the primary is in maintenance, and a standby can take over",
+			"begin a switchover to it"),
+		switchoverRule(causeLeaving,
+			"the primary is not a member any more, and a standby can take over",
+			"begin a switchover to it"),
+
+		// The members change: see members.go.
+		membersRule(ruleWanted,
+			"the map has fewer members than wanted copies, and there is a spare",
+			"make it a member"),
+		membersRule(ruleReplaced,
+			"a member's node was removed or is missing, or there are more members than wanted copies",
+			"take the member out, and put a spare in its place if one is needed"),
+		membersRule(ruleStepsIn,
+			"such a member's copy is still needed, and there is a spare",
+			"make the spare an additional member, and wait until it is in sync"),
+
+		// Something is wrong, and the monitor can only wait.
+		{
+			Name:      ruleSuspected,
+			When:      "the primary is suspected, and not declared down yet",
+			Do:        "wait for the probes",
+			condition: func(f *facts) bool { return f.primary.suspicion != nil },
 		},
 		{
-			"switchover-promote", "the primary is sealed, and its successor has every record", "promote the successor",
-			func(s *facts) bool { return s.inPhase(registry.KindSwitchover, planSealed, planPromoting) }, (*decision).promoteSealed,
+			Name:      "switchover-wanted",
+			When:      "the primary must be replaced, and no standby can take over",
+			Do:        "log what the switchover waits for",
+			condition: func(f *facts) bool { return f.whySwitchoverWaits() != "" },
+			action:    (*decision).logSwitchoverWaits,
 		},
 		{
-			"switchover-waits", "a planned change of the primary is under way", "wait for the seal, or until the new primary serves",
-			func(s *facts) bool { return s.g.plan != nil }, nil,
+			Name:      "primary-unreached",
+			When:      "the primary answers no new connections, and no standby can take over now",
+			Do:        "log how it is to be reached, and wait for a standby",
+			condition: func(f *facts) bool { return f.primary.whyClosed() != "" },
+			action:    (*decision).logPrimaryClosed,
+		},
+
+		// All is well.
+		{
+			Name:      causeBalance,
+			When:      "the primary's node leads at least two maps more than a standby's, and all maps were unchanged for 10 s",
+			Do:        "begin a switchover to the standby",
+			condition: func(f *facts) bool { return f.balanceTarget() != nil },
+			action:    (*decision).balancePrimary,
 		},
 		{
-			"paused", "the primary cannot serve, and an operator has paused failover", "wait for client -resume",
-			func(s *facts) bool { return s.cause != "" && s.reg.Settings.Paused }, func(s *decision) { s.refuse(LogWarn, whyPaused) },
+			Name:      "copy-balance",
+			When:      "a standby's node holds at least two copies more than a spare, and all maps were unchanged for 10 s",
+			Do:        "make the spare a member in its place",
+			condition: func(f *facts) bool { return f.mayBalance() && f.placement().balanceTarget() != nil },
+			action:    (*decision).balanceCopy,
 		},
 		{
-			"leader-deaf", "this monitor does not hear the primary, and another monitor does", "transfer the leadership to that monitor, at most once per 10 s",
-			func(s *facts) bool { return s.betterLeader() != "" }, (*decision).handOverLead,
-		},
-		failoverRule(causeDown, "the primary is down and a candidate is ready", "promote it"),
-		failoverRule(causeRestarted, "the primary's process has restarted", "promote a standby that is in sync, or else the same node in the next epoch"),
-		failoverRule(causeReplaced, "the primary's node returned with an empty data directory", "promote a standby that is in sync"),
-		failoverRule(causeCorrupt, "the primary's journal is damaged", "promote a standby that is in sync"),
-		failoverRule(causeClosed, "the primary answers no new connections, neither the monitor's nor another node's, and a standby does", "promote the standby, at most once in ten minutes"),
-		failoverRule(causeDisk, "the primary's disk has not completed a write for 2 s, and a standby's disk is much faster", "promote the standby"),
-		failoverRule(causeBusy, "the primary has been busy with one batch for 2 s, and a standby is much faster", "promote the standby"),
-		failoverRule(causeFull, "the primary's disk is full, and a standby has room", "promote the standby, at most once in ten minutes"),
-		{
-			"failover-refused", "the primary cannot serve, and no replica in sync can be promoted", "wait for one of them, and log which",
-			func(s *facts) bool { return s.cause != "" }, func(s *decision) { s.refuse(s.primary.alarm(LogError), s.whyNone) },
-		},
-		{
-			"standby-stopping", "a standby that is in sync is stopping", "mark it as leaving, so that the primary removes it from the set",
-			func(s *facts) bool { return s.stoppingStandby() != nil }, (*decision).markStopping,
-		},
-		switchoverRule(causeStopping, "the primary is stopping, and a standby can take over", "begin a switchover to it"),
-		switchoverRule(causeMaintenance, "the primary is in maintenance, and a standby can take over", "begin a switchover to it"),
-		switchoverRule(causeLeaving, "the primary is not a member any more, and a standby can take over", "begin a switchover to it"),
-		membersRule(ruleWanted, "the map has fewer members than wanted copies, and there is a spare", "make it a member"),
-		membersRule(ruleReplaced, "a member's node was removed or is missing, or there are more members than wanted copies", "take the member out, and put a spare in its place if one is needed"),
-		membersRule(ruleStepsIn, "such a member's copy is still needed, and there is a spare", "make the spare an additional member, and wait until it is in sync"),
-		{
-			ruleSuspected, "the primary is suspected, and not declared down yet", "wait for the probes",
-			func(s *facts) bool { return s.primary.suspicion != nil }, nil,
-		},
-		{
-			"switchover-wanted", "the primary must be replaced, and no standby can take over", "log what the switchover waits for",
-			func(s *facts) bool { return s.whySwitchoverWaits() != "" },
-			func(s *decision) {
-				s.logWait(s.primary.alarm(LogWarn), s.whySwitchoverWaits(), "switchover waits", s.whySwitchoverWaits())
-			},
-		},
-		{
-			"primary-unreached", "the primary answers no new connections, and no standby can take over now", "log how it is to be reached, and wait for a standby",
-			func(s *facts) bool { return s.primary.whyClosed() != "" },
-			func(s *decision) {
-				s.logWait(LogError, "closed "+s.primary.name, "primary not reached", s.primary.whyClosed())
-			},
-		},
-		{
-			causeBalance, "the primary's node leads at least two maps more than a standby's, and all maps were unchanged for 10 s", "begin a switchover to the standby",
-			func(s *facts) bool { return s.lighterPrimary() != nil }, (*decision).balancePrimary,
-		},
-		{
-			"copy-balance", "a standby's node holds at least two copies more than a spare, and all maps were unchanged for 10 s", "make the spare a member in its place",
-			func(s *facts) bool { return s.isQuiet() && s.members().lighter() != nil }, (*decision).balanceCopy,
-		},
-		{
-			"steady", "the primary is heard", "nothing",
-			func(*facts) bool { return true }, func(s *decision) { s.g.refusal = "" },
+			Name:      "steady",
+			When:      "the primary is heard",
+			Do:        "nothing",
+			condition: func(*facts) bool { return true },
+			action:    func(d *decision) { d.facts.watched.refusal = "" },
 		},
 	}
 }
 
 // failoverRule returns a rule that replaces the primary without its help.
 func failoverRule(cause, when, do string) Rule {
-	return Rule{cause, when, do, func(s *facts) bool { return s.cause == cause && s.candidate != nil }, (*decision).failOver}
+	condition := func(f *facts) bool { return f.cause == cause && f.candidate != nil }
+	return Rule{cause, when, do, condition, (*decision).failOver}
 }
 
 // switchoverRule returns a rule that replaces the primary with its help.
 func switchoverRule(cause, when, do string) Rule {
-	return Rule{cause, when, do, func(s *facts) bool {
-		p, to, _ := s.neededSwitchover()
-		return p.cause == cause && to != nil && !s.isPausing(cause)
-	}, (*decision).switchOver}
+	condition := func(f *facts) bool {
+		p, to, _ := f.neededSwitchover()
+		return p.cause == cause && to != nil && !f.isBackingOff(cause)
+	}
+	return Rule{cause, when, do, condition, (*decision).switchOver}
 }
 
 // membersRule returns a rule that changes the members.
 func membersRule(name, when, do string) Rule {
-	return Rule{name, when, do, func(s *facts) bool { rule, _ := s.neededMembers(); return rule == name }, (*decision).changeMembers}
+	condition := func(f *facts) bool {
+		rule, _ := f.neededMemberChange()
+		return rule == name
+	}
+	return Rule{name, when, do, condition, (*decision).changeMembers}
 }
 
-var rules = Rules()
-
-// decision carries a rule out. The conditions of the rules get the facts without it, so they
-// can change nothing.
+// decision is one application of the table to one map. Its methods are the actions of the rules. Unlike those of
+// [facts], they emit effects, and change the monitor and the watched map.
 type decision struct {
-	*facts
-	m          *Monitor
-	judgeAgain bool // the monitor's own state has changed: apply the rules again
+	m     *Monitor
+	facts *facts
+	again bool // the action has made another rule fit, so the table must be applied again
 }
 
-// observe remembers what the facts show for the first time.
-func (s *decision) observe() {
-	s.g.since = s.since
-	if f := s.g.failover; f.isCommitted() && f.Accepted.IsZero() && s.sameBoot && s.atPrimary.Epoch >= s.rec.Epoch {
-		f.Accepted = s.now
+// rememberTimes stores when the facts first showed something. Computing them cannot do that, because it changes
+// nothing.
+func (d *decision) rememberTimes() {
+	f := d.facts
+	f.watched.notServingSince, f.watched.behindSince = f.notServingSince, f.behindSince
+	accepted := f.sameBoot && f.primaryReport.Epoch >= f.config.Epoch
+	if report := f.watched.report; report.isCommitted() && report.Accepted.IsZero() && accepted {
+		report.Accepted = f.now
 	}
 }
 
-// apply carries out the first rule whose condition holds.
-func (s *decision) apply() {
+// applyFirstRule carries out the first rule whose condition holds.
+func (d *decision) applyFirstRule() {
 	for i := range rules {
-		if r := &rules[i]; r.when(s.facts) {
-			s.note(r)
-			if r.do != nil {
-				r.do(s)
+		if rule := &rules[i]; rule.condition(d.facts) {
+			d.noteRule(rule)
+			if rule.action != nil {
+				rule.action(d)
 			}
 			return
 		}
 	}
 }
 
-// note remembers which rule applies, and logs it if it differs from the last logged one.
-func (s *decision) note(r *Rule) {
-	if s.g.rule.Name == r.Name || r.Name == ruleAwaited {
+// noteRule remembers which rule applies, and logs it if it differs from the last logged one.
+func (d *decision) noteRule(rule *Rule) {
+	watched := d.facts.watched
+	// ruleAwaited applies for a moment after every command, so it is not shown.
+	if watched.rule.Name == rule.Name || rule.Name == ruleAwaited {
 		return
 	}
-	s.g.rule = *r
-	if s.g.ruleLogged == r.Name || (r.Name == ruleLearning || r.Name == ruleSuspected) && s.id != protocol.DefaultMap {
+	watched.rule = *rule
+	// These two apply to hundreds of maps at the same time, so they are logged for the default map only. A suspected
+	// node has log lines of its own.
+	appliesToMany := rule.Name == ruleLearning || rule.Name == ruleSuspected
+	if watched.loggedRule == rule.Name || (appliesToMany && d.facts.id != protocol.DefaultMap) {
 		return
 	}
-	s.g.ruleLogged = r.Name
-	s.m.emit(Effect{Kind: EffectLog, Map: s.id, Text: "rule applies", Detail: r.Name + ": " + r.When})
+	watched.loggedRule = rule.Name
+	d.log(LogInfo, "", "rule applies", rule.Name+": "+rule.When)
 }
 
-func (s *decision) propose(c registry.Command) {
-	s.g.proposed, s.g.proposedOn = s.now, s.rec.Version
-	s.m.emit(Effect{Kind: EffectPropose, Map: s.id, Command: c})
+// propose proposes a command about the map, and makes the rules wait for its outcome.
+func (d *decision) propose(command registry.Command) {
+	f := d.facts
+	f.watched.proposedAt, f.watched.proposedOn = f.now, f.config.Version
+	d.m.emit(Effect{Kind: EffectPropose, Map: f.id, Command: command})
 }
 
-// refuse stores why no replica is promoted, and logs it if it has changed.
-func (s *decision) refuse(level LogLevel, why string) {
-	if s.g.refusal != why {
-		s.m.emit(Effect{Kind: EffectLog, Level: level, Map: s.id, Text: "failover refused", Detail: why})
+// refuse stores why no replica is promoted, and logs the reason if it has changed.
+func (d *decision) refuse(level LogLevel, why string) {
+	watched := d.facts.watched
+	if watched.refusal != why {
+		d.log(level, "", "failover refused", why)
 	}
-	s.g.refusal = why
+	watched.refusal = why
+}
+
+func (d *decision) refuseFailover() {
+	d.refuse(d.facts.primary.absenceLevel(LogError), d.facts.whyNoCandidate)
+}
+
+func (d *decision) logSwitchoverWaits() {
+	why := d.facts.whySwitchoverWaits()
+	d.logWait(d.facts.primary.absenceLevel(LogWarn), why, "switchover waits", why)
+}
+
+func (d *decision) logPrimaryClosed() {
+	primary := d.facts.primary
+	d.logWait(LogError, "closed "+primary.name, "primary not reached", primary.whyClosed())
+}
+
+// logWait logs why a primary stays although it should be replaced. It logs nothing if key is the same as last time.
+func (d *decision) logWait(level LogLevel, key, text, why string) {
+	watched := d.facts.watched
+	watched.refusal = ""
+	if watched.loggedWait != key {
+		watched.loggedWait = key
+		d.log(level, d.facts.primary.name, text, why)
+	}
+}
+
+// log logs a line about the map.
+func (d *decision) log(level LogLevel, node, text, detail string) {
+	d.m.emit(Effect{Kind: EffectLog, Level: level, Map: d.facts.id, Node: node, Text: text, Detail: detail})
 }

@@ -9,333 +9,374 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// suspicion is the state between the first sign of a failure and the judgement that the
-// node is down. The monitor probes the node meanwhile.
+const (
+	// probeTimeout is how long to wait for the answer to a probe.
+	probeTimeout = 100 * time.Millisecond
+	// followerProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
+	// take four round trips.
+	followerProbeTimeout = 2 * time.Second
+	// downPollInterval is the time between two probes of a node that is down.
+	downPollInterval = time.Second
+	// cutOffTimeout is how long a node may answer probes without sending heartbeats, before it counts as unable to
+	// reach this monitor.
+	cutOffTimeout = 2 * time.Second
+	// leadTransferTimeout is how long a transfer of the leadership may take. After it, this monitor decides itself.
+	leadTransferTimeout = 500 * time.Millisecond
+)
+
+// suspicion is the state of a node between the first sign of a failure and the moment when it is declared down.
+//
+//	      no report for an expiry,                all probes
+//	      or the connection closes                have failed
+//	up ------------------------------> suspected -------------> down
+//
+// Any report of the registered boot, in a heartbeat or in the answer to a probe, makes the node up again.
+//
+// Neither sign is enough by itself. Heartbeats use one connection, which can stall or be reset while the node is well.
+// A longer expiry would make that rarer, but every real failover would take as much longer. So the monitor probes the
+// node on new connections, Settings.Retries times. It does not wait for one probe to end before it sends the next, so
+// their timeouts overlap. After a closed or refused connection the process has probably died, and the probes follow
+// each other within milliseconds.
+//
+// Only an answer of the registered boot counts, because another process may have taken the address. And it counts only
+// if the probe was sent after the connection closed. A process can answer, die, and have its answer arrive last. That
+// is why probes are numbered.
+//
+// A wrong result costs a needless failover, but no write: the next epoch stops the old primary, even if that is still
+// running. See ../DESIGN.md, sections 1 and 6. For the case that the monitor itself could not hear, see startLearning
+// and betterLeader.
 type suspicion struct {
-	since    time.Time
-	interval time.Duration
-	next     time.Time
-	sent     int
-	failed   int
-	probes   []uint64
-	closed   bool // the connection was refused or closed
+	since      time.Time
+	connClosed bool          // a connection to the node was refused or closed
+	interval   time.Duration // between two probes
+	nextProbe  time.Time
+	probes     []uint64 // the numbers of the probes that belong to this suspicion
+	sent       int      // how many were sent, without those that got a stale answer
+	failed     int
 }
 
-// ConnClosed handles the end of a node's heartbeat connection. The node is suspected at
-// once, but only failed probes declare it down.
+// speedUp shortens the pauses between probes after a connection was refused or closed.
+func (s *suspicion) speedUp(interval time.Duration, now time.Time) {
+	s.interval = min(s.interval, interval)
+	s.connClosed = true
+	if next := now.Add(s.interval); next.Before(s.nextProbe) {
+		s.nextProbe = next
+	}
+}
+
+// ConnClosed handles the end of a node's heartbeat connection. The node is suspected at once, but only failed probes
+// declare it down.
 func (m *Monitor) ConnClosed(name string, boot protocol.Boot, now time.Time) {
 	w := m.nodes[name]
 	if w == nil || w.entry.Boot != boot {
 		return
 	}
-	w.closedAt = m.probes
-	if w.heard.IsZero() || w.down {
+	w.closedAtProbe = m.lastProbe
+	if w.heardAt.IsZero() || w.down {
 		return
 	}
 	if w.suspicion == nil {
-		w.suspicion = &suspicion{since: now, interval: m.cfg.FastInterval, next: now, closed: true}
+		w.suspicion = &suspicion{since: now, interval: m.cfg.FastProbeInterval, nextProbe: now, connClosed: true}
 	} else {
-		w.suspicion.speedUp(m.cfg.FastInterval, now)
+		w.suspicion.speedUp(m.cfg.FastProbeInterval, now)
 	}
 	w.tick(now)
 	m.tickDue = true
 }
 
-// tick begins a suspicion after an expiry, sends the probes that are due, and
-// declares the node down when enough have failed.
-func (w *watchedNode) tick(now time.Time) {
-	if w.entry.Name == "" || w.m.reg.Cluster == "" {
-		return
-	}
-	s := w.m.reg.Settings
-	if w.suspicion == nil {
-		if w.down || now.Sub(later(w.heard, w.m.learningSince)) <= w.expiry() {
-			w.ask(now)
-			return
-		}
-		w.suspicion = &suspicion{since: now, interval: time.Duration(s.RetryInterval), next: now}
-	}
-	suspicion := w.suspicion
-	if suspicion.sent < s.Retries && !now.Before(suspicion.next) {
-		w.retry(now)
-	}
-	if suspicion.failed >= s.Retries {
-		w.down, w.downAt, w.suspectedAt, w.suspicion = true, now, suspicion.since, nil
-		w.noteDown(suspicion, now)
-	}
-}
-
-func (w *watchedNode) retry(now time.Time) {
-	suspicion := w.suspicion
-	text := "heartbeat expired, retrying"
-	if suspicion.closed {
-		text = "heartbeat connection lost, retrying"
-	}
-	suspicion.sent++
-	suspicion.next = now.Add(suspicion.interval)
-	w.m.emit(Effect{
-		Kind: EffectLog, Level: w.alarm(LogWarn), Node: w.name, Text: text,
-		Detail: w.silence(now), Retry: suspicion.sent, Retries: w.m.reg.Settings.Retries,
-	})
-	suspicion.probes = append(suspicion.probes, w.probe(w.entry.Address))
-	if suspicion.sent == 1 {
-		w.probeCandidates()
-		w.heardByPeer = peerSight{}
-	}
-	w.askPeers()
-}
-
-// alarm returns the level for a line about the absence of the node. That is normal while a cluster starts,
-// and after the node has announced its stop.
-func (w *watchedNode) alarm(level LogLevel) LogLevel {
-	if w == nil || !w.heard.IsZero() && !w.report.Stopping {
-		return level
-	}
-	return LogInfo
-}
-
-func (w *watchedNode) silence(now time.Time) string {
-	if w.heard.IsZero() {
-		return "not heard since this monitor started"
-	}
-	return "last heard " + now.Sub(w.heard).Round(time.Millisecond).String() + " ago"
-}
-
-// probeCandidates probes the other replicas in sync while a primary is only suspected.
-// If it is then declared down, it is known which of them are up. One probe of a node is enough
-// for all of its maps.
-func (w *watchedNode) probeCandidates() {
-	candidates := map[protocol.UUID]bool{}
-	for _, rec := range w.m.reg.Maps {
-		if rec.Primary.UUID == w.entry.UUID {
-			for _, u := range rec.InSync {
-				candidates[u] = true
-			}
-		}
-	}
-	for _, c := range w.m.registered {
-		if c != w && candidates[c.entry.UUID] {
-			c.probe(c.entry.Address)
-		}
-	}
-}
-
-// noteDown logs that a node is down. If it was a primary, this begins the report of the
-// failover.
-func (w *watchedNode) noteDown(s *suspicion, now time.Time) {
-	w.m.upkeep.storeDue = true
-	primary := false
-	for id, rec := range w.m.reg.Maps {
-		if rec.Primary.UUID == w.entry.UUID && rec.Epoch > 0 {
-			primary = true
-			if g := w.m.watchedMap(id); g.plan == nil { // a plan has its own report
-				g.failover = &Failover{
-					Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
-					LastHeard: later(w.heard, w.m.learningSince), Suspected: s.since, Declared: now,
-				}
-			}
-		}
-	}
-	if !primary {
-		w.m.log(w.alarm(LogWarn), w.name, "node down", w.silence(now))
-	}
-}
-
-// Ask returns the number for a probe that the caller sends on its own account.
-func (m *Monitor) Ask() uint64 {
-	m.probes++
-	return m.probes
-}
-
-func (w *watchedNode) probe(address string) uint64 {
-	number := w.m.Ask()
-	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Within: w.probeDeadline()})
-	return number
-}
-
-// ProbeOutcome is the outcome of a probe.
+// ProbeOutcome says how a probe has ended.
 type ProbeOutcome uint8
 
 // The outcomes of a probe.
 const (
-	ProbeAnswered ProbeOutcome = iota // the report says by which boot
+	ProbeAnswered ProbeOutcome = iota // a process has answered; its report says which boot it is
 	ProbeRefused                      // no process listens at the address
-	ProbeSilent                       // no answer within the deadline
+	ProbeSilent                       // there was no answer in time
 )
 
-// ProbeDone handles the outcome of a probe. answered is the report, if there was an
-// answer.
-func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, answered protocol.NodeReport, now time.Time) {
+// ProbeDone handles the outcome of an [EffectProbe]. answer is used only if the outcome is [ProbeAnswered].
+func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, answer protocol.NodeReport, now time.Time) {
 	w := m.nodes[name]
 	if w == nil {
 		return
 	}
 	m.tickDue = true
 	if c := w.claim; c != nil && c.probe == number {
-		w.claimAnswered(outcome, answered, now)
+		w.claimProbeDone(outcome, answer, now)
 		return
 	}
 	if outcome == ProbeAnswered {
-		// Only an answer of the registered boot ends the suspicion. An answer of
-		// another boot is a claim.
-		if err := m.HeardAnswer(answered, number, now); err != nil {
+		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
+		// failed probe below.
+		if err := m.HeardAnswer(answer, number, now); err != nil {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
 	if s := w.suspicion; s != nil && slices.Contains(s.probes, number) {
 		switch {
-		case outcome == ProbeAnswered && w.isOutdated(answered, number):
-			s.sent-- // it proves nothing: send another
+		case outcome == ProbeAnswered && w.isStaleAnswer(answer, number):
+			s.sent-- // It proves nothing, so another probe takes its place.
 		case outcome == ProbeRefused:
-			s.speedUp(m.cfg.FastInterval, now)
+			s.speedUp(m.cfg.FastProbeInterval, now)
 			s.failed++
 		default:
 			s.failed++
 		}
 		w.tick(now)
-		m.judge(now)
+		m.decide(now)
 	}
 }
 
-// speedUp shortens the pauses between probes after a connection was refused or closed:
-// then the process has probably died.
-func (s *suspicion) speedUp(interval time.Duration, now time.Time) {
-	s.interval = min(s.interval, interval)
-	s.closed = true
-	if next := now.Add(s.interval); next.Before(s.next) {
-		s.next = next
+// Ask returns the next number for a probe. The caller takes one before it sends a request of its own to a node, and
+// passes it to [Monitor.HeardAnswer] with the answer.
+func (m *Monitor) Ask() uint64 {
+	m.lastProbe++
+	return m.lastProbe
+}
+
+// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries, on a
+// connection that is still open. Answers to probes do not count.
+//
+// The caller sends the configurations of all maps to a node that sends no heartbeats. So one expiry would be too
+// short: these messages would make the heartbeats of an overloaded node later still.
+func (m *Monitor) GetsHeartbeats(name string, now time.Time) bool {
+	w := m.nodes[name]
+	return w != nil && w.closedAtProbe == 0 && now.Sub(w.lastHeartbeat) <= 3*w.expiry()
+}
+
+// tick begins a suspicion after an expiry, sends the probe that is due, and declares the node down when enough have
+// failed.
+func (w *watchedNode) tick(now time.Time) {
+	if !w.isRegistered() || w.m.reg.Cluster == "" {
+		return
+	}
+	settings := w.m.reg.Settings
+	if w.suspicion == nil {
+		if w.down || now.Sub(later(w.heardAt, w.m.learningSince)) <= w.expiry() {
+			w.poll(now)
+			return
+		}
+		w.suspicion = &suspicion{since: now, interval: time.Duration(settings.RetryInterval), nextProbe: now}
+	}
+	s := w.suspicion
+	if s.sent < settings.Retries && !now.Before(s.nextProbe) {
+		w.probeSuspect(now)
+	}
+	if s.failed >= settings.Retries {
+		w.declareDown(now)
 	}
 }
 
-const (
-	// askAbsent is how often a node that is down is probed.
-	askAbsent = time.Second
-	// cutOffAfter is how long a node may answer probes without sending heartbeats
-	// before it counts as unable to reach this monitor.
-	cutOffAfter = 2 * time.Second
-)
+// probeSuspect logs and sends the next probe of the suspicion.
+func (w *watchedNode) probeSuspect(now time.Time) {
+	s := w.suspicion
+	text := "heartbeat expired, retrying"
+	if s.connClosed {
+		text = "heartbeat connection lost, retrying"
+	}
+	s.sent++
+	s.nextProbe = now.Add(s.interval)
+	w.m.emit(Effect{
+		Kind: EffectLog, Level: w.absenceLevel(LogWarn), Node: w.name, Text: text,
+		Detail: w.describeSilence(now), Retry: s.sent, Retries: w.m.reg.Settings.Retries,
+	})
+	s.probes = append(s.probes, w.probe(w.entry.Address))
+	if s.sent == 1 {
+		w.probeCandidates()
+		w.heardByPeer = peerContact{}
+	}
+	w.askPeers()
+}
 
-// ask probes a node that sends no heartbeats. The node may not know this monitor's
-// address; the probe contains it. A node that cannot reach this monitor is probed as
-// often as it would send heartbeats, so that a failure is detected as fast.
-func (w *watchedNode) ask(now time.Time) {
-	if !now.Before(w.askNext()) {
-		w.probedAt = now
+// probeCandidates probes the in-sync standbys of the maps whose primary is on this node. If the node is then declared
+// down, the monitor already knows which of them are up. One probe of a standby's node is enough for all of its maps.
+func (w *watchedNode) probeCandidates() {
+	candidates := map[protocol.UUID]bool{}
+	for _, config := range w.m.reg.Maps {
+		if config.Primary.UUID == w.entry.UUID {
+			for _, u := range config.InSync {
+				candidates[u] = true
+			}
+		}
+	}
+	for _, other := range w.m.registered {
+		if other != w && candidates[other.entry.UUID] {
+			other.probe(other.entry.Address)
+		}
+	}
+}
+
+// probe has the caller send a probe to an address, and returns its number.
+func (w *watchedNode) probe(address string) uint64 {
+	number := w.m.Ask()
+	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Within: w.probeTimeout()})
+	return number
+}
+
+// declareDown ends the suspicion. For each map whose primary is on the node, it begins the report of a failover. The
+// failover itself is left to the rules, which also log it.
+func (w *watchedNode) declareDown(now time.Time) {
+	w.down, w.downAt, w.suspectedAt = true, now, w.suspicion.since
+	w.suspicion = nil
+	w.m.upkeep.storeWanted = true
+	isPrimary := false
+	for id, config := range w.m.reg.Maps {
+		if config.Primary.UUID != w.entry.UUID || config.Epoch == 0 {
+			continue
+		}
+		isPrimary = true
+		if watched := w.m.watchMap(id); watched.plan == nil { // A plan has a report already.
+			watched.report = &Failover{
+				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
+				LastHeard: later(w.heardAt, w.m.learningSince), Suspected: w.suspectedAt, Declared: now,
+			}
+		}
+	}
+	if !isPrimary {
+		w.m.log(w.absenceLevel(LogWarn), w.name, "node down", w.describeSilence(now))
+	}
+}
+
+// clearFailure makes the node count as up.
+func (w *watchedNode) clearFailure() {
+	w.suspicion, w.down, w.closedAtProbe = nil, false, 0
+}
+
+// isStaleAnswer reports whether the registered boot has answered a probe that was sent before its connection closed.
+// The process may have died since.
+func (w *watchedNode) isStaleAnswer(answer protocol.NodeReport, probe uint64) bool {
+	return w.matches(answer) && probe <= w.closedAtProbe
+}
+
+// expiry returns how long the node may be silent before it is suspected.
+func (w *watchedNode) expiry() time.Duration {
+	expiry := time.Duration(w.m.reg.Settings.HeartbeatExpiry)
+	if w.isFollower() {
+		return max(expiry, protocol.FollowerSilence)
+	}
+	return expiry
+}
+
+// probeTimeout returns how long to wait for the node's answer to a probe.
+func (w *watchedNode) probeTimeout() time.Duration {
+	if w.isFollower() || (w.claim != nil && w.claim.report.Follower) {
+		return followerProbeTimeout
+	}
+	return probeTimeout
+}
+
+// absenceLevel returns the level for a log line about the node's absence. It lowers level to LogInfo if the absence is
+// normal: the node was never heard, as while a cluster starts, or it has announced its stop. w may be nil.
+func (w *watchedNode) absenceLevel(level LogLevel) LogLevel {
+	if w != nil && (w.heardAt.IsZero() || w.report.Stopping) {
+		return LogInfo
+	}
+	return level
+}
+
+func (w *watchedNode) describeSilence(now time.Time) string {
+	if w.heardAt.IsZero() {
+		return "not heard since this monitor started"
+	}
+	return "last heard " + now.Sub(w.heardAt).Round(time.Millisecond).String() + " ago"
+}
+
+// poll probes a node that sends no heartbeats and is not suspected: it is down, or it only answers probes. The node
+// may not know this monitor's address, and can learn it in this way.
+func (w *watchedNode) poll(now time.Time) {
+	if !now.Before(w.nextPoll()) {
+		w.polledAt = now
 		w.probe(w.entry.Address)
 		w.askPeers()
 	}
 }
 
-// askNext returns when to probe a node if it sends no heartbeat before.
-func (w *watchedNode) askNext() time.Time {
+// nextPoll returns when to poll the node if it sends no heartbeat before. A node that is up is polled as often as it
+// would send heartbeats, so that its failure is detected as fast.
+func (w *watchedNode) nextPoll() time.Time {
 	if w.down {
-		return later(w.probedAt, w.downAt).Add(askAbsent)
+		return later(w.polledAt, w.downAt).Add(downPollInterval)
 	}
 	expired := later(w.lastHeartbeat, w.m.learningSince).Add(w.expiry() + 1)
-	return later(expired, later(w.probedAt, w.heard).Add(time.Duration(w.m.reg.Settings.HeartbeatInterval)))
+	return later(expired, later(w.polledAt, w.heardAt).Add(time.Duration(w.m.reg.Settings.HeartbeatInterval)))
 }
 
-// cutOffFrom returns when a node that only answers probes begins to count as unable to
-// reach this monitor.
-func (w *watchedNode) cutOffFrom() time.Time {
-	return later(w.lastHeartbeat, w.m.learningSince).Add(cutOffAfter)
+// cutOffAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
+func (w *watchedNode) cutOffAt() time.Time {
+	return later(w.lastHeartbeat, w.m.learningSince).Add(cutOffTimeout)
 }
 
-// yieldWithin is how long a transfer of the leadership may take. After it, this monitor
-// decides itself.
-const yieldWithin = 500 * time.Millisecond
-
-// peerSight says when another monitor last heard a node, by this monitor's clock.
-type peerSight struct {
-	peer  string
-	heard time.Time
+// peerContact says when another monitor last heard a node, by this monitor's clock.
+type peerContact struct {
+	peer    string
+	heardAt time.Time
 }
 
-// askPeers asks the other monitors whether they hear a suspected primary. The judgement
-// does not wait for the answers.
+// askPeers has the leader ask the other monitors whether they hear the node, if that is a primary. The suspicion does
+// not wait for the answers.
 func (w *watchedNode) askPeers() {
-	for _, rec := range w.m.reg.Maps {
-		if w.m.leader && rec.Epoch > 0 && rec.Primary.UUID == w.entry.UUID {
+	for _, config := range w.m.reg.Maps {
+		if w.m.leader && config.Epoch > 0 && config.Primary.UUID == w.entry.UUID {
 			w.m.emit(Effect{Kind: EffectAskPeers, Node: w.name})
 			return
 		}
 	}
 }
 
-// PeerHears handles the answer of another monitor to EffectAskPeers: how long ago it
-// heard the node.
+// PeerHears handles an answer to [EffectAskPeers]: how long ago the monitor peer heard the node.
 func (m *Monitor) PeerHears(peer, node string, ago time.Duration, now time.Time) {
 	w := m.nodes[node]
 	if w == nil {
 		return
 	}
-	if heard := now.Add(-ago); heard.After(w.heardByPeer.heard) {
-		w.heardByPeer = peerSight{peer, heard}
-		m.judge(now)
+	if heardAt := now.Add(-ago); heardAt.After(w.heardByPeer.heardAt) {
+		w.heardByPeer = peerContact{peer, heardAt}
+		m.decide(now)
 	}
 }
 
-// betterLeader returns the monitor that hears the primary if this one does not, and that
-// the leadership may be transferred to; "" if there is none.
-func (s *facts) betterLeader() string {
-	if since := s.now.Sub(s.handedOverAt); !s.handedOverAt.IsZero() && since >= yieldWithin && since < s.cfg.YieldAgain {
-		return ""
+// betterLeader returns the monitor that still hears the primary if this one does not, or "". The fault is then
+// probably this monitor's, and a transfer of the leadership spares the clients a failover. If a recent transfer has
+// left this monitor as the leader, it returns "", so that the failover is not held up again.
+func (f *facts) betterLeader() string {
+	if at := f.m.leadTransferAt; !at.IsZero() {
+		if ago := f.now.Sub(at); ago >= leadTransferTimeout && ago < f.m.cfg.LeadTransferInterval {
+			return ""
+		}
 	}
-	p := s.primary
-	var last time.Time
-	switch {
-	case s.cause == causeDown && !p.heard.IsZero():
-		last = p.heard
-	case s.cause == "" && p != nil && !s.now.Before(p.cutOffFrom()):
-		last = later(p.lastHeartbeat, s.learningSince)
+	var heardHere time.Time
+	switch p := f.primary; {
+	case f.cause == causeDown && !p.heardAt.IsZero():
+		heardHere = p.heardAt
+	case f.cause == "" && p != nil && !f.now.Before(p.cutOffAt()):
+		heardHere = later(p.lastHeartbeat, f.m.learningSince)
 	default:
 		return ""
 	}
-	if e := p.heardByPeer; e.peer != "" && s.isLater(e.heard, last) {
-		return e.peer
+	if contact := f.primary.heardByPeer; contact.peer != "" && f.isClearlyLater(contact.heardAt, heardHere) {
+		return contact.peer
 	}
 	return ""
 }
 
-// isLater reports whether another process has heard the primary later than this monitor.
-// Nodes send heartbeats to the monitors in turn, so a small difference proves nothing.
-func (s *facts) isLater(heard, last time.Time) bool {
-	return heard.Sub(last) > 2*time.Duration(s.reg.Settings.HeartbeatInterval)
+// isClearlyLater reports whether another process has heard the primary later than this monitor. Nodes send heartbeats
+// to the monitors in turn, so a small difference proves nothing.
+func (f *facts) isClearlyLater(heardThere, heardHere time.Time) bool {
+	return heardThere.Sub(heardHere) > 2*time.Duration(f.m.reg.Settings.HeartbeatInterval)
 }
 
-// candidateSaw describes whether the candidate still heard the old primary after this
-// monitor had lost it; "" if it did not report that. No decision depends on it: a
-// primary that no monitor hears cannot serve clients through them.
-func (s *facts) candidateSaw() string {
-	c := s.candidate
-	last, known := s.primaryHeard()
-	if !known || c == s.primary {
-		return ""
+// transferLead transfers the leadership to the monitor that hears the primary.
+func (d *decision) transferLead() {
+	f := d.facts
+	if !d.m.leadTransferAt.IsZero() && f.now.Sub(d.m.leadTransferAt) < leadTransferTimeout {
+		return // The transfer is under way.
 	}
-	ago, told := c.report.SeenMS[s.primary.name]
-	switch heard := c.heard.Add(-time.Duration(ago) * time.Millisecond); {
-	case !told:
-		return ""
-	case s.isLater(heard, last):
-		return fmt.Sprintf("%s still heard %s %s after this monitor did", c.name, s.primary.name, heard.Sub(last).Round(time.Millisecond))
-	}
-	return fmt.Sprintf("%s did not hear %s any more either", c.name, s.primary.name)
+	to := f.betterLeader()
+	d.m.leadTransferAt = f.now
+	name := f.primary.name
+	why := fmt.Sprintf("this monitor does not hear %s, and monitor %s does: "+
+		"that monitor leads from now on, and there is no failover", name, to)
+	d.log(LogWarn, name, "leadership handed over", why)
+	note := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: why}
+	d.m.emit(Effect{Kind: EffectYield, Map: f.id, Peer: to, Command: registry.Command{Note: note}})
 }
-
-// handOverLead transfers the leadership to the monitor that hears the primary.
-func (s *decision) handOverLead() {
-	if !s.handedOverAt.IsZero() && s.now.Sub(s.handedOverAt) < yieldWithin {
-		return // under way
-	}
-	to := s.betterLeader()
-	s.m.handedOverAt = s.now
-	why := fmt.Sprintf("this monitor does not hear %s, and monitor %s does: that monitor leads from now on, and there is no failover", s.primary.name, to)
-	s.m.emit(Effect{Kind: EffectLog, Level: LogWarn, Map: s.id, Node: s.primary.name, Text: "leadership handed over", Detail: why})
-	s.m.emit(Effect{
-		Kind: EffectYield, Map: s.id, Peer: to,
-		Command: registry.Command{Note: &registry.HistoryEvent{Kind: "leader-deaf", Map: s.id, Epoch: s.rec.Epoch, Node: s.primary.name, Detail: why}},
-	})
-}
-
-// ProbeDeadline is how long to wait for the answer to a probe.
-const ProbeDeadline = 100 * time.Millisecond

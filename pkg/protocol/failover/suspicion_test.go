@@ -11,9 +11,9 @@ import (
 )
 
 // gaps returns the times between a node's probes.
-func (d *desk) gaps(name string) (out []time.Duration) {
+func (f *fixture) gaps(name string) (out []time.Duration) {
 	var last time.Time
-	for _, p := range d.probed {
+	for _, p := range f.probed {
 		if p.node != name {
 			continue
 		}
@@ -26,107 +26,107 @@ func (d *desk) gaps(name string) (out []time.Duration) {
 }
 
 func TestSilentNodeIsExpiredRetriedThenDown(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	last := d.now
-	d.silent["A"] = true
-	d.passes(300 * ms)
-	require.False(t, d.doubts("A"), "300 ms are not more than 300 ms")
-	d.passes(10 * ms)
-	require.True(t, d.doubts("A"))
-	d.passes(100 * ms)
-	require.Equal(t, []time.Duration{50 * ms, 50 * ms}, d.gaps("A"))
-	require.False(t, d.down("A"), "the last probe has time until its deadline")
-	d.keep = true
-	d.passes(90 * ms)
-	require.False(t, d.down("A"))
-	d.passes(10 * ms)
-	require.True(t, d.down("A"))
-	require.Equal(t, 510*ms, d.now.Sub(last))
-	retries := d.told("heartbeat expired, retrying")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	last := f.now
+	f.silent["A"] = true
+	f.passes(300 * ms)
+	require.False(t, f.suspects("A"), "300 ms are not more than 300 ms")
+	f.passes(10 * ms)
+	require.True(t, f.suspects("A"))
+	f.passes(100 * ms)
+	require.Equal(t, []time.Duration{50 * ms, 50 * ms}, f.gaps("A"))
+	require.False(t, f.down("A"), "the last probe has time until its deadline")
+	f.keep = true
+	f.passes(90 * ms)
+	require.False(t, f.down("A"))
+	f.passes(10 * ms)
+	require.True(t, f.down("A"))
+	require.Equal(t, 510*ms, f.now.Sub(last))
+	retries := f.logged("heartbeat expired, retrying")
 	require.Len(t, retries, 3)
 	for i, e := range retries {
 		require.Equal(t, i+1, e.Retry)
 		require.Equal(t, 3, e.Retries)
 		require.Equal(t, "A", e.Node)
 	}
-	require.Len(t, d.told("primary down, failing over"), 1)
-	require.Equal(t, protocol.UUID("B"), d.promotion().Primary.UUID)
-	require.Equal(t, []protocol.UUID{"A"}, d.promotion().Down)
+	require.Len(t, f.logged("primary down, failing over"), 1)
+	require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
+	require.Equal(t, []protocol.UUID{"A"}, f.promotion().Down)
 }
 
 func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
-	for name, sign := range map[string]func(d *desk){
-		"a heartbeat": func(d *desk) { delete(d.silent, "A"); d.beats("A"); d.silent["A"] = true },
-		"the answer to the first probe, late": func(d *desk) {
-			e := d.probes[0]
-			d.probes, d.sent = d.probes[1:], d.sent[1:]
-			d.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *d.nodes["A"], d.now)
+	for name, sign := range map[string]func(f *fixture){
+		"a heartbeat": func(f *fixture) { delete(f.silent, "A"); f.beats("A"); f.silent["A"] = true },
+		"the answer to the first probe, late": func(f *fixture) {
+			e := f.probes[0]
+			f.probes, f.sent = f.probes[1:], f.sent[1:]
+			f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes["A"], f.now)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			d.silent["A"] = true
-			d.passes(420 * ms) // two probes have failed, and the last one is under way
-			sign(d)
-			require.False(t, d.doubts("A"))
-			d.passes(300 * ms)
-			require.False(t, d.doubts("A"), "the suspicion begins again")
-			require.Empty(t, d.promotions())
-			require.Len(t, d.told("node heard again, suspicion cleared"), 1)
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f.silent["A"] = true
+			f.passes(420 * ms) // two probes have failed, and the last one is under way
+			sign(f)
+			require.False(t, f.suspects("A"))
+			f.passes(300 * ms)
+			require.False(t, f.suspects("A"), "the suspicion begins again")
+			require.Empty(t, f.promotions())
+			require.Len(t, f.logged("node heard again, suspicion cleared"), 1)
 		})
 	}
 }
 
 func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.crashes("A")
-	require.Empty(t, d.gaps("A"))
-	require.True(t, d.doubts("A"), "at once")
-	require.Len(t, d.told("heartbeat connection lost, retrying"), 1)
-	d.passes(10 * ms)
-	require.False(t, d.down("A"))
-	d.passes(10 * ms)
-	require.True(t, d.down("A"))
-	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, d.gaps("A"), "at every tick of this test")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.crashes("A")
+	require.Empty(t, f.gaps("A"))
+	require.True(t, f.suspects("A"), "at once")
+	require.Len(t, f.logged("heartbeat connection lost, retrying"), 1)
+	f.passes(10 * ms)
+	require.False(t, f.down("A"))
+	f.passes(10 * ms)
+	require.True(t, f.down("A"))
+	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.gaps("A"), "at every tick of this test")
 
 	// The connection closed, but the node answers: it only reconnected.
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.m.ConnClosed("A", boot(1), d.now)
-	d.carryOut()
-	require.False(t, d.doubts("A"))
-	d.passes(time.Second)
-	require.Empty(t, d.promotions())
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.m.ConnClosed("A", boot(1), f.now)
+	f.carryOut()
+	require.False(t, f.suspects("A"))
+	f.passes(time.Second)
+	require.Empty(t, f.promotions())
 
 	// Silent at first, then refused: the pauses become short.
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"] = true
-	d.passes(320 * ms)
-	d.refusing["A"] = true
-	d.passes(60 * ms)
-	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, d.gaps("A"))
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"] = true
+	f.passes(320 * ms)
+	f.refusing["A"] = true
+	f.passes(60 * ms)
+	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, f.gaps("A"))
 }
 
 // A process may answer a probe, close its heartbeat connection and die. The answer
 // comes on another connection, and may arrive last.
 func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	pushed := d.m.Ask()
-	d.crashes("A")
-	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
-	require.True(t, d.doubts("A"))
-	d.passes(40 * ms)
-	require.True(t, d.down("A"), "as if it had not come")
-	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now))
-	require.True(t, d.down("A"))
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	pushed := f.m.Ask()
+	f.crashes("A")
+	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now))
+	require.True(t, f.suspects("A"))
+	f.passes(40 * ms)
+	require.True(t, f.down("A"), "as if it had not come")
+	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now))
+	require.True(t, f.down("A"))
 
 	// The process is running, and answers the next probe.
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"] = true
-	d.m.ConnClosed("A", boot(1), d.now)
-	d.carryOut()
-	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], d.m.Ask(), d.now))
-	require.False(t, d.doubts("A"))
-	require.NoError(t, d.m.HeardAnswer(*d.nodes["A"], pushed, d.now), "it is heard, and whatever it says counts again")
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"] = true
+	f.m.ConnClosed("A", boot(1), f.now)
+	f.carryOut()
+	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], f.m.Ask(), f.now))
+	require.False(t, f.suspects("A"))
+	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
 }
 
 // The answer to a probe from before the close proves nothing, so another probe is sent.
@@ -135,231 +135,231 @@ func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			reg := registrytest.Born(t, "A", "B").Reg
 			reg.Settings.Retries = 1
-			d := at(t, reg)
-			d.silent["A"] = true
-			d.passes(310 * ms)
-			require.True(t, d.doubts("A"))
-			e := d.probes[0]
-			d.probes, d.sent = nil, nil
-			d.silent["A"] = false
-			d.crashes("A")
-			d.refusing["A"] = !alive
-			d.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *d.nodes["A"], d.now)
-			d.carryOut()
-			d.passes(20 * ms)
-			require.Equal(t, !alive, d.down("A"))
-			require.False(t, d.doubts("A"))
+			f := at(t, reg)
+			f.silent["A"] = true
+			f.passes(310 * ms)
+			require.True(t, f.suspects("A"))
+			e := f.probes[0]
+			f.probes, f.sent = nil, nil
+			f.silent["A"] = false
+			f.crashes("A")
+			f.refusing["A"] = !alive
+			f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes["A"], f.now)
+			f.carryOut()
+			f.passes(20 * ms)
+			require.Equal(t, !alive, f.down("A"))
+			require.False(t, f.suspects("A"))
 		})
 	}
 }
 
 func TestConnClosedThatSaysNothing(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.m.ConnClosed("nobody", boot(1), d.now)
-	d.m.ConnClosed("A", boot(0), d.now) // of an earlier boot
-	require.False(t, d.doubts("A"))
-	require.Empty(t, d.m.Effects())
-	d.crashes("A")
-	d.passes(time.Second)
-	d.forget()
-	d.m.ConnClosed("A", boot(1), d.now)
-	d.carryOut()
-	require.Empty(t, d.probed, "it is down already")
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.m.ConnClosed("nobody", boot(1), f.now)
+	f.m.ConnClosed("A", boot(0), f.now) // of an earlier boot
+	require.False(t, f.suspects("A"))
+	require.Empty(t, f.m.Effects())
+	f.crashes("A")
+	f.passes(time.Second)
+	f.forget()
+	f.m.ConnClosed("A", boot(1), f.now)
+	f.carryOut()
+	require.Empty(t, f.probed, "it is down already")
 
-	d = deskOf(t, registrytest.Born(t, "A", "B").Reg)
-	d.m.ConnClosed("A", boot(1), d.now)
-	require.False(t, d.doubts("A"), "not heard yet")
+	f = newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f.m.ConnClosed("A", boot(1), f.now)
+	require.False(t, f.suspects("A"), "not heard yet")
 }
 
 func TestNotHeardYetIsNotDown(t *testing.T) {
-	d := deskOf(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"] = true
-	d.passes(300 * ms)
-	require.True(t, d.m.Learning(wall.Add(299*ms)))
-	require.False(t, d.m.Learning(wall.Add(300*ms)))
-	require.Empty(t, d.probed)
-	require.Empty(t, d.promotions())
-	d.passes(200 * ms)
-	require.Empty(t, d.promotions())
-	d.passes(10 * ms) // down after the expiry and the retries
-	require.Equal(t, protocol.UUID("B"), d.promotion().Primary.UUID)
-	require.Equal(t, "not heard since this monitor started", d.told("heartbeat expired, retrying")[0].Detail)
+	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"] = true
+	f.passes(300 * ms)
+	require.True(t, f.m.isLearning(wall.Add(299*ms)))
+	require.False(t, f.m.isLearning(wall.Add(300*ms)))
+	require.Empty(t, f.probed)
+	require.Empty(t, f.promotions())
+	f.passes(200 * ms)
+	require.Empty(t, f.promotions())
+	f.passes(10 * ms) // down after the expiry and the retries
+	require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
+	require.Equal(t, "not heard since this monitor started", f.logged("heartbeat expired, retrying")[0].Detail)
 }
 
 func TestMonitorThatSleptLearnsAnew(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"], d.silent["B"] = true, true
-	d.passes(320 * ms)
-	require.True(t, d.doubts("A"))
-	d.probes, d.sent = nil, nil
-	d.now = d.now.Add(10 * time.Second)
-	d.m.Tick(d.now)
-	d.carryOut()
-	require.False(t, d.doubts("A"))
-	require.True(t, d.m.Learning(d.now))
-	require.Len(t, d.told("monitor was suspended, waiting for heartbeats before judging any node"), 1)
-	d.probed = nil
-	d.passes(290 * ms)
-	require.Empty(t, d.probed)
-	d.silent["A"], d.silent["B"] = false, false
-	d.passes(2 * time.Second)
-	require.Empty(t, d.promotions())
-	require.False(t, d.down("A"))
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"], f.silent["B"] = true, true
+	f.passes(320 * ms)
+	require.True(t, f.suspects("A"))
+	f.probes, f.sent = nil, nil
+	f.now = f.now.Add(10 * time.Second)
+	f.m.Tick(f.now)
+	f.carryOut()
+	require.False(t, f.suspects("A"))
+	require.True(t, f.m.isLearning(f.now))
+	require.Len(t, f.logged("monitor was suspended, waiting for heartbeats before judging any node"), 1)
+	f.probed = nil
+	f.passes(290 * ms)
+	require.Empty(t, f.probed)
+	f.silent["A"], f.silent["B"] = false, false
+	f.passes(2 * time.Second)
+	require.Empty(t, f.promotions())
+	require.False(t, f.down("A"))
 }
 
 func TestNodeThatReturnsIsUp(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.crashes("B")
-	d.passes(100 * ms)
-	require.True(t, d.down("B"))
-	require.Len(t, d.told("node down"), 1)
-	require.Empty(t, d.promotions(), "a standby's end is the primary's business")
-	d.refusing["B"] = false
-	d.passes(100 * ms)
-	require.False(t, d.down("B"))
-	require.Len(t, d.told("node is back"), 1)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.crashes("B")
+	f.passes(100 * ms)
+	require.True(t, f.down("B"))
+	require.Len(t, f.logged("node down"), 1)
+	require.Empty(t, f.promotions(), "a standby's end is the primary's business")
+	f.refusing["B"] = false
+	f.passes(100 * ms)
+	require.False(t, f.down("B"))
+	require.Len(t, f.logged("node is back"), 1)
 }
 
 func TestAddressAndPriorityFollowTheNode(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.nodes["B"].Address, d.nodes["B"].Priority = "B:2", 7
-	d.passes(100 * ms)
-	require.Equal(t, "B:2", d.reg.Nodes["B"].Address)
-	require.Equal(t, 7, d.reg.Nodes["B"].Priority)
-	require.Len(t, d.proposed, 1)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.nodes["B"].Address, f.nodes["B"].Priority = "B:2", 7
+	f.passes(100 * ms)
+	require.Equal(t, "B:2", f.reg.Nodes["B"].Address)
+	require.Equal(t, 7, f.reg.Nodes["B"].Priority)
+	require.Len(t, f.proposed, 1)
 }
 
 // No node sends heartbeats to this monitor, but all answer its probes. It must still
 // detect failures.
 func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
-	d := deskOf(t, registrytest.Born(t, "A", "B").Reg)
-	d.mute["A"], d.mute["B"] = true, true
-	d.passes(1500 * ms)
-	require.False(t, d.m.Learning(d.now))
-	require.False(t, d.doubts("A"))
-	require.Equal(t, "steady", d.m.Prospect(0, d.now).Rule)
+	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f.mute["A"], f.mute["B"] = true, true
+	f.passes(1500 * ms)
+	require.False(t, f.m.isLearning(f.now))
+	require.False(t, f.suspects("A"))
+	require.Equal(t, "steady", f.m.Prospect(0, f.now).Rule)
 
-	d.forget()
-	d.passes(time.Second)
-	require.Len(t, d.probed, 20, "each is asked as often as it would send")
-	d.silent["A"] = true
-	d.passes(700 * ms)
-	d.promotes("B", "primary-down")
+	f.forget()
+	f.passes(time.Second)
+	require.Len(t, f.probed, 20, "each is asked as often as it would send")
+	f.silent["A"] = true
+	f.passes(700 * ms)
+	f.promotes("B", "primary-down")
 }
 
 // A node that is down may be started again without this monitor's address.
 func TestANodeThatIsDownIsAsked(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.refusing["B"] = true
-	d.passes(time.Second)
-	require.True(t, d.down("B"))
-	d.forget()
-	d.passes(3 * time.Second)
-	require.Len(t, d.probed, 3)
-	delete(d.refusing, "B")
-	d.mute["B"] = true
-	d.passes(time.Second)
-	require.False(t, d.down("B"))
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.refusing["B"] = true
+	f.passes(time.Second)
+	require.True(t, f.down("B"))
+	f.forget()
+	f.passes(3 * time.Second)
+	require.Len(t, f.probed, 3)
+	delete(f.refusing, "B")
+	f.mute["B"] = true
+	f.passes(time.Second)
+	require.False(t, f.down("B"))
 }
 
 func TestWhoSendsHeartbeatsIsNotAsked(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.passes(10 * time.Second)
-	d.mute["A"] = true // one heartbeat is late
-	d.passes(150 * ms)
-	delete(d.mute, "A")
-	d.passes(time.Second)
-	require.Empty(t, d.probed)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.passes(10 * time.Second)
+	f.mute["A"] = true // one heartbeat is late
+	f.passes(150 * ms)
+	delete(f.mute, "A")
+	f.passes(time.Second)
+	require.Empty(t, f.probed)
 }
 
 // The primary answers this monitor's probes, but can send heartbeats only to another
 // monitor. That one must lead.
 func TestAMonitorOutOfReachYields(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.mute["A"] = true
-	d.passes(time.Second)
-	d.forget()
-	d.passes(200 * ms)
-	require.Contains(t, d.asked, "A", "the other monitors are asked as well")
-	d.m.PeerHears("m2", "A", 20*ms, d.now)
-	d.passes(500 * ms)
-	require.Empty(t, d.yields, "it may just have learnt where this monitor is")
-	d.passes(time.Second)
-	d.m.PeerHears("m2", "A", 20*ms, d.now)
-	d.passes(10 * ms)
-	require.Len(t, d.yields, 1)
-	require.Equal(t, "m2", d.yields[0].Peer)
-	require.Empty(t, d.promotions())
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.mute["A"] = true
+	f.passes(time.Second)
+	f.forget()
+	f.passes(200 * ms)
+	require.Contains(t, f.asked, "A", "the other monitors are asked as well")
+	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.passes(500 * ms)
+	require.Empty(t, f.yields, "it may just have learnt where this monitor is")
+	f.passes(time.Second)
+	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.passes(10 * ms)
+	require.Len(t, f.yields, 1)
+	require.Equal(t, "m2", f.yields[0].Peer)
+	require.Empty(t, f.promotions())
 
-	d = at(t, registrytest.Born(t, "A", "B").Reg)
-	d.mute["A"] = true
-	d.passes(5 * time.Second)
-	require.Empty(t, d.yields, "no other monitor hears it either")
+	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f.mute["A"] = true
+	f.passes(5 * time.Second)
+	require.Empty(t, f.yields, "no other monitor hears it either")
 }
 
 // The leader does not hear the primary, but another monitor does. That one must lead,
 // and there must be no failover.
 func TestDeafLeaderYields(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"] = true
-	d.passes(320 * ms)
-	require.Equal(t, "A", d.asked[0], "the others are asked during the retries")
-	d.m.PeerHears("m2", "A", 20*ms, d.now)
-	d.passes(300 * ms)
-	require.Len(t, d.yields, 1)
-	require.Equal(t, "m2", d.yields[0].Peer)
-	require.Equal(t, "leader-deaf", d.yields[0].Command.Note.Kind)
-	require.Contains(t, d.yields[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
-	require.Empty(t, d.promotions())
-	d.m.Lead(false, d.now)
-	d.passes(10 * time.Second)
-	require.Empty(t, d.promotions())
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"] = true
+	f.passes(320 * ms)
+	require.Equal(t, "A", f.asked[0], "the others are asked during the retries")
+	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.passes(300 * ms)
+	require.Len(t, f.yields, 1)
+	require.Equal(t, "m2", f.yields[0].Peer)
+	require.Equal(t, "leader-deaf", f.yields[0].Command.Note.Kind)
+	require.Contains(t, f.yields[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
+	require.Empty(t, f.promotions())
+	f.m.Lead(false, f.now)
+	f.passes(10 * time.Second)
+	require.Empty(t, f.promotions())
 }
 
 // If the leadership transfer fails, the failover follows soon, and the transfer is not
 // tried again soon.
 func TestHandOverThatFailsIsNotWaitedFor(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["A"] = true
-	d.passes(320 * ms)
-	d.m.PeerHears("m2", "A", 20*ms, d.now)
-	d.passes(200 * ms)
-	require.Len(t, d.yields, 1)
-	d.passes(yieldWithin)
-	d.promotes("B", "primary-down")
-	require.Len(t, d.yields, 1)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["A"] = true
+	f.passes(320 * ms)
+	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.passes(200 * ms)
+	require.Len(t, f.yields, 1)
+	f.passes(leadTransferTimeout)
+	f.promotes("B", "primary-down")
+	require.Len(t, f.yields, 1)
 }
 
 // If another monitor lost the primary at about the same time, the primary is down.
 // Answers about other nodes and late answers do not change that.
 func TestOneThatIsReallyDownIsFailedOver(t *testing.T) {
-	for name, tell := range map[string]func(d *desk){
-		"no answer":                func(*desk) {},
-		"heard a little later":     func(d *desk) { d.m.PeerHears("m2", "A", 320*ms-150*ms, d.now) },
-		"another node is heard":    func(d *desk) { d.m.PeerHears("m2", "B", 0, d.now) },
-		"an unknown node is heard": func(d *desk) { d.m.PeerHears("m2", "X", 0, d.now) },
+	for name, tell := range map[string]func(f *fixture){
+		"no answer":                func(*fixture) {},
+		"heard a little later":     func(f *fixture) { f.m.PeerHears("m2", "A", 320*ms-150*ms, f.now) },
+		"another node is heard":    func(f *fixture) { f.m.PeerHears("m2", "B", 0, f.now) },
+		"an unknown node is heard": func(f *fixture) { f.m.PeerHears("m2", "X", 0, f.now) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			d.silent["A"] = true
-			d.passes(320 * ms)
-			tell(d)
-			d.passes(400 * ms)
-			d.promotes("B", "primary-down")
-			require.Empty(t, d.yields)
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f.silent["A"] = true
+			f.passes(320 * ms)
+			tell(f)
+			f.passes(400 * ms)
+			f.promotes("B", "primary-down")
+			require.Empty(t, f.yields)
 		})
 	}
 }
 
 func TestOnlyTheLeaderAsksForThePrimary(t *testing.T) {
-	d := at(t, registrytest.Born(t, "A", "B").Reg)
-	d.silent["B"] = true
-	d.passes(time.Second)
-	require.Empty(t, d.asked, "B is no primary")
-	d.m.Lead(false, d.now)
-	d.silent["A"] = true
-	d.passes(time.Second)
-	require.Empty(t, d.asked)
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.silent["B"] = true
+	f.passes(time.Second)
+	require.Empty(t, f.asked, "B is no primary")
+	f.m.Lead(false, f.now)
+	f.silent["A"] = true
+	f.passes(time.Second)
+	require.Empty(t, f.asked)
 }
 
 func TestSightOfTheOldPrimary(t *testing.T) {
@@ -374,15 +374,15 @@ func TestSightOfTheOldPrimary(t *testing.T) {
 		"still heard":       {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := at(t, registrytest.Born(t, "A", "B").Reg)
-			d.passes(100 * ms)
-			silent := d.now
-			d.silent["A"] = true
+			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f.passes(100 * ms)
+			silent := f.now
+			f.silent["A"] = true
 			for range 10 {
-				d.nodes["B"].SeenMS = c.seen(d.now.Add(100 * ms).Sub(silent))
-				d.passes(100 * ms)
+				f.nodes["B"].SeenMS = c.seen(f.now.Add(100 * ms).Sub(silent))
+				f.passes(100 * ms)
 			}
-			require.Contains(t, d.promotion().Reason, c.says)
+			require.Contains(t, f.promotion().Reason, c.says)
 		})
 	}
 }

@@ -8,23 +8,36 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// plan is a planned change of the primary: an order of an operator, or a switchover
-// because the primary is stopping, in maintenance or removed. A map has at most one. It
-// is bounded in time, and a monitor that loses the leadership drops it. That is safe,
-// because a sealed primary reopens by itself.
+// causeOperator is the cause of a change that an operator has ordered.
+const causeOperator = "operator"
+
+// plan is a planned change of the primary: an operator's order, or a switchover that a rule has begun. A map has at
+// most one. The rules move it through its phases:
+//
+//	switchover:          begun -> sealing -> sealed -> promoting
+//	failover, override:  begun ----------------------> promoting
+//
+// A sealed primary holds new requests back, and waits until its successor has every record. So the old primary has
+// nothing to cut off afterwards, and stays in sync. The plan ends when the new primary serves (finishFailover), or
+// when it can no longer succeed (whyAbort).
+//
+// A plan lives only in the leader's memory, and is dropped with the leadership. It need not be stored in the registry,
+// because nothing has to be undone: a sealed primary reopens by itself, and the promotion is a single command. That
+// command is safe even if the primary has reopened, as in any failover. See ../DESIGN.md, section 6.
 type plan struct {
-	order  uint64
-	kind   string // KindSwitchover, KindFailover or KindOverride
-	phase  planPhase
-	epoch  protocol.Epoch       // the epoch that it ends
-	to     protocol.ReplicaBoot // the next primary
-	name   string               // the name of its node
-	cause  string               // causeOperator, or the rule that began it
-	reason string
-	by     string
-	until  time.Time
-	failed string // why the primary did not seal
-	// loss and lastHeard are for the history entry of an override.
+	order    uint64 // the number under which EffectOrderDone reports the end
+	kind     string // registry.KindSwitchover, KindFailover or KindOverride
+	phase    planPhase
+	epoch    protocol.Epoch       // the epoch that the plan ends
+	to       protocol.ReplicaBoot // the next primary
+	toName   string               // the name of its node
+	deadline time.Time
+
+	cause      string // causeOperator, or the name of the rule that began the plan
+	reason, by string
+	sealError  string // why the primary did not seal
+
+	// loss and lastHeard go into the history entry of an override.
 	loss      string
 	lastHeard time.Time
 }
@@ -39,279 +52,295 @@ const (
 	planPromoting                  // the promotion was proposed
 )
 
-// causeOperator is the cause of a change that an operator has ordered.
-const causeOperator = "operator"
+// beginPlan stores a plan that makes a node the primary, and returns its number. The rules then carry it out.
+func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
+	f := d.facts
+	d.m.lastOrder++
+	p.order = d.m.lastOrder
+	p.epoch = f.config.Epoch
+	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout)
+	p.to, p.toName = to.boot(), to.name
+	f.watched.plan = &p
+	f.watched.loggedWait, f.watched.refusal = "", ""
+	d.again = true
 
-// retry is the pause after a failed automatic switchover. Without it the monitor would
-// seal the primary again and again.
-type retry struct {
-	epoch protocol.Epoch
-	cause string
-	until time.Time
-	pause time.Duration
-}
-
-// begin stores a plan. The rules then carry it out.
-func (s *decision) begin(p plan, to *watchedNode) uint64 {
-	s.m.orders++
-	p.order = s.m.orders
-	p.epoch, p.until = s.rec.Epoch, s.now.Add(s.cfg.SwitchoverWithin)
-	p.to, p.name = to.boot(), to.name
-	s.g.plan, s.g.waitLogged, s.g.refusal, s.judgeAgain = &p, "", "", true
 	if p.kind == registry.KindSwitchover {
-		s.g.failover = nil
+		f.watched.report = nil // The primary serves, so the report of an earlier failure does not apply.
 	}
-	s.startReport()
-	f := s.g.failover
-	f.Kind, f.Epoch, f.To, f.Cause = p.kind, s.rec.Epoch+1, p.name, p.cause
-	f.Reason, f.By, f.Asked = p.reason, p.by, s.now
-	s.m.emit(Effect{
-		Kind: EffectLog, Map: s.id, Node: f.From, Text: p.kind + " begins",
-		Detail: fmt.Sprintf("from %s to %s (%s)", f.From, f.To, f.why()),
-	})
+	report := d.startReport()
+	report.Kind, report.Cause = p.kind, p.cause
+	report.Epoch, report.To = f.config.Epoch+1, p.toName
+	report.Reason, report.By, report.Asked = p.reason, p.by, f.now
+	d.log(LogInfo, report.From, p.kind+" begins",
+		fmt.Sprintf("from %s to %s (%s)", report.From, report.To, report.describeCause()))
 	return p.order
 }
 
-// whyAbort returns why the plan must be given up, or "".
-func (s *facts) whyAbort() string {
-	p := s.g.plan
-	late := p != nil && !s.now.Before(p.until)
-	switch {
-	case p == nil:
-		return ""
-	case !s.leader:
-		return "this monitor does not lead any more: the leader decides"
-	case s.rec.Epoch == p.epoch:
-		return s.whyNotPromoted(late)
-	case s.rec.Epoch != p.epoch+1 || s.rec.Primary != p.to:
-		return fmt.Sprintf("%s has become the primary of epoch %d meanwhile", s.reg.NameOf(s.rec.Primary.UUID), s.rec.Epoch)
-	case s.cause != "":
-		return fmt.Sprintf("%s took over in epoch %d and cannot serve (%s)", p.name, s.rec.Epoch, s.cause)
-	case late:
-		return fmt.Sprintf("%s took over in epoch %d and does not serve yet: look at its standbys", p.name, s.rec.Epoch)
-	}
-	return ""
+// isPlanBetween reports whether the map has a plan of this kind in one of the phases from first to last, and its
+// promotion is not committed yet. The rules that promote include planPromoting, so they repeat a lost proposal.
+func (f *facts) isPlanBetween(kind string, first, last planPhase) bool {
+	p := f.watched.plan
+	return p != nil && p.kind == kind && f.config.Epoch == p.epoch && first <= p.phase && p.phase <= last
 }
 
-// whyNotPromoted returns why the plan's next primary can no longer be promoted, or "".
-// If the promotion was already proposed, its outcome comes first.
-func (s *facts) whyNotPromoted(late bool) string {
-	p := s.g.plan
-	to := s.byUUID(p.to.UUID)
-	switch {
-	case p.phase == planPromoting && s.outcomeAwaited():
-		return ""
-	case p.kind == registry.KindSwitchover && s.cause != "":
-		return fmt.Sprintf("the primary failed (%s): a failover is decided instead", s.cause)
-	case p.failed != "":
-		return "the primary did not seal: " + p.failed
-	case late:
-		return "it was not done within " + s.cfg.SwitchoverWithin.String()
-	case to == nil || to.entry.Boot != p.to.Boot:
-		return p.name + " has been started again meanwhile"
-	case s.whyNotUsable(p.to.UUID, to) != "":
-		return s.whyNotUsable(p.to.UUID, to)
-	case p.kind != registry.KindOverride && s.whyNotPromotable(p.to.UUID, to) != "":
-		return s.whyNotPromotable(p.to.UUID, to)
-	case p.kind != registry.KindOverride && !s.rec.IsInSync(p.to.UUID):
-		return p.name + " has left the in-sync set"
-	case p.kind == registry.KindSwitchover:
-		return to.whyLastChoice(s.rec)
-	}
-	return ""
-}
-
-// abort gives the plan up, and reports that to the operator who ordered it.
-func (s *decision) abort() {
-	why := s.whyAbort()
-	p := s.g.plan
-	s.g.plan, s.judgeAgain = nil, true
-	if f := s.g.failover; f != nil && !f.Asked.IsZero() && s.rec.Primary != p.to {
-		s.g.failover = nil // the plan's own report; a failover that follows has another
-	}
-	if p.cause != causeOperator {
-		s.pause(p.cause)
-	}
-	s.m.emit(Effect{Kind: EffectLog, Level: LogWarn, Map: s.id, Node: p.name, Text: p.kind + " aborted", Detail: why})
-	s.m.emit(Effect{Kind: EffectOrderDone, Map: s.id, Node: p.name, Order: p.order, Text: why})
-}
-
-// isPausing reports whether an automatic switchover for this cause has failed a short time
-// ago.
-func (s *facts) isPausing(cause string) bool {
-	r := s.g.retry
-	return r.epoch == s.rec.Epoch && r.cause == cause && s.now.Before(r.until)
-}
-
-// pause postpones the next automatic switchover, longer each time.
-func (s *decision) pause(cause string) {
-	r := &s.g.retry
-	if r.epoch != s.rec.Epoch || r.cause != cause {
-		*r = retry{epoch: s.rec.Epoch, cause: cause}
-	}
-	r.pause = min(max(2*r.pause, s.cfg.SwitchoverAgain), s.cfg.SwitchoverAgainMax)
-	r.until = s.now.Add(r.pause)
-}
-
-// inPhase reports whether a plan of this kind is between the two phases, and its
-// promotion is not committed yet.
-func (s *facts) inPhase(kind string, from, to planPhase) bool {
-	p := s.g.plan
-	return p != nil && p.kind == kind && s.rec.Epoch == p.epoch && from <= p.phase && p.phase <= to
-}
-
-// askSeal requests the seal from the primary.
-func (s *decision) askSeal() {
-	p := s.g.plan
+// requestSeal asks the primary to seal.
+func (d *decision) requestSeal() {
+	f := d.facts
+	p := f.watched.plan
 	p.phase = planSealing
-	s.m.emit(Effect{
-		Kind: EffectSeal, Map: s.id, Node: s.primary.name, Address: s.primary.entry.Address,
-		Order: p.order, Epoch: s.rec.Epoch, To: p.to.UUID,
+	d.m.emit(Effect{
+		Kind: EffectSeal, Map: f.id, Node: f.primary.name, Address: f.primary.entry.Address,
+		Order: p.order, Epoch: f.config.Epoch, To: p.to.UUID,
 	})
 }
 
-// promoteSealed promotes the standby for which the primary has sealed. No replica is
-// marked as down: the old primary becomes a standby in sync.
-func (s *decision) promoteSealed() {
-	p := s.g.plan
-	p.phase = planPromoting
-	s.promote(p.to, nil, nil)
+// SealAnswer is the primary's answer to [EffectSeal].
+type SealAnswer struct {
+	Map      protocol.MapID
+	Order    uint64
+	Position protocol.Position // the standby has every record up to here
+	Err      string            // why the primary did not seal; empty if it did
 }
 
-// promoteOrdered promotes the replica that an operator named, without the old primary's
-// help.
-func (s *decision) promoteOrdered() {
-	p := s.g.plan
+// SealAnswered handles the answer to [EffectSeal]. It ignores answers that belong to an earlier plan.
+func (m *Monitor) SealAnswered(answer SealAnswer, now time.Time) {
+	watched := m.watchMap(answer.Map)
+	p := watched.plan
+	if p == nil || p.order != answer.Order || p.phase != planSealing {
+		return
+	}
+	if answer.Err != "" {
+		p.sealError = answer.Err
+	} else {
+		p.phase = planSealed
+		watched.report.Sealed = now
+		m.emit(Effect{
+			Kind: EffectLog, Map: answer.Map, Node: p.toName, Text: "primary sealed",
+			Detail: "everything up to " + answer.Position.String() + " is in sync",
+		})
+	}
+	m.decide(now)
+}
+
+// promoteSealed promotes the standby for which the primary has sealed. No replica is marked as down: the old primary
+// becomes a standby in sync.
+func (d *decision) promoteSealed() {
+	p := d.facts.watched.plan
 	p.phase = planPromoting
-	down, unfit := s.unable()
-	s.promote(p.to, down, unfit)
+	d.promote(p.to, nil, nil)
+}
+
+// promoteOrdered promotes the replica of an operator's failover, without the old primary's help.
+func (d *decision) promoteOrdered() {
+	p := d.facts.watched.plan
+	p.phase = planPromoting
+	down, unfit := d.facts.downAndUnfit()
+	d.promote(p.to, down, unfit)
 }
 
 // promoteOverride promotes a replica that is not in sync.
-func (s *decision) promoteOverride() {
-	p := s.g.plan
+func (d *decision) promoteOverride() {
+	f := d.facts
+	p := f.watched.plan
 	p.phase = planPromoting
-	s.propose(registry.Command{Override: &registry.Override{
-		Map: s.id, Version: s.rec.Version, Primary: p.to, Reason: p.reason, By: p.by,
+	d.propose(registry.Command{Override: &registry.Override{
+		Map: f.id, Version: f.config.Version, Primary: p.to, Reason: p.reason, By: p.by,
 		LossExpected: p.loss, LastHeard: p.lastHeard,
 	}})
 }
 
-// SealAnswer is the primary's answer to EffectSeal: the position up to which the
-// standby has every record, or the error.
-type SealAnswer struct {
-	Map      protocol.MapID
-	Order    uint64
-	Position protocol.Position
-	Err      string
+// whyAbort returns why the map's plan must be given up. It returns "" if the plan can go on, or if there is none.
+func (f *facts) whyAbort() string {
+	p := f.watched.plan
+	if p == nil {
+		return ""
+	}
+	late := !f.now.Before(p.deadline)
+	switch {
+	case !f.m.leader:
+		return "this monitor does not lead any more: the leader decides"
+	case f.config.Epoch == p.epoch:
+		return f.whyAbortBeforePromotion(late)
+	case f.config.Epoch != p.epoch+1 || f.config.Primary != p.to:
+		return fmt.Sprintf("%s has become the primary of epoch %d meanwhile", f.primaryName(), f.config.Epoch)
+	case f.cause != "":
+		return fmt.Sprintf("%s took over in epoch %d and cannot serve (%s)", p.toName, f.config.Epoch, f.cause)
+	case late:
+		return fmt.Sprintf("%s took over in epoch %d and does not serve yet: look at its standbys", p.toName, f.config.Epoch)
+	}
+	return ""
 }
 
-// SealAnswered handles the answer to EffectSeal. It ignores answers that belong to an
-// earlier plan.
-func (m *Monitor) SealAnswered(a SealAnswer, now time.Time) {
-	g := m.watchedMap(a.Map)
-	p := g.plan
-	if p == nil || p.order != a.Order || p.phase != planSealing {
-		return
+// whyAbortBeforePromotion returns why the plan's next primary can no longer be promoted, or "".
+func (f *facts) whyAbortBeforePromotion(late bool) string {
+	p := f.watched.plan
+	to := f.m.byUUID[p.to.UUID]
+	switch {
+	case p.phase == planPromoting && f.isOutcomeAwaited():
+		return "" // The promotion cannot be taken back, so wait for its outcome.
+	case p.kind == registry.KindSwitchover && f.cause != "":
+		return fmt.Sprintf("the primary failed (%s): a failover is decided instead", f.cause)
+	case p.sealError != "":
+		return "the primary did not seal: " + p.sealError
+	case late:
+		return "it was not done within " + f.m.cfg.SwitchoverTimeout.String()
+	case to == nil || to.entry.Boot != p.to.Boot:
+		return p.toName + " has been started again meanwhile"
+	case f.whyNotUsable(p.to.UUID, to) != "":
+		return f.whyNotUsable(p.to.UUID, to)
+	case p.kind != registry.KindOverride && f.whyNotPromotable(p.to.UUID, to) != "":
+		return f.whyNotPromotable(p.to.UUID, to)
+	case p.kind != registry.KindOverride && !f.config.IsInSync(p.to.UUID):
+		return p.toName + " has left the in-sync set"
+	case p.kind == registry.KindSwitchover:
+		return to.whyLastChoice(f.config)
 	}
-	if a.Err != "" {
-		p.failed = a.Err
-	} else {
-		p.phase = planSealed
-		g.failover.Sealed = now
-		m.emit(Effect{Kind: EffectLog, Map: a.Map, Node: p.name, Text: "primary sealed", Detail: "everything up to " + a.Position.String() + " is in sync"})
-	}
-	m.judge(now)
+	return ""
 }
 
-// neededSwitchover returns the switchover that a healthy primary needs, and to which
-// standby. If no standby can take over, waits says why. All are zero if none is needed.
-func (s *facts) neededSwitchover() (p plan, to *watchedNode, waits string) {
-	if !s.isSettled() {
+// abortPlan gives the plan up, and reports why.
+func (d *decision) abortPlan() {
+	f := d.facts
+	why := f.whyAbort()
+	p := f.watched.plan
+	f.watched.plan = nil
+	d.again = true
+	if report := f.watched.report; report != nil && !report.Asked.IsZero() && f.config.Primary != p.to {
+		f.watched.report = nil // This was the plan's report. A failover that follows gets a new one.
+	}
+	if p.cause != causeOperator {
+		d.backOff(p.cause)
+	}
+	d.log(LogWarn, p.toName, p.kind+" aborted", why)
+	d.m.emit(Effect{Kind: EffectOrderDone, Map: f.id, Node: p.toName, Order: p.order, Text: why})
+}
+
+// backoff is the pause after a failed automatic switchover. Without it the monitor would seal the primary again and
+// again. It applies to one cause in one epoch.
+type backoff struct {
+	epoch protocol.Epoch
+	cause string
+	delay time.Duration
+	until time.Time
+}
+
+// backOff postpones the next automatic switchover for this cause, twice as long as last time.
+func (d *decision) backOff(cause string) {
+	f := d.facts
+	b := &f.watched.backoff
+	if b.epoch != f.config.Epoch || b.cause != cause {
+		*b = backoff{epoch: f.config.Epoch, cause: cause}
+	}
+	b.delay = min(max(2*b.delay, d.m.cfg.SwitchoverDelay), d.m.cfg.MaxSwitchoverDelay)
+	b.until = f.now.Add(b.delay)
+}
+
+// isBackingOff reports whether an automatic switchover for this cause has failed a short time ago.
+func (f *facts) isBackingOff(cause string) bool {
+	b := f.watched.backoff
+	return b.epoch == f.config.Epoch && b.cause == cause && f.now.Before(b.until)
+}
+
+// neededSwitchover returns the plan for a healthy primary that must hand over, and the standby that takes over. If no
+// standby can, whyWaits says why. All results are zero if the primary can stay.
+func (f *facts) neededSwitchover() (p plan, to *watchedNode, whyWaits string) {
+	if !f.isSettled() {
 		return plan{}, nil, ""
 	}
 	p.kind = registry.KindSwitchover
-	switch w := s.primary; {
+	switch w := f.primary; {
 	case w.report.Stopping:
 		p.cause, p.reason = causeStopping, w.name+" is stopping"
 	case w.entry.Maintenance:
 		p.cause, p.reason = causeMaintenance, w.name+" is in maintenance"
-	case !s.rec.IsMember(w.entry.UUID) && w.entry.Follower:
+	case !f.config.IsMember(w.entry.UUID) && w.entry.Follower:
 		p.cause, p.reason = causeLeaving, w.name+" is a follower"
-	case !s.rec.IsMember(w.entry.UUID):
+	case !f.config.IsMember(w.entry.UUID):
 		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
 	default:
 		return plan{}, nil, ""
 	}
-	if to, waits = s.switchoverTarget(); to == nil {
-		waits = fmt.Sprintf("%s, and no standby can take over: %s", p.reason, waits)
+	to, why := f.switchoverTarget()
+	if to == nil {
+		return p, nil, fmt.Sprintf("%s, and no standby can take over: %s", p.reason, why)
 	}
-	return p, to, waits
+	return p, to, ""
+}
+
+// switchoverTarget returns the standby for a switchover, or why there is none. Unlike a failover, a switchover can
+// wait. So it never chooses a replica that is stopping, leaving or out of disk space.
+func (f *facts) switchoverTarget() (*watchedNode, string) {
+	candidates, why := f.candidates(false)
+	if why == "" {
+		why = candidates[0].whyLastChoice(f.config)
+	}
+	if why != "" {
+		return nil, why
+	}
+	return candidates[0], ""
 }
 
 // whySwitchoverWaits returns what a needed switchover waits for, or "".
-func (s *facts) whySwitchoverWaits() string {
-	_, _, waits := s.neededSwitchover()
-	return waits
+func (f *facts) whySwitchoverWaits() string {
+	_, _, why := f.neededSwitchover()
+	return why
 }
 
-func (s *decision) switchOver() {
-	p, to, _ := s.neededSwitchover()
-	s.begin(p, to)
+// switchOver begins the switchover that the primary needs.
+func (d *decision) switchOver() {
+	p, to, _ := d.facts.neededSwitchover()
+	d.beginPlan(p, to)
 }
 
-// logWait logs why a primary that should be replaced stays, once for each key.
-func (s *decision) logWait(level LogLevel, key, text, why string) {
-	s.g.refusal = ""
-	if s.g.waitLogged != key {
-		s.g.waitLogged = key
-		s.m.emit(Effect{Kind: EffectLog, Level: level, Map: s.id, Node: s.primary.name, Text: text, Detail: why})
+// balanceTarget returns the standby that is to become the primary to spread the load, or nil. Its node must be the
+// primary of at least two maps fewer: a difference of one would only be reversed. See ../DESIGN.md, section 12.
+func (f *facts) balanceTarget() *watchedNode {
+	// The virtual address and services follow the primary of the default map, so its move costs more than that of
+	// another map. A node with two primaries too many always has another map.
+	if f.id == protocol.DefaultMap {
+		return nil
 	}
+	// A primary stays if an operator has placed it, or if it has just relieved another.
+	if f.config.Placed || f.wasRelieved() || !f.mayBalance() || f.isBackingOff(causeBalance) {
+		return nil
+	}
+	to, _ := f.switchoverTarget()
+	if to == nil || to.entry.Priority != f.primary.entry.Priority {
+		return nil
+	}
+	if !to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < reliefInterval {
+		return nil // Its next slow write would drive the map back.
+	}
+	if f.m.load[to.entry.UUID].Primaries+1 >= f.m.load[f.primary.entry.UUID].Primaries {
+		return nil
+	}
+	return to
 }
 
-// stoppingStandby returns a standby in sync that is stopping and not marked as leaving
-// yet, or nil.
-func (s *facts) stoppingStandby() *watchedNode {
-	for _, u := range s.rec.InSync {
-		w := s.byUUID(u)
-		if w != nil && w.report.Stopping && u != s.rec.Primary.UUID && !s.rec.IsLeaving(u) {
+// balancePrimary begins a switchover to spread the load.
+func (d *decision) balancePrimary() {
+	f := d.facts
+	from, to := f.primary, f.balanceTarget()
+	d.m.changedAt = f.now
+	reason := fmt.Sprintf("%s is the primary of %d maps, and %s of %d",
+		from.name, d.m.load[from.entry.UUID].Primaries, to.name, d.m.load[to.entry.UUID].Primaries)
+	d.beginPlan(plan{kind: registry.KindSwitchover, cause: causeBalance, reason: reason}, to)
+}
+
+// stoppingStandby returns a standby in sync that is stopping and not marked as leaving yet, or nil.
+func (f *facts) stoppingStandby() *watchedNode {
+	for _, u := range f.config.InSync {
+		w := f.m.byUUID[u]
+		if w != nil && w.report.Stopping && u != f.config.Primary.UUID && !f.config.IsLeaving(u) {
 			return w
 		}
 	}
 	return nil
 }
 
-func (s *decision) markStopping() {
-	e := s.stoppingStandby().entry
-	s.propose(registry.Command{Leave: &registry.Leave{Node: e.Name, UUID: e.UUID, Boot: e.Boot}})
-}
-
-// lighterPrimary returns the standby that is to become the primary for the balance, or
-// nil. A primary that an operator has placed stays, and one that has just relieved another. A node
-// with a slow disk gets no primaries for a while: it would lose them at its next slow write.
-//
-// The primary of the default map stays, too. The virtual address and services follow it, so its move costs
-// more than that of another map. A node with two primaries too many always has another map.
-func (s *facts) lighterPrimary() *watchedNode {
-	if s.id == protocol.DefaultMap {
-		return nil
-	}
-	if s.rec.Placed || s.wasRelieved() || !s.isQuiet() || s.isPausing(causeBalance) {
-		return nil
-	}
-	w, _ := s.switchoverTarget()
-	if w == nil || w.entry.Priority != s.primary.entry.Priority || !w.stalledAt.IsZero() && s.now.Sub(w.stalledAt) < relieveAgain ||
-		s.load[w.entry.UUID].Primaries+1 >= s.load[s.primary.entry.UUID].Primaries {
-		return nil
-	}
-	return w
-}
-
-func (s *decision) balancePrimary() {
-	to := s.lighterPrimary()
-	s.m.changedAt = s.now
-	s.begin(plan{
-		kind: registry.KindSwitchover, cause: causeBalance,
-		reason: fmt.Sprintf("%s is the primary of %d maps, and %s of %d", s.primary.name, s.load[s.primary.entry.UUID].Primaries, to.name, s.load[to.entry.UUID].Primaries),
-	}, to)
+// markStopping marks the stopping standby as leaving. The primary then removes it from the in-sync set before it
+// exits, so that no write waits for it.
+func (d *decision) markStopping() {
+	entry := d.facts.stoppingStandby().entry
+	d.propose(registry.Command{Leave: &registry.Leave{Node: entry.Name, UUID: entry.UUID, Boot: entry.Boot}})
 }

@@ -10,24 +10,29 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// upkeep is what the leader does for the registry as a whole, besides the rules for each
-// map.
+// upkeep is the leader's work on the registry as a whole, which no rule of a single map covers. It stamps the registry,
+// stores what is committed, deletes the entries of removed nodes, and finds out what an old copy of the registry lacks.
+//
+// Like a rule, each task compares the registry with the nodes' reports, and proposes a command if they differ. A command
+// that changes the registry is repeated after ProposalTimeout, until the registry shows it. Notes for the history are
+// proposed once.
 type upkeep struct {
-	*Monitor
-	stampedAt    time.Time // when the registry's newest stamp last changed
-	storeAsked   time.Time // when a stamp was last proposed
-	storeDue     bool      // a node has stopped or is down: store soon what is committed
-	droppedAgain time.Time // when a drop that the registry had lost was last proposed again
-	usersTaken   time.Time // when a node's list of users was last proposed
-	lost         map[protocol.MapID]*lostMap
+	m *Monitor
+
+	stampedAt   time.Time // when the registry's newest stamp last changed
+	storeWanted bool      // a node is stopping or down, so the committed positions must be stored soon
+	lostMaps    map[protocol.MapID]*lostMap
+
+	// When each kind of command was last proposed.
+	storeProposedAt, dropProposedAt, usersProposedAt time.Time
 }
 
-// run proposes what is due.
+// run proposes what is needed now. It follows each application of the rules.
 func (u *upkeep) run(now time.Time) {
-	if !u.leader || u.reg.Cluster == "" {
+	if !u.m.leader || u.m.reg.Cluster == "" {
 		return
 	}
-	if !u.Learning(now) {
+	if !u.m.isLearning(now) {
 		u.forgetRemoved(now)
 		u.compareMaps(now)
 		u.compareUsers(now)
@@ -35,164 +40,183 @@ func (u *upkeep) run(now time.Time) {
 	u.storeCommitted(now)
 }
 
-// hear notes the committed positions that a node reports, and how the journals of its primaries grow.
-func (u *upkeep) hear(n protocol.NodeReport, now time.Time) {
-	boot := protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}
-	for _, r := range n.Maps {
-		rec, ok := u.reg.Maps[r.Map]
+// addDeadlines adds the times at which run may have something to do.
+func (u *upkeep) addDeadlines(d *deadlines) {
+	cfg := &u.m.cfg
+	d.addAfter(u.stampedAt, cfg.StampEvery)
+	d.addAfter(u.storeProposedAt, cfg.ProposalTimeout)
+	d.addAfter(u.dropProposedAt, cfg.ProposalTimeout)
+	d.addAfter(u.usersProposedAt, cfg.ProposalTimeout)
+	for _, lost := range u.lostMaps {
+		d.addAfter(lost.since, cfg.ProposalTimeout)
+	}
+}
+
+// notePositions notes the committed positions that a node reports, and how the journals of its primaries grow.
+func (u *upkeep) notePositions(report protocol.NodeReport, now time.Time) {
+	boot := protocol.ReplicaBoot{UUID: report.UUID, Boot: report.Boot}
+	for _, replica := range report.Maps {
+		config, ok := u.m.reg.Maps[replica.Map]
 		if !ok {
-			continue // it was dropped
+			continue // The map was dropped, or the registry has lost it.
 		}
-		g := u.watchedMap(r.Map)
-		if rec.Primary == boot && r.Serving && r.Epoch == rec.Epoch {
-			g.trail.note(boot, r, now)
+		watched := u.m.watchMap(replica.Map)
+		if config.Primary == boot && replica.Serving && replica.Epoch == config.Epoch {
+			watched.growth.add(boot, replica, now)
 		}
-		if r.Commit.Compare(g.committed) > 0 {
-			g.committed = r.Commit
+		if replica.Commit.Compare(watched.committed) > 0 {
+			watched.committed = replica.Commit
 		}
-		u.storeDue = u.storeDue || n.Stopping
+		if report.Stopping {
+			u.storeWanted = true
+		}
 	}
 }
 
-// committed returns the highest committed position of each map that this monitor knows.
-func (u *upkeep) committed() map[protocol.MapID]protocol.Position {
-	known := map[protocol.MapID]protocol.Position{}
-	for id, g := range u.allMaps {
-		if g.committed.Seq > 0 {
-			known[id] = g.committed
+// highestCommitted returns the highest committed position of each map, from the registry and the nodes' reports.
+func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
+	reported := map[protocol.MapID]protocol.Position{}
+	for id, watched := range u.m.maps {
+		if watched.committed.Seq > 0 {
+			reported[id] = watched.committed
 		}
 	}
-	return registry.HigherOf(u.reg.Committed, known)
+	return registry.HigherOf(u.m.reg.Committed, reported)
 }
 
-// storeCommitted proposes to store what is committed, with a new stamp: when this monitor
-// begins to lead, when a node stops or is down, and otherwise every StampEvery. With it,
-// also a monitor that has just started can detect that a node returned with an older copy
-// of its data.
+// storeCommitted proposes to store the committed positions, together with a new stamp. It does so when this monitor
+// begins to lead, when a node stops or is down, and otherwise once per StampEvery.
+//
+// With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
+// its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
 func (u *upkeep) storeCommitted(now time.Time) {
-	stamp := u.reg.Stamps.Newest().ID != u.cfg.Stamp || now.Sub(u.stampedAt) >= u.cfg.StampEvery
-	if !stamp && !u.storeDue || now.Sub(u.storeAsked) < u.cfg.ProposeAgain {
+	m := u.m
+	needsStamp := m.reg.Stamps.Newest().ID != m.cfg.Stamp || now.Sub(u.stampedAt) >= m.cfg.StampEvery
+	if (!needsStamp && !u.storeWanted) || now.Sub(u.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
-	known := u.committed()
-	if maps.Equal(known, u.reg.Committed) { // otherwise repeated until the registry has stored it
-		u.storeDue = false
-		if !stamp {
+	committed := u.highestCommitted()
+	if maps.Equal(committed, m.reg.Committed) {
+		u.storeWanted = false // Only now, so that a lost command is repeated.
+		if !needsStamp {
 			return
 		}
 	}
-	u.storeAsked = now
-	u.emit(Effect{Kind: EffectPropose, Command: registry.Command{Observe: &registry.Observe{Committed: known, Stamp: u.cfg.Stamp}}})
+	u.storeProposedAt = now
+	u.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: m.cfg.Stamp}})
 }
 
-// compareUsers has the registry take a newer list of users from a node. So a registry that was
-// rebuilt from the nodes, or restored from an old copy, knows the users again, and removed ones
-// stay removed.
+// forgetRemoved proposes to delete the entries of removed nodes that are down and in no map.
+func (u *upkeep) forgetRemoved(now time.Time) {
+	for _, w := range u.m.registered {
+		if !w.entry.Removed || !w.down || u.m.reg.IsUsed(w.entry.UUID) ||
+			now.Sub(w.forgetProposedAt) < u.m.cfg.ProposalTimeout {
+			continue
+		}
+		w.forgetProposedAt = now
+		u.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Boot: w.entry.Boot}})
+	}
+}
+
+// compareUsers proposes that the registry takes a newer list of users from a node. So a registry that was rebuilt from
+// the nodes, or restored from an old copy, knows the users again, and removed ones stay removed.
 func (u *upkeep) compareUsers(now time.Time) {
-	if now.Sub(u.usersTaken) < u.cfg.ProposeAgain {
+	if now.Sub(u.usersProposedAt) < u.m.cfg.ProposalTimeout {
 		return
 	}
-	newest, from := u.reg.Users, ""
-	for _, w := range u.registered {
+	newest, from := u.m.reg.Users, ""
+	for _, w := range u.m.registered {
 		if w.report.Users != nil && w.report.Users.Version > newest.Version {
 			newest, from = *w.report.Users, w.name
 		}
 	}
 	if from != "" {
-		u.usersTaken = now
-		u.emit(Effect{Kind: EffectPropose, Node: from, Command: registry.Command{TakeUsers: &newest}})
+		u.usersProposedAt = now
+		u.propose(from, registry.Command{TakeUsers: &newest})
 	}
 }
 
-// A registry that was restored from an old copy may lack maps that were created since, and
-// may have maps that were dropped since. The nodes know both.
-
-// lostMap is a map that a node holds, and the registry does not know.
-type lostMap struct {
-	name, node string
-	since      time.Time
-	told       bool
-}
-
-func (l lostMap) detail(id protocol.MapID) string {
-	return fmt.Sprintf("%s holds a map %s (%d), which the registry does not know: the registry is older than the nodes; bring back the newest copy of it, or have it rebuilt from the nodes with client -adopt-all", l.node, l.name, id)
-}
-
-// compareMaps compares the registry's maps with those of the nodes. It writes maps that are
-// missing in the registry to the history, and drops those again that were dropped.
+// compareMaps compares the registry's maps with those of the nodes. A registry that was restored from an old copy may
+// lack maps that were created since: these are logged and noted in the history. It may also have maps that were
+// dropped since: these are dropped again.
 func (u *upkeep) compareMaps(now time.Time) {
-	lost := map[protocol.MapID]*lostMap{}
-	for _, w := range u.registered {
-		for _, g := range w.report.Maps {
-			if _, known := u.reg.Maps[g.Map]; known || slices.Contains(u.reg.Dropped, g.Map) || slices.Contains(w.report.Dropped, g.Map) {
+	m := u.m
+	lostMaps := map[protocol.MapID]*lostMap{}
+	for _, w := range m.registered {
+		for _, replica := range w.report.Maps {
+			id := replica.Map
+			if _, known := m.reg.Maps[id]; known || slices.Contains(m.reg.Dropped, id) || slices.Contains(w.report.Dropped, id) {
 				continue
 			}
-			l := u.lost[g.Map]
-			if l == nil {
-				l = &lostMap{name: g.Name, node: w.name, since: now}
+			lost := u.lostMaps[id]
+			if lost == nil {
+				lost = &lostMap{name: replica.Name, node: w.name, since: now}
 			}
-			lost[g.Map] = l
+			lostMaps[id] = lost
 		}
 		for _, id := range w.report.Dropped {
-			if r, ok := u.reg.Maps[id]; ok && id != protocol.DefaultMap && now.Sub(u.droppedAgain) >= u.cfg.ProposeAgain {
-				u.droppedAgain = now
-				u.emit(Effect{Kind: EffectPropose, Node: w.name, Command: registry.Command{DropMap: &registry.DropMap{Map: id, Name: r.Name, By: "the monitors: " + w.name + " knows that it was dropped before"}}})
+			config, ok := m.reg.Maps[id]
+			if ok && id != protocol.DefaultMap && now.Sub(u.dropProposedAt) >= m.cfg.ProposalTimeout {
+				u.dropProposedAt = now
+				by := "the monitors: " + w.name + " knows that it was dropped before"
+				u.propose(w.name, registry.Command{DropMap: &registry.DropMap{Map: id, Name: config.Name, By: by}})
 			}
 		}
 	}
-	u.lost = lost
-	for _, id := range sortedKeys(lost) {
-		if l := lost[id]; !l.told && now.Sub(l.since) >= u.cfg.ProposeAgain {
-			l.told = true
-			u.log(LogError, l.node, "a map is missing in the registry", l.detail(id))
-			u.emit(Effect{Kind: EffectPropose, Node: l.node, Command: registry.Command{Note: &registry.HistoryEvent{Kind: "registry-behind", Node: l.node, Detail: l.detail(id)}}})
+	u.lostMaps = lostMaps
+	for _, id := range sortedKeys(lostMaps) {
+		// Wait first: a node may learn of a new map from another monitor before this one has applied its creation.
+		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
+			lost.logged = true
+			m.log(LogError, lost.node, "a map is missing in the registry", lost.describe(id))
+			note := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
+			u.propose(lost.node, registry.Command{Note: note})
 		}
 	}
 }
 
-// forgetRemoved proposes to delete the entries of removed nodes that are down and in no
-// map.
-func (u *upkeep) forgetRemoved(now time.Time) {
-	for _, w := range u.registered {
-		if !w.entry.Removed || !w.down || u.reg.IsUsed(w.entry.UUID) || now.Sub(w.forgetAt) < u.cfg.ProposeAgain {
-			continue
-		}
-		w.forgetAt = now
-		u.emit(Effect{Kind: EffectPropose, Node: w.name, Command: registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Boot: w.entry.Boot}}})
-	}
-}
-
-// askForSpares writes an event to the history for each missing member that no spare can
-// replace. A hook or an operator can then start another machine.
-func (u *upkeep) askForSpares(now time.Time) {
-	isWanted := func(w *watchedNode) bool { return !w.spareRequested && w.isMissing(now) }
-	if !u.leader || u.Learning(now) || !slices.ContainsFunc(u.registered, isWanted) {
+// requestSpares writes an event to the history for each missing member that no spare can replace. A hook or an operator
+// can then start another machine.
+func (u *upkeep) requestSpares(now time.Time) {
+	m := u.m
+	needsRequest := func(w *watchedNode) bool { return !w.spareRequested && w.isMissing(now) }
+	if !m.leader || m.isLearning(now) || !slices.ContainsFunc(m.registered, needsRequest) {
 		return
 	}
-	for _, id := range sortedKeys(u.reg.Maps) {
-		s := u.facts(id, now)
-		if !s.hasAbsentMember() || s.rec.Epoch == 0 || len(s.spares()) > 0 {
+	for _, id := range sortedKeys(m.reg.Maps) {
+		f := m.facts(id, now)
+		if !f.hasMemberToReplace() || f.config.Epoch == 0 || len(f.spares()) > 0 {
 			continue
 		}
-		for _, member := range s.rec.Members {
-			if w := u.byUUID(member); w != nil && isWanted(w) {
-				w.spareRequested = true
-				u.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{Note: &registry.HistoryEvent{
-					Kind: registry.KindNoSpare, Map: id, Epoch: s.rec.Epoch, Version: s.rec.Version, Node: w.name,
-					Detail: fmt.Sprintf("%s has not been heard for %s, and there is no spare to take its place: start another node", w.name, time.Duration(u.reg.Settings.ReplaceAfter)),
-				}}})
+		for _, member := range f.config.Members {
+			w := m.byUUID[member]
+			if w == nil || !needsRequest(w) {
+				continue
 			}
+			w.spareRequested = true
+			detail := fmt.Sprintf("%s has not been heard for %s, and there is no spare to take its place: start another node",
+				w.name, time.Duration(m.reg.Settings.ReplaceAfter))
+			m.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{Note: &registry.HistoryEvent{
+				Kind: registry.KindNoSpare, Map: id, Epoch: f.config.Epoch, Version: f.config.Version,
+				Node: w.name, Detail: detail,
+			}}})
 		}
 	}
 }
 
-// addTo adds the times at which something is due again.
-func (u *upkeep) addTo(d *deadline) {
-	d.from(u.stampedAt, u.cfg.StampEvery)
-	for _, t := range []time.Time{u.storeAsked, u.droppedAgain, u.usersTaken} {
-		d.from(t, u.cfg.ProposeAgain)
-	}
-	for _, l := range u.lost {
-		d.from(l.since, u.cfg.ProposeAgain)
-	}
+// propose proposes a command. node is the node that it concerns, or "".
+func (u *upkeep) propose(node string, command registry.Command) {
+	u.m.emit(Effect{Kind: EffectPropose, Node: node, Command: command})
+}
+
+// lostMap is a map that a node holds, and that the registry does not know.
+type lostMap struct {
+	name, node string
+	since      time.Time // when it was first reported
+	logged     bool
+}
+
+func (l lostMap) describe(id protocol.MapID) string {
+	return fmt.Sprintf("%s holds a map %s (%d), which the registry does not know: the registry is older than the nodes; "+
+		"bring back the newest copy of it, or have it rebuilt from the nodes with client -adopt-all", l.node, l.name, id)
 }
