@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 
@@ -176,4 +177,17 @@ func (r *Router) MayKill() error {
 		return problem.Errorf(problem.Forbidden, "%s cannot be killed or frozen over HTTP: it was started without -allow-kill", r.Process.Name)
 	}
 	return nil
+}
+
+// Name returns what stands in a path for {name}, or "". The router does not unescape it.
+func Name(r *http.Request) (string, error) {
+	name := chi.URLParam(r, "name")
+	if r.URL.RawPath == "" {
+		return name, nil
+	}
+	plain, err := url.PathUnescape(name)
+	if err != nil {
+		return "", problem.Errorf(problem.BadRequest, "the name %q is not a valid path segment: %v", name, err)
+	}
+	return plain, nil
 }

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/sys/quota"
 )
 
 // known are the errors that clients of etcd recognize by their text.
@@ -61,16 +60,15 @@ const maxSentence = 2 << 10
 
 func sentence(err error) string { return problem.Head(err.Error(), maxSentence) }
 
-// tooMany translates the refusal of a [quota.Limit]. At the total it returns etcd's own error, because
-// clients compare its text. That text would not say that only one client has too many.
-func tooMany(err error) error {
-	if quota.IsTotal(err) {
-		return rpctypes.ErrGRPCRequestTooManyRequests
-	}
-	return status.Errorf(codes.ResourceExhausted, "%s: %v", rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), err)
-}
-
 // invalid refuses a request that etcd would accept, or that it has no text for.
 func invalid(format string, args ...any) error {
 	return status.Errorf(codes.InvalidArgument, format, args...)
+}
+
+// missing adds what to do instead to the error of a call that is not there.
+func missing(call string, err error) error {
+	if status.Code(err) != codes.Unimplemented {
+		return err
+	}
+	return status.Errorf(codes.Unimplemented, "Understudy does not have etcd's call %s: its command client manages the cluster and its users", call)
 }

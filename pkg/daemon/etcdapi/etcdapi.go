@@ -8,14 +8,17 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 	"hash/fnv"
+	"net"
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	electionpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
@@ -24,12 +27,6 @@ import (
 
 // Version is the version of etcd whose API this is. Clients choose by it which calls they use.
 const Version = "3.6.0"
-
-// maxCalls bounds the calls under way.
-const maxCalls = 10_000
-
-// maxCallsOfOne bounds those of one client.
-const maxCallsOfOne = maxCalls / 2
 
 // Options are what [New] needs. Budget, Cluster and Size may be nil.
 type Options struct {
@@ -69,35 +66,77 @@ func New(o Options) *API {
 	return a
 }
 
-// enter lets a call in that reads or writes the map, until leave is called. The returned context
-// ends when its user loses that right.
-func (a *API) enter(ctx context.Context, write bool) (_ context.Context, leave func(), err error) {
-	client := access.ClientOf(ctx)
-	if err := a.calls.Acquire(client); err != nil {
-		return ctx, nil, tooMany(err)
+// services returns etcd's services, each with its implementation for gRPC and JSON.
+func (a *API) services() map[*grpc.ServiceDesc]any {
+	keys, leases, cluster := kvService{API: a}, leaseService{API: a}, clusterService{API: a}
+	queues := queueService{API: a, keys: keys, leases: leases}
+	return map[*grpc.ServiceDesc]any{
+		&pb.KV_ServiceDesc:               keys,
+		&pb.Watch_ServiceDesc:            watchService{API: a},
+		&pb.Lease_ServiceDesc:            leases,
+		&pb.Cluster_ServiceDesc:          cluster,
+		&pb.Maintenance_ServiceDesc:      cluster,
+		&pb.Auth_ServiceDesc:             authService{API: a},
+		&lockpb.Lock_ServiceDesc:         queues,
+		&electionpb.Election_ServiceDesc: queues,
 	}
-	ctx, end, err := a.opts.Users.Enter(ctx, protocol.DefaultMap, write)
-	if err != nil {
-		a.calls.Release(client)
-		return ctx, nil, loginError(err)
-	}
-	return ctx, func() { end(); a.calls.Release(client) }, nil
 }
 
-// enterWaiting does the same as enter for a call that may wait for long, like a watch.
-func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, func(), error) {
-	ctx, leave, err := a.enter(ctx, write)
-	if err != nil {
-		return ctx, nil, err
+// Run serves the connections that ServeConn brings, until Shutdown.
+func (a *API) Run(context.Context) error {
+	if err := a.server.Serve(a.conns); !errors.Is(err, grpc.ErrServerStopped) {
+		return err
 	}
-	client := access.ClientOf(ctx)
-	if err := a.watches.Acquire(client); err != nil {
-		leave()
-		return ctx, nil, tooMany(err)
+	return nil
+}
+
+// ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of
+// the peer, and need not last. used is called for each call of a user. For a connection to a
+// virtual address, it returns when that has ended.
+func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
+	c := a.newConnection(ctx, conn, used)
+	if c.info.leaving != nil && a.sockets.TryRLock() {
+		defer a.sockets.RUnlock()
+		a.serveApart(c)
+		return
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.endingOf(ctx), cancel)
-	return ctx, func() { stop(); cancel(); a.watches.Release(client); leave() }, nil
+	a.conns.add(c)
+}
+
+// serveApart serves a connection to a virtual address until it ends. Before the address moves, the
+// client then makes its next calls on a new connection. Package grpc does that only for a whole
+// server, so the connection has its own.
+func (a *API) serveApart(c *connection) {
+	server, one := a.newServer(), newConns()
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(one) }) // it ends with the stop below
+	one.add(c)
+	select {
+	case <-c.ctx.Done():
+	case <-c.info.leaving.Done():
+	}
+	server.GracefulStop()
+	serving.Wait()
+}
+
+// Shutdown ends all calls that wait for something, and waits for the others until ctx ends.
+func (a *API) Shutdown(ctx context.Context) {
+	a.end()
+	closed := make(chan struct{})
+	go func() { // ends soon: a WebSocket waits only seconds for its client
+		a.sockets.Lock()
+		defer a.sockets.Unlock()
+		close(closed)
+	}()
+	defer func() {
+		select {
+		case <-closed:
+		case <-ctx.Done():
+		}
+	}()
+	defer context.AfterFunc(ctx, a.server.Stop)()
+	a.server.GracefulStop()
+	_ = a.conns.Close() // where Run was never called
 }
 
 // endingOf returns the context that ends a call if it waits for long.

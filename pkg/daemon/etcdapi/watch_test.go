@@ -1,17 +1,23 @@
 package etcdapi
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
 )
 
 // stream is a client's stream of watches.
@@ -242,4 +248,105 @@ func TestWatchesEndWithTheProcess(t *testing.T) {
 	go s.api.Shutdown(t.Context())
 	_, err := w.Recv()
 	require.EqualError(t, err, rpctypes.ErrGRPCStopped.Error())
+}
+
+func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		w := s.watch()
+		w.create(key("a"))
+		require.Equal(t, "0@1 created", w.next())
+		for range 5 { // more than the connection holds
+			_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 200<<10)}}})
+			require.NoError(t, err)
+		}
+		time.Sleep(sendTimeout - time.Second)
+		require.Equal(t, 1, s.api.watches.Used())
+		time.Sleep(2 * time.Second)
+		require.Zero(t, s.api.watches.Used())
+	})
+}
+
+func TestQuietWatchesReportTheirProgress(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		w := s.watch()
+		r := key("a")
+		r.ProgressNotify = true
+		w.create(r)
+		w.create(key("b"))
+		require.Equal(t, []string{"0@1 created", "1@1 created"}, []string{w.next(), w.next()})
+		began := time.Now()
+		for range 3 {
+			require.Equal(t, "0@1", w.next())
+		}
+		require.InDelta(t, 3*notifyEvery, time.Since(began), float64(3*time.Second))
+	})
+}
+
+// A watch may begin during an outage, and a client whose process stops then goes on at another one.
+func TestWatchesBeginDuringAnOutage(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		s.api.opts.Service = kv.Refusing{Why: problem.Errorf(problem.NoPrimary, "there is no primary now")}
+		w := s.watch()
+		w.create(key("a"))
+		time.Sleep(time.Minute)
+		go s.api.Shutdown(t.Context())
+		_, err := w.Recv()
+		require.EqualError(t, err, rpctypes.ErrGRPCStopped.Error())
+	})
+}
+
+// A plain watch of etcd's Go client ends for good with the error "no leader".
+func TestWatchesOutlastAnOutage(t *testing.T) {
+	play(t, func(t *testing.T, s *scene) {
+		plain := s.watch()
+		asked, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
+		require.NoError(t, err)
+		for _, w := range []stream{plain, {t, asked}} {
+			w.create(key("a"))
+			require.Equal(t, "0@1 created", w.next())
+		}
+		for _, code := range []problem.Code{problem.NoPrimary, problem.Overloaded} {
+			s.data.End(problem.Errorf(code, "the primary does not answer"))
+			time.Sleep(time.Minute)
+		}
+		_, err = asked.Recv()
+		require.EqualError(t, err, rpctypes.ErrGRPCNoLeader.Error())
+		_, err = s.Status(t.Context(), &pb.StatusRequest{})
+		require.NoError(t, err)
+		s.data.End(nil)
+		s.put("a=1")
+		require.Equal(t, "0@2 put a=1", plain.next())
+	})
+}
+
+// All watches of a large value get it, also if the client cannot have memory for all of them at once.
+func TestManyWatchesOfALargeValue(t *testing.T) {
+	s := newScene(t)
+	other := s.api.opts.Budget.Memory()
+	client := access.WithAddress(access.WithPeer(t.Context(), access.Peer{}), "pipe")
+	require.True(t, other.TryAcquire(client, quota.DefaultBudget/2-12<<20))
+	defer other.Release()
+	var all []pb.Watch_WatchClient
+	for range 40 {
+		watch, err := s.Watch(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}}))
+		_, err = watch.Recv()
+		require.NoError(t, err)
+		all = append(all, watch)
+	}
+	s.put("k=" + strings.Repeat("v", kv.MaxValue))
+	outcomes := make(chan error, len(all))
+	for _, watch := range all {
+		go func() {
+			res, err := watch.Recv()
+			if err == nil && len(res.Events) != 1 {
+				err = errors.New("the message has no event")
+			}
+			outcomes <- err
+		}()
+	}
+	for range all {
+		require.NoError(t, <-outcomes)
+	}
 }

@@ -5,9 +5,7 @@ package httpapi
 
 import (
 	"context"
-	"errors"
 	"net/http"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -15,11 +13,9 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -86,6 +82,17 @@ func New(o Options) *API {
 	return a
 }
 
+// ServeHTTP implements [http.Handler].
+func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	x := exchange{API: a, w: w, r: r, began: time.Now(), operation: "other", status: http.StatusOK}
+	if err := x.admit(); err != nil {
+		x.fail(err)
+	}
+	if a.Observe != nil {
+		a.Observe(x.operation, x.status, x.node, time.Since(x.began))
+	}
+}
+
 // Drain ends all watches: their clients go on elsewhere.
 func (a *API) Drain() { a.end() }
 
@@ -110,51 +117,6 @@ func mapOf(path string) string {
 		return ""
 	}
 	return name
-}
-
-// locate sets the map of the request, and its path without the map's name.
-func (x *exchange) locate() error {
-	x.path = x.r.URL.Path
-	name := mapOf(x.path)
-	if name == "" {
-		return nil
-	}
-	x.path = "/v1" + x.path[len(PathMaps)+1+len(name):]
-	var err error
-	if name != protocol.DefaultMapName {
-		if x.Maps == nil {
-			return protocol.NoMap(name)
-		}
-		x.id, err = x.Maps(name)
-	}
-	return err
-}
-
-// ServeHTTP implements [http.Handler].
-func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	x := exchange{API: a, w: w, r: r, began: time.Now(), operation: "other", status: http.StatusOK}
-	if err := x.admit(); err != nil {
-		x.fail(err)
-	}
-	if a.Observe != nil {
-		a.Observe(x.operation, x.status, x.node, time.Since(x.began))
-	}
-}
-
-// exchange is one request and its answer.
-type exchange struct {
-	*API
-	w         http.ResponseWriter
-	r         *http.Request
-	began     time.Time
-	operation string // for metrics
-	id        protocol.MapID
-	path      string // as for the default map
-	status    int
-	memory    quota.Memory
-	node      string   // that answered; empty: none
-	tag       string   // the ETag of the answer's revision
-	values    []string // of headers
 }
 
 // route is one method of a path.
@@ -193,57 +155,6 @@ func routesOf(path string) []route {
 	return nil
 }
 
-// admit serves the request if there is room for it.
-func (x *exchange) admit() error {
-	missing := x.locate()
-	if missing != nil {
-		if problem.CodeOf(missing) != problem.NotFound {
-			return missing
-		}
-		x.id = protocol.NoMapID // so that a user with rights for one map does not learn which others there are
-	}
-	ctx, end, err := x.Users.Enter(x.r.Context(), x.id, x.r.Method != http.MethodGet && x.r.Method != http.MethodHead)
-	if err == nil {
-		defer end()
-		err = missing
-	}
-	if err != nil {
-		return err
-	}
-	if ctx != x.r.Context() {
-		x.r = x.r.WithContext(ctx)
-	}
-	limit, client := x.limit()
-	if err := limit.Acquire(client); err != nil {
-		if x.Overloaded != nil {
-			x.Overloaded()
-		}
-		return err
-	}
-	defer limit.Release(client) // also where an answer has to break off
-	return x.serve()
-}
-
-func (x *exchange) serve() error {
-	x.memory = x.Budget.Memory()
-	defer x.memory.Release()
-	method := x.r.Method
-	if method == http.MethodHead {
-		method = http.MethodGet
-	}
-	routes := routesOf(x.path)
-	for _, route := range routes {
-		if route.method == method {
-			x.operation = route.operation
-			return route.serve(x)
-		}
-	}
-	if routes == nil {
-		return problem.Errorf(problem.NotFound, "there is nothing at %s", x.r.URL.Path)
-	}
-	return methodError(routes)
-}
-
 // methodError refuses a method that a path does not have.
 type methodError []route
 
@@ -254,60 +165,4 @@ func (m methodError) Error() string {
 		names = append(names, r.method)
 	}
 	return strings.Join(names, ", ")
-}
-
-// fail answers with an error.
-func (x *exchange) fail(err error) {
-	h := x.w.Header()
-	if h[wire.HeaderNode] == nil { // no replica has answered
-		h[wire.HeaderNode] = x.name
-	}
-	delete(h, "Content-Length")
-	if allowed, ok := errors.AsType[methodError](err); ok {
-		x.status = http.StatusMethodNotAllowed
-		web.NotAllowed(x.w, x.r, allowed.Error())
-		return
-	}
-	if problem.CodeOf(err) == "" {
-		x.Log.Error().Err(err).Str("method", x.r.Method).Str("operation", x.operation).Msg("request failed")
-	}
-	x.status = web.StatusOf(err)
-	web.WriteError(x.w, err)
-}
-
-// Header values in canonical form, stored in answers as they are. Each slice is full, so
-// that an Add to an answer's header cannot write into it.
-var (
-	octetStream = []string{"application/octet-stream"}
-	jsonText    = []string{"application/json"}
-	noCache     = []string{"no-cache"} // a cache must ask again: no stale reads
-	yes         = []string{"true"}
-)
-
-const keyETag = "Etag"
-
-// stamp writes the headers that every answer from a replica has.
-func (x *exchange) stamp(h *kv.Header) {
-	out := x.w.Header()
-	x.node, x.tag = h.Node, etag(h.Revision)
-	out[wire.HeaderNode] = x.value(x.node)
-	out[wire.HeaderRevision] = x.value(x.tag[1 : len(x.tag)-1])
-}
-
-// value returns the value of a header. All values of an answer share one array.
-func (x *exchange) value(text string) []string {
-	if x.values == nil {
-		x.values = make([]string, 0, 4)
-	}
-	x.values = append(x.values, text)
-	n := len(x.values)
-	return x.values[n-1 : n : n]
-}
-
-// sendJSON answers with a short JSON text.
-func (x *exchange) sendJSON(text []byte) {
-	h := x.w.Header()
-	h["Content-Type"], h["Cache-Control"] = jsonText, noCache
-	h["Content-Length"] = []string{strconv.Itoa(len(text))}
-	_, _ = web.Answer(x.w, len(text)).Write(text) // the client may be gone
 }

@@ -4,12 +4,12 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/web"
-	"understudy.example/pkg/transport/wire"
 )
 
 // key returns the key that the path names: whatever follows the prefix, unescaped once,
@@ -78,16 +78,6 @@ func (x *exchange) stampEntry(e *kv.Entry) {
 	h["Content-Type"], h["Cache-Control"] = octetStream, noCache
 }
 
-// revisionOf parses the revision that a read is to show; "" is 0, the present one.
-func revisionOf(text string) (at kv.Revision, err error) {
-	if text != "" {
-		if at, err = kv.ParseRevision(text); err != nil || at == 0 {
-			return 0, problem.Errorf(problem.BadRequest, "revision is %q: it is a number such as 1042", text)
-		}
-	}
-	return at, nil
-}
-
 func missing(key string) error {
 	return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key))
 }
@@ -130,11 +120,6 @@ func (x *exchange) deleteKey() error {
 	return nil
 }
 
-func (x *exchange) done() {
-	x.status = http.StatusNoContent
-	x.w.WriteHeader(x.status)
-}
-
 // keyTxn returns a transaction with one operation on the key, whose kind is to be filled in.
 func (x *exchange) keyTxn() (*kv.Txn, error) {
 	key, ttl, err := x.key("ttl")
@@ -164,20 +149,91 @@ func (x *exchange) keyTxn() (*kv.Txn, error) {
 	return t, nil
 }
 
-// write has a transaction carried out. A condition that failed is an error here.
-func (x *exchange) write(t *kv.Txn) (*kv.TxnResult, error) {
-	res, err := x.Service.Txn(x.r.Context(), t)
-	if err != nil {
-		return nil, err
+const (
+	keyIfMatch     = "If-Match"
+	keyIfNoneMatch = "If-None-Match"
+
+	// maxTags is how many ETags a condition may list.
+	maxTags = 100
+)
+
+// conditions reads the conditions of a request on a key (RFC 9110 section 13.1). The ETag of
+// an entry is the revision of its last write, in quotes.
+func conditions(h http.Header, key string) (match, noneMatch *kv.Cond, err error) {
+	// A weak tag never satisfies If-Match, which compares strongly.
+	if match, err = tags(h, keyIfMatch, key, false); err == nil {
+		noneMatch, err = tags(h, keyIfNoneMatch, key, true)
 	}
-	x.stamp(&res.Header)
-	h := x.w.Header()
-	h[wire.HeaderCopies] = x.value(strconv.Itoa(res.Copies))
-	if res.Repeated {
-		h[wire.HeaderRepeated] = yes
+	return match, noneMatch, err
+}
+
+// ifs lists the conditions that were given.
+func ifs(conds ...*kv.Cond) (out []kv.Cond) {
+	for _, c := range conds {
+		if c != nil {
+			out = append(out, *c)
+		}
 	}
-	if !res.Succeeded {
-		return nil, problem.Errorf(problem.PreconditionFailed, "the condition of the request does not hold for key %s: read it again", kv.Quote(t.Then[0].Key))
+	return out
+}
+
+// tags reads a header that is "*" or a list of entity tags. Tags that no entry can have are
+// left out: such a list may be empty, and then no entry matches.
+func tags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
+	values, ok := h[name]
+	if !ok {
+		return nil, nil
 	}
-	return res, nil
+	excludes := name == keyIfNoneMatch
+	rest := strings.TrimSpace(strings.Join(values, ","))
+	if rest == "*" {
+		c := kv.Exists(key)
+		if excludes {
+			c = kv.Absent(key)
+		}
+		return &c, nil
+	}
+	c := &kv.Cond{Key: key, Target: kv.TargetMod, Is: kv.Equal}
+	if excludes {
+		c.Is = kv.NotEqual
+	}
+	for n := 0; rest != ""; n++ {
+		if n == maxTags {
+			return nil, problem.Errorf(problem.BadRequest, "%s lists more than %d ETags", name, maxTags)
+		}
+		tag, isWeak, after, ok := cutTag(rest)
+		if !ok {
+			return nil, badTags(name, values)
+		}
+		if rev, err := kv.ParseRevision(tag); err == nil && rev > 0 && (weak || !isWeak) {
+			c.Numbers = append(c.Numbers, uint64(rev))
+		}
+		rest = strings.TrimLeft(after, " \t")
+		if rest != "" && rest[0] != ',' {
+			return nil, badTags(name, values)
+		}
+		rest = strings.TrimLeft(rest, ", \t")
+	}
+	return c, nil
+}
+
+func badTags(name string, values []string) error {
+	text := strings.Join(values, ",")
+	return problem.Errorf(problem.BadRequest, "%s is %s: it is * or a list of ETags in double quotes, for example \"1042\"", name, kv.Quote(text))
+}
+
+// cutTag reads the entity tag that s begins with.
+func cutTag(s string) (tag string, weak bool, rest string, ok bool) {
+	s, weak = strings.CutPrefix(s, "W/")
+	s, ok = strings.CutPrefix(s, `"`)
+	if !ok {
+		return "", weak, "", false
+	}
+	tag, rest, ok = strings.Cut(s, `"`)
+	return tag, weak, rest, ok
+}
+
+func etag(r kv.Revision) string {
+	var text [24]byte
+	return string(append(strconv.AppendUint(append(text[:0], '"'), uint64(r), 10), '"'))
 }

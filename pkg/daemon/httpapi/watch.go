@@ -33,30 +33,8 @@ const (
 	lastWordTimeout = 100 * time.Millisecond
 )
 
-// watchFrom reads where a watch begins: after a revision, or with the state. Last-Event-ID,
-// which a browser sends of itself when it connects again, counts more than the since of its
-// first address.
-func (x *exchange) watchFrom() (w *kv.WatchRequest, resume bool, err error) {
-	q, err := query(x.r, "prefix", "since")
-	if err != nil {
-		return nil, false, err
-	}
-	w = &kv.WatchRequest{Map: x.id}
-	if w.Key, w.End, err = prefixRange(q["prefix"]); err != nil {
-		return nil, false, err
-	}
-	name, text := "since", q["since"]
-	_, resume = q["since"]
-	if values := x.r.Header[web.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
-		name, text, resume = "Last-Event-ID", single(values), true
-	}
-	if resume {
-		if w.After, err = kv.ParseRevision(text); err != nil {
-			return nil, false, problem.Errorf(problem.BadRequest, "%s: %s", name, err)
-		}
-	}
-	return w, resume, nil
-}
+// errReaderGone tells that the client does not take what is sent.
+var errReaderGone = errors.New("the client is gone, or reads nothing")
 
 // watch sends the changes of keys as server-sent events.
 func (x *exchange) watch() error {
@@ -108,6 +86,31 @@ func (x *exchange) watch() error {
 		panic(http.ErrAbortHandler) // only a broken connection tells that the event is not whole
 	}
 	return nil // the stream has ended: without a reason, the client connects again
+}
+
+// watchFrom reads where a watch begins: after a revision, or with the state. Last-Event-ID,
+// which a browser sends of itself when it connects again, counts more than the since of its
+// first address.
+func (x *exchange) watchFrom() (w *kv.WatchRequest, resume bool, err error) {
+	q, err := query(x.r, "prefix", "since")
+	if err != nil {
+		return nil, false, err
+	}
+	w = &kv.WatchRequest{Map: x.id}
+	if w.Key, w.End, err = prefixRange(q["prefix"]); err != nil {
+		return nil, false, err
+	}
+	name, text := "since", q["since"]
+	_, resume = q["since"]
+	if values := x.r.Header[web.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
+		name, text, resume = "Last-Event-ID", single(values), true
+	}
+	if resume {
+		if w.After, err = kv.ParseRevision(text); err != nil {
+			return nil, false, problem.Errorf(problem.BadRequest, "%s: %s", name, err)
+		}
+	}
+	return w, resume, nil
 }
 
 // eventStream sends events to one client. What it has not sent yet stays at the source.

@@ -7,10 +7,14 @@ import (
 	"net/http"
 	"strings"
 
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
@@ -25,6 +29,43 @@ const (
 	// maxLogin is the same for clients that have not logged in.
 	maxLogin = 16 << 10
 )
+
+// jsonCall is a call that exists as JSON, too. It has one of the two functions.
+type jsonCall struct {
+	name    string // as gRPC has it
+	service any
+	single  grpc.MethodHandler
+	stream  grpc.StreamHandler // for several requests or answers
+}
+
+// jsonCalls returns the calls by their paths. etcd's protocol buffers name these, so none is missing.
+func (a *API) jsonCalls() map[string]jsonCall {
+	calls := map[string]jsonCall{}
+	for s, service := range a.services() {
+		found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName))
+		if err != nil {
+			panic(err) // the packages above register them
+		}
+		methods := found.(protoreflect.ServiceDescriptor).Methods()
+		add := func(method string, c jsonCall) {
+			c.name, c.service = "/"+s.ServiceName+"/"+method, service
+			rule, _ := proto.GetExtension(methods.ByName(protoreflect.Name(method)).Options(), annotations.E_Http).(*annotations.HttpRule)
+			if rule == nil {
+				return // only gRPC has it
+			}
+			for _, r := range append(rule.AdditionalBindings, rule) {
+				calls[r.GetPost()] = c
+			}
+		}
+		for _, m := range s.Methods {
+			add(m.MethodName, jsonCall{single: m.Handler})
+		}
+		for _, m := range s.Streams {
+			add(m.StreamName, jsonCall{stream: m.Handler})
+		}
+	}
+	return calls
+}
 
 // Handler returns the JSON form of the API, which calls the same functions as gRPC does. Requests
 // for other paths go to next.

@@ -155,26 +155,6 @@ type sending struct {
 	ctx context.Context // ends with the call
 }
 
-// unfinished is the message of gRPC that a stream is sending.
-type unfinished struct {
-	head  [5]byte // the last four are the length of the rest
-	got   int     // bytes of head
-	left  int     // bytes of the rest that are to come
-	bytes int64   // that are here
-	began time.Time
-}
-
-// unfinishedCost is about what an unfinished message takes beside its bytes.
-const unfinishedCost = 100
-
-// cost returns what the message takes; 0: there is none.
-func (u *unfinished) cost() int64 {
-	if u.got == 0 && u.left == 0 {
-		return 0
-	}
-	return u.bytes + unfinishedCost
-}
-
 // scan reads the next bytes of the connection. It returns how many: it stops after header fields.
 func (f *frames) scan(b []byte) (read int) {
 	for read < len(b) {
@@ -278,6 +258,26 @@ func (f *frames) forget(stream uint32) {
 		f.held -= m.cost()
 		delete(f.calls, stream)
 	}
+}
+
+// unfinishedCost is about what an unfinished message takes beside its bytes.
+const unfinishedCost = 100
+
+// unfinished is the message of gRPC that a stream is sending.
+type unfinished struct {
+	head  [5]byte // the last four are the length of the rest
+	got   int     // bytes of head
+	left  int     // bytes of the rest that are to come
+	bytes int64   // that are here
+	began time.Time
+}
+
+// cost returns what the message takes; 0: there is none.
+func (u *unfinished) cost() int64 {
+	if u.got == 0 && u.left == 0 {
+		return 0
+	}
+	return u.bytes + unfinishedCost
 }
 
 // read reads a part of what the stream sends: any number of messages.

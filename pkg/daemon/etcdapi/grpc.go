@@ -2,26 +2,24 @@ package etcdapi
 
 import (
 	"context"
-	"errors"
 	"net"
+	"runtime"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
+	_ "google.golang.org/grpc/encoding/proto" // registers the codec below
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 )
 
 const (
@@ -66,71 +64,6 @@ func (a *API) newServer() *grpc.Server {
 		s.RegisterService(desc, service)
 	}
 	return s
-}
-
-// missing adds what to do instead to the error of a call that is not there.
-func missing(call string, err error) error {
-	if status.Code(err) != codes.Unimplemented {
-		return err
-	}
-	return status.Errorf(codes.Unimplemented, "Understudy does not have etcd's call %s: its command client manages the cluster and its users", call)
-}
-
-// Run serves the connections that ServeConn brings, until Shutdown.
-func (a *API) Run(context.Context) error {
-	if err := a.server.Serve(a.conns); !errors.Is(err, grpc.ErrServerStopped) {
-		return err
-	}
-	return nil
-}
-
-// ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of
-// the peer, and need not last. used is called for each call of a user. For a connection to a
-// virtual address, it returns when that has ended.
-func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
-	c := a.newConnection(ctx, conn, used)
-	if c.info.leaving != nil && a.sockets.TryRLock() {
-		defer a.sockets.RUnlock()
-		a.serveApart(c)
-		return
-	}
-	a.conns.add(c)
-}
-
-// serveApart serves a connection to a virtual address until it ends. Before the address moves, the
-// client then makes its next calls on a new connection. Package grpc does that only for a whole
-// server, so the connection has its own.
-func (a *API) serveApart(c *connection) {
-	server, one := a.newServer(), newConns()
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(one) }) // it ends with the stop below
-	one.add(c)
-	select {
-	case <-c.ctx.Done():
-	case <-c.info.leaving.Done():
-	}
-	server.GracefulStop()
-	serving.Wait()
-}
-
-// Shutdown ends all calls that wait for something, and waits for the others until ctx ends.
-func (a *API) Shutdown(ctx context.Context) {
-	a.end()
-	closed := make(chan struct{})
-	go func() { // ends soon: a WebSocket waits only seconds for its client
-		a.sockets.Lock()
-		defer a.sockets.Unlock()
-		close(closed)
-	}()
-	defer func() {
-		select {
-		case <-closed:
-		case <-ctx.Done():
-		}
-	}()
-	defer context.AfterFunc(ctx, a.server.Stop)()
-	a.server.GracefulStop()
-	_ = a.conns.Close() // where Run was never called
 }
 
 // conns is the listener of package grpc.
@@ -218,39 +151,6 @@ func (a accepted) Clone() credentials.TransportCredentials { return a }
 // OverrideServerName implements [credentials.TransportCredentials].
 func (accepted) OverrideServerName(string) error { return nil }
 
-// admit decides whether a call may begin, before anything of its message is read. The returned
-// context has the user.
-func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
-	p, _ := peer.FromContext(ctx)
-	info, _ := p.AuthInfo.(peerInfo)
-	ctx = access.WithAddress(access.WithPeer(web.WithLeaving(ctx, info.leaving), info.Peer), p.Addr.String())
-	switch {
-	case !access.IsStranger(ctx):
-		info.used()
-		return abortable(ctx), nil
-	case call.FullMethodName == pb.Auth_Authenticate_FullMethodName || call.FullMethodName == pb.Cluster_MemberList_FullMethodName:
-		return a.strangers.enter(abortable(ctx)), nil
-	}
-	token := ""
-	for _, name := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
-		if values := call.Header.Get(name); token == "" && len(values) > 0 {
-			token = values[0]
-		}
-	}
-	login := func() (context.Context, error) { return a.opts.Users.Login(ctx, token) }
-	if token == "" && info.Key != "" {
-		login = func() (context.Context, error) { return a.opts.Users.LoginByKey(ctx) }
-	} else if token == "" {
-		return ctx, rpctypes.ErrGRPCUserEmpty
-	}
-	ctx, err := login()
-	if err != nil {
-		return ctx, loginError(err)
-	}
-	info.used()
-	return abortable(ctx), nil
-}
-
 type abortKey struct{}
 
 // abortable returns a context that abort ends. Only the end of its context frees a call from a
@@ -269,23 +169,68 @@ func refuse(ctx context.Context, why error) {
 	}
 }
 
-// authService is etcd's service Auth.
-type authService struct {
-	*API
-	pb.UnimplementedAuthServer
+// answer is a message for a client, with the context of its call.
+type answer struct {
+	proto.Message
+	ctx context.Context
 }
 
-// Authenticate implements [pb.AuthServer]. The token is the password itself.
-func (a authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	if !access.PeerOf(ctx).Encrypted {
-		return nil, rpctypes.ErrGRPCAuthNotEnabled
-	}
-	_, err := a.opts.Users.Login(ctx, access.Authorization(r.Name, r.Password))
-	switch {
-	case problem.CodeOf(err) == problem.Unauthenticated:
-		return nil, rpctypes.ErrGRPCAuthFailed
-	case err != nil:
-		return nil, errorOf(err)
-	}
-	return &pb.AuthenticateResponse{Header: a.header(0), Token: r.Password}, nil
+// answering is a stream that sends each [answer] with its context.
+type answering struct{ grpc.ServerStream }
+
+// SendMsg implements [grpc.ServerStream].
+func (s answering) SendMsg(m any) error {
+	return s.ServerStream.SendMsg(answer{m.(proto.Message), s.Context()})
 }
+
+// codec encodes messages. Large answers take memory from the budget until they are sent: a client
+// that reads slowly must not gather any number of them here.
+type codec struct {
+	encoding.CodecV2
+	budget *quota.Budget
+}
+
+func newCodec(b *quota.Budget) codec { return codec{encoding.GetCodecV2("proto"), b} }
+
+// Marshal implements [encoding.CodecV2].
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	a, ok := v.(answer)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	m := a.Message
+	if proto.Size(m) <= quota.SmallRequest {
+		return c.CodecV2.Marshal(m)
+	}
+	taken := c.budget.Memory()
+	if err := takeFor(a.ctx, &taken, m, int64(proto.Size(m))); err != nil {
+		return nil, err
+	}
+	text, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, taken.Size()), m)
+	if err != nil {
+		taken.Release()
+		return nil, err
+	}
+	s := &sent{sync.OnceFunc(taken.Release)}
+	runtime.AddCleanup(s, func(giveBack func()) { giveBack() }, s.giveBack) // package grpc forgets what a closed connection had not sent
+	return mem.BufferSlice{mem.NewBuffer(&text, s)}, nil
+}
+
+// takeFor takes memory for the text of an answer. A watch has taken it together with that for its events:
+// otherwise many watches of a large value would each have their events, and all would wait for each other.
+func takeFor(ctx context.Context, m *quota.Memory, answer proto.Message, size int64) error {
+	if _, ok := answer.(*pb.WatchResponse); ok {
+		m.ForceAcquire(ctx, size)
+		return nil
+	}
+	return m.Acquire(ctx, size)
+}
+
+// sent gives memory back when an answer was sent.
+type sent struct{ giveBack func() }
+
+// Get implements [mem.BufferPool].
+func (*sent) Get(length int) *[]byte { return new(make([]byte, length)) }
+
+// Put implements [mem.BufferPool].
+func (s *sent) Put(*[]byte) { s.giveBack() }

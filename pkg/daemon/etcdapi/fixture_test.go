@@ -3,9 +3,12 @@ package etcdapi
 import (
 	"context"
 	"net"
+	"net/http"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,8 +21,10 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -107,4 +112,28 @@ func (s *scene) get(key string) string {
 // withToken returns the context of calls with a token.
 func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
+}
+
+// play runs a scene in virtual time.
+func play(t *testing.T, f func(*testing.T, *scene)) {
+	synctest.Test(t, func(t *testing.T) { f(t, newScene(t)) })
+}
+
+// port serves the JSON form in virtual time, and returns a client whose connections hold little.
+func (s *scene) port() *http.Client {
+	n := memnet.New(1)
+	ln, err := n.Host("m").Listen(s.t.Context(), "m:80")
+	require.NoError(s.t, err)
+	srv := &http.Server{Handler: s.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyPatience}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = srv.Serve(ln) })
+	to := &http.Transport{DialContext: n.Host("client").Dial}
+	s.t.Cleanup(func() {
+		to.CloseIdleConnections()
+		_ = srv.Close()
+		serving.Wait()
+		time.Sleep(2 * linger)
+		n.Close()
+	})
+	return &http.Client{Transport: to}
 }

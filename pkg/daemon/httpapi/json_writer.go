@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"encoding/base64"
-	"errors"
 	"io"
 	"net/http"
 	"strconv"
@@ -154,6 +153,3 @@ func appendEscaped(dst []byte, s string) []byte {
 	}
 	return append(dst, s[begin:]...)
 }
-
-// errReaderGone tells that the client does not take what is sent.
-var errReaderGone = errors.New("the client is gone, or reads nothing")
