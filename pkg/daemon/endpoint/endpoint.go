@@ -1,9 +1,9 @@
-// Package endpoint is the one port of a monitor or a node, with all that both serve there: the
-// requests of clients, the calls of other processes, health checks, metrics and the order to freeze.
-// A path or a limit of every process is added here.
+// Package endpoint is the one port of a monitor or a node. It connects everything that both serve there: the two
+// client APIs, the calls of other processes, health checks, metrics, the page, and the order to freeze. A path or a
+// limit that every process needs is added here.
 //
-// [New] makes an endpoint. The process adds paths of its own to the [Router], and permits them in
-// package access. [Endpoint.Start] serves them.
+// [New] makes an [Endpoint]. The process adds its own paths to the [Router], and permits them in package access.
+// [Endpoint.Start] then serves them. Read endpoint.go first. paths.go has the router, and health.go the health check.
 package endpoint
 
 import (
@@ -29,96 +29,120 @@ import (
 	"understudy.example/pkg/transport/tally"
 )
 
-// grace bounds how long pending requests may take when the process stops.
-const grace = 2 * time.Second
+// shutdownGrace bounds how long pending requests may take when the process stops.
+const shutdownGrace = 2 * time.Second
 
 // Options are what [New] needs. The functions may be called concurrently.
 type Options struct {
 	daemon.Options
 	Users   *access.Users
 	Metrics *prometheus.Registry // for GET /metrics
-	Waits   *tally.Counter       // gets the failures and waits of the clients of this process; may be nil
+	Waits   *tally.Counter       // counts the failures and waits of the clients of this process; may be nil
 
-	// Reach adds to the options of a map's client what this process knows of the map, or returns an
-	// error if there is no such map.
+	// Reach completes the options for the client of a map with what this process knows of that map. It returns an
+	// error if the map does not exist.
 	Reach func(*reroute.Options) error
-	// Own returns the replica of a map in this process; nil: it has none of any map.
+	// Own returns the replica of a map in this process. It is nil in a process without replicas.
 	Own func(protocol.MapID) reroute.Own
 	// MapNamed returns the id of a map.
 	MapNamed func(name string) (protocol.MapID, error)
-	// Observe is called for each answered request of the client API. It may be nil.
+	// Observe is called for each request that package httpapi has answered. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
 
-	Size    func() int64  // of the default map in bytes, for clients of etcd
-	Cluster func() string // the cluster's id
+	// These two are for the clients of etcd.
+	Size    func() int64  // returns the size of the default map, in bytes
+	Cluster func() string // returns the cluster's id
 }
 
-// Endpoint is the port of one process.
+// Endpoint is the port of one process. Requests of both client APIs go to Maps, which finds the primary of their
+// map, in this process or in another one. Calls of other processes and of the library arrive through package rpc.
 type Endpoint struct {
 	*Router
-	Maps    *reroute.Maps // the clients of all maps
+	Maps    *reroute.Maps // has a client for each map
 	Clients *httpapi.API
-	Memory  *quota.Budget // of all requests
-	// Ending ends when the process stops. Streams must end then, and other requests have a moment.
+	Memory  *quota.Budget // the budget that all requests of the process share
+	// Ending ends when the process begins to stop. Streams must end then. Other requests have two more seconds.
 	Ending context.Context
 
 	opts  Options
-	end   context.CancelFunc
+	stop  context.CancelFunc
 	etcd  *etcdapi.API
 	calls *rpc.Server
 }
 
-// New returns the endpoint of a process.
+// New returns the endpoint of a process. It serves nothing until [Endpoint.Start] is called.
 func New(o Options) *Endpoint {
 	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.DefaultBudget, access.ClientOf)}
-	e.Ending, e.end = context.WithCancel(context.Background())
+	e.Ending, e.stop = context.WithCancel(context.Background())
 	if o.Own == nil {
-		none := noReplica{kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)}}
+		err := problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)
+		none := noReplica{kv.Refusing{Why: err}}
 		e.opts.Own = func(protocol.MapID) reroute.Own { return none }
 	}
 	pool := new(rpc.Pool)
 	e.Maps = reroute.NewMaps(func(id protocol.MapID) (*reroute.Client, error) {
-		reach := reroute.Options{
+		opts := reroute.Options{
 			Map: id, Dial: o.Network.Dial, OwnAddress: o.Address(), Budget: e.Memory, Pool: pool,
 			Log: o.Log.With().Str("component", "failover").Logger(),
 		}
 		if o.Own != nil {
-			reach.Own = o.Own(id)
+			opts.Own = o.Own(id)
 		}
-		if err := o.Reach(&reach); err != nil {
+		if err := o.Reach(&opts); err != nil {
 			return nil, err
 		}
-		return reroute.New(reach), nil
+		return reroute.New(opts), nil
 	})
 	if o.Waits == nil {
 		o.Waits = tally.NewCounter()
 	}
 	counted := tally.Observed(e.Maps.Service(), o.Waits.Add)
 	e.Clients = httpapi.New(httpapi.Options{
-		Service: counted, Replicas: e.Maps, Maps: o.MapNamed, Users: o.Users, Name: o.Name, Budget: e.Memory,
-		Closed: e.Maps.Closed, Observe: o.Observe, Overloaded: func() { o.Waits.Add(1, 0) }, Log: o.Log,
+		Service:      counted,
+		Replicas:     e.Maps,
+		MapNamed:     o.MapNamed,
+		Users:        o.Users,
+		Name:         o.Name,
+		Budget:       e.Memory,
+		LacksPrimary: e.Maps.Closed,
+		Observe:      o.Observe,
+		Overloaded:   func() { o.Waits.Add(1, 0) },
+		Log:          o.Log,
 	})
 	e.etcd = etcdapi.New(etcdapi.Options{
-		Service: counted, View: func() *reroute.View { return e.Maps.View(protocol.DefaultMap) }, Users: o.Users, Name: o.Name, Address: o.Address(),
-		Budget: e.Memory, Cluster: o.Cluster, Size: o.Size,
+		Service: counted,
+		View:    func() *reroute.View { return e.Maps.View(protocol.DefaultMap) },
+		Users:   o.Users,
+		Name:    o.Name,
+		Address: o.Address(),
+		Budget:  e.Memory,
+		Cluster: o.Cluster,
+		Size:    o.Size,
 	})
 	e.calls = rpc.NewServer(rpc.Services{
-		Local: kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return e.opts.Own(id), nil }), Any: e.Maps.Once(), Users: o.Users, Serves: e.serves,
+		Local:  kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return e.opts.Own(id), nil }),
+		Any:    e.Maps.Once(),
+		Users:  o.Users,
+		Serves: e.serves,
 	}, e.Memory, o.Log.With().Str("component", "rpc").Logger())
 	e.Router = NewRouter(o.Options, Handlers{
-		Clients: e.Clients, Calls: e.calls, Health: HealthOf(e.Maps.Service(), protocol.DefaultMap), Metrics: promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}),
-		Data: page.NewDataReader(e.Maps.Service(), o.MapNamed, o.Users),
+		Clients: e.Clients,
+		Calls:   e.calls,
+		Health:  HealthOf(e.Maps.Service(), protocol.DefaultMap),
+		Metrics: promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}),
+		Data:    page.NewDataReader(e.Maps.Service(), o.MapNamed, o.Users),
 	})
 	return e
 }
 
-// noReplica stands for the replicas of a monitor.
+// noReplica takes the place of a replica in a monitor. It refuses every request with the code NotPrimary.
 type noReplica struct{ kv.Refusing }
 
 // Serves implements [reroute.Own].
 func (n noReplica) Serves(context.Context) error { return n.Why }
 
-// serves returns nil if this process is the serving primary of a map or, with forward, reaches it.
+// serves returns nil if this process is the serving primary of a map. With forward, it is enough that this process
+// reaches the primary.
 func (e *Endpoint) serves(ctx context.Context, id protocol.MapID, forward bool) error {
 	if forward {
 		return e.Maps.Reached(ctx, id)
@@ -126,31 +150,41 @@ func (e *Endpoint) serves(ctx context.Context, id protocol.MapID, forward bool) 
 	return e.opts.Own(id).Serves(ctx)
 }
 
-// Start serves requests on ln in goroutines of g. When g stops, watches end, and no request waits
-// for a primary any more. Others get a moment to finish.
+// Start serves requests on ln, in goroutines of g, and returns at once. When g stops, watches end, and no request
+// waits for a primary any more. Other requests have two seconds to finish.
 func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 	// The reroute client must outlive the HTTP server, which finishes pending requests with it.
-	carrying, carried := context.WithCancel(context.WithoutCancel(g.Context()))
-	g.Go("failover", func(context.Context) error { return e.Maps.Run(carrying) })
+	rerouteCtx, stopReroute := context.WithCancel(context.WithoutCancel(g.Context()))
+	g.Go("failover", func(context.Context) error { return e.Maps.Run(rerouteCtx) })
 	g.Go("http", func(ctx context.Context) error {
-		defer carried()
-		defer context.AfterFunc(ctx, func() { e.Maps.Drain(); e.Clients.Drain(); e.end() })()
+		defer stopReroute()
+		defer context.AfterFunc(ctx, func() {
+			e.Maps.Drain()
+			e.Clients.Drain()
+			e.stop()
+		})()
 		return httpd.Serve(ctx, ln, httpd.Options{
-			Handler: e.etcd.Handler(e.Router), HTTP2: e.etcd, Names: e.opts.HostNames(), Users: e.opts.Users, Log: e.opts.Log, Grace: grace,
+			Handler: e.etcd.Handler(e.Router),
+			HTTP2:   e.etcd,
+			Names:   e.opts.HostNames(),
+			Users:   e.opts.Users,
+			Log:     e.opts.Log,
+			Grace:   shutdownGrace,
 		})
 	})
 	g.Go("grpc", e.etcd.Run)
-	g.Go("calls", e.endCalls)
+	g.Go("calls", e.shutDownCalls)
 	g.Go("secret", e.opts.FollowSecret)
 	g.Go("supervisor", func(ctx context.Context) error {
 		return e.opts.Supervisor.Run(ctx, e.opts.Network, ln.Addr().String(), e.opts.Log)
 	})
 }
 
-// endCalls gives pending requests of other processes the same grace as HTTP requests.
-func (e *Endpoint) endCalls(ctx context.Context) error {
+// shutDownCalls waits until ctx ends, and then stops the rpc server. Its pending calls get the same time as HTTP
+// requests.
+func (e *Endpoint) shutDownCalls(ctx context.Context) error {
 	<-ctx.Done()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownGrace)
 	defer cancel()
 	if err := e.calls.Shutdown(ctx); err != nil {
 		e.opts.Log.Warn().Err(err).Msg("pending requests of other processes were aborted")

@@ -16,30 +16,31 @@ import (
 const (
 	// healthTimeout bounds a read. It is longer than a failover takes, and shorter than load balancers wait.
 	healthTimeout = time.Second
-	// healthFresh is how long the result of a read is used again.
-	healthFresh = 100 * time.Millisecond
+	// healthCacheTime is how long the result of a read is reused, counted from the beginning of the read.
+	healthCacheTime = 100 * time.Millisecond
 )
 
-// Health tells whether linearizable reads are answered now. It reads on behalf of all who ask: at most one read is under way, however many probes arrive.
-// Its methods may be called concurrently.
+// Health checks whether a map answers reads now. Probes need no login, so their number must not decide the load on
+// the map. All concurrent callers therefore share one read, and its result is reused for a moment. The methods may
+// be called concurrently.
 type Health struct {
 	read func(ctx context.Context) error
 
 	mu   sync.Mutex // guards last
-	last *attempt   // nil: there was none
+	last *attempt   // the newest read; nil before the first
 }
 
-// attempt is one read.
+// attempt is one read, which any number of callers wait for.
 type attempt struct {
 	began time.Time
-	over  chan struct{} // closed when err is set
+	done  chan struct{} // closed when err is set
 	err   error
 }
 
-// newHealth returns a check that calls read. It must return soon after its context has ended.
+// newHealth returns a check that calls read. read must return soon after its context has ended.
 func newHealth(read func(ctx context.Context) error) *Health { return &Health{read: read} }
 
-// HealthOf returns a check that reads a map.
+// HealthOf returns a check that makes a linearizable read of a map through s.
 func HealthOf(s kv.Service, id protocol.MapID) *Health {
 	return newHealth(func(ctx context.Context) error {
 		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Node: kv.Uncounted}) // any key will do
@@ -50,50 +51,51 @@ func HealthOf(s kv.Service, id protocol.MapID) *Health {
 	})
 }
 
-// Err returns nil if reads are answered now. It takes a second at most. The read is one of this
-// process, and not of the client that asks: probes have no password.
-func (c *Health) Err() error {
-	a, mine := c.join()
-	if mine {
+// Err returns nil if the map answers reads now. It takes a second at most. The read has the rights of this process
+// and not those of the caller, because probes have no password.
+func (h *Health) Err() error {
+	a, isNew := h.join()
+	if isNew {
 		ctx, cancel := context.WithTimeout(access.WithPeer(context.Background(), access.Peer{}), healthTimeout)
 		defer cancel()
-		a.err = c.read(ctx)
-		close(a.over)
+		a.err = h.read(ctx)
+		close(a.done)
 	}
-	<-a.over
+	<-a.done
 	return a.err
 }
 
-// join returns the newest attempt. If it is mine, the caller must carry it out.
-func (c *Health) join() (a *attempt, mine bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if a := c.last; a != nil {
+// join returns the attempt that is under way or still fresh. If there is none, it returns a new one, and isNew is
+// true. The caller must then make the read, and close done.
+func (h *Health) join() (a *attempt, isNew bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if a := h.last; a != nil {
 		select {
-		case <-a.over:
-			if time.Since(a.began) < healthFresh {
+		case <-a.done:
+			if time.Since(a.began) < healthCacheTime {
 				return a, false
 			}
 		default:
 			return a, false
 		}
 	}
-	c.last = &attempt{began: time.Now(), over: make(chan struct{})}
-	return c.last, true
+	h.last = &attempt{began: time.Now(), done: make(chan struct{})}
+	return h.last, true
 }
 
-// healthAnswer is that of etcd.
+// healthAnswer is the body of GET /health, in etcd's form.
 type healthAnswer struct {
-	Health string `json:"health"` // true or false
+	Health string `json:"health"` // "true" or "false"
 	Reason string `json:"reason"`
 }
 
-// ServeHTTP answers GET /health as etcd does. With ?serializable=true, which etcd has for probes
-// that restart a process, it is healthy while it runs.
-func (c *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP answers GET /health as etcd does. With ?serializable=true the answer is always "healthy": etcd has that
+// parameter for probes that restart a process. An unauthenticated client does not get the reason of a failure.
+func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	status, out := http.StatusOK, healthAnswer{Health: "true"}
 	if r.URL.Query().Get("serializable") != "true" {
-		if err := c.Err(); err != nil {
+		if err := h.Err(); err != nil {
 			status, out.Health = http.StatusServiceUnavailable, "false"
 			if !access.IsStranger(r.Context()) {
 				out.Reason = err.Error()

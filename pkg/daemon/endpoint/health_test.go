@@ -71,7 +71,7 @@ func TestProbesShareARead(t *testing.T) {
 			require.NoError(t, check.Err())
 		}
 		require.EqualValues(t, 2, reads.Load())
-		time.Sleep(healthFresh)
+		time.Sleep(healthCacheTime)
 		require.NoError(t, check.Err())
 		require.EqualValues(t, 3, reads.Load())
 	})

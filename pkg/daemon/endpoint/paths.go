@@ -25,20 +25,20 @@ import (
 // Handlers answer on the paths that monitors and nodes have in common.
 type Handlers struct {
 	Clients http.Handler // the client API
-	Calls   http.Handler // the same for other processes
+	Calls   http.Handler // the calls of package rpc
 	Health  http.Handler // GET /health
 	Metrics http.Handler // GET /metrics
 	Data    http.Handler // the keys that the page shows
 }
 
-// Router has the paths of a process, and its way to answer. The process adds paths of its own.
-// Package access has already checked the caller.
+// Router has the HTTP paths of a process, and helpers with which their handlers answer. The process adds its own
+// paths before it serves. Package access has checked the caller before a request arrives here.
 type Router struct {
 	*chi.Mux
 	Process daemon.Options
-	Hint    string // ends the answer for a path that is not there
+	Hint    string // is appended to the error for a path that does not exist
 	clients http.Handler
-	clock   *web.Clock // for the deadlines of orders
+	clock   *web.Clock // checks the deadlines of orders
 }
 
 // NewRouter returns a router with the paths that monitors and nodes have in common.
@@ -60,23 +60,23 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	return r
 }
 
-// ServeHTTP implements [http.Handler]. Client requests skip the router: they are by far the most
-// frequent, and it would take longer than the answer.
+// ServeHTTP implements [http.Handler]. Requests of the client API bypass chi. They are by far the most frequent, and
+// routing them would take longer than answering them.
 func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	if httpapi.Has(req.URL.Path) {
+	if httpapi.Handles(req.URL.Path) {
 		r.clients.ServeHTTP(w, req)
 		return
 	}
 	r.Mux.ServeHTTP(w, req)
 }
 
-// Check adds a path for load balancers and supervisors. Some of them send OPTIONS.
+// Check adds the path of a health check, for GET and for OPTIONS, which some load balancers send.
 func (r *Router) Check(path string, h http.HandlerFunc) {
 	r.Get(path, h)
 	r.Options(path, h)
 }
 
-// Orders adds paths for orders. An order is not carried out after its sender has given up.
+// Orders calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
 func (r *Router) Orders(add func(chi.Router)) {
 	r.Group(func(m chi.Router) {
 		m.Use(r.clock.Guard)
@@ -94,7 +94,7 @@ func (r *Router) Answer(w http.ResponseWriter, req *http.Request, status int, v 
 	web.WriteJSON(w, status, append(text, '\n'))
 }
 
-// Done answers with v, or with err.
+// Done answers with err if that is not nil, and otherwise with v as JSON.
 func (r *Router) Done(w http.ResponseWriter, req *http.Request, v any, err error) {
 	if err != nil {
 		r.Fail(w, req, err)
@@ -116,13 +116,18 @@ func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
 	r.Fail(w, req, problem.Errorf(problem.NotFound, "there is nothing at %s%s", req.URL.EscapedPath(), r.Hint))
 }
 
+// methodNotAllowed answers with the methods that the path has. Chi does not pass them to a custom handler, so each
+// method is tried.
 func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 	path := req.URL.RawPath
 	if path == "" {
 		path = req.URL.Path
 	}
 	var allowed []string
-	for _, m := range []string{http.MethodGet, http.MethodOptions, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete} {
+	methods := []string{
+		http.MethodGet, http.MethodOptions, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete,
+	}
+	for _, m := range methods {
 		if r.Match(chi.NewRouteContext(), m, path) {
 			allowed = append(allowed, m)
 		}
@@ -144,13 +149,14 @@ func ReadOrder[T any](w http.ResponseWriter, r *http.Request) (order T, err erro
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
-	if err = dec.Decode(&order); err == nil && !dec.More() {
+	err = dec.Decode(&order)
+	if err == nil && !dec.More() {
 		return order, nil
 	}
 	return order, problem.Errorf(problem.BadRequest, "the order is not valid JSON of the known fields: %v", err)
 }
 
-// freeze stops this process for a while, as if it hung.
+// freeze answers the order to stop this process for a while, as if it hung. Operators use it to try a failover.
 func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	var o wire.Freeze
 	err := r.MayKill()
@@ -167,19 +173,22 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 		r.Fail(w, req, err)
 		return
 	}
-	r.Process.Log.Warn().Str("client", access.Sender(req)).Dur("for_ms", time.Duration(o.For)).Msg("frozen on request")
+	r.Process.Log.Warn().Str("client", access.Sender(req)).Dur("for_ms", time.Duration(o.For)).
+		Msg("frozen on request")
 	r.Answer(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
 }
 
-// MayKill returns an error if operators may not stop this process.
+// MayKill returns an error unless the process was started with -allow-kill, which lets operators kill or freeze it.
 func (r *Router) MayKill() error {
 	if !r.Process.AllowKill {
-		return problem.Errorf(problem.Forbidden, "%s cannot be killed or frozen over HTTP: it was started without -allow-kill", r.Process.Name)
+		return problem.Errorf(problem.Forbidden,
+			"%s cannot be killed or frozen over HTTP: it was started without -allow-kill", r.Process.Name)
 	}
 	return nil
 }
 
-// Name returns what stands in a path for {name}, or "". The router does not unescape it.
+// Name returns the unescaped value of {name} in the path of a request, or "" if the route has none. Chi matches the
+// escaped path if the URL has one, and does not unescape the value then.
 func Name(r *http.Request) (string, error) {
 	name := chi.URLParam(r, "name")
 	if r.URL.RawPath == "" {

@@ -18,9 +18,11 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// admit decides whether a call may begin, before anything of its message is read. The returned
-// context has the user.
-func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
+// authenticateCall finds the user of a gRPC call, and refuses the call if there is none. It sees only the header
+// fields, so a client without a login cannot make the process read a message. The exceptions are Authenticate and
+// MemberList, which a client may need before it has a token. The returned context has the user, and is
+// [abortable]. For calls in JSON, package access has done the login already.
+func (a *API) authenticateCall(ctx context.Context, call *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	info, _ := p.AuthInfo.(peerInfo)
 	ctx = access.WithAddress(access.WithPeer(web.WithLeaving(ctx, info.leaving), info.Peer), p.Addr.String())
@@ -28,8 +30,9 @@ func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error
 	case !access.IsStranger(ctx):
 		info.used()
 		return abortable(ctx), nil
-	case call.FullMethodName == pb.Auth_Authenticate_FullMethodName || call.FullMethodName == pb.Cluster_MemberList_FullMethodName:
-		return a.strangers.enter(abortable(ctx)), nil
+	case call.FullMethodName == pb.Auth_Authenticate_FullMethodName,
+		call.FullMethodName == pb.Cluster_MemberList_FullMethodName:
+		return a.unauthenticated.add(abortable(ctx)), nil
 	}
 	token := ""
 	for _, name := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
@@ -37,13 +40,15 @@ func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error
 			token = values[0]
 		}
 	}
-	login := func() (context.Context, error) { return a.opts.Users.Login(ctx, token) }
-	if token == "" && info.Key != "" {
-		login = func() (context.Context, error) { return a.opts.Users.LoginByKey(ctx) }
-	} else if token == "" {
+	var err error
+	switch {
+	case token != "":
+		ctx, err = a.opts.Users.Login(ctx, token)
+	case info.Key != "": // The client has shown a certificate.
+		ctx, err = a.opts.Users.LoginByKey(ctx)
+	default:
 		return ctx, rpctypes.ErrGRPCUserEmpty
 	}
-	ctx, err := login()
 	if err != nil {
 		return ctx, loginError(err)
 	}
@@ -51,44 +56,45 @@ func (a *API) admit(ctx context.Context, call *tap.Info) (context.Context, error
 	return abortable(ctx), nil
 }
 
-// loginError is [errorOf] for a login. A process that knows no users yet must not say "no leader":
-// clients of etcd end their watches for good then.
+// loginError is [toEtcdError] for a failed login or check of rights. A process that has not received the list of
+// users yet must not answer "no leader", because etcd's clients then end their watches for good.
 func loginError(err error) error {
 	if problem.CodeOf(err) == problem.NoPrimary {
-		return status.Error(codes.Unavailable, sentence(err))
+		return status.Error(codes.Unavailable, errorText(err))
 	}
-	return errorOf(err)
+	return toEtcdError(err)
 }
 
 const (
-	// maxStrangers bounds the calls of clients that have not logged in, for all of them together. Each
-	// can hold a message of [maxRequest].
-	maxStrangers = 100
-	// strangerTimeout is how long such a call may take.
-	strangerTimeout = 5 * time.Second
+	// maxUnauthenticated bounds the calls without a login, for all clients together. Each of them can hold a
+	// message of [maxRequest] bytes.
+	maxUnauthenticated = 100
+	// unauthenticatedTimeout is how long such a call may take.
+	unauthenticatedTimeout = 5 * time.Second
 )
 
-// strangers are the calls that are under way without a login. A new one ends the oldest at the limit:
-// clients whose messages never end keep no other client from its login.
-type strangers struct {
-	mu    sync.Mutex
-	calls list.List // of context.CancelFunc, the oldest first
+// unauthenticatedCalls bounds the calls that are under way without a login. At the limit, a new call aborts the
+// oldest one. If it were refused instead, a client whose messages never end could block all logins.
+type unauthenticatedCalls struct {
+	mu    sync.Mutex // guards calls
+	calls list.List  // of context.CancelFunc, the oldest first
 }
 
-// enter returns a context that ends when the call must give way. It ends with ctx at the latest.
-func (s *strangers) enter(ctx context.Context) context.Context {
-	ctx, cancel := context.WithTimeout(ctx, strangerTimeout)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.calls.Len() >= maxStrangers {
-		oldest := s.calls.Remove(s.calls.Front()).(context.CancelFunc)
+// add counts a call until its context ends. It returns that context, which ends with ctx, after
+// [unauthenticatedTimeout], or when a newer call displaces this one.
+func (u *unauthenticatedCalls) add(ctx context.Context) context.Context {
+	ctx, cancel := context.WithTimeout(ctx, unauthenticatedTimeout)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.calls.Len() >= maxUnauthenticated {
+		oldest := u.calls.Remove(u.calls.Front()).(context.CancelFunc)
 		oldest()
 	}
-	place := s.calls.PushBack(cancel)
+	element := u.calls.PushBack(cancel)
 	context.AfterFunc(ctx, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.calls.Remove(place) // no effect if it has given way
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.calls.Remove(element) // This does nothing if the call was displaced.
 	})
 	return ctx
 }
@@ -99,17 +105,18 @@ type authService struct {
 	pb.UnimplementedAuthServer
 }
 
-// Authenticate implements [pb.AuthServer]. The token is the password itself.
-func (a authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+// Authenticate implements [pb.AuthServer]. The token that it returns is the password itself. So every process can
+// check the token, and there is no session to store.
+func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
 	if !access.PeerOf(ctx).Encrypted {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
-	_, err := a.opts.Users.Login(ctx, access.Authorization(r.Name, r.Password))
+	_, err := s.opts.Users.Login(ctx, access.Authorization(r.Name, r.Password))
 	switch {
 	case problem.CodeOf(err) == problem.Unauthenticated:
 		return nil, rpctypes.ErrGRPCAuthFailed
 	case err != nil:
-		return nil, errorOf(err)
+		return nil, toEtcdError(err)
 	}
-	return &pb.AuthenticateResponse{Header: a.header(0), Token: r.Password}, nil
+	return &pb.AuthenticateResponse{Header: s.header(0), Token: r.Password}, nil
 }

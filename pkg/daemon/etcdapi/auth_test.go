@@ -31,16 +31,16 @@ type rawConn struct {
 	arrived chan string // a letter for each answer: h for header fields, r for a reset
 }
 
-// stranger connects without a login.
-func (s *scene) stranger() *rawConn { return s.client(access.Peer{Encrypted: true}) }
+// unauthenticatedClient connects without a login.
+func (f *fixture) unauthenticatedClient() *rawConn { return f.client(access.Peer{Encrypted: true}) }
 
 // client connects as a peer.
-func (s *scene) client(p access.Peer) *rawConn {
-	s.t.Helper()
+func (f *fixture) client(p access.Peer) *rawConn {
+	f.t.Helper()
 	here, there := net.Pipe()
-	s.t.Cleanup(func() { _ = here.Close() })
-	s.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
-	c := &rawConn{s.t, here, make(chan string, 1000)}
+	f.t.Cleanup(func() { _ = here.Close() })
+	f.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
+	c := &rawConn{f.t, here, make(chan string, 1000)}
 	go func() { // ends with the connection
 		defer close(c.arrived)
 		for in := bufio.NewReader(here); ; {
@@ -60,8 +60,8 @@ func (s *scene) client(p access.Peer) *rawConn {
 		}
 	}()
 	_, err := io.WriteString(c, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-	require.NoError(s.t, err)
-	require.NoError(s.t, c.frame(frameSettings, 0, 0, ""))
+	require.NoError(f.t, err)
+	require.NoError(f.t, c.frame(frameSettings, 0, 0, ""))
 	return c
 }
 
@@ -91,7 +91,7 @@ func (c *rawConn) login(stream uint32, more string) error {
 }
 
 func TestHeaderFieldsAreLimited(t *testing.T) {
-	c := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users)).stranger()
+	c := newFixtureFor(t, access.Peer{Encrypted: true}, new(access.Users)).unauthenticatedClient()
 	const own = 5*32 + len(":method"+"POST"+":scheme"+"http"+":path"+pb.Auth_Authenticate_FullMethodName+":authority"+"x"+"content-type"+"application/grpc")
 	const most = (maxHeader - own) / 33
 	require.NoError(t, c.login(1, strings.Repeat(fields("x", ""), most)))
@@ -111,8 +111,8 @@ func TestHeaderFieldsAreLimited(t *testing.T) {
 // Messages that never end take neither all memory nor the places of clients that log in.
 func TestUnfinishedCallsOfStrangersGiveWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users))
-		c := s.stranger()
+		s := newFixtureFor(t, access.Peer{Encrypted: true}, new(access.Users))
+		c := s.unauthenticatedClient()
 		hang := func(from, calls int) {
 			for i := range calls {
 				id := uint32(2*(from+i) + 1)
@@ -121,15 +121,15 @@ func TestUnfinishedCallsOfStrangersGiveWay(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		hang(0, maxStrangers)
+		hang(0, maxUnauthenticated)
 		require.Empty(t, c.arrived)
-		hang(maxStrangers, 1)
-		require.Equal(t, maxStrangers, s.api.strangers.calls.Len())
+		hang(maxUnauthenticated, 1)
+		require.Equal(t, maxUnauthenticated, s.api.unauthenticated.calls.Len())
 		require.Equal(t, "h", <-c.arrived, "the oldest has ended")
 		_, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
 		require.NoError(t, err)
-		time.Sleep(strangerTimeout)
+		time.Sleep(unauthenticatedTimeout)
 		synctest.Wait()
-		require.Zero(t, s.api.strangers.calls.Len())
+		require.Zero(t, s.api.unauthenticated.calls.Len())
 	})
 }

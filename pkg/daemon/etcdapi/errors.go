@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// known are the errors that clients of etcd recognize by their text.
-var known = map[problem.Code]error{
+// etcdErrors has etcd's error for each code that has one. Clients recognize these errors by their exact text.
+var etcdErrors = map[problem.Code]error{
 	problem.KeyNotFound:     rpctypes.ErrGRPCKeyNotFound,
 	problem.TooLarge:        rpctypes.ErrGRPCRequestTooLarge,
 	problem.NotPrimary:      rpctypes.ErrGRPCNoLeader,
@@ -32,43 +32,46 @@ var known = map[problem.Code]error{
 	problem.Forbidden:       rpctypes.ErrGRPCPermissionDenied,
 }
 
-// errorOf returns the error that etcd gives in the same case, or one with the sentence of err.
-func errorOf(err error) error {
+// toEtcdError returns the error that etcd gives in the same case. If etcd has none, it returns a gRPC status with
+// the text of err. It returns nil and errors that are a gRPC status already as they are.
+func toEtcdError(err error) error {
 	code := problem.CodeOf(err)
-	if e := known[code]; e != nil {
+	if e := etcdErrors[code]; e != nil {
 		return e
 	}
 	if _, ok := status.FromError(err); ok {
-		return err // nil, too
+		return err
 	}
 	switch {
 	case code == problem.BadRequest:
-		return status.Error(codes.InvalidArgument, sentence(err))
+		return status.Error(codes.InvalidArgument, errorText(err))
 	case code == problem.NotUpdatable:
-		return status.Error(codes.PermissionDenied, sentence(err))
+		return status.Error(codes.PermissionDenied, errorText(err))
 	case errors.Is(err, context.Canceled):
 		return rpctypes.ErrGRPCCanceled
 	case errors.Is(err, context.DeadlineExceeded):
 		return rpctypes.ErrGRPCDeadlineExceeded
 	}
-	return status.Error(codes.Unknown, sentence(err))
+	return status.Error(codes.Unknown, errorText(err))
 }
 
-// maxSentence bounds the text of an error, in bytes. gRPC sends it among the header fields, where it can be
-// three times as long, and many clients take 8 KiB of them.
-const maxSentence = 2 << 10
+// maxErrorText bounds the text of an error, in bytes. gRPC sends the text in a header field, where escaping can
+// triple its length. Many clients accept only 8 KiB of header fields.
+const maxErrorText = 2 << 10
 
-func sentence(err error) string { return problem.Head(err.Error(), maxSentence) }
+func errorText(err error) string { return problem.Head(err.Error(), maxErrorText) }
 
-// invalid refuses a request that etcd would accept, or that it has no text for.
-func invalid(format string, args ...any) error {
+// invalidArgument returns an error with the code InvalidArgument, for a case that package rpctypes does not have.
+func invalidArgument(format string, args ...any) error {
 	return status.Errorf(codes.InvalidArgument, format, args...)
 }
 
-// missing adds what to do instead to the error of a call that is not there.
-func missing(call string, err error) error {
+// explainUnimplemented replaces the error Unimplemented by one that says what to use instead of the call. It
+// returns all other errors as they are.
+func explainUnimplemented(call string, err error) error {
 	if status.Code(err) != codes.Unimplemented {
 		return err
 	}
-	return status.Errorf(codes.Unimplemented, "Understudy does not have etcd's call %s: its command client manages the cluster and its users", call)
+	return status.Errorf(codes.Unimplemented,
+		"Understudy does not have etcd's call %s: its command client manages the cluster and its users", call)
 }

@@ -1,9 +1,14 @@
-// Package etcdapi serves the API of etcd v3, over gRPC and as JSON over HTTP. Monitors and nodes
-// serve the same one. It translates between etcd's messages and the operations of package kv.
+// Package etcdapi serves the API of etcd v3, over gRPC and as JSON over HTTP. It translates etcd's messages into
+// the operations of package kv, and their results back. Monitors and nodes serve the same API. Clients of etcd
+// cannot name a map, so they use the default map. docs/from-etcd.md lists what differs from etcd.
 //
-// Clients of etcd cannot name a map, so they use the default map.
+// [API] is the only type that a process needs. Read etcdapi.go first, then the file of a service:
 //
-// Package grpc serves its own connections. [API.ServeConn] takes those that begin as HTTP/2.
+//   - kv.go has reads and single writes, and txn.go turns a transaction of etcd into a [kv.Txn].
+//   - watch.go, lease.go, lock_election.go and maintenance.go have the other services.
+//   - auth.go finds the user of a call, and limits.go bounds the calls and watches of each client.
+//   - grpc.go sets up the gRPC server, and frame_scanner.go bounds the messages that have arrived only in part.
+//   - json.go and json_stream.go serve the same calls as JSON, over HTTP and WebSockets.
 package etcdapi
 
 import (
@@ -25,48 +30,58 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Version is the version of etcd whose API this is. Clients choose by it which calls they use.
+// Version is the version of etcd that the API reports. Clients decide by it which calls they use.
 const Version = "3.6.0"
 
 // Options are what [New] needs. Budget, Cluster and Size may be nil.
 type Options struct {
-	Service kv.Service
-	View    func() *reroute.View // of the default map
-	Users   *access.Users        // checks the rights for each call; nil: everybody may do everything
-	Name    string               // of this process
-	Address string               // host:port of this process, for clients
-	Budget  *quota.Budget        // bounds large requests and answers
+	Service kv.Service           // executes reads, writes and watches
+	View    func() *reroute.View // returns the primary of the default map, and the known processes
+	Users   *access.Users        // checks the rights for each call; nil allows everything
+	Name    string               // the name of this process
+	Address string               // the host:port at which clients reach this process
+	Budget  *quota.Budget        // bounds the memory of large requests and answers
 	Cluster func() string        // returns the cluster's id
 	Size    func() int64         // returns the memory that the map takes, in bytes
 }
 
-// API has the connections and the limits that etcd's services share. calls.go lists the services. Its
-// methods may be called concurrently.
+// API serves etcd's services in one process. It does not listen itself: [API.ServeConn] receives the connections
+// for gRPC, and [API.Handler] the requests in JSON. Its methods may be called concurrently.
 type API struct {
-	opts      Options
-	server    *grpc.Server
-	conns     *conns
-	strangers strangers
-	calls     quota.Limit
-	watches   quota.Limit     // and calls that wait for a lock or an election
-	sockets   sync.RWMutex    // each WebSocket and serveApart has it for reading, and the end of all for writing
-	ending    context.Context // ends every watch
-	end       context.CancelFunc
+	opts     Options
+	server   *grpc.Server
+	listener *connListener
+
+	// limits.go explains these two limits.
+	calls   quota.Limit
+	watches quota.Limit
+
+	unauthenticated unauthenticatedCalls
+
+	// detached lets Shutdown wait for the connections that server does not know: WebSockets, and connections to a
+	// virtual address. Each of them holds the read lock, and Shutdown takes the write lock. Unlike a
+	// [sync.WaitGroup], the lock lets a new connection see that Shutdown is waiting, because TryRLock fails then.
+	detached sync.RWMutex
+
+	// stopping ends at Shutdown. That ends the watches, and all other calls that have no end of their own.
+	stopping context.Context
+	stop     context.CancelFunc
 }
 
-// New returns the API. [API.Shutdown] must be called in the end.
+// New returns an API. The caller must call [API.Run] to serve gRPC, and [API.Shutdown] in the end.
 func New(o Options) *API {
 	a := &API{
-		opts: o, conns: newConns(),
-		calls:   quota.Limit{Name: "calls under way", Total: maxCalls, PerClient: maxCallsOfOne},
-		watches: quota.Limit{Name: "watches and waiting calls", Total: maxWatches, PerClient: maxWatchesOfOne},
+		opts:     o,
+		listener: newConnListener(),
+		calls:    quota.Limit{Name: "calls under way", Total: maxCalls, PerClient: maxCallsPerClient},
+		watches:  quota.Limit{Name: "watches and waiting calls", Total: maxWatches, PerClient: maxWatchesPerClient},
 	}
-	a.ending, a.end = context.WithCancel(context.Background())
+	a.stopping, a.stop = context.WithCancel(context.Background())
 	a.server = a.newServer()
 	return a
 }
 
-// services returns etcd's services, each with its implementation for gRPC and JSON.
+// services returns etcd's services with their implementations. gRPC and JSON use the same ones.
 func (a *API) services() map[*grpc.ServiceDesc]any {
 	keys, leases, cluster := kvService{API: a}, leaseService{API: a}, clusterService{API: a}
 	queues := queueService{API: a, keys: keys, leases: leases}
@@ -82,35 +97,38 @@ func (a *API) services() map[*grpc.ServiceDesc]any {
 	}
 }
 
-// Run serves the connections that ServeConn brings, until Shutdown.
+// Run serves the connections that are passed to [API.ServeConn]. It ignores its context, and returns after
+// [API.Shutdown].
 func (a *API) Run(context.Context) error {
-	if err := a.server.Serve(a.conns); !errors.Is(err, grpc.ErrServerStopped) {
+	if err := a.server.Serve(a.listener); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
 }
 
-// ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of
-// the peer, and need not last. used is called for each call of a user. For a connection to a
-// virtual address, it returns when that has ended.
+// ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of the peer, and
+// may end before the connection does. used is called for each call of an authenticated client.
+//
+// ServeConn returns as soon as the gRPC server has the connection. For a connection to a virtual address, it
+// returns only when the connection has ended.
 func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
 	c := a.newConnection(ctx, conn, used)
-	if c.info.leaving != nil && a.sockets.TryRLock() {
-		defer a.sockets.RUnlock()
-		a.serveApart(c)
+	if c.info.leaving != nil && a.detached.TryRLock() {
+		defer a.detached.RUnlock()
+		a.serveVirtual(c)
 		return
 	}
-	a.conns.add(c)
+	a.listener.add(c)
 }
 
-// serveApart serves a connection to a virtual address until it ends. Before the address moves, the
-// client then makes its next calls on a new connection. Package grpc does that only for a whole
-// server, so the connection has its own.
-func (a *API) serveApart(c *connection) {
-	server, one := a.newServer(), newConns()
+// serveVirtual serves a connection to a virtual address until the connection ends. Before the address moves to
+// another node, the client must get a GOAWAY frame, so that it makes its next calls on a new connection. Package
+// grpc sends that frame only to all connections of a server at once. So this connection has a server of its own.
+func (a *API) serveVirtual(c *connection) {
+	server, listener := a.newServer(), newConnListener()
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(one) }) // it ends with the stop below
-	one.add(c)
+	serving.Go(func() { _ = server.Serve(listener) }) // GracefulStop ends it
+	listener.add(c)
 	select {
 	case <-c.ctx.Done():
 	case <-c.info.leaving.Done():
@@ -119,13 +137,14 @@ func (a *API) serveApart(c *connection) {
 	serving.Wait()
 }
 
-// Shutdown ends all calls that wait for something, and waits for the others until ctx ends.
+// Shutdown ends all watches and other calls that wait without a bound. It lets the remaining calls finish until
+// ctx ends, and then closes their connections.
 func (a *API) Shutdown(ctx context.Context) {
-	a.end()
+	a.stop()
 	closed := make(chan struct{})
-	go func() { // ends soon: a WebSocket waits only seconds for its client
-		a.sockets.Lock()
-		defer a.sockets.Unlock()
+	go func() { // This ends soon: a WebSocket waits only a few seconds for its client.
+		a.detached.Lock()
+		defer a.detached.Unlock()
 		close(closed)
 	}()
 	defer func() {
@@ -136,38 +155,43 @@ func (a *API) Shutdown(ctx context.Context) {
 	}()
 	defer context.AfterFunc(ctx, a.server.Stop)()
 	a.server.GracefulStop()
-	_ = a.conns.Close() // where Run was never called
+	_ = a.listener.Close() // The server has closed it already, unless Run was never called.
 }
 
-// endingOf returns the context that ends a call if it waits for long.
-func (a *API) endingOf(ctx context.Context) context.Context {
+// stoppingFor returns the context whose end stops the call of ctx, if that is a watch or another long call. A call
+// to a virtual address stops when this process begins to release the address. All others stop at Shutdown.
+func (a *API) stoppingFor(ctx context.Context) context.Context {
 	if leaving := web.Leaving(ctx); leaving != nil {
 		return leaving
 	}
-	return a.ending
+	return a.stopping
 }
 
-// header returns the header of an answer. etcd's term is the epoch here.
+// header returns the header of an answer at a revision. The epoch of the map stands for etcd's Raft term.
 func (a *API) header(at kv.Revision) *pb.ResponseHeader {
-	h := &pb.ResponseHeader{MemberId: idOf(a.opts.Address), Revision: int64(at), RaftTerm: max(1, uint64(a.opts.View().Primary.Epoch))}
+	h := &pb.ResponseHeader{
+		MemberId: idOf(a.opts.Address),
+		Revision: int64(at),
+		RaftTerm: max(1, uint64(a.opts.View().Primary.Epoch)),
+	}
 	if a.opts.Cluster != nil {
 		h.ClusterId = idOf(a.opts.Cluster())
 	}
 	return h
 }
 
-// idOf returns the number that stands for a cluster's id, or for the address of a process.
+// idOf hashes the id of a cluster, or the address of a process, into the number that etcd's messages need.
 func idOf(name string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(name)) // it never fails
 	return h.Sum64()
 }
 
-// present reads the map's revision.
-func (a *API) present(ctx context.Context) (kv.Revision, error) {
+// currentRevision returns the revision of the map, from a linearizable read. An error is in etcd's form.
+func (a *API) currentRevision(ctx context.Context) (kv.Revision, error) {
 	res, err := a.opts.Service.Range(ctx, &kv.RangeRequest{Key: "\x00"}) // any key will do
 	if err != nil {
-		return 0, errorOf(err)
+		return 0, toEtcdError(err)
 	}
 	defer res.Close()
 	return res.Revision, nil

@@ -28,8 +28,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// scene is an API over a map in memory, with a client.
-type scene struct {
+// fixture is an API over a map in memory, with a client.
+type fixture struct {
 	t    *testing.T
 	data *fakemap.Map
 	api  *API
@@ -49,11 +49,11 @@ func view() *reroute.View {
 	}
 }
 
-func newScene(t *testing.T) *scene { return sceneOf(t, access.Peer{}, nil) }
+func newFixture(t *testing.T) *fixture { return newFixtureFor(t, access.Peer{}, nil) }
 
-// sceneOf has a client that is this peer.
-func sceneOf(t *testing.T, p access.Peer, users *access.Users) *scene {
-	s := &scene{t: t, data: fakemap.New("app1")}
+// newFixtureFor has a client that is this peer.
+func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
+	s := &fixture{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
 		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Budget: quota.NewBudget(quota.DefaultBudget, access.ClientOf),
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
@@ -87,22 +87,22 @@ func sceneOf(t *testing.T, p access.Peer, users *access.Users) *scene {
 }
 
 // put sets keys to values, as in "a=1 b=2", each with a revision of its own. The first is 2.
-func (s *scene) put(pairs string) (newest int64) {
-	s.t.Helper()
+func (f *fixture) put(pairs string) (newest int64) {
+	f.t.Helper()
 	for pair := range strings.FieldsSeq(pairs) {
 		key, value, _ := strings.Cut(pair, "=")
-		res, err := s.Put(s.t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte(value)})
-		require.NoError(s.t, err)
+		res, err := f.Put(f.t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte(value)})
+		require.NoError(f.t, err)
 		newest = res.Header.Revision
 	}
 	return newest
 }
 
 // get reads a key. It returns "" if there is none.
-func (s *scene) get(key string) string {
-	s.t.Helper()
-	res, err := s.data.Range(s.t.Context(), &kv.RangeRequest{Key: key})
-	require.NoError(s.t, err)
+func (f *fixture) get(key string) string {
+	f.t.Helper()
+	res, err := f.data.Range(f.t.Context(), &kv.RangeRequest{Key: key})
+	require.NoError(f.t, err)
 	if len(res.Entries) == 0 {
 		return ""
 	}
@@ -114,25 +114,25 @@ func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
 }
 
-// play runs a scene in virtual time.
-func play(t *testing.T, f func(*testing.T, *scene)) {
-	synctest.Test(t, func(t *testing.T) { f(t, newScene(t)) })
+// inBubble runs a test with a fixture, in virtual time.
+func inBubble(t *testing.T, f func(*testing.T, *fixture)) {
+	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t)) })
 }
 
 // port serves the JSON form in virtual time, and returns a client whose connections hold little.
-func (s *scene) port() *http.Client {
+func (f *fixture) port() *http.Client {
 	n := memnet.New(1)
-	ln, err := n.Host("m").Listen(s.t.Context(), "m:80")
-	require.NoError(s.t, err)
-	srv := &http.Server{Handler: s.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyPatience}
+	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
+	require.NoError(f.t, err)
+	srv := &http.Server{Handler: f.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyPatience}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
 	to := &http.Transport{DialContext: n.Host("client").Dial}
-	s.t.Cleanup(func() {
+	f.t.Cleanup(func() {
 		to.CloseIdleConnections()
 		_ = srv.Close()
 		serving.Wait()
-		time.Sleep(2 * linger)
+		time.Sleep(2 * lingerTimeout)
 		n.Close()
 	})
 	return &http.Client{Transport: to}

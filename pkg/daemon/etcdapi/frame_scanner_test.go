@@ -24,7 +24,7 @@ import (
 // A message that is too large is refused, and its client neither sends the rest nor ends the stream. Its
 // connection stays.
 func TestARefusedMessageLeavesTheConnection(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
 		w.create(key("a"))
 		require.Equal(t, "0@1 created", w.next())
@@ -45,13 +45,14 @@ func message(size int) string {
 func unfinishedOf(sent string) int64 {
 	for len(sent) >= 5 {
 		size := int(binary.BigEndian.Uint32([]byte(sent[1:])))
-		if sent = sent[5:]; len(sent) < size {
-			return int64(len(sent)) + unfinishedCost
+		sent = sent[5:]
+		if len(sent) < size {
+			return int64(len(sent)) + partialMessageCost
 		}
 		sent = sent[size:]
 	}
 	if sent != "" {
-		return unfinishedCost
+		return partialMessageCost
 	}
 	return 0
 }
@@ -65,7 +66,7 @@ func TestUnfinishedMessagesAreCounted(t *testing.T) {
 		wire.WriteString(http2.ClientPreface)
 		out := http2.NewFramer(&wire, nil)
 		require.NoError(t, out.WriteSettings())
-		f := frames{fits: func(int64) bool { return true }}
+		f := frameScanner{reserve: func(int64) bool { return true }}
 		sent, left, known := map[uint32]string{}, map[uint32]string{}, map[uint32]bool{}
 		for range 500 {
 			stream := 1 + 2*uint32(random.IntN(20))
@@ -104,8 +105,8 @@ func TestUnfinishedMessagesAreCounted(t *testing.T) {
 			for wire.Len() > 0 {
 				for part := wire.Next(1 + random.IntN(100)); len(part) > 0; {
 					part = part[f.scan(part):]
-					if begins && f.got == 0 && f.kind() == http2.FrameHeaders {
-						f.open(t.Context())
+					if begins && f.headerRead == 0 && f.kind() == http2.FrameHeaders {
+						f.track(t.Context())
 						begins = false
 					}
 				}
@@ -128,7 +129,7 @@ func (c *rawConn) begin(call int) {
 // Messages of one user that never end take that user's share of the memory, and no more. Further messages are
 // refused, and the connection goes on.
 func TestUnfinishedMessagesTakeAShare(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		budget := s.api.opts.Budget
 		c := s.client(access.Peer{})
 		part := strings.Repeat("m", 16<<10-5)
@@ -159,7 +160,7 @@ func TestUnfinishedMessagesTakeAShare(t *testing.T) {
 // A client puts more large values at once than it can have memory for. Those for which there is no room are
 // refused with a reason, and nothing else on the connection ends.
 func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.api.opts.Budget = quota.NewBudget(16<<20, access.ClientOf)
 	watch, err := s.Watch(t.Context())
 	require.NoError(t, err)
@@ -180,7 +181,7 @@ func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
 		switch err := <-outcomes; {
 		case err == nil:
 			done++
-		case !strings.Contains(err.Error(), errNoRoom.Error()):
+		case !strings.Contains(err.Error(), errNoMemory.Error()):
 			require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 		}
 	}
@@ -195,7 +196,7 @@ func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
 
 // A message must come in time, as the body of a request over HTTP. Its call ends otherwise.
 func TestMessagesThatDoNotEndAreRefused(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		c := s.client(access.Peer{})
 		c.begin(0)
 		require.NoError(t, c.frame(frameData, 0, 1, "\x00\x00\x00\x10\x00part"))
@@ -218,7 +219,7 @@ func TestMessagesThatDoNotEndAreRefused(t *testing.T) {
 // Package grpc refuses a message that is too large as soon as it begins. Many clients then just stop sending.
 // That does not count as a message that is late.
 func TestRefusedMessagesAreForgotten(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		c := s.client(access.Peer{})
 		for i := range 1000 {
 			c.begin(i)

@@ -23,42 +23,51 @@ import (
 )
 
 const (
-	// maxHeader is the most bytes of a call's header fields. Each counts with 32 more, as in HTTP/2.
+	// maxRequest bounds the message of a request, in bytes. As in etcd, it is the largest value and 512 KiB more.
+	maxRequest = 1536<<10 + 512<<10
+	// maxHeader bounds the header fields of a call, in bytes. As HTTP/2 defines, each field counts 32 bytes more.
 	maxHeader = 16 << 10
-	// maxStreams is how many calls a client may begin on one connection. At this limit it holds back
-	// further calls without an error. So it is more than [maxCalls], above which calls get one.
+	// maxStreams is how many calls a client may have on one connection. At this limit the client holds further
+	// calls back, without any error. It is above [maxCalls], so that the client gets the error of that limit first.
 	maxStreams = 2 * maxCalls
-	// handshakeTimeout bounds the settings that begin a connection.
+
+	// handshakeTimeout bounds the exchange of settings with which a connection begins.
 	handshakeTimeout = 5 * time.Second
 	// idleTimeout is how long a connection without calls stays open.
 	idleTimeout = 2 * time.Minute
-	// A client that does not answer a ping in time is gone. Clients may ping every five seconds.
-	pingEvery   = 30 * time.Second
-	pingTimeout = 10 * time.Second
-	pingLeast   = 5 * time.Second
+	// sendTimeout bounds the sending of one message of a stream to a client that does not read.
+	sendTimeout = 10 * time.Second
+
+	// The server pings a client after pingInterval, and closes the connection if pingTimeout passes without an
+	// answer. WebSockets use the same times.
+	pingInterval = 30 * time.Second
+	pingTimeout  = 10 * time.Second
+	// minClientPingInterval is the shortest interval at which a client may ping the server.
+	minClientPingInterval = 5 * time.Second
 )
 
+// newServer returns a gRPC server with all services. Its listener must return values of type [*connection].
 func (a *API) newServer() *grpc.Server {
 	s := grpc.NewServer(
-		grpc.Creds(accepted{}), grpc.InTapHandle(a.begin), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(handshakeTimeout),
-		grpc.MaxConcurrentStreams(maxStreams), grpc.MaxHeaderListSize(maxHeader), grpc.MaxRecvMsgSize(maxRequest), grpc.ForceServerCodecV2(newCodec(a.opts.Budget)),
-		grpc.UnaryInterceptor(func(ctx context.Context, r any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			m := a.opts.Budget.Memory()
-			defer m.Release()
-			if size := proto.Size(r.(proto.Message)); size > quota.SmallRequest && !m.TryAcquire(ctx, int64(size)) {
-				return nil, rpctypes.ErrGRPCRequestTooManyRequests
-			}
-			res, err := next(ctx, r)
-			if err != nil {
-				return nil, missing(call.FullMethod, err)
-			}
-			return answer{res.(proto.Message), ctx}, nil
+		grpc.Creds(passthroughCredentials{}),
+		grpc.InTapHandle(a.beginCall),
+		grpc.WaitForHandlers(true),
+		grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.MaxConcurrentStreams(maxStreams),
+		grpc.MaxHeaderListSize(maxHeader),
+		grpc.MaxRecvMsgSize(maxRequest),
+		grpc.ForceServerCodecV2(newCodec(a.opts.Budget)),
+		grpc.UnaryInterceptor(a.interceptUnary),
+		grpc.StreamInterceptor(interceptStream),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionIdle: idleTimeout,
+			Time:              pingInterval,
+			Timeout:           pingTimeout,
 		}),
-		grpc.StreamInterceptor(func(srv any, s grpc.ServerStream, call *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-			return missing(call.FullMethod, next(srv, answering{s}))
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime:             minClientPingInterval,
+			PermitWithoutStream: true,
 		}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleTimeout, Time: pingEvery, Timeout: pingTimeout}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: pingLeast, PermitWithoutStream: true}),
 	)
 	for desc, service := range a.services() {
 		s.RegisterService(desc, service)
@@ -66,31 +75,53 @@ func (a *API) newServer() *grpc.Server {
 	return s
 }
 
-// conns is the listener of package grpc.
-type conns struct {
-	arrived chan net.Conn
-	ctx     context.Context
-	close   context.CancelFunc
+// interceptUnary counts a large request in the budget while its call runs, and wraps the answer for the [codec].
+// It does not wait for memory, because the request is in memory already.
+func (a *API) interceptUnary(ctx context.Context, r any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	m := a.opts.Budget.Memory()
+	defer m.Release()
+	if size := proto.Size(r.(proto.Message)); size > quota.SmallRequest && !m.TryAcquire(ctx, int64(size)) {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	res, err := next(ctx, r)
+	if err != nil {
+		return nil, explainUnimplemented(call.FullMethod, err)
+	}
+	return outgoing{res.(proto.Message), ctx}, nil
 }
 
-func newConns() *conns {
-	c := &conns{arrived: make(chan net.Conn)}
-	c.ctx, c.close = context.WithCancel(context.Background())
+// interceptStream wraps the answers of a stream for the [codec].
+func interceptStream(service any, s grpc.ServerStream, call *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	return explainUnimplemented(call.FullMethod, next(service, outgoingStream{s}))
+}
+
+// connListener is a [net.Listener] for connections that package httpd has accepted already. Package grpc takes
+// connections only from a listener.
+type connListener struct {
+	incoming chan net.Conn
+	ctx      context.Context
+	cancel   context.CancelFunc
+}
+
+func newConnListener() *connListener {
+	c := &connListener{incoming: make(chan net.Conn)}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
 
-func (c *conns) add(conn net.Conn) {
+// add waits until Accept has returned the connection. If the listener is closed, it closes the connection.
+func (c *connListener) add(conn net.Conn) {
 	select {
-	case c.arrived <- conn:
+	case c.incoming <- conn:
 	case <-c.ctx.Done():
 		_ = conn.Close() // the client connects to another process
 	}
 }
 
 // Accept implements [net.Listener].
-func (c *conns) Accept() (net.Conn, error) {
+func (c *connListener) Accept() (net.Conn, error) {
 	select {
-	case conn := <-c.arrived:
+	case conn := <-c.incoming:
 		return conn, nil
 	case <-c.ctx.Done():
 		return nil, net.ErrClosed
@@ -98,28 +129,28 @@ func (c *conns) Accept() (net.Conn, error) {
 }
 
 // Close implements [net.Listener].
-func (c *conns) Close() error {
-	c.close()
+func (c *connListener) Close() error {
+	c.cancel()
 	return nil
 }
 
 // Addr implements [net.Listener].
-func (c *conns) Addr() net.Addr { return &net.TCPAddr{} }
+func (c *connListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// accepted are the credentials of connections that package secure has encrypted already, if they
-// are. They pass on the peer.
-type accepted struct{}
+// passthroughCredentials are transport credentials that do no handshake: package secure has done that already, if
+// the cluster uses encryption. They only attach the [peerInfo] of a connection to each of its calls.
+type passthroughCredentials struct{}
 
 // peerInfo is what a call knows of its connection.
 type peerInfo struct {
 	access.Peer
-	used func()
-	conn *connection
-	// leaving is that of [web.Leaving].
-	leaving context.Context
+	used    func() // the argument of [API.ServeConn]
+	conn    *connection
+	leaving context.Context // from [web.Leaving]; nil unless the connection is to a virtual address
 }
 
-// ConnOf returns the connection of a call over gRPC, or nil.
+// ConnOf returns the connection that was passed to [API.ServeConn] for the gRPC call of ctx. It returns nil for
+// any other context.
 func ConnOf(ctx context.Context) net.Conn {
 	if p, ok := peer.FromContext(ctx); ok {
 		if info, ok := p.AuthInfo.(peerInfo); ok {
@@ -133,58 +164,63 @@ func ConnOf(ctx context.Context) net.Conn {
 func (peerInfo) AuthType() string { return "understudy" }
 
 // ServerHandshake implements [credentials.TransportCredentials].
-func (accepted) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (passthroughCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return conn, conn.(*connection).info, nil
 }
 
 // ClientHandshake implements [credentials.TransportCredentials].
-func (accepted) ClientHandshake(_ context.Context, _ string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (passthroughCredentials) ClientHandshake(
+	_ context.Context, _ string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	return conn, peerInfo{}, nil
 }
 
 // Info implements [credentials.TransportCredentials].
-func (accepted) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
+func (passthroughCredentials) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
 // Clone implements [credentials.TransportCredentials].
-func (a accepted) Clone() credentials.TransportCredentials { return a }
+func (p passthroughCredentials) Clone() credentials.TransportCredentials { return p }
 
 // OverrideServerName implements [credentials.TransportCredentials].
-func (accepted) OverrideServerName(string) error { return nil }
+func (passthroughCredentials) OverrideServerName(string) error { return nil }
 
+// abortKey is the context key of the function that aborts a call.
 type abortKey struct{}
 
-// abortable returns a context that abort ends. Only the end of its context frees a call from a
-// client that does not read.
+// abortable returns a context for a call that [abort] can end, given any context derived from it. gRPC has no
+// deadline for a single Send or Recv. Only the end of the call's own context frees a handler that is blocked there.
 func abortable(ctx context.Context) context.Context {
-	ctx, cancel := context.WithCancelCause(ctx) // it ends with the call at the latest
+	ctx, cancel := context.WithCancelCause(ctx) // The parent ends with the call, so this cannot leak.
 	return context.WithValue(ctx, abortKey{}, cancel)
 }
 
-func abort(ctx context.Context) { refuse(ctx, nil) }
+// abort ends the call that ctx belongs to. It does nothing if ctx is not derived from an [abortable] context.
+func abort(ctx context.Context) { abortWithCause(ctx, nil) }
 
-// refuse is abort with a reason.
-func refuse(ctx context.Context, why error) {
+// abortWithCause is [abort] with a cause, which the client may receive: see [causeContext].
+func abortWithCause(ctx context.Context, cause error) {
 	if cancel, ok := ctx.Value(abortKey{}).(context.CancelCauseFunc); ok {
-		cancel(why)
+		cancel(cause)
 	}
 }
 
-// answer is a message for a client, with the context of its call.
-type answer struct {
+// outgoing is a message for a client, with the context of its call. The [codec] needs the context to acquire
+// memory for that client, and package grpc passes it only the message.
+type outgoing struct {
 	proto.Message
 	ctx context.Context
 }
 
-// answering is a stream that sends each [answer] with its context.
-type answering struct{ grpc.ServerStream }
+// outgoingStream wraps each message that it sends in an [outgoing].
+type outgoingStream struct{ grpc.ServerStream }
 
 // SendMsg implements [grpc.ServerStream].
-func (s answering) SendMsg(m any) error {
-	return s.ServerStream.SendMsg(answer{m.(proto.Message), s.Context()})
+func (s outgoingStream) SendMsg(m any) error {
+	return s.ServerStream.SendMsg(outgoing{m.(proto.Message), s.Context()})
 }
 
-// codec encodes messages. Large answers take memory from the budget until they are sent: a client
-// that reads slowly must not gather any number of them here.
+// codec is the codec for protocol buffers, with a bound on memory. A large answer counts in the budget until package
+// grpc has sent it. Otherwise a client that reads slowly could pile up any number of answers in this process.
 type codec struct {
 	encoding.CodecV2
 	budget *quota.Budget
@@ -194,31 +230,34 @@ func newCodec(b *quota.Budget) codec { return codec{encoding.GetCodecV2("proto")
 
 // Marshal implements [encoding.CodecV2].
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	a, ok := v.(answer)
+	out, ok := v.(outgoing)
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	m := a.Message
+	m := out.Message
 	if proto.Size(m) <= quota.SmallRequest {
 		return c.CodecV2.Marshal(m)
 	}
-	taken := c.budget.Memory()
-	if err := takeFor(a.ctx, &taken, m, int64(proto.Size(m))); err != nil {
+	memory := c.budget.Memory()
+	if err := acquireForEncoding(out.ctx, &memory, m, int64(proto.Size(m))); err != nil {
 		return nil, err
 	}
-	text, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, taken.Size()), m)
+	text, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, memory.Size()), m)
 	if err != nil {
-		taken.Release()
+		memory.Release()
 		return nil, err
 	}
-	s := &sent{sync.OnceFunc(taken.Release)}
-	runtime.AddCleanup(s, func(giveBack func()) { giveBack() }, s.giveBack) // package grpc forgets what a closed connection had not sent
-	return mem.BufferSlice{mem.NewBuffer(&text, s)}, nil
+	pool := &releasingPool{sync.OnceFunc(memory.Release)}
+	// Package grpc does not return the buffers that are still unsent when a connection closes. The garbage collector
+	// releases the memory of those.
+	runtime.AddCleanup(pool, func(release func()) { release() }, pool.release)
+	return mem.BufferSlice{mem.NewBuffer(&text, pool)}, nil
 }
 
-// takeFor takes memory for the text of an answer. A watch has taken it together with that for its events:
-// otherwise many watches of a large value would each have their events, and all would wait for each other.
-func takeFor(ctx context.Context, m *quota.Memory, answer proto.Message, size int64) error {
+// acquireForEncoding acquires memory for the encoded form of an answer. The answer of a watch does not wait, because
+// [watchStream.bufferEvents] has acquired that memory together with the memory for the events. Otherwise many watches
+// of one large value could fill the budget with their events, and then all wait for each other.
+func acquireForEncoding(ctx context.Context, m *quota.Memory, answer proto.Message, size int64) error {
 	if _, ok := answer.(*pb.WatchResponse); ok {
 		m.ForceAcquire(ctx, size)
 		return nil
@@ -226,11 +265,12 @@ func takeFor(ctx context.Context, m *quota.Memory, answer proto.Message, size in
 	return m.Acquire(ctx, size)
 }
 
-// sent gives memory back when an answer was sent.
-type sent struct{ giveBack func() }
+// releasingPool is a [mem.BufferPool] for a single buffer. Package grpc puts the buffer back when it has sent it,
+// and that releases its memory in the budget.
+type releasingPool struct{ release func() }
 
 // Get implements [mem.BufferPool].
-func (*sent) Get(length int) *[]byte { return new(make([]byte, length)) }
+func (*releasingPool) Get(length int) *[]byte { return new(make([]byte, length)) }
 
 // Put implements [mem.BufferPool].
-func (s *sent) Put(*[]byte) { s.giveBack() }
+func (p *releasingPool) Put(*[]byte) { p.release() }

@@ -19,60 +19,75 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxMessage is the most bytes of a message of a stream. Two of the longest keys take 3 KiB of it.
-const maxMessage = 16 << 10
+// maxStreamMessage bounds a message that a client sends on a JSON stream, in bytes. The two keys of a range take up
+// to 3 KiB of it. These messages are so small that they need not count in the budget.
+const maxStreamMessage = 16 << 10
 
-// transport carries the messages of a stream as JSON. read may run beside the other methods.
+// transport carries the messages of a [jsonStream]. read may run at the same time as the other methods. No other
+// calls may overlap.
 type transport interface {
-	// read waits for the next message. The error is io.EOF when the client has sent all, and
-	// otherwise what was wrong.
+	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages.
 	read() ([]byte, error)
+	// write sends one message. It fails if the client does not take it within [sendTimeout].
 	write(text []byte) error
-	// finish ends the stream, and read with it. err is nil, or the reason for the client.
+	// finish ends the stream, and makes a pending read return soon. If err is not nil, the client receives it.
 	finish(err error)
 }
 
-// jsonStream is a stream of package grpc whose messages are JSON.
+// jsonStream is a [grpc.ServerStream] whose messages are JSON. With it, the handler of a streaming call (watch,
+// lease keep-alive, observe) runs unchanged over a [transport]: an HTTP request, or a WebSocket.
+//
+// The handlers expect two things of gRPC that a plain read does not give. RecvMsg must return when the context of
+// the call ends, but a read of an HTTP body has no context. And the context must end when the client leaves, even
+// while the handler is not receiving, but a WebSocket notices that only in a read. So RecvMsg does not read itself.
+// A goroutine runs readLoop, which stays one message ahead of the handler, and RecvMsg selects on its channel.
+//
+// There is no lock. readLoop is the only reader of the transport. The handler is the only writer, and must not call
+// SendMsg concurrently, as in gRPC. serveStream calls finish after the handler has returned. It then waits for
+// readLoop, because net/http forbids reading a body after the HTTP handler has returned.
+//
+// A message that is malformed or too long ends the call. A handler may ignore the error of RecvMsg, and only see
+// its context end. So the error is kept as the cause of the context, and serveStream sends it to the client.
 type jsonStream struct {
-	grpc.ServerStream // nil: only the methods below are used
+	grpc.ServerStream // nil: the handlers use only Context, RecvMsg and SendMsg
 	transport
-	api     *API
-	ctx     context.Context
-	refuse  context.CancelCauseFunc // ends the call with an error for the client
-	arrived chan arrival
+	api      *API
+	ctx      context.Context
+	cancel   context.CancelCauseFunc // ends the call; a cause that is a gRPC status is sent to the client
+	received chan readResult         // from readLoop to RecvMsg
 }
 
-// arrival is what read has returned.
-type arrival struct {
+// readResult is what one read of a transport has returned.
+type readResult struct {
 	text []byte
 	err  error
 }
 
-// serveStream carries out a call until ctx ends.
+// serveStream runs the handler of a streaming call over t, and then finishes t.
 func (a *API) serveStream(ctx context.Context, call *jsonCall, t transport) {
 	ctx = abortable(ctx)
 	defer abort(ctx)
-	s := &jsonStream{transport: t, api: a, arrived: make(chan arrival)}
-	s.ctx, s.refuse = context.WithCancelCause(ctx)
+	s := &jsonStream{transport: t, api: a, received: make(chan readResult)}
+	s.ctx, s.cancel = context.WithCancelCause(ctx)
 	var reading sync.WaitGroup
-	reading.Go(s.pump)
-	err := missing(call.name, call.stream(call.service, s))
-	if why := context.Cause(s.ctx); why != nil {
-		if _, ours := status.FromError(why); ours {
-			err = why
+	reading.Go(s.readLoop)
+	err := explainUnimplemented(call.name, call.stream(call.service, s))
+	if cause := context.Cause(s.ctx); cause != nil {
+		if _, isStatus := status.FromError(cause); isStatus {
+			err = cause
 		}
 	}
 	t.finish(err)
-	s.refuse(nil)
+	s.cancel(nil)
 	reading.Wait()
 }
 
-// pump reads one message ahead. So it also notices that the client has left.
-func (s *jsonStream) pump() {
+// readLoop passes the client's messages to RecvMsg, until a read fails or the call ends.
+func (s *jsonStream) readLoop() {
 	for {
 		text, err := s.read()
 		select {
-		case s.arrived <- arrival{text, err}:
+		case s.received <- readResult{text, err}:
 		case <-s.ctx.Done():
 			return
 		}
@@ -87,18 +102,18 @@ func (s *jsonStream) Context() context.Context { return s.ctx }
 
 // RecvMsg implements [grpc.ServerStream].
 func (s *jsonStream) RecvMsg(to any) error {
-	var next arrival
+	var next readResult
 	select {
-	case next = <-s.arrived:
+	case next = <-s.received:
 	case <-s.ctx.Done():
 		return status.FromContextError(s.ctx.Err()).Err() // as package grpc
 	}
 	err := next.err
 	if err == nil {
-		err = decode(next.text, to)
+		err = decodeJSON(next.text, to)
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		s.refuse(err)
+		s.cancel(err)
 	}
 	return err
 }
@@ -107,209 +122,224 @@ func (s *jsonStream) RecvMsg(to any) error {
 func (s *jsonStream) SendMsg(answer any) error {
 	m := s.api.opts.Budget.Memory()
 	defer m.Release()
-	text, err := encode(s.ctx, []byte(`{"result":`), answer, &m)
+	text, err := appendJSON(s.ctx, []byte(`{"result":`), answer, &m)
 	if err != nil {
 		return err
 	}
 	return s.write(append(text, '}'))
 }
 
-// errorMessage returns the last message of a stream that fails. etcd has had two forms: code is of the
-// newer one.
+// errorMessage returns the last message of a stream that fails. Versions of etcd have used two forms, and the
+// message has the fields of both. The field "code" belongs to the newer one.
 func errorMessage(err error) []byte {
 	s, code := statusOf(err)
 	text, _ := json.Marshal(map[string]any{"error": map[string]any{ // it never fails
-		"code": s.Code(), "grpc_code": s.Code(), "http_code": code, "http_status": http.StatusText(code), "message": s.Message(),
+		"code":        s.Code(),
+		"grpc_code":   s.Code(),
+		"http_code":   code,
+		"http_status": http.StatusText(code),
+		"message":     s.Message(),
 	}})
 	return text
 }
 
-// linger is how long net/http may read the rest of a body after the answer. If the connection was
-// closed at once, the client could lose the answer.
-const linger = time.Second
+// lingerTimeout is how long net/http may read the rest of a body after the answer. If the connection were closed
+// at once, the client could lose the answer.
+const lingerTimeout = time.Second
 
-// lines is the transport of HTTP. The body has one message after another, and each answer is a
-// line. A client may send messages after it has read answers.
-type lines struct {
-	w       http.ResponseWriter
-	to      *http.ResponseController
+// httpTransport is the [transport] over one HTTP request. The body has one JSON message after another, and each
+// answer is a line. The client may send more messages after it has read answers. It may pause between two messages
+// for as long as it likes, but not before the first one, and not within one.
+type httpTransport struct {
+	w          http.ResponseWriter
+	controller *http.ResponseController
+
+	// Only the goroutine that reads uses these fields.
 	body    io.Reader
-	decoder *json.Decoder // reads from this value
-	left    int           // bytes that may follow of this message
-	idle    bool          // the next message has not begun
-	whole   atomic.Bool   // the body was read to its end
-	ended   atomic.Bool   // nothing more is to be read
-	begun   bool          // a line was written
+	decoder *json.Decoder // reads the body through [httpTransport.Read]
+	left    int           // how many more bytes the decoder may read for the current message
+	idle    bool          // the decoder waits between two messages, so reads have no deadline
+
+	bodyDone atomic.Bool // the body was read to its end
+	finished atomic.Bool // finish was called, so reads must fail
+	started  bool        // the first line was written; only write and finish use this
 }
 
-func newLines(w http.ResponseWriter, r *http.Request) *lines {
-	l := &lines{w: w, to: http.NewResponseController(w), body: r.Body}
-	l.decoder = json.NewDecoder(l)
-	_ = l.to.EnableFullDuplex() // without it, the first answer discards the rest of the body
-	return l
+func newHTTPTransport(w http.ResponseWriter, r *http.Request) *httpTransport {
+	t := &httpTransport{w: w, controller: http.NewResponseController(w), body: r.Body}
+	t.decoder = json.NewDecoder(t)
+	_ = t.controller.EnableFullDuplex() // Otherwise the first answer would discard the rest of the body.
+	return t
 }
 
-func (l *lines) read() ([]byte, error) {
-	l.left, l.idle = maxMessage, l.decoder.InputOffset() > 0 // the first message must come at once
-	l.decoder.More()                                         // waits for the first byte
-	l.idle = false
+func (t *httpTransport) read() ([]byte, error) {
+	t.left = maxStreamMessage
+	t.idle = t.decoder.InputOffset() > 0 // The first message must come at once.
+	t.decoder.More()                     // This waits for the first byte of the message.
+	t.idle = false
 	var text json.RawMessage
-	err := l.decoder.Decode(&text)
+	err := t.decoder.Decode(&text)
 	var syntax *json.SyntaxError
 	switch {
-	case err == nil && len(text) <= maxMessage, errors.Is(err, io.EOF):
+	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF):
 		return text, err
-	case err == nil, errors.Is(err, errLong):
-		return nil, invalid("a message of the body is too long: at most %d bytes are possible", maxMessage)
+	case err == nil, errors.Is(err, errTooLong):
+		return nil, invalidArgument("a message of the body is too long: at most %d bytes are possible", maxStreamMessage)
 	case errors.As(err, &syntax), errors.Is(err, io.ErrUnexpectedEOF):
-		return nil, invalid("the body is not the JSON of this call: %v", err)
+		return nil, invalidArgument("the body is not the JSON of this call: %v", err)
 	}
-	return nil, invalid("the body could not be read to its end: %v", err)
+	return nil, invalidArgument("the body could not be read to its end: %v", err)
 }
 
-var errLong = errors.New("the message is too long")
+var errTooLong = errors.New("the message is too long")
 
-// Read implements [io.Reader] for the decoder. A message that has begun must arrive in time.
-func (l *lines) Read(p []byte) (int, error) {
-	if l.left == 0 {
-		return 0, errLong
+// Read implements [io.Reader] for the decoder. It enforces the size of a message, and the deadline for its next bytes.
+func (t *httpTransport) Read(p []byte) (int, error) {
+	if t.left == 0 {
+		return 0, errTooLong
 	}
-	if !l.whole.Load() { // after the end of the body, net/http reads the connection
-		by := time.Now().Add(web.BodyPatience)
-		if l.idle {
-			by = time.Time{}
+	// After the end of the body, net/http reads the connection itself. A deadline would make it end the request.
+	if !t.bodyDone.Load() {
+		deadline := time.Now().Add(web.BodyPatience)
+		if t.idle {
+			deadline = time.Time{}
 		}
-		_ = l.to.SetReadDeadline(by) // an error shows at the read
+		_ = t.controller.SetReadDeadline(deadline) // an error shows at the read
 	}
-	if l.ended.Load() { // only now: the deadline above may have replaced that of finish
+	// This check must come second, because the deadline above may have replaced the one that finish has set.
+	if t.finished.Load() {
 		return 0, io.ErrClosedPipe
 	}
-	n, err := l.body.Read(p[:min(len(p), l.left)])
-	l.left -= n
+	n, err := t.body.Read(p[:min(len(p), t.left)])
+	t.left -= n
 	if errors.Is(err, io.EOF) {
-		l.whole.Store(true)
+		t.bodyDone.Store(true)
 	}
 	return n, err
 }
 
-func (l *lines) write(text []byte) error {
-	if !l.begun {
-		l.begun = true
-		l.w.Header().Set("Content-Type", "application/json")
-		l.keep()
+func (t *httpTransport) write(text []byte) error {
+	if !t.started {
+		t.started = true
+		t.w.Header().Set("Content-Type", "application/json")
+		t.closeIfBodyUnread()
 	}
-	if err := l.to.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil { // net/http resets it
+	// net/http lifts this deadline at the end of the answer.
+	if err := t.controller.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
-	if _, err := l.w.Write(append(text, '\n')); err != nil {
+	if _, err := t.w.Write(append(text, '\n')); err != nil {
 		return err
 	}
-	return l.to.Flush()
+	return t.controller.Flush()
 }
 
-// keep has the connection closed after the answer if there is more of the body, which must not be
-// taken for the next request. All other connections stay: Python's HTTP client would give up the
-// socket of one that closes, and Patroni could not interrupt a watch at a dead machine.
-func (l *lines) keep() {
-	if !l.whole.Load() {
-		l.w.Header().Set("Connection", "close")
+// closeIfBodyUnread makes net/http close the connection after the answer, if the body was not read to its end. The
+// rest of the body must not be mistaken for the next request. All other connections are kept alive on purpose.
+// Python's HTTP client gives up the socket of an answer with "Connection: close". Patroni needs that socket to
+// interrupt a watch at a dead machine.
+func (t *httpTransport) closeIfBodyUnread() {
+	if !t.bodyDone.Load() {
+		t.w.Header().Set("Connection", "close")
 	}
 }
 
-func (l *lines) finish(err error) {
+func (t *httpTransport) finish(err error) {
 	switch {
-	case err != nil && l.begun:
-		_ = l.write(errorMessage(err)) // the client may be gone
+	case err != nil && t.started:
+		_ = t.write(errorMessage(err)) // the client may be gone
 	case err != nil:
-		l.keep()
-		sendError(l.w, err)
+		t.closeIfBodyUnread()
+		sendError(t.w, err)
 	}
-	l.ended.Store(true)
-	if !l.whole.Load() {
-		_ = l.to.SetReadDeadline(time.Now().Add(linger)) // an error means that the connection has ended
+	t.finished.Store(true)
+	if !t.bodyDone.Load() {
+		_ = t.controller.SetReadDeadline(time.Now().Add(lingerTimeout)) // an error means that the connection has ended
 	}
 }
 
-// socket is the transport of a WebSocket. Each message is a frame of text, both ways.
-type socket struct {
-	conn  *websocket.Conn
-	ctx   context.Context // of the connection
-	leave context.CancelFunc
-	// reads counts the beginnings and the ends of reads: while it is odd, one is under way.
+// socketTransport is the [transport] over a WebSocket. Each message is a text frame, in both directions.
+type socketTransport struct {
+	conn   *websocket.Conn
+	ctx    context.Context    // of the HTTP request; it outlasts the call, so that finish can still write
+	cancel context.CancelFunc // ends the call
+	// reads is incremented at the beginning and at the end of each read. It is odd while a read is under way.
 	reads atomic.Int64
 }
 
-// wantsSocket returns true for the request that begins a WebSocket.
+// wantsSocket reports whether a request asks for an upgrade to a WebSocket.
 func wantsSocket(r *http.Request) bool {
 	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-// serveSocket answers the messages of a WebSocket until one side closes it.
+// serveSocket upgrades a request to a WebSocket, and serves a streaming call on it until one side closes it.
 func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, call *jsonCall) {
-	if a.ending.Err() != nil || !a.sockets.TryRLock() {
+	if a.stopping.Err() != nil || !a.detached.TryRLock() {
 		sendError(w, rpctypes.ErrGRPCStopped)
 		return
 	}
-	defer a.sockets.RUnlock()
-	conn, err := websocket.Accept(w, r, &websocket.AcceptOptions{ // package access checks the origin and the password
-		InsecureSkipVerify: true, Subprotocols: []string{"Bearer"},
+	defer a.detached.RUnlock()
+	conn, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+		InsecureSkipVerify: true, // Package access has checked the origin and the password.
+		Subprotocols:       []string{"Bearer"},
 	})
 	if err != nil {
-		return // it was answered
+		return // Accept has sent the error.
 	}
-	conn.SetReadLimit(maxMessage)
-	s := &socket{conn: conn, ctx: r.Context()}
-	ctx, leave := context.WithCancel(r.Context())
-	s.leave = leave
+	conn.SetReadLimit(maxStreamMessage)
+	s := &socketTransport{conn: conn, ctx: r.Context()}
+	ctx, cancel := context.WithCancel(r.Context())
+	s.cancel = cancel
 	var pinging sync.WaitGroup
-	pinging.Go(func() { s.ping(ctx) })
+	pinging.Go(func() { s.pingLoop(ctx) })
 	a.serveStream(ctx, call, s)
-	leave()
+	cancel()
 	pinging.Wait()
 }
 
-func (s *socket) read() ([]byte, error) {
+func (s *socketTransport) read() ([]byte, error) {
 	s.reads.Add(1)
 	_, text, err := s.conn.Read(s.ctx)
 	s.reads.Add(1)
 	if err != nil {
-		s.leave() // the client has closed the connection, or sent what it must not
+		s.cancel() // The client has closed the connection, or violated the protocol.
 	}
 	return text, err
 }
 
-func (s *socket) write(text []byte) error {
+func (s *socketTransport) write(text []byte) error {
 	ctx, cancel := context.WithTimeout(s.ctx, sendTimeout)
 	defer cancel()
 	return s.conn.Write(ctx, websocket.MessageText, text)
 }
 
-func (s *socket) finish(err error) {
+func (s *socketTransport) finish(err error) {
 	if err != nil {
 		_ = s.write(errorMessage(err)) // the client may be gone
 	}
-	_ = s.conn.Close(websocket.StatusNormalClosure, "") // it waits for the client's answer, but not for long
+	_ = s.conn.Close(websocket.StatusNormalClosure, "") // This waits a few seconds at most for the client.
 }
 
-// ping finds out whether the client is still there, and ends the call if it is not.
-func (s *socket) ping(ctx context.Context) {
-	every := time.NewTicker(pingEvery)
-	defer every.Stop()
+// pingLoop pings the client until ctx ends, and ends the call if the client does not answer.
+func (s *socketTransport) pingLoop(ctx context.Context) {
+	ticker := time.NewTicker(pingInterval)
+	defer ticker.Stop()
 	for {
 		select {
-		case <-every.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}
 		before := s.reads.Load()
-		wait, cancel := context.WithTimeout(ctx, pingTimeout)
-		err := s.conn.Ping(wait)
+		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
+		err := s.conn.Ping(pingCtx)
 		cancel()
-		// Only a read sees the answer, and there is none while the call works on a message.
+		// Only a read can receive the pong, and readLoop does not read while the handler is busy. So a timeout
+		// proves that the client is gone only if one read was under way for the whole time.
 		unseen := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || s.reads.Load() != before)
 		if err != nil && !unseen {
-			s.leave()
-			_ = s.conn.CloseNow() // it has ended
+			s.cancel()
+			_ = s.conn.CloseNow() // The connection may be closed already.
 			return
 		}
 	}

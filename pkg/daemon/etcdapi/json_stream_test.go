@@ -28,7 +28,7 @@ func padded(size int) string {
 }
 
 func TestSeveralMessagesInABody(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	url := s.gateway() + "/v3/lease/keepalive"
@@ -43,10 +43,10 @@ func TestSeveralMessagesInABody(t *testing.T) {
 		{`{"ID":"7"}`, 200, []string{ok}},
 		{`{"ID":7}{"ID":"8"}` + "\n" + `{"ID":"7"}` + "\n", 200, []string{ok, gone, ok}},
 		{"{\n\"ID\": 7\n}\n", 200, []string{ok}},
-		{padded(maxMessage-1) + padded(maxMessage), 200, []string{ok, ok}},
-		{padded(maxMessage) + padded(maxMessage+1) + `{"ID":"7"}`, 200, []string{ok, `amessageofthebodyistoolong:atmost16384bytesarepossible"}}`}},
-		{padded(maxMessage + 1), 400, []string{`amessageofthebodyistoolong:atmost16384bytesarepossible"}`}},
-		{strings.Repeat(" ", 3*maxMessage) + `{"ID":"7"}`, 400, []string{`"}`}},
+		{padded(maxStreamMessage-1) + padded(maxStreamMessage), 200, []string{ok, ok}},
+		{padded(maxStreamMessage) + padded(maxStreamMessage+1) + `{"ID":"7"}`, 200, []string{ok, `amessageofthebodyistoolong:atmost16384bytesarepossible"}}`}},
+		{padded(maxStreamMessage + 1), 400, []string{`amessageofthebodyistoolong:atmost16384bytesarepossible"}`}},
+		{strings.Repeat(" ", 3*maxStreamMessage) + `{"ID":"7"}`, 400, []string{`"}`}},
 		{`x`, 400, []string{`thebodyisnottheJSONofthiscall:invalidcharacter'x'lookingforbeginningofvalue"}`}},
 		{`{"ID":"7"`, 400, []string{`thebodyisnottheJSONofthiscall:unexpectedEOF"}`}},
 		{`{"ID":"7"}{"ID":"seven"}{"ID":"7"}`, 200, []string{ok, `"}}`}},
@@ -71,7 +71,7 @@ func slicesOf(text string, n int) []string {
 
 // A client may read the answer to a message before it sends the next one.
 func TestABodyWithoutEnd(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	ctx, leave := context.WithCancel(t.Context())
@@ -91,7 +91,7 @@ func TestABodyWithoutEnd(t *testing.T) {
 		_, err = io.WriteString(in, `{"ID":"7"}`)
 		require.NoError(t, err)
 	}
-	s.api.end()
+	s.api.stop()
 	require.True(t, lines.Scan())
 	for lines.Scan() {
 		require.Contains(t, lines.Text(), "server stopped")
@@ -99,17 +99,17 @@ func TestABodyWithoutEnd(t *testing.T) {
 }
 
 // talk sends a request by hand, and returns the connection.
-func (s *scene) talk(head, body string) net.Conn {
-	conn, err := (&net.Dialer{}).DialContext(s.t.Context(), "tcp", strings.TrimPrefix(s.gateway(), "http://"))
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = conn.Close() })
+func (f *fixture) talk(head, body string) net.Conn {
+	conn, err := (&net.Dialer{}).DialContext(f.t.Context(), "tcp", strings.TrimPrefix(f.gateway(), "http://"))
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { _ = conn.Close() })
 	_, err = fmt.Fprintf(conn, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\n%s\r\n\r\n%s", head, body)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	return conn
 }
 
 func TestAWatchEndsWithItsConnection(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	const create = `{"create_request": {"key": "YQ=="}}`
 	for _, c := range []struct{ head, body string }{
 		{fmt.Sprint("Content-Length: ", len(create)), create},
@@ -138,7 +138,7 @@ func (silent) Range(ctx context.Context, _ *kv.RangeRequest) (*kv.RangeResult, e
 // A drain ends the request while its body is still open.
 func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t)
+		s := newFixture(t)
 		s.api.opts.Service = silent{}
 		for range 20 { // a select decides
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -153,7 +153,7 @@ func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
 }
 
 func TestAWaitingCallKeepsLittleMemory(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("l/1=")
 	ctx, leave := context.WithCancel(t.Context())
 	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lock/lock", io.MultiReader(strings.NewReader(`{"name": "bA=="}`))) // of unknown length
@@ -174,13 +174,13 @@ func TestAWaitingCallKeepsLittleMemory(t *testing.T) {
 }
 
 // dial opens a WebSocket for a call.
-func (s *scene) dial(call string) *websocket.Conn {
-	s.t.Helper()
-	c, res, err := websocket.Dial(s.t.Context(), s.gateway()+"/v3/"+call, nil)
-	require.NoError(s.t, err)
-	require.Equal(s.t, http.StatusSwitchingProtocols, res.StatusCode)
+func (f *fixture) dial(call string) *websocket.Conn {
+	f.t.Helper()
+	c, res, err := websocket.Dial(f.t.Context(), f.gateway()+"/v3/"+call, nil)
+	require.NoError(f.t, err)
+	require.Equal(f.t, http.StatusSwitchingProtocols, res.StatusCode)
 	c.SetReadLimit(-1)
-	s.t.Cleanup(func() { _ = c.CloseNow() })
+	f.t.Cleanup(func() { _ = c.CloseNow() })
 	return c
 }
 
@@ -200,7 +200,7 @@ func hear(t *testing.T, c *websocket.Conn) string {
 }
 
 func TestWatchesOverAWebSocket(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	c := s.dial("watch")
 	say(t, c, `{"create_request": {"key": "YQ=="}}`)
 	require.Contains(t, hear(t, c), `"revision":"1","raft_term":"7"},"created":true}}`)
@@ -217,7 +217,7 @@ func TestWatchesOverAWebSocket(t *testing.T) {
 }
 
 func TestTheEndOfAWebSocket(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	for name, c := range map[string]struct {
@@ -225,8 +225,8 @@ func TestTheEndOfAWebSocket(t *testing.T) {
 		last string
 		code websocket.StatusCode
 	}{
-		"longest":  {padded(maxMessage), `"TTL":"60"}}`, -1},
-		"too long": {padded(maxMessage + 1), "", websocket.StatusMessageTooBig},
+		"longest":  {padded(maxStreamMessage), `"TTL":"60"}}`, -1},
+		"too long": {padded(maxStreamMessage + 1), "", websocket.StatusMessageTooBig},
 		"no JSON":  {"x", `thebodyisnottheJSONofthiscall`, websocket.StatusNormalClosure},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -244,14 +244,14 @@ func TestTheEndOfAWebSocket(t *testing.T) {
 	conn := s.dial("watch")
 	say(t, conn, `{"create_request": {"key": "YQ=="}}`)
 	hear(t, conn)
-	s.api.end()
+	s.api.stop()
 	require.Contains(t, hear(t, conn), `"message":"etcdserver:serverstopped"`)
 	_, _, err = conn.Read(t.Context())
 	require.Equal(t, websocket.StatusNormalClosure, websocket.CloseStatus(err))
 }
 
 func TestOnlyStreamsHaveWebSockets(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	_, res, err := websocket.Dial(t.Context(), s.gateway()+"/v3/kv/range", nil)
 	require.Error(t, err)
 	require.Equal(t, http.StatusNotImplemented, res.StatusCode)
@@ -282,7 +282,7 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, s *scene) {
+			inBubble(t, func(t *testing.T, s *fixture) {
 				end := begin(t, s.port())
 				for range 20 {
 					_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 1<<20)}}})
@@ -299,7 +299,7 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 }
 
 func TestAMessageMustArriveInTime(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		body, in := io.Pipe()
 		say := func(text string) { _, _ = io.WriteString(in, text) }
 		go say(`{"ID":"7"}`)
@@ -320,31 +320,31 @@ func TestAMessageMustArriveInTime(t *testing.T) {
 		for lines.Scan() {
 			require.Contains(t, lines.Text(), `"error"`)
 		}
-		require.InDelta(t, web.BodyPatience, time.Since(began), float64(2*linger))
+		require.InDelta(t, web.BodyPatience, time.Since(began), float64(2*lingerTimeout))
 		require.NoError(t, in.Close())
 	})
 }
 
 // A WebSocket lasts as long as its client answers pings, even while no call reads it.
 func TestAWebSocketOfAClientThatIsGone(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/election/observe", &websocket.DialOptions{HTTPClient: s.port()})
 		require.NoError(t, err)
 		say(t, conn, "{}")
 		say(t, conn, "{}") // the call never reads it
 		say(t, conn, "{}")
-		ctx, leave := context.WithTimeout(t.Context(), time.Hour+pingEvery/2) // not at the moment of a ping
+		ctx, leave := context.WithTimeout(t.Context(), time.Hour+pingInterval/2) // not at the moment of a ping
 		defer leave()
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		time.Sleep(2 * pingEvery)
+		time.Sleep(2 * pingInterval)
 		require.Zero(t, s.api.watches.Used())
 
 		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.port()})
 		require.NoError(t, err)
 		say(t, conn, `{"create_request": {"key": "YQ=="}}`)
 		hear(t, conn) // and nothing after that
-		time.Sleep(pingEvery)
+		time.Sleep(pingInterval)
 		require.Equal(t, 1, s.api.watches.Used())
 		time.Sleep(2 * pingTimeout)
 		require.Zero(t, s.api.watches.Used())

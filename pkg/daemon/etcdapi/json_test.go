@@ -16,11 +16,11 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// gateway serves the JSON form of a scene's API.
-func (s *scene) gateway() string {
+// gateway serves the JSON form of a fixture's API.
+func (f *fixture) gateway() string {
 	other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "another part") })
-	g := httptest.NewServer(s.api.Handler(other))
-	s.t.Cleanup(g.Close)
+	g := httptest.NewServer(f.api.Handler(other))
+	f.t.Cleanup(g.Close)
 	return g.URL
 }
 
@@ -38,7 +38,7 @@ func call(t *testing.T, method, url, body string) (int, string) {
 }
 
 func TestGateway(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	url := s.gateway()
 	for _, c := range []struct{ call, body, has string }{
 		{"kv/put", `{"key": "YQ==", "value": "MQ=="}`, `"revision":"2"`},
@@ -70,7 +70,7 @@ func TestGateway(t *testing.T) {
 
 // A body that is only announced takes little memory from the requests of others.
 func TestAnnouncedBodies(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	address := strings.TrimPrefix(s.gateway(), "http://")
 	const clients = 10
 	for range clients {
@@ -86,7 +86,7 @@ func TestAnnouncedBodies(t *testing.T) {
 }
 
 func TestGatewayRefuses(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	url := s.gateway()
 	for _, c := range []struct {
 		method, call, body string
@@ -110,7 +110,7 @@ func TestGatewayRefuses(t *testing.T) {
 }
 
 func TestGatewayWatch(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
 	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/watch", strings.NewReader(`{"create_request": {"key": "YQ==", "start_revision": "1", "filters": []}}`))
@@ -127,7 +127,7 @@ func TestGatewayWatch(t *testing.T) {
 	require.Contains(t, next(), `"created":true}}`)
 	s.put("a=1")
 	require.Contains(t, next(), `"events":[{"kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}}]}}`)
-	s.api.end()
+	s.api.stop()
 	require.Contains(t, next(), `{"error":{"code":14,"grpc_code":14,"http_code":503,"http_status":"ServiceUnavailable","message":"etcdserver:serverstopped"}}`)
 	require.False(t, lines.Scan())
 }
@@ -142,7 +142,7 @@ func FuzzGateway(f *testing.F) {
 		f.Add(body)
 	}
 	f.Fuzz(func(t *testing.T, body string) {
-		s := newScene(t)
+		s := newFixture(t)
 		h := s.api.Handler(http.NotFoundHandler())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel() // watches end at once

@@ -18,47 +18,55 @@ import (
 )
 
 const (
-	// entryCost is about what an entry takes in an answer, beside its key and value.
+	// entryCost is about how many bytes an entry takes in an answer, in addition to its key and value.
 	entryCost = 160
-	// pageSize is about how many bytes of an answer are converted at a time.
+	// pageSize is about how many bytes of entries are converted at a time.
 	pageSize = 1 << 20
 )
 
-// kvService is etcd's service KV.
+// kvService is etcd's service KV. Its method Txn is in txn.go.
 type kvService struct {
 	*API
 	pb.UnimplementedKVServer
 }
 
 // Range implements [pb.KVServer].
-func (a kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	ctx, leave, err := a.enter(ctx, false)
+func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	m := a.opts.Budget.Memory()
+	m := s.opts.Budget.Memory()
 	defer m.Release()
-	return a.gather(ctx, r, &m, math.MaxInt)
+	return s.collect(ctx, r, &m, math.MaxInt)
 }
 
-// gather returns the answer to a read, which has at most so many bytes of keys and values.
-func (a kvService) gather(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int) (*pb.RangeResponse, error) {
+// collect reads a whole range, and returns it as one answer. The entries count in m. It fails if their keys and
+// values have more than limit bytes. A read of the current state begins anew if a compaction overtakes it: the
+// client has not named a revision, so it would not expect the error "compacted".
+func (s kvService) collect(
+	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int,
+) (*pb.RangeResponse, error) {
 	before := m.Size()
 	for {
-		res, err := a.gatherOnce(ctx, r, m, limit)
+		res, err := s.collectOnce(ctx, r, m, limit)
 		if r.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return res, err
 		}
-		m.ShrinkTo(before) // the present state was forgotten while it was read
+		m.ShrinkTo(before)
 	}
 }
 
-func (a kvService) gatherOnce(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int) (*pb.RangeResponse, error) {
+// collectOnce is one attempt of [kvService.collect].
+func (s kvService) collectOnce(
+	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int,
+) (*pb.RangeResponse, error) {
 	var kvs []*mvccpb.KeyValue
-	found, err := a.read(ctx, r, m, func(page []*mvccpb.KeyValue) error {
+	found, err := s.readPages(ctx, r, m, func(page []*mvccpb.KeyValue) error {
 		for _, e := range page {
-			if limit -= len(e.Key) + len(e.Value); limit < 0 {
+			limit -= len(e.Key) + len(e.Value)
+			if limit < 0 {
 				return rpctypes.ErrGRPCRequestTooLarge
 			}
 		}
@@ -66,24 +74,28 @@ func (a kvService) gatherOnce(ctx context.Context, r *pb.RangeRequest, m *quota.
 		return nil
 	})
 	if err != nil {
-		return nil, errorOf(err)
+		return nil, toEtcdError(err)
 	}
 	res := rangeResponse(r, kvs, found.Count, found.More)
-	res.Header = a.header(found.Revision)
+	res.Header = s.header(found.Revision)
 	return res, nil
 }
 
-// read calls take with pages of a read's entries, until it returns an error. The memory for them
-// is taken from m.
-func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *quota.Memory, take func([]*mvccpb.KeyValue) error) (*kv.RangeResult, error) {
+// readPages reads a range, and calls visit with each page of the entries that pass the filters of r. It acquires
+// memory in m before it converts a page, and stops at the first error. The result is closed already: it is returned
+// for its revision and its count.
+func (s kvService) readPages(
+	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, visit func([]*mvccpb.KeyValue) error,
+) (*kv.RangeResult, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
 	q := &kv.RangeRequest{Limit: limitOf(r), At: kv.Revision(max(0, r.Revision))}
-	if q.Key, q.End = rangeOf(r.Key, r.RangeEnd); r.Serializable {
+	q.Key, q.End = rangeOf(r.Key, r.RangeEnd)
+	if r.Serializable {
 		q.Level = kv.Recent
 	}
-	res, err := a.opts.Service.Range(ctx, q)
+	res, err := s.opts.Service.Range(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +114,7 @@ func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *quota.Memory
 			if err := m.Acquire(ctx, int64(size)); err != nil {
 				return nil, err
 			}
-			if err := take(keyValues(entries[:n], r)); err != nil {
+			if err := visit(keyValues(entries[:n], r)); err != nil {
 				return nil, err
 			}
 			entries = entries[n:]
@@ -110,27 +122,29 @@ func (a kvService) read(ctx context.Context, r *pb.RangeRequest, m *quota.Memory
 	}
 }
 
-// RangeStream implements [pb.KVServer]. The last message has entries, too, and all that is no entry.
-func (a kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
+// RangeStream implements [pb.KVServer]. It sends a range page by page. The last message has the header and the count
+// together with the last page, so each page is held back until the next one is read. A read that only counts,
+// filters or sorts is answered with a single message.
+func (s kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	send := func(part *pb.RangeResponse) error {
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: part})
 	}
-	if r.CountOnly || filters(r) || sorts(r) {
-		res, err := a.Range(out.Context(), r)
+	if r.CountOnly || hasFilter(r) || needsSort(r) {
+		res, err := s.Range(out.Context(), r)
 		if err != nil {
 			return err
 		}
 		return send(res)
 	}
-	ctx, leave, err := a.enter(out.Context(), false)
+	ctx, leave, err := s.enter(out.Context(), false)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	m := a.opts.Budget.Memory() // a page that waits for the next one is not counted
+	m := s.opts.Budget.Memory() // The page that is held back is not always counted.
 	defer m.Release()
 	var last []*mvccpb.KeyValue
-	found, err := a.read(ctx, r, &m, func(page []*mvccpb.KeyValue) (err error) {
+	found, err := s.readPages(ctx, r, &m, func(page []*mvccpb.KeyValue) (err error) {
 		if last != nil {
 			err = send(rangeResponse(r, last, 0, false))
 			m.Release()
@@ -139,42 +153,42 @@ func (a kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServe
 		return err
 	})
 	if err != nil {
-		return errorOf(err)
+		return toEtcdError(err)
 	}
 	res := rangeResponse(r, last, found.Count, found.More)
-	res.Header = a.header(found.Revision)
+	res.Header = s.header(found.Revision)
 	return send(res)
 }
 
 // Put implements [pb.KVServer].
-func (a kvService) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
+func (s kvService) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	op, err := putOf(r)
 	if err != nil {
 		return nil, err
 	}
-	done, h, err := a.write(ctx, op)
+	result, h, err := s.executeOp(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	return putResponse(done, h), nil
+	return putResponse(result, h), nil
 }
 
 // DeleteRange implements [pb.KVServer].
-func (a kvService) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
+func (s kvService) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
 	op, err := deletionOf(r)
 	if err != nil {
 		return nil, err
 	}
-	done, h, err := a.write(ctx, op)
+	result, h, err := s.executeOp(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	return deleteResponse(done, h), nil
+	return deleteResponse(result, h), nil
 }
 
 // Compact implements [pb.KVServer].
-func (a kvService) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
-	_, h, err := a.write(ctx, kv.Op{Kind: kv.OpCompact, At: kv.Revision(max(1, r.Revision))})
+func (s kvService) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
+	_, h, err := s.executeOp(ctx, kv.Op{Kind: kv.OpCompact, At: kv.Revision(max(1, r.Revision))})
 	if err != nil {
 		return nil, err
 	}
@@ -194,8 +208,8 @@ func checkRange(r *pb.RangeRequest) error {
 	return nil
 }
 
-// rangeOf returns the end of a range as package kv has it. There, a range must not end before it
-// begins.
+// rangeOf returns the bounds of a range for package kv. etcd allows a range to end before it begins, and package kv
+// does not. Such a range becomes an empty one.
 func rangeOf(key, end []byte) (string, string) {
 	from, to := string(key), string(end)
 	if to != "" && to != kv.NoEnd && to < from {
@@ -204,32 +218,32 @@ func rangeOf(key, end []byte) (string, string) {
 	return from, to
 }
 
-// limitOf returns the most entries that the map is asked for; 0: all. Where entries are left out or
-// sorted here, the limit counts only after that. But as in etcd, a read with a target and no order
-// sorts one entry more than the limit.
+// limitOf returns how many entries to ask the map for, or 0 for all. The map neither filters nor sorts. If a read
+// does, its limit can only be applied afterwards, by [rangeResponse]. There is one exception, as in etcd: a read with
+// a sort target but no sort order sorts only the first entries, one more than its limit.
 func limitOf(r *pb.RangeRequest) int {
 	switch {
 	case r.CountOnly:
-		return 1 // the count comes with them
-	case r.Limit <= 0 || filters(r) || sorts(r) && r.SortOrder != pb.RangeRequest_NONE:
+		return 1 // The count does not depend on the limit, and 0 would mean all.
+	case r.Limit <= 0 || hasFilter(r) || (needsSort(r) && r.SortOrder != pb.RangeRequest_NONE):
 		return 0
-	case sorts(r):
+	case needsSort(r):
 		return int(min(r.Limit, 1<<30)) + 1
 	}
 	return int(min(r.Limit, 1<<30))
 }
 
-// filters returns true if a read leaves out entries by their revisions.
-func filters(r *pb.RangeRequest) bool {
+// hasFilter reports whether a read leaves out entries by their revisions.
+func hasFilter(r *pb.RangeRequest) bool {
 	return r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 }
 
-// sorts returns true if the entries of a read are not wanted in the order of their keys.
-func sorts(r *pb.RangeRequest) bool {
+// needsSort reports whether a read wants another order than that of ascending keys.
+func needsSort(r *pb.RangeRequest) bool {
 	return r.SortTarget != pb.RangeRequest_KEY || r.SortOrder == pb.RangeRequest_DESCEND
 }
 
-// keyValue returns an entry as etcd has it; nil for nil.
+// keyValue converts an entry to etcd's form. It returns nil for nil.
 func keyValue(e *kv.Entry) *mvccpb.KeyValue {
 	if e == nil {
 		return nil
@@ -240,35 +254,36 @@ func keyValue(e *kv.Entry) *mvccpb.KeyValue {
 	}
 }
 
-// keyValues returns the entries that pass the filters of a read, or all if r is nil.
+// keyValues converts the entries that pass the filters of r. If r is nil, it converts all.
 func keyValues(entries []*kv.Entry, r *pb.RangeRequest) []*mvccpb.KeyValue {
 	var out []*mvccpb.KeyValue
 	for _, e := range entries {
-		if r == nil || passes(r, e) {
+		if r == nil || passesFilter(r, e) {
 			out = append(out, keyValue(e))
 		}
 	}
 	return out
 }
 
-// passes returns true if the filters of a read let an entry pass.
-func passes(r *pb.RangeRequest, e *kv.Entry) bool {
-	within := func(at kv.Revision, least, most int64) bool {
-		return int64(at) >= least && (most == 0 || int64(at) <= most)
+// passesFilter reports whether the revisions of an entry are within the bounds of a read. A bound of 0 is no bound.
+func passesFilter(r *pb.RangeRequest, e *kv.Entry) bool {
+	within := func(at kv.Revision, low, high int64) bool {
+		return int64(at) >= low && (high == 0 || int64(at) <= high)
 	}
-	return within(e.Mod, r.MinModRevision, r.MaxModRevision) && within(e.Create, r.MinCreateRevision, r.MaxCreateRevision)
+	return within(e.Mod, r.MinModRevision, r.MaxModRevision) &&
+		within(e.Create, r.MinCreateRevision, r.MaxCreateRevision)
 }
 
-// rangeResponse returns the answer to a read, without a header. kvs are those that passed the
-// filters, and all of them if the read sorts or filters.
+// rangeResponse returns the answer to a read, without a header. kvs are the entries that have passed the filters.
+// It sorts them in place, applies the limit, and removes the values if the read wants only keys.
 func rangeResponse(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int, more bool) *pb.RangeResponse {
 	res := &pb.RangeResponse{Count: int64(count), More: more}
 	if r.CountOnly {
 		res.More = false
 		return res
 	}
-	if sorts(r) {
-		slices.SortStableFunc(kvs, order(r))
+	if needsSort(r) {
+		slices.SortStableFunc(kvs, comparator(r))
 	}
 	if r.Limit > 0 && int64(len(kvs)) > r.Limit {
 		kvs, res.More = kvs[:r.Limit], true
@@ -282,8 +297,8 @@ func rangeResponse(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int, more b
 	return res
 }
 
-// order returns the comparison by which a read sorts.
-func order(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
+// comparator returns the function by which the entries of a read are sorted.
+func comparator(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
 	compare := func(a, b *mvccpb.KeyValue) int {
 		switch r.SortTarget {
 		case pb.RangeRequest_VERSION:
@@ -304,7 +319,7 @@ func order(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
 	return compare
 }
 
-// putOf returns the operation of a put.
+// putOf translates a put into an operation, or returns etcd's error if the put is not valid.
 func putOf(r *pb.PutRequest) (kv.Op, error) {
 	op := kv.Op{
 		Kind: kv.OpPut, Key: string(r.Key), Value: string(r.Value), Lease: kv.LeaseID(r.Lease),
@@ -331,7 +346,7 @@ func putResponse(o *kv.OpResult, h *pb.ResponseHeader) *pb.PutResponse {
 	return res
 }
 
-// deletionOf returns the operation of a deletion.
+// deletionOf translates a deletion into an operation, or returns etcd's error if the deletion is not valid.
 func deletionOf(r *pb.DeleteRangeRequest) (kv.Op, error) {
 	op := kv.Op{Kind: kv.OpDelete, Prev: r.PrevKv}
 	if len(r.Key) == 0 {

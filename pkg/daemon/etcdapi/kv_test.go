@@ -26,7 +26,7 @@ func pairs(kvs []*mvccpb.KeyValue) string {
 }
 
 func TestRange(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=3 b=2 c=1 d=4 b=5") // revisions 2 to 6
 	all := func(r *pb.RangeRequest) *pb.RangeRequest {
 		r.Key, r.RangeEnd = []byte("a"), []byte("z")
@@ -85,7 +85,7 @@ func TestRange(t *testing.T) {
 }
 
 func TestReadsThatAreRefused(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1 a=2 a=3")
 	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
 	require.NoError(t, err)
@@ -106,7 +106,7 @@ func TestReadsThatAreRefused(t *testing.T) {
 }
 
 func TestPutAndDelete(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	put := func(r *pb.PutRequest) (*pb.PutResponse, error) {
 		r.Key = []byte("a")
 		return s.Put(t.Context(), r)
@@ -142,7 +142,7 @@ func TestPutAndDelete(t *testing.T) {
 
 // Clients compare the texts of errors.
 func TestErrors(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for code, want := range map[problem.Code]codes.Code{
 		problem.NoPrimary: codes.Unavailable, problem.OutcomeUnknown: codes.Unavailable, problem.OutOfMemory: codes.ResourceExhausted,
 		problem.Overloaded: codes.ResourceExhausted, problem.Forbidden: codes.PermissionDenied, problem.NotUpdatable: codes.PermissionDenied,
@@ -151,13 +151,13 @@ func TestErrors(t *testing.T) {
 		s.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason") }
 		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 		require.Equal(t, want, status.Code(err), code)
-		if known[code] == nil {
+		if etcdErrors[code] == nil {
 			require.Equal(t, "the reason", status.Convert(err).Message(), code)
 		} else {
-			require.Equal(t, known[code].Error(), err.Error())
+			require.Equal(t, etcdErrors[code].Error(), err.Error())
 		}
 	}
-	for code := range known {
+	for code := range etcdErrors {
 		require.Contains(t, problem.Codes(), code)
 	}
 	s.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("\x00", 1<<20)) }
@@ -166,7 +166,7 @@ func TestErrors(t *testing.T) {
 }
 
 func TestLargeRequestsAndAnswers(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	large := make([]byte, kv.MaxValue)
 	for _, key := range []string{"a", "b", "c"} {
 		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: large})
@@ -191,7 +191,7 @@ func (l *levels) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 }
 
 func TestSerializableReadsMayBeALittleOld(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	l := &levels{Service: s.data}
 	s.api.opts.Service = l
 	for _, serializable := range []bool{true, false} {

@@ -20,59 +20,64 @@ type leaseService struct {
 	pb.UnimplementedLeaseServer
 }
 
-// LeaseGrant implements [pb.LeaseServer].
-func (a leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	least, most := int64(kv.MinTTL/time.Second), int64(kv.MaxTTL/time.Second)
+// LeaseGrant implements [pb.LeaseServer]. A TTL below [kv.MinTTL] is raised to that.
+func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	minTTL, maxTTL := int64(kv.MinTTL/time.Second), int64(kv.MaxTTL/time.Second)
 	switch {
-	case r.TTL > most:
+	case r.TTL > maxTTL:
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
 	case r.ID < 0:
-		return nil, invalid("a lease cannot have the id %d: it is a positive number, or 0 to have one chosen", r.ID)
+		return nil, invalidArgument("a lease cannot have the id %d: it is a positive number, or 0 to have one chosen", r.ID)
 	}
-	done, h, err := a.write(ctx, kv.Op{Kind: kv.OpGrant, Lease: kv.LeaseID(r.ID), TTL: time.Duration(max(least, r.TTL)) * time.Second})
+	ttl := time.Duration(max(minTTL, r.TTL)) * time.Second
+	result, h, err := s.executeOp(ctx, kv.Op{Kind: kv.OpGrant, Lease: kv.LeaseID(r.ID), TTL: ttl})
 	if err != nil {
 		return nil, err
 	}
-	return &pb.LeaseGrantResponse{Header: h, ID: int64(done.Lease.ID), TTL: int64(done.Lease.TTL / time.Second)}, nil
+	return &pb.LeaseGrantResponse{Header: h, ID: int64(result.Lease.ID), TTL: int64(result.Lease.TTL / time.Second)}, nil
 }
 
 // LeaseRevoke implements [pb.LeaseServer].
-func (a leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
 	if r.ID <= 0 {
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
-	_, h, err := a.write(ctx, kv.Op{Kind: kv.OpRevoke, Lease: kv.LeaseID(r.ID)})
+	_, h, err := s.executeOp(ctx, kv.Op{Kind: kv.OpRevoke, Lease: kv.LeaseID(r.ID)})
 	if err != nil {
 		return nil, err
 	}
 	return &pb.LeaseRevokeResponse{Header: h}, nil
 }
 
-// lease asks for one lease, or renews it. The answer has none if it does not exist.
-func (a leaseService) lease(ctx context.Context, id int64, r kv.LeaseRequest) (*kv.LeaseResult, error) {
-	ctx, leave, err := a.enter(ctx, r.Renew)
+// lookUpOrRenew admits a call, and makes the request r for the lease id. A lease that does not exist is no error,
+// because etcd reports that in the TTL. The result then has only the revision.
+func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseRequest) (*kv.LeaseResult, error) {
+	ctx, leave, err := s.enter(ctx, r.Renew)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
 	if id > 0 {
 		r.ID = kv.LeaseID(id)
-		if res, err := a.opts.Service.Lease(ctx, &r); problem.CodeOf(err) != problem.LeaseNotFound {
-			return res, errorOf(err)
+		res, err := s.opts.Service.Lease(ctx, &r)
+		if problem.CodeOf(err) != problem.LeaseNotFound {
+			return res, toEtcdError(err)
 		}
 	}
-	now, err := a.present(ctx)
+	now, err := s.currentRevision(ctx)
 	return &kv.LeaseResult{Header: kv.Header{Revision: now}}, err
 }
 
 // LeaseKeepAlive implements [pb.LeaseServer]. A lease that has ended has the TTL 0.
-func (a leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
+func (s leaseService) LeaseKeepAlive(
+	stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse],
+) error {
 	ctx := stream.Context()
-	defer context.AfterFunc(a.endingOf(ctx), func() { abort(ctx) })()
+	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
 	for {
 		r, err := stream.Recv()
 		switch {
-		case a.endingOf(ctx).Err() != nil:
+		case s.stoppingFor(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case errors.Is(err, io.EOF):
 			return nil
@@ -80,14 +85,14 @@ func (a leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKee
 			return err
 		}
 		answer := &pb.LeaseKeepAliveResponse{ID: r.ID}
-		res, err := a.lease(ctx, r.ID, kv.LeaseRequest{Renew: true})
+		res, err := s.lookUpOrRenew(ctx, r.ID, kv.LeaseRequest{Renew: true})
 		if err != nil {
 			return err
 		}
 		if len(res.Leases) > 0 {
 			answer.TTL = int64(res.Leases[0].TTL / time.Second)
 		}
-		answer.Header = a.header(res.Revision)
+		answer.Header = s.header(res.Revision)
 		if err := stream.Send(answer); err != nil {
 			return err
 		}
@@ -95,12 +100,14 @@ func (a leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKee
 }
 
 // LeaseTimeToLive implements [pb.LeaseServer]. A lease that does not exist has the TTL -1.
-func (a leaseService) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	res, err := a.lease(ctx, r.ID, kv.LeaseRequest{Keys: r.Keys})
+func (s leaseService) LeaseTimeToLive(
+	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
+) (*pb.LeaseTimeToLiveResponse, error) {
+	res, err := s.lookUpOrRenew(ctx, r.ID, kv.LeaseRequest{Keys: r.Keys})
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.LeaseTimeToLiveResponse{Header: a.header(res.Revision), ID: r.ID, TTL: -1}
+	answer := &pb.LeaseTimeToLiveResponse{Header: s.header(res.Revision), ID: r.ID, TTL: -1}
 	if len(res.Leases) == 0 {
 		return answer, nil
 	}
@@ -113,17 +120,17 @@ func (a leaseService) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 }
 
 // LeaseLeases implements [pb.LeaseServer].
-func (a leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	ctx, leave, err := a.enter(ctx, false)
+func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
+	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	res, err := a.opts.Service.Lease(ctx, &kv.LeaseRequest{})
+	res, err := s.opts.Service.Lease(ctx, &kv.LeaseRequest{})
 	if err != nil {
-		return nil, errorOf(err)
+		return nil, toEtcdError(err)
 	}
-	answer := &pb.LeaseLeasesResponse{Header: a.header(res.Revision)}
+	answer := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}
 	for i := range res.Leases {
 		answer.Leases = append(answer.Leases, &pb.LeaseStatus{ID: int64(res.Leases[i].ID)})
 	}

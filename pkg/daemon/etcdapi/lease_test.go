@@ -16,7 +16,7 @@ import (
 )
 
 func TestLeases(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	l, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: -1, ID: 7})
 	require.NoError(t, err)
 	require.Equal(t, []int64{7, 1}, []int64{l.ID, l.TTL}, "one second is the least")
@@ -48,7 +48,7 @@ func TestLeases(t *testing.T) {
 }
 
 func TestTimesOfLeases(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for ttl, want := range map[int64]int64{-1: 1, 1: 1, 4_611_686_019: 4_611_686_019, 8_999_999_999: 8_999_999_999, 9_000_000_000: 9_000_000_000} {
 		l, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: ttl})
 		require.NoError(t, err)
@@ -64,7 +64,7 @@ func TestTimesOfLeases(t *testing.T) {
 }
 
 func TestMaintenance(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1")
 	res, err := s.Status(t.Context(), &pb.StatusRequest{})
 	require.NoError(t, err)
@@ -104,7 +104,7 @@ func TestLogin(t *testing.T) {
 		users.Set(protocol.Users{Version: version, List: []protocol.User{{Name: "ann", Can: right, Passwords: [][]byte{hash}}}})
 	}
 	rights(1, protocol.MayRead)
-	s := sceneOf(t, access.Peer{Encrypted: true}, users)
+	s := newFixtureFor(t, access.Peer{Encrypted: true}, users)
 	auth, locks, elections := pb.NewAuthClient(s.conn), lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)
 	members, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
 	require.NoError(t, err)
@@ -146,7 +146,7 @@ func TestLogin(t *testing.T) {
 		require.EqualError(t, write(), rpctypes.ErrGRPCPermissionDenied.Error())
 	}
 	_, err = elections.Leader(ctx, &electionpb.LeaderRequest{})
-	require.EqualError(t, err, errNoneLeads.Error())
+	require.EqualError(t, err, errNoElectionLeader.Error())
 	w, err := s.Watch(ctx)
 	require.NoError(t, err)
 	stream{t, w}.create(key("a"))
@@ -158,7 +158,7 @@ func TestLogin(t *testing.T) {
 
 // A process that has just started may not know the users. "No leader" would end watches for good.
 func TestLoginBeforeTheUsersAreKnown(t *testing.T) {
-	s := sceneOf(t, access.Peer{Encrypted: true}, new(access.Users))
+	s := newFixtureFor(t, access.Peer{Encrypted: true}, new(access.Users))
 	w, err := s.Watch(withToken(t.Context(), "ann.x"))
 	require.NoError(t, err)
 	_, err = w.Recv()
@@ -167,7 +167,7 @@ func TestLoginBeforeTheUsersAreKnown(t *testing.T) {
 }
 
 func TestLoginWithoutEncryption(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	_, err := pb.NewAuthClient(s.conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "ann", Password: "x"})
 	require.EqualError(t, err, rpctypes.ErrGRPCAuthNotEnabled.Error(), "clients then go on without a token")
 }
@@ -182,12 +182,12 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		list.List = append(list.List, protocol.User{Name: name, Can: protocol.MayRead, Passwords: [][]byte{hash}})
 	}
 	users.Set(list)
-	s := sceneOf(t, access.Peer{Encrypted: true}, users)
+	s := newFixtureFor(t, access.Peer{Encrypted: true}, users)
 	read := func(name string) error {
 		_, err := s.Range(withToken(t.Context(), tokens[name]), &pb.RangeRequest{Key: []byte("a")})
 		return err
 	}
-	for range maxCallsOfOne - 1 {
+	for range maxCallsPerClient - 1 {
 		require.NoError(t, s.api.calls.Acquire("user ann"))
 	}
 	require.NoError(t, read("ann"))
@@ -196,7 +196,7 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 	require.ErrorContains(t, err, "user ann has 5000 calls under way: that is the most for one client")
 	require.NoError(t, read("ben"))
-	for range maxCallsOfOne {
+	for range maxCallsPerClient {
 		s.api.calls.Release("user ann")
 	}
 
@@ -208,7 +208,7 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		require.NoError(t, err)
 		return res.CancelReason
 	}
-	release := occupy(t, &s.api.watches, "user ann", maxWatchesOfOne-1)
+	release := occupy(t, &s.api.watches, "user ann", maxWatchesPerClient-1)
 	defer release()
 	require.Empty(t, watch("ann"))
 	require.Contains(t, watch("ann"), "user ann has 3000 watches and waiting calls: that is the most for one client")

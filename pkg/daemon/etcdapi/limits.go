@@ -12,28 +12,42 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// maxCalls bounds the calls under way.
-const maxCalls = 10_000
+// Two values of [quota.Limit] keep one client from taking all calls or all watches of a process. Each has a total,
+// and a lower bound for one client. [access.ClientOf] says what a client is: a user, or else an address.
+//
+//   - API.calls counts the calls that are under way. A watch stream is one call, however many watches it has.
+//   - API.watches counts each watch of each stream: see [watchStream.acquireAndOpen]. It also counts the calls
+//     that wait for a lock or an election, or observe one, because each of them keeps a watch open.
+//
+// A call or a watch beyond a limit is refused at once. Package httpapi has limits of its own.
+const (
+	maxCalls          = 10_000
+	maxCallsPerClient = maxCalls / 2
 
-// maxCallsOfOne bounds those of one client.
-const maxCallsOfOne = maxCalls / 2
+	maxWatches          = 5_000
+	maxWatchesPerClient = 3_000
+)
 
-// enter lets a call in that reads or writes the map, until leave is called. The returned context
-// ends when its user loses that right.
+// enter admits a call that reads or writes the map. It counts the call, and checks the rights of its user. After a
+// success the caller must call leave. The returned context ends when the user loses the right.
 func (a *API) enter(ctx context.Context, write bool) (_ context.Context, leave func(), err error) {
 	client := access.ClientOf(ctx)
 	if err := a.calls.Acquire(client); err != nil {
-		return ctx, nil, tooMany(err)
+		return ctx, nil, limitError(err)
 	}
 	ctx, end, err := a.opts.Users.Enter(ctx, protocol.DefaultMap, write)
 	if err != nil {
 		a.calls.Release(client)
 		return ctx, nil, loginError(err)
 	}
-	return ctx, func() { end(); a.calls.Release(client) }, nil
+	return ctx, func() {
+		end()
+		a.calls.Release(client)
+	}, nil
 }
 
-// enterWaiting does the same as enter for a call that may wait for long, like a watch.
+// enterWaiting is [API.enter] for a call that may wait without a bound. The call also counts as a watch, and the
+// returned context also ends with that of [API.stoppingFor].
 func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, func(), error) {
 	ctx, leave, err := a.enter(ctx, write)
 	if err != nil {
@@ -42,18 +56,24 @@ func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, fu
 	client := access.ClientOf(ctx)
 	if err := a.watches.Acquire(client); err != nil {
 		leave()
-		return ctx, nil, tooMany(err)
+		return ctx, nil, limitError(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.endingOf(ctx), cancel)
-	return ctx, func() { stop(); cancel(); a.watches.Release(client); leave() }, nil
+	stop := context.AfterFunc(a.stoppingFor(ctx), cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+		a.watches.Release(client)
+		leave()
+	}, nil
 }
 
-// tooMany translates the refusal of a [quota.Limit]. At the total it returns etcd's own error, because
-// clients compare its text. That text would not say that only one client has too many.
-func tooMany(err error) error {
+// limitError translates the refusal of a [quota.Limit]. At the total it returns etcd's own error, because clients
+// compare its text. At the bound for one client it adds the reason, which etcd's text does not give.
+func limitError(err error) error {
 	if quota.IsTotal(err) {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	return status.Errorf(codes.ResourceExhausted, "%s: %v", rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), err)
+	etcdText := rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests)
+	return status.Errorf(codes.ResourceExhausted, "%s: %v", etcdText, err)
 }

@@ -37,7 +37,7 @@ func TestDocumentedLimits(t *testing.T) {
 		}
 		return t
 	}
-	s := newScene(t)
+	s := newFixture(t)
 	put := func(key, value int) error {
 		_, err := s.Put(t.Context(), &pb.PutRequest{Key: make([]byte, key), Value: make([]byte, value)})
 		return err
@@ -63,7 +63,7 @@ func TestDocumentedLimits(t *testing.T) {
 			require.ErrorContains(t, c.send(c.limit+1), c.says)
 		})
 	}
-	require.Equal(t, []int{5000, 3000}, []int{maxCallsOfOne, maxWatchesOfOne})
+	require.Equal(t, []int{5000, 3000}, []int{maxCallsPerClient, maxWatchesPerClient})
 	require.Equal(t, []int{10_000, 5_000}, []int{maxCalls, maxWatches})
 }
 
@@ -76,7 +76,7 @@ func compares(n int) (all []*pb.Compare) {
 
 // Some clients open a stream for each watch, all on one connection.
 func TestManyStreamsOfOneConnection(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	const streams = 2_600
 	for range streams {
 		s.watch().create(key("a"))
@@ -88,7 +88,7 @@ func TestManyStreamsOfOneConnection(t *testing.T) {
 // At a limit a client gets an error. It does not wait for other calls to end.
 func TestLimitsOfCalls(t *testing.T) {
 	require.Greater(t, maxStreams, maxCalls, "a client that may begin no call waits without an error")
-	s := newScene(t)
+	s := newFixture(t)
 	release := occupy(t, &s.api.calls, "", maxCalls-1)
 	s.put("a=1")
 	require.NoError(t, s.api.calls.Acquire(""))

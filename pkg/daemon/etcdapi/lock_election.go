@@ -18,26 +18,36 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// A lock and an election are a queue of keys, as those of etcd's Go client are: each lease has the
-// key name/lease, with the lease in hex. The key that was created first has the lock, or leads.
-
 const (
-	// ownTTL is the time of the lease that callers without one get, in seconds.
-	ownTTL = 60
-	// leaveWait is how long a call tries to leave its queue after its client has given up. After
-	// that, the key lasts as long as its lease.
-	leaveWait = 3 * time.Second
+	// defaultLeaseTTL is the TTL of the lease that is granted for a call without one, in seconds.
+	defaultLeaseTTL = 60
+	// leaveTimeout is how long a call tries to delete its key after its client has given up. If that fails, the
+	// key stays in the queue until its lease ends.
+	leaveTimeout = 3 * time.Second
 )
 
-// These have etcd's texts.
+// These errors have etcd's texts.
 var (
-	errExpired   = status.Error(codes.Unknown, "mutex: session is expired")
-	errNotLeader = status.Error(codes.Unknown, "election: not leader")
-	errNoneLeads = status.Error(codes.Unknown, "election: no leader")
-	errNoClaim   = status.Error(codes.Unknown, `"leader" field must be provided`)
+	errExpired          = status.Error(codes.Unknown, "mutex: session is expired")
+	errNotLeader        = status.Error(codes.Unknown, "election: not leader")
+	errNoElectionLeader = status.Error(codes.Unknown, "election: no leader")
+	errNoLeaderField    = status.Error(codes.Unknown, `"leader" field must be provided`)
 )
 
-// queueService is etcd's services Lock and Election. It builds them from keys and leases.
+// queueService is etcd's services Lock and Election. It builds both from keys and leases, as etcd's Go client does.
+// So the clients of these services can share a lock with clients that use that library.
+//
+// A lock or an election is a queue of keys. Each contender puts the key name/lease, with the id of its lease in hex.
+// The key with the lowest creation revision has the lock, or leads. Each other contender watches only the key before
+// its own, and reads the queue again when that key is deleted. All state is in the map, so a failover loses none.
+//
+// The hard case is a call that ends while it waits. Its key must be deleted. Otherwise the key would get the lock
+// one day, and keep it for as long as the client renews the lease. Two things make a plain deletion wrong:
+//
+//   - The put may be under way when the call ends. So writes use a context that lasts [leaveTimeout] longer than
+//     the call. The call learns the outcome of its put, and can still undo it.
+//   - The client may have called again with the same lease, even at another process, and that call uses the same
+//     key. So each call writes the key anew, and deletes it only if it is unchanged since that write.
 type queueService struct {
 	*API
 	lockpb.UnimplementedLockServer
@@ -48,8 +58,8 @@ type queueService struct {
 }
 
 // Lock implements [lockpb.LockServer].
-func (a queueService) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.LockResponse, error) {
-	c, h, err := a.acquire(ctx, r.Name, r.Lease, nil)
+func (s queueService) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.LockResponse, error) {
+	c, h, err := s.acquire(ctx, r.Name, r.Lease, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -57,8 +67,8 @@ func (a queueService) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.
 }
 
 // Unlock implements [lockpb.LockServer].
-func (a queueService) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lockpb.UnlockResponse, error) {
-	res, err := a.keys.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: r.Key})
+func (s queueService) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lockpb.UnlockResponse, error) {
+	res, err := s.keys.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: r.Key})
 	if err != nil {
 		return nil, err
 	}
@@ -66,27 +76,29 @@ func (a queueService) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*loc
 }
 
 // Campaign implements [electionpb.ElectionServer].
-func (a queueService) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
+func (s queueService) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	value := r.Value
-	r.Value = nil // it may be large, and the call may wait for long
-	c, h, err := a.acquire(ctx, r.Name, r.Lease, value)
+	r.Value = nil // The request must not keep a large value in memory while the call waits.
+	c, h, err := s.acquire(ctx, r.Name, r.Lease, value)
 	if err != nil {
 		return nil, err
 	}
-	return &electionpb.CampaignResponse{Header: h, Leader: &electionpb.LeaderKey{Name: r.Name, Key: []byte(c.key), Rev: int64(c.created), Lease: c.lease}}, nil
+	leader := &electionpb.LeaderKey{Name: r.Name, Key: []byte(c.key), Rev: int64(c.created), Lease: c.lease}
+	return &electionpb.CampaignResponse{Header: h, Leader: leader}, nil
 }
 
 // Proclaim implements [electionpb.ElectionServer].
-func (a queueService) Proclaim(ctx context.Context, r *electionpb.ProclaimRequest) (*electionpb.ProclaimResponse, error) {
+func (s queueService) Proclaim(ctx context.Context, r *electionpb.ProclaimRequest) (*electionpb.ProclaimResponse, error) {
 	if r.Leader == nil {
-		return nil, errNoClaim
+		return nil, errNoLeaderField
 	}
-	lease, err := a.leaseOr(ctx, r.Leader.Lease)
+	lease, err := s.ensureLease(ctx, r.Leader.Lease)
 	if err != nil {
 		return nil, err
 	}
 	put := &pb.PutRequest{Key: r.Leader.Key, Value: r.Value, Lease: lease}
-	res, err := a.keys.Txn(ctx, ofLeader(r.Leader, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}))
+	op := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+	res, err := s.keys.Txn(ctx, ifStillLeader(r.Leader, op))
 	if err != nil {
 		return nil, err
 	}
@@ -97,44 +109,52 @@ func (a queueService) Proclaim(ctx context.Context, r *electionpb.ProclaimReques
 }
 
 // Resign implements [electionpb.ElectionServer]. It is no error if the caller does not lead.
-func (a queueService) Resign(ctx context.Context, r *electionpb.ResignRequest) (*electionpb.ResignResponse, error) {
+func (s queueService) Resign(ctx context.Context, r *electionpb.ResignRequest) (*electionpb.ResignResponse, error) {
 	if r.Leader == nil {
-		return nil, errNoClaim
+		return nil, errNoLeaderField
 	}
 	deletion := &pb.DeleteRangeRequest{Key: r.Leader.Key}
-	res, err := a.keys.Txn(ctx, ofLeader(r.Leader, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: deletion}}))
+	op := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: deletion}}
+	res, err := s.keys.Txn(ctx, ifStillLeader(r.Leader, op))
 	if err != nil {
 		return nil, err
 	}
 	return &electionpb.ResignResponse{Header: res.Header}, nil
 }
 
-// ofLeader returns an operation on the key of a leader, if it is still that key.
-func ofLeader(l *electionpb.LeaderKey, op *pb.RequestOp) *pb.TxnRequest {
-	same := &pb.Compare{Key: l.Key, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: l.Rev}}
+// ifStillLeader returns a transaction that executes op only if the leader's key was not deleted since its campaign.
+func ifStillLeader(l *electionpb.LeaderKey, op *pb.RequestOp) *pb.TxnRequest {
+	same := &pb.Compare{
+		Key:         l.Key,
+		Target:      pb.Compare_CREATE,
+		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: l.Rev},
+	}
 	return &pb.TxnRequest{Compare: []*pb.Compare{same}, Success: []*pb.RequestOp{op}}
 }
 
 // Leader implements [electionpb.ElectionServer].
-func (a queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
-	ctx, leave, err := a.enter(ctx, false)
+func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
+	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	first, at, err := a.first(ctx, queueOf(r.Name), 0)
+	first, at, err := s.oldest(ctx, queueOf(r.Name), 0)
 	switch {
 	case err != nil:
-		return nil, errorOf(err)
+		return nil, toEtcdError(err)
 	case first == nil:
-		return nil, errNoneLeads
+		return nil, errNoElectionLeader
 	}
-	return &electionpb.LeaderResponse{Header: a.header(at), Kv: keyValue(first)}, nil
+	return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
 }
 
-// first returns the oldest entry of a queue, or nil, and the revision of the state.
-func (a queueService) first(ctx context.Context, queue string, at kv.Revision) (first *kv.Entry, _ kv.Revision, err error) {
-	at, err = a.each(ctx, queue, at, func(e *kv.Entry) {
+// oldest returns the entry of a queue that was created first, or nil if the queue is empty. at and the returned
+// revision are those of [queueService.forEachEntry].
+func (s queueService) oldest(
+	ctx context.Context, queue string, at kv.Revision,
+) (first *kv.Entry, _ kv.Revision, err error) {
+	at, err = s.forEachEntry(ctx, queue, at, func(e *kv.Entry) {
 		if first == nil || e.Create < first.Create {
 			first = e
 		}
@@ -142,46 +162,52 @@ func (a queueService) first(ctx context.Context, queue string, at kv.Revision) (
 	return first, at, err
 }
 
-// Observe implements [electionpb.ElectionServer]. It sends each value of each leader, beginning
-// with the present one.
-func (a queueService) Observe(r *electionpb.LeaderRequest, out grpc.ServerStreamingServer[electionpb.LeaderResponse]) error {
-	ctx, leave, err := a.enterWaiting(out.Context(), false)
+// Observe implements [electionpb.ElectionServer]. It sends each value of each leader, beginning with the current
+// one. If a compaction overtakes it, it goes on with the current state.
+func (s queueService) Observe(
+	r *electionpb.LeaderRequest, out grpc.ServerStreamingServer[electionpb.LeaderResponse],
+) error {
+	ctx, leave, err := s.enterWaiting(out.Context(), false)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	send := func(e *kv.Entry, at kv.Revision) error {
-		defer time.AfterFunc(sendTimeout, func() { abort(ctx) }).Stop()
-		return out.Send(&electionpb.LeaderResponse{Header: a.header(at), Kv: keyValue(e)})
+		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
+		defer timer.Stop()
+		return out.Send(&electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(e)})
 	}
 	queue, at := queueOf(r.Name), kv.Revision(0)
 	for {
-		at, err = a.observe(ctx, queue, at, send)
+		at, err = s.observe(ctx, queue, at, send)
 		switch {
 		case problem.CodeOf(err) == problem.Compacted:
 			at = 0
-		case a.endingOf(ctx).Err() != nil:
+		case s.stoppingFor(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case err != nil:
-			return errorOf(err)
+			return toEtcdError(err)
 		}
 	}
 }
 
-// observe sends what the leader of a revision proclaims, until there is another. It returns the
-// revision at which that is so.
-func (a queueService) observe(ctx context.Context, queue string, at kv.Revision, send func(*kv.Entry, kv.Revision) error) (next kv.Revision, err error) {
+// observe follows the leader of the revision at, where 0 is the current one. It sends the leader's value and each
+// change of it, and returns the revision at which the leader's key is deleted. If there is no leader, it returns the
+// revision at which the queue gets a key.
+func (s queueService) observe(
+	ctx context.Context, queue string, at kv.Revision, send func(*kv.Entry, kv.Revision) error,
+) (next kv.Revision, err error) {
 	var first *kv.Entry
 	var now kv.Revision
-	err = persist(ctx, func() (err error) {
-		first, now, err = a.first(ctx, queue, at)
+	err = retry(ctx, func() (err error) {
+		first, now, err = s.oldest(ctx, queue, at)
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
 	if first == nil {
-		err = a.changes(ctx, queue, kv.PrefixEnd(queue), now, func(e *kv.Event) (bool, error) {
+		err = s.forEachChange(ctx, queue, kv.PrefixEnd(queue), now, func(e *kv.Event) (bool, error) {
 			next = e.Revision
 			return true, nil
 		})
@@ -190,7 +216,7 @@ func (a queueService) observe(ctx context.Context, queue string, at kv.Revision,
 	if err := send(first, now); err != nil {
 		return 0, err
 	}
-	err = a.changes(ctx, first.Key, "", now, func(e *kv.Event) (bool, error) {
+	err = s.forEachChange(ctx, first.Key, "", now, func(e *kv.Event) (bool, error) {
 		next = e.Revision
 		if e.Entries[0].Deleted() {
 			return true, nil
@@ -200,51 +226,58 @@ func (a queueService) observe(ctx context.Context, queue string, at kv.Revision,
 	return next, err
 }
 
-// claim is the key of a call in a queue.
+// claim is the key that a call has put into a queue.
 type claim struct {
-	queue   string // the prefix of all its keys
+	queue   string // the prefix of all keys of the queue
 	key     string
 	lease   int64
-	created kv.Revision
-	written kv.Revision // by this call
+	created kv.Revision // when the key was created, which is its position in the queue
+	written kv.Revision // when this call wrote the key
 }
 
 // queueOf returns the prefix of a queue's keys.
 func queueOf(name []byte) string { return string(name) + "/" }
 
-// acquire puts a key into a queue, and waits until it is the first. If the call ends before, the
-// key is deleted.
-func (a queueService) acquire(ctx context.Context, name []byte, lease int64, value []byte) (*claim, *pb.ResponseHeader, error) {
-	ctx, leave, err := a.enterWaiting(ctx, true)
+// acquire puts a key into a queue, and waits until it is the first. If the call ends before that, it deletes the key.
+func (s queueService) acquire(
+	ctx context.Context, name []byte, lease int64, value []byte,
+) (*claim, *pb.ResponseHeader, error) {
+	ctx, leave, err := s.enterWaiting(ctx, true)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
-	// A key that was written must be known, so that it can be deleted.
-	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	// graceCtx is for the writes. It ends leaveTimeout after the call.
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(leaveWait, cancel) })()
-	c, err := a.claim(ctx, late, name, lease, value)
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(leaveTimeout, cancel) })()
+	c, err := s.enqueue(ctx, graceCtx, name, lease, value)
 	if err == nil {
 		var at kv.Revision
-		if at, err = a.await(ctx, c); err == nil {
-			return c, a.header(at), nil
+		at, err = s.awaitFirst(ctx, c)
+		if err == nil {
+			return c, s.header(at), nil
 		}
-		// Not if another call with the same lease has written the key: a client that gave up may have
-		// asked again, even elsewhere. If this fails, the key ends with its lease.
-		_, _ = a.opts.Service.Txn(late, &kv.Txn{If: []kv.Cond{unchanged(c.key, c.written)}, Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}}})
+		// The condition protects the key of a newer call with the same lease. If the deletion fails, the key ends
+		// with its lease.
+		_, _ = s.opts.Service.Txn(graceCtx, &kv.Txn{
+			If:   []kv.Cond{unchanged(c.key, c.written)},
+			Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}},
+		})
 	}
-	if a.endingOf(ctx).Err() != nil {
+	if s.stoppingFor(ctx).Err() != nil {
 		err = rpctypes.ErrGRPCStopped
 	}
-	return nil, nil, errorOf(err)
+	return nil, nil, toEtcdError(err)
 }
 
-// claim writes the key of a lease into a queue, and knows the outcome even after ctx has ended, until
-// late does. If the key is there already, it keeps its place. But it is written again: so calls with
-// the same lease see which of them is the newest.
-func (a queueService) claim(ctx, late context.Context, name []byte, lease int64, value []byte) (*claim, error) {
-	lease, err := a.leaseOr(late, lease)
+// enqueue writes the key of a lease into a queue. A key that exists already is written again, and keeps its position.
+// All requests use graceCtx, so that their outcome is known even if the call ends meanwhile. Once ctx has ended, no
+// further write is attempted.
+func (s queueService) enqueue(
+	ctx, graceCtx context.Context, name []byte, lease int64, value []byte,
+) (*claim, error) {
+	lease, err := s.ensureLease(graceCtx, lease)
 	if err != nil {
 		return nil, err
 	}
@@ -254,59 +287,64 @@ func (a queueService) claim(ctx, late context.Context, name []byte, lease int64,
 	if err != nil {
 		return nil, err
 	}
-	own := &kv.Entry{} // the present key
+	existing := &kv.Entry{} // The first attempt assumes that the key does not exist.
 	for {
-		// By the condition, the map also sees that a lock hangs on the lease.
-		res, err := a.opts.Service.Txn(late, &kv.Txn{If: []kv.Cond{unchanged(c.key, own.Mod)}, Then: []kv.Op{put}})
+		// The condition also marks the lease as one on which a lock can hang: see pkg/kv/DESIGN.md, section 4.
+		txn := &kv.Txn{If: []kv.Cond{unchanged(c.key, existing.Mod)}, Then: []kv.Op{put}}
+		res, err := s.opts.Service.Txn(graceCtx, txn)
 		if err != nil {
 			return nil, err
 		}
 		if res.Succeeded {
-			c.created, c.written = cmp.Or(own.Create, res.Revision), res.Revision
+			c.created, c.written = cmp.Or(existing.Create, res.Revision), res.Revision
 			return c, nil
 		}
-		found, err := a.opts.Service.Range(late, &kv.RangeRequest{Key: c.key})
+		found, err := s.opts.Service.Range(graceCtx, &kv.RangeRequest{Key: c.key})
 		switch {
 		case err != nil:
 			return nil, err
 		case ctx.Err() != nil:
-			return nil, ctx.Err() // a newer call may have written the key
+			return nil, ctx.Err() // A newer call may have written the key, and this one must not take it over.
 		}
 		found.Close()
-		if own = (&kv.Entry{}); len(found.Entries) > 0 {
-			own = found.Entries[0]
+		existing = &kv.Entry{}
+		if len(found.Entries) > 0 {
+			existing = found.Entries[0]
 		}
 	}
 }
 
-// unchanged returns the condition that a key was last written at a revision; 0: it does not exist.
+// unchanged returns the condition that a key was last written at a revision. With 0, the key must not exist.
 func unchanged(key string, at kv.Revision) kv.Cond {
 	return kv.Cond{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(at)}}
 }
 
-// leaseOr returns a lease, or grants one if it is 0.
-func (a queueService) leaseOr(ctx context.Context, lease int64) (int64, error) {
+// ensureLease returns lease. If that is 0, it grants a new lease and returns its id.
+func (s queueService) ensureLease(ctx context.Context, lease int64) (int64, error) {
 	if lease != 0 {
 		return lease, nil
 	}
-	res, err := a.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: ownTTL})
+	res, err := s.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: defaultLeaseTTL})
 	if err != nil {
 		return 0, err
 	}
 	return res.ID, nil
 }
 
-// await waits until a claim is the oldest of its queue, and returns a revision at which it was.
-func (a queueService) await(ctx context.Context, c *claim) (at kv.Revision, err error) {
+// awaitFirst waits until a claim is the oldest of its queue, and returns a revision at which it was. It returns
+// [errExpired] if it finds that the key of the claim is gone.
+func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision, err error) {
 	for {
-		var before *kv.Entry // the youngest that is older
-		there := false
-		err := persist(ctx, func() (err error) {
-			before, there = nil, false
-			at, err = a.each(ctx, c.queue, 0, func(e *kv.Entry) {
-				there = there || e.Key == c.key && e.Create == c.created
-				if e.Create < c.created && (before == nil || e.Create > before.Create) {
-					before = e
+		var predecessor *kv.Entry // the entry directly before the claim in the queue
+		queued := false
+		err := retry(ctx, func() (err error) {
+			predecessor, queued = nil, false
+			at, err = s.forEachEntry(ctx, c.queue, 0, func(e *kv.Entry) {
+				if e.Key == c.key && e.Create == c.created {
+					queued = true
+				}
+				if e.Create < c.created && (predecessor == nil || e.Create > predecessor.Create) {
+					predecessor = e
 				}
 			})
 			return err
@@ -314,21 +352,26 @@ func (a queueService) await(ctx context.Context, c *claim) (at kv.Revision, err 
 		switch {
 		case err != nil:
 			return 0, err
-		case !there:
+		case !queued:
 			return 0, errExpired
-		case before == nil:
+		case predecessor == nil:
 			return at, nil
 		}
-		err = a.changes(ctx, before.Key, "", at, func(e *kv.Event) (bool, error) { return e.Entries[0].Deleted(), nil })
+		err = s.forEachChange(ctx, predecessor.Key, "", at, func(e *kv.Event) (bool, error) {
+			return e.Entries[0].Deleted(), nil
+		})
 		if err != nil && problem.CodeOf(err) != problem.Compacted {
 			return 0, err
 		}
 	}
 }
 
-// each reads the entries of a queue at a revision; 0: the present state. It returns the revision.
-func (a queueService) each(ctx context.Context, queue string, at kv.Revision, take func(*kv.Entry)) (kv.Revision, error) {
-	res, err := a.opts.Service.Range(ctx, &kv.RangeRequest{Key: queue, End: kv.PrefixEnd(queue), At: at})
+// forEachEntry calls visit with each entry that a queue has at the revision at, where 0 is the current one. It
+// returns the revision that it has read.
+func (s queueService) forEachEntry(
+	ctx context.Context, queue string, at kv.Revision, visit func(*kv.Entry),
+) (kv.Revision, error) {
+	res, err := s.opts.Service.Range(ctx, &kv.RangeRequest{Key: queue, End: kv.PrefixEnd(queue), At: at})
 	if err != nil {
 		return 0, err
 	}
@@ -342,26 +385,29 @@ func (a queueService) each(ctx context.Context, queue string, at kv.Revision, ta
 			return at, err
 		}
 		for _, e := range entries {
-			take(e)
+			visit(e)
 		}
 	}
 }
 
-// changes calls take with each change of a range after a revision, until it returns true or an error.
-func (a queueService) changes(ctx context.Context, key, end string, after kv.Revision, take func(*kv.Event) (bool, error)) error {
-	return persist(ctx, func() error {
-		w, err := a.opts.Service.Watch(ctx, &kv.WatchRequest{Key: key, End: end, After: after})
+// forEachChange watches a range after a revision, and calls visit with each event that has changes. It returns when
+// visit returns true or an error. After an outage, it goes on where it was.
+func (s queueService) forEachChange(
+	ctx context.Context, key, end string, after kv.Revision, visit func(*kv.Event) (bool, error),
+) error {
+	return retry(ctx, func() error {
+		w, err := s.opts.Service.Watch(ctx, &kv.WatchRequest{Key: key, End: end, After: after})
 		if err != nil {
 			return err
 		}
 		defer w.Close()
 		for {
-			e, err := w.Next(ctx, quiet)
+			e, err := w.Next(ctx, pollTimeout)
 			if err != nil {
 				return err
 			}
 			if len(e.Entries) > 0 {
-				if done, err := take(&e); done || err != nil {
+				if done, err := visit(&e); done || err != nil {
 					return err
 				}
 			}
@@ -370,15 +416,16 @@ func (a queueService) changes(ctx context.Context, key, end string, after kv.Rev
 	})
 }
 
-// persist repeats f while there is no primary: a call that waits for its turn can wait for that, too.
-func persist(ctx context.Context, f func() error) error {
+// retry repeats f while its error is retryable, until ctx ends. A call that waits for a lock can wait for a primary
+// as well, and would lose its position in the queue if it failed.
+func retry(ctx context.Context, f func() error) error {
 	for {
 		err := f()
 		if err == nil || ctx.Err() != nil || !problem.CodeOf(err).Meaning().Retryable {
 			return err
 		}
 		select {
-		case <-time.After(quiet):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -22,16 +22,16 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// queues are the clients of a scene for locks and elections, with leases 1 to 9.
+// queues are the clients of a fixture for locks and elections, with leases 1 to 9.
 type queues struct {
-	*scene
+	*fixture
 	lockpb.LockClient
 	electionpb.ElectionClient
 }
 
 // queue runs a test in virtual time.
 func queue(t *testing.T, f func(t *testing.T, q *queues)) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		q := &queues{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
 		for id := range int64(9) {
 			_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
@@ -127,10 +127,10 @@ func TestACallThatEndsLeavesTheQueue(t *testing.T) {
 }
 
 // count returns how many keys begin with a prefix.
-func (s *scene) count(prefix string) int {
-	s.t.Helper()
-	res, err := s.data.Range(s.t.Context(), &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)})
-	require.NoError(s.t, err)
+func (f *fixture) count(prefix string) int {
+	f.t.Helper()
+	res, err := f.data.Range(f.t.Context(), &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)})
+	require.NoError(f.t, err)
 	return res.Count
 }
 
@@ -170,7 +170,7 @@ func TestWaitingCallsAreBounded(t *testing.T) {
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-q.lock(t.Context(), 3))
 		require.Equal(t, 2, q.count("l/"))
 		release()
-		q.api.end()
+		q.api.stop()
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCStopped), <-last)
 		require.Equal(t, 1, q.count("l/"))
 	})
@@ -223,7 +223,7 @@ func TestElection(t *testing.T) {
 	queue(t, func(t *testing.T, q *queues) {
 		ctx, name := t.Context(), []byte("e")
 		_, err := q.Leader(ctx, &electionpb.LeaderRequest{Name: name})
-		require.EqualError(t, err, errNoneLeads.Error())
+		require.EqualError(t, err, errNoElectionLeader.Error())
 		seen, err := q.Observe(ctx, &electionpb.LeaderRequest{Name: name})
 		require.NoError(t, err)
 		next := func() string {
@@ -263,10 +263,10 @@ func TestElection(t *testing.T) {
 		_, err = q.Resign(ctx, &electionpb.ResignRequest{Leader: one.Leader})
 		require.NoError(t, err)
 		_, err = q.Proclaim(ctx, &electionpb.ProclaimRequest{})
-		require.EqualError(t, err, errNoClaim.Error())
+		require.EqualError(t, err, errNoLeaderField.Error())
 		_, err = q.Resign(ctx, &electionpb.ResignRequest{})
-		require.EqualError(t, err, errNoClaim.Error())
-		q.api.end()
+		require.EqualError(t, err, errNoLeaderField.Error())
+		q.api.stop()
 		_, err = seen.Recv()
 		require.Equal(t, codes.Unavailable, status.Code(err))
 	})

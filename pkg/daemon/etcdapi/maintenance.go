@@ -18,62 +18,64 @@ type clusterService struct {
 	pb.UnimplementedMaintenanceServer
 }
 
-// Status implements [pb.MaintenanceServer].
-func (a clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	ctx, leave, err := a.enter(ctx, false)
+// Status implements [pb.MaintenanceServer]. The primary of the map stands for etcd's leader, and the revision for
+// the Raft index. If the map cannot be read, the answer has the error and no leader.
+func (s clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
+	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
 	res := &pb.StatusResponse{Version: Version, StorageVersion: Version}
-	now, err := a.present(ctx)
+	now, err := s.currentRevision(ctx)
 	if err != nil {
 		res.Errors = []string{rpctypes.ErrorDesc(err)}
 	}
-	res.Header = a.header(now)
+	res.Header = s.header(now)
 	res.RaftTerm, res.RaftIndex, res.RaftAppliedIndex = res.Header.RaftTerm, uint64(now), uint64(now)
-	if primary := a.opts.View().Primary; primary.Address != "" && err == nil {
+	if primary := s.opts.View().Primary; primary.Address != "" && err == nil {
 		res.Leader = idOf(primary.Address)
 	}
-	if a.opts.Size != nil {
-		res.DbSize = a.opts.Size()
+	if s.opts.Size != nil {
+		res.DbSize = s.opts.Size()
 		res.DbSizeInUse = res.DbSize
 	}
 	return res, nil
 }
 
-// Alarm implements [pb.MaintenanceServer]. There are none: a full map refuses writes by itself, and
-// accepts them again when there is room.
-func (a clusterService) Alarm(ctx context.Context, _ *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	_, leave, err := a.enter(ctx, false)
+// Alarm implements [pb.MaintenanceServer]. There are never any alarms. A full map refuses writes by itself, and
+// accepts them again when it has space.
+func (s clusterService) Alarm(ctx context.Context, _ *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+	_, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	return &pb.AlarmResponse{Header: a.header(0)}, nil
+	return &pb.AlarmResponse{Header: s.header(0)}, nil
 }
 
 // Defragment implements [pb.MaintenanceServer]. There is nothing to do.
-func (a clusterService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	_, leave, err := a.enter(ctx, false)
+func (s clusterService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
+	_, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	return &pb.DefragmentResponse{Header: a.header(0)}, nil
+	return &pb.DefragmentResponse{Header: s.header(0)}, nil
 }
 
-// HashKV implements [pb.MaintenanceServer]. The hash is the same at each process, but not the one
-// that an etcd with the same keys has.
-func (a clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	ctx, leave, err := a.enter(ctx, false)
+// HashKV implements [pb.MaintenanceServer]. Every process returns the same hash for a revision. It is not the hash
+// that an etcd with the same keys would return.
+func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
+	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	res, err := a.opts.Service.Range(ctx, &kv.RangeRequest{Key: "\x00", End: kv.NoEnd, At: kv.Revision(max(0, r.Revision))})
+	all := &kv.RangeRequest{Key: "\x00", End: kv.NoEnd, At: kv.Revision(max(0, r.Revision))}
+	res, err := s.opts.Service.Range(ctx, all)
 	if err != nil {
-		return nil, errorOf(err)
+		return nil, toEtcdError(err)
 	}
 	defer res.Close()
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
@@ -81,7 +83,7 @@ func (a clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	for {
 		entries, err := res.Next(ctx)
 		if err != nil {
-			return nil, errorOf(err)
+			return nil, toEtcdError(err)
 		}
 		if len(entries) == 0 {
 			break
@@ -95,23 +97,24 @@ func (a clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	if r.Revision > 0 {
 		at = r.Revision
 	}
-	return &pb.HashKVResponse{Header: a.header(res.Revision), Hash: sum.Sum32(), HashRevision: at}, nil
+	return &pb.HashKVResponse{Header: s.header(res.Revision), Hash: sum.Sum32(), HashRevision: at}, nil
 }
 
-// MemberList implements [pb.ClusterServer]. Clients may go on at any of the members: monitors and
-// nodes. This one comes first.
-func (a clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+// MemberList implements [pb.ClusterServer]. It lists all monitors and nodes, because a client can use any of them.
+// This process comes first.
+func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	scheme := "http://"
 	if access.PeerOf(ctx).Encrypted {
 		scheme = "https://"
 	}
-	res := &pb.MemberListResponse{Header: a.header(0)}
+	res := &pb.MemberListResponse{Header: s.header(0)}
 	add := func(name, address string) {
-		res.Members = append(res.Members, &pb.Member{ID: idOf(address), Name: name, ClientURLs: []string{scheme + address}})
+		member := &pb.Member{ID: idOf(address), Name: name, ClientURLs: []string{scheme + address}}
+		res.Members = append(res.Members, member)
 	}
-	add(a.opts.Name, a.opts.Address)
-	for _, address := range a.opts.View().Processes() {
-		if address != a.opts.Address {
+	add(s.opts.Name, s.opts.Address)
+	for _, address := range s.opts.View().Processes() {
+		if address != s.opts.Address {
 			add(address, address)
 		}
 	}

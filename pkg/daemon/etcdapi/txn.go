@@ -13,125 +13,146 @@ import (
 )
 
 const (
-	// maxOps is the most conditions, or operations of a branch, that a transaction has together with
-	// those that it is nested in. maxAll is the most operations of all branches together.
+	// maxOps bounds the conditions of a transaction, and the operations of each branch. As in etcd, a nested
+	// transaction has only what the longest of these three lists leaves over in the transaction around it.
 	maxOps = 128
-	maxAll = 1000
-	// maxRequest is the most bytes of a request. Like etcd, this leaves room for the framing.
-	maxRequest = 1536<<10 + 512<<10
+	// maxTotalOps bounds the operations of all branches together, including those of nested transactions.
+	maxTotalOps = 1000
 )
 
-// Txn implements [pb.KVServer].
-func (a kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	t, past, err := txnOf(r)
+// Txn implements [pb.KVServer]. Here a transaction of etcd becomes one of ours: [translateTxn] makes a [kv.Txn] of
+// the request, [API.execute] runs that atomically, and a [txnResponder] makes etcd's answer of the outcome. The two
+// models are nearly the same: see pkg/kv/DESIGN.md, section 2.
+//
+// They differ in reads of earlier revisions. A kv.Txn checks that such a revision exists, but reads only the current
+// state. So these reads are made separately. The answer is still consistent, because a past revision never changes.
+//
+// The obvious order, to read after the transaction, fails: a compaction in between could remove the revision, and the
+// writes would be applied without an answer. So the reads of both branches come first, before it is known which
+// branch is taken. If a revision is compacted or in the future, that is no error yet. The transaction itself fails
+// for it, but only if it reaches that read.
+//
+// One case remains: a revision was in the future at first, and exists when the transaction runs. That read is made
+// afterwards. If it fails and the transaction can write, the client gets etcd's error for an unknown outcome. Any
+// other error would suggest that nothing was written.
+func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	t, past, err := translateTxn(r)
 	if err != nil {
 		return nil, err
 	}
-	ctx, leave, err := a.enter(ctx, t.Writes())
+	ctx, leave, err := s.enter(ctx, t.Writes())
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	m := a.opts.Budget.Memory() // for all reads together
+	m := s.opts.Budget.Memory() // for all reads together
 	defer m.Release()
-	left := kv.MaxRead
+	bytesLeft := kv.MaxRead
 	read := func(q *pb.RangeRequest) (*pb.RangeResponse, error) {
-		found, err := a.gather(ctx, q, &m, left)
+		found, err := s.collect(ctx, q, &m, bytesLeft)
 		for _, e := range found.GetKvs() {
-			left -= len(e.Key) + len(e.Value)
+			bytesLeft -= len(e.Key) + len(e.Value)
 		}
 		return found, err
 	}
-	answer := txnAnswer{past: map[*pb.RangeRequest]*pb.RangeResponse{}}
-	for _, q := range past { // first: afterwards, a compaction could have removed what they read
-		// The transaction is refused for these errors only if it comes to this read.
-		answer.past[q], err = read(q)
+	responder := txnResponder{pastReads: map[*pb.RangeRequest]*pb.RangeResponse{}}
+	for _, q := range past {
+		responder.pastReads[q], err = read(q)
 		if err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) && !errors.Is(err, rpctypes.ErrGRPCFutureRev) {
 			return nil, err
 		}
 	}
-	res, err := a.carryOut(ctx, t)
+	res, err := s.execute(ctx, t)
 	if err != nil {
 		return nil, err
 	}
-	answer.read = func(q *pb.RangeRequest) *pb.RangeResponse {
-		found, failed := read(q)
-		if failed != nil && t.Writes() {
-			failed = rpctypes.ErrGRPCTimeoutDueToLeaderFail // the transaction was applied
+	responder.read = func(q *pb.RangeRequest) *pb.RangeResponse {
+		found, readErr := read(q)
+		if readErr != nil && t.Writes() {
+			readErr = rpctypes.ErrGRPCTimeoutDueToLeaderFail // The transaction was applied.
 		}
-		err = cmp.Or(err, failed)
+		err = cmp.Or(err, readErr)
 		return found
 	}
-	out := answer.outermost(r, &res.Outcome, a.header(res.Revision)) // it may set err
+	out := responder.response(r, &res.Outcome, s.header(res.Revision)) // This may set err, through responder.read.
 	return out, err
 }
 
-// write carries out a transaction of one operation.
-func (a *API) write(ctx context.Context, op kv.Op) (*kv.OpResult, *pb.ResponseHeader, error) {
+// executeOp admits a call that writes, and executes its one operation as a transaction. It returns the result of
+// the operation, and the header for the answer.
+func (a *API) executeOp(ctx context.Context, op kv.Op) (*kv.OpResult, *pb.ResponseHeader, error) {
 	ctx, leave, err := a.enter(ctx, true)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
-	res, err := a.carryOut(ctx, &kv.Txn{Then: []kv.Op{op}})
+	res, err := a.execute(ctx, &kv.Txn{Then: []kv.Op{op}})
 	if err != nil {
 		return nil, nil, err
 	}
 	return new(res.Op(0)), a.header(res.Revision), nil
 }
 
-// carryOut carries out a transaction.
-func (a *API) carryOut(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+// execute executes a transaction on the map. An error is in etcd's form.
+func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	res, err := a.opts.Service.Txn(ctx, t)
 	switch {
 	case err != nil:
-		return nil, errorOf(err)
-	case res.Cut: // it was sent again after a failover, and what it had read is not known any more
+		return nil, toEtcdError(err)
+	case res.Cut:
+		// The transaction was sent again, for example after a failover, and the map has kept its first answer only
+		// without the entries. The client would mistake that for an empty result. See pkg/kv/DESIGN.md, section 3.
 		return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail
 	}
 	return res, nil
 }
 
-// txnOf returns a transaction, and its reads of earlier revisions. A [kv.Txn] only checks that these
-// are possible, and reads the present state, which is to be ignored.
-func txnOf(r *pb.TxnRequest) (t *kv.Txn, past []*pb.RangeRequest, err error) {
-	d := &decoder{left: maxAll}
-	if t, err = d.txn(r, maxOps); err == nil && (writesTwice(t.Then) || writesTwice(t.Else)) {
+// translateTxn translates a transaction of etcd into a [kv.Txn], or returns etcd's error if it is not valid. past
+// has the reads of earlier revisions in all branches. The caller must make those itself, and ignore their results
+// in the outcome of t.
+func translateTxn(r *pb.TxnRequest) (t *kv.Txn, past []*pb.RangeRequest, err error) {
+	tr := &txnTranslator{opsLeft: maxTotalOps}
+	t, err = tr.txn(r, maxOps)
+	if err == nil && (writesTwice(t.Then) || writesTwice(t.Else)) {
 		err = rpctypes.ErrGRPCDuplicateKey
 	}
-	return t, d.past, err
+	return t, tr.pastReads, err
 }
 
-// decoder reads a transaction and those nested in it.
-type decoder struct {
-	left int // operations that may follow
-	past []*pb.RangeRequest
+// txnTranslator has the state that the translation of a transaction shares with that of the nested ones.
+type txnTranslator struct {
+	opsLeft   int                // what remains of [maxTotalOps]
+	pastReads []*pb.RangeRequest // the reads of earlier revisions that were found so far
 }
 
-func (d *decoder) txn(r *pb.TxnRequest, most int) (*kv.Txn, error) {
-	most -= max(len(r.Compare), len(r.Success), len(r.Failure))
-	if d.left -= len(r.Success) + len(r.Failure); most < 0 || d.left < 0 {
+// txn translates one transaction. limit is what the transactions around it have left over of [maxOps].
+func (t *txnTranslator) txn(r *pb.TxnRequest, limit int) (*kv.Txn, error) {
+	limit -= max(len(r.Compare), len(r.Success), len(r.Failure))
+	t.opsLeft -= len(r.Success) + len(r.Failure)
+	if limit < 0 || t.opsLeft < 0 {
 		return nil, rpctypes.ErrGRPCTooManyOps
 	}
-	t := &kv.Txn{}
+	txn := &kv.Txn{}
 	for _, c := range r.Compare {
 		cond, err := condOf(c)
 		if err != nil {
 			return nil, err
 		}
-		t.If = append(t.If, cond)
+		txn.If = append(txn.If, cond)
 	}
 	var err error
-	if t.Then, err = d.ops(r.Success, most); err == nil {
-		t.Else, err = d.ops(r.Failure, most)
+	txn.Then, err = t.ops(r.Success, limit)
+	if err != nil {
+		return txn, err
 	}
-	return t, err
+	txn.Else, err = t.ops(r.Failure, limit)
+	return txn, err
 }
 
-func (d *decoder) ops(requests []*pb.RequestOp, most int) ([]kv.Op, error) {
+func (t *txnTranslator) ops(requests []*pb.RequestOp, limit int) ([]kv.Op, error) {
 	ops := make([]kv.Op, 0, len(requests))
 	for _, r := range requests {
-		op, err := d.op(r, most)
+		op, err := t.op(r, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -140,43 +161,49 @@ func (d *decoder) ops(requests []*pb.RequestOp, most int) ([]kv.Op, error) {
 	return ops, nil
 }
 
-func (d *decoder) op(r *pb.RequestOp, most int) (kv.Op, error) {
+func (t *txnTranslator) op(r *pb.RequestOp, limit int) (kv.Op, error) {
 	switch r := r.GetRequest().(type) {
 	case *pb.RequestOp_RequestPut:
 		return putOf(r.RequestPut)
 	case *pb.RequestOp_RequestDeleteRange:
 		op, err := deletionOf(r.RequestDeleteRange)
 		if op.End == "" {
-			op.End = op.Key + "\x00" // etcd allows to delete a key twice, and package kv only a range
+			// etcd lets a transaction delete a key twice. Package kv allows that only for ranges.
+			op.End = op.Key + "\x00"
 		}
 		return op, err
 	case *pb.RequestOp_RequestRange:
 		q := r.RequestRange
 		op := kv.Op{Kind: kv.OpRange, Limit: limitOf(q)}
 		if q.Revision > 0 {
-			d.past = append(d.past, q)
+			t.pastReads = append(t.pastReads, q)
 			op.Limit, op.At = 1, kv.Revision(q.Revision)
 		}
 		op.Key, op.End = rangeOf(q.Key, q.RangeEnd)
 		return op, checkRange(q)
 	case *pb.RequestOp_RequestTxn:
-		t, err := d.txn(r.RequestTxn, most)
-		return kv.Op{Kind: kv.OpTxn, Txn: t}, err
+		txn, err := t.txn(r.RequestTxn, limit)
+		return kv.Op{Kind: kv.OpTxn, Txn: txn}, err
 	}
-	return kv.Op{}, invalid("an operation of the transaction is empty: it is a range, a put, a deletion or a transaction")
+	return kv.Op{}, invalidArgument(
+		"an operation of the transaction is empty: it is a range, a put, a deletion or a transaction")
 }
 
 var relations = map[pb.Compare_CompareResult]kv.Relation{
-	pb.Compare_EQUAL: kv.Equal, pb.Compare_NOT_EQUAL: kv.NotEqual, pb.Compare_LESS: kv.Less, pb.Compare_GREATER: kv.Greater,
+	pb.Compare_EQUAL:     kv.Equal,
+	pb.Compare_NOT_EQUAL: kv.NotEqual,
+	pb.Compare_LESS:      kv.Less,
+	pb.Compare_GREATER:   kv.Greater,
 }
 
+// condOf translates a comparison of etcd into a condition.
 func condOf(c *pb.Compare) (kv.Cond, error) {
 	if len(c.Key) == 0 {
 		return kv.Cond{}, rpctypes.ErrGRPCEmptyKey
 	}
 	relation, ok := relations[c.Result]
 	if !ok {
-		return kv.Cond{}, invalid("the comparison %d is not known", c.Result)
+		return kv.Cond{}, invalidArgument("the comparison %d is not known", c.Result)
 	}
 	out := kv.Cond{Is: relation}
 	out.Key, out.End = rangeOf(c.Key, c.RangeEnd)
@@ -194,14 +221,14 @@ func condOf(c *pb.Compare) (kv.Cond, error) {
 	case pb.Compare_LEASE:
 		out.Target, number = kv.TargetLease, c.GetLease()
 	default:
-		return out, invalid("the target %d of a comparison is not known", c.Target)
+		return out, invalidArgument("the target %d of a comparison is not known", c.Target)
 	}
-	return positive(out, number), nil
+	return withNumber(out, number), nil
 }
 
-// positive sets the number of a condition. Package kv has no negative ones: every number of an
-// entry is greater.
-func positive(c kv.Cond, number int64) kv.Cond {
+// withNumber returns c with the number to compare with. Package kv has no negative numbers. Every number of an entry
+// is greater than a negative one, so such a comparison becomes a condition that always holds, or never.
+func withNumber(c kv.Cond, number int64) kv.Cond {
 	if number >= 0 {
 		c.Numbers = []uint64{uint64(number)}
 		return c
@@ -215,16 +242,16 @@ func positive(c kv.Cond, number int64) kv.Cond {
 	return c
 }
 
-// writesTwice returns true if etcd refuses operations for a key that they write twice.
+// writesTwice reports whether etcd would refuse a branch because it puts a key twice, or puts and deletes it.
 func writesTwice(ops []kv.Op) bool {
 	_, twice := writesOf(ops)
 	return twice
 }
 
-// writesOf returns what operations write. twice is true if etcd refuses them for a key that is put
-// twice, or put and deleted. It looks at the deletions first, then at each nested transaction, whose
-// branches may write the same keys, and then at the puts.
-func writesOf(ops []kv.Op) (all written, twice bool) {
+// writesOf returns what a branch writes, and whether it writes a key twice. It checks in etcd's order, so that the
+// same transactions are refused: first the deletions, then each nested transaction, then the puts. The two branches
+// of a nested transaction may write the same keys, because only one of them runs.
+func writesOf(ops []kv.Op) (all writeSet, twice bool) {
 	for i := range ops {
 		if ops[i].Kind == kv.OpDelete {
 			all.deletions = append(all.deletions, ops[i])
@@ -239,27 +266,27 @@ func writesOf(ops []kv.Op) (all written, twice bool) {
 	}
 	for i := range ops {
 		if ops[i].Kind == kv.OpPut {
-			twice = twice || all.add(written{puts: []string{ops[i].Key}})
+			twice = twice || all.add(writeSet{puts: []string{ops[i].Key}})
 		}
 	}
 	return all, twice
 }
 
-// written are the keys that operations write.
-type written struct {
+// writeSet has the keys that some operations put, and the ranges that they delete.
+type writeSet struct {
 	puts      []string
 	deletions []kv.Op
 }
 
-// has returns true if a key is among them. As in etcd, a deletion without an end does not count.
-func (w *written) has(key string) bool {
+// has reports whether the set puts or deletes a key. As in etcd, a deletion up to [kv.NoEnd] does not count.
+func (w *writeSet) has(key string) bool {
 	return slices.Contains(w.puts, key) || slices.ContainsFunc(w.deletions, func(d kv.Op) bool {
 		return d.End != kv.NoEnd && kv.Covers(d.Key, d.End, key)
 	})
 }
 
-// add adds what others write, and returns true if they put a key that is there already.
-func (w *written) add(others ...written) (twice bool) {
+// add adds other sets, and reports whether they put a key that w had before. They are not compared with each other.
+func (w *writeSet) add(others ...writeSet) (twice bool) {
 	before := *w
 	for _, o := range others {
 		twice = twice || slices.ContainsFunc(o.puts, before.has)
@@ -268,69 +295,80 @@ func (w *written) add(others ...written) (twice bool) {
 	return twice
 }
 
-// txnAnswer converts the outcome of a transaction and of those nested in it.
-type txnAnswer struct {
-	past map[*pb.RangeRequest]*pb.RangeResponse   // answers to the reads of earlier revisions
-	read func(*pb.RangeRequest) *pb.RangeResponse // for a revision that came between these and the transaction
-	at   kv.Revision                              // before the next operation
-	next kv.Revision                              // after one that changes something
+// txnResponder builds etcd's answer from the outcome of a transaction.
+//
+// In etcd, the answer to each operation has a revision of its own. It is the revision before the transaction until
+// an operation changes the map, and the revision of the transaction from then on. A [kv.Outcome] has no such
+// revisions, so the responder works them out while it goes through the operations in their order.
+type txnResponder struct {
+	// pastReads has the answers to the reads of earlier revisions that succeeded before the transaction.
+	pastReads map[*pb.RangeRequest]*pb.RangeResponse
+	// read makes a read of an earlier revision that is not in pastReads. It returns nil if the read fails.
+	read func(*pb.RangeRequest) *pb.RangeResponse
+
+	revision      kv.Revision // the revision after the operations that were answered so far
+	finalRevision kv.Revision // the revision after the whole transaction
 }
 
-// outermost returns the answer to the transaction that the client has sent.
-func (a *txnAnswer) outermost(r *pb.TxnRequest, o *kv.Outcome, h *pb.ResponseHeader) *pb.TxnResponse {
-	a.next = kv.Revision(h.Revision)
-	if a.at = a.next; changes(o, branchOf(r, o)) {
-		a.at--
+// response returns the answer to the outermost transaction. h has the revision after it.
+func (tr *txnResponder) response(r *pb.TxnRequest, o *kv.Outcome, h *pb.ResponseHeader) *pb.TxnResponse {
+	tr.finalRevision = kv.Revision(h.Revision)
+	tr.revision = tr.finalRevision
+	if modifiesMap(o, branchOf(r, o)) {
+		tr.revision--
 	}
-	res := a.txn(r, o)
+	res := tr.txn(r, o)
 	res.Header = h
 	return res
 }
 
-func (a *txnAnswer) txn(r *pb.TxnRequest, o *kv.Outcome) *pb.TxnResponse {
+func (tr *txnResponder) txn(r *pb.TxnRequest, o *kv.Outcome) *pb.TxnResponse {
 	res := &pb.TxnResponse{Header: &pb.ResponseHeader{}, Succeeded: o.Succeeded}
 	for i, request := range branchOf(r, o) {
-		res.Responses = append(res.Responses, a.op(request, o.Op(i)))
+		res.Responses = append(res.Responses, tr.op(request, o.Op(i)))
 	}
 	return res
 }
 
-func (a *txnAnswer) op(r *pb.RequestOp, o kv.OpResult) *pb.ResponseOp {
+func (tr *txnResponder) op(r *pb.RequestOp, o kv.OpResult) *pb.ResponseOp {
 	switch r := r.GetRequest().(type) {
 	case *pb.RequestOp_RequestPut:
-		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: putResponse(&o, a.header(true))}}
+		res := putResponse(&o, tr.header(true))
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: res}}
 	case *pb.RequestOp_RequestDeleteRange:
-		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: deleteResponse(&o, a.header(o.Count > 0))}}
+		res := deleteResponse(&o, tr.header(o.Count > 0))
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: res}}
 	case *pb.RequestOp_RequestRange:
 		q := r.RequestRange
-		found := a.past[q]
+		found := tr.pastReads[q]
 		switch {
-		case found != nil:
+		case found != nil: // It was read before the transaction.
 		case q.Revision > 0:
-			found = a.read(q)
+			found = tr.read(q)
 		default:
 			found = rangeResponse(q, keyValues(o.Entries, q), o.Count, o.More)
 		}
 		if found != nil {
-			found.Header = a.header(false)
+			found.Header = tr.header(false)
 		}
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: found}}
 	case *pb.RequestOp_RequestTxn:
-		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: a.txn(r.RequestTxn, nestedOf(o))}}
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: tr.txn(r.RequestTxn, nestedOf(o))}}
 	}
 	return &pb.ResponseOp{}
 }
 
-// header returns the header of an operation. As in etcd, it has only the revision at this point.
-func (a *txnAnswer) header(changed bool) *pb.ResponseHeader {
+// header returns the header for the next operation, which has only a revision. changed says whether that operation
+// has changed the map.
+func (tr *txnResponder) header(changed bool) *pb.ResponseHeader {
 	if changed {
-		a.at = a.next
+		tr.revision = tr.finalRevision
 	}
-	return &pb.ResponseHeader{Revision: int64(a.at)}
+	return &pb.ResponseHeader{Revision: int64(tr.revision)}
 }
 
-// changes returns true if an operation has changed something.
-func changes(o *kv.Outcome, requests []*pb.RequestOp) bool {
+// modifiesMap reports whether any operation of an executed branch has put or deleted a key.
+func modifiesMap(o *kv.Outcome, requests []*pb.RequestOp) bool {
 	for i, r := range requests {
 		switch r := r.GetRequest().(type) {
 		case *pb.RequestOp_RequestPut:
@@ -340,7 +378,7 @@ func changes(o *kv.Outcome, requests []*pb.RequestOp) bool {
 				return true
 			}
 		case *pb.RequestOp_RequestTxn:
-			if nested := nestedOf(o.Op(i)); changes(nested, branchOf(r.RequestTxn, nested)) {
+			if nested := nestedOf(o.Op(i)); modifiesMap(nested, branchOf(r.RequestTxn, nested)) {
 				return true
 			}
 		}
@@ -348,7 +386,7 @@ func changes(o *kv.Outcome, requests []*pb.RequestOp) bool {
 	return false
 }
 
-// branchOf returns the operations that were executed.
+// branchOf returns the operations of the branch that was executed.
 func branchOf(r *pb.TxnRequest, o *kv.Outcome) []*pb.RequestOp {
 	if o.Succeeded {
 		return r.Success

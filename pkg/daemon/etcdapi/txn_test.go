@@ -33,7 +33,7 @@ func opTxn(r *pb.TxnRequest) *pb.RequestOp {
 
 // TestComparisons compares the numbers of a key, of a missing key, and of a range.
 func TestComparisons(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1 a=2 b=2") // a: created 2, written 3, version 2; b: created and written 4, version 1
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 10})
 	require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestComparisons(t *testing.T) {
 }
 
 func TestTransaction(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1 b=2 b=3")
 	every := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortOrder: pb.RangeRequest_DESCEND, Limit: 2}
 	missing := &pb.Compare{Key: []byte("x"), Target: pb.Compare_VERSION, TargetUnion: &pb.Compare_Version{}}
@@ -128,7 +128,7 @@ func TestTransaction(t *testing.T) {
 
 // As in etcd, each operation names the revision that it sees, and a nested transaction names none.
 func TestRevisionsOfOperations(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1")
 	read, nothing := opGet(&pb.RangeRequest{Key: []byte("a")}), opDelete("x", "")
 	res, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
@@ -151,7 +151,7 @@ func TestRevisionsOfOperations(t *testing.T) {
 }
 
 func TestTransactionsThatAreRefused(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	ops := func(n int) (out []*pb.RequestOp) {
 		for i := range n {
 			out = append(out, opPut(fmt.Sprint("key", i), ""))
@@ -183,7 +183,7 @@ func TestTransactionsThatAreRefused(t *testing.T) {
 		"a revision that is not there":  {[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})}, rpctypes.ErrGRPCFutureRev},
 		"one that is not there, unread": {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
 		"no key beside one put twice":   {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
-		"an operation without contents": {[]*pb.RequestOp{{}}, invalid("an operation of the transaction is empty: it is a range, a put, a deletion or a transaction")},
+		"an operation without contents": {[]*pb.RequestOp{{}}, invalidArgument("an operation of the transaction is empty: it is a range, a put, a deletion or a transaction")},
 	} {
 		_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
 		if c.err == nil {
@@ -211,7 +211,7 @@ func FuzzTransaction(f *testing.F) {
 		if proto.Unmarshal(b, r) != nil {
 			return
 		}
-		txn, _, err := txnOf(r)
+		txn, _, err := translateTxn(r)
 		if err != nil {
 			return
 		}
@@ -220,7 +220,7 @@ func FuzzTransaction(f *testing.F) {
 			return
 		}
 		for _, o := range []kv.Outcome{{Succeeded: true}, {}} {
-			require.NotNil(t, (&txnAnswer{read: func(*pb.RangeRequest) *pb.RangeResponse { return nil }}).txn(r, &o))
+			require.NotNil(t, (&txnResponder{read: func(*pb.RangeRequest) *pb.RangeResponse { return nil }}).txn(r, &o))
 		}
 	})
 }
@@ -228,7 +228,7 @@ func FuzzTransaction(f *testing.F) {
 // All reads of earlier revisions in a transaction return as much together as a transaction may. If it is too much,
 // nothing is written.
 func TestReadsOfEarlierRevisionsAreBounded(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=" + strings.Repeat("v", 1<<20-1))
 	revision := s.put("a=1")
 	for reads, want := range map[int]string{8: "", 9: rpctypes.ErrGRPCRequestTooLarge.Error()} {

@@ -24,13 +24,25 @@ import (
 )
 
 const (
-	// maxWatches bounds the watches of all clients.
-	maxWatches = 5_000
-	// maxWatchesOfOne bounds those of one client.
-	maxWatchesOfOne = 3_000
-	// sendTimeout bounds the sending of a message to a client that does not read.
-	sendTimeout = 10 * time.Second
-	// noWatch is the id in messages that are about all watches of a stream, or about none.
+	// pollTimeout is how long a watch waits for an event, before its source reports progress instead.
+	pollTimeout = time.Second
+	// retryDelay is the pause before a watch or a waiting call tries again to reach a primary.
+	retryDelay = time.Second
+	// notifyInterval is the time between two progress notifications of an idle watch that has asked for them.
+	notifyInterval = 5 * time.Second
+
+	// barrierTimeout bounds how long a progress request holds back later events.
+	barrierTimeout = 2 * time.Second
+	// barrierPollTimeout replaces [pollTimeout] while a progress request waits for the watch.
+	barrierPollTimeout = 10 * time.Millisecond
+
+	// fragmentSize is about how many bytes of events a message has at most, if the client has asked for fragments.
+	fragmentSize = 1 << 20
+	// maxUnfragmentedSize is the same for all other clients. They need a bound too, because one transaction can
+	// delete a million keys. etcd's own client joins fragments even if it has not asked for them.
+	maxUnfragmentedSize = 16 << 20
+
+	// noWatch is the watch id in messages that are about all watches of a stream, or about none.
 	noWatch = -1
 )
 
@@ -40,28 +52,34 @@ type watchService struct {
 	pb.UnimplementedWatchServer
 }
 
-// Watch implements [pb.WatchServer]. Watches wait while there is no primary. Only if the client has
-// asked for that, the stream ends with etcd's error "no leader" when the hold is over.
-func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]) error {
-	ctx, leave, err := a.enter(stream.Context(), false)
+// Watch implements [pb.WatchServer]. It serves one [watchStream] until the client leaves or the stream fails.
+func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]) error {
+	ctx, leave, err := s.enter(stream.Context(), false)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	ctx, cancel := context.WithCancel(ctx)
-	defer context.AfterFunc(a.endingOf(ctx), cancel)()
-	s := &watches{api: a.API, ctx: ctx, out: stream.Send, failed: make(chan error, 1), byID: map[int64]*watch{}, wantsLeader: wantsLeader(ctx)}
-	defer s.running.Wait()
+	defer context.AfterFunc(s.stoppingFor(ctx), cancel)()
+	ws := &watchStream{
+		api:           s.API,
+		ctx:           ctx,
+		out:           stream.Send,
+		failed:        make(chan error, 1),
+		requireLeader: requiresLeader(ctx),
+		byID:          map[int64]*watch{},
+	}
+	defer ws.running.Wait()
 	defer cancel()
 	requests := make(chan *pb.WatchRequest)
-	go func() { // ends with the call at the latest
+	go func() { // Recv may block until this handler has returned, so the handler cannot wait for this goroutine.
 		for {
 			r, err := stream.Recv()
 			if errors.Is(err, io.EOF) {
-				return // the client has sent all its requests: as in etcd, the watches go on
+				return // The client has sent all its requests. As in etcd, its watches go on.
 			}
 			if err != nil {
-				cancel() // the client is gone, or the request was ended
+				cancel() // The client is gone, or the call was aborted.
 				return
 			}
 			select {
@@ -74,13 +92,13 @@ func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	for {
 		select {
 		case r := <-requests:
-			if err := s.handle(r); err != nil && ctx.Err() == nil {
+			if err := ws.handle(r); err != nil && ctx.Err() == nil {
 				return err
 			}
-		case err := <-s.failed:
+		case err := <-ws.failed:
 			return err
 		case <-ctx.Done():
-			if a.endingOf(ctx).Err() != nil {
+			if s.stoppingFor(ctx).Err() != nil {
 				return rpctypes.ErrGRPCStopped
 			}
 			return rpctypes.ErrGRPCWatchCanceled
@@ -88,67 +106,89 @@ func (a watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	}
 }
 
-// watches are the watches of one stream. What was not sent yet stays at the source: a slow client
-// holds back only its own stream.
-type watches struct {
-	api     *API
-	ctx     context.Context
-	out     func(*pb.WatchResponse) error
-	failed  chan error // capacity 1: why the stream ends
-	running sync.WaitGroup
-	// wantsLeader is true if the stream ends with an error when there is no primary.
-	wantsLeader bool
+// watchStream is one call of Watch. A client creates and cancels any number of watches on it, and the events of
+// all of them share the stream. Each watch has a [kv.Watcher] of its own as its source, which goes on without a gap
+// after a failover: see pkg/kv/DESIGN.md, section 5.
+//
+// Clients of etcd rely on this order for each watch. First comes "created". Then come the events, in the order of
+// their revisions, each revision as one message or as a series of fragments. No event follows "canceled". A
+// progress message at a revision promises that all events up to it were sent: see [barrier].
+//
+// The obvious design pushes events into a queue for each stream. For a slow client, that queue must either grow
+// without a bound or lose events. Here each watch pulls its next event only when it has sent the last revision. So
+// the backlog stays in the history of the map, and a slow client delays only its own stream. If the history is
+// compacted before the watch has read it, the watch is canceled with etcd's error for that.
+//
+// One goroutine receives the client's requests. It passes them to the goroutine of the call, which handles one at a
+// time. Each watch has a goroutine that executes [watchStream.run]. Every message is sent with mu held. That makes
+// the sends take turns, as gRPC requires, and it makes a check and its message one step. For example, cancel ends
+// the context of a watch under mu, and flush checks that context under mu. A send can block while it holds mu, so
+// it aborts the whole call after [sendTimeout]. mu is never held while waiting for the map or for memory.
+//
+// Without a primary, the watches wait and try again, unless the client has asked for the error "no leader". Each
+// watch counts in API.watches, so that one client cannot take them all: see limits.go.
+type watchStream struct {
+	api           *API
+	ctx           context.Context
+	out           func(*pb.WatchResponse) error // only send calls it
+	failed        chan error                    // has room for one error, with which the call ends
+	running       sync.WaitGroup                // the goroutines of the watches
+	requireLeader bool                          // the client prefers an error to waiting for a primary
 
-	mu      sync.Mutex // guards the fields below and those of each watch that say so, and orders what is sent
+	mu      sync.Mutex // guards the fields below, and the last four fields of each watch
 	byID    map[int64]*watch
-	nextID  int64
-	newest  kv.Revision // the highest one that was sent
-	barrier *barrier    // nil: no progress request is pending
+	nextID  int64       // where the search for a free watch id begins
+	maxSent kv.Revision // the highest revision of all events and progress messages that were sent
+	barrier *barrier    // the pending progress request, or nil
 }
 
-func (s *watches) handle(r *pb.WatchRequest) error {
+// handle executes one request of the client. An error ends the stream.
+func (s *watchStream) handle(r *pb.WatchRequest) error {
 	switch r := r.GetRequestUnion().(type) {
 	case *pb.WatchRequest_CreateRequest:
 		return s.create(r.CreateRequest)
 	case *pb.WatchRequest_CancelRequest:
 		return s.cancel(r.CancelRequest.WatchId)
 	case *pb.WatchRequest_ProgressRequest:
-		return s.progress()
+		return s.requestProgress()
 	}
-	return nil // etcd ignores it, too
+	return nil // etcd ignores unknown requests, too.
 }
 
-// send sends a message. mu is held.
-func (s *watches) send(r *pb.WatchResponse, at kv.Revision) error {
+// send sends a message with the header for a revision. If the client does not take it within [sendTimeout], the
+// call is aborted. The caller holds mu.
+func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision) error {
 	r.Header = s.api.header(at)
-	defer time.AfterFunc(sendTimeout, func() { abort(s.ctx) }).Stop()
+	timer := time.AfterFunc(sendTimeout, func() { abort(s.ctx) })
+	defer timer.Stop()
 	return s.out(r)
 }
 
-// fail ends the stream.
-func (s *watches) fail(err error) {
+// fail makes the call end with err. It does not block, and only the first error counts.
+func (s *watchStream) fail(err error) {
 	select {
 	case s.failed <- err:
-	default: // it ends already
+	default:
 	}
 }
 
-// create begins a watch.
-func (s *watches) create(r *pb.WatchCreateRequest) error {
-	now, err := s.present()
+// create handles the request for a new watch. It answers the request, and starts the goroutine of the watch.
+func (s *watchStream) create(r *pb.WatchCreateRequest) error {
+	now, err := s.awaitRevision()
 	if err != nil {
 		return err
 	}
-	if refused, err := s.refuseInvalid(r, now); refused {
+	if refused, err := s.rejectInvalid(r, now); refused {
 		return err
 	}
 	w := newWatch(r, now)
-	w.ctx, w.end = context.WithCancel(s.ctx)
+	w.ctx, w.cancel = context.WithCancel(s.ctx)
 	w.client = access.ClientOf(s.ctx)
-	err = s.begin(w)
+	err = s.acquireAndOpen(w)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if w.id == 0 && (err == nil || problem.CodeOf(err) == problem.Compacted) { // the server chooses
+	// With the id 0, the client lets the server choose. A compacted watch needs an id too: see reject.
+	if w.id == 0 && (err == nil || problem.CodeOf(err) == problem.Compacted) {
 		for s.byID[s.nextID] != nil {
 			s.nextID++
 		}
@@ -156,34 +196,35 @@ func (s *watches) create(r *pb.WatchCreateRequest) error {
 		s.nextID++
 	}
 	if err != nil {
-		w.end()
-		return s.refuse(w, now, err)
+		w.cancel()
+		return s.reject(w, now, err)
 	}
-	w.calm, w.wake = context.WithCancel(w.ctx)
+	w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
 	s.byID[w.id] = w
 	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now)
-	s.running.Go(func() { s.follow(w) })
+	s.running.Go(func() { s.run(w) })
 	return err
 }
 
-// refuseInvalid answers to a request that is not valid, and returns false for all others.
-func (s *watches) refuseInvalid(r *pb.WatchCreateRequest, now kv.Revision) (refused bool, err error) {
+// rejectInvalid sends a rejection if the request for a watch is not valid, and reports whether it did. err is the
+// error of sending.
+func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (refused bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	why := checkWatch(r)
-	if why == nil && r.WatchId != 0 && s.byID[r.WatchId] != nil {
-		why = errWatchTwice
+	cause := checkWatch(r)
+	if cause == nil && r.WatchId != 0 && s.byID[r.WatchId] != nil {
+		cause = errDuplicateWatchID
 	}
-	if why == nil {
+	if cause == nil {
 		return false, nil
 	}
-	return true, s.answerNoWatch(now, why)
+	return true, s.sendRejection(now, cause)
 }
 
-// The errors of etcd that package rpctypes does not have.
+// These errors have etcd's texts. Package rpctypes does not export them.
 var (
-	errNoRange    = invalid("mvcc: watcher range is empty")
-	errWatchTwice = invalid("mvcc: duplicate watch ID provided on the WatchStream")
+	errEmptyRange       = invalidArgument("mvcc: watcher range is empty")
+	errDuplicateWatchID = invalidArgument("mvcc: duplicate watch ID provided on the WatchStream")
 )
 
 // checkWatch returns etcd's error for a watch that is not valid.
@@ -193,72 +234,78 @@ func checkWatch(r *pb.WatchCreateRequest) error {
 	case r.StartRevision < 0:
 		return rpctypes.ErrGRPCCompacted
 	case end != "" && end != kv.NoEnd && end <= key:
-		return errNoRange
+		return errEmptyRange
 	}
 	return nil
 }
 
-// begin counts a watch and opens its events. After a success, follow releases both.
-func (s *watches) begin(w *watch) error {
+// acquireAndOpen counts a watch against the limits for its client and for all clients, and opens its source. After
+// a success, [watchStream.run] must follow, which undoes both.
+func (s *watchStream) acquireAndOpen(w *watch) error {
 	err := s.api.watches.Acquire(w.client)
 	if err != nil {
-		return tooMany(err)
+		return limitError(err)
 	}
-	w.events, err = s.open(w)
+	w.source, err = s.awaitWatcher(w)
 	if err != nil {
 		s.api.watches.Release(w.client)
 	}
 	return err
 }
 
-// refuse answers a request for a watch that cannot begin. mu is held.
-func (s *watches) refuse(w *watch, now kv.Revision, why error) error {
-	if problem.CodeOf(why) == problem.Compacted {
+// reject answers the request for a watch that could not be opened. As in etcd, a watch from a compacted revision is
+// first created and then canceled. An error that may pass ends the whole stream, so that the client connects again.
+// The caller holds mu.
+func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
+	if problem.CodeOf(cause) == problem.Compacted {
 		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now)
 		if err == nil {
-			err = s.compacted(w, now, why)
+			err = s.sendCompacted(w, now, cause)
 		}
 		return err
 	}
-	if problem.CodeOf(why).Meaning().Retryable {
-		return errorOf(why) // the client goes on at another process
+	if problem.CodeOf(cause).Meaning().Retryable {
+		return toEtcdError(cause)
 	}
-	return s.answerNoWatch(now, errorOf(why))
+	return s.sendRejection(now, toEtcdError(cause))
 }
 
-// answerNoWatch answers to a request for a watch that never began. mu is held.
-func (s *watches) answerNoWatch(now kv.Revision, why error) error {
-	return s.send(&pb.WatchResponse{WatchId: noWatch, Created: true, Canceled: true, CancelReason: rpctypes.ErrorDesc(why)}, now)
+// sendRejection answers the request for a watch with a message that both creates and cancels it. The caller holds mu.
+func (s *watchStream) sendRejection(now kv.Revision, cause error) error {
+	return s.send(&pb.WatchResponse{
+		WatchId: noWatch, Created: true, Canceled: true, CancelReason: rpctypes.ErrorDesc(cause),
+	}, now)
 }
 
-// cancel ends a watch for the client.
-func (s *watches) cancel(id int64) error {
+// cancel handles the request to cancel a watch.
+func (s *watchStream) cancel(id int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := s.byID[id]
 	if w == nil {
-		return nil // as etcd
+		return nil // etcd ignores an unknown id, too.
 	}
-	s.drop(w)
-	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.at)
+	s.remove(w)
+	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo)
 }
 
-// drop ends a watch. mu is held.
-func (s *watches) drop(w *watch) {
-	w.end()
+// remove stops a watch, and takes it out of the stream. It may be the last one that a progress request was waiting
+// for. The caller holds mu.
+func (s *watchStream) remove(w *watch) {
+	w.cancel()
 	delete(s.byID, w.id)
-	s.passBarrier()
+	s.answerIfReached()
 }
 
-// compacted ends a watch whose next events are no longer kept. mu is held.
-func (s *watches) compacted(w *watch, now kv.Revision, why error) error {
+// sendCompacted sends the cancellation of a watch whose next events the map no longer keeps. The caller holds mu.
+func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error) error {
 	return s.send(&pb.WatchResponse{
-		WatchId: w.id, Canceled: true, CompactRevision: int64(firstKept(why, w.request.After)),
+		WatchId: w.id, Canceled: true, CompactRevision: int64(firstKept(cause, w.request.After)),
 	}, now)
 }
 
-// firstKept returns the first revision that can be read after the error compacted. It is after the
-// one that the client asked for.
+// firstKept returns the first revision that can still be watched, according to an error with the code Compacted. The
+// watch wanted the revision after+1, and the result is always higher than that.
 func firstKept(err error, after kv.Revision) kv.Revision {
 	first := after + 2
 	if e, ok := errors.AsType[*problem.Error](err); ok {
@@ -267,102 +314,102 @@ func firstKept(err error, after kv.Revision) kv.Revision {
 	return first
 }
 
-const (
-	// quiet is how long a watch waits for an event at a time.
-	quiet = time.Second
-	// notifyEvery is the interval of progress messages while there are no events, for clients that
-	// asked for them.
-	notifyEvery = 5 * time.Second
-	// fragmentSize is about the most bytes of a fragment, for clients that asked for them.
-	fragmentSize = 1 << 20
-	// wholeSize is the same for all other clients: a single transaction can delete a million keys. etcd's own client
-	// joins the fragments in any case.
-	wholeSize = 16 << 20
-)
-
-// watch is one watch of a stream. Its own goroutine uses the fields without a mutex.
+// watch is one watch of a [watchStream].
 type watch struct {
+	// These fields do not change once the goroutine of the watch has started.
 	id       int64
-	client   string // that has a place for it
+	client   string // the client for which the watch counts in API.watches
 	request  kv.WatchRequest
-	from     kv.Revision // earlier events are left out
-	notify   bool
-	fragment bool
+	from     kv.Revision // the first revision whose events are sent; it may be in the future
+	notify   bool        // the client wants progress notifications while there are no events
+	fragment bool        // the client has asked for fragments
 	filters  []pb.WatchCreateRequest_FilterType
-	events   kv.Watcher
+	source   kv.Watcher
 	ctx      context.Context
-	end      context.CancelFunc
+	cancel   context.CancelFunc
 
-	found  []*mvccpb.Event // of the revision that is being read
-	size   int             // bytes of found
-	memory quota.Memory    // for found, and for the message with it
-	within bool            // a part of that revision was sent
+	// Only the goroutine of the watch uses these fields.
+	buffered      []*mvccpb.Event // the unsent events of the revision that is being read
+	bufferedBytes int
+	memory        quota.Memory // counts the buffered events, and their encoded form
+	midRevision   bool         // a fragment of that revision was sent already
 
-	// Guarded by the stream's mutex:
-	at   kv.Revision     // everything up to here was sent
-	sent time.Time       // when something was
-	calm context.Context // ends when a progress request comes
-	wake context.CancelFunc
+	// The mutex of the stream guards these fields.
+	sentUpTo      kv.Revision     // all events up to this revision were sent
+	lastSent      time.Time       // when the last events or the last notification were sent
+	pollCtx       context.Context // for the wait at the source; a progress request ends it with interruptPoll
+	interruptPoll context.CancelFunc
 }
 
+// newWatch returns the watch for a request that arrives when the map is at the revision now. If the watch starts
+// in the future, its source still begins at now, and the earlier events are skipped.
 func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
-	w := &watch{id: r.WatchId, notify: r.ProgressNotify, fragment: r.Fragment, filters: r.Filters, from: now + 1, sent: time.Now()}
+	w := &watch{
+		id:       r.WatchId,
+		from:     now + 1,
+		notify:   r.ProgressNotify,
+		fragment: r.Fragment,
+		filters:  r.Filters,
+		lastSent: time.Now(),
+	}
 	if r.StartRevision > 0 {
 		w.from = kv.Revision(r.StartRevision)
 	}
 	w.request = kv.WatchRequest{After: min(w.from-1, now), Before: r.PrevKv}
 	w.request.Key, w.request.End = rangeOf(r.Key, r.RangeEnd)
 	if w.request.Key == "" {
-		w.request.Key = "\x00" // as etcd
+		w.request.Key = "\x00" // As in etcd, an empty key means the smallest one.
 	}
-	w.at = w.request.After
+	w.sentUpTo = w.request.After
 	return w
 }
 
-// follow sends the events of a watch until it ends.
-func (s *watches) follow(w *watch) {
+// run is the goroutine of a watch. It reads events from the source and sends them, until the watch ends.
+func (s *watchStream) run(w *watch) {
 	defer s.api.watches.Release(w.client)
-	defer w.events.Close()
+	defer w.source.Close()
 	defer func() { w.memory.Release() }()
 	w.memory = s.api.opts.Budget.Memory()
 	for {
-		ctx, wait := s.patience(w)
-		e, err := w.events.Next(ctx, wait)
+		ctx, timeout := s.nextPoll(w)
+		e, err := w.source.Next(ctx, timeout)
 		switch {
 		case w.ctx.Err() != nil:
 			return
-		case err != nil && (ctx.Err() != nil || s.outlasts(w.ctx, err)):
-			continue // a progress request has come, or there may be a primary again
+		case err != nil && (ctx.Err() != nil || s.pauseToRetry(w.ctx, err)):
+			continue // A progress request has interrupted the wait, or there may be a primary again.
 		case err == nil:
-			err = s.take(w, &e)
+			err = s.handleEvent(w, &e)
 		}
 		if err != nil {
-			s.lose(w, err)
+			s.endOnError(w, err)
 			return
 		}
 	}
 }
 
-// lose ends a watch that cannot go on.
-func (s *watches) lose(w *watch, err error) {
+// endOnError ends a watch that cannot go on. A compaction cancels only this watch, unless the client has a part of
+// a revision and waits for the rest. That and all other errors end the whole stream.
+func (s *watchStream) endOnError(w *watch, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case w.ctx.Err() != nil: // the client has ended it
-	case problem.CodeOf(err) == problem.Compacted && !w.within:
-		s.drop(w)
-		if err := s.compacted(w, w.at, err); err != nil {
+	case w.ctx.Err() != nil: // The watch was canceled already.
+	case problem.CodeOf(err) == problem.Compacted && !w.midRevision:
+		s.remove(w)
+		if err := s.sendCompacted(w, w.sentUpTo, err); err != nil {
 			s.fail(err)
 		}
 	default:
-		s.fail(errorOf(err))
+		s.fail(toEtcdError(err))
 	}
 }
 
-// take takes in an event or a part of one, and sends the revision when it is whole.
-func (s *watches) take(w *watch, e *kv.Event) error {
+// handleEvent buffers an event of the source, or a part of one, and sends the revision when it is complete. An event
+// without entries only reports progress.
+func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	if e.Revision >= w.from {
-		if err := s.gather(w, e); err != nil {
+		if err := s.bufferEvents(w, e); err != nil {
 			return err
 		}
 	}
@@ -371,27 +418,28 @@ func (s *watches) take(w *watch, e *kv.Event) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	err := error(nil)
-	if len(w.found) > 0 || w.within {
-		err = s.pass(w, e.Revision, false)
-	} else if w.notify && s.barrier == nil && time.Since(w.sent) >= notifyEvery && e.Revision >= w.from-1 {
-		w.sent = time.Now()
-		s.newest = max(s.newest, e.Revision)
+	var err error
+	if len(w.buffered) > 0 || w.midRevision {
+		err = s.flush(w, e.Revision, false)
+	} else if w.notify && s.barrier == nil && time.Since(w.lastSent) >= notifyInterval && e.Revision >= w.from-1 {
+		w.lastSent = time.Now()
+		s.maxSent = max(s.maxSent, e.Revision)
 		err = s.send(&pb.WatchResponse{WatchId: w.id}, e.Revision)
 	}
-	w.at = max(w.at, e.Revision)
-	s.passBarrier()
+	w.sentUpTo = max(w.sentUpTo, e.Revision)
+	s.answerIfReached()
 	return err
 }
 
-// gather adds changes to what is to be sent.
-func (s *watches) gather(w *watch, e *kv.Event) error {
+// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. Whenever the buffer
+// would outgrow a message, it sends the buffer as a fragment. It may wait for memory, so the caller must not hold mu.
+func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for i, c := range e.Entries {
 		event := &mvccpb.Event{Kv: keyValue(c)}
 		if c.Deleted() {
 			event.Type = mvccpb.Event_DELETE
 		}
-		if w.leavesOut(event.Type) {
+		if w.filtersOut(event.Type) {
 			continue
 		}
 		size := len(c.Key) + len(c.Value) + entryCost
@@ -399,188 +447,194 @@ func (s *watches) gather(w *watch, e *kv.Event) error {
 			event.PrevKv = keyValue(e.Before[i])
 			size += len(event.PrevKv.Key) + len(event.PrevKv.Value) + entryCost
 		}
-		if len(w.found) > 0 && w.size+size > w.most() {
+		if len(w.buffered) > 0 && w.bufferedBytes+size > w.maxMessageSize() {
 			s.mu.Lock()
-			err := s.pass(w, e.Revision, true)
+			err := s.flush(w, e.Revision, true)
 			s.mu.Unlock()
 			if err != nil {
 				return err
 			}
 		}
-		if err := w.memory.Acquire(w.ctx, 2*int64(size)); err != nil { // also for its text: see takeFor
+		// The second half is for the encoded form: see acquireForEncoding.
+		if err := w.memory.Acquire(w.ctx, 2*int64(size)); err != nil {
 			return err
 		}
-		w.found = append(w.found, event)
-		w.size += size
+		w.buffered = append(w.buffered, event)
+		w.bufferedBytes += size
 	}
 	return nil
 }
 
-// most returns about how many bytes of events a message has.
-func (w *watch) most() int {
+// maxMessageSize returns about how many bytes of events one message may have.
+func (w *watch) maxMessageSize() int {
 	if w.fragment {
 		return fragmentSize
 	}
-	return wholeSize
+	return maxUnfragmentedSize
 }
 
-func (w *watch) leavesOut(t mvccpb.Event_EventType) bool {
+func (w *watch) filtersOut(t mvccpb.Event_EventType) bool {
 	if t == mvccpb.Event_DELETE {
 		return slices.Contains(w.filters, pb.WatchCreateRequest_NODELETE)
 	}
 	return slices.Contains(w.filters, pb.WatchCreateRequest_NOPUT)
 }
 
-// pass sends what was gathered of a revision. more tells that there is more of it. mu is held.
-func (s *watches) pass(w *watch, at kv.Revision, more bool) error {
-	if !w.within {
+// flush sends the buffered events of the revision at. If more is true, they are a fragment, and more will follow.
+// The caller holds mu, which flush may release for a while: see [watchStream.awaitBarrier].
+func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
+	if !w.midRevision {
 		s.awaitBarrier(w, at)
 	}
 	if w.ctx.Err() != nil {
-		return w.ctx.Err() // the client has cancelled it: nothing may follow
+		return w.ctx.Err() // No event may follow the message "canceled".
 	}
-	events := w.found
-	w.found, w.size, w.within = nil, 0, more
-	w.sent = time.Now()
-	s.newest = max(s.newest, at)
+	events := w.buffered
+	w.buffered, w.bufferedBytes, w.midRevision = nil, 0, more
+	w.lastSent = time.Now()
+	s.maxSent = max(s.maxSent, at)
 	defer w.memory.Release()
 	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at)
 }
 
-const (
-	// barrierWait bounds how long a progress request holds back later events.
-	barrierWait = 2 * time.Second
-	// hurry is how long a watch waits for an event while others wait for it.
-	hurry = 10 * time.Millisecond
-)
-
-// barrier is a progress request that waits until all watches of the stream have come to a revision.
-// None sends later events before that. So the answer is true for each of them: it has sent all
-// events up to this revision, and none after it.
+// barrier is a pending progress request. Its answer names one revision for the whole stream, and the client resumes
+// all its watches from there if it has to connect again. So the answer must be true of each watch: the watch has sent
+// all events up to that revision, and none after it.
+//
+// Answering at once with the revision of the map would break the first half, because each watch reads at its own
+// pace. Waiting for the slowest watch would break the second half, because the others move on meanwhile. So the
+// barrier fixes a revision that no watch has passed yet. Watches that are behind catch up, and watches with a later
+// event hold it back. The last watch to arrive sends the answer.
+//
+// After [barrierTimeout] the barrier is removed without an answer. etcd does not promise one either.
 type barrier struct {
-	at    kv.Revision
-	over  chan struct{} // closed when the request was answered, or given up
-	timer *time.Timer
+	revision kv.Revision
+	done     chan struct{} // closed when the barrier is removed
+	timer    *time.Timer
 }
 
-// progress handles a progress request.
-func (s *watches) progress() error {
-	now, err := s.present()
+// requestProgress handles a progress request. It sets up a barrier, and interrupts the watches that wait at their
+// sources, so that they report their progress soon.
+func (s *watchStream) requestProgress() error {
+	now, err := s.awaitRevision()
 	if err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.barrier != nil {
-		return nil // one answer is enough
+		return nil // The pending request and this one share an answer.
 	}
-	b := &barrier{at: max(now, s.newest), over: make(chan struct{})}
-	b.timer = time.AfterFunc(barrierWait, func() { // etcd does not promise an answer either
+	b := &barrier{revision: max(now, s.maxSent), done: make(chan struct{})}
+	b.timer = time.AfterFunc(barrierTimeout, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.lift(b)
+		s.removeBarrier(b)
 	})
 	s.barrier = b
 	for _, w := range s.byID {
-		w.wake()
+		w.interruptPoll()
 	}
-	s.passBarrier()
+	s.answerIfReached()
 	return nil
 }
 
-// lift ends a barrier. mu is held.
-func (s *watches) lift(b *barrier) {
+// removeBarrier lets the watches that wait at b go on. It does nothing if b was removed already. The caller holds mu.
+func (s *watchStream) removeBarrier(b *barrier) {
 	if s.barrier == b {
 		s.barrier = nil
 		b.timer.Stop()
-		close(b.over)
+		close(b.done)
 	}
 }
 
-// passBarrier answers the progress request if all watches have come far enough. mu is held.
-func (s *watches) passBarrier() {
+// answerIfReached answers the pending progress request if all watches have reached its barrier. The caller holds mu.
+func (s *watchStream) answerIfReached() {
 	b := s.barrier
 	if b == nil {
 		return
 	}
 	for _, w := range s.byID {
-		if w.at < b.at {
+		if w.sentUpTo < b.revision {
 			return
 		}
 	}
-	s.lift(b)
-	s.newest = max(s.newest, b.at)
-	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.at); err != nil {
+	s.removeBarrier(b)
+	s.maxSent = max(s.maxSent, b.revision)
+	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.revision); err != nil {
 		s.fail(err)
 	}
 }
 
-// awaitBarrier holds back an event that is after the barrier. mu is held, and given up meanwhile.
-func (s *watches) awaitBarrier(w *watch, at kv.Revision) {
-	for s.barrier != nil && at > s.barrier.at && w.ctx.Err() == nil {
-		w.at = max(w.at, at-1)
-		over := s.barrier.over
-		if s.passBarrier(); s.barrier == nil {
+// awaitBarrier blocks while the revision at, which w is about to send, is beyond a barrier. The caller holds mu, and
+// awaitBarrier releases it while it waits.
+func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
+	for s.barrier != nil && at > s.barrier.revision && w.ctx.Err() == nil {
+		w.sentUpTo = max(w.sentUpTo, at-1) // The watch has no earlier event left, so it has reached the barrier.
+		done := s.barrier.done
+		s.answerIfReached()
+		if s.barrier == nil {
 			return
 		}
 		s.mu.Unlock()
 		select {
-		case <-over:
+		case <-done:
 		case <-w.ctx.Done():
 		}
 		s.mu.Lock()
 	}
 }
 
-// patience returns how long a watch may wait for its next event: only briefly if a progress request
-// waits for it.
-func (s *watches) patience(w *watch) (context.Context, time.Duration) {
+// nextPoll returns the context and the timeout for the next wait of a watch at its source. The wait is short if a
+// barrier needs the progress of this watch. Otherwise it is long, and a progress request can interrupt it.
+func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.barrier != nil && w.at < s.barrier.at {
-		return w.ctx, hurry
+	if s.barrier != nil && w.sentUpTo < s.barrier.revision {
+		return w.ctx, barrierPollTimeout
 	}
-	if w.calm.Err() != nil {
-		w.calm, w.wake = context.WithCancel(w.ctx)
+	if w.pollCtx.Err() != nil {
+		w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
 	}
-	return w.calm, quiet
+	return w.pollCtx, pollTimeout
 }
 
-// wantsLeader returns true for a client that prefers an error to the wait for a primary.
-func wantsLeader(ctx context.Context) bool {
-	return slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader)
+// requiresLeader reports whether the client of a call prefers the error "no leader" to waiting for a primary.
+func requiresLeader(ctx context.Context) bool {
+	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
+	return slices.Contains(values, rpctypes.MetadataHasLeader)
 }
 
-// outlasts returns true, after a moment, if an error is no reason to end the stream: there is no
-// primary, or it does not answer. Most clients would never begin their watches again.
-func (s *watches) outlasts(ctx context.Context, err error) bool {
-	code := status.Code(errorOf(err))
-	if s.wantsLeader || code != codes.Unavailable && code != codes.ResourceExhausted {
+// pauseToRetry reports whether to try again after err, and waits for [retryDelay] if so. The stream tries again
+// while the primary is missing or overloaded, because most clients never restart a watch that has failed.
+func (s *watchStream) pauseToRetry(ctx context.Context, err error) bool {
+	code := status.Code(toEtcdError(err))
+	if s.requireLeader || (code != codes.Unavailable && code != codes.ResourceExhausted) {
 		return false
 	}
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(quiet):
+	case <-time.After(retryDelay):
 		return true
 	}
 }
 
-// present returns the map's revision, as soon as there is a primary.
-func (s *watches) present() (kv.Revision, error) {
+// awaitRevision returns the revision of the map. It tries again as long as [watchStream.pauseToRetry] says so.
+func (s *watchStream) awaitRevision() (kv.Revision, error) {
 	for {
-		now, err := s.api.present(s.ctx)
-		if err == nil || !s.outlasts(s.ctx, err) {
+		now, err := s.api.currentRevision(s.ctx)
+		if err == nil || !s.pauseToRetry(s.ctx, err) {
 			return now, err
 		}
 	}
 }
 
-// open begins a watch at its source, as soon as there is a primary.
-func (s *watches) open(w *watch) (kv.Watcher, error) {
+// awaitWatcher opens the source of a watch. It tries again as long as [watchStream.pauseToRetry] says so.
+func (s *watchStream) awaitWatcher(w *watch) (kv.Watcher, error) {
 	for {
 		events, err := s.api.opts.Service.Watch(w.ctx, &w.request)
-		if err == nil || !s.outlasts(w.ctx, err) {
+		if err == nil || !s.pauseToRetry(w.ctx, err) {
 			return events, err
 		}
 	}

@@ -26,11 +26,11 @@ type stream struct {
 	grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 }
 
-func (s *scene) watch() stream {
-	s.t.Helper()
-	w, err := s.Watch(s.t.Context())
-	require.NoError(s.t, err)
-	return stream{s.t, w}
+func (f *fixture) watch() stream {
+	f.t.Helper()
+	w, err := f.Watch(f.t.Context())
+	require.NoError(f.t, err)
+	return stream{f.t, w}
 }
 
 func (s stream) create(r *pb.WatchCreateRequest) {
@@ -79,7 +79,7 @@ func (s stream) next() string {
 func key(text string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(text)} }
 
 func TestWatch(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1 a=2 b=3")
 	w := s.watch()
 	w.create(key("a"))
@@ -105,7 +105,7 @@ func TestWatch(t *testing.T) {
 }
 
 func TestWatchLeavesOut(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	w := s.watch()
 	for i, f := range []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE} {
 		r := key("a")
@@ -127,7 +127,7 @@ func TestWatchLeavesOut(t *testing.T) {
 }
 
 func TestWatchesThatAreRefused(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1 a=2 a=3 a=4")
 	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})
 	require.NoError(t, err)
@@ -158,7 +158,7 @@ func TestWatchesThatAreRefused(t *testing.T) {
 
 // The previous value is that before the transaction, though this has put the key before it deletes it.
 func TestWatchOfAKeyThatIsPutAndDeleted(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.put("a=1")
 	w := s.watch()
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
@@ -173,7 +173,7 @@ func TestWatchOfAKeyThatIsPutAndDeleted(t *testing.T) {
 
 // A progress message with revision r comes behind all events up to r, and before all later ones.
 func TestProgress(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	w := s.watch()
 	w.progress()
 	require.Equal(t, "-1@1", w.next())
@@ -215,7 +215,7 @@ func TestProgress(t *testing.T) {
 }
 
 func TestFragments(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	whole, parts := s.watch(), s.watch()
 	r := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b")}
 	whole.create(r)
@@ -241,7 +241,7 @@ func TestFragments(t *testing.T) {
 }
 
 func TestWatchesEndWithTheProcess(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	w := s.watch()
 	w.create(key("a"))
 	w.next()
@@ -251,7 +251,7 @@ func TestWatchesEndWithTheProcess(t *testing.T) {
 }
 
 func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
 		w.create(key("a"))
 		require.Equal(t, "0@1 created", w.next())
@@ -267,7 +267,7 @@ func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
 }
 
 func TestQuietWatchesReportTheirProgress(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
 		r := key("a")
 		r.ProgressNotify = true
@@ -278,13 +278,13 @@ func TestQuietWatchesReportTheirProgress(t *testing.T) {
 		for range 3 {
 			require.Equal(t, "0@1", w.next())
 		}
-		require.InDelta(t, 3*notifyEvery, time.Since(began), float64(3*time.Second))
+		require.InDelta(t, 3*notifyInterval, time.Since(began), float64(3*time.Second))
 	})
 }
 
 // A watch may begin during an outage, and a client whose process stops then goes on at another one.
 func TestWatchesBeginDuringAnOutage(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		s.api.opts.Service = kv.Refusing{Why: problem.Errorf(problem.NoPrimary, "there is no primary now")}
 		w := s.watch()
 		w.create(key("a"))
@@ -297,7 +297,7 @@ func TestWatchesBeginDuringAnOutage(t *testing.T) {
 
 // A plain watch of etcd's Go client ends for good with the error "no leader".
 func TestWatchesOutlastAnOutage(t *testing.T) {
-	play(t, func(t *testing.T, s *scene) {
+	inBubble(t, func(t *testing.T, s *fixture) {
 		plain := s.watch()
 		asked, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 		require.NoError(t, err)
@@ -321,7 +321,7 @@ func TestWatchesOutlastAnOutage(t *testing.T) {
 
 // All watches of a large value get it, also if the client cannot have memory for all of them at once.
 func TestManyWatchesOfALargeValue(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	other := s.api.opts.Budget.Memory()
 	client := access.WithAddress(access.WithPeer(t.Context(), access.Peer{}), "pipe")
 	require.True(t, other.TryAcquire(client, quota.DefaultBudget/2-12<<20))

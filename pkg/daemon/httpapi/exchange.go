@@ -18,185 +18,212 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Header values in canonical form, stored in answers as they are. Each slice is full, so
-// that an Add to an answer's header cannot write into it.
+// These header values are shared by all answers, to save allocations. No slice has spare capacity, so an Add to the
+// header of one answer cannot write into it.
 var (
 	octetStream = []string{"application/octet-stream"}
 	jsonText    = []string{"application/json"}
-	noCache     = []string{"no-cache"} // a cache must ask again: no stale reads
-	yes         = []string{"true"}
+	noCache     = []string{"no-cache"} // A cache must ask again, or reads could be stale.
+	trueValue   = []string{"true"}
 )
 
-const keyETag = "Etag"
+// headerETag is in the canonical form of net/http, because it is used as a key of the header map directly.
+const headerETag = "Etag"
 
-// exchange is one request and its answer.
+// exchange is one request and its answer. Only the goroutine of the request uses it.
 type exchange struct {
 	*API
-	w         http.ResponseWriter
-	r         *http.Request
+	w      http.ResponseWriter
+	r      *http.Request
+	mapID  protocol.MapID
+	path   string       // the path without the name of the map, as if it were for the default map
+	memory quota.Memory // counts the body in the budget
+
+	// These fields are for [Options.Observe].
 	began     time.Time
-	operation string // for metrics
-	id        protocol.MapID
-	path      string // as for the default map
+	operation string
 	status    int
-	memory    quota.Memory
-	node      string   // that answered; empty: none
-	tag       string   // the ETag of the answer's revision
-	values    []string // of headers
+	node      string // the node whose replica has answered, or ""
+
+	tag          string   // the revision of the answer, as an ETag
+	headerValues []string // the array that [exchange.headerValue] fills
 }
 
-// admit serves the request if there is room for it.
-func (x *exchange) admit() error {
-	missing := x.locate()
-	if missing != nil {
-		if problem.CodeOf(missing) != problem.NotFound {
-			return missing
+// admitAndServe decides whether the request may run, and serves it if so. The caller sends a returned error.
+//
+// Package httpd has bounded the connections before, and package access has done the login. What remains depends on
+// the map, and the order of the steps matters:
+//
+//  1. Find the map. If it does not exist, keep that error back for now.
+//  2. Check that the user may read the map, or write to it. A missing map is checked as [protocol.NoMapID]. So a
+//     user with rights for only some maps gets the same refusal for all others, and cannot learn which exist. The
+//     context of the request ends if the user loses the right later, which also ends a watch.
+//  3. Count the request in a limit, or refuse it at once: see limits.go. This comes after the rights, so a request
+//     that is forbidden never takes from the limit. A queue for the excess would itself need a bound.
+//  4. Run the route. Only now is the body read, so a refused request takes no memory for it. The body counts in
+//     the budget, and this is the only step of the admission that waits for its share.
+//
+// Each step is undone by a defer. A long answer that fails midway ends in a panic with [http.ErrAbortHandler], and
+// that must release everything too. No lock is held across the steps.
+func (e *exchange) admitAndServe() error {
+	mapErr := e.resolveMap()
+	if mapErr != nil {
+		if problem.CodeOf(mapErr) != problem.NotFound {
+			return mapErr
 		}
-		x.id = protocol.NoMapID // so that a user with rights for one map does not learn which others there are
+		e.mapID = protocol.NoMapID
 	}
-	ctx, end, err := x.Users.Enter(x.r.Context(), x.id, x.r.Method != http.MethodGet && x.r.Method != http.MethodHead)
-	if err == nil {
-		defer end()
-		err = missing
-	}
+
+	write := e.r.Method != http.MethodGet && e.r.Method != http.MethodHead
+	ctx, leave, err := e.Users.Enter(e.r.Context(), e.mapID, write)
 	if err != nil {
 		return err
 	}
-	if ctx != x.r.Context() {
-		x.r = x.r.WithContext(ctx)
+	defer leave()
+	if mapErr != nil {
+		return mapErr
 	}
-	limit, client := x.limit()
+	if ctx != e.r.Context() {
+		e.r = e.r.WithContext(ctx)
+	}
+
+	limit, client := e.limit()
 	if err := limit.Acquire(client); err != nil {
-		if x.Overloaded != nil {
-			x.Overloaded()
+		if e.Overloaded != nil {
+			e.Overloaded()
 		}
 		return err
 	}
-	defer limit.Release(client) // also where an answer has to break off
-	return x.serve()
+	defer limit.Release(client)
+	return e.serve()
 }
 
-// locate sets the map of the request, and its path without the map's name.
-func (x *exchange) locate() error {
-	x.path = x.r.URL.Path
-	name := mapOf(x.path)
+// resolveMap sets mapID and path from the path of the request.
+func (e *exchange) resolveMap() error {
+	e.path = e.r.URL.Path
+	name := mapOf(e.path)
 	if name == "" {
 		return nil
 	}
-	x.path = "/v1" + x.path[len(PathMaps)+1+len(name):]
+	e.path = "/v1" + e.path[len(PathMaps)+1+len(name):]
 	var err error
 	if name != protocol.DefaultMapName {
-		if x.Maps == nil {
+		if e.MapNamed == nil {
 			return protocol.NoMap(name)
 		}
-		x.id, err = x.Maps(name)
+		e.mapID, err = e.MapNamed(name)
 	}
 	return err
 }
 
-func (x *exchange) serve() error {
-	x.memory = x.Budget.Memory()
-	defer x.memory.Release()
-	method := x.r.Method
+// serve runs the route for the path and the method of the request.
+func (e *exchange) serve() error {
+	e.memory = e.Budget.Memory()
+	defer e.memory.Release()
+	method := e.r.Method
 	if method == http.MethodHead {
 		method = http.MethodGet
 	}
-	routes := routesOf(x.path)
+	routes := routesOf(e.path)
 	for _, route := range routes {
 		if route.method == method {
-			x.operation = route.operation
-			return route.serve(x)
+			e.operation = route.operation
+			return route.serve(e)
 		}
 	}
 	if routes == nil {
-		return problem.Errorf(problem.NotFound, "there is nothing at %s", x.r.URL.Path)
+		return problem.Errorf(problem.NotFound, "there is nothing at %s", e.r.URL.Path)
 	}
 	return methodError(routes)
 }
 
-// body reads the body of the request, of at most limit bytes.
-func (x *exchange) body(limit int64) ([]byte, error) { return web.ReadBody(x.w, x.r, limit, x.take) }
-
-// take takes memory from the budget. It is given back at the end of the request.
-func (x *exchange) take(n int64) error {
-	if x.memory.TryAcquire(x.r.Context(), n) {
-		return nil
-	}
-	defer web.RenewBody(x.w)
-	return x.memory.Acquire(x.r.Context(), n)
+// readBody reads the body of the request, which may have up to limit bytes.
+func (e *exchange) readBody(limit int64) ([]byte, error) {
+	return web.ReadBody(e.w, e.r, limit, e.acquireMemory)
 }
 
-// write has a transaction carried out. A condition that failed is an error here.
-func (x *exchange) write(t *kv.Txn) (*kv.TxnResult, error) {
-	res, err := x.Service.Txn(x.r.Context(), t)
+// acquireMemory counts n more bytes in the budget until the request ends. If it has to wait, the deadline for the
+// body begins anew, because the delay was not the client's fault.
+func (e *exchange) acquireMemory(n int64) error {
+	if e.memory.TryAcquire(e.r.Context(), n) {
+		return nil
+	}
+	defer web.RenewBody(e.w)
+	return e.memory.Acquire(e.r.Context(), n)
+}
+
+// write executes a transaction, and sets the headers that describe its result. A failed condition becomes an error.
+func (e *exchange) write(t *kv.Txn) (*kv.TxnResult, error) {
+	res, err := e.Service.Txn(e.r.Context(), t)
 	if err != nil {
 		return nil, err
 	}
-	x.stamp(&res.Header)
-	h := x.w.Header()
-	h[wire.HeaderCopies] = x.value(strconv.Itoa(res.Copies))
+	e.setReplicaHeaders(&res.Header)
+	h := e.w.Header()
+	h[wire.HeaderCopies] = e.headerValue(strconv.Itoa(res.Copies))
 	if res.Repeated {
-		h[wire.HeaderRepeated] = yes
+		h[wire.HeaderRepeated] = trueValue
 	}
 	if !res.Succeeded {
-		return nil, problem.Errorf(problem.PreconditionFailed, "the condition of the request does not hold for key %s: read it again", kv.Quote(t.Then[0].Key))
+		return nil, problem.Errorf(problem.PreconditionFailed,
+			"the condition of the request does not hold for key %s: read it again", kv.Quote(t.Then[0].Key))
 	}
 	return res, nil
 }
 
-// stamp writes the headers that every answer from a replica has.
-func (x *exchange) stamp(h *kv.Header) {
-	out := x.w.Header()
-	x.node, x.tag = h.Node, etag(h.Revision)
-	out[wire.HeaderNode] = x.value(x.node)
-	out[wire.HeaderRevision] = x.value(x.tag[1 : len(x.tag)-1])
+// setReplicaHeaders sets the headers that every answer from a replica has: its node and its revision.
+func (e *exchange) setReplicaHeaders(h *kv.Header) {
+	out := e.w.Header()
+	e.node, e.tag = h.Node, etag(h.Revision)
+	out[wire.HeaderNode] = e.headerValue(e.node)
+	out[wire.HeaderRevision] = e.headerValue(e.tag[1 : len(e.tag)-1]) // without the quotes
 }
 
-// value returns the value of a header. All values of an answer share one array.
-func (x *exchange) value(text string) []string {
-	if x.values == nil {
-		x.values = make([]string, 0, 4)
+// headerValue returns text as the value of a header. All values of an answer share one array, to save allocations.
+func (e *exchange) headerValue(text string) []string {
+	if e.headerValues == nil {
+		e.headerValues = make([]string, 0, 4)
 	}
-	x.values = append(x.values, text)
-	n := len(x.values)
-	return x.values[n-1 : n : n]
+	e.headerValues = append(e.headerValues, text)
+	n := len(e.headerValues)
+	return e.headerValues[n-1 : n : n]
 }
 
 // sendJSON answers with a short JSON text.
-func (x *exchange) sendJSON(text []byte) {
-	h := x.w.Header()
+func (e *exchange) sendJSON(text []byte) {
+	h := e.w.Header()
 	h["Content-Type"], h["Cache-Control"] = jsonText, noCache
 	h["Content-Length"] = []string{strconv.Itoa(len(text))}
-	_, _ = web.Answer(x.w, len(text)).Write(text) // the client may be gone
+	_, _ = web.Answer(e.w, len(text)).Write(text) // the client may be gone
 }
 
-func (x *exchange) done() {
-	x.status = http.StatusNoContent
-	x.w.WriteHeader(x.status)
+func (e *exchange) sendNoContent() {
+	e.status = http.StatusNoContent
+	e.w.WriteHeader(e.status)
 }
 
-// fail answers with an error.
-func (x *exchange) fail(err error) {
-	h := x.w.Header()
-	if h[wire.HeaderNode] == nil { // no replica has answered
-		h[wire.HeaderNode] = x.name
+// fail answers with an error. An error without a code is a fault of this program, so it is logged too.
+func (e *exchange) fail(err error) {
+	h := e.w.Header()
+	if h[wire.HeaderNode] == nil { // No replica has answered, so the error is from this process.
+		h[wire.HeaderNode] = e.nodeHeader
 	}
 	delete(h, "Content-Length")
 	if allowed, ok := errors.AsType[methodError](err); ok {
-		x.status = http.StatusMethodNotAllowed
-		web.NotAllowed(x.w, x.r, allowed.Error())
+		e.status = http.StatusMethodNotAllowed
+		web.NotAllowed(e.w, e.r, allowed.Error())
 		return
 	}
 	if problem.CodeOf(err) == "" {
-		x.Log.Error().Err(err).Str("method", x.r.Method).Str("operation", x.operation).Msg("request failed")
+		e.Log.Error().Err(err).Str("method", e.r.Method).Str("operation", e.operation).Msg("request failed")
 	}
-	x.status = web.StatusOf(err)
-	web.WriteError(x.w, err)
+	e.status = web.StatusOf(err)
+	web.WriteError(e.w, err)
 }
 
-// query reads the query of a request, in which only the named parameters may stand, each
-// once. A misspelt one would otherwise be overlooked.
-func query(r *http.Request, names ...string) (map[string]string, error) {
+// parseQuery returns the parameters of a request. It allows only the given names, and each only once. Otherwise a
+// misspelt parameter would be ignored silently.
+func parseQuery(r *http.Request, names ...string) (map[string]string, error) {
 	if r.URL.RawQuery == "" {
 		return nil, nil
 	}
@@ -210,7 +237,8 @@ func query(r *http.Request, names ...string) (map[string]string, error) {
 		case !slices.Contains(names, name) && len(names) == 0:
 			return nil, problem.Errorf(problem.BadRequest, "the query has a parameter %q, and none is known here", name)
 		case !slices.Contains(names, name):
-			return nil, problem.Errorf(problem.BadRequest, "the query has a parameter %q: known here is %s", name, strings.Join(names, ", "))
+			return nil, problem.Errorf(problem.BadRequest,
+				"the query has a parameter %q: known here is %s", name, strings.Join(names, ", "))
 		case len(given) > 1:
 			return nil, problem.Errorf(problem.BadRequest, "the query gives %s more than once", name)
 		}
@@ -219,37 +247,38 @@ func query(r *http.Request, names ...string) (map[string]string, error) {
 	return out, nil
 }
 
-// single returns the value of a header that may stand only once, "" if it stands more often.
-func single(values []string) string {
+// singleValue returns the value of a header that must occur exactly once. Otherwise it returns "".
+func singleValue(values []string) string {
 	if len(values) != 1 {
 		return ""
 	}
 	return values[0]
 }
 
-// freshness reads the headers that say how fresh the answer must be.
-func freshness(h http.Header) (level kv.Level, least kv.Revision, err error) {
+// parseFreshness returns the consistency level that the headers ask for, and the lowest revision that a read may show.
+func parseFreshness(h http.Header) (level kv.Level, least kv.Revision, err error) {
 	if values, ok := h[wire.HeaderConsistency]; ok {
-		switch single(values) {
+		switch singleValue(values) {
 		case wire.Linearizable:
 		case wire.Session:
 			level = kv.Session
 		case wire.Stale:
 			level = kv.Stale
 		default:
-			return 0, 0, problem.Errorf(problem.BadRequest, "%s is %q: it is %s, %s or %s", wire.HeaderConsistency, values, wire.Linearizable, wire.Session, wire.Stale)
+			return 0, 0, problem.Errorf(problem.BadRequest, "%s is %q: it is %s, %s or %s",
+				wire.HeaderConsistency, values, wire.Linearizable, wire.Session, wire.Stale)
 		}
 	}
 	if values, ok := h[wire.HeaderRevision]; ok {
-		if least, err = kv.ParseRevision(single(values)); err != nil {
+		if least, err = kv.ParseRevision(singleValue(values)); err != nil {
 			return 0, 0, problem.Errorf(problem.BadRequest, "%s: %s", wire.HeaderRevision, err)
 		}
 	}
 	return level, least, nil
 }
 
-// idOf returns the id that the caller gives a write.
-func idOf(r *http.Request) (kv.ID, error) {
+// parseWriteID returns the id for the Idempotency-Key of a write, or the zero id if the request has none.
+func parseWriteID(r *http.Request) (kv.ID, error) {
 	switch values := r.Header[wire.HeaderKey]; len(values) {
 	case 0:
 		return kv.ID{}, nil
@@ -260,8 +289,8 @@ func idOf(r *http.Request) (kv.ID, error) {
 	return kv.ID{}, problem.Errorf(problem.BadRequest, "%s is given more than once", wire.HeaderKey)
 }
 
-// revisionOf parses the revision that a read is to show; "" is 0, the present one.
-func revisionOf(text string) (at kv.Revision, err error) {
+// parseRevision parses the parameter "revision" of a read. For "" it returns 0, which means the current revision.
+func parseRevision(text string) (at kv.Revision, err error) {
 	if text != "" {
 		if at, err = kv.ParseRevision(text); err != nil || at == 0 {
 			return 0, problem.Errorf(problem.BadRequest, "revision is %q: it is a number such as 1042", text)
@@ -273,14 +302,16 @@ func revisionOf(text string) (at kv.Revision, err error) {
 // prefixRange returns the range of the keys that begin with a prefix.
 func prefixRange(prefix string) (key, end string, err error) {
 	if len(prefix) > kv.MaxKey {
-		return "", "", problem.Errorf(problem.BadRequest, "prefix has %d bytes: a key has at most %d", len(prefix), kv.MaxKey)
+		return "", "", problem.Errorf(problem.BadRequest,
+			"prefix has %d bytes: a key has at most %d", len(prefix), kv.MaxKey)
 	}
 	return prefix, kv.PrefixEnd(prefix), nil
 }
 
-// present calls answer, which reads a revision; 0: the present state. If that one is forgotten before anything of it
-// was sent, it is called again.
-func present(at kv.Revision, answer func() error) error {
+// retryIfCompacted calls answer, which reads the revision at. If at is 0, the client wants the current state, and
+// would not expect the error Compacted. So answer is called again if a compaction overtakes it. That is safe, because
+// answer returns an error only if it has sent nothing: see [jsonWriter.abort].
+func retryIfCompacted(at kv.Revision, answer func() error) error {
 	for {
 		if err := answer(); at > 0 || problem.CodeOf(err) != problem.Compacted {
 			return err

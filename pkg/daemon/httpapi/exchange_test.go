@@ -25,7 +25,7 @@ import (
 )
 
 func TestUnknownPathsAndMethods(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for _, target := range []string{"/v1", "/v1/kvx", "//v1/state", "/v1/state/"} {
 		refused(t, s.do("GET", target, ""), http.StatusNotFound, problem.NotFound, "there is nothing at "+target)
 	}
@@ -38,7 +38,7 @@ func TestUnknownPathsAndMethods(t *testing.T) {
 }
 
 func TestHowFreshAReadIs(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	for _, c := range []struct {
 		headers []string
 		level   kv.Level
@@ -70,7 +70,7 @@ func TestHowFreshAReadIs(t *testing.T) {
 }
 
 func TestQueriesThatAreRefused(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for target, words := range map[string]string{
 		"/v1/state?form=app1":           `the query has a parameter "form": known here is from`,
 		"/v1/state?from=app1&from=app2": "the query gives from more than once",
@@ -90,7 +90,7 @@ func TestQueriesThatAreRefused(t *testing.T) {
 
 // An error of the service keeps its code, and one without is no success either.
 func TestErrorsOfTheService(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for _, c := range []struct {
 		err    error
 		status int
@@ -113,7 +113,7 @@ func TestErrorsOfTheService(t *testing.T) {
 }
 
 func TestWhatIsMeasured(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	var got []string
 	s.api.Observe = func(operation string, status int, node string, _ time.Duration) {
 		got = append(got, fmt.Sprint(operation, " ", status, " ", node))
@@ -135,7 +135,7 @@ func chunked(t *testing.T, method, target string, body io.Reader) *http.Request 
 
 func TestTheSizeOfBodies(t *testing.T) {
 	value := strings.Repeat("v", kv.MaxValue)
-	s := newScene(t)
+	s := newFixture(t)
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
 	require.Equal(t, http.StatusNoContent, s.send(chunked(t, "PUT", "/v1/kv/b", strings.NewReader(value))).Code)
 	require.Equal(t, map[string]string{"a": value, "b": value}, s.content())
@@ -158,7 +158,7 @@ func TestTheSizeOfBodies(t *testing.T) {
 }
 
 func TestABodyThatIsNotWholeIsNotWritten(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for _, length := range []int64{5, quota.SmallRequest + 1, -1} {
 		r := chunked(t, "PUT", "/v1/kv/a", io.MultiReader(strings.NewReader("v"), iotest.ErrReader(io.ErrUnexpectedEOF)))
 		r.ContentLength = length
@@ -171,7 +171,7 @@ func TestABodyThatIsNotWholeIsNotWritten(t *testing.T) {
 // Bodies share the memory of the process. A large one waits for room, but not for ever.
 func TestBodiesWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t)
+		s := newFixture(t)
 		memory := quota.NewBudget(4<<20, nil)
 		s.api.Budget = memory
 		other := memory.Memory()
@@ -204,7 +204,7 @@ func TestAWriteIsCarriedOutOnce(t *testing.T) {
 		"patch":       {"PATCH", "/v1/state", `{"a": "2", "b": null}`, "", http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t, "a", "1")
+			s := newFixture(t, "a", "1")
 			headers := []string{id}
 			if c.header != "" {
 				headers = append(headers, c.header)
@@ -225,7 +225,7 @@ func TestAWriteIsCarriedOutOnce(t *testing.T) {
 // A write whose outcome is not known names the key to ask again with. It is taken as it was
 // told.
 func TestTheKeyOfAnAnswerIsTaken(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	id := kv.ID{Session: [16]byte{1, 2}, Birth: 1, Serial: 9}
 	s.err = &problem.Error{Code: problem.OutcomeUnknown, Detail: "unknown", Key: id.AsKey()}
 	w := s.do("PUT", "/v1/kv/a", "1")
@@ -238,7 +238,7 @@ func TestTheKeyOfAnAnswerIsTaken(t *testing.T) {
 
 // A map counts the keys of each client.
 func TestAWriteHasTheClientThatChoseItsKey(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for _, call := range [][3]string{{"PUT", "/v1/kv/a", "2"}, {"PATCH", "/v1/state", `{"a":"2"}`}} {
 		r := httptest.NewRequestWithContext(access.WithAddress(t.Context(), "192.0.2.1:99"), call[0], call[1], strings.NewReader(call[2]))
 		r.Header.Set(wire.HeaderKey, "mine"+call[0])
@@ -248,7 +248,7 @@ func TestAWriteHasTheClientThatChoseItsKey(t *testing.T) {
 }
 
 func TestIDsThatAreRefused(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	for _, call := range [][3]string{{"PUT", "/v1/kv/a", "2"}, {"DELETE", "/v1/kv/a", ""}, {"PATCH", "/v1/state", `{"a":"2"}`}} {
 		for words, headers := range map[string][]string{
 			"the idempotency key has 0 bytes": {"Idempotency-Key: "},
@@ -265,11 +265,11 @@ func TestIDsThatAreRefused(t *testing.T) {
 
 // The paths of a map are those of the default map, with its name in them.
 func TestPathsWithTheNameOfAMap(t *testing.T) {
-	s := newScene(t)
-	all := map[protocol.MapID]kv.Service{0: s.service, 7: fakemap.New("app2")}
+	s := newFixture(t)
+	all := map[protocol.MapID]kv.Service{0: s.fakeService, 7: fakemap.New("app2")}
 	s.api = New(Options{
 		Service: kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return all[id], nil }),
-		Maps: func(name string) (protocol.MapID, error) {
+		MapNamed: func(name string) (protocol.MapID, error) {
 			if name != "orders" {
 				return 0, protocol.NoMap(name)
 			}
@@ -284,7 +284,7 @@ func TestPathsWithTheNameOfAMap(t *testing.T) {
 		"/v1/kv/a/b": "1", "/v1/maps/default/kv/a/b": "1", "/v1/maps/orders/kv/a/b": "2",
 		"/v1/state": `{"a/b":"1"}`, "/v1/maps/orders/state": `{"a/b":"2"}`, "/v1/maps/default/state": `{"a/b":"1"}`,
 	} {
-		require.True(t, Has(target))
+		require.True(t, Handles(target))
 		require.Equal(t, want, s.do("GET", target, "").Body.String(), target)
 	}
 	require.Contains(t, s.do("GET", "/v1/maps/orders/kv?prefix=a", "").Body.String(), `"value":"2"`)
@@ -293,7 +293,7 @@ func TestPathsWithTheNameOfAMap(t *testing.T) {
 	refused(t, s.do("GET", "/v1/maps/users/kv/a", ""), http.StatusNotFound, problem.NotFound, unknown)
 	refused(t, s.do("PATCH", "/v1/maps/users/state", "{}"), http.StatusNotFound, problem.NotFound, unknown)
 	refused(t, s.do("GET", "/v1/maps/orders/vk/a", ""), http.StatusNotFound, problem.NotFound, "there is nothing at /v1/maps/orders/vk/a")
-	s.api.Maps = nil
+	s.api.MapNamed = nil
 	refused(t, s.do("GET", "/v1/maps/users/kv/a", ""), http.StatusNotFound, problem.NotFound, unknown)
-	require.False(t, Has("/v1/maps/orders"), "it is the map's status")
+	require.False(t, Handles("/v1/maps/orders"), "it is the map's status")
 }

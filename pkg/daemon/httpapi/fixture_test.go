@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// service notes what a map in memory is asked.
-type service struct {
+// fakeService notes what a map in memory is asked.
+type fakeService struct {
 	kv.Service
 	reads  []kv.RangeRequest
 	writes []*kv.Txn
@@ -27,7 +27,7 @@ type service struct {
 }
 
 // Range implements [kv.Service].
-func (s *service) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (s *fakeService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	s.reads = append(s.reads, *r)
 	if s.err != nil {
 		return nil, s.err
@@ -40,7 +40,7 @@ func (s *service) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResul
 }
 
 // Txn implements [kv.Service].
-func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (s *fakeService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	s.writes = append(s.writes, t)
 	if s.err != nil {
 		return nil, s.err
@@ -48,34 +48,34 @@ func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return s.Service.Txn(ctx, t)
 }
 
-// replicas answers for one copy, which is named here.
-type replicas struct {
-	*service
+// fakeReplicas answers for one copy, which is named here.
+type fakeReplicas struct {
+	*fakeService
 	name string
 }
 
 // Range implements [Replicas].
-func (r replicas) Range(ctx context.Context, from string, q *kv.RangeRequest) (*kv.RangeResult, error) {
+func (r fakeReplicas) Range(ctx context.Context, from string, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	if from != r.name {
 		return nil, problem.Errorf(problem.NotFound, "no node is named %s", from)
 	}
-	return r.service.Range(ctx, q)
+	return r.fakeService.Range(ctx, q)
 }
 
-// scene is the API in front of a map in memory. Its own name is m1, and that of the node
+// fixture is the API in front of a map in memory. Its own name is m1, and that of the node
 // that answers app1.
-type scene struct {
-	*service
+type fixture struct {
+	*fakeService
 	t   *testing.T
 	api *API
 }
 
-// newScene returns a scene whose map has these keys and values. The first is written by
+// newFixture returns a fixture whose map has these keys and values. The first is written by
 // revision 2.
-func newScene(t *testing.T, pairs ...string) *scene {
+func newFixture(t *testing.T, pairs ...string) *fixture {
 	t.Helper()
-	s := &scene{t: t, service: &service{Service: fakemap.New("app1")}}
-	s.api = New(Options{Service: s.service, Replicas: replicas{s.service, "app2"}, Name: "m1", Log: zerolog.Nop()})
+	s := &fixture{t: t, fakeService: &fakeService{Service: fakemap.New("app1")}}
+	s.api = New(Options{Service: s.fakeService, Replicas: fakeReplicas{s.fakeService, "app2"}, Name: "m1", Log: zerolog.Nop()})
 	for i := 0; i < len(pairs); i += 2 {
 		s.set(pairs[i], pairs[i+1])
 	}
@@ -83,25 +83,25 @@ func newScene(t *testing.T, pairs ...string) *scene {
 }
 
 // set writes keys and values in one transaction, past the API.
-func (s *scene) set(pairs ...string) {
-	s.t.Helper()
+func (f *fixture) set(pairs ...string) {
+	f.t.Helper()
 	txn := &kv.Txn{}
 	for i := 0; i < len(pairs); i += 2 {
 		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: pairs[i], Value: pairs[i+1]})
 	}
-	_, err := s.Service.Txn(s.t.Context(), txn)
-	require.NoError(s.t, err)
+	_, err := f.Service.Txn(f.t.Context(), txn)
+	require.NoError(f.t, err)
 }
 
 // content returns the keys and values of the map.
-func (s *scene) content() map[string]string {
-	s.t.Helper()
-	res, err := s.Service.Range(s.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
-	require.NoError(s.t, err)
+func (f *fixture) content() map[string]string {
+	f.t.Helper()
+	res, err := f.Service.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(f.t, err)
 	out := map[string]string{}
 	for more := true; more; more = !res.Last() {
-		page, err := res.Next(s.t.Context())
-		require.NoError(s.t, err)
+		page, err := res.Next(f.t.Context())
+		require.NoError(f.t, err)
 		for _, e := range page {
 			out[e.Key] = e.Value
 		}
@@ -110,19 +110,19 @@ func (s *scene) content() map[string]string {
 }
 
 // do sends a request. Each header is "Name: value".
-func (s *scene) do(method, target, body string, headers ...string) *httptest.ResponseRecorder {
-	s.t.Helper()
-	r := httptest.NewRequestWithContext(s.t.Context(), method, target, strings.NewReader(body))
+func (f *fixture) do(method, target, body string, headers ...string) *httptest.ResponseRecorder {
+	f.t.Helper()
+	r := httptest.NewRequestWithContext(f.t.Context(), method, target, strings.NewReader(body))
 	for _, line := range headers {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Add(name, value)
 	}
-	return s.send(r)
+	return f.send(r)
 }
 
-func (s *scene) send(r *http.Request) *httptest.ResponseRecorder {
+func (f *fixture) send(r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	s.api.ServeHTTP(w, r)
+	f.api.ServeHTTP(w, r)
 	return w
 }
 

@@ -1,6 +1,9 @@
-// Package httpapi is the client API over HTTP and JSON. Monitors and nodes serve the same
-// one. It translates between requests and the operations of package kv, and is the only
-// place that knows their paths, headers and statuses.
+// Package httpapi serves the client API over HTTP and JSON, which docs/http.md describes. It translates requests
+// into the operations of package kv, and their results back. Monitors and nodes serve the same API.
+//
+// [API] is the handler. Read httpapi.go first, for the paths. exchange.go then shows how a request is admitted, and
+// limits.go has the bounds on the requests and watches of each client. key.go, list.go, state.go and watch.go each
+// serve one path.
 package httpapi
 
 import (
@@ -19,82 +22,87 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Paths of the API.
+// These are the paths of the default map: the whole map as one object, and the list of its keys.
 const (
 	PathState = "/v1/state"
 	PathKeys  = "/v1/kv"
 	keyPrefix = PathKeys + "/"
 )
 
-// PathMaps is the root of the maps: the paths above are for the default map, and those of any
-// map have its name in them, as in /v1/maps/orders/kv.
+// PathMaps is the root of the paths of all maps. The name of a map follows it, as in /v1/maps/orders/kv.
 const PathMaps = "/v1/maps"
 
-// Replicas reads the copies of single replicas.
+// Replicas reads the copy of one chosen replica, for the parameter "from" of [PathState].
 type Replicas interface {
+	// Range reads at the replica that from names: "primary", "standby", or the name of a node.
 	Range(ctx context.Context, from string, r *kv.RangeRequest) (*kv.RangeResult, error)
 }
 
-// Options are what [New] needs. Service, Replicas and Name are required.
+// Options are what [New] needs. Service, Replicas and Name are required. The functions may be called concurrently.
 type Options struct {
 	Service  kv.Service
 	Replicas Replicas
-	// Maps returns the id of a map by its name; nil: there is only the default map.
-	Maps   func(name string) (protocol.MapID, error)
-	Users  *access.Users // checks the rights for each request; nil: everybody may do everything
-	Name   string        // of this process
-	Budget *quota.Budget // bounds the bodies of requests; nil: nothing does
-	// Closed tells that a map has no primary now: what one client may leave waiting for it is
-	// then bounded. It may be nil.
-	Closed func(protocol.MapID) bool
-	// Observe is told of each request that was answered. It may be nil.
+	// MapNamed returns the id of a map. If it is nil, only the default map exists.
+	MapNamed func(name string) (protocol.MapID, error)
+	Users    *access.Users // checks the rights for each request; nil allows everything
+	Name     string        // the name of this process
+	Budget   *quota.Budget // bounds the memory of request bodies; nil is no bound
+	// LacksPrimary reports whether a map has no primary now. Requests to such a map have a limit of their own.
+	// It may be nil.
+	LacksPrimary func(protocol.MapID) bool
+	// Observe is called for each request that was answered. node is the node whose replica has answered, or "".
+	// It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
 	// Overloaded is called for each request that is refused because too many are under way. It may be nil.
 	Overloaded func()
 	Log        zerolog.Logger
 }
 
-// API is an [http.Handler] for the paths of the API.
+// API is the [http.Handler] for the paths of [Patterns]. Its methods may be called concurrently.
 type API struct {
 	Options
-	name   []string // value of the header that names this process
-	state  atomic.Pointer[encoded]
-	ending context.Context // ends every watch
-	end    context.CancelFunc
+	nodeHeader []string                     // the value of the header that names this process
+	stateCache atomic.Pointer[encodedState] // the latest short answer with a whole map
+	draining   context.Context              // ends at Drain, and all watches end with it
+	drain      context.CancelFunc
 
-	requests quota.Limit // to maps that have a primary
-	waiting  quota.Limit // requests to maps that have none
+	// limits.go explains these three limits.
+	requests quota.Limit
+	waiting  quota.Limit
 	watches  quota.Limit
 }
 
-// New returns the API.
+// New returns an API that is ready to serve. It starts no goroutine.
 func New(o Options) *API {
 	a := &API{
-		Options: o, name: []string{o.Name},
-		requests: quota.Limit{Name: "requests under way", Total: maxRequests, PerClient: maxShare},
-		waiting:  quota.Limit{Name: "requests that wait for a primary", Total: maxRequests, PerClient: maxPerClient},
-		watches:  quota.Limit{Name: "watches", Total: maxWatches, PerClient: maxWatchesOfOne},
+		Options:    o,
+		nodeHeader: []string{o.Name},
+		requests:   quota.Limit{Name: "requests under way", Total: maxRequests, PerClient: maxRequestsPerClient},
+		waiting: quota.Limit{
+			Name: "requests that wait for a primary", Total: maxRequests, PerClient: maxWaitingPerAddress,
+		},
+		watches: quota.Limit{Name: "watches", Total: maxWatches, PerClient: maxWatchesPerClient},
 	}
-	if o.Closed == nil {
-		a.Closed = func(protocol.MapID) bool { return false }
+	if o.LacksPrimary == nil {
+		a.LacksPrimary = func(protocol.MapID) bool { return false }
 	}
-	a.ending, a.end = context.WithCancel(context.Background())
+	a.draining, a.drain = context.WithCancel(context.Background())
 	return a
 }
 
 // ServeHTTP implements [http.Handler].
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	x := exchange{API: a, w: w, r: r, began: time.Now(), operation: "other", status: http.StatusOK}
-	if err := x.admit(); err != nil {
-		x.fail(err)
+	e := exchange{API: a, w: w, r: r, began: time.Now(), operation: "other", status: http.StatusOK}
+	if err := e.admitAndServe(); err != nil {
+		e.fail(err)
 	}
 	if a.Observe != nil {
-		a.Observe(x.operation, x.status, x.node, time.Since(x.began))
+		a.Observe(e.operation, e.status, e.node, time.Since(e.began))
 	}
 }
 
-// Drain ends all watches: their clients go on elsewhere.
-func (a *API) Drain() { a.end() }
+// Drain ends all watches, and any that begin later. Their clients resume at another process.
+func (a *API) Drain() { a.drain() }
 
 // Watches returns how many watches are open.
 func (a *API) Watches() int64 { return int64(a.watches.Used()) }
@@ -104,12 +112,13 @@ func Patterns() []string {
 	return []string{PathState, PathKeys, keyPrefix + "*", wire.PathWatch, PathMaps + "/{map}/*"}
 }
 
-// Has tells whether a path belongs to the API.
-func Has(path string) bool {
-	return strings.HasPrefix(path, keyPrefix) || path == PathState || path == PathKeys || path == wire.PathWatch || mapOf(path) != ""
+// Handles reports whether a path belongs to the API.
+func Handles(path string) bool {
+	return strings.HasPrefix(path, keyPrefix) || path == PathState || path == PathKeys ||
+		path == wire.PathWatch || mapOf(path) != ""
 }
 
-// mapOf returns the name of the map in a path, "" if there is none.
+// mapOf returns the name of the map in a path below [PathMaps], or "" for any other path.
 func mapOf(path string) string {
 	rest, ok := strings.CutPrefix(path, PathMaps+"/")
 	name, _, more := strings.Cut(rest, "/")
@@ -126,7 +135,7 @@ type route struct {
 	serve     func(*exchange) error
 }
 
-// The routes of each path. HEAD is served as GET.
+// These are the routes of each path. HEAD is served as GET.
 var (
 	keyRoutes = []route{
 		{http.MethodGet, "get", (*exchange).getKey},
@@ -141,6 +150,7 @@ var (
 	watchRoutes = []route{{http.MethodGet, "watch", (*exchange).watch}}
 )
 
+// routesOf returns the routes of a path of the default map, or nil if the path does not exist.
 func routesOf(path string) []route {
 	switch {
 	case strings.HasPrefix(path, keyPrefix):
@@ -155,10 +165,10 @@ func routesOf(path string) []route {
 	return nil
 }
 
-// methodError refuses a method that a path does not have.
+// methodError is the error for a method that a path does not have. It holds the routes that the path has.
 type methodError []route
 
-// Error implements error.
+// Error implements error. The text lists the allowed methods, as the header Allow needs them.
 func (m methodError) Error() string {
 	var names []string
 	for _, r := range m {

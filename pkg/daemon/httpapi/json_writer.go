@@ -11,120 +11,130 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// piece is about how many bytes of an answer are written at a time. However long the answer,
-// it takes no more memory than that.
-const piece = 32 << 10
+// chunkSize is about how many bytes of an answer are sent at a time. So the text of an answer takes little memory,
+// however long it is.
+const chunkSize = 32 << 10
 
-// stream writes JSON in pieces. After an error it writes nothing more.
-type stream struct {
-	w       http.ResponseWriter
-	out     io.Writer // nil: nothing was sent yet
-	buf     []byte
-	flushed func([]byte) error // sends a piece in place of out; nil: out does
-	err     error
+// jsonWriter writes a JSON answer of any length in chunks. Package json would need the whole answer in memory.
+//
+// Nothing is sent until the first chunk is full. So a short answer gets a Content-Length, and can still be replaced
+// by an error. After sending has failed, all further text is discarded, so callers need to check err only now and
+// then.
+type jsonWriter struct {
+	w         http.ResponseWriter
+	out       io.Writer          // the body of the answer; nil until the first chunk is written to it
+	buf       []byte             // text that was not sent yet
+	sendChunk func([]byte) error // if it is not nil, it sends the chunks instead of out
+	err       error              // the first error of sending
 }
 
-func newStream(w http.ResponseWriter) *stream { return &stream{w: w, buf: make([]byte, 0, 1<<10)} }
-
-// raw writes text that is JSON.
-func (s *stream) raw(text string) {
-	s.buf = append(s.buf, text...)
-	s.spill()
+func newJSONWriter(w http.ResponseWriter) *jsonWriter {
+	return &jsonWriter{w: w, buf: make([]byte, 0, 1<<10)}
 }
 
-// spill sends what is gathered once it is a piece.
-func (s *stream) spill() {
-	if len(s.buf) >= piece {
-		s.flush()
+// raw writes text as it is, without escaping.
+func (j *jsonWriter) raw(text string) {
+	j.buf = append(j.buf, text...)
+	j.flushIfFull()
+}
+
+// flushIfFull sends the buffer if it has reached [chunkSize].
+func (j *jsonWriter) flushIfFull() {
+	if len(j.buf) >= chunkSize {
+		j.flush()
 	}
 }
 
-func (s *stream) flush() {
-	if s.err == nil && s.flushed != nil {
-		s.err = s.flushed(s.buf)
-	} else if s.err == nil {
-		if s.out == nil {
-			h := s.w.Header()
+// flush sends the buffer, and empties it.
+func (j *jsonWriter) flush() {
+	switch {
+	case j.err != nil: // The text is discarded.
+	case j.sendChunk != nil:
+		j.err = j.sendChunk(j.buf)
+	default:
+		if j.out == nil {
+			h := j.w.Header()
 			h["Content-Type"], h["Cache-Control"] = jsonText, noCache
-			s.out = web.Answer(s.w, -1)
+			j.out = web.Answer(j.w, -1)
 		}
-		_, s.err = s.out.Write(s.buf)
+		_, j.err = j.out.Write(j.buf)
 	}
-	s.buf = s.buf[:0]
+	j.buf = j.buf[:0]
 }
 
-// all returns the whole text, if nothing was sent yet.
-func (s *stream) all() (text []byte, all bool) { return s.buf, s.out == nil && s.err == nil }
+// unsent returns the buffer, and whether it still holds everything that was written.
+func (j *jsonWriter) unsent() (text []byte, isWhole bool) { return j.buf, j.out == nil && j.err == nil }
 
-// end sends the rest.
-func (s *stream) end(contentType []string) {
-	if s.out == nil {
-		h := s.w.Header()
+// finish sends the rest of the answer.
+func (j *jsonWriter) finish(contentType []string) {
+	if j.out == nil {
+		h := j.w.Header()
 		h["Content-Type"], h["Cache-Control"] = contentType, noCache
-		h["Content-Length"] = []string{strconv.Itoa(len(s.buf))}
-		_, _ = s.w.Write(s.buf) // the client may be gone
+		h["Content-Length"] = []string{strconv.Itoa(len(j.buf))}
+		_, _ = j.w.Write(j.buf) // the client may be gone
 		return
 	}
-	s.flush()
+	j.flush()
 }
 
-// broken ends an answer whose source has failed. Where a part was sent, only a broken
-// connection tells the client that the answer is not whole.
-func (s *stream) broken(err error) error {
-	if s.out == nil {
+// abort gives up an answer whose source has failed. If nothing was sent yet, it returns err, which can still become
+// the answer. Otherwise it panics, so that net/http breaks the connection. The status 200 is sent already, and only a
+// broken connection shows the client that the answer is incomplete.
+func (j *jsonWriter) abort(err error) error {
+	if j.out == nil {
 		return err
 	}
 	panic(http.ErrAbortHandler)
 }
 
-// textPiece is how many bytes of a text are escaped at a time: JSON may write six for one.
-const textPiece = 4 << 10
+// escapeChunkSize is how many bytes of a string are escaped at a time. JSON may need six bytes for one.
+const escapeChunkSize = 4 << 10
 
 // text writes valid UTF-8 as a JSON string.
-func (s *stream) text(text string) {
-	s.raw(`"`)
-	for len(text) > textPiece && s.err == nil {
-		cut := textPiece
+func (j *jsonWriter) text(text string) {
+	j.raw(`"`)
+	for len(text) > escapeChunkSize && j.err == nil {
+		cut := escapeChunkSize
 		for !utf8.RuneStart(text[cut]) {
 			cut--
 		}
-		s.buf = appendEscaped(s.buf, text[:cut])
-		s.spill()
+		j.buf = appendEscaped(j.buf, text[:cut])
+		j.flushIfFull()
 		text = text[cut:]
 	}
-	if s.err == nil {
-		s.buf = appendEscaped(s.buf, text)
+	if j.err == nil {
+		j.buf = appendEscaped(j.buf, text)
 	}
-	s.raw(`"`)
+	j.raw(`"`)
 }
 
 // base64 writes any bytes in base64, without quotes.
-func (s *stream) base64(value string) {
+func (j *jsonWriter) base64(value string) {
 	const part = 3 << 10 // a multiple of three has no padding
-	for len(value) > part && s.err == nil {
-		s.buf = base64.StdEncoding.AppendEncode(s.buf, []byte(value[:part]))
-		s.spill()
+	for len(value) > part && j.err == nil {
+		j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value[:part]))
+		j.flushIfFull()
 		value = value[part:]
 	}
-	s.buf = base64.StdEncoding.AppendEncode(s.buf, []byte(value))
-	s.spill()
+	j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value))
+	j.flushIfFull()
 }
 
-// item writes an entry as an object.
-func (s *stream) item(e *kv.Entry) {
-	s.raw(`{"key":`)
-	s.text(kv.KeyText(e.Key))
+// item writes an entry as an object with its key, its value and its ETag. A value that is not UTF-8 is in base64.
+func (j *jsonWriter) item(e *kv.Entry) {
+	j.raw(`{"key":`)
+	j.text(kv.KeyText(e.Key))
 	if utf8.ValidString(e.Value) {
-		s.raw(`,"value":`)
-		s.text(e.Value)
+		j.raw(`,"value":`)
+		j.text(e.Value)
 	} else {
-		s.raw(`,"base64":"`)
-		s.base64(e.Value)
-		s.raw(`"`)
+		j.raw(`,"base64":"`)
+		j.base64(e.Value)
+		j.raw(`"`)
 	}
-	s.raw(`,"etag":"\"`)
-	s.buf = strconv.AppendUint(s.buf, uint64(e.Mod), 10)
-	s.raw(`\""}`)
+	j.raw(`,"etag":"\"`)
+	j.buf = strconv.AppendUint(j.buf, uint64(e.Mod), 10)
+	j.raw(`\""}`)
 }
 
 // appendEscaped appends valid UTF-8 as the inside of a JSON string.

@@ -12,163 +12,172 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// key returns the key that the path names: whatever follows the prefix, unescaped once,
-// slashes and dots as they are. It returns the value of the only parameter that the query may have,
-// or "".
-func (x *exchange) key(parameter string) (key, value string, err error) {
-	q, err := query(x.r, parameter)
-	if err != nil || x.r.URL.ForceQuery {
-		return "", "", problem.Errorf(problem.BadRequest, "the query can only have %s; a question mark in a key is written %%3F", parameter)
+// parseKey returns the key that the path names. That is everything after [keyPrefix], unescaped once, with slashes
+// and dots as they are. The query may have only the given parameter. value is its value, or "".
+func (e *exchange) parseKey(parameter string) (key, value string, err error) {
+	q, err := parseQuery(e.r, parameter)
+	if err != nil || e.r.URL.ForceQuery {
+		return "", "", problem.Errorf(problem.BadRequest,
+			"the query can only have %s; a question mark in a key is written %%3F", parameter)
 	}
-	key = x.path[len(keyPrefix):]
+	key = e.path[len(keyPrefix):]
 	return key, q[parameter], kv.CheckKey(key)
 }
 
-func (x *exchange) getKey() error {
-	key, at, err := x.key("revision")
+// getKey answers GET for one key. The body is the value as it is.
+func (e *exchange) getKey() error {
+	key, at, err := e.parseKey("revision")
 	if err != nil {
 		return err
 	}
-	match, noneMatch, err := conditions(x.r.Header, key)
+	match, noneMatch, err := parseConditions(e.r.Header, key)
 	if err != nil {
 		return err
 	}
-	q := &kv.RangeRequest{Map: x.id, Key: key}
-	if q.At, err = revisionOf(at); err != nil {
+	q := &kv.RangeRequest{Map: e.mapID, Key: key}
+	if q.At, err = parseRevision(at); err != nil {
 		return err
 	}
-	if q.Level, q.Least, err = freshness(x.r.Header); err != nil {
+	if q.Level, q.Least, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
-	res, err := x.Service.Range(x.r.Context(), q)
+	res, err := e.Service.Range(e.r.Context(), q)
 	if err != nil {
 		return err
 	}
 	defer res.Close()
-	x.stamp(&res.Header)
+	e.setReplicaHeaders(&res.Header)
 	if len(res.Entries) == 0 {
-		return missing(key)
+		return keyNotFound(key)
 	}
-	e := res.Entries[0]
-	x.stampEntry(e)
+	entry := res.Entries[0]
+	e.setEntryHeaders(entry)
 	switch {
-	case match != nil && !match.Holds(e):
-		return problem.Errorf(problem.PreconditionFailed, "key %s has the ETag \"%s\", which the condition excludes", kv.Quote(key), e.Mod)
-	case noneMatch != nil && !noneMatch.Holds(e):
-		delete(x.w.Header(), "Content-Length")
-		x.status = http.StatusNotModified
-		x.w.WriteHeader(x.status)
+	case match != nil && !match.Holds(entry):
+		return problem.Errorf(problem.PreconditionFailed,
+			"key %s has the ETag \"%s\", which the condition excludes", kv.Quote(key), entry.Mod)
+	case noneMatch != nil && !noneMatch.Holds(entry):
+		delete(e.w.Header(), "Content-Length")
+		e.status = http.StatusNotModified
+		e.w.WriteHeader(e.status)
 		return nil
 	}
-	_, _ = io.WriteString(web.Answer(x.w, len(e.Value)), e.Value) // the client may be gone
+	_, _ = io.WriteString(web.Answer(e.w, len(entry.Value)), entry.Value) // the client may be gone
 	return nil
 }
 
-// stampEntry writes the headers of an answer with an entry. Their values share one string
-// and one slice, since this is the path of every read.
-func (x *exchange) stampEntry(e *kv.Entry) {
-	buf := strconv.AppendUint(append(make([]byte, 0, 48), '"'), uint64(e.Mod), 10)
+// setEntryHeaders sets the headers of an answer whose body is the value of an entry. The ETag and the length share one
+// string and one slice, because every read of a key runs this code.
+func (e *exchange) setEntryHeaders(entry *kv.Entry) {
+	buf := strconv.AppendUint(append(make([]byte, 0, 48), '"'), uint64(entry.Mod), 10)
 	buf = append(buf, '"')
 	tag := len(buf)
-	text := string(strconv.AppendInt(buf, int64(len(e.Value)), 10))
+	text := string(strconv.AppendInt(buf, int64(len(entry.Value)), 10))
 	values := []string{text[:tag], text[tag:]}
-	h := x.w.Header()
-	h[keyETag] = values[0:1:1]
+	h := e.w.Header()
+	h[headerETag] = values[0:1:1]
 	h["Content-Length"] = values[1:2:2]
 	h["Content-Type"], h["Cache-Control"] = octetStream, noCache
 }
 
-func missing(key string) error {
+func keyNotFound(key string) error {
 	return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key))
 }
 
-func (x *exchange) putKey() error {
-	t, err := x.keyTxn()
+// putKey answers PUT for one key. The body is the new value.
+func (e *exchange) putKey() error {
+	t, err := e.keyTxn()
 	if err != nil {
 		return err
 	}
-	if x.r.Header.Get("Content-Range") != "" {
+	if e.r.Header.Get("Content-Range") != "" {
 		return problem.Errorf(problem.BadRequest, "a value is written as a whole: Content-Range is not supported")
 	}
-	value, err := x.body(kv.MaxValue)
+	value, err := e.readBody(kv.MaxValue)
 	if err != nil {
 		return err
 	}
 	t.Then[0].Kind, t.Then[0].Value = kv.OpPut, string(value)
-	if _, err := x.write(t); err != nil {
+	if _, err := e.write(t); err != nil {
 		return err
 	}
-	x.w.Header()[keyETag] = x.value(x.tag)
-	x.done()
+	e.w.Header()[headerETag] = e.headerValue(e.tag)
+	e.sendNoContent()
 	return nil
 }
 
-func (x *exchange) deleteKey() error {
-	t, err := x.keyTxn()
+// deleteKey answers DELETE for one key. It is an error if the key does not exist.
+func (e *exchange) deleteKey() error {
+	t, err := e.keyTxn()
 	if err != nil {
 		return err
 	}
 	t.Then[0].Kind = kv.OpDelete
-	res, err := x.write(t)
+	res, err := e.write(t)
 	if err != nil {
 		return err
 	}
 	if res.Op(0).Count == 0 {
-		return missing(t.Then[0].Key)
+		return keyNotFound(t.Then[0].Key)
 	}
-	x.done()
+	e.sendNoContent()
 	return nil
 }
 
-// keyTxn returns a transaction with one operation on the key, whose kind is to be filled in.
-func (x *exchange) keyTxn() (*kv.Txn, error) {
-	key, ttl, err := x.key("ttl")
+// keyTxn returns a transaction with the conditions of the request, and one operation on its key. The caller sets the
+// kind of the operation.
+func (e *exchange) keyTxn() (*kv.Txn, error) {
+	key, ttl, err := e.parseKey("ttl")
 	if err != nil {
 		return nil, err
 	}
-	match, noneMatch, err := conditions(x.r.Header, key)
+	match, noneMatch, err := parseConditions(e.r.Header, key)
 	if err != nil {
 		return nil, err
 	}
-	id, err := idOf(x.r)
+	id, err := parseWriteID(e.r)
 	if err != nil {
 		return nil, err
 	}
+	// One allocation holds both the transaction and its operation.
 	one := &struct {
 		txn kv.Txn
 		op  [1]kv.Op
 	}{op: [1]kv.Op{{Key: key}}}
 	t := &one.txn
-	t.Map, t.ID, t.If, t.Then = x.id, id, ifs(match, noneMatch), one.op[:]
+	t.Map, t.ID, t.If, t.Then = e.mapID, id, givenConditions(match, noneMatch), one.op[:]
 	if ttl != "" {
 		t.Then[0].TTL, err = time.ParseDuration(ttl)
-		if err != nil || t.Then[0].TTL == 0 || x.r.Method != http.MethodPut {
-			return nil, problem.Errorf(problem.BadRequest, "ttl is %q: it is for PUT, and whole seconds such as 30s or 10m, at most %ds", ttl, kv.MaxTTL/time.Second)
+		if err != nil || t.Then[0].TTL == 0 || e.r.Method != http.MethodPut {
+			return nil, problem.Errorf(problem.BadRequest,
+				"ttl is %q: it is for PUT, and whole seconds such as 30s or 10m, at most %ds", ttl, kv.MaxTTL/time.Second)
 		}
 	}
 	return t, nil
 }
 
 const (
-	keyIfMatch     = "If-Match"
-	keyIfNoneMatch = "If-None-Match"
+	headerIfMatch     = "If-Match"
+	headerIfNoneMatch = "If-None-Match"
 
 	// maxTags is how many ETags a condition may list.
 	maxTags = 100
 )
 
-// conditions reads the conditions of a request on a key (RFC 9110 section 13.1). The ETag of
-// an entry is the revision of its last write, in quotes.
-func conditions(h http.Header, key string) (match, noneMatch *kv.Cond, err error) {
+// parseConditions returns the conditions of If-Match and If-None-Match (RFC 9110, section 13.1). Each is nil if its
+// header is missing. The ETag of an entry is the revision of its last write, in quotes.
+func parseConditions(h http.Header, key string) (match, noneMatch *kv.Cond, err error) {
 	// A weak tag never satisfies If-Match, which compares strongly.
-	if match, err = tags(h, keyIfMatch, key, false); err == nil {
-		noneMatch, err = tags(h, keyIfNoneMatch, key, true)
+	match, err = parseTags(h, headerIfMatch, key, false)
+	if err != nil {
+		return nil, nil, err
 	}
+	noneMatch, err = parseTags(h, headerIfNoneMatch, key, true)
 	return match, noneMatch, err
 }
 
-// ifs lists the conditions that were given.
-func ifs(conds ...*kv.Cond) (out []kv.Cond) {
+// givenConditions returns the conditions that are not nil.
+func givenConditions(conds ...*kv.Cond) (out []kv.Cond) {
 	for _, c := range conds {
 		if c != nil {
 			out = append(out, *c)
@@ -177,14 +186,14 @@ func ifs(conds ...*kv.Cond) (out []kv.Cond) {
 	return out
 }
 
-// tags reads a header that is "*" or a list of entity tags. Tags that no entry can have are
-// left out: such a list may be empty, and then no entry matches.
-func tags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
+// parseTags returns the condition of a header that is "*" or a list of entity tags, or nil if the header is missing.
+// It leaves out tags that no entry can have, and weak tags unless weak is true. If no tag remains, no entry matches.
+func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 	values, ok := h[name]
 	if !ok {
 		return nil, nil
 	}
-	excludes := name == keyIfNoneMatch
+	excludes := name == headerIfNoneMatch
 	rest := strings.TrimSpace(strings.Join(values, ","))
 	if rest == "*" {
 		c := kv.Exists(key)
@@ -219,7 +228,8 @@ func tags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 
 func badTags(name string, values []string) error {
 	text := strings.Join(values, ",")
-	return problem.Errorf(problem.BadRequest, "%s is %s: it is * or a list of ETags in double quotes, for example \"1042\"", name, kv.Quote(text))
+	return problem.Errorf(problem.BadRequest,
+		"%s is %s: it is * or a list of ETags in double quotes, for example \"1042\"", name, kv.Quote(text))
 }
 
 // cutTag reads the entity tag that s begins with.
@@ -233,6 +243,7 @@ func cutTag(s string) (tag string, weak bool, rest string, ok bool) {
 	return tag, weak, rest, ok
 }
 
+// etag returns a revision as an entity tag, which is the number in double quotes.
 func etag(r kv.Revision) string {
 	var text [24]byte
 	return string(append(strconv.AppendUint(append(text[:0], '"'), uint64(r), 10), '"'))

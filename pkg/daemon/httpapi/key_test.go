@@ -18,7 +18,7 @@ import (
 )
 
 func TestAKeyIsRead(t *testing.T) {
-	s := newScene(t, "name", "Ada\x00\xff", "empty", "")
+	s := newFixture(t, "name", "Ada\x00\xff", "empty", "")
 	w := s.do("GET", "/v1/kv/name", "")
 	require.Equal(t, http.StatusOK, w.Code)
 	require.Equal(t, "Ada\x00\xff", w.Body.String())
@@ -40,7 +40,7 @@ func TestAKeyIsRead(t *testing.T) {
 
 // Some header values are shared between answers, so that a read allocates little.
 func TestAnswersDoNotShareHeaders(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	names := []string{"ETag", "Content-Type", "Content-Length", "Cache-Control", wire.HeaderNode, wire.HeaderRevision}
 	for _, name := range names {
 		s.do("GET", "/v1/kv/a", "").Header().Add(name, "added by a wrapper")
@@ -53,7 +53,7 @@ func TestAnswersDoNotShareHeaders(t *testing.T) {
 }
 
 func TestAKeyIsWrittenAndDeleted(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	w := s.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
 	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderCopies: "2", wire.HeaderNode: "app1", wire.HeaderRepeated: ""} {
@@ -72,7 +72,7 @@ func TestAKeyIsWrittenAndDeleted(t *testing.T) {
 }
 
 func TestAKeyEndsAfterATime(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
 	res, err := s.Lease(t.Context(), &kv.LeaseRequest{})
 	require.NoError(t, err)
@@ -93,7 +93,7 @@ func TestAKeyEndsAfterATime(t *testing.T) {
 }
 
 func TestEarlierRevisionsAreRead(t *testing.T) {
-	s := newScene(t, "a", "1", "b", "1")
+	s := newFixture(t, "a", "1", "b", "1")
 	s.do("PUT", "/v1/kv/a", "2")
 	s.do("DELETE", "/v1/kv/b", "")
 	for path, want := range map[string]string{
@@ -112,7 +112,7 @@ func TestEarlierRevisionsAreRead(t *testing.T) {
 // What follows the prefix is the key, unescaped once: a server that cleaned the path would
 // write another one.
 func TestPathsAreNotCleaned(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	srv := httptest.NewServer(s.api)
 	defer srv.Close()
 	conn, err := net.Dial("tcp", srv.Listener.Addr().String())
@@ -143,7 +143,7 @@ func TestPathsAreNotCleaned(t *testing.T) {
 
 func TestKeysThatAreRefused(t *testing.T) {
 	long := strings.Repeat("k", 1025)
-	s := newScene(t)
+	s := newFixture(t)
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		for target, words := range map[string]string{
 			"/v1/kv/":    "the key is empty: a key has 1 to 1024 bytes",
@@ -185,7 +185,7 @@ func TestConditionsOfWrites(t *testing.T) {
 	} {
 		t.Run(c.key+" "+c.header, func(t *testing.T) {
 			for _, method := range []string{"PUT", "DELETE"} {
-				s := newScene(t, "a", "old", "a", "1")
+				s := newFixture(t, "a", "old", "a", "1")
 				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.holds:
@@ -201,13 +201,13 @@ func TestConditionsOfWrites(t *testing.T) {
 			}
 		})
 	}
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
 	refused(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
 }
 
 func TestConditionsOfReads(t *testing.T) {
-	s := newScene(t, "a", "value")
+	s := newFixture(t, "a", "value")
 	w := s.do("GET", "/v1/kv/a", "", `If-None-Match: "1", "2"`)
 	require.Equal(t, http.StatusNotModified, w.Code)
 	require.Empty(t, w.Body.String())
@@ -218,7 +218,7 @@ func TestConditionsOfReads(t *testing.T) {
 }
 
 func TestConditionsThatAreRefused(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	for _, header := range []string{
 		"If-Match: 2", `If-Match: "2`, `If-Match: "2" "3"`, `If-None-Match: *, "2"`, `If-None-Match: W/2`, `If-Match: "2"x`,
 	} {

@@ -8,25 +8,32 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
+// Three values of [quota.Limit] keep one client from taking all requests or all watches of a process. Each has a
+// total, and a lower bound for one client. [access.ClientOf] says what a client is: a user, or else an address.
+//
+//   - API.requests counts the requests to maps that have a primary.
+//   - API.waiting counts the requests to maps that have none. They pile up during an outage, and must not crowd
+//     out the requests to other maps. Here a client is one address at one map.
+//   - API.watches counts the open watches: see [exchange.watch]. Each watch also counts as a request.
+//
+// A request or a watch beyond a limit is refused at once. Package etcdapi has limits of its own.
 const (
-	// maxRequests bounds the requests under way. Those for maps without a primary have a bound
-	// of their own, so that they leave room for requests to other maps.
-	maxRequests = 10_000
-	// maxPerClient bounds the requests that one client address leaves waiting for the primary
-	// of one map, so that others can wait, too.
-	maxPerClient = maxRequests / 4
-	// maxShare bounds the requests to all other maps that are under way for one client.
-	maxShare = maxRequests / 2
+	maxRequests          = 10_000 // the total of API.requests, and also that of API.waiting
+	maxRequestsPerClient = maxRequests / 2
+	maxWaitingPerAddress = maxRequests / 4
+
+	maxWatches          = 5_000
+	maxWatchesPerClient = 3_000
 )
 
-// limit returns the limit that counts the request, and its client there.
-func (x *exchange) limit() (_ *quota.Limit, client string) {
-	if !x.Closed(x.id) {
-		return &x.requests, access.ClientOf(x.r.Context())
+// limit returns the limit in which the request counts, and the name of its client in that limit.
+func (e *exchange) limit() (_ *quota.Limit, client string) {
+	if !e.LacksPrimary(e.mapID) {
+		return &e.requests, access.ClientOf(e.r.Context())
 	}
-	host, _, err := net.SplitHostPort(x.r.RemoteAddr)
+	host, _, err := net.SplitHostPort(e.r.RemoteAddr)
 	if err != nil {
-		host = x.r.RemoteAddr
+		host = e.r.RemoteAddr
 	}
-	return &x.waiting, fmt.Sprintf("%s (map %d)", host, x.id)
+	return &e.waiting, fmt.Sprintf("%s (map %d)", host, e.mapID)
 }

@@ -67,7 +67,7 @@ func TestDocumentedLimits(t *testing.T) {
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			s := newScene(t)
+			s := newFixture(t)
 			send := func(r request) (status int, answer string) {
 				var headers []string
 				if r.header != "" {
@@ -90,7 +90,7 @@ func TestDocumentedLimits(t *testing.T) {
 
 // The places of a process, for all clients and for one.
 func TestDocumentedPlaces(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	require.Equal(t, []int{5000, 3000}, []int{s.api.requests.PerClient, s.api.watches.PerClient})
 	for target, c := range map[string]struct {
 		limit *quota.Limit
@@ -124,7 +124,7 @@ func occupy(t *testing.T, l *quota.Limit, n int) (release func()) {
 }
 
 func TestTheNumberOfWatchesIsBounded(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	occupy(t, &s.api.watches, maxWatches)
 	w := s.do("GET", "/v1/watch", "")
 	refused(t, w, http.StatusServiceUnavailable, problem.Overloaded, "there are 5000 watches")
@@ -134,7 +134,7 @@ func TestTheNumberOfWatchesIsBounded(t *testing.T) {
 
 // One client leaves places to others.
 func TestTheShareOfAClientIsBounded(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	get := func(address, path string) *httptest.ResponseRecorder {
 		ctx, cancel := context.WithTimeout(access.WithAddress(t.Context(), address), 10*time.Millisecond)
 		defer cancel()
@@ -160,10 +160,10 @@ func TestTheShareOfAClientIsBounded(t *testing.T) {
 // and other maps go on.
 func TestWaitingRequestsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t)
+		s := newFixture(t)
 		closed := map[protocol.MapID]bool{7: true, 8: true}
-		s.api.Closed = func(id protocol.MapID) bool { return closed[id] }
-		s.api.Maps = func(name string) (protocol.MapID, error) {
+		s.api.LacksPrimary = func(id protocol.MapID) bool { return closed[id] }
+		s.api.MapNamed = func(name string) (protocol.MapID, error) {
 			return map[string]protocol.MapID{"orders": 7, "users": 8}[name], nil
 		}
 		put := func(from, of string, body io.Reader) *httptest.ResponseRecorder {
@@ -181,7 +181,7 @@ func TestWaitingRequestsAreBounded(t *testing.T) {
 		}
 		release := make(chan struct{})
 		fill := func(from string) {
-			for range maxPerClient {
+			for range maxWaitingPerAddress {
 				go put(from, "orders", held{release})
 			}
 			synctest.Wait()

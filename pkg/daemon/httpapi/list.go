@@ -7,24 +7,24 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// Limits of a page of keys.
+// These are the limits of a page of keys.
 const (
-	defaultPage = 100     // items, if the query names no limit
-	maxPage     = 1000    // items
-	maxPageSize = 4 << 20 // bytes of keys and values, unless the first item alone has more
+	defaultPageItems = 100 // if the query has no limit
+	maxPageItems     = 1000
+	maxPageBytes     = 4 << 20 // of keys and values; the first item is sent even if it is larger
 )
 
-// list answers with a page of keys.
-func (x *exchange) list() error {
-	q, err := query(x.r, "prefix", "after", "limit", "revision")
+// list answers GET for [PathKeys] with one page of keys and values.
+func (e *exchange) list() error {
+	q, err := parseQuery(e.r, "prefix", "after", "limit", "revision")
 	if err != nil {
 		return err
 	}
-	page := &kv.RangeRequest{Map: x.id, Limit: defaultPage}
-	if page.Level, page.Least, err = freshness(x.r.Header); err != nil {
+	page := &kv.RangeRequest{Map: e.mapID, Limit: defaultPageItems}
+	if page.Level, page.Least, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
-	if page.At, err = revisionOf(q["revision"]); err != nil {
+	if page.At, err = parseRevision(q["revision"]); err != nil {
 		return err
 	}
 	if page.Key, page.End, err = prefixRange(q["prefix"]); err != nil {
@@ -37,47 +37,51 @@ func (x *exchange) list() error {
 		}
 		page.Key = max(page.Key, after+"\x00")
 		if page.End != kv.NoEnd {
-			page.Key = min(page.Key, page.End) // behind the last key there is nothing
+			page.Key = min(page.Key, page.End) // A range must not begin after its end.
 		}
 	}
 	if text, ok := q["limit"]; ok {
-		if page.Limit, err = strconv.Atoi(text); err != nil || page.Limit < 1 || page.Limit > maxPage {
-			return problem.Errorf(problem.BadRequest, "limit is %q: it is a number from 1 to %d", text, maxPage)
+		page.Limit, err = strconv.Atoi(text)
+		if err != nil || page.Limit < 1 || page.Limit > maxPageItems {
+			return problem.Errorf(problem.BadRequest, "limit is %q: it is a number from 1 to %d", text, maxPageItems)
 		}
 	}
-	return present(page.At, func() error {
-		res, err := x.Service.Range(x.r.Context(), page)
+	return retryIfCompacted(page.At, func() error {
+		res, err := e.Service.Range(e.r.Context(), page)
 		if err != nil {
 			return err
 		}
 		defer res.Close()
-		x.stamp(&res.Header)
-		return x.sendPage(res)
+		e.setReplicaHeaders(&res.Header)
+		return e.sendPage(res)
 	})
 }
 
-func (x *exchange) sendPage(res *kv.RangeResult) error {
-	out := newStream(x.w)
+// sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" names the last key that was
+// sent. The client passes it as the parameter "after" to get the next page.
+func (e *exchange) sendPage(res *kv.RangeResult) error {
+	out := newJSONWriter(e.w)
 	out.raw(`{"items":[`)
 	last, size, count, cut := "", 0, 0, false
 	for !cut {
-		entries, err := res.Next(x.r.Context())
+		entries, err := res.Next(e.r.Context())
 		if err != nil {
-			return out.broken(err)
+			return out.abort(err)
 		}
 		if len(entries) == 0 || out.err != nil { // the client may be gone
 			break
 		}
-		for _, e := range entries {
-			if size += len(e.Key) + len(e.Value); count > 0 && size > maxPageSize {
+		for _, entry := range entries {
+			size += len(entry.Key) + len(entry.Value)
+			if count > 0 && size > maxPageBytes {
 				cut = true
 				break
 			}
 			if count > 0 {
 				out.raw(",")
 			}
-			out.item(e)
-			last, count = e.Key, count+1
+			out.item(entry)
+			last, count = entry.Key, count+1
 		}
 	}
 	out.raw("]")
@@ -86,6 +90,6 @@ func (x *exchange) sendPage(res *kv.RangeResult) error {
 		out.text(kv.KeyText(last))
 	}
 	out.raw("}")
-	out.end(jsonText)
+	out.finish(jsonText)
 	return nil
 }

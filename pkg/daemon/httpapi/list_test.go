@@ -13,18 +13,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func (s *scene) page(q url.Values) (p wire.Page) {
-	s.t.Helper()
-	w := s.do("GET", "/v1/kv?"+q.Encode(), "")
-	require.Equal(s.t, http.StatusOK, w.Code, w.Body)
-	require.NoError(s.t, json.Unmarshal(w.Body.Bytes(), &p))
+func (f *fixture) page(q url.Values) (p wire.Page) {
+	f.t.Helper()
+	w := f.do("GET", "/v1/kv?"+q.Encode(), "")
+	require.Equal(f.t, http.StatusOK, w.Code, w.Body)
+	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &p))
 	return p
 }
 
 func TestKeysAreListed(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	require.JSONEq(t, `{"items": []}`, s.do("GET", "/v1/kv", "").Body.String())
-	s = newScene(t, "b", "", "a", "text", "c", "\xff")
+	s = newFixture(t, "b", "", "a", "text", "c", "\xff")
 	w := s.do("GET", "/v1/kv", "")
 	require.JSONEq(t, `{"items": [
 		{"key": "a", "value": "text", "etag": "\"3\""},
@@ -35,7 +35,7 @@ func TestKeysAreListed(t *testing.T) {
 }
 
 func TestKeysAreListedInPages(t *testing.T) {
-	s := newScene(t, "p", "before", "p0", "behind")
+	s := newFixture(t, "p", "before", "p0", "behind")
 	var want []string
 	for i := range 250 {
 		want = append(want, fmt.Sprintf("p/%03d", i))
@@ -64,7 +64,7 @@ func TestKeysAreListedInPages(t *testing.T) {
 }
 
 func TestThePageOfLargeValuesIsShorter(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for i := range 5 {
 		s.set(fmt.Sprint(i), strings.Repeat("v", 1<<20))
 	}

@@ -13,112 +13,118 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// encoded is a whole map as JSON, the one that was read last. A revision never names two states, so it serves every
-// later reader of the same one.
-type encoded struct {
+// encodedState is a whole map as JSON, at one revision. A revision never names two states, so the text can answer
+// every later read that finds the same revision. Only a text that fits into one chunk is kept.
+type encodedState struct {
 	id       protocol.MapID
 	revision kv.Revision
 	text     []byte
 }
 
-func (x *exchange) getState() error {
-	q, err := query(x.r, "from", "revision")
+// getState answers GET for [PathState] with the whole map.
+func (e *exchange) getState() error {
+	q, err := parseQuery(e.r, "from", "revision")
 	if err != nil {
 		return err
 	}
-	all := &kv.RangeRequest{Map: x.id, End: kv.NoEnd}
-	if all.Level, all.Least, err = freshness(x.r.Header); err != nil {
+	all := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
+	if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
-	if all.At, err = revisionOf(q["revision"]); err != nil {
+	if all.At, err = parseRevision(q["revision"]); err != nil {
 		return err
 	}
 	from, named := q["from"]
 	if named && from == "" {
 		return problem.Errorf(problem.BadRequest, "from is empty: it is primary, standby or the name of a node")
 	}
-	return present(all.At, func() error {
+	return retryIfCompacted(all.At, func() error {
 		var res *kv.RangeResult
 		var err error
 		if named {
-			res, err = x.Replicas.Range(x.r.Context(), from, all)
+			res, err = e.Replicas.Range(e.r.Context(), from, all)
 		} else {
-			res, err = x.Service.Range(x.r.Context(), all)
+			res, err = e.Service.Range(e.r.Context(), all)
 		}
 		if err != nil {
 			return err
 		}
-		return x.sendState(res, all.At)
+		return e.sendState(res, all.At)
 	})
 }
 
-// sendState answers with the whole map, as it is or was at an earlier revision.
-func (x *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
+// sendState answers with the entries of res as one JSON object, and closes res. at is the revision that was asked
+// for, or 0 for the current one.
+func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 	defer res.Close()
-	x.stamp(&res.Header)
+	e.setReplicaHeaders(&res.Header)
 	at = cmp.Or(at, res.Revision)
-	if known := x.state.Load(); known != nil && known.id == x.id && known.revision == at {
-		x.sendJSON(known.text)
+	if cached := e.stateCache.Load(); cached != nil && cached.id == e.mapID && cached.revision == at {
+		e.sendJSON(cached.text)
 		return nil
 	}
-	out := newStream(x.w)
+	out := newJSONWriter(e.w)
 	out.raw("{")
 	for first := true; ; {
-		entries, err := res.Next(x.r.Context())
+		entries, err := res.Next(e.r.Context())
 		if err != nil {
-			return out.broken(err)
+			return out.abort(err)
 		}
 		if len(entries) == 0 || out.err != nil { // the client may be gone
 			break
 		}
-		for _, e := range entries {
+		for _, entry := range entries {
 			if !first {
 				out.raw(",")
 			}
 			first = false
-			out.text(kv.KeyText(e.Key))
+			out.text(kv.KeyText(entry.Key))
 			out.raw(":")
-			if utf8.ValidString(e.Value) {
-				out.text(e.Value)
+			if utf8.ValidString(entry.Value) {
+				out.text(entry.Value)
 				continue
 			}
 			out.raw(`{"base64":"`)
-			out.base64(e.Value)
+			out.base64(entry.Value)
 			out.raw(`"}`)
 		}
 	}
 	out.raw("}")
-	if text, all := out.all(); all {
-		x.state.Store(&encoded{x.id, at, slices.Clone(text)})
+	if text, isWhole := out.unsent(); isWhole {
+		e.stateCache.Store(&encodedState{e.mapID, at, slices.Clone(text)})
 	}
-	out.end(jsonText)
+	out.finish(jsonText)
 	return nil
 }
 
-// patchState sets and deletes several keys at once, and answers with the whole map.
-func (x *exchange) patchState() error {
-	if _, err := query(x.r); err != nil {
+// patchState answers PATCH for [PathState]. It sets and deletes several keys in one transaction, and answers with
+// the whole map.
+func (e *exchange) patchState() error {
+	if _, err := parseQuery(e.r); err != nil {
 		return err
 	}
-	if len(x.r.Header[keyIfMatch]) > 0 || len(x.r.Header[keyIfNoneMatch]) > 0 {
-		return problem.Errorf(problem.BadRequest, "a condition is for one key: use PUT or DELETE of %sKEY with %s or %s", keyPrefix, keyIfMatch, keyIfNoneMatch)
+	if len(e.r.Header[headerIfMatch]) > 0 || len(e.r.Header[headerIfNoneMatch]) > 0 {
+		return problem.Errorf(problem.BadRequest,
+			"a condition is for one key: use PUT or DELETE of %sKEY with %s or %s",
+			keyPrefix, headerIfMatch, headerIfNoneMatch)
 	}
-	id, err := idOf(x.r)
+	id, err := parseWriteID(e.r)
 	if err != nil {
 		return err
 	}
-	body, err := x.body(kv.MaxTxn)
+	body, err := e.readBody(kv.MaxTxn)
 	if err != nil {
 		return err
 	}
 	if len(body) == 0 {
-		return problem.Errorf(problem.BadRequest, "the body is empty: a JSON object is wanted, for example {\"name\": \"Ada\"}")
+		return problem.Errorf(problem.BadRequest,
+			"the body is empty: a JSON object is wanted, for example {\"name\": \"Ada\"}")
 	}
 	changes, err := kv.ParsePatch(body)
 	if err != nil {
 		return err
 	}
-	t := &kv.Txn{Map: x.id, ID: id, Then: make([]kv.Op, 0, len(changes))}
+	t := &kv.Txn{Map: e.mapID, ID: id, Then: make([]kv.Op, 0, len(changes))}
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		key, err := kv.ParseKeyText(name)
 		if err != nil {
@@ -130,37 +136,37 @@ func (x *exchange) patchState() error {
 			t.Then = append(t.Then, kv.Op{Kind: kv.OpDelete, Key: key})
 		}
 	}
-	all := &kv.RangeRequest{Map: x.id, End: kv.NoEnd}
+	all := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
 	if len(t.Then) > 0 {
-		res, err := x.write(t)
+		res, err := e.write(t)
 		if err != nil {
 			return err
 		}
 		all.Level, all.Least = kv.Session, res.Revision
 	}
-	if prefersMinimal(x.r.Header) {
-		x.w.Header().Set("Preference-Applied", minimal)
-		x.done()
+	if prefersMinimal(e.r.Header) {
+		e.w.Header().Set("Preference-Applied", preferMinimal)
+		e.sendNoContent()
 		return nil
 	}
-	state, err := x.Service.Range(x.r.Context(), all)
+	state, err := e.Service.Range(e.r.Context(), all)
 	if err == nil {
-		err = x.sendState(state, 0)
+		err = e.sendState(state, 0)
 	}
 	if err != nil && len(t.Then) > 0 {
-		x.done() // it was applied: only the map is missing
+		e.sendNoContent() // The write was applied. An error would suggest that it was not.
 		return nil
 	}
 	return err
 }
 
-const minimal = "return=minimal"
+const preferMinimal = "return=minimal"
 
-// prefersMinimal tells whether the client wants no body (RFC 7240).
+// prefersMinimal reports whether the client wants an answer without a body (RFC 7240).
 func prefersMinimal(h http.Header) bool {
 	for _, line := range h["Prefer"] {
 		for part := range strings.SplitSeq(line, ",") {
-			if strings.EqualFold(strings.TrimSpace(part), minimal) {
+			if strings.EqualFold(strings.TrimSpace(part), preferMinimal) {
 				return true
 			}
 		}

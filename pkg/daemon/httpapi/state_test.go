@@ -17,7 +17,7 @@ import (
 )
 
 func TestTheWholeMapIsRead(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	require.JSONEq(t, "{}", s.do("GET", "/v1/state", "").Body.String())
 	s.set("name", "Ada\r\n\t\"\\\x01é", "raw", "\xff")
 	for range 2 { // the second answer may come from memory
@@ -37,7 +37,7 @@ func TestTheWholeMapIsRead(t *testing.T) {
 // A large value is escaped and sent in pieces, which must not part a character.
 func TestALargeMapIsWhole(t *testing.T) {
 	text, raw := strings.Repeat("aé\n", 100_000), strings.Repeat("\xff\x00", 100_000)
-	s := newScene(t, "text", text, "raw", raw)
+	s := newFixture(t, "text", text, "raw", raw)
 	w := s.do("GET", "/v1/state", "")
 	var got struct {
 		Text string
@@ -50,7 +50,7 @@ func TestALargeMapIsWhole(t *testing.T) {
 
 // JSON has no bytes: a key that is not text has a form of its own, in both directions.
 func TestKeysThatAreNoText(t *testing.T) {
-	s := newScene(t, "\xff\x00", "1")
+	s := newFixture(t, "\xff\x00", "1")
 	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"base64:_w":"2","base64:YmFzZTY0Og":"3"}`).Code)
 	require.Equal(t, map[string]string{"\xff\x00": "1", "\xff": "2", "base64:": "3"}, s.content())
 	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
@@ -60,14 +60,14 @@ func TestKeysThatAreNoText(t *testing.T) {
 }
 
 func TestTheCopyOfOneNodeIsRead(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	require.JSONEq(t, `{"a":"1"}`, s.do("GET", "/v1/state?from=app2", "").Body.String())
 	refused(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
 	refused(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
 }
 
 func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
-	s := newScene(t, "name", "Ada", "gone", "x")
+	s := newFixture(t, "name", "Ada", "gone", "x")
 	w := s.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
@@ -85,7 +85,7 @@ func TestAWriterMayWantNoMap(t *testing.T) {
 	for header, applied := range map[string]bool{
 		"return=minimal": true, "respond-async, Return=Minimal": true, "return=representation": false, "return=minimalist": false,
 	} {
-		s := newScene(t)
+		s := newFixture(t)
 		w := s.do("PATCH", "/v1/state", `{"a":"1"}`, "Prefer: "+header)
 		require.Equal(t, map[string]string{"a": "1"}, s.content())
 		if !applied {
@@ -124,7 +124,7 @@ var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")
 
 // An error would have the client write once more what was written.
 func TestAWriteThatWasAppliedIsNoError(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) { (&pages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
 	w := s.do("PATCH", "/v1/state", `{"a":"1"}`)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
@@ -134,11 +134,11 @@ func TestAWriteThatWasAppliedIsNoError(t *testing.T) {
 
 // What was sent cannot be taken back: only a broken connection tells that it is not whole.
 func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	srv := httptest.NewServer(s.api)
 	defer srv.Close()
 	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
-		(&pages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*piece), Version: 1}}}, errLost}).begin(res, r)
+		(&pages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}}, errLost}).begin(res, r)
 	}
 	for _, path := range []string{PathState, PathKeys} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+path, http.NoBody)
@@ -162,11 +162,12 @@ func (gone) Write([]byte) (int, error) { return 0, net.ErrClosed }
 
 // A map may be large, and come from another node.
 func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
-	s := newScene(t, "a", "1")
+	s := newFixture(t, "a", "1")
 	for path, want := range map[string]string{PathState: `{"a":"1"}`, PathKeys: `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`} {
 		times := 3
 		s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
-			if times--; times > 0 {
+			times--
+			if times > 0 {
 				(&pages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
 			}
 		}
@@ -179,8 +180,8 @@ func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
 }
 
 func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
-	s := newScene(t)
-	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*piece), Version: 1}}
+	s := newFixture(t)
+	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}
 	for _, path := range []string{PathState, PathKeys} {
 		rest := &pages{left: [][]*kv.Entry{large, large, large}}
 		s.answer = rest.begin
@@ -202,7 +203,7 @@ func TestPatchesThatAreRefused(t *testing.T) {
 		"query":      {`{"a": "1"}`, "", "?from=app1", `the query has a parameter "from", and none is known here`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t)
+			s := newFixture(t)
 			var headers []string
 			if c.header != "" {
 				headers = []string{c.header}

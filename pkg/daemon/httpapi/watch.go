@@ -17,93 +17,90 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Limits of watches.
 const (
-	maxWatches = 5_000
-	// maxWatchesOfOne bounds those of one client.
-	maxWatchesOfOne = 3_000
-	// idEvery is how often a client whose keys are quiet is told how far the watch has come,
-	// so that it need not begin anew when it connects again.
-	idEvery = time.Second
-	// commentEvery is how long a stream is silent at most.
-	commentEvery = 10 * time.Second
-	// pieceTimeout bounds the sending of a piece.
-	pieceTimeout = 10 * time.Second
-	// lastWordTimeout bounds the sending of the reason why a stream ends.
-	lastWordTimeout = 100 * time.Millisecond
+	// idInterval is how often a watch without events sends the revision that it has reached, if that has grown. A
+	// client that connects again resumes from there, and not from an old revision that may be compacted.
+	idInterval = time.Second
+	// commentInterval is how long a stream stays silent before it sends a comment, as a sign of life.
+	commentInterval = 10 * time.Second
+	// chunkTimeout bounds the sending of one chunk to a client that does not read.
+	chunkTimeout = 10 * time.Second
+	// errorTimeout bounds the sending of the error with which a stream ends.
+	errorTimeout = 100 * time.Millisecond
 )
 
-// errReaderGone tells that the client does not take what is sent.
+// errReaderGone ends a stream that cannot carry an error event any more.
 var errReaderGone = errors.New("the client is gone, or reads nothing")
 
-// watch sends the changes of keys as server-sent events.
-func (x *exchange) watch() error {
-	request, resume, err := x.watchFrom()
+// watch answers GET for [wire.PathWatch] with server-sent events. A new watch begins with a snapshot of its keys. A
+// watch that resumes gets only the changes after its revision. The watch counts in API.watches while it is open.
+func (e *exchange) watch() error {
+	request, resume, err := e.parseWatch()
 	if err != nil {
 		return err
 	}
-	client := access.ClientOf(x.r.Context())
-	if err := x.watches.Acquire(client); err != nil {
+	client := access.ClientOf(e.r.Context())
+	if err := e.watches.Acquire(client); err != nil {
 		return err
 	}
-	defer x.watches.Release(client)
-	ctx, cancel := context.WithCancel(x.r.Context())
+	defer e.watches.Release(client)
+	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
-	defer context.AfterFunc(x.ending, cancel)()
-	var state *kv.RangeResult // with which the watch begins
+	defer context.AfterFunc(e.draining, cancel)()
+	var state *kv.RangeResult // the snapshot; nil if the watch resumes
 	if !resume {
-		all := &kv.RangeRequest{Map: x.id, Key: request.Key, End: request.End}
-		if all.Level, all.Least, err = freshness(x.r.Header); err != nil {
+		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
+		if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
 			return err
 		}
-		if state, err = x.Service.Range(ctx, all); err != nil {
+		if state, err = e.Service.Range(ctx, all); err != nil {
 			return err
 		}
 		defer state.Close()
-		x.stamp(&state.Header)
+		e.setReplicaHeaders(&state.Header)
 		request.After = state.Revision
 	}
-	events, err := x.Service.Watch(ctx, request)
+	events, err := e.Service.Watch(ctx, request)
 	if err != nil {
 		return err
 	}
 	defer events.Close()
-	s := x.beginEvents(request.After)
-	if x.r.Method == http.MethodHead {
+	s := e.beginEvents(request.After)
+	if e.r.Method == http.MethodHead {
 		return nil
 	}
 	if state != nil {
-		err = s.snapshot(ctx, state)
-		state.Close() // the watch may last long
+		err = s.sendSnapshot(ctx, state)
+		state.Close() // Release the snapshot now, because the watch may last long.
 	}
 	if err == nil {
-		err = s.follow(ctx, events)
+		err = s.sendChanges(ctx, events)
 	}
 	if ctx.Err() == nil && !errors.Is(err, errReaderGone) {
 		s.sendError(err)
 	}
-	if s.within && s.err == nil {
-		panic(http.ErrAbortHandler) // only a broken connection tells that the event is not whole
+	if s.midEvent && s.err == nil {
+		panic(http.ErrAbortHandler) // Only a broken connection shows the client that the event is incomplete.
 	}
-	return nil // the stream has ended: without a reason, the client connects again
+	return nil // If no error event was sent, the client connects again.
 }
 
-// watchFrom reads where a watch begins: after a revision, or with the state. Last-Event-ID,
-// which a browser sends of itself when it connects again, counts more than the since of its
-// first address.
-func (x *exchange) watchFrom() (w *kv.WatchRequest, resume bool, err error) {
-	q, err := query(x.r, "prefix", "since")
+// parseWatch returns the watch that the request asks for. resume is true if the request names a revision to begin
+// after. The header Last-Event-ID overrides the parameter "since": a browser that connects again sends the header by
+// itself, together with the URL of its first request.
+func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
+	q, err := parseQuery(e.r, "prefix", "since")
 	if err != nil {
 		return nil, false, err
 	}
-	w = &kv.WatchRequest{Map: x.id}
+	w = &kv.WatchRequest{Map: e.mapID}
 	if w.Key, w.End, err = prefixRange(q["prefix"]); err != nil {
 		return nil, false, err
 	}
 	name, text := "since", q["since"]
 	_, resume = q["since"]
-	if values := x.r.Header[web.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
-		name, text, resume = "Last-Event-ID", single(values), true
+	if values := e.r.Header[web.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
+		name, text, resume = "Last-Event-ID", singleValue(values), true
 	}
 	if resume {
 		if w.After, err = kv.ParseRevision(text); err != nil {
@@ -113,60 +110,66 @@ func (x *exchange) watchFrom() (w *kv.WatchRequest, resume bool, err error) {
 	return w, resume, nil
 }
 
-// eventStream sends events to one client. What it has not sent yet stays at the source.
+// eventStream sends the server-sent events of one watch. docs/http.md, "Watching", describes them.
+//
+// It has no queue. It reads the next change only when the last one is written, so the backlog of a slow client stays
+// in the history of the map. The id of an event is a revision, from which the client resumes if it connects again.
+// So the client must never take a part of a revision for the whole. Each revision is one event, however many chunks
+// it takes. If the watch fails within an event, the event is never terminated.
 type eventStream struct {
-	*stream
-	to     *http.ResponseController
-	told   kv.Revision // the newest id that was sent
-	sent   time.Time   // when anything was sent last
-	within bool        // what was sent ends within an event
+	*jsonWriter
+	controller *http.ResponseController
+	lastID     kv.Revision // the newest id that was written
+	lastSent   time.Time   // when the last chunk was sent
+	midEvent   bool        // the last chunk ended within an event
 }
 
-// beginEvents sends the head of the answer.
-func (x *exchange) beginEvents(at kv.Revision) *eventStream {
-	h := x.w.Header()
+// beginEvents sends the headers of a watch that begins after the revision at, and returns its stream.
+func (e *exchange) beginEvents(at kv.Revision) *eventStream {
+	h := e.w.Header()
 	h[wire.HeaderRevision] = []string{at.String()}
 	h.Set("Content-Type", web.EventsType)
 	h["Cache-Control"] = noCache
-	h.Set("X-Accel-Buffering", "no") // a proxy in front must not hold events back
-	h.Set("Connection", "close")     // the deadline of the last write stays with it
-	s := &eventStream{stream: newStream(x.w), to: http.NewResponseController(x.w), told: at}
-	s.flushed = func(b []byte) error { return s.send(b, pieceTimeout) }
-	s.raw("retry: 100\n\n") // ms that a browser waits before it connects again
+	h.Set("X-Accel-Buffering", "no") // A proxy must not hold events back.
+	h.Set("Connection", "close")     // The deadline of the last write would stay on the connection.
+	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: at}
+	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
+	s.raw("retry: 100\n\n") // A browser waits so many milliseconds before it connects again.
 	s.flush()
 	return s
 }
 
-func (s *eventStream) send(b []byte, limit time.Duration) error {
+// send writes a chunk to the client and flushes it, within the timeout.
+func (s *eventStream) send(b []byte, timeout time.Duration) error {
 	if len(b) == 0 {
 		return nil
 	}
-	if err := s.to.SetWriteDeadline(time.Now().Add(limit)); err != nil {
+	if err := s.controller.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 		return fmt.Errorf("bound the sending of events: %w", err)
 	}
 	_, err := s.w.Write(b)
 	if err == nil {
-		err = s.to.Flush()
+		err = s.controller.Flush()
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errReaderGone, err)
 	}
-	s.sent, s.within = time.Now(), !bytes.HasSuffix(b, []byte("\n\n"))
+	s.lastSent, s.midEvent = time.Now(), !bytes.HasSuffix(b, []byte("\n\n"))
 	return nil
 }
 
-// head begins an event. An id of 0 is left out.
-func (s *eventStream) head(id kv.Revision, name string) {
+// beginEvent writes an event up to the beginning of its data. An id of 0 is left out.
+func (s *eventStream) beginEvent(id kv.Revision, name string) {
 	if id > 0 {
 		s.raw("id: " + id.String() + "\n")
-		s.told = id
+		s.lastID = id
 	}
 	s.raw("event: " + name + "\ndata: ")
 }
 
-// snapshot sends the state, in pages. Only the last has an id: a client that saw less begins
-// anew.
-func (s *eventStream) snapshot(ctx context.Context, state *kv.RangeResult) error {
+// sendSnapshot sends the state, with one event for each page. Only the last event has an id. So a client that loses
+// its connection before that has nothing to resume from, and gets a new snapshot.
+func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) error {
 	for first := true; ; first = false {
 		entries, err := state.Next(ctx)
 		if err != nil {
@@ -174,9 +177,9 @@ func (s *eventStream) snapshot(ctx context.Context, state *kv.RangeResult) error
 		}
 		last := state.Last()
 		if last {
-			s.head(state.Revision, wire.EventSnapshot)
+			s.beginEvent(state.Revision, wire.EventSnapshot)
 		} else {
-			s.head(0, wire.EventSnapshot)
+			s.beginEvent(0, wire.EventSnapshot)
 		}
 		s.raw("{")
 		if first {
@@ -200,42 +203,42 @@ func (s *eventStream) snapshot(ctx context.Context, state *kv.RangeResult) error
 	}
 }
 
-// follow sends what is committed, until the watch ends or the client is lost.
-func (s *eventStream) follow(ctx context.Context, events kv.Watcher) error {
-	partial := false // of an event that is being sent
+// sendChanges sends the changes that events returns, until that or the sending fails. It always returns an error.
+func (s *eventStream) sendChanges(ctx context.Context, events kv.Watcher) error {
+	partial := false // true while an event is begun, and waits for more changes
 	for s.err == nil {
-		wait := idEvery
+		wait := idInterval
 		if len(s.buf) > 0 && !partial {
-			wait = 0 // what is gathered goes out unless more is here
+			wait = 0 // Send the buffer now, unless more changes are ready.
 		}
 		e, err := events.Next(ctx, wait)
 		switch {
 		case err != nil && partial:
-			return errReaderGone // no reason may stand within an event
+			return errReaderGone // An error event cannot be sent within another event.
 		case err != nil:
 			return err
 		case len(e.Entries) > 0:
-			partial = s.changes(e, partial)
-		case !partial: // nothing else may stand within an event
-			s.quiet(e.Revision)
+			partial = s.writeChanges(e, partial)
+		case !partial: // Nothing else may be written within an event.
+			s.writeKeepAlive(e.Revision)
 			s.flush()
 		}
 	}
 	return s.err
 }
 
-// changes writes what one transaction did, or a part of it. It tells whether the event goes
-// on.
-func (s *eventStream) changes(e kv.Event, goesOn bool) (partial bool) {
-	if !goesOn {
-		s.head(e.Revision, wire.EventBatch)
+// writeChanges writes the changes of one transaction, or a part of them. continued says that an earlier part has
+// begun the event. It returns true if more parts follow.
+func (s *eventStream) writeChanges(e kv.Event, continued bool) (partial bool) {
+	if !continued {
+		s.beginEvent(e.Revision, wire.EventBatch)
 		s.raw(`{"revision":"` + e.Revision.String() + `","changes":[`)
 	}
 	for i, c := range e.Entries {
-		if i > 0 || goesOn {
+		if i > 0 || continued {
 			s.raw(",")
 		}
-		s.change(c)
+		s.writeChange(c)
 	}
 	if !e.Partial {
 		s.raw("]}\n\n")
@@ -243,7 +246,7 @@ func (s *eventStream) changes(e kv.Event, goesOn bool) (partial bool) {
 	return e.Partial
 }
 
-func (s *eventStream) change(e *kv.Entry) {
+func (s *eventStream) writeChange(e *kv.Entry) {
 	s.raw(`{"key":`)
 	s.text(kv.KeyText(e.Key))
 	switch {
@@ -260,25 +263,25 @@ func (s *eventStream) change(e *kv.Entry) {
 	}
 }
 
-// quiet tells a client that has had no event for a while how far the watch has come, or that
-// the connection lives.
-func (s *eventStream) quiet(at kv.Revision) {
+// writeKeepAlive writes to a stream that has been silent for a while. It writes the revision at as an id if that is
+// new, and otherwise a comment.
+func (s *eventStream) writeKeepAlive(at kv.Revision) {
 	if len(s.buf) > 0 {
 		return
 	}
-	switch silent := time.Since(s.sent); {
-	case at > s.told && silent >= idEvery:
+	switch silent := time.Since(s.lastSent); {
+	case at > s.lastID && silent >= idInterval:
 		s.raw("id: " + at.String() + "\n\n")
-		s.told = at
-	case silent >= commentEvery:
+		s.lastID = at
+	case silent >= commentInterval:
 		s.raw(": nothing new\n\n")
 	}
 }
 
-// sendError sends the reason why the stream ends, if the client takes it.
+// sendError tries to send the error with which the stream ends.
 func (s *eventStream) sendError(err error) {
-	s.flush() // the end of the event before
+	s.flush() // The buffer may hold the end of the previous event.
 	if text, jsonErr := json.Marshal(web.ErrorBodyOf(err)); jsonErr == nil && s.err == nil {
-		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), lastWordTimeout) // the client may be gone
+		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may be gone
 	}
 }

@@ -23,16 +23,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// watchScene is the API on a network in memory, in a bubble.
-type watchScene struct {
-	*scene
+// watchFixture is the API on a network in memory, in a bubble.
+type watchFixture struct {
+	*fixture
 	host *memnet.Host
 }
 
-func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchScene)) {
+func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, pairs...)
+		s := newFixture(t, pairs...)
 		net := memnet.New(1)
 		ln, err := net.Host("m1").Listen(t.Context(), "m1:1")
 		require.NoError(t, err)
@@ -46,7 +46,7 @@ func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchScene
 		defer net.Close()
 		defer serving.Wait()
 		defer stop()
-		test(t, &watchScene{s, net.Host("reader")})
+		test(t, &watchFixture{s, net.Host("reader")})
 		synctest.Wait()
 		require.Zero(t, s.api.Watches(), "every watch is closed")
 	})
@@ -61,25 +61,25 @@ type reading struct {
 }
 
 // open begins to watch, and reads the first block, which is for browsers.
-func (s *watchScene) open(query string, headers ...string) *reading {
-	s.t.Helper()
-	transport := &http.Transport{DialContext: s.host.Dial, DisableKeepAlives: true}
-	r, err := http.NewRequestWithContext(s.t.Context(), http.MethodGet, "http://m1:1/v1/watch"+query, http.NoBody)
-	require.NoError(s.t, err)
+func (f *watchFixture) open(query string, headers ...string) *reading {
+	f.t.Helper()
+	transport := &http.Transport{DialContext: f.host.Dial, DisableKeepAlives: true}
+	r, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, "http://m1:1/v1/watch"+query, http.NoBody)
+	require.NoError(f.t, err)
 	for _, line := range headers {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Add(name, value)
 	}
 	answer, err := transport.RoundTrip(r)
-	require.NoError(s.t, err)
-	require.Equal(s.t, http.StatusOK, answer.StatusCode)
-	out := &reading{web.NewEventReader(answer.Body, 64<<20), s.t, answer, func() {
+	require.NoError(f.t, err)
+	require.Equal(f.t, http.StatusOK, answer.StatusCode)
+	out := &reading{web.NewEventReader(answer.Body, 64<<20), f.t, answer, func() {
 		_ = answer.Body.Close()
 		transport.CloseIdleConnections()
 	}}
 	first, err := out.Next()
-	require.NoError(s.t, err)
-	require.Equal(s.t, "retry: 100\n\n", string(first.Raw))
+	require.NoError(f.t, err)
+	require.Equal(f.t, "retry: 100\n\n", string(first.Raw))
 	return out
 }
 
@@ -94,8 +94,8 @@ func (r *reading) event() string {
 	return strings.TrimSpace(e.ID + " " + e.Name + " " + string(e.Data))
 }
 
-// script is a source of events that are known in advance.
-type script struct {
+// fakeWatcher is a source of events that are known in advance.
+type fakeWatcher struct {
 	kv.Service
 	steps []step
 }
@@ -108,13 +108,13 @@ type step struct {
 }
 
 // Watch implements [kv.Service].
-func (s *script) Watch(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return s, nil }
+func (f *fakeWatcher) Watch(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return f, nil }
 
 // Next implements [kv.Watcher].
-func (s *script) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (f *fakeWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	next := step{after: time.Hour}
-	if len(s.steps) > 0 {
-		next = s.steps[0]
+	if len(f.steps) > 0 {
+		next = f.steps[0]
 	}
 	select {
 	case <-time.After(min(next.after, quiet)):
@@ -122,20 +122,20 @@ func (s *script) Next(ctx context.Context, quiet time.Duration) (kv.Event, error
 		return kv.Event{}, ctx.Err()
 	}
 	if next.after > quiet {
-		if len(s.steps) > 0 {
-			s.steps[0].after -= quiet
+		if len(f.steps) > 0 {
+			f.steps[0].after -= quiet
 		}
 		return kv.Event{Revision: 1}, nil
 	}
-	s.steps = s.steps[1:]
+	f.steps = f.steps[1:]
 	return next.event, next.err
 }
 
 // Close implements [kv.Watcher].
-func (*script) Close() {}
+func (*fakeWatcher) Close() {}
 
 func TestAWatchBeginsWithTheState(t *testing.T) {
-	inWatch(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchScene) {
+	inWatch(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchFixture) {
 		r := s.open("?prefix=a/")
 		defer r.close()
 		for name, want := range map[string]string{
@@ -154,7 +154,7 @@ func TestAWatchBeginsWithTheState(t *testing.T) {
 }
 
 func TestAWatchOfNothing(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("")
 		defer r.close()
 		require.Equal(t, `1 snapshot {"first":true,"last":true,"items":[]}`, r.event())
@@ -165,7 +165,7 @@ func TestAWatchOfNothing(t *testing.T) {
 
 // Only the last page has an id: who saw less begins anew.
 func TestALargeStateComesInPages(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		s.answer = (&pages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
 		r := s.open("")
 		defer r.close()
@@ -177,7 +177,7 @@ func TestALargeStateComesInPages(t *testing.T) {
 
 // A browser that connects again sends the id of the last event, and its first address.
 func TestAWatchGoesOnWhereItWas(t *testing.T) {
-	inWatch(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchScene) {
+	inWatch(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchFixture) {
 		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
 			r := s.open(c[0], c[1])
 			require.Equal(t, "3", r.answer.Header.Get(wire.HeaderRevision))
@@ -188,7 +188,7 @@ func TestAWatchGoesOnWhereItWas(t *testing.T) {
 }
 
 func TestWatchesThatAreRefused(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for target, words := range map[string]string{
 		"?since=":          "since: revision \"\" is not a number",
 		"?since=3.1":       `since: revision "3.1" is not a number such as 1042`,
@@ -205,17 +205,17 @@ func TestWatchesThatAreRefused(t *testing.T) {
 // A reader whose keys are quiet is told how far the map has come, and where nobody writes,
 // that the connection lives.
 func TestAQuietWatch(t *testing.T) {
-	inWatch(t, []string{"a", "1"}, func(t *testing.T, s *watchScene) {
+	inWatch(t, []string{"a", "1"}, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=2&prefix=a")
 		defer r.close()
 		began := time.Now()
 		require.Equal(t, ": nothing new", r.event())
-		require.Equal(t, commentEvery, time.Since(began))
+		require.Equal(t, commentInterval, time.Since(began))
 		for range 10 {
 			s.set("b", "x")
 		}
 		require.Equal(t, "12", r.event(), "no event, but an id")
-		require.Equal(t, commentEvery+idEvery, time.Since(began))
+		require.Equal(t, commentInterval+idInterval, time.Since(began))
 		s.set("a", "2")
 		require.Equal(t, `13 batch {"revision":"13","changes":[{"key":"a","value":"2"}]}`, r.event())
 	})
@@ -223,11 +223,11 @@ func TestAQuietWatch(t *testing.T) {
 
 // A large transaction comes in parts, with any time between them. It is one event.
 func TestAnEventInParts(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		part := func(key string, more bool) kv.Event {
 			return kv.Event{Revision: 2, Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
 		}
-		s.api.Service = &script{Service: s.service, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
+		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
 		r := s.open("?since=1")
 		defer r.close()
 		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"a","deleted":true},{"key":"b","deleted":true},{"key":"c","deleted":true}]}`, r.event())
@@ -237,10 +237,10 @@ func TestAnEventInParts(t *testing.T) {
 // The last word is an event of its own, also where a piece of the one before was not sent
 // yet.
 func TestAWatchThatEndsSaysWhy(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
-		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", piece+piece/2), Mod: 2, Version: 1}
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}
 		gone := problem.Errorf(problem.Compacted, "the changes are gone")
-		s.api.Service = &script{Service: s.service, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: gone}}}
+		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: gone}}}
 		r := s.open("?since=1")
 		defer r.close()
 		require.Equal(t, fmt.Sprintf(`2 batch {"revision":"2","changes":[{"key":"a","value":"%s"}]}`, large.Value), r.event())
@@ -257,7 +257,7 @@ func TestAWatchThatEndsSaysWhy(t *testing.T) {
 }
 
 func TestWatchesEndWithTheProcess(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
 		synctest.Wait()
@@ -270,11 +270,11 @@ func TestWatchesEndWithTheProcess(t *testing.T) {
 
 // A clean end would let a client take the part for an event.
 func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
-	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", piece+piece/2), Mod: 2, Version: 1}}
+	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}}
 	for name, last := range map[string]step{"the source fails": {err: errLost}, "the process stops": {after: time.Hour}} {
 		t.Run(name, func(t *testing.T) {
-			inWatch(t, nil, func(t *testing.T, s *watchScene) {
-				s.api.Service = &script{Service: s.service, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
+			inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+				s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
 				r := s.open("?since=1")
 				defer r.close()
 				defer time.AfterFunc(time.Second, s.api.Drain).Stop()
@@ -286,11 +286,11 @@ func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
 }
 
 func TestAReaderThatTakesNothingIsCut(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
 		s.set("a", strings.Repeat("v", 1<<20)) // more than the network holds
-		time.Sleep(pieceTimeout - time.Second)
+		time.Sleep(chunkTimeout - time.Second)
 		require.EqualValues(t, 1, s.api.Watches())
 		time.Sleep(2 * time.Second)
 		require.Zero(t, s.api.Watches())
@@ -301,7 +301,7 @@ func TestAReaderThatTakesNothingIsCut(t *testing.T) {
 
 // What a slow reader has not taken stays at the source, however much it is.
 func TestASlowReaderMissesNothing(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchScene) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
 		for range 60 {

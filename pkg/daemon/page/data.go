@@ -18,38 +18,40 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// PathData answers GET with [Data]. The parameters are map, prefix and after for the list, key for
-// the key that is open, and known for the revision of it that the browser has. Keys are [kv.KeyText]s.
+// PathData answers GET with [Data]. The parameters "map", "prefix" and "after" select the list of keys. "key" names
+// the key that is open, and "known" the revision of it that the browser has already. Keys are in the form of
+// [kv.KeyText].
 //
-// The browser asks again and again. The client API would send it whole values, a watch would send it
-// each write, and would take one of its six connections.
+// The browser polls this path. The client API would not do for that, because it sends whole values. A watch would
+// send every write, and would occupy one of the six connections that a browser opens to a host.
 const PathData = "/page/data"
 
-// Limits of [PathData].
+// These are the limits of [PathData].
 const (
-	maxRows       = 20
-	maxRowBytes   = 4 << 20 // of the values that are read for the rows; then the list ends early
-	maxReads      = 100     // at a time
-	maxReadsOfOne = 25      // of one client
+	maxRows           = 20
+	maxRowBytes       = 4 << 20 // the list ends early once its values have so many bytes
+	maxReads          = 100     // requests at a time, of all clients together
+	maxReadsPerClient = 25
 )
 
-// Limits of what the page shows of a key.
+// These limit what the page shows of a key.
 const (
 	maxPreview = 120      // bytes of a value in a list
-	maxShown   = 64 << 10 // bytes of the value that is open
-	maxHex     = 1 << 10  // the same, if it is not text
-	maxEarlier = 10       // values
-	// extraWait bounds the search for earlier values, and the question for the time left. The value
-	// is shown without them, for example while there is no primary.
-	extraWait = time.Second
+	maxShown   = 64 << 10 // bytes of the value of the open key
+	maxHex     = 1 << 10  // the same for a value that is not text
+	maxEarlier = 10       // earlier values of the open key
+
+	// detailTimeout bounds the search for earlier values, and the request for the time left of a lease. After it,
+	// the value is shown without these details, for example while there is no primary.
+	detailTimeout = time.Second
 )
 
-// Data is a part of one copy of a map.
+// Data is what the page shows of one replica's copy of a map: a list of keys, and maybe one open key.
 type Data struct {
-	Node     string      `json:"node"` // whose copy this is
+	Node     string      `json:"node"` // the node whose copy was read
 	Revision kv.Revision `json:"revision"`
 	Rows     []Row       `json:"rows"`
-	More     int         `json:"more"` // keys with the prefix after the rows
+	More     int         `json:"more"` // how many keys with the prefix follow the rows
 	Open     *Key        `json:"open,omitempty"`
 	MayWrite bool        `json:"may_write"`
 }
@@ -62,41 +64,43 @@ type Row struct {
 
 // Value is the beginning of a value.
 type Value struct {
-	Revision kv.Revision `json:"revision"` // of the write; 0: there is no such key
+	Revision kv.Revision `json:"revision"` // of the write; 0 if the key does not exist
 	Size     int         `json:"size"`     // of the whole value, in bytes
 	Text     string      `json:"text"`
-	Binary   bool        `json:"binary,omitempty"` // it is not UTF-8, and Text has bytes in hex
-	Cut      bool        `json:"cut,omitempty"`    // Text is not all of it
+	Binary   bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text has its bytes in hex
+	Cut      bool        `json:"cut,omitempty"`    // Text is only the beginning of the value
 }
 
-// Key is the key that is open.
+// Key is the key that the user has opened, with its details.
 type Key struct {
 	Value
-	// Same means that the browser has this revision. Then Text and Earlier are left out.
+	// Same means that the browser has this revision already. Then Text and Earlier are left out.
 	Same    bool    `json:"same,omitempty"`
-	Writes  uint64  `json:"writes"`            // since it was created
+	Writes  uint64  `json:"writes"`            // how often the key was written since its creation
 	Earlier []Value `json:"earlier,omitempty"` // the newest first
 	// Forgotten means that the map no longer keeps the value before the last of Earlier.
 	Forgotten bool `json:"forgotten,omitempty"`
 
 	Ends   bool  `json:"ends,omitempty"` // the key has a lease
-	TTL    int64 `json:"ttl"`            // its full time in seconds; 0: the primary did not say
-	LeftMS int64 `json:"left_ms"`        // at least
+	TTL    int64 `json:"ttl"`            // of the lease, in seconds; 0 if the primary did not answer
+	LeftMS int64 `json:"left_ms"`        // the lease lasts at least so much longer
 }
 
-// DataReader answers [PathData].
+// DataReader is the handler for [PathData]. It may be called concurrently.
 type DataReader struct {
-	maps  kv.Service
-	named func(string) (protocol.MapID, error)
-	users *access.Users
-	reads quota.Limit
+	maps     kv.Service
+	mapNamed func(string) (protocol.MapID, error)
+	users    *access.Users
+	reads    quota.Limit
 }
 
-// NewDataReader returns a reader of the maps, whose ids named returns.
-func NewDataReader(maps kv.Service, named func(string) (protocol.MapID, error), users *access.Users) *DataReader {
+// NewDataReader returns a handler that reads from maps. mapNamed returns the id of a map.
+func NewDataReader(maps kv.Service, mapNamed func(string) (protocol.MapID, error), users *access.Users) *DataReader {
 	return &DataReader{
-		maps: maps, named: named, users: users,
-		reads: quota.Limit{Name: "reads of the page under way", Total: maxReads, PerClient: maxReadsOfOne},
+		maps:     maps,
+		mapNamed: mapNamed,
+		users:    users,
+		reads:    quota.Limit{Name: "reads of the page under way", Total: maxReads, PerClient: maxReadsPerClient},
 	}
 }
 
@@ -125,16 +129,17 @@ func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
+// read checks the rights of the user, and reads what the query asks for.
 func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
-	id, missing := d.named(q.Get("map"))
-	if missing != nil {
-		id = protocol.NoMapID // a user with rights for one map must not learn which others there are
+	id, mapErr := d.mapNamed(q.Get("map"))
+	if mapErr != nil {
+		id = protocol.NoMapID // A user with rights for one map must not learn which others exist.
 	}
 	if err := d.users.MayRead(ctx, id); err != nil {
 		return nil, err
 	}
-	if missing != nil {
-		return nil, missing
+	if mapErr != nil {
+		return nil, mapErr
 	}
 	keys := map[string]string{}
 	for _, name := range []string{"prefix", "after", "key"} {
@@ -145,33 +150,38 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 			}
 		}
 	}
-	m := copyOf{d.maps, id}
-	data, err := m.list(ctx, keys["prefix"], keys["after"])
+	reader := staleReader{d.maps, id}
+	data, err := reader.list(ctx, keys["prefix"], keys["after"])
 	if err != nil {
 		return nil, err
 	}
 	data.MayWrite = d.users.MayWrite(ctx, id) == nil
 	if keys["key"] != "" {
-		data.Open, err = m.open(ctx, keys["key"], q.Get("known"))
+		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
 	}
 	return data, err
 }
 
-// copyOf reads a map. Its reads are stale ones: so a node answers from its own copy, also without a
-// primary. A process without a copy asks another.
-type copyOf struct {
+// staleReader reads one map with stale reads. So a node answers from its own copy, even without a primary. A process
+// that has no copy asks another one. The reads do not count as requests of clients.
+type staleReader struct {
 	kv.Service
 	id protocol.MapID
 }
 
-func (m copyOf) list(ctx context.Context, prefix, after string) (*Data, error) {
-	r := &kv.RangeRequest{Map: m.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows, Level: kv.Stale, Node: kv.Uncounted}
+// list returns the first rows of the keys that have a prefix and come after the key after.
+func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
+	query := &kv.RangeRequest{
+		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
+		Level: kv.Stale, Node: kv.Uncounted,
+	}
 	if after != "" {
-		if r.Key = max(prefix, kv.After(after)); r.End != kv.NoEnd {
-			r.Key = min(r.Key, r.End)
+		query.Key = max(prefix, kv.After(after))
+		if query.End != kv.NoEnd {
+			query.Key = min(query.Key, query.End)
 		}
 	}
-	res, err := m.Range(ctx, r)
+	res, err := r.Range(ctx, query)
 	if err != nil {
 		return nil, err
 	}
@@ -191,27 +201,29 @@ func (m copyOf) list(ctx context.Context, prefix, after string) (*Data, error) {
 	return data, nil
 }
 
-// open returns a key. known is the revision of it that the browser has.
-func (m copyOf) open(ctx context.Context, key, known string) (*Key, error) {
-	e, err := m.entry(ctx, key, 0)
+// open returns a key with its details, or the zero Key if it does not exist. known is the revision of the key that
+// the browser has already.
+func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) {
+	e, err := r.entry(ctx, key, 0)
 	if err != nil || e == nil {
 		return &Key{}, err
 	}
 	k := &Key{Value: valueOf(e, maxShown), Same: known == e.Mod.String(), Writes: e.Version}
-	if k.Ends = e.Lease != 0; k.Ends {
-		m.addTime(ctx, k, e.Lease)
+	k.Ends = e.Lease != 0
+	if k.Ends {
+		r.addLeaseTime(ctx, k, e.Lease)
 	}
 	if k.Same {
 		k.Text = ""
 	} else {
-		m.addEarlier(ctx, k, e)
+		r.addEarlier(ctx, k, e)
 	}
 	return k, nil
 }
 
-// entry returns a key as it is, or was at a revision; nil: there is none.
-func (m copyOf) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
-	res, err := m.Range(ctx, &kv.RangeRequest{Map: m.id, Key: key, At: at, Level: kv.Stale, Node: kv.Uncounted})
+// entry returns the entry of a key at a revision, where 0 is the current one. It returns nil if there is none.
+func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
+	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Level: kv.Stale, Node: kv.Uncounted})
 	if err != nil {
 		return nil, err
 	}
@@ -222,22 +234,24 @@ func (m copyOf) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entr
 	return res.Entries[0], nil
 }
 
-func (m copyOf) addTime(ctx context.Context, k *Key, id kv.LeaseID) {
-	ctx, cancel := context.WithTimeout(ctx, extraWait)
+// addLeaseTime adds the TTL and the time left of a lease to k, if the primary answers in time.
+func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
-	if res, err := m.Lease(ctx, &kv.LeaseRequest{Map: m.id, ID: id}); err == nil && len(res.Leases) == 1 {
+	if res, err := r.Lease(ctx, &kv.LeaseRequest{Map: r.id, ID: id}); err == nil && len(res.Leases) == 1 {
 		k.TTL, k.LeftMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Left.Milliseconds()
 	}
 }
 
-// addEarlier adds the values that the key had since it was created: each is read at the revision
-// before the next was written.
-func (m copyOf) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
-	ctx, cancel := context.WithTimeout(ctx, extraWait)
+// addEarlier adds the values that the key had before e, back to its creation. It finds each one by reading the
+// revision just before the following value was written.
+func (r staleReader) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
 	for e.Version > 1 && len(k.Earlier) < maxEarlier && ctx.Err() == nil {
 		var err error
-		if e, err = m.entry(ctx, e.Key, e.Mod-1); e == nil {
+		e, err = r.entry(ctx, e.Key, e.Mod-1)
+		if e == nil {
 			k.Forgotten = problem.CodeOf(err) == problem.Compacted
 			return
 		}
@@ -245,18 +259,20 @@ func (m copyOf) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
 	}
 }
 
-// valueOf returns at most so many bytes of an entry's value. It does not keep the value in memory.
-func valueOf(e *kv.Entry, most int) Value {
+// valueOf returns the beginning of an entry's value, as a text of up to limit bytes. The text is a copy, so it does
+// not keep a large value in memory.
+func valueOf(e *kv.Entry, limit int) Value {
 	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
 	if v.Binary {
-		most = min(most/3, maxHex, v.Size)
-		v.Text = fmt.Sprintf("% x", e.Value[:most])
+		limit = min(limit/3, maxHex, v.Size) // Each byte takes two digits and a space.
+		v.Text = fmt.Sprintf("% x", e.Value[:limit])
 	} else {
-		for most = min(most, v.Size); most < v.Size && !utf8.RuneStart(e.Value[most]); {
-			most--
+		limit = min(limit, v.Size)
+		for limit < v.Size && !utf8.RuneStart(e.Value[limit]) {
+			limit--
 		}
-		v.Text = strings.Clone(e.Value[:most])
+		v.Text = strings.Clone(e.Value[:limit])
 	}
-	v.Cut = most < v.Size
+	v.Cut = limit < v.Size
 	return v
 }

@@ -137,7 +137,7 @@ func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
 		require.Equal(t, []any{true, int64(60), int64(60_000)}, []any{k.Ends, k.TTL, k.LeftMS})
 		began := time.Now()
 		k = dataOf(t, noPrimary{m}, "key=k").Open
-		require.Equal(t, []any{"v", true, int64(0), extraWait}, []any{k.Text, k.Ends, k.TTL, time.Since(began)})
+		require.Equal(t, []any{"v", true, int64(0), detailTimeout}, []any{k.Text, k.Ends, k.TTL, time.Since(began)})
 	})
 }
 
@@ -151,11 +151,11 @@ func TestReadsAreBounded(t *testing.T) {
 		}
 		var slow sync.WaitGroup
 		for n := range maxReads {
-			client := n / maxReadsOfOne
+			client := n / maxReadsPerClient
 			require.Equal(t, http.StatusOK, ask(client, ""))
 			slow.Go(func() { ask(client, "&key=k") })
 			synctest.Wait()
-			require.Equal(t, (n+1)%maxReadsOfOne == 0, ask(client, "") == http.StatusServiceUnavailable)
+			require.Equal(t, (n+1)%maxReadsPerClient == 0, ask(client, "") == http.StatusServiceUnavailable)
 		}
 		require.Equal(t, http.StatusServiceUnavailable, ask(99, ""))
 		slow.Wait()

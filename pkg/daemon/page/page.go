@@ -1,7 +1,11 @@
-// Package page is the page that shows a cluster in a browser. Monitors and nodes serve the same one.
+// Package page is the web page that shows a cluster in a browser. Monitors and nodes serve the same page.
 //
-// The browser reads a [View] each second, and at once when the events of wire.PathEvents tell of a
-// change. Its scripts insert text only as text, and the policy in the header forbids everything else.
+// page.go serves the embedded files of the folder static. The scripts then fetch two kinds of JSON. A [View] is the
+// state of the cluster: view.go builds it, and summary.go words its sentences. [Data] has some keys of a map, and
+// data.go reads them. Read view.go first.
+//
+// The browser fetches a View each second, and at once after an event of wire.PathEvents. The scripts insert strings
+// only as text, never as HTML, and the content security policy forbids everything else.
 package page
 
 import (
@@ -16,27 +20,28 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Paths of the page.
+// These are the paths of the page.
 const (
 	Path     = "/"
 	Files    = "/page/*"    // its scripts and styles
 	PathView = "/page/view" // GET → [View]
 )
 
-// policy lets a browser load and send only what belongs to this process.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+// contentSecurityPolicy lets the page load from this process only, and send to it only. It also forbids scripts to
+// insert strings as HTML, because keys and values come from clients.
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
 //go:embed static
 var static embed.FS
 
-// Index answers GET / with the page for browsers. Programs get the answer of text, if their user may
-// read all maps.
+// Index returns the handler for GET /. A browser gets the page. Any other client gets the answer of the handler
+// text, if its user may read all maps.
 func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Vary", "Accept")
 		if strings.Contains(r.Header.Get("Accept"), "text/html") {
-			serve(w, r, "index.html")
+			serveStatic(w, r, "index.html")
 			return
 		}
 		if err := users.MayReadAll(r.Context()); err != nil {
@@ -47,19 +52,19 @@ func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// ServeFile answers [Files].
+// ServeFile answers a request for one of the [Files].
 func ServeFile(w http.ResponseWriter, r *http.Request) {
-	serve(w, r, strings.TrimPrefix(r.URL.Path, strings.TrimSuffix(Files, "*")))
+	serveStatic(w, r, strings.TrimPrefix(r.URL.Path, strings.TrimSuffix(Files, "*")))
 }
 
-func serve(w http.ResponseWriter, r *http.Request, name string) {
+func serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	data, err := static.ReadFile("static/" + name)
 	if err != nil {
 		web.WriteError(w, problem.Errorf(problem.NotFound, "there is nothing at %s", r.URL.Path))
 		return
 	}
 	h := w.Header()
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-cache") // another release may answer next time

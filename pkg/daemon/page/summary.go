@@ -11,9 +11,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// summary returns the sentence that matters most, and how urgent it is.
+// summary returns the health of the cluster, and the headline that explains it. The most urgent case wins. The maps
+// and the problems of v must be complete.
 func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
-	var unserved, refusing, alone, lacking int
+	var unserved, refusing, noFailover, tooFewCopies int
 	for _, m := range v.Maps {
 		switch {
 		case !m.Serving:
@@ -21,9 +22,9 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 		case m.Health == Failure:
 			refusing++
 		case m.Next == "":
-			alone++
+			noFailover++
 		case m.Health == Warning:
-			lacking++
+			tooFewCopies++
 		}
 	}
 	switch all := len(v.Maps); {
@@ -36,45 +37,47 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 	case len(c.Nodes) == 0 && may.All:
 		return Failure, "No node has joined yet: start some, with the addresses of the monitors in -monitors."
 	case unserved > 0:
-		return Failure, v.share(unserved, "has", "have") + " no primary that is known to serve."
+		return Failure, v.subjectPhrase(unserved, "has", "have") + " no primary that is known to serve."
 	case refusing > 0:
-		return Failure, v.share(refusing, "refuses", "refuse") + " writes."
-	case alone > 0 && c.Settings.WantCopies > 1:
-		return Warning, v.served() + ", but no failover is possible for " + v.some(alone, "any") + " now."
-	case lacking > 0:
-		return Warning, v.served() + ", but copies are missing for " + v.some(lacking, "all") + "."
-	case alone > 0:
-		return v.worst(), v.served() + ". One copy of each is wanted, so there may be no node that could take over."
+		return Failure, v.subjectPhrase(refusing, "refuses", "refuse") + " writes."
+	case noFailover > 0 && c.Settings.WantCopies > 1:
+		return Warning, v.servedClause() + ", but no failover is possible for " + v.objectPhrase(noFailover, "any") + " now."
+	case tooFewCopies > 0:
+		return Warning, v.servedClause() + ", but copies are missing for " + v.objectPhrase(tooFewCopies, "all") + "."
+	case noFailover > 0:
+		return v.healthByProblems(), v.servedClause() +
+			". One copy of each is wanted, so there may be no node that could take over."
 	}
-	return v.worst(), v.served() + v.safety()
+	return v.healthByProblems(), v.servedClause() + v.safetyClause()
 }
 
-// worst returns the health of a cluster whose maps are well.
-func (v *View) worst() Health {
+// healthByProblems returns the health of a cluster whose maps need no attention.
+func (v *View) healthByProblems() Health {
 	if len(v.Problems) > 0 {
 		return Warning
 	}
 	return Well
 }
 
-// served is true if all maps are served.
-func (v *View) served() string {
+// servedClause says that all maps are served. The caller has checked that.
+func (v *View) servedClause() string {
 	if len(v.Maps) == 1 {
 		return fmt.Sprintf("%s serves map %s", v.Maps[0].Primary, v.Maps[0].Name)
 	}
 	return fmt.Sprintf("All %d maps are served", len(v.Maps))
 }
 
-// safety is true if each map has a candidate.
-func (v *View) safety() string {
+// safetyClause says that a failover would lose nothing. The caller has checked that each map has a candidate.
+func (v *View) safetyClause() string {
 	if len(v.Maps) == 1 {
 		return fmt.Sprintf(". If it failed now, %s would take over, and no acknowledged write would be lost.", v.Maps[0].Next)
 	}
 	return ". If the primary of any map failed now, another node would take over, and no acknowledged write would be lost."
 }
 
-// some names n of the maps, all of them with another word.
-func (v *View) some(n int, all string) string {
+// objectPhrase refers to n maps that were mentioned before: "it", or "2 of them". If n is all of them, the word all
+// stands for the number.
+func (v *View) objectPhrase(n int, all string) string {
 	switch {
 	case len(v.Maps) == 1:
 		return "it"
@@ -84,8 +87,8 @@ func (v *View) some(n int, all string) string {
 	return fmt.Sprintf("%d of them", n)
 }
 
-// share names some of the maps, with the verb.
-func (v *View) share(n int, one, several string) string {
+// subjectPhrase begins a sentence about n of the maps, with the singular or the plural of a verb: "2 of 5 maps have".
+func (v *View) subjectPhrase(n int, one, several string) string {
 	switch {
 	case len(v.Maps) == 1:
 		return "Map " + v.Maps[0].Name + " " + one
@@ -95,7 +98,7 @@ func (v *View) share(n int, one, several string) string {
 	return fmt.Sprintf("%d of %d maps %s", n, len(v.Maps), several)
 }
 
-// sentence begins a text with a capital letter, and ends it.
+// sentence returns text with a capital letter and a full stop.
 func sentence(text string) string {
 	if text == "" {
 		return ""
@@ -103,46 +106,47 @@ func sentence(text string) string {
 	return strings.ToUpper(text[:1]) + text[1:] + "."
 }
 
-// named is how many maps with the same problem are named.
-const named = 5
+// maxNamedMaps is how many maps a sentence names. The rest are only counted.
+const maxNamedMaps = 5
 
-// mapProblems names the maps that have a problem. Those with the same one are in one sentence.
+// mapProblems returns one sentence for each distinct problem, with the maps that have it.
 func mapProblems(maps []Map) (all []string) {
-	with := map[string][]string{}
+	namesByProblem := map[string][]string{}
 	var order []string
 	for _, m := range maps {
 		if m.problem == "" {
 			continue
 		}
-		if with[m.problem] == nil {
+		if namesByProblem[m.problem] == nil {
 			order = append(order, m.problem)
 		}
-		with[m.problem] = append(with[m.problem], m.Name)
+		namesByProblem[m.problem] = append(namesByProblem[m.problem], m.Name)
 	}
 	for _, problem := range order {
-		all = append(all, mapNames(with[problem])+": "+problem)
+		all = append(all, mapNames(namesByProblem[problem])+": "+problem)
 	}
 	return all
 }
 
-// mapNames names one map or several.
+// mapNames lists the names of one or more maps, up to [maxNamedMaps].
 func mapNames(names []string) string {
-	switch more := len(names) - named; {
+	switch more := len(names) - maxNamedMaps; {
 	case more > 0:
-		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:named], ", "), more)
+		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:maxNamedMaps], ", "), more)
 	case len(names) > 1:
 		return "maps " + strings.Join(names, ", ")
 	}
 	return "map " + names[0]
 }
 
-// clusterProblems lists what is wrong beside the maps, as client -status and -explain do.
+// clusterProblems lists the problems of nodes, monitors and settings, as client -status and -explain do. Each of the
+// functions that it calls returns "" if it finds no problem.
 func clusterProblems(by string, c wire.Cluster) (all []string) {
 	if c.Settings.Paused {
 		all = append(all, wire.Paused)
 	}
 	for _, n := range c.Nodes {
-		all = append(all, nodeProblem(by, n), copyProblem(n), keptProblem(n, c.Settings), followerProblem(n))
+		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
 	}
 	for _, m := range c.Monitors {
 		if !m.Reachable {
@@ -156,10 +160,11 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, n.Why)
 	}
 	all = append(all, c.AddressProblems()...)
-	all = append(all, c.Stray(), c.FeaturesOff(), togetherProblem(c))
+	all = append(all, c.Stray(), c.FeaturesOff(), sameMachineProblem(c))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
+// nodeProblem returns the most urgent problem of a node itself.
 func nodeProblem(by string, n wire.NodeView) string {
 	switch {
 	case n.State == protocol.StateUnreachable:
@@ -169,7 +174,8 @@ func nodeProblem(by string, n wire.NodeView) string {
 	case n.State == protocol.StateCorrupt:
 		return n.Name + " has a damaged journal: another copy is needed"
 	case n.Disk.Gone:
-		return "the data directory of " + n.Name + " was deleted or replaced: it stops once another node has its data, so start one"
+		return "the data directory of " + n.Name +
+			" was deleted or replaced: it stops once another node has its data, so start one"
 	case n.Disk.Full:
 		return n.Name + " has a full disk: make room on it"
 	case n.Removed:
@@ -180,9 +186,9 @@ func nodeProblem(by string, n wire.NodeView) string {
 	return ""
 }
 
-// togetherProblem says that the loss of one machine would take both a node and the monitors that a
-// failover needs. Clusters on one machine are for trying things, and loopback addresses say so.
-func togetherProblem(c wire.Cluster) string {
+// sameMachineProblem warns if the loss of one machine would take both a node and the majority that the monitors need
+// for a failover. It ignores loopback addresses: such a cluster is only for trying things out.
+func sameMachineProblem(c wire.Cluster) string {
 	monitors := map[string][]string{} // names by host
 	for _, m := range c.Monitors {
 		if host := hostOf(m.Address); !isLoopback(host) {
@@ -195,7 +201,8 @@ func togetherProblem(c wire.Cluster) string {
 		if n.Removed || len(lost) == 0 || len(c.Monitors)-len(lost) >= majority {
 			continue
 		}
-		return fmt.Sprintf("%s and %s are on the same machine: if it fails, no other node takes over. Run monitors on machines of their own", n.Name, strings.Join(lost, ", "))
+		return fmt.Sprintf("%s and %s are on the same machine: if it fails, no other node takes over. "+
+			"Run monitors on machines of their own", n.Name, strings.Join(lost, ", "))
 	}
 	return ""
 }
@@ -210,29 +217,32 @@ func hostOf(address string) string {
 
 func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "localhost" || host == "" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || host == "" || (ip != nil && ip.IsLoopback())
 }
 
-// copyProblem says why a node does not catch up. Where it is several maps, it is often for one reason.
+// copyProblem says why a node does not catch up. For several maps it gives only the first reason, because they often
+// have the same one.
 func copyProblem(n wire.NodeView) string {
-	var with []wire.NodeMapView
+	var failing []wire.NodeMapView
 	for _, m := range n.Maps {
 		if m.Trouble != "" {
-			with = append(with, m)
+			failing = append(failing, m)
 		}
 	}
-	switch len(with) {
+	switch len(failing) {
 	case 0:
 		return ""
 	case 1:
-		return fmt.Sprintf("%s failed to copy map %s, and tries again: %s", n.Name, with[0].Name, with[0].Trouble)
+		return fmt.Sprintf("%s failed to copy map %s, and tries again: %s",
+			n.Name, failing[0].Name, failing[0].Trouble)
 	}
-	return fmt.Sprintf("%s failed to copy %d maps, and tries again; %s: %s", n.Name, len(with), with[0].Name, with[0].Trouble)
+	return fmt.Sprintf("%s failed to copy %d maps, and tries again; %s: %s",
+		n.Name, len(failing), failing[0].Name, failing[0].Trouble)
 }
 
-// keptProblem names the copies that a node keeps although it is a spare of their maps. One of them may be
-// the last copy. A follower keeps all copies anyway.
-func keptProblem(n wire.NodeView, s protocol.Settings) string {
+// keptCopyProblem names the maps of which a node keeps a copy although it is only a spare. Such a copy may be the last
+// one. A follower is not reported, because it keeps all copies anyway.
+func keptCopyProblem(n wire.NodeView, s protocol.Settings) string {
 	var names []string
 	for _, m := range n.Maps {
 		if m.State == protocol.StateSpare {
@@ -243,19 +253,21 @@ func keptProblem(n wire.NodeView, s protocol.Settings) string {
 		return ""
 	}
 	return fmt.Sprintf("%s is a spare, but keeps its copy of %s until the primary confirms %s in sync",
-		n.Name, mapNames(names), count(s.WantCopies, "other copy", "other copies"))
+		n.Name, mapNames(names), countOf(s.WantCopies, "other copy", "other copies"))
 }
 
-// farBehind is the lag of a follower that counts as a problem, in milliseconds.
-const farBehind = 30_000
+// maxFollowerLagMS is the lag from which a follower counts as a problem, in milliseconds.
+const maxFollowerLagMS = 30_000
 
 // followerProblem says why a follower does not follow, or in which map it is furthest behind.
 func followerProblem(n wire.NodeView) string {
 	if !n.Follower || n.NotFollowing != "" || len(n.Maps) == 0 {
 		return n.NotFollowing
 	}
-	worst := slices.MaxFunc(n.Maps, func(a, b wire.NodeMapView) int { return cmp.Compare(a.CopiesBehindMS, b.CopiesBehindMS) })
-	if worst.CopiesBehindMS < farBehind {
+	worst := slices.MaxFunc(n.Maps, func(a, b wire.NodeMapView) int {
+		return cmp.Compare(a.CopiesBehindMS, b.CopiesBehindMS)
+	})
+	if worst.CopiesBehindMS < maxFollowerLagMS {
 		return ""
 	}
 	return fmt.Sprintf("the follower %s is behind in map %s: %s", n.Name, worst.Name, worst.Behind())
@@ -268,9 +280,9 @@ func notReached(by, name string) string {
 // ifFailed says what would happen to the maps of a node if it failed now.
 func ifFailed(node string, maps []Map) string {
 	var taken, waiting []string
-	next, why, copies := "", "", false
+	next, why, hasCopy := "", "", false
 	for _, m := range maps {
-		copies = copies || slices.Contains(m.InSync, node)
+		hasCopy = hasCopy || slices.Contains(m.InSync, node)
 		switch {
 		case m.Primary != node || !m.Serving:
 		case m.Next != "":
@@ -284,22 +296,23 @@ func ifFailed(node string, maps []Map) string {
 		if len(taken) > 1 {
 			next = "Other nodes"
 		}
-		text = append(text, next+" would take over "+names(taken)+", and no acknowledged write would be lost.")
+		text = append(text, next+" would take over "+nameOrCount(taken)+", and no acknowledged write would be lost.")
 	}
 	if len(waiting) > 0 {
-		text = append(text, "No node would take over "+names(waiting)+", and requests would wait: "+why+".")
+		text = append(text, "No node would take over "+nameOrCount(waiting)+", and requests would wait: "+why+".")
 	}
 	switch {
 	case len(text) > 0:
 		return strings.Join(text, " ")
-	case copies:
-		return "It serves no map as the primary. Writes to its copies would wait for a moment, until the primaries go on without it."
+	case hasCopy:
+		return "It serves no map as the primary. " +
+			"Writes to its copies would wait for a moment, until the primaries go on without it."
 	}
 	return "No request would wait: it has no copy that is in sync."
 }
 
-// names returns the names of some maps, or their number.
-func names(maps []string) string {
+// nameOrCount returns the name of a single map, or the number of several.
+func nameOrCount(maps []string) string {
 	if len(maps) == 1 {
 		return "map " + maps[0]
 	}

@@ -12,20 +12,20 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Health says how urgent something is.
+// Health says how urgently a cluster, a map or a node needs attention.
 type Health string
 
-// The values of [Health], the best first.
+// These are the values of [Health], the best first.
 const (
 	Well    Health = "well"
-	Warning Health = "warning" // everything is served, and something is missing
+	Warning Health = "warning" // everything is served, but something is missing
 	Failure Health = "failure" // requests may wait or be refused
 )
 
-// View is what the page shows of the cluster at one moment. Its sentences are true of what one
-// process has heard until then.
+// View is what the page shows of the cluster at one moment. It rests on what one process knows, which may be out of
+// date.
 type View struct {
-	By       string   `json:"by"` // the process that has heard this
+	By       string   `json:"by"` // the process whose knowledge this is
 	Cluster  string   `json:"cluster"`
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
@@ -39,45 +39,45 @@ type View struct {
 	Nodes      []Node    `json:"nodes"`
 	Monitors   []Monitor `json:"monitors"`
 	MayOrder   bool      `json:"may_order"` // the user may give orders
-	// Hour has the requests to all maps. It is nil if by is a node, or the user may not read all maps.
+	// Hour has the requests to all maps. It is nil if By is a node, or the user may not read all maps.
 	Hour *tally.Summary `json:"hour,omitempty"`
 }
 
-// Map is a row of the page.
+// Map is the row of one map on the page.
 type Map struct {
 	Name    string       `json:"name"`
 	Health  Health       `json:"health"`
-	Primary string       `json:"primary"` // "": there is none
+	Primary string       `json:"primary"` // "" if there is none
 	Serving bool         `json:"serving"`
 	InSync  []string     `json:"in_sync"`
-	Next    string       `json:"next"` // who would take over; "": no node
-	Why     string       `json:"why"`  // why no node would
-	Loss    string       `json:"loss"` // what would be lost if the primary failed now; "": by does not know
+	Next    string       `json:"next"` // the node that would take over, or ""
+	Why     string       `json:"why"`  // the reason if Next is ""
+	Loss    string       `json:"loss"` // what a failure of the primary would lose now; "" if unknown
 	Size    wire.MapSize `json:"size"`
 
-	problem string // without the name of the map; "": there is none
+	problem string // what is wrong, without the name of the map; "" if nothing is
 }
 
-// Node is a row of the page.
+// Node is the row of one node on the page.
 type Node struct {
 	Name        string         `json:"name"`
 	Address     string         `json:"address"`
 	Health      Health         `json:"health"`
 	State       string         `json:"state"`
 	Maintenance bool           `json:"maintenance"`
-	AgeMS       int64          `json:"age_ms"` // since the last heartbeat; -1: none yet
+	AgeMS       int64          `json:"age_ms"` // since the last heartbeat; -1 before the first
 	Heartbeats  uint64         `json:"heartbeats"`
 	Requests    wire.Latencies `json:"requests"`
 	Primaries   int            `json:"primaries"`   // maps of which it is the primary
 	Copies      int            `json:"copies"`      // maps of which it has a copy in sync
-	LagRecords  int64          `json:"lag_records"` // the largest of its copies
+	LagRecords  int64          `json:"lag_records"` // the largest lag of any of its copies
 	LagMS       int64          `json:"lag_ms"`
 	AllowKill   bool           `json:"allow_kill"`
 	// IfFailed says what would happen if the node failed now.
 	IfFailed string `json:"if_failed"`
 }
 
-// Monitor is a row of the page.
+// Monitor is the row of one monitor on the page.
 type Monitor struct {
 	Name      string `json:"name"`
 	Address   string `json:"address"`
@@ -105,7 +105,7 @@ func RightsOf(ctx context.Context, users *access.Users) Rights {
 	}
 }
 
-// NewView returns the view of a cluster for a user. by is the process that has heard this.
+// NewView returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
 func NewView(by string, c wire.Cluster, may Rights) View {
 	v := View{
 		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
@@ -116,7 +116,8 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 			continue
 		}
 		if m.Failover.Possible {
-			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang", m.Failover.CrashedMS, m.Failover.SilentMS)
+			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
+				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
 		v.Maps = append(v.Maps, newMap(m, c.Settings))
 	}
@@ -136,9 +137,15 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 
 func newMap(m wire.MapView, s protocol.Settings) Map {
 	out := Map{
-		Name: m.Name, Primary: m.Primary, Serving: m.Serving, InSync: append([]string{}, m.InSync...), Size: m.Size, // JSON has [] for none
-		Next: m.Failover.Candidate, Why: m.Failover.Reason, Health: Well,
-		Loss: strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+		Name:    m.Name,
+		Health:  Well,
+		Primary: m.Primary,
+		Serving: m.Serving,
+		InSync:  append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
+		Next:    m.Failover.Candidate,
+		Why:     m.Failover.Reason,
+		Loss:    strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+		Size:    m.Size,
 	}
 	switch {
 	case !m.Serving:
@@ -147,19 +154,31 @@ func newMap(m wire.MapView, s protocol.Settings) Map {
 			out.problem += ": " + out.Why
 		}
 	case len(m.InSync) < s.MinCopies:
-		out.Health, out.problem = Failure, fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d", count(len(m.InSync), "copy is", "copies are"), s.MinCopies)
+		out.Health = Failure
+		out.problem = fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d",
+			countOf(len(m.InSync), "copy is", "copies are"), s.MinCopies)
 	case s.WantCopies > 1 && out.Next == "" && out.Loss != "":
 		out.Health, out.problem = Warning, out.Why
 	case len(m.InSync) < s.WantCopies:
-		out.Health, out.problem = Warning, fmt.Sprintf("%s in sync, and %d are wanted", count(len(m.InSync), "copy is", "copies are"), s.WantCopies)
+		out.Health = Warning
+		out.problem = fmt.Sprintf("%s in sync, and %d are wanted",
+			countOf(len(m.InSync), "copy is", "copies are"), s.WantCopies)
 	}
 	return out
 }
 
 func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	out := Node{
-		Name: n.Name, Address: n.Address, State: n.Describe(n.State), Health: Well, Maintenance: n.Maintenance, AgeMS: n.HeartbeatAgeMS,
-		Heartbeats: n.Heartbeats, Requests: n.Requests, AllowKill: n.AllowKill, IfFailed: ifFailed(n.Name, maps),
+		Name:        n.Name,
+		Address:     n.Address,
+		Health:      Well,
+		State:       n.Describe(n.State),
+		Maintenance: n.Maintenance,
+		AgeMS:       n.HeartbeatAgeMS,
+		Heartbeats:  n.Heartbeats,
+		Requests:    n.Requests,
+		AllowKill:   n.AllowKill,
+		IfFailed:    ifFailed(n.Name, maps),
 	}
 	for _, m := range maps {
 		if m.Primary == n.Name {
@@ -180,7 +199,8 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 		if c.Settings.WantCopies > 1 {
 			out.Health = Warning
 		}
-	case protocol.StateStarting, protocol.StateCatchingUp, protocol.StateDraining, protocol.StateFenced, protocol.StateMaintenance:
+	case protocol.StateStarting, protocol.StateCatchingUp, protocol.StateDraining,
+		protocol.StateFenced, protocol.StateMaintenance:
 		out.Health = Warning
 	}
 	if address := n.HeldAddress(); address != "" {
@@ -195,7 +215,8 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	return out
 }
 
-func count(n int, one, several string) string {
+// countOf returns a number with the singular or the plural after it, as in "2 copies are".
+func countOf(n int, one, several string) string {
 	if n == 1 {
 		return "1 " + one
 	}
