@@ -8,93 +8,14 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
-
-	"github.com/rs/zerolog"
 )
-
-const (
-	maxNodes    = 9
-	maxMonitors = 5
-	// patience is how long a process may take to end by itself.
-	patience = 5 * time.Second
-	// answerWithin bounds a question to a process. It outlasts a pause of the whole machine, and is short
-	// because a frozen process takes all of it.
-	answerWithin = 5 * time.Second
-)
-
-// Options says what cluster to run. Dir and Binaries are required.
-type Options struct {
-	Binaries Binaries
-	Nodes    int // 1 to 9, named app1, app2, …
-	Monitors int // 1 to 5, named m1, m2, …: a majority of them decides
-	// WantCopies is how many replicas are to be in sync; 0 for all nodes.
-	WantCopies int
-	// Dir holds data directories, logs (NAME.log) and the sample profile; "" for a
-	// new temporary directory. It is made only once the options and the ports have
-	// been checked, and not removed.
-	Dir string
-	// Moved tells that Dir may have been used with other ports, and that no other
-	// process has its data: copies count where they are now. See WaitReady.
-	Moved bool
-	// Port is the first monitor's; the others follow it. 0 for free ports.
-	Port int
-	// Respawn is how long after its end a node is started again, and a monitor where
-	// there are several; 0 for never.
-	Respawn time.Duration
-	Profile string // file of the nodes' profile; "" for a sample
-	// Later names processes that do not start with the others, but by [Cluster.Start].
-	Later []string
-	// Secure encrypts all connections, with a secret in Dir.
-	Secure bool
-	// MonitorFlags and NodeFlags are added to the command lines.
-	MonitorFlags, NodeFlags []string
-	// Route, if any, returns the address under which the process from reaches
-	// the process to, which listens on address: for a test that stands between
-	// them. from is "" for the address that the process to tells the others. It is
-	// asked before anything starts, and not for monitors that reach each other.
-	Route func(from, to, address string) (string, error)
-	// Hosts, if any, are machines of their own for the processes, in place of this
-	// one. Route is then not asked.
-	Hosts Hosts
-	// Tell, if any, gets each line that a monitor logs, as JSON. The log files are
-	// written for people all the same. It is called by several goroutines.
-	Tell func(monitor string, line []byte)
-	Log  zerolog.Logger // says when a process ends and is started again
-}
-
-func (o *Options) complete() error {
-	if o.WantCopies == 0 {
-		o.WantCopies = o.Nodes
-	}
-	switch {
-	case o.Nodes < 1 || o.Nodes > maxNodes:
-		return fmt.Errorf("%d nodes are not possible here: 1 to %d", o.Nodes, maxNodes)
-	case o.Monitors < 1 || o.Monitors > maxMonitors:
-		return fmt.Errorf("%d monitors are not possible here: 1 to %d", o.Monitors, maxMonitors)
-	case o.WantCopies < 1 || o.WantCopies > o.Nodes:
-		return fmt.Errorf("%d copies on %d nodes are not possible: 1 to %d", o.WantCopies, o.Nodes, o.Nodes)
-	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorStep:
-		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorStep)
-	case o.Respawn < 0:
-		return fmt.Errorf("a node cannot be started again %s after its end: give a positive duration, or 0 for never", o.Respawn)
-	}
-	return nil
-}
-
-// Hosts are machines that processes, given by name, run on. Its methods may be
-// called concurrently.
-type Hosts interface {
-	// Address returns the host:port for the process to listen on.
-	Address(process string) string
-	// Start starts the command of the process on its machine.
-	Start(process string, cmd *exec.Cmd) error
-}
 
 // Cluster is a running cluster. Its methods may be called concurrently.
 type Cluster struct {
@@ -150,33 +71,6 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 		}
 	}
 	return c, nil
-}
-
-// prepare makes the directory and the profile.
-func (o *Options) prepare() (err error) {
-	if o.Profile != "" { // a wrong name is found before anything is made
-		if o.Profile, err = filepath.Abs(o.Profile); err != nil {
-			return err
-		}
-		if _, err := os.Stat(o.Profile); err != nil {
-			return fmt.Errorf("the profile: %w", err)
-		}
-	}
-	if o.Dir == "" {
-		o.Dir, err = os.MkdirTemp("", "understudy-")
-	} else if o.Dir, err = filepath.Abs(o.Dir); err == nil {
-		err = os.MkdirAll(o.Dir, 0o755)
-	}
-	if err != nil {
-		return fmt.Errorf("make the cluster's directory: %w", err)
-	}
-	if o.Profile == "" {
-		o.Profile = filepath.Join(o.Dir, "profile.json")
-		if err := os.WriteFile(o.Profile, sampleProfile, 0o644); err != nil {
-			return fmt.Errorf("write the sample profile: %w", err)
-		}
-	}
-	return o.makeSecret()
 }
 
 // Close ends all processes, the monitors first so that nothing fails over, and
@@ -255,4 +149,145 @@ func (c *Cluster) watchEnd(p *process, gone <-chan struct{}) {
 		return
 	}
 	c.opts.Log.Info().Str("subject", p.name).Int("pid", p.pid()).Msg("process started again")
+}
+
+// Info is what people need of a process.
+type Info struct {
+	Name string
+	Role Role
+	URL  string
+	PID  int // 0: it is not running
+}
+
+// Processes lists all processes, the monitors first.
+func (c *Cluster) Processes() []Info {
+	var all []Info
+	for _, p := range c.processes {
+		all = append(all, Info{p.name, p.role, "http://" + p.address, p.pid()})
+	}
+	return all
+}
+
+// Monitor returns the first monitor's URL.
+func (c *Cluster) Monitor() string { return "http://" + c.processes[0].address }
+
+// Monitors returns the URLs of all monitors.
+func (c *Cluster) Monitors() []string {
+	var all []string
+	for _, p := range c.processes {
+		if p.role == RoleMonitor {
+			all = append(all, "http://"+p.address)
+		}
+	}
+	return all
+}
+
+// Node returns the URL of the named process, or "" where there is none.
+func (c *Cluster) Node(name string) string {
+	if p, err := c.find(name); err == nil {
+		return "http://" + p.address
+	}
+	return ""
+}
+
+// Dir returns the directory with data, logs and profile.
+func (c *Cluster) Dir() string { return c.opts.Dir }
+
+// Data returns the data directory of the named process.
+func (c *Cluster) Data(name string) string { return filepath.Join(c.opts.Dir, name) }
+
+// Log returns the file that keeps the output of the named process.
+func (c *Cluster) Log(name string) string { return filepath.Join(c.opts.Dir, name+".log") }
+
+// Kill ends the named process at once, as kill -9, and waits for its end.
+func (c *Cluster) Kill(name string) error { return c.finish(name, syscall.SIGKILL) }
+
+// Terminate asks the named process to end, and waits until it has.
+func (c *Cluster) Terminate(name string) error { return c.finish(name, syscall.SIGTERM) }
+
+// Stop freezes the named process until [Cluster.Cont].
+func (c *Cluster) Stop(name string) error { return c.signal(name, syscall.SIGSTOP) }
+
+// Cont lets a frozen process go on.
+func (c *Cluster) Cont(name string) error { return c.signal(name, syscall.SIGCONT) }
+
+// Start starts the named process again after its end.
+func (c *Cluster) Start(name string) error {
+	p, err := c.find(name)
+	if err != nil {
+		return err
+	}
+	return c.start(p)
+}
+
+// Flags adds to the command line of the named process, from its next start on. Later flags
+// replace earlier ones.
+func (c *Cluster) Flags(name string, flags ...string) error {
+	p, err := c.find(name)
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.args = append(slices.Clip(p.args), flags...)
+	return nil
+}
+
+// Install gives the named process another program, from its next start on.
+func (c *Cluster) Install(name string, b Binaries) error {
+	p, err := c.find(name)
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.path = b.Appnode
+	if p.role == RoleMonitor {
+		p.path = b.Monitor
+	}
+	return nil
+}
+
+func (c *Cluster) find(name string) (*process, error) {
+	if i := slices.IndexFunc(c.processes, func(p *process) bool { return p.name == name }); i >= 0 {
+		return c.processes[i], nil
+	}
+	var names []string
+	for _, p := range c.processes {
+		names = append(names, p.name)
+	}
+	return nil, fmt.Errorf("there is no process %q: %s", name, strings.Join(names, ", "))
+}
+
+func (c *Cluster) signal(name string, sig syscall.Signal) error {
+	p, err := c.find(name)
+	if err != nil {
+		return err
+	}
+	_, err = p.signal(sig)
+	return err
+}
+
+func (c *Cluster) finish(name string, sig syscall.Signal) error {
+	p, err := c.find(name)
+	if err != nil {
+		return err
+	}
+	gone, err := p.signal(sig)
+	if err != nil {
+		return err
+	}
+	<-gone
+	return nil
+}
+
+// Nodes returns the names of all nodes.
+func (c *Cluster) Nodes() []string {
+	var names []string
+	for _, p := range c.processes {
+		if p.role == RoleNode {
+			names = append(names, p.name)
+		}
+	}
+	return names
 }

@@ -3,110 +3,13 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
-	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
-
-// get reads JSON.
-func (c *Cluster) get(ctx context.Context, address string, into any) error {
-	return getWith(ctx, c.http, address, nil, into)
-}
-
-func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, into any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
-	if err != nil {
-		return err
-	}
-	for k, v := range header {
-		req.Header.Set(k, v)
-	}
-	res, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answered %s", address, res.Status)
-	}
-	if err := json.NewDecoder(res.Body).Decode(into); err != nil {
-		return fmt.Errorf("read the answer of %s: %w", address, err)
-	}
-	return nil
-}
-
-// Heartbeat asks the named node for its word on itself.
-func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat, err error) {
-	err = c.get(ctx, c.Node(name)+wire.PathProbe, &hb)
-	return hb, err
-}
-
-// Items reads all keys of the named node's own copy, as it is.
-func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err error) {
-	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page may have many megabytes
-	stale := map[string]string{wire.HeaderConsistency: wire.Stale}
-	for after := ""; ; {
-		var page wire.Page
-		query := url.Values{"limit": {"1000"}, "after": {after}}
-		if err := getWith(ctx, client, c.Node(name)+"/v1/kv?"+query.Encode(), stale, &page); err != nil {
-			return nil, err
-		}
-		all = append(all, page.Items...)
-		if after = page.Next; after == "" {
-			return all, nil
-		}
-	}
-}
-
-// Nodes returns the names of all nodes.
-func (c *Cluster) Nodes() []string {
-	var names []string
-	for _, p := range c.processes {
-		if p.role == RoleNode {
-			names = append(names, p.name)
-		}
-	}
-	return names
-}
-
-// WaitQuiet waits until the cluster is ready and all copies are at one position,
-// everything of it committed. Nobody may write meanwhile.
-func (c *Cluster) WaitQuiet(ctx context.Context) error {
-	return c.await(ctx, "the replicas do not agree", c.differ)
-}
-
-// WaitWell waits until nothing ails the cluster, see [Ailment].
-func (c *Cluster) WaitWell(ctx context.Context) error {
-	return c.await(ctx, "the cluster is not well", func(ctx context.Context) (string, error) {
-		view, err := c.View(ctx)
-		return Ailment(view, c.opts.WantCopies), err
-	})
-}
-
-// await waits until the cluster is ready, and nothing keeps it from more than that.
-func (c *Cluster) await(ctx context.Context, otherwise string, obstacle func(context.Context) (string, error)) error {
-	for {
-		if err := c.WaitReady(ctx); err != nil {
-			return err
-		}
-		what, err := obstacle(ctx)
-		if err == nil && what == "" {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", otherwise, cmp.Or(err, errors.New(what)))
-		case <-time.After(readyPoll):
-		}
-	}
-}
 
 // holders returns the names of the nodes whose copies are in sync.
 func (c *Cluster) holders(ctx context.Context) ([]string, error) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 )
 
@@ -71,4 +72,15 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 		return s, usageError{fmt.Errorf("-respawn %s is negative: give a duration such as 3s, or 0 for never", s.respawn)}
 	}
 	return s, nil
+}
+
+// usageError is an invalid command line.
+type usageError struct{ error }
+
+func parse(fs *flag.FlagSet, args []string) error {
+	err := daemon.ParseFlags(fs, args)
+	if err != nil && !errors.Is(err, flag.ErrHelp) {
+		return usageError{err}
+	}
+	return err
 }

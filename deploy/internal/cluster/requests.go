@@ -4,11 +4,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"strings"
+	"net/url"
 	"time"
 
 	"understudy.example/pkg/daemon/page"
@@ -17,49 +16,6 @@ import (
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
-
-const readyPoll = 20 * time.Millisecond
-
-// WaitReady waits until a primary serves and as many copies as are wanted are
-// in sync. When ctx ends first, or a process ended that will not be started
-// again, the error says what is missing. With [Options.Moved] it orders what an
-// operator would: that copies in sync count at the addresses of this start.
-func (c *Cluster) WaitReady(ctx context.Context) error {
-	for {
-		view, err := c.View(ctx)
-		lack := missing(view, c.opts.WantCopies)
-		if err != nil {
-			lack = "the monitor does not answer: " + err.Error()
-		}
-		if lack == "" {
-			return nil
-		}
-		if dead := c.dead(); dead != "" {
-			return errors.New(dead)
-		}
-		if c.opts.Moved {
-			c.orderMoves(ctx)
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("the cluster is not ready: %s (the logs are in %s)", lack, c.opts.Dir)
-		case <-time.After(readyPoll):
-		}
-	}
-}
-
-// orderMoves is refused for a node that has not moved, and once a primary serves.
-func (c *Cluster) orderMoves(ctx context.Context) {
-	for _, node := range c.Nodes() {
-		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Monitor()+"/v1/nodes/"+node+"/moved", nil)
-		if err != nil {
-			return
-		}
-		if res, err := c.http.Do(req); err == nil {
-			_ = res.Body.Close()
-		}
-	}
-}
 
 // View asks the monitors for the state of the cluster, until one answers that knows
 // of a leader; where none does, it is what one of them said.
@@ -93,35 +49,27 @@ func (c *Cluster) Hour(ctx context.Context) *tally.Summary {
 	return nil
 }
 
-// missing says what a cluster lacks to be ready, or "".
-func missing(view wire.Cluster, copies int) string {
-	switch {
-	case view.Leader == "":
-		return "no monitor leads yet" // and what they show may be an older state
-	case len(view.Maps) == 0:
-		return "no node has joined yet"
-	}
-	for _, m := range view.Maps {
-		switch {
-		case m.Primary == "":
-			return fmt.Sprintf("map %s has no primary: %s", m.Name, m.Failover.Reason)
-		case !m.Serving:
-			return fmt.Sprintf("%s is the primary of map %s, but does not serve yet", m.Primary, m.Name)
-		case len(m.InSync) < copies:
-			return fmt.Sprintf("%d copies of map %s are wanted, and in sync are %s", copies, m.Name, strings.Join(m.InSync, ", "))
-		}
-	}
-	return ""
+// Heartbeat asks the named node for its word on itself.
+func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat, err error) {
+	err = c.get(ctx, c.Node(name)+wire.PathProbe, &hb)
+	return hb, err
 }
 
-// dead names a process that has ended for good, or "".
-func (c *Cluster) dead() string {
-	for _, p := range c.processes {
-		if end := p.ended(); end != "" && !c.comesBack(p) {
-			return fmt.Sprintf("%s has ended (%s); its log is %s", p.name, end, p.log)
+// Items reads all keys of the named node's own copy, as it is.
+func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err error) {
+	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page may have many megabytes
+	stale := map[string]string{wire.HeaderConsistency: wire.Stale}
+	for after := ""; ; {
+		var page wire.Page
+		query := url.Values{"limit": {"1000"}, "after": {after}}
+		if err := getWith(ctx, client, c.Node(name)+"/v1/kv?"+query.Encode(), stale, &page); err != nil {
+			return nil, err
+		}
+		all = append(all, page.Items...)
+		if after = page.Next; after == "" {
+			return all, nil
 		}
 	}
-	return ""
 }
 
 // CreateMap creates a map, unless it is there already. It tries again as long as a monitor
@@ -165,4 +113,44 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 		return err
 	}
 	return web.ParseError(res.StatusCode, res.Header, answer)
+}
+
+// orderMoves is refused for a node that has not moved, and once a primary serves.
+func (c *Cluster) orderMoves(ctx context.Context) {
+	for _, node := range c.Nodes() {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Monitor()+"/v1/nodes/"+node+"/moved", nil)
+		if err != nil {
+			return
+		}
+		if res, err := c.http.Do(req); err == nil {
+			_ = res.Body.Close()
+		}
+	}
+}
+
+// get reads JSON.
+func (c *Cluster) get(ctx context.Context, address string, into any) error {
+	return getWith(ctx, c.http, address, nil, into)
+}
+
+func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, into any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+	if err != nil {
+		return err
+	}
+	for k, v := range header {
+		req.Header.Set(k, v)
+	}
+	res, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s answered %s", address, res.Status)
+	}
+	if err := json.NewDecoder(res.Body).Decode(into); err != nil {
+		return fmt.Errorf("read the answer of %s: %w", address, err)
+	}
+	return nil
 }
