@@ -1,6 +1,7 @@
-// Command local runs a cluster on this machine: monitors and nodes as child processes, which
-// end with it. It compiles the programs and the launcher, and then executes the launcher. It
-// imports few packages, so that go run starts quickly.
+// Command local runs a cluster on this machine. The monitors and nodes are child processes, and end with it.
+//
+// This program only compiles the others, and then replaces itself with deploy/local/launcher, which has the flags
+// and runs the cluster. It imports few packages, so that go run starts it quickly.
 package main
 
 import (
@@ -44,9 +45,9 @@ func launch() error {
 	return nil
 }
 
-// wantsMemory reports whether the arguments have the flag -memory. Another program then runs in place of
-// the launcher, and nothing else is compiled. It is not linked into this one: that would delay the first
-// line of every first start by a minute, and go run needs 0.5 s for its packages in any case.
+// wantsMemory reports whether the arguments contain the flag -memory. deploy/local/memory then runs in place of the
+// launcher, and nothing else is compiled. It is a separate program, because compiling it into this one would delay
+// the first line of output by a minute when the build cache is empty.
 func wantsMemory(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
 		name, _, _ := strings.Cut(arg, "=")

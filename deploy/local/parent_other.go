@@ -2,5 +2,5 @@
 
 package main
 
-// endWithGoRun does nothing on this system: if go run is killed, stop this process too.
+// endWithGoRun does nothing on this system. If go run is killed, the user must stop this process too.
 func endWithGoRun() error { return nil }

@@ -14,21 +14,21 @@ import (
 	"time"
 )
 
-// archive writes the files of a tree below the directory name of a .tar.gz. They belong to root, and
-// were changed at the time made.
-func archive(file string, t tree, name string, made time.Time) (err error) {
+// writeArchive packs a tree into a .tar.gz file, below a top directory called name. All files belong to root and
+// have the time modTime, so that the result does not depend on who builds it, or when.
+func writeArchive(file string, t tree, name string, modTime time.Time) (err error) {
 	out, err := os.Create(file)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 	zip := gzip.NewWriter(out)
-	all := tar.NewWriter(zip)
+	tw := tar.NewWriter(zip)
 	err = filepath.WalkDir(string(t), func(path string, d fs.DirEntry, err error) error { // in lexical order
 		if err != nil || d.IsDir() {
 			return err
 		}
-		within, err := filepath.Rel(string(t), path)
+		relative, err := filepath.Rel(string(t), path)
 		if err != nil {
 			return err
 		}
@@ -36,13 +36,19 @@ func archive(file string, t tree, name string, made time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		h := &tar.Header{Name: filepath.Join(name, within), Mode: int64(info.Mode().Perm()), Size: info.Size(), ModTime: made, Format: tar.FormatUSTAR}
-		if err := all.WriteHeader(h); err != nil {
+		h := &tar.Header{
+			Name:    filepath.Join(name, relative),
+			Mode:    int64(info.Mode().Perm()),
+			Size:    info.Size(),
+			ModTime: modTime,
+			Format:  tar.FormatUSTAR,
+		}
+		if err := tw.WriteHeader(h); err != nil {
 			return err
 		}
-		return copyFile(all, path)
+		return copyFile(tw, path)
 	})
-	return errors.Join(err, all.Close(), zip.Close())
+	return errors.Join(err, tw.Close(), zip.Close())
 }
 
 func copyFile(to io.Writer, path string) error {
@@ -55,7 +61,7 @@ func copyFile(to io.Writer, path string) error {
 	return err
 }
 
-// writeSums writes SHA256SUMS for sha256sum -c.
+// writeSums writes the file SHA256SUMS to dir, in the format of sha256sum -c, and returns its path.
 func writeSums(dir string, files []string) (string, error) {
 	var text bytes.Buffer
 	for _, file := range files {

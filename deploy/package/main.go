@@ -1,5 +1,8 @@
-// Command package builds what others install: for each architecture an archive and a Debian
-// package, and SHA256SUMS. The same source gives the same bytes.
+// Command package builds the files of a release: an archive and a Debian package for each architecture, and
+// SHA256SUMS. The build is reproducible: the same source gives the same bytes.
+//
+// For each architecture it first writes all installed files to a temporary directory (tree.go), and then packs that
+// directory in both formats.
 package main
 
 import (
@@ -37,38 +40,38 @@ func main() {
 type options struct {
 	root    string // of the repository
 	version string
-	out     string // directory
+	out     string // the directory for the results
 	arch    []string
-	debian  bool // Debian packages, too
+	debian  bool // whether to build Debian packages beside the archives
 }
 
-// build writes all packages, and returns their names.
+// build writes all archives, packages and checksums, and returns the paths of these files.
 func (o options) build(ctx context.Context) (files []string, err error) {
-	stage, err := os.MkdirTemp("", "understudy-package-")
+	tempDir, err := os.MkdirTemp("", "understudy-package-")
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(stage)) }()
+	defer func() { err = errors.Join(err, os.RemoveAll(tempDir)) }()
 	if o.out, err = filepath.Abs(o.out); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(o.out, 0o755); err != nil {
 		return nil, err
 	}
-	made := o.committed(ctx)
+	modTime := o.commitTime(ctx)
 	for _, arch := range o.arch {
-		t := tree(filepath.Join(stage, arch))
-		if err := o.fill(ctx, t, arch); err != nil {
+		t := tree(filepath.Join(tempDir, arch))
+		if err := o.fillTree(ctx, t, arch); err != nil {
 			return nil, err
 		}
 		name := fmt.Sprintf("understudy_%s_linux_%s", o.version, arch)
 		files = append(files, filepath.Join(o.out, name+".tar.gz"))
-		if err := archive(files[len(files)-1], t, name, made); err != nil {
+		if err := writeArchive(files[len(files)-1], t, name, modTime); err != nil {
 			return nil, fmt.Errorf("write the archive: %w", err)
 		}
 		if o.debian {
 			files = append(files, filepath.Join(o.out, fmt.Sprintf("understudy_%s_%s.deb", o.version, arch)))
-			if err := o.writeDebian(ctx, files[len(files)-1], t, arch, made); err != nil {
+			if err := o.writeDebian(ctx, files[len(files)-1], t, arch, modTime); err != nil {
 				return nil, fmt.Errorf("write the Debian package: %w", err)
 			}
 		}
@@ -77,28 +80,33 @@ func (o options) build(ctx context.Context) (files []string, err error) {
 	return append(files, sums), err
 }
 
-// nfpm writes Debian packages. The go command keeps the program after the first build.
+// nfpm is the tool that writes Debian packages. It is started with go run, so that it appears in no go.mod.
 const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0"
 
 // writeDebian writes the Debian package of a tree.
-func (o options) writeDebian(ctx context.Context, file string, t tree, arch string, made time.Time) error {
+func (o options) writeDebian(ctx context.Context, file string, t tree, arch string, modTime time.Time) error {
 	work := string(t) + ".debian" // beside the tree
 	if err := os.CopyFS(work, sources); err != nil {
 		return err
 	}
 	config := filepath.Join(work, "nfpm.yaml")
-	text := strings.NewReplacer("ARCH", arch, "VERSION", o.version, "TREE", string(t), "SCRIPTS", filepath.Join(work, "scripts")).Replace(source("debian.yaml"))
+	text := strings.NewReplacer(
+		"ARCH", arch,
+		"VERSION", o.version,
+		"TREE", string(t),
+		"SCRIPTS", filepath.Join(work, "scripts"),
+	).Replace(source("debian.yaml"))
 	if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
 		return err
 	}
 	cmd := o.command(ctx, "go", "run", nfpm, "package", "--config", config, "--packager", "deb", "--target", file)
-	cmd.Env = append(cmd.Env, fmt.Sprintf("SOURCE_DATE_EPOCH=%d", made.Unix()))
+	cmd.Env = append(cmd.Env, fmt.Sprintf("SOURCE_DATE_EPOCH=%d", modTime.Unix()))
 	return cmd.Run()
 }
 
-// committed returns the time of the newest commit, which all files in the packages get; 1970 without
-// a repository.
-func (o options) committed(ctx context.Context) time.Time {
+// commitTime returns the time of the newest commit, or the Unix epoch if there is no repository. All packed files
+// get this time, which keeps the build reproducible.
+func (o options) commitTime(ctx context.Context) time.Time {
 	text, _ := o.command(ctx, "git", "log", "-1", "--format=%ct").Output()
 	seconds, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 	return time.Unix(seconds, 0).UTC()

@@ -87,26 +87,26 @@ func needs(t *testing.T, program, pkg string) {
 // unpacked is an unpacked archive.
 type unpacked struct{ dir string }
 
-func (p unpacked) read(t *testing.T, name string) string {
+func (u unpacked) read(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(p.dir, name))
+	text, err := os.ReadFile(filepath.Join(u.dir, name))
 	require.NoError(t, err)
 	return string(text)
 }
 
 // files returns all files, as the package installs them.
-func (p unpacked) files(t *testing.T) []string {
+func (u unpacked) files(t *testing.T) []string {
 	t.Helper()
-	return strings.Fields(strings.ReplaceAll(run(t, p.dir, "find", ".", "-type", "f"), "./", "/"))
+	return strings.Fields(strings.ReplaceAll(run(t, u.dir, "find", ".", "-type", "f"), "./", "/"))
 }
 
-func (p unpacked) programs(t *testing.T) {
+func (u unpacked) programs(t *testing.T) {
 	revision := "unknown"
 	if info, err := os.Stat("../../.git"); err == nil && info.IsDir() { // the go command does not know worktrees
 		revision = strings.TrimSpace(run(t, "", "git", "rev-parse", "HEAD"))
 	}
 	for name := range programs {
-		file := filepath.Join(p.dir, "usr/bin", name)
+		file := filepath.Join(u.dir, "usr/bin", name)
 		require.Regexp(t, `^understudy 1\.2\.3, revision `+revision+`(\+dirty)?, go1\.`, run(t, "", file, "-version"))
 		binary, err := elf.Open(file)
 		require.NoError(t, err)
@@ -118,12 +118,12 @@ func (p unpacked) programs(t *testing.T) {
 }
 
 // completion compares what bash offers with the flags that are there.
-func (p unpacked) completion(t *testing.T) {
+func (u unpacked) completion(t *testing.T) {
 	needs(t, "bash", "bash")
 	for name := range programs {
-		file := filepath.Join(p.dir, "usr/bin", name)
+		file := filepath.Join(u.dir, "usr/bin", name)
 		script := `. "$1" && _understudy "$2" - && printf '%s\n' "${COMPREPLY[@]}"`
-		offered := strings.Fields(run(t, "", "bash", "-c", script, "bash", filepath.Join(p.dir, "usr/share/bash-completion/completions", name), file))
+		offered := strings.Fields(run(t, "", "bash", "-c", script, "bash", filepath.Join(u.dir, "usr/share/bash-completion/completions", name), file))
 		require.Contains(t, offered, "-version")
 		for _, f := range offered {
 			text, _ := exec.CommandContext(t.Context(), file, f, "-o", "none").CombinedOutput() // wrong for each flag
@@ -132,7 +132,7 @@ func (p unpacked) completion(t *testing.T) {
 		if name == "understudy" {
 			require.Subset(t, offered, []string{"-status", "-get", "-put", "-map", "-secret-file", "-pause", "-resume", "-o", "-list", "-prefix", "-yes"})
 			script = `. "$1" && COMP_CWORD=1 _understudy "$2" "" && printf '%s\n' "${COMPREPLY[@]}"`
-			words := strings.Fields(run(t, "", "bash", "-c", script, "bash", filepath.Join(p.dir, "usr/share/bash-completion/completions", name), file))
+			words := strings.Fields(run(t, "", "bash", "-c", script, "bash", filepath.Join(u.dir, "usr/share/bash-completion/completions", name), file))
 			require.Subset(t, words, []string{"status", "list", "resume"})
 			for _, w := range words {
 				text, _ := exec.CommandContext(t.Context(), file, w, "-o", "none").CombinedOutput()
@@ -152,10 +152,10 @@ func (p unpacked) completion(t *testing.T) {
 
 // settings checks that each setting is there, that none is set, and that the daemons accept the
 // defaults.
-func (p unpacked) settings(t *testing.T) {
-	require.Contains(t, p.read(t, "etc/understudy/node.env"), "\n#UNDERSTUDY_HAND_OFF=1m\n")
+func (u unpacked) settings(t *testing.T) {
+	require.Contains(t, u.read(t, "etc/understudy/node.env"), "\n#UNDERSTUDY_HAND_OFF=1m\n")
 	for _, kind := range []string{"monitor", "node"} {
-		text, file := p.read(t, "etc/understudy/"+kind+".env"), filepath.Join(p.dir, "usr/bin/understudy-"+kind)
+		text, file := u.read(t, "etc/understudy/"+kind+".env"), filepath.Join(u.dir, "usr/bin/understudy-"+kind)
 		require.NotRegexp(t, `(?m)^[^#\n]`, text)
 		var there, named []string
 		for _, f := range flagHelp.FindAllStringSubmatch(run(t, "", file, "-help"), -1) {
@@ -178,22 +178,22 @@ func (p unpacked) settings(t *testing.T) {
 	}
 }
 
-func (p unpacked) units(t *testing.T) {
+func (u unpacked) units(t *testing.T) {
 	needs(t, "systemd-analyze", "systemd")
 	dir := t.TempDir()
 	for _, kind := range []string{"monitor", "node", "backup"} {
 		name := "understudy-" + kind + ".service"
-		text := strings.ReplaceAll(p.read(t, "usr/lib/systemd/system/"+name), "/usr/", p.dir+"/usr/")
+		text := strings.ReplaceAll(u.read(t, "usr/lib/systemd/system/"+name), "/usr/", u.dir+"/usr/")
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 		require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+name))
 		run(t, dir, "systemd-analyze", "security", "--offline=true", "--threshold=25", "./"+name) // 2.5 of 10
 	}
 	dropIns := filepath.Join(dir, "understudy-node.service.d")
 	require.NoError(t, os.Mkdir(dropIns, 0o700))
-	require.NoError(t, os.Symlink(filepath.Join(p.dir, "usr/share/understudy/virtual-address.conf"), filepath.Join(dropIns, "virtual-address.conf")))
+	require.NoError(t, os.Symlink(filepath.Join(u.dir, "usr/share/understudy/virtual-address.conf"), filepath.Join(dropIns, "virtual-address.conf")))
 	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./understudy-node.service"))
 	const timer = "understudy-backup.timer"
-	require.NoError(t, os.WriteFile(filepath.Join(dir, timer), []byte(p.read(t, "usr/lib/systemd/system/"+timer)), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, timer), []byte(u.read(t, "usr/lib/systemd/system/"+timer)), 0o600))
 	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+timer))
 }
 
@@ -231,7 +231,7 @@ func TestTheDailyBackupKeepsSeven(t *testing.T) {
 	require.Regexp(t, `^daily-\w+-keep.jsonl\n(daily-1999010[4-9]T000000Z.jsonl\n){6}daily-2\w+.jsonl\ndaily-mine.jsonl\nmine.jsonl\n$`, run(t, dir, "ls"))
 }
 
-func (p unpacked) debian(t *testing.T, file string) {
+func (u unpacked) debian(t *testing.T, file string) {
 	needs(t, "dpkg-deb", "dpkg")
 	require.Equal(t, "understudy 1.2.3\n", run(t, "", "dpkg-deb", "--show", "--showformat=${Package} ${Version}\n", file))
 	dir := t.TempDir()
@@ -239,9 +239,9 @@ func (p unpacked) debian(t *testing.T, file string) {
 	deb := unpacked{filepath.Join(dir, "deb")}
 	require.Equal(t, "/etc/understudy/monitor.env\n/etc/understudy/node.env\n", deb.read(t, "DEBIAN/conffiles"))
 	files := slices.DeleteFunc(deb.files(t), func(f string) bool { return strings.HasPrefix(f, "/DEBIAN/") })
-	require.ElementsMatch(t, p.files(t), files)
+	require.ElementsMatch(t, u.files(t), files)
 	for _, f := range files {
-		require.Equal(t, p.read(t, f), deb.read(t, f), f)
+		require.Equal(t, u.read(t, f), deb.read(t, f), f)
 	}
 	for _, script := range []string{"postinst", "prerm", "postrm"} {
 		run(t, deb.dir, "sh", "-n", "DEBIAN/"+script)

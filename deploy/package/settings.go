@@ -17,35 +17,39 @@ const settingsHead = `# Settings of understudy-KIND. Each stands for a flag: UND
 # The data is in /var/lib/understudy/KIND. To have it on another disk, mount that disk there.
 `
 
-// first are the settings that most clusters need. The others follow by name.
-var first = []string{"name", "listen", "monitors", "peers", "secret-file"}
+// commonSettings are the settings that most clusters need. They come first in the file, and the others follow in
+// alphabetical order.
+var commonSettings = []string{"name", "listen", "monitors", "peers", "secret-file"}
 
-// settings returns the file with the settings of a daemon, all of them commented out.
-func settings(kind, help string) string {
+// settingsFile returns the content of /etc/understudy/KIND.env, where kind is "monitor" or "node". It lists the
+// settings with their defaults, all commented out. They are taken from the output of the daemon's -help, so that
+// the file cannot get out of date.
+func settingsFile(kind, help string) string {
 	all := flagHelp.FindAllStringSubmatch(help, -1)
-	place := func(name string) int {
-		if i := slices.Index(first, name); i >= 0 {
+	rank := func(name string) int {
+		if i := slices.Index(commonSettings, name); i >= 0 {
 			return i
 		}
-		return len(first)
+		return len(commonSettings)
 	}
-	slices.SortStableFunc(all, func(a, b []string) int { return cmp.Compare(place(a[1]), place(b[1])) })
+	slices.SortStableFunc(all, func(a, b []string) int { return cmp.Compare(rank(a[1]), rank(b[1])) })
 	var text strings.Builder
 	text.WriteString(strings.ReplaceAll(settingsHead, "KIND", kind))
+	// The client is installed under the name understudy.
 	installed := strings.NewReplacer("client -", "understudy -")
 	for _, f := range all {
-		name, takes, does, value := f[1], f[2], f[3], f[4]
+		name, valueName, usage, value := f[1], f[2], f[3], f[4]
 		if name == "data" || name == "version" {
-			continue // the unit has the directory
+			continue // the systemd unit sets the directory, and -version is no setting
 		}
-		if takes == "" {
+		if valueName == "" {
 			value = "true"
 		}
 		variable := "UNDERSTUDY_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 		if _, rest, set := strings.Cut(source("daemon.service"), "\nEnvironment="+variable+"="); set {
-			value, _, _ = strings.Cut(rest, "\n") // the unit has another default
+			value, _, _ = strings.Cut(rest, "\n") // the systemd unit overrides the flag's default
 		}
-		fmt.Fprintf(&text, "\n# %s\n#%s=%s\n", installed.Replace(does), variable, value)
+		fmt.Fprintf(&text, "\n# %s\n#%s=%s\n", installed.Replace(usage), variable, value)
 	}
 	return text.String()
 }

@@ -14,39 +14,46 @@ import (
 	"understudy.example/deploy/internal/build"
 )
 
-//go:embed debian.yaml daemon.service hardening.conf virtual-address.conf backup.service backup.timer backup.sh completion.bash scripts
+//go:embed debian.yaml daemon.service hardening.conf virtual-address.conf
+//go:embed backup.service backup.timer backup.sh completion.bash scripts
 var sources embed.FS
 
 // source returns an embedded file.
 func source(name string) string {
 	text, err := sources.ReadFile(name)
 	if err != nil {
-		panic(err) // the compiler has put it there
+		panic(err) // the name is missing from the go:embed lines
 	}
 	return string(text)
 }
 
-// unit returns a service with the restrictions that all of them have.
+// unit returns a systemd service file, with its line HARDENING replaced by the restrictions that all services
+// share.
 func unit(name string) string {
 	return strings.Replace(source(name), "HARDENING\n", source("hardening.conf"), 1)
 }
 
-// programs has the packages of the installed names.
-var programs = map[string]string{"understudy": "./client", "understudy-monitor": "./monitor", "understudy-node": "./appnode"}
+// programs maps the name of each installed program to its Go package.
+var programs = map[string]string{
+	"understudy":         "./client",
+	"understudy-monitor": "./monitor",
+	"understudy-node":    "./appnode",
+}
 
-// tree is a directory that stands for /.
+// tree is a directory whose content is installed below /.
 type tree string
 
+// write creates a file in the tree, with exactly this mode regardless of the umask.
 func (t tree) write(name, text string, mode fs.FileMode) error {
 	file := filepath.Join(string(t), name)
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(file, []byte(text), mode), os.Chmod(file, mode)) // whatever the umask
+	return errors.Join(os.WriteFile(file, []byte(text), mode), os.Chmod(file, mode))
 }
 
-// fill writes all files of a package.
-func (o options) fill(ctx context.Context, t tree, arch string) error {
+// fillTree writes all files that are installed on a machine of the given architecture.
+func (o options) fillTree(ctx context.Context, t tree, arch string) error {
 	license, err := os.ReadFile(filepath.Join(o.root, "LICENSE"))
 	if err != nil {
 		return err
@@ -62,18 +69,21 @@ func (o options) fill(ctx context.Context, t tree, arch string) error {
 			return err
 		}
 	}
-	here, err := build.Programs(ctx, "./monitor", "./appnode") // those above may be for another machine
+	// The settings come from -help. The programs above may be for another architecture, and not run here.
+	nativeDir, err := build.Programs(ctx, "./monitor", "./appnode")
 	if err != nil {
 		return err
 	}
 	for kind, program := range map[string]string{"monitor": "monitor", "node": "appnode"} {
-		help, err := exec.CommandContext(ctx, filepath.Join(here, program), "-help").CombinedOutput()
+		help, err := exec.CommandContext(ctx, filepath.Join(nativeDir, program), "-help").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("read the flags of %s: %w", program, err)
 		}
+		service := strings.ReplaceAll(unit("daemon.service"), "KIND", kind)
 		err = errors.Join(
-			t.write("usr/lib/systemd/system/understudy-"+kind+".service", strings.ReplaceAll(unit("daemon.service"), "KIND", kind), 0o644),
-			t.write("etc/understudy/"+kind+".env", settings(kind, string(help)), 0o640), // the URL of a webhook may be a secret
+			t.write("usr/lib/systemd/system/understudy-"+kind+".service", service, 0o644),
+			// Other users must not read the settings: the URL of a webhook may be a secret.
+			t.write("etc/understudy/"+kind+".env", settingsFile(kind, string(help)), 0o640),
 		)
 		if err != nil {
 			return err
@@ -87,13 +97,14 @@ func (o options) fill(ctx context.Context, t tree, arch string) error {
 	)
 }
 
-// compile builds a program that needs no library of the system.
+// compile builds the package from as a statically linked Linux program, and writes it to the file to.
 func (o options) compile(ctx context.Context, to, from, arch string) error {
 	to, err := filepath.Abs(to)
 	if err != nil {
 		return err
 	}
-	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", "-s -w -X understudy.example/pkg/sys/version.release="+o.version, "-o", to, from)
+	ldflags := "-s -w -X understudy.example/pkg/sys/version.release=" + o.version
+	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", ldflags, "-o", to, from)
 	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch)
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build %s for %s: %w", from, arch, err)

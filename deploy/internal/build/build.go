@@ -1,5 +1,8 @@
-// Package build compiles programs of this repository. It imports little, so that
-// go run can start a program that uses it soon, also the first time.
+// Package build compiles the programs of this repository, for deploy/local, the packages and the tests. [Programs]
+// builds the working tree, and [Commit] builds an earlier release.
+//
+// The package imports only the standard library, so that go run ./deploy/local prints its first line quickly even
+// with an empty build cache.
 package build
 
 import (
@@ -12,10 +15,11 @@ import (
 	"strings"
 )
 
-// Programs compiles main packages, named from the root of the workspace that the
-// working directory is in, and returns the directory of the binaries. It is below
-// the root, .understudy/bin, and stays, so that nothing is linked again while the
-// sources are the same. What the go command says goes to standard error.
+// Programs compiles main packages and returns the directory of the binaries. The packages are named relative to the
+// root of the workspace, such as "./monitor". The output of the go command goes to standard error.
+//
+// The directory is .understudy/bin in that root. It is kept, so that unchanged programs are not linked again.
+// Several processes may call Programs at once: a file lock makes them build one after the other.
 func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 	root, err := workspace(ctx)
 	if err != nil {
@@ -30,8 +34,9 @@ func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 		return "", fmt.Errorf("lock the directory of the binaries: %w", err)
 	}
 	defer unlock()
-	// Without -buildvcs=false every commit would link all anew.
-	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-buildvcs=false", "-o", dir + string(filepath.Separator)}, packages...)...)
+	// Without -buildvcs=false, each new commit would cause all programs to be linked again.
+	args := append([]string{"build", "-buildvcs=false", "-o", dir + string(filepath.Separator)}, packages...)
+	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = root
 	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {

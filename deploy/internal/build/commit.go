@@ -14,8 +14,9 @@ import (
 // ErrNoHistory means that the source came without earlier commits.
 var ErrNoHistory = errors.New("this source is an archive or a shallow clone, without earlier commits: use a full git clone")
 
-// Commit is [Programs] for an earlier commit, given by its full hash. The programs name the hash as
-// their version. They stay in .understudy/HASH, and are built only once.
+// Commit is like [Programs], but builds an earlier commit, given by its full hash. The programs report the hash as
+// their version. They are kept in .understudy/HASH, and are built only once. Commit returns [ErrNoHistory] if the
+// source is an archive, or a shallow clone that lacks the commit.
 func Commit(ctx context.Context, hash string, packages ...string) (dir string, err error) {
 	root, err := workspace(ctx)
 	if err != nil {
@@ -33,16 +34,17 @@ func Commit(ctx context.Context, hash string, packages ...string) (dir string, e
 		return "", fmt.Errorf("lock the directory of the binaries: %w", err)
 	}
 	defer unlock()
-	mark, wanted := filepath.Join(dir, ".built"), strings.Join(packages, " ")
-	if built, _ := os.ReadFile(mark); string(built) == wanted {
+	marker, wanted := filepath.Join(dir, ".built"), strings.Join(packages, " ")
+	if built, _ := os.ReadFile(marker); string(built) == wanted {
 		return dir, nil
 	}
 	if err := compileCommit(ctx, root, hash, dir, packages); err != nil {
 		return "", err
 	}
-	return dir, os.WriteFile(mark, []byte(wanted), 0o644)
+	return dir, os.WriteFile(marker, []byte(wanted), 0o644)
 }
 
+// findCommit returns an error unless the repository at root contains the commit.
 func findCommit(ctx context.Context, root, hash string) error {
 	if !regexp.MustCompile(`^[0-9a-f]{40}$`).MatchString(hash) {
 		return fmt.Errorf("%q is no hash of a commit: write all 40 digits", hash)
@@ -83,7 +85,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 	return nil
 }
 
-// output returns what a command prints.
+// output runs a command in dir, and returns its standard output and standard error.
 func output(ctx context.Context, dir string, command ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Dir = dir

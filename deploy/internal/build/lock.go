@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// lock takes an exclusive lock that every process building here takes; it ends
-// with the process at the latest.
+// lock waits for an exclusive lock on file. The system releases the lock if the process ends before it calls
+// unlock.
 func lock(file string) (unlock func(), err error) {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {

@@ -21,7 +21,7 @@ type Test interface {
 // Every test that builds programs calls it. Otherwise the test passes from the cache although a
 // program no longer compiles: go test knows only the packages that the test imports.
 //
-// Call it in a test. go test does not note the files that TestMain uses.
+// Call it in a test. go test does not track the files that TestMain uses.
 func DependOnSources(t Test) {
 	t.Helper()
 	if err := statSourcesOnce(); err != nil {
@@ -32,7 +32,7 @@ func DependOnSources(t Test) {
 // statSourcesOnce saves time only: go test caches one result for all tests of a package.
 var statSourcesOnce = sync.OnceValue(statSources)
 
-// statSources calls os.Lstat for each file and directory. go test notes such a call only if the name
+// statSources calls os.Lstat for each file and directory. go test tracks such a call only if the name
 // begins with the directory of the test's module. So each name has the form "deploy/../FILE".
 func statSources() error {
 	module, err := moduleDir()

@@ -1,5 +1,8 @@
-// Package cluster runs a whole cluster on this machine as child processes:
-// for people, for end-to-end tests and for benchmarks.
+// Package cluster runs monitors and nodes as child processes on this machine. The launcher of deploy/local, the
+// end-to-end tests and the benchmarks use it.
+//
+// [Start] takes [Options] and returns a [Cluster]. Its methods kill, freeze and restart processes by name
+// (cluster.go), send requests to them (requests.go), and wait for a state (wait.go). Read cluster.go first.
 package cluster
 
 import (
@@ -19,33 +22,34 @@ import (
 
 // Cluster is a running cluster. Its methods may be called concurrently.
 type Cluster struct {
-	opts      Options
-	processes []*process // monitors first
-	spawner   *spawner
-	secret    atomic.Pointer[string] // the file with the secret; "" for none
-	http      *http.Client
+	opts       Options
+	processes  []*process // monitors first
+	spawner    *spawner
+	secretFile atomic.Pointer[string] // the file with the secret; "" for none
+	http       *http.Client
 
-	closing chan struct{} // closed by Close
-	closed  func()
-	watch   sync.WaitGroup // the watchers of running processes
-	mu      sync.Mutex     // guards starting against closing
+	closing   chan struct{}  // closed by Close
+	closeOnce func()         // calls close once
+	watchers  sync.WaitGroup // one watchExit for each start of a process
+	mu        sync.Mutex     // held by start, so that no process starts once Close has begun
 }
 
-// Start starts all processes of a new cluster. It does not wait until they are
-// ready: see [Cluster.WaitReady]. A taken port is found before anything starts.
+// Start starts all processes of a new cluster, except those in [Options.Later]. It does not wait until they are
+// ready: see [Cluster.WaitReady]. If a port is taken, it fails before it starts a process or creates a file. The
+// caller must call [Cluster.Close].
 func Start(ctx context.Context, opts Options) (*Cluster, error) {
-	if err := opts.complete(); err != nil {
+	if err := opts.validate(); err != nil {
 		return nil, err
 	}
-	monitors, nodes, err := plan(ctx, opts)
+	monitors, nodes, err := assignAddresses(ctx, opts)
 	if err != nil {
 		return nil, err
 	}
 	temporary := opts.Dir == ""
-	if err := opts.prepare(); err != nil {
+	if err := opts.prepareDir(); err != nil {
 		return nil, err
 	}
-	all, err := processes(opts, monitors, nodes)
+	all, err := newProcesses(opts, monitors, nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -56,8 +60,8 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 		closing:   make(chan struct{}),
 	}
 	c.UseSecret(opts.secretFile())
-	c.http = &http.Client{Timeout: answerWithin, Transport: &http.Transport{DialContext: c.Dial}}
-	c.closed = sync.OnceFunc(c.close)
+	c.http = &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DialContext: c.Dial}}
+	c.closeOnce = sync.OnceFunc(c.close)
 	for _, p := range c.processes {
 		if slices.Contains(opts.Later, p.name) {
 			continue
@@ -73,9 +77,9 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 	return c, nil
 }
 
-// Close ends all processes, the monitors first so that nothing fails over, and
-// waits for them: each is killed when it takes more than 5 s.
-func (c *Cluster) Close() { c.closed() }
+// Close stops all processes and waits for them. It stops the monitors first, so that no failover begins. A process
+// that takes more than 5 s is killed. Close may be called more than once.
+func (c *Cluster) Close() { c.closeOnce() }
 
 func (c *Cluster) close() {
 	c.mu.Lock()
@@ -85,56 +89,56 @@ func (c *Cluster) close() {
 		var stopping sync.WaitGroup
 		for _, p := range c.processes {
 			if p.role == role {
-				stopping.Go(func() { p.stop(patience) })
+				stopping.Go(func() { p.stop(stopTimeout) })
 			}
 		}
 		stopping.Wait()
 	}
-	c.watch.Wait()
+	c.watchers.Wait()
 	c.spawner.close()
 	c.http.CloseIdleConnections()
 }
 
 var errClosed = errors.New("the cluster has been closed")
 
-// start starts p and watches it.
+// start starts p, and a goroutine that waits for its exit.
 func (c *Cluster) start(p *process) error {
-	c.mu.Lock() // so that nothing starts once Close has begun
+	c.mu.Lock()
 	defer c.mu.Unlock()
 	select {
 	case <-c.closing:
 		return errClosed
 	default:
 	}
-	gone, err := p.start(c.spawner)
+	exited, err := p.start(c.spawner)
 	if err != nil {
 		return err
 	}
-	c.watch.Go(func() { c.watchEnd(p, gone) })
+	c.watchers.Go(func() { c.watchExit(p, exited) })
 	return nil
 }
 
-// comesBack tells whether a process is started again after its end.
-func (c *Cluster) comesBack(p *process) bool {
+// respawns reports whether p is started again after it exits. A single monitor is not.
+func (c *Cluster) respawns(p *process) bool {
 	return c.opts.Respawn > 0 && (p.role == RoleNode || c.opts.Monitors > 1)
 }
 
-// watchEnd logs that a process has ended, and starts it again where that is wanted.
-// Its lines have the fields of a monitor's: subject and detail.
-func (c *Cluster) watchEnd(p *process, gone <-chan struct{}) {
-	<-gone
+// watchExit waits for p to exit, logs that, and starts p again if it respawns. The log lines have the fields
+// subject and detail like those of a monitor, so that the launcher can print both alike.
+func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
+	<-exited
 	select {
 	case <-c.closing:
 		return
 	default:
 	}
-	again := c.comesBack(p)
+	respawn := c.respawns(p)
 	next := "it is not started again"
-	if again {
+	if respawn {
 		next = "it is started again after " + c.opts.Respawn.String()
 	}
-	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.ended()+"; "+next).Msg("process ended")
-	if !again {
+	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.lastExit()+"; "+next).Msg("process ended")
+	if !respawn {
 		return
 	}
 	select {
@@ -151,8 +155,8 @@ func (c *Cluster) watchEnd(p *process, gone <-chan struct{}) {
 	c.opts.Log.Info().Str("subject", p.name).Int("pid", p.pid()).Msg("process started again")
 }
 
-// Info is what people need of a process.
-type Info struct {
+// ProcessInfo describes a process of the cluster.
+type ProcessInfo struct {
 	Name string
 	Role Role
 	URL  string
@@ -160,19 +164,19 @@ type Info struct {
 }
 
 // Processes lists all processes, the monitors first.
-func (c *Cluster) Processes() []Info {
-	var all []Info
+func (c *Cluster) Processes() []ProcessInfo {
+	var all []ProcessInfo
 	for _, p := range c.processes {
-		all = append(all, Info{p.name, p.role, "http://" + p.address, p.pid()})
+		all = append(all, ProcessInfo{p.name, p.role, "http://" + p.address, p.pid()})
 	}
 	return all
 }
 
-// Monitor returns the first monitor's URL.
-func (c *Cluster) Monitor() string { return "http://" + c.processes[0].address }
+// MonitorURL returns the first monitor's URL.
+func (c *Cluster) MonitorURL() string { return "http://" + c.processes[0].address }
 
-// Monitors returns the URLs of all monitors.
-func (c *Cluster) Monitors() []string {
+// MonitorURLs returns the URLs of all monitors.
+func (c *Cluster) MonitorURLs() []string {
 	var all []string
 	for _, p := range c.processes {
 		if p.role == RoleMonitor {
@@ -182,8 +186,19 @@ func (c *Cluster) Monitors() []string {
 	return all
 }
 
-// Node returns the URL of the named process, or "" where there is none.
-func (c *Cluster) Node(name string) string {
+// Nodes returns the names of all nodes.
+func (c *Cluster) Nodes() []string {
+	var names []string
+	for _, p := range c.processes {
+		if p.role == RoleNode {
+			names = append(names, p.name)
+		}
+	}
+	return names
+}
+
+// URL returns the URL of the named monitor or node, or "" if there is no such process.
+func (c *Cluster) URL(name string) string {
 	if p, err := c.find(name); err == nil {
 		return "http://" + p.address
 	}
@@ -193,25 +208,26 @@ func (c *Cluster) Node(name string) string {
 // Dir returns the directory with data, logs and profile.
 func (c *Cluster) Dir() string { return c.opts.Dir }
 
-// Data returns the data directory of the named process.
-func (c *Cluster) Data(name string) string { return filepath.Join(c.opts.Dir, name) }
+// DataDir returns the data directory of the named process.
+func (c *Cluster) DataDir(name string) string { return filepath.Join(c.opts.Dir, name) }
 
-// Log returns the file that keeps the output of the named process.
-func (c *Cluster) Log(name string) string { return filepath.Join(c.opts.Dir, name+".log") }
+// LogFile returns the file that keeps the output of the named process.
+func (c *Cluster) LogFile(name string) string { return filepath.Join(c.opts.Dir, name+".log") }
 
-// Kill ends the named process at once, as kill -9, and waits for its end.
-func (c *Cluster) Kill(name string) error { return c.finish(name, syscall.SIGKILL) }
+// Kill sends SIGKILL to the named process, and waits until it has exited.
+func (c *Cluster) Kill(name string) error { return c.signalAndWait(name, syscall.SIGKILL) }
 
-// Terminate asks the named process to end, and waits until it has.
-func (c *Cluster) Terminate(name string) error { return c.finish(name, syscall.SIGTERM) }
+// Terminate sends SIGTERM to the named process, and waits until it has exited.
+func (c *Cluster) Terminate(name string) error { return c.signalAndWait(name, syscall.SIGTERM) }
 
-// Stop freezes the named process until [Cluster.Cont].
+// Stop freezes the named process with SIGSTOP, until [Cluster.Cont] is called.
 func (c *Cluster) Stop(name string) error { return c.signal(name, syscall.SIGSTOP) }
 
-// Cont lets a frozen process go on.
+// Cont resumes a frozen process with SIGCONT.
 func (c *Cluster) Cont(name string) error { return c.signal(name, syscall.SIGCONT) }
 
-// Start starts the named process again after its end.
+// Start starts the named process, which has exited or is one of [Options.Later]. It fails if the process is
+// running.
 func (c *Cluster) Start(name string) error {
 	p, err := c.find(name)
 	if err != nil {
@@ -220,9 +236,9 @@ func (c *Cluster) Start(name string) error {
 	return c.start(p)
 }
 
-// Flags adds to the command line of the named process, from its next start on. Later flags
-// replace earlier ones.
-func (c *Cluster) Flags(name string, flags ...string) error {
+// AddFlags appends flags to the command line of the named process, from its next start on. If a flag occurs twice,
+// the later one applies.
+func (c *Cluster) AddFlags(name string, flags ...string) error {
 	p, err := c.find(name)
 	if err != nil {
 		return err
@@ -233,7 +249,7 @@ func (c *Cluster) Flags(name string, flags ...string) error {
 	return nil
 }
 
-// Install gives the named process another program, from its next start on.
+// Install replaces the program of the named process, from its next start on. Tests of upgrades use it.
 func (c *Cluster) Install(name string, b Binaries) error {
 	p, err := c.find(name)
 	if err != nil {
@@ -268,26 +284,15 @@ func (c *Cluster) signal(name string, sig syscall.Signal) error {
 	return err
 }
 
-func (c *Cluster) finish(name string, sig syscall.Signal) error {
+func (c *Cluster) signalAndWait(name string, sig syscall.Signal) error {
 	p, err := c.find(name)
 	if err != nil {
 		return err
 	}
-	gone, err := p.signal(sig)
+	exited, err := p.signal(sig)
 	if err != nil {
 		return err
 	}
-	<-gone
+	<-exited
 	return nil
-}
-
-// Nodes returns the names of all nodes.
-func (c *Cluster) Nodes() []string {
-	var names []string
-	for _, p := range c.processes {
-		if p.role == RoleNode {
-			names = append(names, p.name)
-		}
-	}
-	return names
 }

@@ -56,16 +56,16 @@ func alive(pid int) bool { return syscall.Kill(pid, 0) == nil }
 func TestACompleteLife(t *testing.T) {
 	opts := options(t)
 	var told safeBuffer
-	opts.Tell = func(monitor string, line []byte) { _, _ = fmt.Fprintf(&told, "%s | %s\n", monitor, line) }
+	opts.OnMonitorLine = func(monitor string, line []byte) { _, _ = fmt.Fprintf(&told, "%s | %s\n", monitor, line) }
 	c := start(t, opts)
 	ready(t, c)
 	infos := c.Processes()
 	require.Len(t, infos, 3)
 	require.Equal(t, []string{"m1", "app1", "app2"}, []string{infos[0].Name, infos[1].Name, infos[2].Name})
 	require.Equal(t, RoleMonitor, infos[0].Role)
-	require.Equal(t, infos[0].URL, c.Monitor())
-	require.Equal(t, infos[2].URL, c.Node("app2"))
-	require.Empty(t, c.Node("app9"))
+	require.Equal(t, infos[0].URL, c.MonitorURL())
+	require.Equal(t, infos[2].URL, c.URL("app2"))
+	require.Empty(t, c.URL("app9"))
 	for _, p := range infos {
 		require.True(t, alive(p.PID))
 	}
@@ -180,8 +180,8 @@ func TestAProcessThatDoesNotEndIsKilled(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
 	s := newSpawner()
 	defer s.close()
-	p := &process{name: "app1", path: self, args: []string{"-data", "x", "-monitors", "127.0.0.1:1", "-name", "app1", "-deaf"}, log: log}
-	gone, err := p.start(s)
+	p := &process{name: "app1", path: self, args: []string{"-data", "x", "-monitors", "127.0.0.1:1", "-name", "app1", "-deaf"}, logFile: log}
+	exited, err := p.start(s)
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { // it has said that it started, and is deaf soon after
 		b, _ := os.ReadFile(log)
@@ -189,8 +189,8 @@ func TestAProcessThatDoesNotEndIsKilled(t *testing.T) {
 	}, 5*time.Second, 5*time.Millisecond)
 	time.Sleep(20 * time.Millisecond)
 	p.stop(50 * time.Millisecond)
-	<-gone
-	require.Contains(t, p.ended(), "signal: killed")
+	<-exited
+	require.Contains(t, p.lastExit(), "signal: killed")
 }
 
 func TestATakenPortIsFoundBeforeAnythingStarts(t *testing.T) {
@@ -213,7 +213,7 @@ func TestATakenPortIsFoundBeforeAnythingStarts(t *testing.T) {
 func TestPortsOfAPlan(t *testing.T) {
 	opts := options(t)
 	opts.Port = 0
-	monitors, nodes, err := plan(t.Context(), opts)
+	monitors, nodes, err := assignAddresses(t.Context(), opts)
 	require.NoError(t, err)
 	require.Len(t, monitors, 1)
 	require.Len(t, nodes, 2)
@@ -275,17 +275,17 @@ func TestLines(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, part, n)
 	}
-	require.Equal(t, "three", l.end())
+	require.Equal(t, "three", l.finish())
 	require.Equal(t, "one\ntwo\n\nthree\n", file.String())
 
-	_, _ = l.Write(bytes.Repeat([]byte("x"), maxLine+5))
+	_, _ = l.Write(bytes.Repeat([]byte("x"), maxLineBytes+5))
 	require.Empty(t, l.partial, "a line without end is passed on")
 }
 
 func TestLinesOfJSONAreKeptForPeople(t *testing.T) {
 	var file bytes.Buffer
 	var told []string
-	l := &lineWriter{name: "m1", file: &file, tell: func(process string, line []byte) { told = append(told, process+" "+string(line)) }}
+	l := &lineWriter{name: "m1", file: &file, onLine: func(process string, line []byte) { told = append(told, process+" "+string(line)) }}
 	line := `{"level":"info","time":"2026-01-02T03:04:05.678Z","subject":"app1","message":"node is back"}`
 	_, err := l.Write([]byte(line + "\npanic: no JSON\n"))
 	require.NoError(t, err)

@@ -8,48 +8,50 @@ import (
 	"strings"
 )
 
-// processes lists what is to run, with its command lines: the monitors first.
-func processes(opts Options, monitors, nodes []string) ([]*process, error) {
+// newProcesses returns the processes for these addresses with their command lines, the monitors first. It starts
+// none.
+func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	var all []*process
 	add := func(name string, role Role, address, path string, flags ...string) {
-		flags = slices.Concat([]string{"-name", name, "-listen", address, "-data", filepath.Join(opts.Dir, name)}, opts.secretFlags(), flags)
+		common := []string{"-name", name, "-listen", address, "-data", filepath.Join(opts.Dir, name)}
+		flags = slices.Concat(common, opts.secretFlags(), flags)
 		all = append(all, &process{
 			name: name, role: role, address: address, path: path, args: flags,
-			log: filepath.Join(opts.Dir, name+".log"), hosts: opts.Hosts,
+			logFile: filepath.Join(opts.Dir, name+".log"), hosts: opts.Hosts,
 		})
 	}
 	for i, address := range monitors {
 		flags := append([]string{"-want-copies", strconv.Itoa(opts.WantCopies), "-allow-kill"}, opts.MonitorFlags...)
 		if len(monitors) > 1 {
-			flags = append(flags, "-peers", peers(monitors))
+			flags = append(flags, "-peers", peersFlag(monitors))
 		}
-		if opts.Tell != nil {
+		if opts.OnMonitorLine != nil {
 			flags = append(flags, "-log-format", "json")
 		}
 		if opts.Route != nil && opts.Hosts == nil {
-			way, err := opts.way(monitorName(i), address)
+			advertised, err := opts.advertisedAddress(monitorName(i), address)
 			if err != nil {
 				return nil, err
 			}
-			flags = append(flags, "-advertise", way)
+			flags = append(flags, "-advertise", advertised)
 		}
 		add(monitorName(i), RoleMonitor, address, opts.Binaries.Monitor, flags...)
-		all[i].tell = opts.Tell
+		all[i].onLine = opts.OnMonitorLine
 	}
 	for i, address := range nodes {
 		name := nodeName(i)
 		flags := []string{"-profile", opts.Profile, "-allow-kill"}
-		routed, err := opts.routed(name, address, monitors)
+		addressFlags, err := opts.addressFlags(name, address, monitors)
 		if err != nil {
 			return nil, err
 		}
-		add(name, RoleNode, address, opts.Binaries.Appnode, append(append(flags, routed...), opts.NodeFlags...)...)
+		add(name, RoleNode, address, opts.Binaries.Appnode, slices.Concat(flags, addressFlags, opts.NodeFlags)...)
 	}
 	return all, nil
 }
 
-// peers lists the monitors as each of them is told.
-func peers(monitors []string) string {
+// peersFlag returns the value of a monitor's flag -peers.
+func peersFlag(monitors []string) string {
 	var all []string
 	for i, address := range monitors {
 		all = append(all, monitorName(i)+"="+address)
@@ -61,32 +63,31 @@ func monitorName(i int) string { return "m" + strconv.Itoa(i+1) }
 
 func nodeName(i int) string { return "app" + strconv.Itoa(i+1) }
 
-// routed returns the flags that tell a node how to reach the monitors, and how
-// others reach it.
-func (o *Options) routed(name, address string, monitors []string) ([]string, error) {
+// addressFlags returns a node's flag -monitors, and also -advertise if [Options.Route] applies.
+func (o *Options) addressFlags(name, address string, monitors []string) ([]string, error) {
 	if o.Route == nil || o.Hosts != nil {
 		return []string{"-monitors", strings.Join(monitors, ",")}, nil
 	}
-	var ways []string
+	var routes []string
 	for i, m := range monitors {
-		way, err := o.Route(name, monitorName(i), m)
+		route, err := o.Route(name, monitorName(i), m)
 		if err != nil {
 			return nil, fmt.Errorf("the way from %s to %s: %w", name, monitorName(i), err)
 		}
-		ways = append(ways, way)
+		routes = append(routes, route)
 	}
-	way, err := o.way(name, address)
+	route, err := o.advertisedAddress(name, address)
 	if err != nil {
 		return nil, err
 	}
-	return []string{"-monitors", strings.Join(ways, ","), "-advertise", way}, nil
+	return []string{"-monitors", strings.Join(routes, ","), "-advertise", route}, nil
 }
 
-// way returns the address that a process tells the others.
-func (o *Options) way(name, address string) (string, error) {
-	way, err := o.Route("", name, address)
+// advertisedAddress returns the value of the flag -advertise, as [Options.Route] chooses it.
+func (o *Options) advertisedAddress(name, address string) (string, error) {
+	route, err := o.Route("", name, address)
 	if err != nil {
 		return "", fmt.Errorf("the way to %s: %w", name, err)
 	}
-	return way, nil
+	return route, nil
 }

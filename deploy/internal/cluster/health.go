@@ -10,16 +10,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// freshHeartbeat is the age up to which a node counts as heard.
-const freshHeartbeat = time.Second
+// maxHeartbeatAge is the greatest age of a healthy node's last heartbeat.
+const maxHeartbeatAge = time.Second
 
-// Ailment says what keeps a cluster, as its leading monitor shows it, from being
-// well, or "": the primary of each map serves, exactly the wanted copies are in sync, one of
-// them could take over, every node is heard and does its part, all monitors are
-// reached, and everybody sees the same.
-func Ailment(view wire.Cluster, copies int) string {
-	if lack := missing(view, copies); lack != "" {
-		return lack
+// Diagnose returns the first reason why a cluster is not well, or "" if it is well. view is the status from the
+// leading monitor, and copies is the wanted number of copies. A cluster is well if all of this holds:
+//   - Every monitor is reachable.
+//   - Every node has a recent heartbeat and a settled role.
+//   - No process sees another one differently than the monitor does.
+//   - Every map has a primary that serves, and exactly the wanted copies in sync.
+//   - If several copies are wanted, a standby of every map could take over.
+func Diagnose(view wire.Cluster, copies int) string {
+	if reason := whyNotReady(view, copies); reason != "" {
+		return reason
 	}
 	for _, m := range view.Monitors {
 		if !m.Reachable {
@@ -28,8 +31,8 @@ func Ailment(view wire.Cluster, copies int) string {
 	}
 	nodes := 0 // without followers
 	for _, n := range view.Nodes {
-		if ill := nodeAilment(n, copies); ill != "" {
-			return ill
+		if fault := diagnoseNode(n, copies); fault != "" {
+			return fault
 		}
 		if !n.Follower {
 			nodes++
@@ -38,44 +41,47 @@ func Ailment(view wire.Cluster, copies int) string {
 	if d := view.Differences(); len(d) > 0 {
 		return fmt.Sprintf("%s sees %s %s, and the monitor sees it otherwise", d[0].By, d[0].Of, d[0].Sees)
 	}
-	for _, g := range view.Maps {
-		if ill := mapAilment(g, nodes, copies); ill != "" {
-			return ill
+	for _, m := range view.Maps {
+		if fault := diagnoseMap(m, nodes, copies); fault != "" {
+			return fault
 		}
 	}
 	return ""
 }
 
-func mapAilment(g wire.MapView, nodes, copies int) string {
+// diagnoseMap is the part of [Diagnose] for one map. nodes is the number of nodes without followers.
+func diagnoseMap(m wire.MapView, nodes, copies int) string {
 	switch {
-	case len(g.InSync) != copies || len(g.Members) != copies:
-		return fmt.Sprintf("%d copies are wanted; members are %s, in sync %s", copies, strings.Join(g.Members, ", "), strings.Join(g.InSync, ", "))
-	case len(g.Leaving) > 0:
-		return strings.Join(g.Leaving, ", ") + " is to leave the in-sync set"
-	case len(g.Spares) != nodes-copies:
-		return fmt.Sprintf("%d nodes are no members, and spares are %s", nodes-copies, strings.Join(g.Spares, ", "))
-	case copies > 1 && !g.Failover.Possible:
-		return "nobody could take over: " + g.Failover.Reason
+	case len(m.InSync) != copies || len(m.Members) != copies:
+		return fmt.Sprintf("%d copies are wanted; members are %s, in sync %s",
+			copies, strings.Join(m.Members, ", "), strings.Join(m.InSync, ", "))
+	case len(m.Leaving) > 0:
+		return strings.Join(m.Leaving, ", ") + " is to leave the in-sync set"
+	case len(m.Spares) != nodes-copies:
+		return fmt.Sprintf("%d nodes are no members, and spares are %s", nodes-copies, strings.Join(m.Spares, ", "))
+	case copies > 1 && !m.Failover.Possible:
+		return "nobody could take over: " + m.Failover.Reason
 	}
 	return ""
 }
 
-func nodeAilment(n wire.NodeView, copies int) string {
-	well := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower}
+// diagnoseNode is the part of [Diagnose] for one node.
+func diagnoseNode(n wire.NodeView, copies int) string {
+	healthy := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower}
 	if copies == 1 {
-		well = append(well, protocol.StatePrimaryAlone)
+		healthy = append(healthy, protocol.StatePrimaryAlone)
 	}
 	age := time.Duration(n.HeartbeatAgeMS) * time.Millisecond
 	switch {
-	case !slices.Contains(well, n.State):
+	case !slices.Contains(healthy, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
 	case n.NotFollowing != "":
 		return n.NotFollowing
-	case n.Follower && slices.ContainsFunc(n.Maps, func(g wire.NodeMapView) bool { return g.Trouble != "" }):
+	case n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.Trouble != "" }):
 		return n.Name + " fails to copy a map"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is kept out by an operator"
-	case age < 0 || age > freshHeartbeat:
+	case age < 0 || age > maxHeartbeatAge:
 		return fmt.Sprintf("%s was heard %s ago", n.Name, age)
 	}
 	return ""

@@ -27,7 +27,7 @@ func well() wire.Cluster {
 }
 
 func TestAilments(t *testing.T) {
-	require.Empty(t, Ailment(well(), 2))
+	require.Empty(t, Diagnose(well(), 2))
 	for want, harm := range map[string]func(c *wire.Cluster){
 		"no monitor leads yet":                            func(c *wire.Cluster) { c.Leader = "" },
 		"a is the primary of map default, but":            func(c *wire.Cluster) { c.Maps[0].Serving = false },
@@ -46,7 +46,7 @@ func TestAilments(t *testing.T) {
 	} {
 		c := well()
 		harm(&c)
-		require.Contains(t, Ailment(c, 2), want)
+		require.Contains(t, Diagnose(c, 2), want)
 	}
 }
 
@@ -55,5 +55,5 @@ func TestOneCopyIsWellAlone(t *testing.T) {
 	c.Maps[0].InSync, c.Maps[0].Members, c.Maps[0].Spares = []string{"a"}, []string{"a"}, []string{"b", "c"}
 	c.Maps[0].Failover = wire.FailoverView{}
 	c.Nodes[0].State, c.Nodes[1].State = protocol.StatePrimaryAlone, protocol.StateSpare
-	require.Empty(t, Ailment(c, 1))
+	require.Empty(t, Diagnose(c, 1))
 }

@@ -17,55 +17,53 @@ import (
 const (
 	maxNodes    = 9
 	maxMonitors = 5
-	// patience is how long a process may take to end by itself.
-	patience = 5 * time.Second
-	// answerWithin bounds a question to a process. It outlasts a pause of the whole machine, and is short
-	// because a frozen process takes all of it.
-	answerWithin = 5 * time.Second
+	// stopTimeout is how long a process may take to exit after SIGTERM, before it is killed.
+	stopTimeout = 5 * time.Second
+	// requestTimeout bounds a request to a process. It must outlast a pause of the whole machine. It should be no
+	// longer, because each request to a frozen process waits this long.
+	requestTimeout = 5 * time.Second
 )
 
-// Options says what cluster to run. Dir and Binaries are required.
+// Options describe the cluster to run. Binaries, Nodes and Monitors are required.
 type Options struct {
 	Binaries Binaries
 	Nodes    int // 1 to 9, named app1, app2, …
-	Monitors int // 1 to 5, named m1, m2, …: a majority of them decides
+	Monitors int // 1 to 5, named m1, m2, …
 	// WantCopies is how many replicas are to be in sync; 0 for all nodes.
 	WantCopies int
-	// Dir holds data directories, logs (NAME.log) and the sample profile; "" for a
-	// new temporary directory. It is made only once the options and the ports have
-	// been checked, and not removed.
+	// Dir holds the data directories, the logs (NAME.log) and the sample profile; "" for a new temporary directory.
+	// It is created only after the options and the ports have been checked. Close does not remove it.
 	Dir string
-	// Moved tells that Dir may have been used with other ports, and that no other
-	// process has its data: copies count where they are now. See WaitReady.
+	// Moved declares that Dir may have been used with other ports, and that no other process has a copy of its
+	// data. [Cluster.WaitReady] then has the monitors accept the nodes at their new addresses.
 	Moved bool
-	// Port is the first monitor's; the others follow it. 0 for free ports.
+	// Port is the port of the first monitor, from which the other ports are derived; 0 for any free ports.
 	Port int
-	// Respawn is how long after its end a node is started again, and a monitor where
-	// there are several; 0 for never.
+	// Respawn is the delay before a node that has exited is started again; 0 for never. It also applies to monitors
+	// if there are several.
 	Respawn time.Duration
 	Profile string // file of the nodes' profile; "" for a sample
-	// Later names processes that do not start with the others, but by [Cluster.Start].
+	// Later names processes that [Start] leaves out. The caller starts them with [Cluster.Start].
 	Later []string
 	// Secure encrypts all connections, with a secret in Dir.
 	Secure bool
 	// MonitorFlags and NodeFlags are added to the command lines.
 	MonitorFlags, NodeFlags []string
-	// Route, if any, returns the address under which the process from reaches
-	// the process to, which listens on address: for a test that stands between
-	// them. from is "" for the address that the process to tells the others. It is
-	// asked before anything starts, and not for monitors that reach each other.
+	// Route, if set, lets a test put a proxy between processes. The process named to listens on address, and Route
+	// returns the address at which the process named from reaches it. If from is "", the result is the address that
+	// the process advertises. Route is called before any process starts. It is not called for the connections
+	// between monitors.
 	Route func(from, to, address string) (string, error)
-	// Hosts, if any, are machines of their own for the processes, in place of this
-	// one. Route is then not asked.
+	// Hosts, if set, runs each process on a machine of its own, such as a network namespace. Route and Port are
+	// then ignored.
 	Hosts Hosts
-	// Tell, if any, gets each line that a monitor logs, as JSON. The log files are
-	// written for people all the same. It is called by several goroutines.
-	Tell func(monitor string, line []byte)
-	Log  zerolog.Logger // says when a process ends and is started again
+	// OnMonitorLine, if set, receives each line that a monitor logs, as JSON. The log files still get the console
+	// format. Several goroutines call it, and it must not keep line.
+	OnMonitorLine func(monitor string, line []byte)
+	Log           zerolog.Logger // receives the exits and restarts of processes
 }
 
-// Hosts are machines that processes, given by name, run on. Its methods may be
-// called concurrently.
+// Hosts is a set of machines, one for each process. Its methods may be called concurrently.
 type Hosts interface {
 	// Address returns the host:port for the process to listen on.
 	Address(process string) string
@@ -73,7 +71,8 @@ type Hosts interface {
 	Start(process string, cmd *exec.Cmd) error
 }
 
-func (o *Options) complete() error {
+// validate fills in the default of WantCopies, and checks the ranges.
+func (o *Options) validate() error {
 	if o.WantCopies == 0 {
 		o.WantCopies = o.Nodes
 	}
@@ -84,17 +83,18 @@ func (o *Options) complete() error {
 		return fmt.Errorf("%d monitors are not possible here: 1 to %d", o.Monitors, maxMonitors)
 	case o.WantCopies < 1 || o.WantCopies > o.Nodes:
 		return fmt.Errorf("%d copies on %d nodes are not possible: 1 to %d", o.WantCopies, o.Nodes, o.Nodes)
-	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorStep:
-		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorStep)
+	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorPortStep:
+		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorPortStep)
 	case o.Respawn < 0:
 		return fmt.Errorf("a node cannot be started again %s after its end: give a positive duration, or 0 for never", o.Respawn)
 	}
 	return nil
 }
 
-// prepare makes the directory and the profile.
-func (o *Options) prepare() (err error) {
-	if o.Profile != "" { // a wrong name is found before anything is made
+// prepareDir creates the directory, with the sample profile and the secret if they are needed. It makes Dir and
+// Profile absolute, because the processes run in Dir.
+func (o *Options) prepareDir() (err error) {
+	if o.Profile != "" { // checked first, so that a wrong name leaves no directory behind
 		if o.Profile, err = filepath.Abs(o.Profile); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (o *Options) prepare() (err error) {
 	return o.makeSecret()
 }
 
-// sampleProfile is a person's record with its read-only keys.
+// sampleProfile is the default profile: the keys that describe a person, some of them read-only.
 //
 //go:embed profile.json
 var sampleProfile []byte
@@ -131,7 +131,7 @@ type Binaries struct {
 	Client  string // not started by a cluster; for tests and benchmarks that act as a user
 }
 
-// Build compiles the monitor, the node and the client: see [build.Programs].
+// Build compiles the monitor, the node and the client with [build.Programs].
 func Build(ctx context.Context) (Binaries, error) {
 	dir, err := build.Programs(ctx, "./monitor", "./appnode", "./client")
 	if err != nil {
@@ -140,9 +140,11 @@ func Build(ctx context.Context) (Binaries, error) {
 	return BinariesIn(dir), nil
 }
 
-// BinariesIn names the programs in a directory that they were built to.
+// BinariesIn returns the paths of the programs that were built into dir.
 func BinariesIn(dir string) Binaries {
 	return Binaries{
-		Monitor: filepath.Join(dir, "monitor"), Appnode: filepath.Join(dir, "appnode"), Client: filepath.Join(dir, "client"),
+		Monitor: filepath.Join(dir, "monitor"),
+		Appnode: filepath.Join(dir, "appnode"),
+		Client:  filepath.Join(dir, "client"),
 	}
 }

@@ -11,15 +11,15 @@ import (
 	"syscall"
 )
 
-// monitorStep is the distance between the ports of two monitors; the nodes have
-// the ports between the first two.
-const monitorStep = 10
+// monitorPortStep is the distance between the ports of two monitors. The nodes use the ports between the first two
+// monitors.
+const monitorPortStep = 10
 
-// plan gives every process its address: monitors at port, port+10, …; nodes at
-// port+1, port+2, …. With port 0 all are free ports of the machine's choice.
-func plan(ctx context.Context, opts Options) (monitors, nodes []string, err error) {
+// assignAddresses chooses the host:port of every process. The monitors get Port, Port+10 and so on, and the nodes
+// Port+1, Port+2 and so on. If Port is 0, all get random free ports. It fails if a port is taken.
+func assignAddresses(ctx context.Context, opts Options) (monitors, nodes []string, err error) {
 	if opts.Hosts != nil {
-		monitors, nodes = opts.hosted()
+		monitors, nodes = opts.hostAddresses()
 		return monitors, nodes, nil
 	}
 	if opts.Port == 0 {
@@ -30,12 +30,12 @@ func plan(ctx context.Context, opts Options) (monitors, nodes []string, err erro
 		return all[:opts.Monitors], all[opts.Monitors:], nil
 	}
 	for i := range opts.Monitors {
-		monitors = append(monitors, loopback(opts.Port+i*monitorStep))
+		monitors = append(monitors, loopback(opts.Port+i*monitorPortStep))
 	}
 	for i := range opts.Nodes {
 		nodes = append(nodes, loopback(opts.Port+1+i))
 	}
-	for _, address := range append(append([]string(nil), monitors...), nodes...) {
+	for _, address := range slices.Concat(monitors, nodes) {
 		if err := checkFree(ctx, address); err != nil {
 			return nil, nil, err
 		}
@@ -43,8 +43,8 @@ func plan(ctx context.Context, opts Options) (monitors, nodes []string, err erro
 	return monitors, nodes, nil
 }
 
-// hosted asks the machines for the addresses.
-func (o *Options) hosted() (monitors, nodes []string) {
+// hostAddresses returns the addresses that [Options.Hosts] assigns.
+func (o *Options) hostAddresses() (monitors, nodes []string) {
 	for i := range o.Monitors {
 		monitors = append(monitors, o.Hosts.Address(monitorName(i)))
 	}
@@ -68,23 +68,23 @@ func checkFree(ctx context.Context, address string) error {
 	return ln.Close()
 }
 
-// Free ports are chosen below those that systems give to outgoing connections:
-// while a process is dead, no connection may take the port that it comes back
-// to.
-const firstFree, lastFree = 10_000, 30_000
+// Free ports are chosen below the range that systems use for outgoing connections. Otherwise a connection could
+// take the port of a killed process, and the process could not start again.
+const firstFreePort, lastFreePort = 10_000, 30_000
 
-// FreeAddresses finds n different free ports of the loopback, as host:port. Another process may take one
-// before it is used; its owner then says so and ends.
+// FreeAddresses returns n different free loopback addresses, as host:port. The ports are not reserved. If another
+// program takes one first, the process that was to use it exits with an error.
 func FreeAddresses(ctx context.Context, n int) ([]string, error) {
 	var addresses []string
 	for range 100 * n {
-		address := loopback(firstFree + rand.IntN(lastFree-firstFree))
+		address := loopback(firstFreePort + rand.IntN(lastFreePort-firstFreePort))
 		if slices.Contains(addresses, address) || checkFree(ctx, address) != nil {
 			continue
 		}
-		if addresses = append(addresses, address); len(addresses) == n {
+		addresses = append(addresses, address)
+		if len(addresses) == n {
 			return addresses, nil
 		}
 	}
-	return nil, fmt.Errorf("find %d free ports from %d to %d: too many are taken", n, firstFree, lastFree)
+	return nil, fmt.Errorf("find %d free ports from %d to %d: too many are taken", n, firstFreePort, lastFreePort)
 }

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// Role tells a monitor from a node.
+// Role distinguishes monitors from nodes.
 type Role string
 
 // The roles of a process.
@@ -30,16 +30,16 @@ type process struct {
 	name    string
 	role    Role
 	address string                            // host:port
-	log     string                            // the file that keeps its output
-	tell    func(process string, line []byte) // nil: its lines are for the file alone
+	logFile string                            // the file that keeps its output
+	onLine  func(process string, line []byte) // receives each line of output; may be nil
 	hosts   Hosts                             // nil: this machine
 
-	mu   sync.Mutex // guards the fields below
-	path string
-	args []string
-	cmd  *exec.Cmd // the newest; nil before the first start
-	gone chan struct{}
-	end  string // how the newest ended: its status, and its last line if it ended by itself
+	mu         sync.Mutex // guards the fields below
+	path       string
+	args       []string
+	cmd        *exec.Cmd     // of the latest start; nil before the first
+	exited     chan struct{} // closed when cmd has exited and its output is written
+	exitStatus string        // how cmd ended, with its last line unless a signal killed it; "" until then
 }
 
 // start starts the process, which must not be running, and returns a channel
@@ -50,64 +50,64 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	if p.running() {
 		return nil, fmt.Errorf("%s is running already", p.name)
 	}
-	file, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	file, err := os.OpenFile(p.logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, fmt.Errorf("open the log of %s: %w", p.name, err)
 	}
-	lines := &lineWriter{name: p.name, file: file, tell: p.tell}
+	lines := &lineWriter{name: p.name, file: file, onLine: p.onLine}
 	cmd := exec.CommandContext(context.Background(), p.path, p.args...) // it outlives the caller's context
-	cmd.Dir = filepath.Dir(p.log)
+	cmd.Dir = filepath.Dir(p.logFile)
 	cmd.Stdout, cmd.Stderr = lines, lines
-	cmd.WaitDelay = time.Second // a grandchild that holds the pipe
+	cmd.WaitDelay = time.Second // Wait must return even if a grandchild keeps the output open
 	cmd.SysProcAttr = childAttributes()
-	if err := s.start(func() error { return p.begin(cmd) }); err != nil {
+	if err := s.start(func() error { return p.startCommand(cmd) }); err != nil {
 		_ = file.Close()
 		return nil, fmt.Errorf("start %s: %w", p.name, err)
 	}
-	gone := make(chan struct{})
-	p.cmd, p.gone, p.end = cmd, gone, ""
+	exited := make(chan struct{})
+	p.cmd, p.exited, p.exitStatus = cmd, exited, ""
 	go func() { // ends with the process
-		defer close(gone)
+		defer close(exited)
 		_ = cmd.Wait() // its outcome is in the process state
-		last := lines.end()
+		last := lines.finish()
 		_ = file.Close()
-		p.note(cmd.ProcessState, last)
+		p.recordExit(cmd.ProcessState, last)
 	}()
-	return gone, nil
+	return exited, nil
 }
 
-// begin starts the command where the process belongs.
-func (p *process) begin(cmd *exec.Cmd) error {
+// startCommand starts cmd on the process's machine.
+func (p *process) startCommand(cmd *exec.Cmd) error {
 	if p.hosts != nil {
 		return p.hosts.Start(p.name, cmd)
 	}
 	return cmd.Start()
 }
 
-// note keeps how the process ended.
-func (p *process) note(state *os.ProcessState, lastLine string) {
+// recordExit stores how the process ended.
+func (p *process) recordExit(state *os.ProcessState, lastLine string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.end = state.String()
-	if state.Exited() && lastLine != "" { // a process that was killed did not say why
-		p.end += ": " + lastLine
+	p.exitStatus = state.String()
+	if state.Exited() && lastLine != "" { // the last line of a killed process explains nothing
+		p.exitStatus += ": " + lastLine
 	}
 }
 
-// running tells whether the newest start has not ended. p.mu is held.
+// running reports whether the process has been started and has not exited. The caller holds p.mu.
 func (p *process) running() bool {
 	if p.cmd == nil {
 		return false
 	}
 	select {
-	case <-p.gone:
+	case <-p.exited:
 		return false
 	default:
 		return true
 	}
 }
 
-// signal sends sig and returns the channel that is closed at the end.
+// signal sends sig, and returns the channel that is closed when the process has exited.
 func (p *process) signal(sig syscall.Signal) (<-chan struct{}, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,14 +117,14 @@ func (p *process) signal(sig syscall.Signal) (<-chan struct{}, error) {
 	if err := p.cmd.Process.Signal(sig); err != nil {
 		return nil, fmt.Errorf("send %s to %s: %w", sig, p.name, err)
 	}
-	return p.gone, nil
+	return p.exited, nil
 }
 
-// ended tells how the newest start ended, or "" while it runs.
-func (p *process) ended() string {
+// lastExit describes how the process ended. It returns "" while the process runs, and before its first start.
+func (p *process) lastExit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.end
+	return p.exitStatus
 }
 
 func (p *process) pid() int {
@@ -136,37 +136,41 @@ func (p *process) pid() int {
 	return p.cmd.Process.Pid
 }
 
-// stop asks the process to end and insists after the patience.
-func (p *process) stop(patience time.Duration) {
-	// A frozen process hears nothing before it goes on.
+// stop sends SIGTERM, then SIGKILL after the timeout, and waits until the process has exited.
+func (p *process) stop(timeout time.Duration) {
+	// A frozen process would not handle SIGTERM.
 	_, _ = p.signal(syscall.SIGCONT)
-	gone, err := p.signal(syscall.SIGTERM)
+	exited, err := p.signal(syscall.SIGTERM)
 	if err != nil {
 		return // it is not running
 	}
 	select {
-	case <-gone:
-	case <-time.After(patience):
+	case <-exited:
+	case <-time.After(timeout):
 		_, _ = p.signal(syscall.SIGKILL)
-		<-gone
+		<-exited
 	}
 }
 
-// spawner starts every child from one thread that lives as long as the cluster:
-// on Linux a child is killed when the thread that started it ends.
+// spawner starts all children from one operating-system thread, which lives as long as the cluster.
+//
+// On Linux the children have a parent-death signal (see childAttributes), so that they do not outlive a test that
+// is killed. The kernel sends that signal when the thread that started the child ends, not the process. Go ends a
+// thread when a goroutine exits while locked to it. A child that was started from an arbitrary goroutine could
+// therefore be killed at any time.
 type spawner struct {
 	starts chan func()
-	ended  chan struct{}
+	done   chan struct{}
 }
 
 func newSpawner() *spawner {
-	s := &spawner{starts: make(chan func()), ended: make(chan struct{})}
+	s := &spawner{starts: make(chan func()), done: make(chan struct{})}
 	go s.loop() // ends with close
 	return s
 }
 
 func (s *spawner) loop() {
-	defer close(s.ended)
+	defer close(s.done)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	for start := range s.starts {
@@ -174,7 +178,7 @@ func (s *spawner) loop() {
 	}
 }
 
-// start has the thread start something. It must not be called after close.
+// start calls begin on the spawner's thread, and returns its error. It must not be called after close.
 func (s *spawner) start(begin func() error) error {
 	result := make(chan error, 1)
 	s.starts <- func() { result <- begin() }
@@ -183,19 +187,19 @@ func (s *spawner) start(begin func() error) error {
 
 func (s *spawner) close() {
 	close(s.starts)
-	<-s.ended
+	<-s.done
 }
 
-// maxLine bounds how much of a line is kept while its end is awaited, in bytes.
-const maxLine = 64 << 10
+// maxLineBytes bounds the buffer for an unfinished line. A line that reaches it is split.
+const maxLineBytes = 64 << 10
 
-// lineWriter passes whole lines on to a log file. One goroutine uses it.
+// lineWriter splits the output of a process into lines, and writes them to its log file. It is not safe for
+// concurrent use.
 type lineWriter struct {
 	name string // of the process
 	file io.Writer
-	// tell, if any, gets each line as it is; the file gets lines of JSON in the form
-	// for people.
-	tell    func(process string, line []byte)
+	// onLine, if set, receives each line unchanged. The file then gets JSON lines in the console format.
+	onLine  func(process string, line []byte)
 	partial []byte
 	last    []byte // the line before the partial one
 }
@@ -206,7 +210,7 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 		end := bytes.IndexByte(b, '\n')
 		if end < 0 {
 			l.partial = append(l.partial, b...)
-			if len(l.partial) >= maxLine {
+			if len(l.partial) >= maxLineBytes {
 				l.flush()
 			}
 			break
@@ -222,11 +226,11 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 func (l *lineWriter) flush() {
 	l.last = append(l.last[:0], l.partial...)
 	l.partial = append(l.partial, '\n')
-	// What cannot be kept must not stop the process that says it.
-	if l.tell == nil {
+	// Write errors are ignored: a full disk must not break the output pipe of the process.
+	if l.onLine == nil {
 		_, _ = l.file.Write(l.partial)
 	} else {
-		l.tell(l.name, l.last)
+		l.onLine(l.name, l.last)
 		if _, err := daemon.Console(l.file).Write(l.partial); err != nil {
 			_, _ = l.file.Write(l.partial) // it is no JSON, such as the end of a panic
 		}
@@ -234,8 +238,8 @@ func (l *lineWriter) flush() {
 	l.partial = l.partial[:0]
 }
 
-// end passes on what has no newline, and returns the last line.
-func (l *lineWriter) end() string {
+// finish flushes an unfinished line, and returns the last line.
+func (l *lineWriter) finish() string {
 	if len(l.partial) > 0 {
 		l.flush()
 	}

@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// holders returns the names of the nodes whose copies are in sync.
-func (c *Cluster) holders(ctx context.Context) ([]string, error) {
+// inSyncNodes returns the in-sync set of the first map.
+func (c *Cluster) inSyncNodes(ctx context.Context) ([]string, error) {
 	view, err := c.View(ctx)
 	if err != nil || len(view.Maps) == 0 {
 		return nil, cmp.Or(err, errors.New("no node has joined yet"))
@@ -20,14 +20,15 @@ func (c *Cluster) holders(ctx context.Context) ([]string, error) {
 	return view.Maps[0].InSync, nil
 }
 
-// differ says how the positions of the copies differ, or "".
-func (c *Cluster) differ(ctx context.Context) (string, error) {
-	holders, err := c.holders(ctx)
+// comparePositions returns "" if all in-sync copies have the same position and have committed up to it. Otherwise
+// it describes the difference.
+func (c *Cluster) comparePositions(ctx context.Context) (string, error) {
+	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
 		return "", err
 	}
-	var at []protocol.Position
-	for _, name := range holders {
+	var positions []protocol.Position
+	for _, name := range nodes {
 		hb, err := c.Heartbeat(ctx, name)
 		if err != nil {
 			return "", err
@@ -35,27 +36,27 @@ func (c *Cluster) differ(ctx context.Context) (string, error) {
 		if len(hb.Maps) != 1 {
 			return name + " has no map", nil
 		}
-		g := hb.Maps[0]
-		if g.Commit.Seq != g.Position.Seq {
-			return fmt.Sprintf("%s is at %s and has committed up to %s", name, g.Position, g.Commit), nil
+		replica := hb.Maps[0]
+		if replica.Commit.Seq != replica.Position.Seq {
+			return fmt.Sprintf("%s is at %s and has committed up to %s", name, replica.Position, replica.Commit), nil
 		}
-		at = append(at, g.Position)
+		positions = append(positions, replica.Position)
 	}
-	if len(slices.Compact(slices.Clone(at))) > 1 {
-		return fmt.Sprintf("their positions are %v", at), nil
+	if len(slices.Compact(slices.Clone(positions))) > 1 {
+		return fmt.Sprintf("their positions are %v", positions), nil
 	}
 	return "", nil
 }
 
-// Agreed reads every copy that is in sync and returns it. The error says where they
-// differ.
-func (c *Cluster) Agreed(ctx context.Context) ([]wire.Item, error) {
-	holders, err := c.holders(ctx)
+// AgreedItems reads every in-sync copy of the default map, and returns their common content. If two copies differ,
+// the error names the first difference.
+func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
+	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var first []wire.Item
-	for i, name := range holders {
+	for i, name := range nodes {
 		items, err := c.Items(ctx, name)
 		if err != nil {
 			return nil, err
@@ -65,13 +66,13 @@ func (c *Cluster) Agreed(ctx context.Context) ([]wire.Item, error) {
 			continue
 		}
 		if d := difference(first, items); d != "" {
-			return nil, fmt.Errorf("%s and %s differ: %s", holders[0], name, d)
+			return nil, fmt.Errorf("%s and %s differ: %s", nodes[0], name, d)
 		}
 	}
 	return first, nil
 }
 
-// difference describes the first difference of two sorted lists, or is "".
+// difference describes the first difference between two sorted lists. It returns "" if they are equal.
 func difference(a, b []wire.Item) string {
 	for i := range max(len(a), len(b)) {
 		switch {
@@ -79,15 +80,16 @@ func difference(a, b []wire.Item) string {
 			return fmt.Sprintf("only the second has %q", b[i].Key)
 		case i >= len(b):
 			return fmt.Sprintf("only the first has %q", a[i].Key)
-		case a[i].Key != b[i].Key || a[i].ETag != b[i].ETag || text(a[i].Value) != text(b[i].Value) || text(a[i].Base64) != text(b[i].Base64):
+		case a[i].Key != b[i].Key || a[i].ETag != b[i].ETag ||
+			optionalText(a[i].Value) != optionalText(b[i].Value) || optionalText(a[i].Base64) != optionalText(b[i].Base64):
 			return fmt.Sprintf("%q at %s, %q at %s", a[i].Key, a[i].ETag, b[i].Key, b[i].ETag)
 		}
 	}
 	return ""
 }
 
-// text tells a value that is not set from an empty one.
-func text(s *string) string {
+// optionalText returns a comparable form of s, in which nil differs from the empty string.
+func optionalText(s *string) string {
 	if s == nil {
 		return "none"
 	}

@@ -29,7 +29,7 @@ func TestDifferencesAreFound(t *testing.T) {
 func TestRoutes(t *testing.T) {
 	opts := options(t)
 	opts.Route = func(from, to, address string) (string, error) { return from + ">" + to + "@" + address, nil }
-	all, err := processes(opts, []string{"m"}, []string{"a", "b"})
+	all, err := newProcesses(opts, []string{"m"}, []string{"a", "b"})
 	require.NoError(t, err)
 	require.Subset(t, all[0].args, []string{"-advertise", ">m1@m", "-listen", "m"})
 	require.Subset(t, all[1].args, []string{"-monitors", "app1>m1@m", "-advertise", ">app1@a"})
@@ -41,7 +41,7 @@ func TestRoutes(t *testing.T) {
 		}
 		return to, nil
 	}
-	_, err = processes(opts, []string{"m"}, []string{"a"})
+	_, err = newProcesses(opts, []string{"m"}, []string{"a"})
 	require.EqualError(t, err, "the way to m1: no way")
 	opts.Route = func(from, to, _ string) (string, error) {
 		if from == "" {
@@ -49,6 +49,6 @@ func TestRoutes(t *testing.T) {
 		}
 		return "", errors.New("no way")
 	}
-	_, err = processes(opts, []string{"m"}, []string{"a"})
+	_, err = newProcesses(opts, []string{"m"}, []string{"a"})
 	require.EqualError(t, err, "the way from app1 to m1: no way")
 }

@@ -17,18 +17,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// View asks the monitors for the state of the cluster, until one answers that knows
-// of a leader; where none does, it is what one of them said.
+// View returns the status of the cluster from the first monitor that knows a leader. If none knows one, it returns
+// the last answer. It fails only if no monitor answers.
 func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	answered := false
-	for _, monitor := range c.Monitors() {
-		var said wire.Cluster
-		if failed := c.get(ctx, monitor+"/v1/cluster", &said); failed != nil {
+	for _, monitor := range c.MonitorURLs() {
+		var answer wire.Cluster
+		if failed := c.get(ctx, monitor+"/v1/cluster", &answer); failed != nil {
 			err = failed
 			continue
 		}
 		answered = true
-		if view = said; view.Leader != "" {
+		view = answer
+		if view.Leader != "" {
 			break
 		}
 	}
@@ -38,9 +39,10 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	return view, err
 }
 
-// Hour returns the requests that the page shows; nil if no monitor answers.
-func (c *Cluster) Hour(ctx context.Context) *tally.Summary {
-	for _, monitor := range c.Monitors() {
+// RequestSummary returns the counts of the last hour's requests, as the browser page shows them. It returns nil if
+// no monitor answers.
+func (c *Cluster) RequestSummary(ctx context.Context) *tally.Summary {
+	for _, monitor := range c.MonitorURLs() {
 		var view page.View
 		if c.get(ctx, monitor+page.PathView, &view) == nil {
 			return view.Hour
@@ -49,31 +51,32 @@ func (c *Cluster) Hour(ctx context.Context) *tally.Summary {
 	return nil
 }
 
-// Heartbeat asks the named node for its word on itself.
+// Heartbeat probes the named node, and returns the state that it reports.
 func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat, err error) {
-	err = c.get(ctx, c.Node(name)+wire.PathProbe, &hb)
+	err = c.get(ctx, c.URL(name)+wire.PathProbe, &hb)
 	return hb, err
 }
 
-// Items reads all keys of the named node's own copy, as it is.
+// Items reads all keys of the default map from the named node's own copy, which may be stale.
 func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err error) {
 	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page may have many megabytes
 	stale := map[string]string{wire.HeaderConsistency: wire.Stale}
 	for after := ""; ; {
 		var page wire.Page
 		query := url.Values{"limit": {"1000"}, "after": {after}}
-		if err := getWith(ctx, client, c.Node(name)+"/v1/kv?"+query.Encode(), stale, &page); err != nil {
+		if err := getWith(ctx, client, c.URL(name)+"/v1/kv?"+query.Encode(), stale, &page); err != nil {
 			return nil, err
 		}
 		all = append(all, page.Items...)
-		if after = page.Next; after == "" {
+		after = page.Next
+		if after == "" {
 			return all, nil
 		}
 	}
 }
 
-// CreateMap creates a map, unless it is there already. It tries again as long as a monitor
-// asks for it.
+// CreateMap creates a map unless it exists, and waits until it can be used. It retries after retryable errors until
+// ctx ends.
 func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 	for {
 		err := c.createMap(ctx, name)
@@ -81,7 +84,7 @@ func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 		case err == nil:
 			return nil
 		case !code.Meaning().Retryable:
-			if c.get(ctx, c.Monitor()+wire.PathMaps+"/"+name, new(wire.MapView)) == nil {
+			if c.get(ctx, c.MonitorURL()+wire.PathMaps+"/"+name, new(wire.MapView)) == nil {
 				return nil
 			}
 			return fmt.Errorf("create map %s: %w", name, err)
@@ -89,7 +92,7 @@ func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("create map %s: %w", name, err)
-		case <-time.After(readyPoll):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -99,11 +102,11 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Monitor()+wire.PathMaps, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.MonitorURL()+wire.PathMaps, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	res, err := (&http.Client{Transport: c.http.Transport}).Do(req) // it waits until the map can be used
+	res, err := (&http.Client{Transport: c.http.Transport}).Do(req) // no timeout: the answer waits for the map
 	if err != nil {
 		return err
 	}
@@ -115,10 +118,11 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	return web.ParseError(res.StatusCode, res.Header, answer)
 }
 
-// orderMoves is refused for a node that has not moved, and once a primary serves.
+// orderMoves asks the monitors to accept every node at its present address. It ignores the answers, because a
+// refusal is normal for a node that has not moved, and once a primary serves.
 func (c *Cluster) orderMoves(ctx context.Context) {
 	for _, node := range c.Nodes() {
-		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Monitor()+"/v1/nodes/"+node+"/moved", nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.MonitorURL()+"/v1/nodes/"+node+"/moved", nil)
 		if err != nil {
 			return
 		}
@@ -128,7 +132,7 @@ func (c *Cluster) orderMoves(ctx context.Context) {
 	}
 }
 
-// get reads JSON.
+// get sends a GET request to a URL, and decodes the JSON answer.
 func (c *Cluster) get(ctx context.Context, address string, into any) error {
 	return getWith(ctx, c.http, address, nil, into)
 }

@@ -16,10 +16,11 @@ import (
 )
 
 // SecretFile returns the file with the cluster's secret, or "" if it has none.
-func (c *Cluster) SecretFile() string { return *c.secret.Load() }
+func (c *Cluster) SecretFile() string { return *c.secretFile.Load() }
 
-// UseSecret has the methods of c connect with this secret: a test has given it to the processes.
-func (c *Cluster) UseSecret(file string) { c.secret.Store(&file) }
+// UseSecret makes the methods of c connect with the secret in file. A test calls it after it has given the
+// processes another secret.
+func (c *Cluster) UseSecret(file string) { c.secretFile.Store(&file) }
 
 func (o *Options) secretFile() string {
 	if !o.Secure {
@@ -62,13 +63,13 @@ func (o *Options) secretFlags() []string {
 	return []string{"-secret-file", o.secretFile()}
 }
 
-// Dial connects to a process of the cluster, like [net.Dialer.DialContext]. HTTP over the
-// connection has URLs with http://, also if it is encrypted.
+// Dial connects to a process of the cluster like [net.Dialer.DialContext], as the client root. If the cluster has a
+// secret, the connection is already encrypted, so HTTP requests over it use http:// in either case.
 func (c *Cluster) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return c.DialAs(access.Peer{Role: access.RoleClient, Name: "root"})(ctx, network, address)
 }
 
-// DialAs returns how a member connects.
+// DialAs returns a function like [Cluster.Dial] that authenticates as self.
 func (c *Cluster) DialAs(self access.Peer) secure.Dial {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		return c.dial(ctx, self, network, address)
@@ -76,11 +77,11 @@ func (c *Cluster) DialAs(self access.Peer) secure.Dial {
 }
 
 func (c *Cluster) dial(ctx context.Context, self access.Peer, network, address string) (net.Conn, error) {
-	dial := (&net.Dialer{Timeout: answerWithin}).DialContext
+	dial := (&net.Dialer{Timeout: requestTimeout}).DialContext
 	if c.SecretFile() == "" {
 		return dial(ctx, network, address)
 	}
-	keys, err := secure.Open(secure.Options{ // each time: a test may have changed the file
+	keys, err := secure.Open(secure.Options{ // not cached, because a test may change the file
 		SecretFile: c.SecretFile(), Self: self, Dial: dial, Log: zerolog.Nop(),
 	})
 	if err != nil {

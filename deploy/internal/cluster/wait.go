@@ -11,23 +11,22 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const readyPoll = 20 * time.Millisecond
+const pollInterval = 20 * time.Millisecond
 
-// WaitReady waits until a primary serves and as many copies as are wanted are
-// in sync. When ctx ends first, or a process ended that will not be started
-// again, the error says what is missing. With [Options.Moved] it orders what an
-// operator would: that copies in sync count at the addresses of this start.
+// WaitReady waits until every map has a primary that serves, and the wanted number of copies in sync. It fails if
+// ctx ends first, or if a process has exited and will not respawn. The error then says what is missing. With
+// [Options.Moved] it also has the monitors accept the nodes at their new addresses, as an operator would.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		view, err := c.View(ctx)
-		lack := missing(view, c.opts.WantCopies)
+		reason := whyNotReady(view, c.opts.WantCopies)
 		if err != nil {
-			lack = "the monitor does not answer: " + err.Error()
+			reason = "the monitor does not answer: " + err.Error()
 		}
-		if lack == "" {
+		if reason == "" {
 			return nil
 		}
-		if dead := c.dead(); dead != "" {
+		if dead := c.describeDeadProcess(); dead != "" {
 			return errors.New(dead)
 		}
 		if c.opts.Moved {
@@ -35,17 +34,17 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the cluster is not ready: %s (the logs are in %s)", lack, c.opts.Dir)
-		case <-time.After(readyPoll):
+			return fmt.Errorf("the cluster is not ready: %s (the logs are in %s)", reason, c.opts.Dir)
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// missing says what a cluster lacks to be ready, or "".
-func missing(view wire.Cluster, copies int) string {
+// whyNotReady returns the first reason why a cluster is not ready, or "" if it is ready.
+func whyNotReady(view wire.Cluster, copies int) string {
 	switch {
 	case view.Leader == "":
-		return "no monitor leads yet" // and what they show may be an older state
+		return "no monitor leads yet" // the rest of the view may be out of date
 	case len(view.Maps) == 0:
 		return "no node has joined yet"
 	}
@@ -62,44 +61,45 @@ func missing(view wire.Cluster, copies int) string {
 	return ""
 }
 
-// dead names a process that has ended for good, or "".
-func (c *Cluster) dead() string {
+// describeDeadProcess describes a process that has exited and will not respawn. It returns "" if there is none.
+func (c *Cluster) describeDeadProcess() string {
 	for _, p := range c.processes {
-		if end := p.ended(); end != "" && !c.comesBack(p) {
-			return fmt.Sprintf("%s has ended (%s); its log is %s", p.name, end, p.log)
+		if end := p.lastExit(); end != "" && !c.respawns(p) {
+			return fmt.Sprintf("%s has ended (%s); its log is %s", p.name, end, p.logFile)
 		}
 	}
 	return ""
 }
 
-// WaitQuiet waits until the cluster is ready and all copies are at one position,
-// everything of it committed. Nobody may write meanwhile.
+// WaitQuiet waits until the cluster is ready, and all in-sync copies have the same position and have committed up
+// to it. The cluster must have only one map, and clients must not write meanwhile.
 func (c *Cluster) WaitQuiet(ctx context.Context) error {
-	return c.await(ctx, "the replicas do not agree", c.differ)
+	return c.await(ctx, "the replicas do not agree", c.comparePositions)
 }
 
-// WaitWell waits until nothing ails the cluster, see [Ailment].
+// WaitWell waits until [Diagnose] finds nothing wrong.
 func (c *Cluster) WaitWell(ctx context.Context) error {
 	return c.await(ctx, "the cluster is not well", func(ctx context.Context) (string, error) {
 		view, err := c.View(ctx)
-		return Ailment(view, c.opts.WantCopies), err
+		return Diagnose(view, c.opts.WantCopies), err
 	})
 }
 
-// await waits until the cluster is ready, and nothing keeps it from more than that.
-func (c *Cluster) await(ctx context.Context, otherwise string, obstacle func(context.Context) (string, error)) error {
+// await polls until the cluster is ready and obstacle returns "" without an error. If ctx ends first, the last
+// obstacle is returned as an error that begins with failure.
+func (c *Cluster) await(ctx context.Context, failure string, obstacle func(context.Context) (string, error)) error {
 	for {
 		if err := c.WaitReady(ctx); err != nil {
 			return err
 		}
-		what, err := obstacle(ctx)
-		if err == nil && what == "" {
+		reason, err := obstacle(ctx)
+		if err == nil && reason == "" {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", otherwise, cmp.Or(err, errors.New(what)))
-		case <-time.After(readyPoll):
+			return fmt.Errorf("%s: %w", failure, cmp.Or(err, errors.New(reason)))
+		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -18,18 +18,18 @@ import (
 )
 
 const (
-	clients = 3
-	// pace is the pause of a client between two rounds. It is shorter than a failover, so each client
-	// meets every one.
-	pace = 15 * time.Millisecond
-	// afterError is the pause after an error, which the terminal shows.
-	afterError = 5 * time.Second
-	// leaseTTL ends the leases that errors and earlier runs leave behind.
+	clientCount = 3
+	// clientInterval is a client's pause between two rounds. It is shorter than a failover, so every failover
+	// affects every client.
+	clientInterval = 15 * time.Millisecond
+	// errorDelay is the pause after a failed request, so that errors do not flood the terminal.
+	errorDelay = 5 * time.Second
+	// leaseTTL is the time after which a lease expires that an error or an earlier run has left behind.
 	leaseTTL = time.Minute
 )
 
-// startClients has some clients write and read until stop is called. They use the Go library as any
-// program does, and the cluster counts their requests like all others.
+// startClients starts clients that write and read until stop is called. They use the Go library like any
+// application, so the page counts their requests, and shows what a failover costs them.
 func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (stop func(), err error) {
 	db, err := understudy.Open(understudy.Options{Monitors: monitorAddresses(c), SecretFile: c.SecretFile()})
 	if err != nil {
@@ -37,20 +37,24 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	for i := range clients {
-		running.Go(func() { work(ctx, db, "client "+strconv.Itoa(i+1), log) })
+	for i := range clientCount {
+		running.Go(func() { runClient(ctx, db, "client "+strconv.Itoa(i+1), log) })
 	}
-	return func() { cancel(); running.Wait(); db.Close() }, nil
+	return func() {
+		cancel()
+		running.Wait()
+		db.Close()
+	}, nil
 }
 
-// work writes and reads in the default map until ctx ends.
+// runClient writes and reads in the default map until ctx ends.
 //
-// It writes leases, and no keys. A lease goes to all disks like any other write, but the sample record
-// stays as the user left it. Keys in a map of their own would not do: that map has its own primary, which
-// client -kill-primary and -switchover could miss.
-func work(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
+// It grants and revokes leases, and writes no keys. A lease is replicated like any other write, but the keys stay
+// as the user left them. Keys in a separate map would not do: that map has its own primary, which client
+// -kill-primary and -switchover could miss.
+func runClient(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
 	var held kv.LeaseID
-	for wake.Sleep(ctx, pace) == nil {
+	for wake.Sleep(ctx, clientInterval) == nil {
 		var err error
 		held, err = toggleLease(ctx, db, held)
 		if err == nil {
@@ -62,7 +66,7 @@ func work(ctx context.Context, db *understudy.Client, name string, log zerolog.L
 		case problem.CodeOf(err) == problem.LeaseNotFound: // a restore ends all leases
 		default:
 			log.Error().Str("subject", name).Str("detail", err.Error()).Msg("request failed")
-			_ = wake.Sleep(ctx, afterError)
+			_ = wake.Sleep(ctx, errorDelay)
 		}
 	}
 }
@@ -83,7 +87,7 @@ func toggleLease(ctx context.Context, db *understudy.Client, held kv.LeaseID) (k
 
 // monitorAddresses returns the host:port of each monitor.
 func monitorAddresses(c *cluster.Cluster) (all []string) {
-	for _, url := range c.Monitors() {
+	for _, url := range c.MonitorURLs() {
 		all = append(all, strings.TrimPrefix(url, "http://"))
 	}
 	return all

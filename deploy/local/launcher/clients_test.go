@@ -32,7 +32,7 @@ func TestTheClientsWriteToTheDefaultMapAndChangeNoKey(t *testing.T) {
 	var log buffer
 	var running sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
-	running.Go(func() { work(ctx, db, "client 1", zerolog.New(&log)) })
+	running.Go(func() { runClient(ctx, db, "client 1", zerolog.New(&log)) })
 	defer running.Wait()
 	defer cancel()
 	awaitWrites(t, ln.Addr(), 5)
@@ -63,7 +63,7 @@ func awaitWrites(t *testing.T, monitor net.Addr, more protocol.Seq) {
 		return view.Size.Writes
 	}
 	wanted := writes() + more
-	for end := time.Now().Add(time.Minute); writes() < wanted; time.Sleep(pace) {
+	for end := time.Now().Add(time.Minute); writes() < wanted; time.Sleep(clientInterval) {
 		require.False(t, time.Now().After(end), "the client does not write")
 	}
 }

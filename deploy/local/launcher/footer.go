@@ -6,10 +6,10 @@ import (
 	"sync"
 )
 
-// erase empties the line of the cursor.
-const erase = "\r\x1b[K"
+// eraseLine empties the line of the cursor.
+const eraseLine = "\r\x1b[K"
 
-// footer is a terminal whose last line is replaced again and again. Its methods may be called
+// footer writes to a terminal, and keeps a status line below all other output. Its methods may be called
 // concurrently.
 type footer struct {
 	mu   sync.Mutex // guards the fields below
@@ -17,29 +17,29 @@ type footer struct {
 	line string // "": there is none
 }
 
-// isTerminal returns true if a footer can be shown in f.
+// isTerminal reports whether f is a terminal that can show a status line.
 func isTerminal(f *os.File) bool {
 	info, err := f.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0 && os.Getenv("TERM") != "dumb"
 }
 
-// Write writes above the last line. While there is one, lines must be whole.
+// Write writes above the status line. While a status line is shown, lines must end with a newline.
 func (f *footer) Write(lines []byte) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.line == "" {
 		return f.w.Write(lines)
 	}
-	_, err := io.WriteString(f.w, erase+string(lines)+f.line)
+	_, err := io.WriteString(f.w, eraseLine+string(lines)+f.line)
 	return len(lines), err
 }
 
-// show replaces the last line.
+// show replaces the status line. An empty line removes it.
 func (f *footer) show(line string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if line != f.line {
 		f.line = line
-		_, _ = io.WriteString(f.w, erase+line) // the cluster runs on without a terminal
+		_, _ = io.WriteString(f.w, eraseLine+line) // the cluster runs on without a terminal
 	}
 }

@@ -81,7 +81,7 @@ func TestAClusterIsShownAndStopped(t *testing.T) {
 	opts := options(t)
 	opts.Dir = ""
 	t.Setenv("TMPDIR", t.TempDir())
-	go func() { ended <- keep(ctx, settings{quiet: true}, opts, &out) }()
+	go func() { ended <- runCluster(ctx, settings{quiet: true}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " -status ") }, 10*time.Second, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
@@ -98,7 +98,7 @@ func TestAClusterIsShownAndStopped(t *testing.T) {
 func TestAClusterThatDoesNotStart(t *testing.T) {
 	opts := options(t)
 	opts.NodeFlags = []string{"-die", "the disk is full"}
-	require.ErrorContains(t, keep(t.Context(), settings{quiet: true}, opts, io.Discard), "has ended (exit status 7: the disk is full)")
+	require.ErrorContains(t, runCluster(t.Context(), settings{quiet: true}, opts, io.Discard), "has ended (exit status 7: the disk is full)")
 	require.FileExists(t, filepath.Join(opts.Dir, "app1.log"))
 }
 
@@ -108,7 +108,7 @@ func TestAnInterruptionDuringTheStartIsNoError(t *testing.T) {
 	opts.NodeFlags = []string{"-die", "x"}
 	opts.Respawn = time.Hour // so that the wait goes on
 	time.AfterFunc(50*time.Millisecond, cancel)
-	require.NoError(t, keep(ctx, settings{quiet: true}, opts, io.Discard))
+	require.NoError(t, runCluster(ctx, settings{quiet: true}, opts, io.Discard))
 }
 
 type buffer struct {
@@ -116,14 +116,14 @@ type buffer struct {
 	b  bytes.Buffer
 }
 
-func (s *buffer) Write(p []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.Write(p)
+func (b *buffer) Write(data []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.Write(data)
 }
 
-func (s *buffer) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.String()
+func (b *buffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.b.String()
 }

@@ -1,5 +1,8 @@
-// Command launcher runs the cluster of go run ./deploy/local, which compiles it. It expects the
-// cluster's programs in its own directory.
+// Command launcher runs the cluster of go run ./deploy/local, which compiles and executes it. It expects the
+// programs monitor and appnode in its own directory.
+//
+// main.go starts and stops the cluster, settings.go has the flags, clients.go produces a little load, and
+// printer.go prints what happens.
 package main
 
 import (
@@ -25,7 +28,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	self, err := os.Executable()
 	if err == nil {
-		out := daemon.NewOutput(os.Stdout) // the cluster goes on while the terminal is stopped
+		out := daemon.NewOutput(os.Stdout) // a suspended terminal must not block the cluster
 		var w io.Writer = out
 		if isTerminal(os.Stdout) {
 			w = &footer{w: out}
@@ -45,38 +48,46 @@ func main() {
 	}
 }
 
-// readyWithin bounds the start of a cluster, and then the creation of each map.
-const readyWithin = 15 * time.Second
+// readyTimeout bounds the start of a cluster, and then the creation of each map.
+const readyTimeout = 15 * time.Second
 
-// run starts a cluster, and prints its events until ctx ends.
+// run parses the flags, and runs the cluster that they describe until ctx ends.
 func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout io.Writer) error {
 	s, err := parseSettings(args, stdout)
 	if err != nil {
 		return err
 	}
-	return keep(ctx, s, cluster.Options{
-		Binaries: binaries,
-		Nodes:    s.nodes, Monitors: s.monitors, WantCopies: s.copies,
+	return runCluster(ctx, s, cluster.Options{
+		Binaries:     binaries,
+		Nodes:        s.nodes,
+		Monitors:     s.monitors,
+		WantCopies:   s.copies,
 		MonitorFlags: []string{"-topology", s.topology, "-reads", s.reads},
-		Dir:          s.dir, Moved: s.dir != "", Port: s.port, Respawn: s.respawn, Profile: s.profile, Secure: s.secure,
+		Dir:          s.dir,
+		Moved:        s.dir != "", // a kept directory may have been used with another -port
+		Port:         s.port,
+		Respawn:      s.respawn,
+		Profile:      s.profile,
+		Secure:       s.secure,
 	}, stdout)
 }
 
-// keep runs the cluster until ctx ends.
-func keep(ctx context.Context, s settings, opts cluster.Options, stdout io.Writer) error {
+// runCluster starts a cluster, prints its events until ctx ends, and stops it. It removes a temporary directory at
+// the end, unless the start has failed: the user then needs the logs.
+func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io.Writer) error {
 	began := time.Now()
 	out := &printer{w: stdout}
 	log, err := daemon.NewLogger(out, "json", "info")
 	if err != nil {
 		return err
 	}
-	opts.Log, opts.Tell = log, out.monitorLine
+	opts.Log, opts.OnMonitorLine = log, out.monitorLine
 	c, err := cluster.Start(ctx, opts)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	waiting, cancel := context.WithTimeout(ctx, readyWithin)
+	waiting, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	err = c.WaitReady(waiting)
 	if err == nil {
@@ -88,7 +99,7 @@ func keep(ctx context.Context, s settings, opts cluster.Options, stdout io.Write
 	}
 	switch {
 	case err == nil:
-		out.begin(c, time.Since(began))
+		out.printBanner(c, time.Since(began))
 		out.follow(ctx, c)
 		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user
@@ -102,8 +113,8 @@ func keep(ctx context.Context, s settings, opts cluster.Options, stdout io.Write
 	return nil
 }
 
-// creating is how many maps are created at the same time.
-const creating = 16
+// maxConcurrentCreates is how many maps are created at the same time.
+const maxConcurrentCreates = 16
 
 // createMaps creates the maps that are not there yet.
 func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
@@ -115,12 +126,12 @@ func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
 		return slices.ContainsFunc(view.Maps, func(m wire.MapView) bool { return m.Name == name })
 	})
 	var running sync.WaitGroup
-	places, errs := make(chan struct{}, creating), make([]error, len(names))
+	slots, errs := make(chan struct{}, maxConcurrentCreates), make([]error, len(names))
 	for i, name := range names {
-		places <- struct{}{}
+		slots <- struct{}{}
 		running.Go(func() {
-			defer func() { <-places }()
-			ctx, cancel := context.WithTimeout(ctx, readyWithin)
+			defer func() { <-slots }()
+			ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 			defer cancel()
 			errs[i] = c.CreateMap(ctx, name)
 		})

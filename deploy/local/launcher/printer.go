@@ -21,33 +21,36 @@ import (
 )
 
 const (
-	// lookEvery is how often the cluster's state is read. A new state is printed after it was
-	// read twice.
-	lookEvery = 300 * time.Millisecond
-	// together is how long a line waits for the same event of other maps.
-	together = 100 * time.Millisecond
-	clock    = "15:04:05.000"
+	// pollInterval is how often the cluster's status is read.
+	pollInterval = 300 * time.Millisecond
+	// mergeWindow is how long a line is held back, so that the same event of other maps can join it.
+	mergeWindow = 100 * time.Millisecond
+	timeFormat  = "15:04:05.000"
 )
 
-// printer prints the cluster's events: a line for each event in the leading monitor's log, and
-// a line for each lasting state.
+// printer prints what happens in the cluster. It has three sources:
+//   - Events come from the log of the leading monitor (monitorLine) and from the launcher's own log (Write).
+//   - States, such as which node is the primary, come from polling the monitors (follow).
+//   - The counts of requests come from the same polling (printRequests).
+//
+// Its methods may be called concurrently.
 type printer struct {
-	mu     sync.Mutex // guards the fields below
-	w      io.Writer
-	try    string // the suggested commands, until they are printed
-	leader string // the leading monitor, according to its log
-	events []*line
-	due    time.Time // when to print the requests; zero: not before the next change
-	failed uint64    // requests, at the last look
+	mu          sync.Mutex // guards the fields below
+	w           io.Writer
+	suggestions string         // the suggested commands, until they are printed
+	leader      string         // the leading monitor, according to its log
+	pending     []*pendingLine // oldest first
+	requestsAt  time.Time      // when to print the counts of requests; zero if they are not scheduled
+	failed      uint64         // the number of failed requests at the last poll
 }
 
-// line is an event that waits to be printed, of one or several maps.
-type line struct {
-	began time.Time // when it came first
-	at    time.Time // according to the log
-	text  string
-	maps  []string
-	ms    float64 // the longest duration; 0: there is none
+// pendingLine is an event of one or several maps that waits for the end of its mergeWindow.
+type pendingLine struct {
+	queued    time.Time // when the first of its events arrived
+	at        time.Time // according to the log
+	text      string
+	maps      []string
+	longestMS float64 // the longest change of the primary among the maps; 0 for other events
 }
 
 // event is a line of a JSON log.
@@ -63,39 +66,39 @@ type event struct {
 }
 
 // Write processes a line of the launcher's own log.
-func (s *printer) Write(line []byte) (int, error) {
+func (p *printer) Write(line []byte) (int, error) {
 	var e event
 	if err := json.Unmarshal(line, &e); err != nil {
 		return 0, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.tell(e)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.enqueue(e)
 	return len(line), nil
 }
 
 // monitorLine processes a line of a monitor's log. All monitors watch the nodes, but only the
 // leader decides.
-func (s *printer) monitorLine(monitor string, line []byte) {
+func (p *printer) monitorLine(monitor string, line []byte) {
 	var e event
 	if json.Unmarshal(line, &e) != nil {
 		return // not JSON
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	switch {
 	case e.Leads != nil && *e.Leads:
-		s.leader = monitor
-	case e.Leads != nil && s.leader == monitor:
-		s.leader = ""
-	case e.Component == "coordinator" && s.leader == monitor:
-		s.tell(e)
+		p.leader = monitor
+	case e.Leads != nil && p.leader == monitor:
+		p.leader = ""
+	case e.Component == "coordinator" && p.leader == monitor:
+		p.enqueue(e)
 	}
 }
 
-// tell prints an event if it is of interest. If it happens to many maps at once, it is printed
-// once. s.mu is held.
-func (s *printer) tell(e event) {
+// enqueue schedules an event for printing, if it has a subject or completes a change of the primary. Events with
+// the same text share one line. The caller holds p.mu.
+func (p *printer) enqueue(e event) {
 	text := e.Message
 	switch {
 	case e.ServingMS > 0 && e.To == e.From: // its process restarted
@@ -110,110 +113,112 @@ func (s *printer) tell(e event) {
 	if e.Detail != "" {
 		text += " (" + e.Detail + ")"
 	}
-	i := slices.IndexFunc(s.events, func(l *line) bool { return l.text == text })
+	i := slices.IndexFunc(p.pending, func(l *pendingLine) bool { return l.text == text })
 	if i < 0 {
-		i = len(s.events)
-		s.events = append(s.events, &line{began: time.Now(), text: text})
-		time.AfterFunc(together, s.flush)
+		i = len(p.pending)
+		p.pending = append(p.pending, &pendingLine{queued: time.Now(), text: text})
+		time.AfterFunc(mergeWindow, p.flush)
 	}
-	l := s.events[i]
+	l := p.pending[i]
 	if name := cmp.Or(e.Map, protocol.DefaultMapName); !slices.Contains(l.maps, name) {
 		l.maps = append(l.maps, name)
 	}
-	l.ms = max(l.ms, e.ServingMS)
+	l.longestMS = max(l.longestMS, e.ServingMS)
 	var err error
 	if l.at, err = time.Parse(time.RFC3339Nano, e.Time); err != nil {
 		l.at = time.Now()
 	}
 }
 
-// flush prints the events that have waited long enough.
-func (s *printer) flush() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for len(s.events) > 0 && time.Since(s.events[0].began) >= together {
-		l := s.events[0]
-		s.events = s.events[1:]
+// flush prints the lines whose mergeWindow has ended.
+func (p *printer) flush() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for len(p.pending) > 0 && time.Since(p.pending[0].queued) >= mergeWindow {
+		l := p.pending[0]
+		p.pending = p.pending[1:]
 		text := l.text
-		if l.ms > 0 {
-			text += fmt.Sprintf(" %.0f ms", math.Round(l.ms)) // as registry.DurationMS
+		if l.longestMS > 0 {
+			text += fmt.Sprintf(" %.0f ms", math.Round(l.longestMS)) // rounded like registry.DurationMS
 		}
 		if len(l.maps) > 1 || l.maps[0] != protocol.DefaultMapName {
-			text = nameMaps(l.maps) + text
+			text = mapsPrefix(l.maps) + text
 		}
-		s.print(l.at, text)
+		p.print(l.at, text)
 	}
 }
 
-// nameMaps returns the beginning of a line about some maps.
-func nameMaps(names []string) string {
+// mapsPrefix returns the beginning of a line about some maps.
+func mapsPrefix(names []string) string {
 	if len(names) == 1 {
 		return "map " + names[0] + ": "
 	}
 	return fmt.Sprintf("%d maps: ", len(names))
 }
 
-// print writes a line. s.mu is held.
-func (s *printer) print(at time.Time, text string) {
-	fmt.Fprintf(s.w, "%s  %s\n", at.UTC().Format(clock), text)
+// print writes a line with its time. The caller holds p.mu.
+func (p *printer) print(at time.Time, text string) {
+	fmt.Fprintf(p.w, "%s  %s\n", at.UTC().Format(timeFormat), text)
 }
 
-// begin prints the page's address and the processes. The suggested commands follow with the first state.
-func (s *printer) begin(c *cluster.Cluster, took time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// printBanner prints the page's address and the processes. The suggested commands follow with the first state.
+func (p *printer) printBanner(c *cluster.Cluster, took time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if c.SecretFile() == "" {
-		fmt.Fprintf(s.w, "watch the cluster in a browser: %s/\n\n", c.Monitor())
+		fmt.Fprintf(p.w, "watch the cluster in a browser: %s/\n\n", c.MonitorURL())
 	} else {
-		fmt.Fprintf(s.w, "watch the cluster in a browser, as a user that client -add-user adds: %s/\n\n", strings.Replace(c.Monitor(), "http://", "https://", 1))
+		fmt.Fprintf(p.w, "watch the cluster in a browser, as a user that client -add-user adds: %s/\n\n",
+			strings.Replace(c.MonitorURL(), "http://", "https://", 1))
 	}
-	t := tabwriter.NewWriter(s.w, 0, 0, 2, ' ', 0)
+	t := tabwriter.NewWriter(p.w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NAME\tROLE\tURL\tPID\tLOG")
-	for _, p := range c.Processes() {
-		url := p.URL
+	for _, process := range c.Processes() {
+		url := process.URL
 		if c.SecretFile() != "" {
 			url = strings.Replace(url, "http://", "https://", 1)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%s\n", p.Name, p.Role, url, p.PID, c.Log(p.Name))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%s\n", process.Name, process.Role, url, process.PID, c.LogFile(process.Name))
 	}
 	_ = t.Flush() // errors are ignored: the cluster runs on without a terminal
-	fmt.Fprintf(s.w, "\nready after %.1f s; Ctrl-C stops everything\n\n", took.Seconds())
+	fmt.Fprintf(p.w, "\nready after %.1f s; Ctrl-C stops everything\n\n", took.Seconds())
 	client := "go run ./client"
 	if monitors := strings.Join(monitorAddresses(c), ","); monitors != "127.0.0.1:8080" {
 		client += " -monitor " + monitors
 	}
-	s.try = fmt.Sprintf(`  try, from another terminal:
+	p.suggestions = fmt.Sprintf(`  try, from another terminal:
     %[1]s -kill-primary   # or -switchover
     %[1]s -status         # or -history
 `, client)
 	if c.SecretFile() != "" {
-		s.try = fmt.Sprintf(`  try, from another terminal:
+		p.suggestions = fmt.Sprintf(`  try, from another terminal:
     export UNDERSTUDY_SECRET_FILE=%[2]s
     %[1]s -kill-primary   # or -switchover
     %[1]s -status         # or -history
     curl --cacert %[3]s %[4]s/readyz
-`, client, c.SecretFile(), c.CAFile(), strings.Replace(c.Monitor(), "http://", "https://", 1))
+`, client, c.SecretFile(), c.CAFile(), strings.Replace(c.MonitorURL(), "http://", "https://", 1))
 	}
 }
 
-// follow prints each new state of the cluster until ctx ends.
-func (s *printer) follow(ctx context.Context, c *cluster.Cluster) {
-	tick := time.NewTicker(lookEvery)
+// follow polls the cluster and prints each new state, until ctx ends. Except for the first, a state is printed only
+// when two polls in a row return it. This leaves out the brief states within a failover.
+func (p *printer) follow(ctx context.Context, c *cluster.Cluster) {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	defer s.requests(nil)
-	told, seen := "", ""
+	defer p.printRequests(nil)
+	printed, previous := "", ""
 	for {
 		view, err := c.View(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		now := state(view, err)
-		if now != told && (now == seen || told == "") {
-			s.state(now)
-			told = now
+		current := describeCluster(view, err)
+		if current != printed && (current == previous || printed == "") {
+			p.printState(current)
+			printed = current
 		}
-		seen = now
-		s.requests(c.Hour(ctx))
+		previous = current
+		p.printRequests(c.RequestSummary(ctx))
 		select {
 		case <-ctx.Done():
 			return
@@ -222,20 +227,20 @@ func (s *printer) follow(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// state prints a state, and after the first one the suggested commands.
-func (s *printer) state(text string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// printState prints a state, and after the first one the suggested commands.
+func (p *printer) printState(text string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for line := range strings.SplitSeq(text, "\n") {
-		s.print(time.Now(), line)
+		p.print(time.Now(), line)
 	}
-	fmt.Fprint(s.w, s.try)
-	s.try, s.due = "", time.Now().Add(settle)
+	fmt.Fprint(p.w, p.suggestions)
+	p.suggestions, p.requestsAt = "", time.Now().Add(requestsDelay)
 }
 
-// state describes the primary, and whether another node could take over. If there are several
-// maps, it has a line for all maps of which the same is true.
-func state(view wire.Cluster, err error) string {
+// describeCluster describes the primary, and whether another node could take over. Maps in the same state share a
+// line. err is the error of the request for view.
+func describeCluster(view wire.Cluster, err error) string {
 	switch {
 	case err != nil:
 		return "no monitor answers: nothing fails over"
@@ -245,57 +250,58 @@ func state(view wire.Cluster, err error) string {
 		return "no node has joined"
 	}
 	if len(view.Maps) == 1 {
-		return stateOf(view.Maps[0], view.Settings.WantCopies)
+		return describeMap(view.Maps[0], view.Settings.WantCopies)
 	}
 	names := map[string][]string{} // of maps, by state
-	for _, g := range view.Maps {
-		text := stateOf(g, view.Settings.WantCopies)
-		names[text] = append(names[text], g.Name)
+	for _, m := range view.Maps {
+		text := describeMap(m, view.Settings.WantCopies)
+		names[text] = append(names[text], m.Name)
 	}
 	var lines []string
 	for _, text := range slices.Sorted(maps.Keys(names)) {
-		lines = append(lines, nameMaps(names[text])+text)
+		lines = append(lines, mapsPrefix(names[text])+text)
 	}
 	return strings.Join(lines, "\n")
 }
 
-func stateOf(g wire.MapView, copies int) string {
-	text := g.Primary + " is the primary; in sync: " + strings.Join(g.InSync, ", ")
+func describeMap(m wire.MapView, copies int) string {
+	text := m.Primary + " is the primary; in sync: " + strings.Join(m.InSync, ", ")
 	switch {
-	case g.Primary == "":
-		return "there is no primary: " + g.Failover.Reason
-	case !g.Serving:
-		return g.Primary + " is the primary, but does not serve: " + g.Failover.Reason
-	case len(g.InSync) < copies:
+	case m.Primary == "":
+		return "there is no primary: " + m.Failover.Reason
+	case !m.Serving:
+		return m.Primary + " is the primary, but does not serve: " + m.Failover.Reason
+	case len(m.InSync) < copies:
 		return fmt.Sprintf("%s; %d copies are wanted", text, copies)
-	case copies > 1 && !g.Failover.Possible:
-		return text + "; no failover is possible: " + g.Failover.Reason
+	case copies > 1 && !m.Failover.Possible:
+		return text + "; no failover is possible: " + m.Failover.Reason
 	}
 	return text
 }
 
-// settle is how long after a change the requests are printed. Until then the monitor learns how long
-// the clients have waited.
-const settle = 1200 * time.Millisecond
+// requestsDelay is the time between a change of state and the printing of the counts of requests. The monitor needs
+// it to learn how long the clients have waited.
+const requestsDelay = 1200 * time.Millisecond
 
-// requests shows the page's line about the requests: below all others in a terminal, and as an event
-// after each new state and after failures. hour is nil if no monitor answers.
-func (s *printer) requests(hour *tally.Summary) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// printRequests shows the counts of requests. A terminal always has them in its status line. They are also printed
+// as an ordinary line, requestsDelay after each new state and after requests have failed. hour is nil if no monitor
+// answers.
+func (p *printer) printRequests(hour *tally.Summary) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	line := ""
 	if hour != nil && hour.Requests > 0 {
 		line = hour.Line
-		if hour.Failed > s.failed && s.due.IsZero() {
-			s.due = time.Now().Add(settle)
+		if hour.Failed > p.failed && p.requestsAt.IsZero() {
+			p.requestsAt = time.Now().Add(requestsDelay)
 		}
-		s.failed = hour.Failed
+		p.failed = hour.Failed
 	}
-	if terminal, ok := s.w.(*footer); ok {
+	if terminal, ok := p.w.(*footer); ok {
 		terminal.show(line)
 	}
-	if line != "" && !s.due.IsZero() && !time.Now().Before(s.due) {
-		s.due = time.Time{}
-		s.print(time.Now(), line)
+	if line != "" && !p.requestsAt.IsZero() && !time.Now().Before(p.requestsAt) {
+		p.requestsAt = time.Time{}
+		p.print(time.Now(), line)
 	}
 }

@@ -21,7 +21,7 @@ import (
 )
 
 // TestTheStoryOfAFailover kills the primary of real processes. With several monitors
-// the story is told once.
+// each event is printed once.
 func TestTheStoryOfAFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
@@ -35,7 +35,7 @@ func TestTheStoryOfAFailover(t *testing.T) {
 			ended := make(chan error, 1)
 			opts := options(t)
 			opts.Binaries, opts.Monitors, opts.Respawn = binaries, monitors, 500*time.Millisecond
-			go func() { ended <- keep(ctx, settings{}, opts, &out) }()
+			go func() { ended <- runCluster(ctx, settings{}, opts, &out) }()
 			await := func(pattern string) {
 				t.Helper()
 				require.Eventually(t, func() bool { return regexp.MustCompile(pattern).MatchString(out.String()) }, 20*time.Second, 20*time.Millisecond,
@@ -88,7 +88,7 @@ func requireAction(t *testing.T, opts cluster.Options, action []string) {
 	defer cancel()
 	var out buffer
 	ended := make(chan error, 1)
-	go func() { ended <- keep(ctx, settings{}, opts, &out) }()
+	go func() { ended <- runCluster(ctx, settings{}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") }, 20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
 	said, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
@@ -103,12 +103,12 @@ func requireAction(t *testing.T, opts cluster.Options, action []string) {
 func TestOnlyTheLeaderIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
-		s := &printer{w: &out}
+		p := &printer{w: &out}
 		leads := func(monitor, leads string) {
-			s.monitorLine(monitor, []byte(`{"component":"registry","leads":`+leads+`,"message":"registry leadership changed"}`))
+			p.monitorLine(monitor, []byte(`{"component":"registry","leads":`+leads+`,"message":"registry leadership changed"}`))
 		}
 		retry := func(monitor string) {
-			s.monitorLine(monitor, []byte(`{"time":"2026-01-02T03:04:05.678Z","component":"coordinator","subject":"`+monitor+`'s","retry":"1/3","detail":"why","message":"retrying"}`))
+			p.monitorLine(monitor, []byte(`{"time":"2026-01-02T03:04:05.678Z","component":"coordinator","subject":"`+monitor+`'s","retry":"1/3","detail":"why","message":"retrying"}`))
 		}
 		retry("m1")
 		leads("m1", "true")
@@ -124,9 +124,9 @@ func TestOnlyTheLeaderIsTold(t *testing.T) {
 			`{"component":"coordinator","message":"rule applies","detail":"steady"}`, `{"component":"registry","subject":7}`, "panic: no JSON",
 		} {
 			leads("m1", "true")
-			s.monitorLine("m1", []byte(line))
+			p.monitorLine("m1", []byte(line))
 		}
-		time.Sleep(together)
+		time.Sleep(mergeWindow)
 		synctest.Wait()
 		require.Equal(t, "03:04:05.678  m1's: retrying 1/3 (why)\n03:04:05.678  m2's: retrying 1/3 (why)\n", out.String())
 	})
@@ -146,13 +146,13 @@ func TestEvents(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var out buffer
-			s := &printer{w: &out}
+			p := &printer{w: &out}
 			for _, line := range lines {
-				_, err := s.Write([]byte(line))
+				_, err := p.Write([]byte(line))
 				require.NoError(t, err)
-				time.Sleep(together / 4)
+				time.Sleep(mergeWindow / 4)
 			}
-			time.Sleep(together)
+			time.Sleep(mergeWindow)
 			synctest.Wait()
 			require.Regexp(t, `^\S+  `+regexp.QuoteMeta(want)+"\n$", out.String())
 		})
@@ -161,9 +161,9 @@ func TestEvents(t *testing.T) {
 
 func TestTheCommandsArePrintedOnce(t *testing.T) {
 	var out buffer
-	s := &printer{w: &out, try: "try\n"}
+	p := &printer{w: &out, suggestions: "try\n"}
 	for i := range 30 {
-		s.state(fmt.Sprint(i))
+		p.printState(fmt.Sprint(i))
 	}
 	require.Equal(t, 1, strings.Count(out.String(), "try\n"))
 }
@@ -171,21 +171,21 @@ func TestTheCommandsArePrintedOnce(t *testing.T) {
 func TestTheRequestsFollowAStateOrAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
-		s := &printer{w: &out}
+		p := &printer{w: &out}
 		looks := func(c tally.Count) {
-			for range 3 * settle / lookEvery {
-				s.requests(&tally.Summary{Count: c, Line: c.Text()})
-				time.Sleep(lookEvery)
+			for range 3 * requestsDelay / pollInterval {
+				p.printRequests(&tally.Summary{Count: c, Line: c.Text()})
+				time.Sleep(pollInterval)
 			}
 		}
-		s.state("first")
+		p.printState("first")
 		looks(tally.Count{})
-		s.requests(nil)
+		p.printRequests(nil)
 		looks(tally.Count{Requests: 5})
 		looks(tally.Count{Requests: 6})
 		looks(tally.Count{Requests: 7, Failed: 1})
 		looks(tally.Count{Requests: 8, Failed: 1})
-		s.state("second")
+		p.printState("second")
 		looks(tally.Count{Requests: 9, Failed: 1})
 		require.Regexp(t, `^.* first\n.* 5 requests, 0 failed.*\n.* 7 requests, 1 failed.*\n.* second\n.* 9 requests.*\n$`, out.String())
 	})
@@ -194,15 +194,15 @@ func TestTheRequestsFollowAStateOrAFailure(t *testing.T) {
 func TestATerminalHasTheRequestsInItsLastLine(t *testing.T) {
 	var out buffer
 	terminal := &footer{w: &out}
-	s := &printer{w: terminal}
+	p := &printer{w: terminal}
 	fmt.Fprintln(terminal, "before")
 	for _, line := range []string{"one", "one", "two"} {
-		s.requests(&tally.Summary{Count: tally.Count{Requests: 1}, Line: line})
+		p.printRequests(&tally.Summary{Count: tally.Count{Requests: 1}, Line: line})
 	}
 	fmt.Fprintln(terminal, "event")
-	s.requests(nil)
+	p.printRequests(nil)
 	fmt.Fprintln(terminal, "after")
-	require.Equal(t, "before\n"+erase+"one"+erase+"two"+erase+"event\ntwo"+erase+"after\n", out.String())
+	require.Equal(t, "before\n"+eraseLine+"one"+eraseLine+"two"+eraseLine+"event\ntwo"+eraseLine+"after\n", out.String())
 }
 
 func TestStates(t *testing.T) {
@@ -221,7 +221,7 @@ func TestStates(t *testing.T) {
 		"app1 is the primary, but does not serve: why":                           view(func(g *wire.MapView) { g.Serving = false }),
 		"there is no primary: why":                                               view(func(g *wire.MapView) { g.Primary = "" }),
 	} {
-		require.Equal(t, want, state(v, nil))
+		require.Equal(t, want, describeCluster(v, nil))
 	}
 	several := view(func(g *wire.MapView) { g.Name, g.Failover.Possible = "default", true })
 	for _, name := range []string{"orders", "users"} {
@@ -230,8 +230,8 @@ func TestStates(t *testing.T) {
 		several.Maps = append(several.Maps, g)
 	}
 	several.Maps[1].Primary = "app2"
-	require.Equal(t, "2 maps: app1 is the primary; in sync: app1, app2\nmap orders: app2 is the primary; in sync: app1, app2", state(several, nil))
-	require.Equal(t, "no node has joined", state(wire.Cluster{Leader: "m1"}, nil))
-	require.Equal(t, "no monitor leads, because a majority of them is needed: nothing fails over", state(wire.Cluster{}, nil))
-	require.Equal(t, "no monitor answers: nothing fails over", state(wire.Cluster{}, errors.New("refused")))
+	require.Equal(t, "2 maps: app1 is the primary; in sync: app1, app2\nmap orders: app2 is the primary; in sync: app1, app2", describeCluster(several, nil))
+	require.Equal(t, "no node has joined", describeCluster(wire.Cluster{Leader: "m1"}, nil))
+	require.Equal(t, "no monitor leads, because a majority of them is needed: nothing fails over", describeCluster(wire.Cluster{}, nil))
+	require.Equal(t, "no monitor answers: nothing fails over", describeCluster(wire.Cluster{}, errors.New("refused")))
 }

@@ -24,6 +24,7 @@ type settings struct {
 	secure, quiet          bool
 }
 
+// parseSettings parses and checks the command line. With -help it writes to help, and returns flag.ErrHelp.
 func parseSettings(args []string, help io.Writer) (settings, error) {
 	var s settings
 	fs := flag.NewFlagSet("local", flag.ContinueOnError)
@@ -32,19 +33,23 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.IntVar(&s.copies, "want-copies", 0, "nodes that hold a copy; the others are spares (default: all)")
 	fs.IntVar(&s.monitors, "monitors", 1, "monitors to run, `1 to 5`: m1, m2, …; a majority must run")
 	maps := fs.String("maps", "", "`names` of further maps to create, for example orders,users")
-	fs.StringVar(&s.topology, "topology", protocol.Star, "replication topology: `star`, from the primary to each standby, or chain, from one standby to the next")
-	fs.StringVar(&s.reads, "reads", protocol.ReadsPrimary, "who answers reads through a monitor: the `primary`, or spread: all in-sync replicas")
-	fs.StringVar(&s.dir, "dir", "", "`directory` for data and logs, which is kept (default: a temporary one, removed at the end)")
-	fs.DurationVar(&s.respawn, "respawn", 3*time.Second, "time until a stopped node starts again, and a monitor if there are several; 0 for never")
+	fs.StringVar(&s.topology, "topology", protocol.Star,
+		"replication topology: `star`, from the primary to each standby, or chain, from one standby to the next")
+	fs.StringVar(&s.reads, "reads", protocol.ReadsPrimary,
+		"who answers reads through a monitor: the `primary`, or spread: all in-sync replicas")
+	fs.StringVar(&s.dir, "dir", "",
+		"`directory` for data and logs, which is kept (default: a temporary one, removed at the end)")
+	fs.DurationVar(&s.respawn, "respawn", 3*time.Second,
+		"time until a stopped node starts again, and a monitor if there are several; 0 for never")
 	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the others use the ports after it")
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, with a secret in the directory")
 	fs.BoolVar(&s.quiet, "quiet", false, "run no clients; otherwise three write leases and read a key all the time")
 	fs.StringVar(&s.profile, "profile", "", "`file` of the nodes' profile (default: a sample person record)")
-	// This is for the help: with the flag, deploy/local does not start this program.
-	fs.BoolFunc("memory", "in place of a cluster, run one process without a disk, for the tests of your programs; see -memory -help", func(string) error {
-		return errors.New("write go run ./deploy/local -memory")
-	})
-	if err := parse(fs, args); err != nil {
+	// -memory is declared only so that the help lists it. With that flag, deploy/local starts another program.
+	fs.BoolFunc("memory",
+		"in place of a cluster, run one process without a disk, for the tests of your programs; see -memory -help",
+		func(string) error { return errors.New("write go run ./deploy/local -memory") })
+	if err := parseFlags(fs, args); err != nil {
 		return s, err
 	}
 	if *maps != "" {
@@ -77,7 +82,8 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 // usageError is an invalid command line.
 type usageError struct{ error }
 
-func parse(fs *flag.FlagSet, args []string) error {
+// parseFlags parses args. It returns a usageError, or flag.ErrHelp after it has printed the help.
+func parseFlags(fs *flag.FlagSet, args []string) error {
 	err := daemon.ParseFlags(fs, args)
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		return usageError{err}

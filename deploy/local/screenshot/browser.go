@@ -15,21 +15,22 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// The browser's window, in its pixels. Each is two of the picture.
+// The size of the browser's window, in CSS pixels. The pictures have twice this resolution.
 const (
 	width  = 1180
 	height = 1000
 )
 
-// recovered is true once the page shows the failover, and the killed node is in sync again.
+// recovered is a JavaScript expression. It is true once the page shows the failover, and the killed node is in sync
+// again.
 const recovered = `!document.getElementById("recent").hidden && document.getElementById("state").dataset.health === "well"`
 
-// asDescribed is true if the page shows what README.md says of the picture.
+// asDescribed is a JavaScript expression. It is true if the page shows what README.md says of the picture.
 const asDescribed = recovered + ` && document.getElementById("line").textContent.includes(" 0 failed")`
 
-// photograph opens the page, calls fail, and writes the pictures when the cluster has recovered. It
-// writes none before it has both.
-func photograph(ctx context.Context, chromium, url, dir string, fail func() error) error {
+// captureFailover opens the page, calls killPrimary, and waits until the cluster has recovered. It then writes a
+// light and a dark picture to dir. It writes neither unless both were captured.
+func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary func() error) error {
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(chromium), chromedp.DisableGPU, chromedp.Flag("disable-component-update", true))
 	if os.Geteuid() == 0 {
@@ -42,31 +43,34 @@ func photograph(ctx context.Context, chromium, url, dir string, fail func() erro
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, height, chromedp.EmulateScale(2))); err != nil {
 		return fmt.Errorf("start the browser: %w", err)
 	}
-	if err := until(ctx, "the page", func() bool { return chromedp.Do(ctx, chromedp.Navigate(url)) == nil }); err != nil {
+	if err := waitFor(ctx, "the page", func() bool { return chromedp.Do(ctx, chromedp.Navigate(url)) == nil }); err != nil {
 		return err
 	}
-	if err := fail(); err != nil {
+	if err := killPrimary(); err != nil {
 		return err
 	}
-	if err := until(ctx, "the failover on the page", func() bool {
+	if err := waitFor(ctx, "the failover on the page", func() bool {
 		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](recovered))
 		return shown && err == nil
 	}); err != nil {
 		return err
 	}
-	light, err := take(ctx, "light")
+	light, err := capture(ctx, "light")
 	if err != nil {
 		return fmt.Errorf("the light picture: %w", err)
 	}
-	dark, err := take(ctx, "dark")
+	dark, err := capture(ctx, "dark")
 	if err != nil {
 		return fmt.Errorf("the dark picture: %w", err)
 	}
-	return errors.Join(os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644), os.WriteFile(filepath.Join(dir, "page-dark.png"), dark, 0o644))
+	return errors.Join(
+		os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644),
+		os.WriteFile(filepath.Join(dir, "page-dark.png"), dark, 0o644),
+	)
 }
 
-func until(ctx context.Context, what string, there func() bool) error {
-	for !there() {
+func waitFor(ctx context.Context, what string, done func() bool) error {
+	for !done() {
 		if err := wake.Sleep(ctx, 200*time.Millisecond); err != nil {
 			return fmt.Errorf("wait for %s: %w", what, err)
 		}
@@ -74,20 +78,23 @@ func until(ctx context.Context, what string, there func() bool) error {
 	return nil
 }
 
-// redraw is how long the page takes at most to draw its charts again, in the colours of a new scheme.
-const redraw = 2200 * time.Millisecond
+// redrawDelay is how long the page takes at most to draw its charts again, in the colours of a new scheme.
+const redrawDelay = 2200 * time.Millisecond
 
-// take returns a picture of the page down to the requests. More would push the commands of
-// README.md off the first screen.
-func take(ctx context.Context, scheme string) ([]byte, error) {
-	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
+// capture returns a PNG picture of the page in a colour scheme, down to the counts of requests. A taller picture
+// would push the commands of README.md off the first screen.
+func capture(ctx context.Context, scheme string) ([]byte, error) {
+	media := emulation.SetEmulatedMediaParams{
+		Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}},
+	}
 	if _, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media); err != nil {
 		return nil, err
 	}
-	if err := wake.Sleep(ctx, redraw); err != nil {
+	if err := wake.Sleep(ctx, redrawDelay); err != nil {
 		return nil, err
 	}
-	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](`Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom) + 16`))
+	const belowNumbers = `Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom) + 16`
+	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](belowNumbers))
 	if err != nil {
 		return nil, err
 	}

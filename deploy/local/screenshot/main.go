@@ -1,5 +1,5 @@
 // Command screenshot makes the pictures of README.md. It starts the cluster of go run ./deploy/local,
-// kills the primary, and takes the page in a browser. Run it in the root of the repository, on an
+// kills the primary, and captures the page in a browser. Run it in the root of the repository, on an
 // idle machine. It needs chromium.
 package main
 
@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// before is the time until the kill, in which the charts fill.
-	before = 30 * time.Second
-	// within bounds everything after the programs are compiled.
-	within = before + time.Minute
+	// killDelay is the time before the primary is killed, in which the page's charts fill.
+	killDelay = 30 * time.Second
+	// totalTimeout bounds everything after the programs are compiled.
+	totalTimeout = killDelay + time.Minute
 )
 
 func main() {
@@ -51,7 +51,7 @@ func run(ctx context.Context, dir, port string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, within)
+	ctx, cancel := context.WithTimeout(ctx, totalTimeout)
 	defer cancel()
 	launcher := exec.CommandContext(ctx, filepath.Join(bin, "launcher"), "-port", port)
 	launcher.Stdout, launcher.Stderr = os.Stdout, os.Stderr
@@ -65,18 +65,22 @@ func run(ctx context.Context, dir, port string) error {
 		_ = launcher.Wait() // it has printed its error
 		cancel()            // if the port is taken, the primary of another cluster must not be killed
 	}()
-	defer func() { cancel(); <-ended }()
+	defer func() {
+		cancel()
+		<-ended
+	}()
 
 	if err := wake.Sleep(ctx, time.Second); err != nil {
 		return fmt.Errorf("the cluster has ended: %w", err)
 	}
 	monitor := "127.0.0.1:" + port
-	return photograph(ctx, chromium, "http://"+monitor+"/", dir, func() error {
-		if err := wake.Sleep(ctx, before); err != nil {
+	return captureFailover(ctx, chromium, "http://"+monitor+"/", dir, func() error {
+		if err := wake.Sleep(ctx, killDelay); err != nil {
 			return fmt.Errorf("the cluster has ended: %w", err)
 		}
-		if said, err := exec.CommandContext(ctx, filepath.Join(bin, "client"), "-monitor", monitor, "-kill-primary").CombinedOutput(); err != nil {
-			return fmt.Errorf("kill the primary: %w: %s", err, said)
+		kill := exec.CommandContext(ctx, filepath.Join(bin, "client"), "-monitor", monitor, "-kill-primary")
+		if output, err := kill.CombinedOutput(); err != nil {
+			return fmt.Errorf("kill the primary: %w: %s", err, output)
 		}
 		return nil
 	})

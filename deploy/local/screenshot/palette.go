@@ -12,11 +12,12 @@ import (
 	"slices"
 )
 
-// colours is the size of the palette. The page has a dozen, and the rest is for the edges of letters.
-const colours = 128
+// paletteSize is the number of colours in a picture. The page uses about a dozen, and the rest smooth the edges of
+// letters.
+const paletteSize = 128
 
-// shrink returns a PNG file with only the most frequent colours of another. It has about a third of
-// the size, and the repository keeps every version of it.
+// shrink reduces a PNG file to its most frequent colours, and so to about a third of its size. That matters because
+// the repository keeps every version of the pictures.
 func shrink(file []byte) ([]byte, error) {
 	from, err := png.Decode(bytes.NewReader(file))
 	if err != nil {
@@ -29,7 +30,7 @@ func shrink(file []byte) ([]byte, error) {
 		}
 	}
 	frequent := slices.SortedFunc(maps.Keys(counts), func(a, b color.Color) int { return cmp.Compare(counts[b], counts[a]) })
-	to := image.NewPaletted(area, frequent[:min(colours, len(frequent))])
+	to := image.NewPaletted(area, frequent[:min(paletteSize, len(frequent))])
 	draw.Draw(to, area, from, area.Min, draw.Src)
 	var out bytes.Buffer
 	err = (&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&out, to)

@@ -23,6 +23,6 @@ func TestShrinkKeepsFrequentColoursExactly(t *testing.T) {
 	require.NoError(t, err)
 	to, err := png.Decode(bytes.NewReader(small))
 	require.NoError(t, err)
-	require.Len(t, to.ColorModel(), colours)
+	require.Len(t, to.ColorModel(), paletteSize)
 	require.Equal(t, ground, color.RGBAModel.Convert(to.At(7, 0)))
 }

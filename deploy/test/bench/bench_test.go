@@ -127,7 +127,8 @@ func TestFailedRates(t *testing.T) {
 	turn := 0
 	mux.HandleFunc("GET /v1/kv/", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(wire.HeaderNode, "app1")
-		if turn++; turn == 3 {
+		turn++
+		if turn == 3 {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})

@@ -24,9 +24,13 @@ type failoverSettings struct {
 
 func parseFailover(args []string, help io.Writer) (s failoverSettings, err error) {
 	fs := newFlags("failover", help, &s.common)
-	kinds := fs.String("kinds", "kill,stop,cut,term,switchover", "how the primary ends: `kill,stop,cut,term,switchover,both`; both: with the leader of three monitors, clients asking another")
-	ways := fs.String("ways", "monitor", "how clients reach it, plain HTTP at a monitor or a standby, or the Go library: `monitor,standby,library`, or none")
-	against := fs.String("against", "", "other stores to try the same with, where their programs are found: `redis,etcd,etcd-fast`")
+	kinds := fs.String("kinds", "kill,stop,cut,term,switchover",
+		"how the primary ends: `kill,stop,cut,term,switchover,both`; "+
+			"both: with the leader of three monitors, clients asking another")
+	ways := fs.String("ways", "monitor",
+		"how clients reach it, plain HTTP at a monitor or a standby, or the Go library: `monitor,standby,library`, or none")
+	against := fs.String("against", "",
+		"other stores to try the same with, where their programs are found: `redis,etcd,etcd-fast`")
 	fs.IntVar(&s.Trials, "trials", 10, "`number` of strikes of each kind on each way")
 	fs.IntVar(&s.Writers, "writers", 16, "`number` of writers; every second one counts by compare-and-set")
 	fs.IntVar(&s.Readers, "readers", 16, "`number` of readers")

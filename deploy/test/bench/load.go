@@ -40,7 +40,8 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	rates := fs.String("rates", "", "fixed rates, all at the same time and through the monitor, in place of clients that wait: `write=100,read=1000`; fails if a request does")
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
 	through := fs.String("through", "direct,monitor,library", "where requests go: `direct,monitor,library`")
-	ops := fs.String("ops", "read,write", "what they do: `read,stale-read,write,key-write`; a stale-read waits for no confirm, a key-write has a key of the client's")
+	ops := fs.String("ops", "read,write", "what they do: `read,stale-read,write,key-write`; "+
+		"a stale-read waits for no confirm, a key-write has a key of the client's")
 	against := fs.String("against", "", "what to measure in turn with the cluster: `redis,etcd,./dir`; "+
 		"a directory has monitor and appnode of another build")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")

@@ -1,7 +1,8 @@
-// Command bench measures a cluster: bench load tells throughput and latency,
-// bench failover what clients see when the primary is taken away, bench resync
-// what they see while an empty node is filled, bench maps how long the failover
-// of many maps takes.
+// Command bench starts a cluster and measures it. It has four subcommands, each in the file of its name:
+//   - load measures throughput and latency.
+//   - failover measures what clients see when the primary fails.
+//   - resync measures what clients see while an empty node is filled.
+//   - maps measures how long the failover of many maps takes.
 package main
 
 import (

@@ -32,7 +32,8 @@ func parseRates(list string) ([]load.Rate, error) {
 		op, text, _ := strings.Cut(item, "=")
 		n, err := strconv.Atoi(text)
 		if !slices.Contains(known, op) || err != nil || n < 1 || n > maxRate {
-			return nil, fmt.Errorf("%w: -rates: %q is not of the form write=100: %s, 1 to %d a second", errUsage, item, strings.Join(known, ", "), maxRate)
+			return nil, fmt.Errorf("%w: -rates: %q is not of the form write=100: %s, 1 to %d a second",
+				errUsage, item, strings.Join(known, ", "), maxRate)
 		}
 		all = append(all, load.Rate{Op: op, PerSec: n})
 	}
@@ -93,7 +94,8 @@ func showRates(w io.Writer, flows []flow, form string) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "op\tper s\tanswered\tfailed\tp50 µs\tp99 µs\tp999 µs\tmax µs\tuneven\t")
 	for _, f := range flows {
-		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.2f %%\t\n", f.Op, f.Rate, f.Requests, f.Failed, f.P50, f.P99, f.P999, f.Max, 100*f.Uneven)
+		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.2f %%\t\n",
+			f.Op, f.Rate, f.Requests, f.Failed, f.P50, f.P99, f.P999, f.Max, 100*f.Uneven)
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -59,8 +59,8 @@ func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 	switch {
 	case s.nodes < 2:
 		err = fmt.Errorf("%w: -nodes must be at least 2: one of them is filled by another", errUsage)
-	case s.value < resync.LeastValue || s.value > 1<<20 || int64(s.size) < int64(s.value):
-		err = fmt.Errorf("%w: -value must be %d to 1048576, and -size at least as much", errUsage, resync.LeastValue)
+	case s.value < resync.MinValueBytes || s.value > 1<<20 || int64(s.size) < int64(s.value):
+		err = fmt.Errorf("%w: -value must be %d to 1048576, and -size at least as much", errUsage, resync.MinValueBytes)
 	case s.clients < 1 || s.readers < 0 || s.clients > 10_000 || s.readers > 10_000:
 		err = fmt.Errorf("%w: -clients must be 1 to 10000, and -readers 0 to 10000", errUsage)
 	case s.through != "direct" && s.through != "monitor":
@@ -129,7 +129,7 @@ func runResync(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := f.print(report, s.form, stdout); err != nil {
 		return err
 	}
-	if report.Failed > 0 || len(report.Wrong) > 0 || s.bound > 0 && report.Worst > s.bound {
+	if report.Failed > 0 || len(report.Wrong) > 0 || (s.bound > 0 && report.Worst > s.bound) {
 		return errDisturbed
 	}
 	return nil
@@ -186,7 +186,7 @@ func (f *filled) takeAway(ctx context.Context) error {
 	if err := f.Terminate(f.away); err != nil {
 		return err
 	}
-	return os.RemoveAll(f.Data(f.away))
+	return os.RemoveAll(f.DataDir(f.away))
 }
 
 // InSync implements [resync.Cluster].
@@ -202,7 +202,7 @@ func (f *filled) Join() error { return f.Start(f.away) }
 func (f *filled) Processes() []resync.Process {
 	var all []resync.Process
 	for _, p := range f.Cluster.Processes() {
-		all = append(all, resync.Process{Name: p.Name, PID: p.PID, Dir: f.Data(p.Name)})
+		all = append(all, resync.Process{Name: p.Name, PID: p.PID, Dir: f.DataDir(p.Name)})
 	}
 	return all
 }
@@ -221,7 +221,7 @@ func (f *filled) measure(ctx context.Context, s resyncSettings, stderr io.Writer
 	}
 	address := f.primary
 	if s.through == "monitor" {
-		address = strings.TrimPrefix(f.Monitor(), "http://")
+		address = strings.TrimPrefix(f.MonitorURL(), "http://")
 	}
 	report, err := resync.Run(ctx, resync.Options{
 		Cluster: f, Keys: keys, Writers: s.clients, Readers: s.readers, For: s.span, Limit: s.limit,
@@ -237,7 +237,7 @@ func (f *filled) measure(ctx context.Context, s resyncSettings, stderr io.Writer
 		return nil, err
 	}
 	for _, n := range f.Nodes() {
-		wrong, err := keys.Check(ctx, strings.TrimPrefix(f.Node(n), "http://"))
+		wrong, err := keys.Check(ctx, strings.TrimPrefix(f.URL(n), "http://"))
 		if err != nil {
 			return nil, err
 		}
@@ -258,7 +258,8 @@ func (f *filled) restart(ctx context.Context) (float64, error) {
 	for in := true; in; {
 		time.Sleep(againAfter) // and InSync fails once ctx has ended
 		var err error
-		if in, err = f.InSync(ctx); err != nil {
+		in, err = f.InSync(ctx)
+		if err != nil {
 			return 0, err
 		}
 	}

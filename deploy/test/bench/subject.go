@@ -40,7 +40,8 @@ type subject struct {
 
 // tempDir makes a directory for a system under test, and what removes it.
 func tempDir() (dir string, remove func(), err error) {
-	if dir, err = os.MkdirTemp("", "understudy-bench-"); err != nil {
+	dir, err = os.MkdirTemp("", "understudy-bench-")
+	if err != nil {
 		return "", nil, fmt.Errorf("make a temporary directory: %w", err)
 	}
 	return dir, func() { _ = os.RemoveAll(dir) }, nil // it is temporary, and nobody could do more about it
@@ -79,7 +80,8 @@ func newSubject(ctx context.Context, dir string, of size, flags ...string) (s su
 		s.links = newLinks(ctx)
 		opts.Route = s.links.route
 	}
-	if s.Cluster, err = cluster.Start(ctx, opts); err != nil {
+	s.Cluster, err = cluster.Start(ctx, opts)
+	if err != nil {
 		s.links.close()
 		return s, nil, err
 	}
@@ -110,7 +112,8 @@ func primary(view wire.Cluster) (name, address string, err error) {
 		return "", "", errors.New("no primary serves now: no node has joined")
 	}
 	if g := view.Maps[0]; g.Primary == "" || !g.Serving {
-		return "", "", fmt.Errorf("no primary serves now: epoch %d of %q, in sync %v, failover possible: %t %s", g.Epoch, g.Primary, g.InSync, g.Failover.Possible, g.Failover.Reason)
+		return "", "", fmt.Errorf("no primary serves now: epoch %d of %q, in sync %v, failover possible: %t %s",
+			g.Epoch, g.Primary, g.InSync, g.Failover.Possible, g.Failover.Reason)
 	}
 	name = view.Maps[0].Primary
 	for _, n := range view.Nodes {
@@ -133,7 +136,7 @@ func (s subject) client() *http.Client {
 	return &http.Client{Transport: &http.Transport{DialContext: s.Dial, DisableKeepAlives: true}}
 }
 
-func (s subject) monitorAddress() string { return strings.TrimPrefix(s.Monitor(), "http://") }
+func (s subject) monitorAddress() string { return strings.TrimPrefix(s.MonitorURL(), "http://") }
 
 // Items returns the keys of a prefix once all copies are at the same position,
 // and fails where they differ.
@@ -141,7 +144,7 @@ func (s subject) Items(ctx context.Context, prefix string) ([]wire.Item, error) 
 	if err := s.WaitQuiet(ctx); err != nil {
 		return nil, err
 	}
-	all, err := s.Agreed(ctx)
+	all, err := s.AgreedItems(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -174,7 +177,7 @@ func (s subject) Switchover(ctx context.Context) error {
 	defer cancel()
 	for {
 		err := s.call(ctx, http.MethodPost, "/v1/switchover", []byte("{}"))
-		if code := problem.CodeOf(err); err == nil || code != problem.StaleVersion && !code.Meaning().Retryable {
+		if code := problem.CodeOf(err); err == nil || (code != problem.StaleVersion && !code.Meaning().Retryable) {
 			return err
 		}
 		select {
@@ -189,7 +192,7 @@ func (s subject) Switchover(ctx context.Context) error {
 func (s subject) call(ctx context.Context, method, path string, body []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, method, s.Monitor()+path, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, s.MonitorURL()+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

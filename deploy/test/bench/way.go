@@ -75,7 +75,9 @@ func wayNames() []string {
 // openWay starts a cluster, with links that can be cut where that is needed, and
 // completes the options.
 func (p *plan) openWay(ctx context.Context, dir string) (trials.Cluster, func(), error) {
-	s, end, err := newSubject(ctx, dir, size{nodes: p.nodes, monitors: p.Kind.Monitors, linked: p.Kind.Linked, secure: p.secure})
+	s, end, err := newSubject(ctx, dir, size{
+		nodes: p.nodes, monitors: p.Kind.Monitors, linked: p.Kind.Linked, secure: p.secure,
+	})
 	if err != nil {
 		return nil, nil, err
 	}

@@ -19,7 +19,7 @@ import (
 
 // loseRegistry has every monitor die with its disk, and starts them again as new.
 func (c *cluster) loseRegistry() {
-	c.story.note("the registry is lost")
+	c.logs.note("the registry is lost")
 	for _, name := range c.monitorNames() {
 		c.crashMonitorOf(name)
 	}
@@ -75,7 +75,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		require.NotEqual(t, cluster, now.Cluster)
 		require.Empty(t, now.Nodes, "an empty registry takes no journals")
 		require.Len(t, now.Refused, 2)
-		require.NotZero(t, c.story.count("client -adopt"), "the log says what to do")
+		require.NotZero(t, c.logs.count("client -adopt"), "the log says what to do")
 		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`) // which raises UnderstudyNoPrimary
 		c.exports(address(primary), `understudy_monitors_answering 0`)       // UnderstudyHearsNoMonitor
 		c.refusesAdoption(standby, problem.WouldLoseData, primary+" is the primary and serves")
@@ -157,7 +157,7 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 				}
 				c.net.HealAll()
 				c.waitInSync(first, second)
-				require.Equal(t, 1, c.story.count("a forced failover gave up this replica's history"))
+				require.Equal(t, 1, c.logs.count("a forced failover gave up this replica's history"))
 				for _, name := range c.names() {
 					s, err := c.http.replica(name)
 					require.NoError(t, err)
@@ -214,7 +214,7 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 		c.wipeMonitor(monitorName)
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
 		c.startMonitor()
-		c.eventually("a refusal", func() bool { return c.story.count("the registry is older than the nodes") > 0 })
+		c.eventually("a refusal", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
 		require.False(t, c.mapView().Failover.Possible)
 		require.Contains(t, c.mapView().Failover.Reason, "client -adopt")
 		var serving string
@@ -313,7 +313,7 @@ func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
 		c.start(empty)
 		c.loseRegistry()
 		require.Empty(t, c.mapView().Members)
-		require.NotZero(t, c.story.count("birth-held"))
+		require.NotZero(t, c.logs.count("birth-held"))
 		c.refusesAdoption(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
 		c.adopted(primary, true)
 		c.net.HealAll()
@@ -339,7 +339,7 @@ func TestWhoWasAwayDuringAnAdoptionFollows(t *testing.T) {
 		c.mustPut("kept", "2")
 		c.start("app3")
 		c.waitInSync(c.names()...)
-		require.Zero(t, c.story.count("a forced failover gave up this replica's history"), "it had nothing but what counts")
+		require.Zero(t, c.logs.count("a forced failover gave up this replica's history"), "it had nothing but what counts")
 		c.finish()
 	})
 }

@@ -35,7 +35,7 @@ func (c *cluster) eventually(what string, ok func() bool) {
 func (c *cluster) awaitNextPoll() {
 	for range 10 {
 		time.Sleep(poll)
-		if c.story.silence() < 10*poll {
+		if c.logs.silence() < 10*poll {
 			return
 		}
 	}
@@ -93,29 +93,29 @@ func (c *cluster) waitCopies() wire.MapView {
 	return g
 }
 
-// judgeServed holds the ledger against the state that clients get now.
-func (c *cluster) judgeServed() {
+// checkServed holds the ledger against the state that clients get now.
+func (c *cluster) checkServed() {
 	c.t.Helper()
 	var values map[string]string
 	c.eventually("the state is served", func() bool {
 		a := c.http.send(http.MethodGet, c.via+"/v1/state", "")
 		return a.code() == "" && json.Unmarshal(a.body, &values) == nil
 	})
-	c.ledger.judge(values)
+	c.ledger.check(values)
 }
 
-// finish judges the state that is served. Then it waits for the wanted copies, and
-// judges them: they are equal, and the ledger holds against each.
+// finish checks the state that is served. Then it waits for the wanted copies, and
+// checks them: they are equal, and the ledger holds against each.
 func (c *cluster) finish() {
 	c.t.Helper()
-	c.judgeServed()
+	c.checkServed()
 	holders := c.waitCopies().InSync
 	var states []state
 	c.eventually("copies that are equal", func() bool {
 		states = nil
 		for _, name := range holders {
 			s, err := c.http.replica(name)
-			if err != nil || len(states) > 0 && s.revision != states[0].revision {
+			if err != nil || (len(states) > 0 && s.revision != states[0].revision) {
 				return false
 			}
 			states = append(states, s)
@@ -124,6 +124,6 @@ func (c *cluster) finish() {
 	})
 	for i, name := range holders {
 		require.Equal(c.t, states[0], states[i], "%s differs", name)
-		c.ledger.judge(states[i].values)
+		c.ledger.check(states[i].values)
 	}
 }

@@ -354,7 +354,8 @@ func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
 		a.Order = func(ctx context.Context, method, path string, message, answer any) error {
 			err := order(ctx, method, path, message, answer)
 			if method == http.MethodPost {
-				if begun++; begun%2 == 1 {
+				begun++
+				if begun%2 == 1 {
 					return problem.Errorf(problem.OutcomeUnknown, "the connection broke")
 				}
 			}
@@ -374,7 +375,8 @@ type dying struct {
 var errKilled = errors.New("killed")
 
 func (d dying) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	if *d.left--; *d.left < 0 {
+	*d.left--
+	if *d.left < 0 {
 		return nil, errKilled
 	}
 	return d.Service.Txn(ctx, t)
@@ -387,7 +389,8 @@ func (a *archivist) killedAfter(left int) backup.Cluster {
 		return dying{s, &left}, end
 	}
 	c.Order = func(ctx context.Context, method, path string, message, answer any) error {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return errKilled
 		}
 		return a.Order(ctx, method, path, message, answer)
@@ -418,7 +421,8 @@ func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "former", c.read("default-old-1", "k"))
 			for name, m := range c.allMaps() {
-				if require.False(t, m.Hidden); name != "default" {
+				require.False(t, m.Hidden)
+				if name != "default" {
 					c.dropMap(name)
 				}
 			}

@@ -50,7 +50,7 @@ func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
 				primary, standby := c.roles()
 				answers := map[string]*http.Response{}
 				spread := test.options.settings != nil // each answer then comes from any of them
-				for len(answers) == 0 || spread && answers[standby] == nil {
+				for len(answers) == 0 || (spread && answers[standby] == nil) {
 					res, err := c.http.http.Get("http://" + monitorAddress + "/v1/state")
 					require.NoError(t, err)
 					defer res.Body.Close()

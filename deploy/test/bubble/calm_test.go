@@ -36,7 +36,7 @@ type askers struct {
 	serving map[protocol.Epoch]string // who said that it is the primary of an epoch
 }
 
-func (x *chaos) startAskers() *askers {
+func (c *chaos) startAskers() *askers {
 	ctx, cancel := context.WithCancel(context.Background())
 	a := &askers{cancel: cancel, serving: map[protocol.Epoch]string{}}
 	repeat := func(ask func()) {
@@ -47,21 +47,21 @@ func (x *chaos) startAskers() *askers {
 			}
 		})
 	}
-	for _, name := range x.names() {
-		repeat(func() { x.http.get(address(name), sharedPrefix+"0") })
-		repeat(func() { x.noteServing(name) })
+	for _, name := range c.names() {
+		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
+		repeat(func() { c.noteServing(name) })
 	}
-	monitors, copies := x.monitorNames(), x.copies() // the askers must not read what the faults change
+	monitors, copies := c.monitorNames(), c.copies() // the askers must not read what the faults change
 	for _, name := range monitors {
-		repeat(func() { x.http.get(monitorAt(name), sharedPrefix+"0") })
-		repeat(func() { x.judgePage(name, copies) })
+		repeat(func() { c.http.get(monitorAt(name), sharedPrefix+"0") })
+		repeat(func() { c.checkPage(name, copies) })
 	}
 	bulk, n := strings.Repeat("x", segmentBytes/8), 0
 	repeat(func() { // journals are trimmed and disks fill up
 		n++
-		x.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
+		c.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
 	})
-	x.t.Cleanup(a.stop)
+	c.t.Cleanup(a.stop)
 	return a
 }
 
@@ -71,76 +71,76 @@ func (a *askers) stop() {
 }
 
 // noteServing notes whose epoch it is. An epoch has one primary.
-func (x *chaos) noteServing(name string) {
-	hb, err := x.http.heartbeat(name)
+func (c *chaos) noteServing(name string) {
+	hb, err := c.http.heartbeat(name)
 	if err != nil || len(hb.Maps) == 0 || !hb.Maps[0].Serving {
 		return
 	}
 	epoch := hb.Maps[0].Epoch
-	x.askers.mu.Lock()
-	other, known := x.askers.serving[epoch]
-	x.askers.serving[epoch] = name
-	x.askers.mu.Unlock()
+	c.askers.mu.Lock()
+	other, known := c.askers.serving[epoch]
+	c.askers.serving[epoch] = name
+	c.askers.mu.Unlock()
 	if known && other != name {
-		x.find("%s serves in epoch %d, and so did %s", name, epoch, other)
+		c.find("%s serves in epoch %d, and so did %s", name, epoch, other)
 	}
 }
 
 // find notes what must not be.
-func (x *chaos) find(format string, args ...any) {
+func (c *chaos) find(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	x.story.note("finding: " + text)
-	x.t.Error(text)
+	c.logs.note("finding: " + text)
+	c.t.Error(text)
 }
 
-// calm judges what must hold when there is no harm any more, though not everybody may
+// calm checks what must hold when there is no harm any more, though not everybody may
 // be in sync yet: the primary serves before long, what was asked before is answered,
 // and what is asked now is answered at once.
-func (x *chaos) calm() {
-	x.t.Helper()
+func (c *chaos) calm() {
+	c.t.Helper()
 	began := time.Now()
 	var g []string
-	x.eventually("the primary serves", func() bool {
-		mapID := x.mapView()
+	c.eventually("the primary serves", func() bool {
+		mapID := c.mapView()
 		g = mapID.InSync
 		return mapID.Serving
 	})
 	settled := time.Now()
 	if took := settled.Sub(began); took > settles {
-		x.find("the primary serves %s after the last harm", took)
+		c.find("the primary serves %s after the last harm", took)
 	}
 	time.Sleep(slowest)
-	late := x.http.waiting(settled)
-	in := x.mapView().InSync
+	late := c.http.waiting(settled)
+	in := c.mapView().InSync
 	in = slices.DeleteFunc(in, func(name string) bool { return !slices.Contains(g, name) })
 	for _, p := range late {
 		host, _, _ := strings.Cut(p.url, ":")
-		if slices.Contains(in, host) || slices.Contains(x.monitorNames(), host) {
-			x.find("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
+		if slices.Contains(in, host) || slices.Contains(c.monitorNames(), host) {
+			c.find("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
 		}
 	}
-	x.askAll(in)
+	c.askAll(in)
 }
 
 // askAll has every monitor and all who are in sync answer at once.
-func (x *chaos) askAll(inSync []string) {
-	x.t.Helper()
-	x.calms++
-	key := fmt.Sprint(witnessed, "calm-", x.calms)
-	for _, name := range x.monitorNames() {
+func (c *chaos) askAll(inSync []string) {
+	c.t.Helper()
+	c.calms++
+	key := fmt.Sprint(witnessed, "calm-", c.calms)
+	for _, name := range c.monitorNames() {
 		began := time.Now()
-		if code := x.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > quick {
-			x.find("a write through %s is answered %q after %s", name, code, time.Since(began))
+		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > quick {
+			c.find("a write through %s is answered %q after %s", name, code, time.Since(began))
 		}
-		x.asks(monitorAt(name), key+name, inSync)
+		c.asks(monitorAt(name), key+name, inSync)
 	}
 	for _, name := range inSync {
-		x.asks(address(name), key+x.monitorNames()[0], inSync)
+		c.asks(address(name), key+c.monitorNames()[0], inSync)
 	}
 	time.Sleep(quick)
-	for _, w := range x.witnesses {
-		if !w.saw(key+x.monitorNames()[0]) && w.stays {
-			x.find("a watch at %s has not shown %s", w.now(), key+x.monitorNames()[0])
+	for _, w := range c.witnesses {
+		if !w.saw(key+c.monitorNames()[0]) && w.stays {
+			c.find("a watch at %s has not shown %s", w.now(), key+c.monitorNames()[0])
 		}
 	}
 }
@@ -148,49 +148,50 @@ func (x *chaos) askAll(inSync []string) {
 // asks reads a key where it must be read at once. A standby whose stream moves at this
 // moment names the primary instead, and who has left the in-sync set since need not
 // answer.
-func (x *chaos) asks(at, key string, inSync []string) {
+func (c *chaos) asks(at, key string, inSync []string) {
 	began := time.Now()
-	a := x.http.get(at, key)
+	a := c.http.get(at, key)
 	for a.code() == problem.NotPrimary && time.Since(began) < quick {
 		time.Sleep(poll)
-		a = x.http.get(at, key)
+		a = c.http.get(at, key)
 	}
 	took := time.Since(began)
-	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(x.mapView().InSync, host) {
+	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapView().InSync, host) {
 		return
 	}
 	if a.code() != "" || string(a.body) != "v" || took > quick {
-		x.find("a read at %s is answered %q after %s", at, a.code(), took)
+		c.find("a read at %s is answered %q after %s", at, a.code(), took)
 	}
 }
 
-// judgeViews requires that every monitor shows the same, and that the nodes say it of
+// checkViews requires that every monitor shows the same, and that the nodes say it of
 // themselves.
-func (x *chaos) judgeViews() {
-	x.t.Helper()
+func (c *chaos) checkViews() {
+	c.t.Helper()
 	differs := ""
 	for began := time.Now(); time.Since(began) < settles; time.Sleep(poll) {
-		if differs = x.difference(x.http.cluster()); differs == "" {
+		differs = c.difference(c.http.cluster())
+		if differs == "" {
 			return
 		}
 	}
-	x.find("all is well, and %s", differs)
+	c.find("all is well, and %s", differs)
 }
 
 // difference says who shows another state of the map than the leading monitor.
-func (x *chaos) difference(led wire.Cluster) string {
+func (c *chaos) difference(led wire.Cluster) string {
 	if len(led.Maps) != 1 {
 		return "there is no leader"
 	}
 	want := led.Maps[0]
-	for _, name := range x.monitorNames() {
-		view := x.http.clusterAt(monitorAt(name))
+	for _, name := range c.monitorNames() {
+		view := c.http.clusterAt(monitorAt(name))
 		if view.Leader != led.Leader || view.Cluster != led.Cluster || !reflect.DeepEqual(view.Settings, led.Settings) || !reflect.DeepEqual(view.Maps, led.Maps) {
 			return fmt.Sprintf("%s shows %+v of %s, where the leader shows %+v of %s", name, view.Maps, view.Leader, led.Maps, led.Leader)
 		}
 	}
-	for _, name := range x.names() {
-		hb, err := x.http.heartbeat(name)
+	for _, name := range c.names() {
+		hb, err := c.http.heartbeat(name)
 		if spare := !slices.Contains(want.Members, name) && !slices.Contains(want.InSync, name); err == nil && spare && len(hb.Maps) == 0 {
 			continue
 		}
@@ -205,30 +206,30 @@ func (x *chaos) difference(led wire.Cluster) string {
 	return ""
 }
 
-// judgeHistory holds the story that the cluster tells against what the nodes said.
-func (x *chaos) judgeHistory() {
-	x.t.Helper()
+// checkHistory compares the cluster's history with what the nodes reported.
+func (c *chaos) checkHistory() {
+	c.t.Helper()
 	told := map[protocol.Epoch]bool{}
-	for _, e := range x.past() {
+	for _, e := range c.past() {
 		if e.Kind != registry.KindFailover && e.Kind != registry.KindSwitchover {
 			continue
 		}
-		x.judgeChange(e, told[e.Epoch])
+		c.checkChange(e, told[e.Epoch])
 		told[e.Epoch] = true
 	}
-	g := x.mapView()
-	require.Equal(x.t, g.Primary, x.askers.serving[g.Epoch])
+	g := c.mapView()
+	require.Equal(c.t, g.Primary, c.askers.serving[g.Epoch])
 }
 
-func (x *chaos) judgeChange(e registry.HistoryEvent, again bool) {
-	x.t.Helper()
+func (c *chaos) checkChange(e registry.HistoryEvent, again bool) {
+	c.t.Helper()
 	if again {
-		x.find("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
+		c.find("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
 	}
-	if who, known := x.askers.serving[e.Epoch]; known && who != e.Node {
-		x.find("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
+	if who, known := c.askers.serving[e.Epoch]; known && who != e.Node {
+		c.find("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
 	}
-	if who, known := x.askers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
-		x.find("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
+	if who, known := c.askers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
+		c.find("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
 	}
 }

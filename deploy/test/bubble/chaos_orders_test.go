@@ -14,54 +14,54 @@ import (
 const roomOperation = "journal prepare"
 
 // operate gives an order, or asks, whatever becomes of it.
-func (x *chaos) operate() {
-	method, path, body := x.anyOrder()
-	x.orderAt(x.anyMonitor(), method, path, body)
+func (c *chaos) operate() {
+	method, path, body := c.anyOrder()
+	c.orderAt(c.anyMonitor(), method, path, body)
 }
 
 // orderAt gives an order in the background.
-func (x *chaos) orderAt(name, method, path, body string) {
-	x.story.note("an operator orders " + path + " " + body)
-	x.background.Go(func() { x.http.send(method, monitorAt(name)+path, body) })
+func (c *chaos) orderAt(name, method, path, body string) {
+	c.logs.note("an operator orders " + path + " " + body)
+	c.background.Go(func() { c.http.send(method, monitorAt(name)+path, body) })
 }
 
-func (x *chaos) anyOrder() (method, path, body string) {
-	on := x.rng.IntN(3) == 0 // more often off: what is out does not matter any more
-	switch x.rng.IntN(9) {
+func (c *chaos) anyOrder() (method, path, body string) {
+	on := c.rng.IntN(3) == 0 // more often off: what is out does not matter any more
+	switch c.rng.IntN(9) {
 	case 0:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on)
 	case 1:
-		return http.MethodPut, "/v1/nodes/" + x.anyNode() + "/maintenance", fmt.Sprintf(`{"on":%t}`, on)
+		return http.MethodPut, "/v1/nodes/" + c.anyNode() + "/maintenance", fmt.Sprintf(`{"on":%t}`, on)
 	case 2:
-		return http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q}`, x.anyNode())
+		return http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
 	case 3:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"topology":%q}`, x.one("star", "chain"))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"topology":%q}`, c.one("star", "chain"))
 	case 4:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"reads":%q}`, x.one("primary", "spread"))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"reads":%q}`, c.one("primary", "spread"))
 	case 5:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+x.rng.IntN(2))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+c.rng.IntN(2))
 	case 6:
-		return http.MethodDelete, "/v1/nodes/" + x.anyNode(), ""
+		return http.MethodDelete, "/v1/nodes/" + c.anyNode(), ""
 	case 7:
-		return http.MethodGet, x.one("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
+		return http.MethodGet, c.one("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
 	}
-	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, x.anyNode())
+	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
 }
 
-func (x *chaos) one(of ...string) string { return of[x.rng.IntN(len(of))] }
+func (c *chaos) one(of ...string) string { return of[c.rng.IntN(len(of))] }
 
 // harmDisk leaves a disk no room, or has it not answer for a while.
-func (x *chaos) harmDisk(name string) {
-	d := x.nodes[name].disk
-	if x.rng.IntN(2) == 0 {
-		x.story.note(name + " has no room")
+func (c *chaos) harmDisk(name string) {
+	d := c.nodes[name].disk
+	if c.rng.IntN(2) == 0 {
+		c.logs.note(name + " has no room")
 		d.FailAlways(roomOperation, syscall.ENOSPC)
 		return
 	}
-	length := time.Duration(x.rng.Int64N(int64(3 * time.Second)))
-	x.story.note(fmt.Sprintf("the disk of %s stalls for %s", name, length))
+	length := time.Duration(c.rng.Int64N(int64(3 * time.Second)))
+	c.logs.note(fmt.Sprintf("the disk of %s stalls for %s", name, length))
 	release := d.Stall("journal sync")
-	x.background.Go(func() {
+	c.background.Go(func() {
 		time.Sleep(length)
 		release()
 	})
@@ -69,58 +69,58 @@ func (x *chaos) harmDisk(name string) {
 
 // restart starts a node anew, quicker than it is missed or not, with another
 // priority. It may be told to stop first.
-func (x *chaos) restart(name string) {
-	if x.nodes[name].running() {
-		if x.rng.IntN(2) == 0 {
-			x.story.note(name + " is told to stop")
-			x.nodes[name].cancel()
-			time.Sleep(time.Duration(x.rng.Int64N(int64(400 * time.Millisecond))))
+func (c *chaos) restart(name string) {
+	if c.nodes[name].running() {
+		if c.rng.IntN(2) == 0 {
+			c.logs.note(name + " is told to stop")
+			c.nodes[name].cancel()
+			time.Sleep(time.Duration(c.rng.Int64N(int64(400 * time.Millisecond))))
 		}
-		x.crash(name)
+		c.crash(name)
 	}
-	x.priorities[name] = 1 + x.rng.IntN(100)
-	x.revive(name)
+	c.priorities[name] = 1 + c.rng.IntN(100)
+	c.revive(name)
 }
 
 // changeMonitors removes a monitor and adds it again, or has one lose its disk while
 // all others are voters.
-func (x *chaos) changeMonitors() {
-	name := x.anyMonitor()
+func (c *chaos) changeMonitors() {
+	name := c.anyMonitor()
 	switch {
-	case len(x.monitors) == 1:
-	case x.monitorsLeave && x.ready(name):
-		x.orderAt(x.anyMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
-	case x.monitorsLeave:
-		x.addMonitor(name)
-	case !slices.ContainsFunc(x.monitorNames(), func(n string) bool { return !x.ready(n) }):
-		x.crashMonitorOf(name)
-		x.story.note(name + " loses its disk")
-		x.wipeMonitor(name)
-		x.startMonitorOf(name)
+	case len(c.monitors) == 1:
+	case c.monitorsLeave && c.ready(name):
+		c.orderAt(c.anyMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	case c.monitorsLeave:
+		c.addMonitor(name)
+	case !slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }):
+		c.crashMonitorOf(name)
+		c.logs.note(name + " loses its disk")
+		c.wipeMonitor(name)
+		c.startMonitorOf(name)
 	}
 }
 
-func (x *chaos) addMonitor(name string) {
-	x.orderAt(x.anyMonitor(), http.MethodPost, wire.PathMonitors, x.monitorOrder(name))
+func (c *chaos) addMonitor(name string) {
+	c.orderAt(c.anyMonitor(), http.MethodPost, wire.PathMonitors, c.monitorOrder(name))
 }
 
 // takeMonitorsIn waits until all monitors are voters, those again that were removed.
 // One of these may say for a moment that it is ready.
-func (x *chaos) takeMonitorsIn() {
-	x.t.Helper()
-	for _, name := range x.monitorNames() {
-		x.eventually(name+" is a voter", func() bool {
-			view := x.http.cluster()
+func (c *chaos) takeMonitorsIn() {
+	c.t.Helper()
+	for _, name := range c.monitorNames() {
+		c.eventually(name+" is a voter", func() bool {
+			view := c.http.cluster()
 			if slices.ContainsFunc(view.Monitors, func(m wire.MonitorView) bool { return m.Name == name }) {
 				return true
 			}
 			if view.Leader != "" {
-				x.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, x.monitorOrder(name))
+				c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, c.monitorOrder(name))
 			}
 			return false
 		})
 	}
-	x.waitReady(x.monitorNames()...)
+	c.waitReady(c.monitorNames()...)
 }
 
 func (c *cluster) monitorOrder(name string) string {
@@ -129,26 +129,26 @@ func (c *cluster) monitorOrder(name string) string {
 
 // changeUnderReads changes the primary while every node is read from all the time:
 // some questions reach the new one before it serves.
-func (x *chaos) changeUnderReads() {
-	for _, name := range x.names() {
-		x.background.Go(func() {
+func (c *chaos) changeUnderReads() {
+	for _, name := range c.names() {
+		c.background.Go(func() {
 			for range 20 {
-				x.http.get(address(name), sharedPrefix+"0")
+				c.http.get(address(name), sharedPrefix+"0")
 				time.Sleep(time.Millisecond / 4)
 			}
 		})
 	}
-	x.http.send(http.MethodPost, monitorAt(x.anyMonitor())+x.one("/v1/switchover", "/v1/failover"), "{}")
+	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.one("/v1/switchover", "/v1/failover"), "{}")
 }
 
 // adoptWhoServes rebuilds a lost registry from the nodes. All are there, so that
 // nothing has to be forced.
-func (x *chaos) adoptWhoServes() {
-	x.t.Helper()
-	x.eventually("the registry is rebuilt", func() bool {
-		for _, name := range x.names() {
-			if hb, err := x.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].Serving {
-				return x.adopt(name, false).code() == ""
+func (c *chaos) adoptWhoServes() {
+	c.t.Helper()
+	c.eventually("the registry is rebuilt", func() bool {
+		for _, name := range c.names() {
+			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].Serving {
+				return c.adopt(name, false).code() == ""
 			}
 		}
 		return false
@@ -156,13 +156,13 @@ func (x *chaos) adoptWhoServes() {
 }
 
 // endOrders ends whatever operators have begun.
-func (x *chaos) endOrders() {
-	x.t.Helper()
-	x.eventually("orders are taken", func() bool {
-		ok := x.order(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, x.topology)).code() == ""
-		for _, n := range x.http.cluster().Nodes {
+func (c *chaos) endOrders() {
+	c.t.Helper()
+	c.eventually("orders are taken", func() bool {
+		ok := c.order(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, c.topology)).code() == ""
+		for _, n := range c.http.cluster().Nodes {
 			if n.Maintenance && !n.Removed {
-				ok = x.order(http.MethodPut, "/v1/nodes/"+n.Name+"/maintenance", `{"on":false}`).code() == "" && ok
+				ok = c.order(http.MethodPut, "/v1/nodes/"+n.Name+"/maintenance", `{"on":false}`).code() == "" && ok
 			}
 		}
 		return ok
@@ -170,37 +170,37 @@ func (x *chaos) endOrders() {
 }
 
 // rejoin has who was removed for good join anew, with an empty disk.
-func (x *chaos) rejoin() {
-	x.t.Helper()
-	for _, name := range x.names() {
-		entry, known := x.entry(name)
+func (c *chaos) rejoin() {
+	c.t.Helper()
+	for _, name := range c.names() {
+		entry, known := c.entry(name)
 		if known && !entry.Removed {
 			continue
 		}
 		if known {
-			x.eventually(name+" is out", func() bool {
-				g := x.mapView()
+			c.eventually(name+" is out", func() bool {
+				g := c.mapView()
 				return g.Version > 0 && !slices.Contains(slices.Concat(g.Members, g.InSync, []string{g.Primary}), name)
 			})
 		}
-		x.crash(name)
-		for host, s := range x.strangers { // the cluster may know the node by its copy
+		c.crash(name)
+		for host, s := range c.strangers { // the cluster may know the node by its copy
 			if s.of == name && s.running() {
-				x.crashStranger(host)
+				c.crashStranger(host)
 			}
 		}
-		x.eventually(name+" is forgotten, or has joined anew", func() bool { entry, known := x.entry(name); return !known || !entry.Removed })
-		x.wipe(name)
-		x.start(name)
+		c.eventually(name+" is forgotten, or has joined anew", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })
+		c.wipe(name)
+		c.start(name)
 	}
 }
 
 // entry returns a node as the leading monitor shows it. A cluster that is not shown
 // has to be asked for again.
-func (x *chaos) entry(name string) (n wire.NodeView, known bool) {
-	x.t.Helper()
+func (c *chaos) entry(name string) (n wire.NodeView, known bool) {
+	c.t.Helper()
 	var view wire.Cluster
-	x.eventually("a leader", func() bool { view = x.http.cluster(); return view.Leader != "" })
+	c.eventually("a leader", func() bool { view = c.http.cluster(); return view.Leader != "" })
 	i := slices.IndexFunc(view.Nodes, func(n wire.NodeView) bool { return n.Name == name })
 	if i < 0 {
 		return n, false

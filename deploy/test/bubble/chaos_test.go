@@ -23,13 +23,13 @@ import (
 
 const (
 	// runsVariable is the number of seeds that each random test tries; the default is two at the full
-	// size. It selects the full size, and runs each tale in every topology.
+	// size. It selects the full size, and runs each fault case in every topology.
 	runsVariable = "UNDERSTUDY_CHAOS_RUNS"
 	// fromVariable, set to a number, is the first of them.
 	fromVariable = "UNDERSTUDY_CHAOS_FROM"
 )
 
-// TestChaos does all kinds of harm at random moments, under load, and judges
+// TestChaos does all kinds of harm at random moments, under load, and checks
 // what is left when it is over: nothing that was acknowledged is lost, nothing
 // that was refused is there, and the cluster is whole again. Now and then the harm
 // is undone, and then nothing may be slow any more, whatever came before. Every third
@@ -127,115 +127,115 @@ func newChaos(c *cluster, seed uint64) *chaos {
 	return x
 }
 
-func (x *chaos) run() {
-	x.plainLinks()
-	x.pace = 30 * time.Millisecond
+func (c *chaos) run() {
+	c.plainLinks()
+	c.pace = 30 * time.Millisecond
 	var loads []*load
 	for i := range 3 {
-		x.via = monitorAt(x.monitorNames()[i%len(x.monitors)])
-		loads = append(loads, x.startLoad(fmt.Sprint(witnessed, i), 1))
+		c.via = monitorAt(c.monitorNames()[i%len(c.monitors)])
+		loads = append(loads, c.startLoad(fmt.Sprint(witnessed, i), 1))
 	}
-	x.askers = x.startAskers()
-	x.witnesses = x.startWitnesses()
+	c.askers = c.startAskers()
+	c.witnesses = c.startWitnesses()
 	for range stretches {
-		if x.victim != "" {
-			x.backup = x.nodes[x.victim].mem.Copy()
+		if c.victim != "" {
+			c.backup = c.nodes[c.victim].mem.Copy()
 		}
 		for end := time.Now().Add(stretch); time.Now().Before(end); {
-			x.harm()
-			time.Sleep(time.Duration(x.rng.Int64N(int64(800 * time.Millisecond))))
+			c.harm()
+			time.Sleep(time.Duration(c.rng.Int64N(int64(800 * time.Millisecond))))
 		}
-		x.mend()
-		if x.rng.IntN(2) == 0 {
-			x.changeUnderReads()
+		c.mend()
+		if c.rng.IntN(2) == 0 {
+			c.changeUnderReads()
 		}
-		x.calm()
-		if x.rng.IntN(8) == 0 {
-			x.loseRegistry()
-			x.adoptWhoServes()
-			x.calm()
+		c.calm()
+		if c.rng.IntN(8) == 0 {
+			c.loseRegistry()
+			c.adoptWhoServes()
+			c.calm()
 		}
 	}
 	for _, l := range loads {
 		l.stop()
 	}
-	x.askers.stop()
-	x.background.Wait() // reads at a follower take long
-	x.waitWell()
-	x.judgePages()
-	x.judgeWitnesses()
-	x.judgeViews()
-	x.judgeHistory()
-	x.finish()
-	if x.nodes[far] != nil {
-		x.judgeFollower()
+	c.askers.stop()
+	c.background.Wait() // reads at a follower take long
+	c.waitWell()
+	c.checkPages()
+	c.checkWitnesses()
+	c.checkViews()
+	c.checkHistory()
+	c.finish()
+	if c.nodes[far] != nil {
+		c.checkFollower()
 	}
 }
 
-// judgeFollower requires that the follower gets all that the primary has, and was never in sync.
-func (x *chaos) judgeFollower() {
-	x.eventually("the follower's copy is the primary's", func() bool {
-		want, err := x.http.replica(x.mapView().Primary)
-		have, errFar := x.http.replica(far)
+// checkFollower requires that the follower gets all that the primary has, and was never in sync.
+func (c *chaos) checkFollower() {
+	c.eventually("the follower's copy is the primary's", func() bool {
+		want, err := c.http.replica(c.mapView().Primary)
+		have, errFar := c.http.replica(far)
 		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
 	})
-	for _, e := range x.past() {
-		require.NotContains(x.t, e.Detail, "added "+far)
+	for _, e := range c.past() {
+		require.NotContains(c.t, e.Detail, "added "+far)
 	}
 }
 
-func (x *chaos) anyNode() string { return x.names()[x.rng.IntN(len(x.names()))] }
+func (c *chaos) anyNode() string { return c.names()[c.rng.IntN(len(c.names()))] }
 
-func (x *chaos) harm() {
-	name := x.anyNode()
-	running := x.nodes[name].running()
-	switch x.rng.IntN(23) {
+func (c *chaos) harm() {
+	name := c.anyNode()
+	running := c.nodes[name].running()
+	switch c.rng.IntN(23) {
 	case 0:
 		if running {
-			x.crash(name)
+			c.crash(name)
 		}
 	case 1:
 		if running {
-			x.powerCut(name)
+			c.powerCut(name)
 		}
 	case 2, 3, 4:
-		x.revive(name)
+		c.revive(name)
 	case 5:
 		if running {
-			x.freeze(name)
+			c.freeze(name)
 		}
 	case 6, 7:
-		x.harmLink()
+		c.harmLink()
 	case 8:
-		x.story.note("all links are mended")
-		x.net.HealAll()
-		x.plainLinks()
+		c.logs.note("all links are mended")
+		c.net.HealAll()
+		c.plainLinks()
 	case 9:
-		x.harmMonitor()
+		c.harmMonitor()
 	case 10:
-		x.loseDisk()
+		c.loseDisk()
 	case 11:
-		x.story.note("everybody is revived")
-		for _, name := range x.names() {
-			x.revive(name)
+		c.logs.note("everybody is revived")
+		for _, name := range c.names() {
+			c.revive(name)
 		}
 	case 12, 13, 14:
-		x.operate()
+		c.operate()
 	case 15:
-		x.harmDisk(name)
+		c.harmDisk(name)
 	case 16:
-		x.restart(name)
+		c.restart(name)
 	case 17:
-		x.changeMonitors()
+		c.changeMonitors()
 	case 18, 19, 20:
-		x.harmWorld()
+		c.harmWorld()
 	case 21, 22: // let it be
 	}
 }
 
 // powerCut is powerOff with a disk that has lost what was not synced.
 func (c *cluster) powerCut(name string, rng *rand.Rand) {
-	c.story.note(name + " and its disk lose their power")
+	c.logs.note(name + " and its disk lose their power")
 	c.net.PowerOff(c.http.host(name))
 	n := c.nodes[name]
 	n.mem = n.mem.PowerCut(rng)
@@ -243,107 +243,107 @@ func (c *cluster) powerCut(name string, rng *rand.Rand) {
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
-func (x *chaos) powerCut(name string) { x.cluster.powerCut(name, x.rng) }
+func (c *chaos) powerCut(name string) { c.cluster.powerCut(name, c.rng) }
 
-func (x *chaos) harmLink() {
-	hosts := x.hosts()[:len(x.hosts())-1] // not the clients'
-	a, b := hosts[x.rng.IntN(len(hosts))], hosts[x.rng.IntN(len(hosts))]
-	switch x.rng.IntN(5) {
+func (c *chaos) harmLink() {
+	hosts := c.hosts()[:len(c.hosts())-1] // not the clients'
+	a, b := hosts[c.rng.IntN(len(hosts))], hosts[c.rng.IntN(len(hosts))]
+	switch c.rng.IntN(5) {
 	case 0:
-		x.story.note("cut both " + a + " and " + b)
-		x.net.CutBoth(a, b)
+		c.logs.note("cut both " + a + " and " + b)
+		c.net.CutBoth(a, b)
 	case 1:
-		x.story.note("cut " + a + " to " + b)
-		x.net.Cut(a, b)
+		c.logs.note("cut " + a + " to " + b)
+		c.net.Cut(a, b)
 	case 2:
-		x.story.note("lossy " + a + " and " + b)
-		x.late = append(x.late, [2]string{a, b})
-		x.link(a, b, memnet.Link{Delay: time.Millisecond, Jitter: 50 * time.Millisecond, Loss: 0.3})
+		c.logs.note("lossy " + a + " and " + b)
+		c.late = append(c.late, [2]string{a, b})
+		c.link(a, b, memnet.Link{Delay: time.Millisecond, Jitter: 50 * time.Millisecond, Loss: 0.3})
 	case 3:
-		x.story.note("reset " + a + " and " + b)
-		x.net.Reset(a, b)
+		c.logs.note("reset " + a + " and " + b)
+		c.net.Reset(a, b)
 	case 4:
-		x.late = append(x.late, [2]string{a, b})
-		x.story.note("starved " + a + " to " + b)
-		x.net.SetLink(a, b, memnet.Link{Rate: 4 << 10 << x.rng.IntN(8)})
+		c.late = append(c.late, [2]string{a, b})
+		c.logs.note("starved " + a + " to " + b)
+		c.net.SetLink(a, b, memnet.Link{Rate: 4 << 10 << c.rng.IntN(8)})
 	}
 }
 
-func (x *chaos) anyMonitor() string {
-	names := x.monitorNames()
-	return names[x.rng.IntN(len(names))]
+func (c *chaos) anyMonitor() string {
+	names := c.monitorNames()
+	return names[c.rng.IntN(len(names))]
 }
 
-func (x *chaos) harmMonitor() {
-	name := x.anyMonitor()
+func (c *chaos) harmMonitor() {
+	name := c.anyMonitor()
 	switch {
-	case !x.monitors[name].running():
-		x.story.note(name + " starts")
-		x.startMonitorOf(name)
-	case x.opts.monitors > 1 && x.rng.IntN(3) == 0:
-		x.freeze(name)
-		time.Sleep(time.Duration(x.rng.Int64N(int64(time.Second))))
-		x.unfreeze(name)
+	case !c.monitors[name].running():
+		c.logs.note(name + " starts")
+		c.startMonitorOf(name)
+	case c.opts.monitors > 1 && c.rng.IntN(3) == 0:
+		c.freeze(name)
+		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
+		c.unfreeze(name)
 	default:
-		x.crashMonitorOf(name)
+		c.crashMonitorOf(name)
 	}
 }
 
 // loseDisk gives the victim an empty disk.
-func (x *chaos) loseDisk() {
-	if name := x.endVictim(); name != "" {
-		x.story.note(name + " loses its disk")
-		x.wipe(name)
-		x.victim = ""
+func (c *chaos) loseDisk() {
+	if name := c.endVictim(); name != "" {
+		c.logs.note(name + " loses its disk")
+		c.wipe(name)
+		c.victim = ""
 	}
 }
 
 // endVictim ends the victim's process and returns its name, if another replica is in
 // sync while it is dead: then nobody can have acknowledged anything that is only there.
 // Else it returns "".
-func (x *chaos) endVictim() string {
-	name := x.victim
-	if name == "" || x.leader() == "" {
+func (c *chaos) endVictim() string {
+	name := c.victim
+	if name == "" || c.leader() == "" {
 		return ""
 	}
-	if x.nodes[name].running() {
-		x.crash(name)
+	if c.nodes[name].running() {
+		c.crash(name)
 	}
 	time.Sleep(time.Second) // a wish of its own may be under way, for a set of itself alone
-	if g := x.mapView(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
+	if g := c.mapView(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
 		return name
 	}
 	return ""
 }
 
 // mend undoes all harm.
-func (x *chaos) mend() {
-	x.story.note("the harm is over")
-	x.net.HealAll()
-	x.plainLinks()
-	for _, pair := range x.late {
-		x.net.Reset(pair[0], pair[1])
+func (c *chaos) mend() {
+	c.logs.note("the harm is over")
+	c.net.HealAll()
+	c.plainLinks()
+	for _, pair := range c.late {
+		c.net.Reset(pair[0], pair[1])
 	}
-	x.late = nil
-	x.net.SetResolver(memnet.ResolverAnswers)
-	x.emptyDisks()
-	x.full = false
-	x.background.Wait()
-	for _, name := range x.monitorNames() {
-		x.unfreeze(name)
-		if !x.monitors[name].running() {
-			x.startMonitorOf(name)
+	c.late = nil
+	c.net.SetResolver(memnet.ResolverAnswers)
+	c.emptyDisks()
+	c.full = false
+	c.background.Wait()
+	for _, name := range c.monitorNames() {
+		c.unfreeze(name)
+		if !c.monitors[name].running() {
+			c.startMonitorOf(name)
 		}
 	}
-	for _, name := range x.names() {
+	for _, name := range c.names() {
 		for _, operation := range append(operations, roomOperation) {
-			x.nodes[name].disk.Heal(operation) // what has not failed yet does not
+			c.nodes[name].disk.Heal(operation) // what has not failed yet does not
 		}
-		x.revive(name)
+		c.revive(name)
 	}
-	x.takeMonitorsIn()
-	x.replaceEnded()
-	x.endCopies()
-	x.rejoin()
-	x.judgeLate()
+	c.takeMonitorsIn()
+	c.replaceEnded()
+	c.endCopies()
+	c.rejoin()
+	c.checkLate()
 }

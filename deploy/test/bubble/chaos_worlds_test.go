@@ -40,90 +40,90 @@ var worlds = []world{
 	{"late", (*chaos).orderLate},
 }
 
-func (x *chaos) harmWorld() {
+func (c *chaos) harmWorld() {
 	drawn := worlds
 	if named := os.Getenv(worldsVariable); named != "" {
 		drawn = slices.DeleteFunc(slices.Clone(worlds), func(w world) bool { return !slices.Contains(strings.Split(named, ","), w.name) })
 	}
-	drawn[x.rng.IntN(len(drawn))].hit(x)
+	drawn[c.rng.IntN(len(drawn))].hit(c)
 }
 
 // freshHost returns a host that was never used.
-func (x *chaos) freshHost() string {
-	x.fresh++
-	return fmt.Sprint("host", x.fresh)
+func (c *chaos) freshHost() string {
+	c.fresh++
+	return fmt.Sprint("host", c.fresh)
 }
 
 // copyDirectory starts a second process on a copy of a node's directory, and maybe ends
 // the primary a little later. If there is a copy, its process ends or starts anew.
-func (x *chaos) copyDirectory() {
-	for host, s := range x.strangers {
+func (c *chaos) copyDirectory() {
+	for host, s := range c.strangers {
 		if s.running() {
-			x.crashStranger(host)
+			c.crashStranger(host)
 		} else {
-			x.startStranger(host)
+			c.startStranger(host)
 		}
 		return
 	}
-	of := x.anyNode()
-	x.runCopy(of, x.one(of, "stranger"), x.freshHost())
-	if x.rng.IntN(2) == 0 {
-		time.Sleep(time.Duration(x.rng.Int64N(int64(time.Second))))
-		if primary := x.mapView().Primary; slices.Contains(x.names(), primary) && x.nodes[primary].running() {
-			x.crash(primary)
+	of := c.anyNode()
+	c.runCopy(of, c.one(of, "stranger"), c.freshHost())
+	if c.rng.IntN(2) == 0 {
+		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
+		if primary := c.mapView().Primary; slices.Contains(c.names(), primary) && c.nodes[primary].running() {
+			c.crash(primary)
 		}
 	}
 }
 
 // moveNode has a node return on another host. Its old directory stays where it was, and
 // the old host may boot again.
-func (x *chaos) moveNode() {
-	if len(x.strangers) > 0 {
-		x.copyDirectory()
+func (c *chaos) moveNode() {
+	if len(c.strangers) > 0 {
+		c.copyDirectory()
 		return
 	}
-	name := x.anyNode()
-	if x.nodes[name].running() {
-		x.crash(name)
+	name := c.anyNode()
+	if c.nodes[name].running() {
+		c.crash(name)
 	}
-	x.moveAway(name, x.freshHost())
-	x.start(name)
+	c.moveAway(name, c.freshHost())
+	c.start(name)
 }
 
 // spoil changes the victim's directory while the victim is down, alone or with all other
 // nodes. The monitors have heard that more was committed than what is left holds.
-func (x *chaos) spoil(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
-	x.net.HealAll()
-	x.plainLinks()
-	heard := x.committed()
+func (c *chaos) spoil(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
+	c.net.HealAll()
+	c.plainLinks()
+	heard := c.committed()
 	time.Sleep(200 * time.Millisecond) // it is in a heartbeat
-	if x.victim != "" && x.leader() != "" && x.rng.IntN(2) == 0 {
-		for _, name := range x.names() {
-			if x.nodes[name].running() {
-				x.crash(name)
+	if c.victim != "" && c.leader() != "" && c.rng.IntN(2) == 0 {
+		for _, name := range c.names() {
+			if c.nodes[name].running() {
+				c.crash(name)
 			}
 		}
 	}
-	name := x.endVictim()
+	name := c.endVictim()
 	if name == "" {
 		return
 	}
-	left := change(x.nodes[name].mem.Copy())
-	if x.endOf(left).Compare(heard) >= 0 {
+	left := change(c.nodes[name].mem.Copy())
+	if c.endOf(left).Compare(heard) >= 0 {
 		return
 	}
-	x.story.note(name + " " + what)
-	x.victim = ""
-	x.nodes[name] = newNode(left)
-	x.start(name)
+	c.logs.note(name + " " + what)
+	c.victim = ""
+	c.nodes[name] = newNode(left)
+	c.start(name)
 	time.Sleep(2 * time.Second)
 }
 
 // committed returns the highest committed position that a node names which the leading
 // monitor hears.
-func (x *chaos) committed() (highest protocol.Position) {
-	for _, n := range x.http.cluster().Nodes {
-		hb, err := x.http.heartbeat(n.Name)
+func (c *chaos) committed() (highest protocol.Position) {
+	for _, n := range c.http.cluster().Nodes {
+		hb, err := c.http.heartbeat(n.Name)
 		if err == nil && len(hb.Maps) == 1 && n.HeartbeatAgeMS >= 0 && n.HeartbeatAgeMS < 200 && hb.Maps[0].Commit.Compare(highest) > 0 {
 			highest = hb.Maps[0].Commit
 		}
@@ -133,47 +133,47 @@ func (x *chaos) committed() (highest protocol.Position) {
 
 // endOf returns where the journal in a directory ends, as a process on a copy of it says
 // that reaches no other; zero if none starts on it.
-func (x *chaos) endOf(mem *memdisk.Disk) (end protocol.Position) {
-	host := x.freshHost()
-	for _, other := range x.hosts() {
+func (c *chaos) endOf(mem *memdisk.Disk) (end protocol.Position) {
+	host := c.freshHost()
+	for _, other := range c.hosts() {
 		if other != clientHost {
-			x.net.CutBoth(host, other)
+			c.net.CutBoth(host, other)
 		}
 	}
-	x.strangers[host] = &stranger{newNode(mem.Copy()), "", host}
-	x.startStranger(host)
+	c.strangers[host] = &stranger{newNode(mem.Copy()), "", host}
+	c.startStranger(host)
 	time.Sleep(100 * time.Millisecond)
-	if hb, err := x.http.heartbeat(host); err == nil && len(hb.Maps) == 1 {
+	if hb, err := c.http.heartbeat(host); err == nil && len(hb.Maps) == 1 {
 		end = hb.Maps[0].Position
 	}
-	x.endStranger(host)
+	c.endStranger(host)
 	return end
 }
 
 // restoreBackup has the victim return from a backup, in the place of its directory or on
 // another host.
-func (x *chaos) restoreBackup() {
-	name := x.victim
-	if name == "" || x.rng.IntN(2) == 0 {
-		x.spoil("returns from a backup", func(*memdisk.Disk) *memdisk.Disk { return x.backup.Copy() })
+func (c *chaos) restoreBackup() {
+	name := c.victim
+	if name == "" || c.rng.IntN(2) == 0 {
+		c.spoil("returns from a backup", func(*memdisk.Disk) *memdisk.Disk { return c.backup.Copy() })
 		return
 	}
-	if len(x.strangers) == 0 {
-		if x.nodes[name].running() {
-			x.crash(name)
+	if len(c.strangers) == 0 {
+		if c.nodes[name].running() {
+			c.crash(name)
 		}
-		x.moveAway(name, x.freshHost())
-		x.restore(name, x.backup)
-		x.start(name)
+		c.moveAway(name, c.freshHost())
+		c.restore(name, c.backup)
+		c.start(name)
 	}
 }
 
-func (x *chaos) loseFile() {
-	x.spoil("returns without a file", func(mem *memdisk.Disk) *memdisk.Disk {
-		if all := files(x.t, mem, "/data"); len(all) > 0 {
-			lost := all[len(all)-1-x.rng.IntN(min(len(all), 8))]
-			x.story.note("lost: " + lost)
-			require.NoError(x.t, mem.Remove("lose", lost))
+func (c *chaos) loseFile() {
+	c.spoil("returns without a file", func(mem *memdisk.Disk) *memdisk.Disk {
+		if all := files(c.t, mem, "/data"); len(all) > 0 {
+			lost := all[len(all)-1-c.rng.IntN(min(len(all), 8))]
+			c.logs.note("lost: " + lost)
+			require.NoError(c.t, mem.Remove("lose", lost))
 		}
 		return mem
 	})
@@ -184,19 +184,19 @@ var operations = []string{"datadir", "journal sync", "journal segment write", "j
 
 // failOnce has an operation of the victim's disk fail, at its next start or soon after. It does
 // not fail once the victim has the only copy.
-func (x *chaos) failOnce() {
-	name := x.endVictim()
+func (c *chaos) failOnce() {
+	name := c.endVictim()
 	if name == "" {
 		return
 	}
-	x.story.note(name + " has a disk that fails once")
-	x.victim = ""
-	disk, operation := x.nodes[name].disk, operations[x.rng.IntN(len(operations))]
-	disk.Fail(operation, 1+x.rng.IntN(5), syscall.EIO)
-	x.start(name)
-	x.background.Go(func() {
+	c.logs.note(name + " has a disk that fails once")
+	c.victim = ""
+	disk, operation := c.nodes[name].disk, operations[c.rng.IntN(len(operations))]
+	disk.Fail(operation, 1+c.rng.IntN(5), syscall.EIO)
+	c.start(name)
+	c.background.Go(func() {
 		for range 800 { // it is healed after all harm
-			if hb, err := x.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
+			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
 				disk.Heal(operation)
 				return
 			}
@@ -206,143 +206,144 @@ func (x *chaos) failOnce() {
 }
 
 // fillOrEmptyDisks leaves all disks without room, or gives them room again.
-func (x *chaos) fillOrEmptyDisks() {
-	if x.full = !x.full; x.full {
-		x.fillDisks()
+func (c *chaos) fillOrEmptyDisks() {
+	c.full = !c.full
+	if c.full {
+		c.fillDisks()
 	} else {
-		x.emptyDisks()
+		c.emptyDisks()
 	}
 }
 
 // forgetRegistry has a monitor return with its identity, and without its log or with an
 // older one. All others are voters meanwhile.
-func (x *chaos) forgetRegistry() {
-	name := x.anyMonitor()
-	if len(x.monitors) == 1 || x.monitorsLeave || slices.ContainsFunc(x.monitorNames(), func(n string) bool { return !x.ready(n) }) {
+func (c *chaos) forgetRegistry() {
+	name := c.anyMonitor()
+	if len(c.monitors) == 1 || c.monitorsLeave || slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }) {
 		return
 	}
 	time.Sleep(3 * time.Second) // they tell each other what they hold
-	x.crashMonitorOf(name)
-	_, err := os.Stat(x.disk(name) + ".copy")
+	c.crashMonitorOf(name)
+	_, err := os.Stat(c.disk(name) + ".copy")
 	switch {
-	case x.rng.IntN(2) == 0:
-		x.lose(name, "registry.db")
+	case c.rng.IntN(2) == 0:
+		c.lose(name, "registry.db")
 	case err != nil:
-		x.copyMonitor(name)
+		c.copyMonitor(name)
 	default:
-		x.restoreMonitor(name)
+		c.restoreMonitor(name)
 	}
-	x.startMonitorOf(name)
+	c.startMonitorOf(name)
 }
 
 // moveMonitor has one of several monitors return at another address.
-func (x *chaos) moveMonitor() {
-	if name := x.anyMonitor(); len(x.monitors) > 1 && x.ready(name) {
-		x.crashMonitorOf(name)
-		x.moveTo(name, x.freshHost())
-		x.startMonitorOf(name)
+func (c *chaos) moveMonitor() {
+	if name := c.anyMonitor(); len(c.monitors) > 1 && c.ready(name) {
+		c.crashMonitorOf(name)
+		c.moveTo(name, c.freshHost())
+		c.startMonitorOf(name)
 	}
 }
 
 // moveMonitors has all monitors return at other addresses, and restarts the nodes with
 // these, one after the other.
-func (x *chaos) moveMonitors() {
-	for _, name := range x.monitorNames() {
-		x.crashMonitorOf(name)
-		x.moveTo(name, x.freshHost())
+func (c *chaos) moveMonitors() {
+	for _, name := range c.monitorNames() {
+		c.crashMonitorOf(name)
+		c.moveTo(name, c.freshHost())
 	}
-	for _, name := range x.monitorNames() {
-		x.startMonitorOf(name)
+	for _, name := range c.monitorNames() {
+		c.startMonitorOf(name)
 	}
-	for _, name := range x.names() {
-		x.restart(name)
+	for _, name := range c.names() {
+		c.restart(name)
 	}
 }
 
-func (x *chaos) harmNames() {
-	x.story.note("the resolver changes")
-	x.net.SetResolver([]memnet.Resolver{memnet.ResolverAnswers, memnet.ResolverFails, memnet.ResolverSilent}[x.rng.IntN(3)])
+func (c *chaos) harmNames() {
+	c.logs.note("the resolver changes")
+	c.net.SetResolver([]memnet.Resolver{memnet.ResolverAnswers, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
 }
 
 // orderLate has a monitor hang when an operator gives it an order, until the operator has
 // given up.
-func (x *chaos) orderLate() {
-	name := x.anyMonitor()
-	if !x.monitors[name].running() {
+func (c *chaos) orderLate() {
+	name := c.anyMonitor()
+	if !c.monitors[name].running() {
 		return
 	}
-	hold := time.Minute + time.Duration(len(x.void))*time.Second // which no other order sets
-	x.void = append(x.void, protocol.Duration(hold))
-	a := x.http.orderAndHang(func() { x.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
-	require.Equal(x.t, noAnswer, a.code())
-	x.unfreeze(name)
+	hold := time.Minute + time.Duration(len(c.void))*time.Second // which no other order sets
+	c.void = append(c.void, protocol.Duration(hold))
+	a := c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
+	require.Equal(c.t, noAnswer, a.code())
+	c.unfreeze(name)
 }
 
-// judgeLate requires that no order is in force whose sender gave up first.
-func (x *chaos) judgeLate() {
-	x.t.Helper()
-	if hold := x.http.cluster().Settings.Hold; slices.Contains(x.void, hold) {
-		x.find("an order is in force that its sender gave up: a hold of %s", time.Duration(hold))
+// checkLate requires that no order is in force whose sender gave up first.
+func (c *chaos) checkLate() {
+	c.t.Helper()
+	if hold := c.http.cluster().Settings.Hold; slices.Contains(c.void, hold) {
+		c.find("an order is in force that its sender gave up: a hold of %s", time.Duration(hold))
 	}
 }
 
 // endCopies leaves each node one directory. A copy may be the one that counts by now: so
 // the map has to do without either before both are ended.
-func (x *chaos) endCopies() {
-	x.t.Helper()
-	x.endOrders()
-	for host, s := range x.strangers {
-		for try := 0; !x.mapView().Serving; try++ {
-			require.Less(x.t, try, 9, "no directory of %s ends this: %+v", s.of, x.http.cluster())
-			x.runOneOf(s, host, try%3)
+func (c *chaos) endCopies() {
+	c.t.Helper()
+	c.endOrders()
+	for host, s := range c.strangers {
+		for try := 0; !c.mapView().Serving; try++ {
+			require.Less(c.t, try, 9, "no directory of %s ends this: %+v", s.of, c.http.cluster())
+			c.runOneOf(s, host, try%3)
 			time.Sleep(3 * time.Second)
 		}
-		x.rejoin() // others may be needed
-		x.eventually("the map does without both directories of "+s.of, func() bool {
-			x.order(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
-			if x.isNode(s) {
-				x.order(http.MethodDelete, "/v1/nodes/"+s.name, "")
+		c.rejoin() // others may be needed
+		c.eventually("the map does without both directories of "+s.of, func() bool {
+			c.order(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
+			if c.isNode(s) {
+				c.order(http.MethodDelete, "/v1/nodes/"+s.name, "")
 			}
 			time.Sleep(time.Second)
-			g := x.mapView()
+			g := c.mapView()
 			return g.Serving && !slices.Contains(g.InSync, s.of) && !slices.Contains(g.InSync, s.name)
 		})
-		x.endStranger(host)
-		x.eventually(s.name+" is forgotten", func() bool {
-			if !x.isNode(s) {
+		c.endStranger(host)
+		c.eventually(s.name+" is forgotten", func() bool {
+			if !c.isNode(s) {
 				return true
 			}
-			x.order(http.MethodDelete, "/v1/nodes/"+s.name, "") // it may have joined a moment ago
+			c.order(http.MethodDelete, "/v1/nodes/"+s.name, "") // it may have joined a moment ago
 			return false
 		})
-		x.crash(s.of)
-		x.wipe(s.of)
-		x.start(s.of)
+		c.crash(s.of)
+		c.wipe(s.of)
+		c.start(s.of)
 	}
-	x.endOrders()
+	c.endOrders()
 }
 
 // isNode tells whether a copy is registered as a node of its own: where the original has
 // another directory by now, and the copy another name.
-func (x *chaos) isNode(s *stranger) bool {
-	_, known := x.entry(s.name)
+func (c *chaos) isNode(s *stranger) bool {
+	_, known := c.entry(s.name)
 	return known && s.name != s.of
 }
 
 // runOneOf has a node run on both of its directories, or on one of them alone: while
 // both run, the one that is registered may keep the one that counts out.
-func (x *chaos) runOneOf(s *stranger, host string, which int) {
+func (c *chaos) runOneOf(s *stranger, host string, which int) {
 	const original, copied = 1, 2
 	switch {
-	case which != copied && !x.nodes[s.of].running():
-		x.start(s.of)
-	case which == copied && x.nodes[s.of].running():
-		x.crash(s.of)
+	case which != copied && !c.nodes[s.of].running():
+		c.start(s.of)
+	case which == copied && c.nodes[s.of].running():
+		c.crash(s.of)
 	}
 	switch {
 	case which != original && !s.running():
-		x.startStranger(host)
+		c.startStranger(host)
 	case which == original && s.running():
-		x.crashStranger(host)
+		c.crashStranger(host)
 	}
 }

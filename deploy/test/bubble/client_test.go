@@ -198,7 +198,8 @@ func (a answer) failure() error {
 func (c *client) cluster() wire.Cluster {
 	var out wire.Cluster
 	for _, at := range c.monitors {
-		if out = c.clusterAt(at); len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorView) bool { return m.Leader && m.Address == c.at(at) }) {
+		out = c.clusterAt(at)
+		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorView) bool { return m.Leader && m.Address == c.at(at) }) {
 			return out
 		}
 	}

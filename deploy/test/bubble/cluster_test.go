@@ -34,7 +34,7 @@ type cluster struct {
 	t      *testing.T
 	net    *memnet.Net
 	seed   uint64
-	story  *story
+	logs   *logBuffer
 	dir    string // of the monitor
 	secret string // a line of the secret file, if the cluster has one
 	opts   clusterOptions
@@ -98,7 +98,7 @@ func three() clusterOptions { return clusterOptions{nodes: 3} }
 
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
-		t: t, seed: 1, dir: dir, secret: secure.NewLine(), opts: o, story: &story{},
+		t: t, seed: 1, dir: dir, secret: secure.NewLine(), opts: o, logs: &logBuffer{},
 		nodes: map[string]*node{}, strangers: map[string]*stranger{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
@@ -109,8 +109,8 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	for i := range o.nodes {
 		c.nodes[fmt.Sprintf("app%d", i+1)] = newNode(c.newDisk())
 	}
-	// Last in, first out: the story is told of a failure, however it ended.
-	t.Cleanup(func() { c.story.tell(t) })
+	// Last in, first out: the logs are printed after a failure, however it ended.
+	t.Cleanup(func() { c.logs.printIfFailed(t) })
 	t.Cleanup(c.stop)
 	return c
 }
@@ -201,11 +201,11 @@ func (c *cluster) startOn(n *node, name, host string) {
 	o.Data, o.Files = "/data", n.disk
 	o.Monitors = c.monitorAddresses()
 	o.SegmentBytes, o.SnapshotBytes = segmentBytes, 4*segmentBytes
-	o.Network, o.Log = c.network(name, host), c.story.logger()
+	o.Network, o.Log = c.network(name, host), c.logs.logger()
 	if c.opts.node != nil {
 		c.opts.node(name, &o)
 	}
-	c.story.note(name + " starts on " + host)
+	c.logs.note(name + " starts on " + host)
 	n.process = run(func(ctx context.Context) error { return appnode.Run(ctx, o) })
 }
 
@@ -220,14 +220,14 @@ func (c *cluster) stopNode(name string) {
 // crash ends a node's process as kill -9 does: from this moment on it reaches
 // neither the network nor its disk.
 func (c *cluster) crash(name string) {
-	c.story.note(name + " crashes")
+	c.logs.note(name + " crashes")
 	c.net.Crash(c.http.host(name))
 	c.nodes[name].kill()
 }
 
 // powerOff ends a node without a word on the network: its peers hear silence.
 func (c *cluster) powerOff(name string) {
-	c.story.note(name + " loses its power")
+	c.logs.note(name + " loses its power")
 	c.net.PowerOff(c.http.host(name))
 	c.nodes[name].kill()
 }
@@ -254,12 +254,12 @@ func (c *cluster) newDisk() *memdisk.Disk {
 
 // freeze stops a node's sockets, as SIGSTOP would.
 func (c *cluster) freeze(name string) {
-	c.story.note(name + " freezes")
+	c.logs.note(name + " freezes")
 	c.net.Freeze(c.http.host(name))
 }
 
 func (c *cluster) unfreeze(name string) {
-	c.story.note(name + " goes on")
+	c.logs.note(name + " goes on")
 	c.net.Unfreeze(c.http.host(name))
 }
 

@@ -1,10 +1,17 @@
-// Package bubble runs whole clusters in one testing/synctest bubble: the real
-// daemons of monitor and node, on a network in memory and, for the nodes, on
-// disks in memory. Time is fake, so that minutes of a scenario pass in
-// milliseconds and a promise about time is checked to the millisecond, whatever
-// the machine is doing; and the bubble proves that nothing of a daemon is left
-// running when it has ended.
+// Package bubble tests whole clusters in virtual time. A network cut of ten minutes is tested here, without waiting
+// ten minutes.
 //
-// What a bubble cannot show is left to the tests on real processes: a wall clock
-// that jumps, a process that is stopped between two instructions, a real disk.
+// The real code of monitors and nodes runs in one testing/synctest bubble. The network and the nodes' disks are in
+// memory. The clock advances only when all goroutines are blocked, so a promise about time can be checked to the
+// millisecond, however busy the machine is. The bubble also proves that a daemon leaves no goroutine behind.
+//
+// Start with these files:
+//   - network_cut_test.go has network cuts, long and short. A test calls c.net.CutBoth, time.Sleep and
+//     c.net.HealAll.
+//   - cluster_test.go has inBubble, which starts the cluster of a test.
+//   - failover_test.go has the simplest failovers.
+//   - chaos_test.go injects random faults.
+//
+// A bubble cannot show a wall clock that jumps, a process that is stopped between two instructions, or a real disk.
+// Those are left to deploy/test/e2e.
 package bubble

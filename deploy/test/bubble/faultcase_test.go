@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// five is what most tales are told of: three copies, and two nodes that wait.
+// five is the cluster of most fault cases: three copies and two spares.
 func five() clusterOptions { return clusterOptions{nodes: 5, copies: 3} }
 
 // topologies are the ways in which the standbys may get their records.
@@ -25,53 +25,53 @@ var topologies = []struct {
 	{protocol.Chain, func(s *protocol.Settings) { s.Topology = protocol.Chain }},
 }
 
-// tale is what befalls a larger cluster under load, and what it may cost.
-type tale struct {
-	name  string
-	hit   func(s *scene)
-	pause time.Duration  // bounds the time in which no write is acknowledged
-	epoch protocol.Epoch // at the end; 0: it does not matter
-	// refuses tells that requests are refused, as hit asserts; in all other tales
-	// none may fail.
+// faultCase is a fault that is injected into a larger cluster under load, and the limits of what it may cost.
+type faultCase struct {
+	name   string
+	inject func(f *fixture)
+	pause  time.Duration  // bounds the time in which no write is acknowledged
+	epoch  protocol.Epoch // at the end; 0: it does not matter
+	// refuses is true if inject expects requests to be refused. In all other cases no request may fail.
 	refuses bool
 }
 
-// scene is the cluster of a tale, and who was what when it began.
-type scene struct {
+// fixture is the cluster of a fault case, with the roles that its nodes had at the beginning.
+type fixture struct {
 	*cluster
 	primary          string
 	standbys, spares []string
 }
 
-// tell tells each tale: with the harm undone the cluster is well by itself, and the ledger
-// holds. The tales take the topologies in turn; with runsVariable set, each takes all.
-func tell(t *testing.T, o clusterOptions, tales ...tale) {
+// runFaultCases runs each case on a new cluster. After the fault is undone, the cluster must recover by itself, and
+// the ledger must hold. The cases alternate between the topologies. With runsVariable set, each case runs in all of
+// them.
+func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 	try := variants(t)
 	for n, topology := range topologies {
 		o.settings = func(s *protocol.Settings) {
 			s.ReplaceAfter = protocol.Duration(5 * time.Second)
 			topology.set(s)
 		}
-		for i, told := range tales {
+		for i, fault := range cases {
 			if i%len(topologies) != n && os.Getenv(runsVariable) == "" {
 				continue
 			}
-			try(topology.name+"/"+told.name, func(t *testing.T) {
+			try(topology.name+"/"+fault.name, func(t *testing.T) {
 				t.Parallel()
-				inBubble(t, o, told.run)
+				inBubble(t, o, fault.run)
 			})
 		}
 	}
 }
 
-func (told tale) run(t *testing.T, c *cluster) {
+func (fc faultCase) run(t *testing.T, c *cluster) {
 	c.plainLinks()
 	g := c.mapView()
-	s := &scene{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
+	f := &fixture{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
 	l := c.startLoad("load", 2)
 	time.Sleep(300 * time.Millisecond)
 	pause := c.pauseWithInterval(paced(5*time.Millisecond), "p", func() {
-		told.hit(s)
+		fc.inject(f)
 		time.Sleep(time.Second)
 	})
 	c.heal()
@@ -81,12 +81,12 @@ func (told tale) run(t *testing.T, c *cluster) {
 	c.waitWell()
 	l.stop()
 	t.Logf("pause %s", pause)
-	require.Less(t, pause, told.pause)
-	if !told.refuses {
+	require.Less(t, pause, fc.pause)
+	if !fc.refuses {
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 	}
-	if told.epoch > 0 {
-		require.Equal(t, told.epoch, c.mapView().Epoch)
+	if fc.epoch > 0 {
+		require.Equal(t, fc.epoch, c.mapView().Epoch)
 	}
 	c.finish()
 }
@@ -96,7 +96,8 @@ func (c *cluster) waitWell() {
 	c.t.Helper()
 	ailment := ""
 	for began := time.Now(); ; c.awaitNextPoll() {
-		if ailment = health.Ailment(c.http.cluster(), c.copies()); ailment == "" {
+		ailment = health.Diagnose(c.http.cluster(), c.copies())
+		if ailment == "" {
 			synctest.Wait() // as in settled
 			return
 		}
@@ -105,40 +106,40 @@ func (c *cluster) waitWell() {
 }
 
 // inSync waits until exactly so many copies are in sync, with the members as they are.
-func (s *scene) inSync(n int) {
-	s.t.Helper()
-	s.eventually("a change of the in-sync set", func() bool { g := s.mapView(); return g.Serving && len(g.InSync) == n })
+func (f *fixture) inSync(n int) {
+	f.t.Helper()
+	f.eventually("a change of the in-sync set", func() bool { g := f.mapView(); return g.Serving && len(g.InSync) == n })
 }
 
 // stepsIn waits until all these are members in the place of others.
-func (s *scene) stepsIn(names ...string) {
-	s.t.Helper()
-	s.eventually("spares step in", func() bool {
-		members := s.mapView().Members
+func (f *fixture) stepsIn(names ...string) {
+	f.t.Helper()
+	f.eventually("spares step in", func() bool {
+		members := f.mapView().Members
 		return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(members, name) })
 	})
 }
 
 // served waits until another primary than that of the beginning serves.
-func (s *scene) served() {
-	s.t.Helper()
-	s.eventually("another primary", func() bool { g := s.mapView(); return g.Serving && g.Primary != s.primary })
+func (f *fixture) served() {
+	f.t.Helper()
+	f.eventually("another primary", func() bool { g := f.mapView(); return g.Serving && g.Primary != f.primary })
 }
 
 // refused requires that nobody serves, and that who is waited for is named.
-func (s *scene) refused(names ...string) {
-	s.t.Helper()
-	g := s.mapView()
-	require.False(s.t, g.Serving)
-	require.False(s.t, g.Failover.Possible)
+func (f *fixture) refused(names ...string) {
+	f.t.Helper()
+	g := f.mapView()
+	require.False(f.t, g.Serving)
+	require.False(f.t, g.Failover.Possible)
 	for _, name := range names {
-		require.Contains(s.t, g.Failover.Reason, name)
+		require.Contains(f.t, g.Failover.Reason, name)
 	}
 }
 
 // cutFromMonitors cuts a node from all monitors.
-func (s *scene) cutFromMonitors(name string) {
-	for _, m := range s.monitorNames() {
-		s.net.CutBoth(name, m)
+func (f *fixture) cutFromMonitors(name string) {
+	for _, m := range f.monitorNames() {
+		f.net.CutBoth(name, m)
 	}
 }

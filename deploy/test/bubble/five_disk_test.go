@@ -13,12 +13,12 @@ import (
 )
 
 // full leaves a node no room for another segment of its journal.
-func (s *scene) full(name string) { s.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC) }
+func (f *fixture) full(name string) { f.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC) }
 
 // writeBig writes more than the segments that a node has left.
-func (s *scene) writeBig(prefix string) (code problem.Code) {
+func (f *fixture) writeBig(prefix string) (code problem.Code) {
 	for i := 0; i < 10 && code == ""; i++ {
-		code = s.put(s.via, fmt.Sprint(prefix, i), big())
+		code = f.put(f.via, fmt.Sprint(prefix, i), big())
 	}
 	return code
 }
@@ -26,39 +26,39 @@ func (s *scene) writeBig(prefix string) (code problem.Code) {
 // Disks are full, one after the other (case 21).
 func TestFiveFullDisks(t *testing.T) {
 	t.Parallel()
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "standby", pause: crashedStandby, epoch: 1,
-		hit: func(s *scene) {
-			s.full(s.standbys[0])
-			require.Empty(s.t, s.writeBig("big-"))
-			s.inSync(2)
-			g := s.mapView()
-			require.NotContains(s.t, g.InSync, s.standbys[0], "it is not promotable")
-			require.Equal(s.t, s.standbys[1], s.allMaps()[g.Name].Failover.Candidate)
-			require.Empty(s.t, s.writeBig("more-"), "writes go on")
+		inject: func(f *fixture) {
+			f.full(f.standbys[0])
+			require.Empty(f.t, f.writeBig("big-"))
+			f.inSync(2)
+			g := f.mapView()
+			require.NotContains(f.t, g.InSync, f.standbys[0], "it is not promotable")
+			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
+			require.Empty(f.t, f.writeBig("more-"), "writes go on")
 		},
-	}, tale{
+	}, faultCase{
 		name: "primary", pause: requestTimeout, refuses: true,
-		hit: func(s *scene) {
-			s.full(s.standbys[0])
-			require.Empty(s.t, s.writeBig("big-"))
-			s.inSync(2)
-			s.full(s.primary)
-			require.Equal(s.t, problem.DiskFull, s.writeBig("more-"))
-			require.Equal(s.t, http.StatusOK, s.http.get(s.via, "load-0-0").status, "reads go on")
-			s.eventually("the one with room takes over", func() bool { return s.mapView().Primary == s.standbys[1] })
-			require.Empty(s.t, s.writeBig("room-"))
+		inject: func(f *fixture) {
+			f.full(f.standbys[0])
+			require.Empty(f.t, f.writeBig("big-"))
+			f.inSync(2)
+			f.full(f.primary)
+			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
+			f.eventually("the one with room takes over", func() bool { return f.mapView().Primary == f.standbys[1] })
+			require.Empty(f.t, f.writeBig("room-"))
 		},
-	}, tale{
+	}, faultCase{
 		name: "everybody", pause: requestTimeout, epoch: 2, refuses: true,
-		hit: func(s *scene) {
-			for _, name := range s.names() {
-				s.full(name)
+		inject: func(f *fixture) {
+			for _, name := range f.names() {
+				f.full(name)
 			}
-			require.NotEmpty(s.t, s.writeBig("big-"))
+			require.NotEmpty(f.t, f.writeBig("big-"))
 			time.Sleep(5 * time.Second)
-			require.EqualValues(s.t, 2, s.mapView().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
-			require.Equal(s.t, http.StatusOK, s.http.get(s.via, "load-0-0").status, "reads go on")
+			require.EqualValues(f.t, 2, f.mapView().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
 		},
 	})
 }
@@ -66,29 +66,29 @@ func TestFiveFullDisks(t *testing.T) {
 // Disks do not answer (case 23).
 func TestFiveStalledDisks(t *testing.T) {
 	t.Parallel()
-	stall := func(names func(*scene) []string, then func(*scene)) func(*scene) {
-		return func(s *scene) {
+	stall := func(names func(*fixture) []string, then func(*fixture)) func(*fixture) {
+		return func(f *fixture) {
 			var releases []func()
-			for _, name := range names(s) {
-				releases = append(releases, s.nodes[name].disk.Stall("journal sync"))
+			for _, name := range names(f) {
+				releases = append(releases, f.nodes[name].disk.Stall("journal sync"))
 			}
-			then(s)
+			then(f)
 			for _, release := range releases {
 				release()
 			}
 		}
 	}
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "standby", pause: silentStandby, epoch: 1,
-		hit: stall(func(s *scene) []string { return s.standbys[:1] }, func(s *scene) { s.inSync(2) }),
-	}, tale{
+		inject: stall(func(f *fixture) []string { return f.standbys[:1] }, func(f *fixture) { f.inSync(2) }),
+	}, faultCase{
 		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
-		hit: stall(func(s *scene) []string { return []string{s.primary, s.standbys[0]} }, func(s *scene) {
-			s.served()
-			require.Equal(s.t, s.standbys[1], s.mapView().Primary, "the one whose disk answers")
+		inject: stall(func(f *fixture) []string { return []string{f.primary, f.standbys[0]} }, func(f *fixture) {
+			f.served()
+			require.Equal(f.t, f.standbys[1], f.mapView().Primary, "the one whose disk answers")
 		}),
-	}, tale{
+	}, faultCase{
 		name: "all copies", pause: 8 * time.Second, epoch: 1,
-		hit: stall(func(s *scene) []string { return append(s.standbys, s.primary) }, func(s *scene) { time.Sleep(5 * time.Second) }),
+		inject: stall(func(f *fixture) []string { return append(f.standbys, f.primary) }, func(f *fixture) { time.Sleep(5 * time.Second) }),
 	})
 }

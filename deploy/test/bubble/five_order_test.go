@@ -18,134 +18,134 @@ import (
 func TestFiveMaintenanceAndRemoval(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "a standby in maintenance", pause: crashedPrimary, epoch: 2,
-		hit: func(s *scene) {
-			s.maintain(s.standbys[0], true)
-			s.inSync(2)
-			s.crash(s.primary)
-			s.served()
-			require.Equal(s.t, s.standbys[1], s.mapView().Primary)
-			s.stepsIn(s.spares[0])
-			s.inSync(2)
-			require.Contains(s.t, s.mapView().Members, s.standbys[0], "it is expected back")
+		inject: func(f *fixture) {
+			f.maintain(f.standbys[0], true)
+			f.inSync(2)
+			f.crash(f.primary)
+			f.served()
+			require.Equal(f.t, f.standbys[1], f.mapView().Primary)
+			f.stepsIn(f.spares[0])
+			f.inSync(2)
+			require.Contains(f.t, f.mapView().Members, f.standbys[0], "it is expected back")
 		},
-	}, tale{
+	}, faultCase{
 		name: "all standbys in maintenance", pause: 5 * time.Second, epoch: 2,
-		hit: func(s *scene) {
-			for _, name := range s.standbys {
-				s.maintain(name, true)
+		inject: func(f *fixture) {
+			for _, name := range f.standbys {
+				f.maintain(name, true)
 			}
-			s.inSync(1)
-			s.crash(s.primary)
+			f.inSync(1)
+			f.crash(f.primary)
 			time.Sleep(3 * time.Second)
-			s.refused(s.primary)
-			s.start(s.primary)
-			s.inSync(1)
+			f.refused(f.primary)
+			f.start(f.primary)
+			f.inSync(1)
 		},
-	}, tale{
+	}, faultCase{
 		name: "a spare in maintenance", pause: crashedStandby, epoch: 1,
-		hit: func(s *scene) {
-			s.maintain(s.spares[0], true)
-			s.crash(s.standbys[0])
-			s.stepsIn(s.spares[1])
-			require.NotContains(s.t, s.mapView().Members, s.spares[0])
-			s.inSync(3)
+		inject: func(f *fixture) {
+			f.maintain(f.spares[0], true)
+			f.crash(f.standbys[0])
+			f.stepsIn(f.spares[1])
+			require.NotContains(f.t, f.mapView().Members, f.spares[0])
+			f.inSync(3)
 		},
 	})
-	var removals []tale
+	var removals []faultCase
 	for _, leaver := range []string{"standby", "another", "spare", "primary"} {
 		for _, after := range []time.Duration{0, 61 * time.Millisecond} {
-			removals = append(removals, tale{
+			removals = append(removals, faultCase{
 				name: fmt.Sprintf("%s is removed %s after the death", leaver, after), pause: crashedPrimary, epoch: 2,
-				hit: func(s *scene) { s.removeAfterDeath(s.who(leaver), after) },
+				inject: func(f *fixture) { f.removeAfterDeath(f.who(leaver), after) },
 			})
 		}
 	}
-	tell(t, five(), removals...)
+	runFaultCases(t, five(), removals...)
 }
 
 // removeAfterDeath has the primary die and an operator remove a node for good, which
 // may be refused. One that was removed joins anew, with an empty disk.
-func (s *scene) removeAfterDeath(leaver string, after time.Duration) {
-	s.t.Helper()
-	s.crash(s.primary)
+func (f *fixture) removeAfterDeath(leaver string, after time.Duration) {
+	f.t.Helper()
+	f.crash(f.primary)
 	time.Sleep(after)
-	removed := s.remove(leaver).status == http.StatusOK
-	s.served()
-	s.inSync(3)
+	removed := f.remove(leaver).status == http.StatusOK
+	f.served()
+	f.inSync(3)
 	if removed {
-		s.eventually("it is out", func() bool { return !slices.Contains(s.mapView().Members, leaver) })
-		if s.nodes[leaver].running() {
-			s.crash(leaver)
+		f.eventually("it is out", func() bool { return !slices.Contains(f.mapView().Members, leaver) })
+		if f.nodes[leaver].running() {
+			f.crash(leaver)
 		}
-		s.eventually("it is forgotten", func() bool { return s.uuid(leaver) == "" })
-		s.wipe(leaver)
+		f.eventually("it is forgotten", func() bool { return f.uuid(leaver) == "" })
+		f.wipe(leaver)
 	}
 }
 
 // Standbys are slow, starved, or come and go (case 34).
 func TestFiveSlowStandbys(t *testing.T) {
 	t.Parallel()
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "one is slow", pause: silentStandby, epoch: 1,
-		hit: func(s *scene) {
-			s.from(s.standbys[0], memnet.Link{Delay: 100 * time.Millisecond})
-			s.inSync(2)
+		inject: func(f *fixture) {
+			f.from(f.standbys[0], memnet.Link{Delay: 100 * time.Millisecond})
+			f.inSync(2)
 			began := time.Now()
-			s.mustPut("quick", "v")
-			require.Less(s.t, time.Since(began), 10*time.Millisecond)
+			f.mustPut("quick", "v")
+			require.Less(f.t, time.Since(began), 10*time.Millisecond)
 		},
-	}, tale{
+	}, faultCase{
 		name: "both are slow", pause: silentStandby, epoch: 1,
-		hit: func(s *scene) {
-			for _, name := range s.standbys {
-				s.from(name, memnet.Link{Delay: 100 * time.Millisecond})
+		inject: func(f *fixture) {
+			for _, name := range f.standbys {
+				f.from(name, memnet.Link{Delay: 100 * time.Millisecond})
 			}
-			s.inSync(1)
-			s.from(s.standbys[0], memnet.Link{})
-			s.inSync(2)
+			f.inSync(1)
+			f.from(f.standbys[0], memnet.Link{})
+			f.inSync(2)
 		},
-	}, tale{
+	}, faultCase{
 		name: "one is starved", pause: silentStandby, epoch: 1,
-		hit: func(s *scene) {
-			for _, name := range s.names() {
-				if name != s.standbys[0] {
-					s.net.SetLink(name, s.standbys[0], memnet.Link{Rate: 1 << 10})
+		inject: func(f *fixture) {
+			for _, name := range f.names() {
+				if name != f.standbys[0] {
+					f.net.SetLink(name, f.standbys[0], memnet.Link{Rate: 1 << 10})
 				}
 			}
-			s.inSync(2)
+			f.inSync(2)
 		},
-	}, tale{
+	}, faultCase{
 		name: "one is flapping", pause: silentStandby, epoch: 1,
-		hit: func(s *scene) {
+		inject: func(f *fixture) {
 			for _, want := range []time.Duration{1, 2, 4, 8} {
-				s.inSync(3)
-				s.freeze(s.standbys[0])
-				s.inSync(2)
-				s.unfreeze(s.standbys[0])
+				f.inSync(3)
+				f.freeze(f.standbys[0])
+				f.inSync(2)
+				f.unfreeze(f.standbys[0])
 				began := time.Now()
-				s.inSync(3)
-				require.InDelta(s.t, (want * time.Second).Seconds(), time.Since(began).Seconds(), 0.7)
-				require.Equal(s.t, protocol.StateStandby, s.stateOf(s.standbys[1]))
+				f.inSync(3)
+				require.InDelta(f.t, (want * time.Second).Seconds(), time.Since(began).Seconds(), 0.7)
+				require.Equal(f.t, protocol.StateStandby, f.stateOf(f.standbys[1]))
 			}
 		},
 	})
 }
 
 // from makes everything that a node says to the others take its time.
-func (s *scene) from(name string, l memnet.Link) {
-	for _, other := range s.names() {
+func (f *fixture) from(name string, l memnet.Link) {
+	for _, other := range f.names() {
 		if other != name {
-			s.net.SetLink(name, other, l)
+			f.net.SetLink(name, other, l)
 		}
 	}
 }
 
 // stateOf returns what a node says of itself.
-func (s *scene) stateOf(name string) protocol.State {
-	s.t.Helper()
-	hb, err := s.http.heartbeat(name)
-	require.NoError(s.t, err)
+func (f *fixture) stateOf(name string) protocol.State {
+	f.t.Helper()
+	hb, err := f.http.heartbeat(name)
+	require.NoError(f.t, err)
 	return hb.State
 }

@@ -31,13 +31,13 @@ const (
 )
 
 // starve has the spares filled with more than a link to them carries at once.
-func (s *scene) starve() {
+func (f *fixture) starve() {
 	for i := range fillers {
-		s.mustPut(fmt.Sprintf("filler-%d", i), big())
+		f.mustPut(fmt.Sprintf("filler-%d", i), big())
 	}
-	for _, from := range s.names() {
-		for _, to := range s.spares {
-			s.net.SetLink(from, to, memnet.Link{Rate: fillRate})
+	for _, from := range f.names() {
+		for _, to := range f.spares {
+			f.net.SetLink(from, to, memnet.Link{Rate: fillRate})
 		}
 	}
 }
@@ -45,10 +45,10 @@ func (s *scene) starve() {
 // nothingHalf requires that what a spare shows is what there was at some moment: of
 // the fillers, which were written one after the other, the first ones. A part of a
 // snapshot would have them by name.
-func (s *scene) nothingHalf() {
-	s.t.Helper()
-	for _, name := range s.spares {
-		copied, err := s.http.replica(name)
+func (f *fixture) nothingHalf() {
+	f.t.Helper()
+	for _, name := range f.spares {
+		copied, err := f.http.replica(name)
 		if err != nil {
 			continue
 		}
@@ -57,16 +57,16 @@ func (s *scene) nothingHalf() {
 			delete(copied.values, fmt.Sprintf("filler-%d", n))
 		}
 		for key := range copied.values {
-			require.False(s.t, strings.HasPrefix(key, "filler-"), "%s shows %s, and not filler-%d", name, key, n)
+			require.False(f.t, strings.HasPrefix(key, "filler-"), "%s shows %s, and not filler-%d", name, key, n)
 		}
 	}
 }
 
 // watched waits, and looks all the time at what the spares show.
-func (s *scene) watched(d time.Duration) {
-	s.t.Helper()
+func (f *fixture) watched(d time.Duration) {
+	f.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		s.nothingHalf()
+		f.nothingHalf()
 	}
 }
 
@@ -74,36 +74,36 @@ func (s *scene) watched(d time.Duration) {
 func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "a standby is left", pause: crashedPrimary, epoch: 2,
-		hit: func(s *scene) {
-			s.starve()
-			s.crash(s.standbys[0])
-			s.stepsIn(s.spares[0])
-			s.watched(time.Second)
-			require.NotContains(s.t, s.mapView().InSync, s.spares[0])
-			s.crash(s.primary)
-			s.served()
-			require.Equal(s.t, s.standbys[1], s.mapView().Primary)
-			s.watched(time.Second)
-			s.eventually("it is filled", func() bool { return slices.Contains(s.mapView().InSync, s.spares[0]) })
+		inject: func(f *fixture) {
+			f.starve()
+			f.crash(f.standbys[0])
+			f.stepsIn(f.spares[0])
+			f.watched(time.Second)
+			require.NotContains(f.t, f.mapView().InSync, f.spares[0])
+			f.crash(f.primary)
+			f.served()
+			require.Equal(f.t, f.standbys[1], f.mapView().Primary)
+			f.watched(time.Second)
+			f.eventually("it is filled", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
 		},
-	}, tale{
+	}, faultCase{
 		name: "nobody is left", pause: 8 * time.Second, epoch: 2,
-		hit: func(s *scene) {
-			s.starve()
-			for _, name := range s.standbys {
-				s.crash(name)
+		inject: func(f *fixture) {
+			f.starve()
+			for _, name := range f.standbys {
+				f.crash(name)
 			}
-			s.stepsIn(s.spares...)
-			s.watched(500 * time.Millisecond)
-			require.Equal(s.t, []string{s.primary}, s.mapView().InSync)
-			s.crash(s.primary)
-			s.watched(5 * time.Second)
-			s.refused(s.primary)
-			s.start(s.primary)
-			s.inSync(3)
-			s.nothingHalf()
+			f.stepsIn(f.spares...)
+			f.watched(500 * time.Millisecond)
+			require.Equal(f.t, []string{f.primary}, f.mapView().InSync)
+			f.crash(f.primary)
+			f.watched(5 * time.Second)
+			f.refused(f.primary)
+			f.start(f.primary)
+			f.inSync(3)
+			f.nothingHalf()
 		},
 	})
 }
@@ -113,22 +113,22 @@ func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
 func TestFiveStandbysUnheard(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	tell(t, five(), tale{
+	runFaultCases(t, five(), faultCase{
 		name: "one, then both", pause: 50 * time.Millisecond, epoch: 1,
-		hit: func(s *scene) {
-			for i, name := range s.standbys {
-				s.cutFromMonitors(name)
+		inject: func(f *fixture) {
+			for i, name := range f.standbys {
+				f.cutFromMonitors(name)
 				time.Sleep(2 * time.Second)
-				g := s.mapView()
-				require.Len(s.t, g.InSync, 3, "copies stay three")
-				require.Equal(s.t, i == 0, g.Failover.Possible)
+				g := f.mapView()
+				require.Len(f.t, g.InSync, 3, "copies stay three")
+				require.Equal(f.t, i == 0, g.Failover.Possible)
 			}
-			require.Contains(s.t, s.mapView().Failover.Reason, s.standbys[0])
-			require.Contains(s.t, s.mapView().Failover.Reason, s.standbys[1])
-			s.eventually("spares are in their place", func() bool {
-				g := s.mapView()
-				require.GreaterOrEqual(s.t, len(g.InSync), 3, "there are three copies all the time")
-				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(s.spares, s.primary))))
+			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[0])
+			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[1])
+			f.eventually("spares are in their place", func() bool {
+				g := f.mapView()
+				require.GreaterOrEqual(f.t, len(g.InSync), 3, "there are three copies all the time")
+				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
 			})
 		},
 	})
@@ -139,7 +139,7 @@ func TestFiveStandbysUnheard(t *testing.T) {
 func TestFiveBadLinks(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	var tales []tale
+	var cases []faultCase
 	for _, pair := range [][2]string{
 		{"primary", "standby"},
 		{"standby", "primary"},
@@ -153,39 +153,39 @@ func TestFiveBadLinks(t *testing.T) {
 		{"spare", monitorName},
 		{monitorName, "spare"},
 	} {
-		tales = append(tales, tale{name: pair[0] + " to " + pair[1], pause: silentPrimary, hit: func(s *scene) {
-			s.net.Cut(s.who(pair[0]), s.who(pair[1]))
+		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *fixture) {
+			f.net.Cut(f.who(pair[0]), f.who(pair[1]))
 			time.Sleep(1500 * time.Millisecond)
-			require.True(s.t, s.mapView().Serving)
+			require.True(f.t, f.mapView().Serving)
 		}})
 	}
 	for _, role := range []string{"primary", "standby", "spare"} {
 		for name, l := range map[string]memnet.Link{"late": {Delay: 200 * time.Millisecond}, "lossy": {Delay: time.Millisecond, Loss: 0.3}} {
-			tales = append(tales, tale{name: role + " is " + name, pause: requestTimeout, hit: func(s *scene) {
-				for _, other := range s.names() {
-					if victim := s.who(role); other != victim {
-						s.link(victim, other, l)
+			cases = append(cases, faultCase{name: role + " is " + name, pause: requestTimeout, inject: func(f *fixture) {
+				for _, other := range f.names() {
+					if victim := f.who(role); other != victim {
+						f.link(victim, other, l)
 					}
 				}
 				time.Sleep(3 * time.Second)
-				require.EqualValues(s.t, 1, s.mapView().Epoch, "no needless failover")
+				require.EqualValues(f.t, 1, f.mapView().Epoch, "no needless failover")
 			}})
 		}
 	}
-	tell(t, five(), tales...)
+	runFaultCases(t, five(), cases...)
 }
 
 // who names who had a role in the beginning, or is that host.
-func (s *scene) who(role string) string {
+func (f *fixture) who(role string) string {
 	switch role {
 	case "primary":
-		return s.primary
+		return f.primary
 	case "standby":
-		return s.standbys[0]
+		return f.standbys[0]
 	case "another":
-		return s.standbys[1]
+		return f.standbys[1]
 	case "spare":
-		return s.spares[0]
+		return f.spares[0]
 	}
 	return role
 }
@@ -195,40 +195,40 @@ func (s *scene) who(role string) string {
 func TestFiveHalfOpenConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	var tales []tale
+	var cases []faultCase
 	for _, dead := range []string{"primary", "standby", "spare"} {
 		promise := map[string]time.Duration{"primary": silentPrimary, "standby": silentStandby, "spare": 50 * time.Millisecond}[dead]
-		tales = append(tales, tale{name: dead, pause: promise, hit: func(s *scene) {
-			victim := s.who(dead)
-			s.powerOff(victim)
+		cases = append(cases, faultCase{name: dead, pause: promise, inject: func(f *fixture) {
+			victim := f.who(dead)
+			f.powerOff(victim)
 			time.Sleep(5 * time.Second)
-			hb, err := s.http.heartbeat(s.mapView().Primary)
-			require.NoError(s.t, err)
+			hb, err := f.http.heartbeat(f.mapView().Primary)
+			require.NoError(f.t, err)
 			for _, p := range hb.Maps[0].Peers {
-				require.Equal(s.t, p.UUID != s.uuid(victim), p.Connected, p.UUID)
+				require.Equal(f.t, p.UUID != f.uuid(victim), p.Connected, p.UUID)
 			}
-			s.eventually("nobody reaches it", func() bool {
-				return !slices.ContainsFunc(s.names(), func(name string) bool {
-					return slices.ContainsFunc(s.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Sees == wire.SeesUp })
+			f.eventually("nobody reaches it", func() bool {
+				return !slices.ContainsFunc(f.names(), func(name string) bool {
+					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Sees == wire.SeesUp })
 				})
 			})
 		}})
 	}
-	tales = append(tales, tale{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, hit: func(s *scene) {
-		s.starve()
-		s.crash(s.standbys[0])
-		s.stepsIn(s.spares[0])
+	cases = append(cases, faultCase{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, inject: func(f *fixture) {
+		f.starve()
+		f.crash(f.standbys[0])
+		f.stepsIn(f.spares[0])
 		time.Sleep(time.Second)
-		s.powerOff(s.primary)
-		s.served()
-		s.eventually("it is filled from another", func() bool { return slices.Contains(s.mapView().InSync, s.spares[0]) })
+		f.powerOff(f.primary)
+		f.served()
+		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
 	}})
-	tell(t, five(), tales...)
+	runFaultCases(t, five(), cases...)
 }
 
 // uuid returns whom the monitor knows under a name.
-func (s *scene) uuid(name string) protocol.UUID {
-	for _, n := range s.http.cluster().Nodes {
+func (f *fixture) uuid(name string) protocol.UUID {
+	for _, n := range f.http.cluster().Nodes {
 		if n.Name == name {
 			return n.UUID
 		}

@@ -13,7 +13,7 @@ import (
 
 // takeAway renames the data directory of a running node, which deletes it for the node.
 func (c *cluster) takeAway(name string) {
-	c.story.note("the directory of " + name + " is renamed")
+	c.logs.note("the directory of " + name + " is renamed")
 	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
 }
 

@@ -45,8 +45,8 @@ func (c *cluster) share(via, at, value string, turn int) {
 	}
 }
 
-// judgeShared judges the history of the shared keys, which ends with a state.
-func (l *ledger) judgeShared(state map[string]string) {
+// checkShared checks the history of the shared keys, which ends with a state.
+func (l *ledger) checkShared(state map[string]string) {
 	l.t.Helper()
 	for _, key := range l.shared.Keys() {
 		l.shared.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(state[key])

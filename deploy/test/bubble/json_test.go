@@ -85,7 +85,7 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 		}
 		file, _ := a.save("")
 		requireExact(t, "a backup", file)
-		require.Empty(t, c.story.matching(regexp.MustCompile(`=\d{16,}\b`)), "the logs")
+		require.Empty(t, c.logs.matching(regexp.MustCompile(`=\d{16,}\b`)), "the logs")
 	})
 }
 

@@ -86,7 +86,8 @@ func (l *lan) dial(ctx context.Context, at string) (net.Conn, error) {
 			}
 		}
 		<-try.Done()
-		if cancel(); ctx.Err() != nil {
+		cancel()
+		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 	}
@@ -104,7 +105,8 @@ func (virtualConn) LocalAddr() net.Addr { return memnet.Addr(virtualAt) }
 // Write fails if the address is gone. A real connection would hang, or be reset by the next holder.
 func (c virtualConn) Write(b []byte) (int, error) {
 	has := false
-	if c.lan.with(func() { has = c.lan.has(c.host) }); !has {
+	c.lan.with(func() { has = c.lan.has(c.host) })
+	if !has {
 		return 0, syscall.ECONNRESET
 	}
 	return c.Conn.Write(b)
@@ -149,7 +151,8 @@ func (m *machine) Probe(context.Context) (user string, err error) {
 	time.Sleep(600 * time.Millisecond)
 	others := len(m.lan.holders()) > 0
 	err = m.do(func(*kernel, string) {
-		if m.lan.probes++; others || m.lan.stranger {
+		m.lan.probes++
+		if others || m.lan.stranger {
 			user = "02:00:00:00:00:09"
 		}
 	})
@@ -158,7 +161,8 @@ func (m *machine) Probe(context.Context) (user string, err error) {
 
 func (m *machine) Admit(on bool) error {
 	return m.do(func(k *kernel, name string) {
-		if k.admits = on; on {
+		k.admits = on
+		if on {
 			m.lan.newest, m.lan.taken = name, time.Now()
 		}
 	})
@@ -177,7 +181,8 @@ func (m *machine) Set(lifetime time.Duration) error {
 
 func (m *machine) Announce() error {
 	return m.do(func(_ *kernel, name string) {
-		if m.lan.cache = name; name != m.lan.newest {
+		m.lan.cache = name
+		if name != m.lan.newest {
 			m.lan.wrong = append(m.lan.wrong, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.newest))
 		}
 	})

@@ -57,8 +57,8 @@ func (l *ledger) forgetRefusal(key string) {
 	delete(l.refused, key)
 }
 
-// judge holds the ledger against a final state.
-func (l *ledger) judge(state map[string]string) {
+// check holds the ledger against a final state.
+func (l *ledger) check(state map[string]string) {
 	l.t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,16 +74,16 @@ func (l *ledger) judge(state map[string]string) {
 		require.NotContains(l.t, state, key, "a write that was answered %s was applied", code)
 	}
 	for key, value := range state {
-		if judgedElsewhere(key) || l.done[key] == value || l.unknown[key] == value {
+		if checkedElsewhere(key) || l.done[key] == value || l.unknown[key] == value {
 			continue
 		}
 		require.Fail(l.t, "the state holds what nobody wrote", "%s=%s", key, value)
 	}
-	l.judgeShared(state)
+	l.checkShared(state)
 }
 
-// judgedElsewhere tells whether a key belongs to others than the ledger.
-func judgedElsewhere(key string) bool {
+// checkedElsewhere tells whether a key belongs to others than the ledger.
+func checkedElsewhere(key string) bool {
 	return slices.ContainsFunc([]string{sharedPrefix, strictPrefix, counterPrefix}, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
@@ -148,8 +148,8 @@ func (c *cluster) startLoad(name string, writers int) *load {
 // readBack reads a key whose write was acknowledged. No answer is no harm.
 func (c *cluster) readBack(at, key string) {
 	a := c.http.sendWithin(2*time.Second, http.MethodGet, at+"/v1/kv/"+key, "")
-	if a.err == nil && (a.status == http.StatusNotFound || a.status == http.StatusOK && string(a.body) != "v") {
-		c.story.note(at + " answers an old state: " + key)
+	if a.err == nil && (a.status == http.StatusNotFound || (a.status == http.StatusOK && string(a.body) != "v")) {
+		c.logs.note(at + " answers an old state: " + key)
 		c.t.Errorf("a stale read at %s: %s is %d", at, key, a.status)
 	}
 }

@@ -24,7 +24,7 @@ const counterPrefix = "counter/"
 func (c *cluster) library() *understudy.Client {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: []string{monitorAddress}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
-		Log: c.story.logger().With().Str("host", libraryHost).Logger(),
+		Log: c.logs.logger().With().Str("host", libraryHost).Logger(),
 	})
 	require.NoError(c.t, err)
 	return lib
@@ -59,76 +59,76 @@ func (c *cluster) count(lib *understudy.Client, n int) *counters {
 
 // up counts by compare and set: a write that was applied twice, or not at all,
 // breaks the chain of revisions.
-func (k *counters) up(key string) {
+func (c *counters) up(key string) {
 	at := understudy.Revision(0)
-	for n := 1; k.ctx.Err() == nil; n++ {
+	for n := 1; c.ctx.Err() == nil; n++ {
 		condition := understudy.IfRevision(at)
 		if at == 0 {
 			condition = understudy.IfAbsent()
 		}
 		began := time.Now()
-		written, err := k.lib.Put(context.Background(), key, []byte(strconv.Itoa(n)), condition)
-		k.mu.Lock()
+		written, err := c.lib.Put(context.Background(), key, []byte(strconv.Itoa(n)), condition)
+		c.mu.Lock()
 		if err != nil {
-			k.errs = append(k.errs, fmt.Errorf("%s to %d: %w", key, n, err))
-			k.mu.Unlock()
+			c.errs = append(c.errs, fmt.Errorf("%s to %d: %w", key, n, err))
+			c.mu.Unlock()
 			return
 		}
-		at, k.last[key] = written, n
-		k.longer = max(k.longer, time.Since(began))
-		k.mu.Unlock()
+		at, c.last[key] = written, n
+		c.longer = max(c.longer, time.Since(began))
+		c.mu.Unlock()
 		time.Sleep(paced(10 * time.Millisecond))
 	}
 }
 
 // watch checks that each counter goes up by one.
-func (k *counters) watch() {
-	for event, err := range k.lib.Watch(k.ctx, counterPrefix) {
+func (c *counters) watch() {
+	for event, err := range c.lib.Watch(c.ctx, counterPrefix) {
 		if err != nil {
 			if !errors.Is(err, context.Canceled) {
-				k.fail(err)
+				c.fail(err)
 			}
 			return
 		}
 		for _, change := range event.Changes {
 			n, err := strconv.Atoi(string(change.Value))
 			if err != nil {
-				k.fail(err)
+				c.fail(err)
 			}
-			k.saw(change.Key, n, event.Snapshot)
+			c.saw(change.Key, n, event.Snapshot)
 		}
 	}
 }
 
-func (k *counters) saw(key string, n int, snapshot bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if before := k.seen[key]; n != before+1 && !snapshot {
-		k.errs = append(k.errs, fmt.Errorf("the watch saw %s go from %d to %d", key, before, n))
+func (c *counters) saw(key string, n int, snapshot bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if before := c.seen[key]; n != before+1 && !snapshot {
+		c.errs = append(c.errs, fmt.Errorf("the watch saw %s go from %d to %d", key, before, n))
 	}
-	k.seen[key] = n
+	c.seen[key] = n
 }
 
-func (k *counters) fail(err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.errs = append(k.errs, err)
+func (c *counters) fail(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.errs = append(c.errs, err)
 }
 
 // stop ends the counting, and checks it against the map.
-func (k *counters) stop() {
-	k.c.t.Helper()
+func (c *counters) stop() {
+	c.c.t.Helper()
 	time.Sleep(time.Second) // the watch sees the last ones
-	k.cancel()
-	k.work.Wait()
-	k.c.t.Logf("the longest call took %s", k.longer)
-	require.Empty(k.c.t, k.errs)
-	state, err := k.lib.State(context.Background())
-	require.NoError(k.c.t, err)
-	for key, n := range k.last {
-		require.Equal(k.c.t, strconv.Itoa(n), state[key])
-		require.GreaterOrEqual(k.c.t, k.seen[key], n-1, "the newest may have come when the watch was over")
-		require.Greater(k.c.t, n, 100)
+	c.cancel()
+	c.work.Wait()
+	c.c.t.Logf("the longest call took %s", c.longer)
+	require.Empty(c.c.t, c.errs)
+	state, err := c.lib.State(context.Background())
+	require.NoError(c.c.t, err)
+	for key, n := range c.last {
+		require.Equal(c.c.t, strconv.Itoa(n), state[key])
+		require.GreaterOrEqual(c.c.t, c.seen[key], n-1, "the newest may have come when the watch was over")
+		require.Greater(c.c.t, n, 100)
 	}
 }
 
@@ -198,8 +198,8 @@ func TestLibraryThroughTheMonitor(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		k.stop()
 		require.Less(t, k.longer, 7*time.Second)
-		require.Positive(t, c.story.count("requests go through another process"))
-		require.Positive(t, c.story.count("the primary is reached directly"))
+		require.Positive(t, c.logs.count("requests go through another process"))
+		require.Positive(t, c.logs.count("the primary is reached directly"))
 	})
 }
 

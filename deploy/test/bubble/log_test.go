@@ -26,15 +26,15 @@ var (
 )
 
 // withLogs runs a scenario on a cluster that is not started yet. Its processes log to logs as real ones do.
-func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *story)) {
+func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *logBuffer)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		logs := &story{}
+		logs := &logBuffer{}
 		log, err := daemon.NewLogger(logs, "console", "info")
 		require.NoError(t, err)
 		o.monitor = func(o *monitor.Options) { o.Log = log }
 		o.node = func(name string, o *appnode.Options) { o.Log, o.Follower = log, name == far }
-		t.Cleanup(func() { logs.tell(t) })
+		t.Cleanup(func() { logs.printIfFailed(t) })
 		scenario(newCluster(t, dir, o), logs)
 		require.Empty(t, logs.matching(likeASecret))
 		require.Len(t, logs.matching(dated), logs.count(""))
@@ -64,7 +64,7 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, copies: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
 		for _, first := range []string{"monitors", "nodes"} {
 			try(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
-				withLogs(t, o, func(c *cluster, logs *story) {
+				withLogs(t, o, func(c *cluster, logs *logBuffer) {
 					order := append(c.monitorNames(), c.names()...)
 					if first == "nodes" {
 						slices.Reverse(order)
@@ -84,7 +84,7 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 
 func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *story) {
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond})
 		c.waitFollowing(far)
@@ -96,7 +96,7 @@ func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
 
 func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 	t.Parallel()
-	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *story) {
+	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		gone := c.followers()[0]
 		primary, _ := c.roles()
@@ -118,7 +118,7 @@ func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 
 func TestOneLineTellsAFailover(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *story) {
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		primary, standby := c.roles()
 		c.powerOff(primary)
@@ -143,7 +143,7 @@ func TestOneLineTellsAFailover(t *testing.T) {
 // The monitor hears both nodes, and the cluster is well again before 10 s are over.
 func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *story) {
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		primary, standby := c.roles()
 		c.net.CutBoth(primary, standby)
@@ -157,7 +157,7 @@ func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
 // A monitor that has never heard the primary takes its absence for a part of the cluster's start.
 func TestAnOutageThatLastsIsAnError(t *testing.T) {
 	t.Parallel()
-	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *story) {
+	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		primary := c.names()[0]
 		c.crashMonitor()

@@ -13,46 +13,46 @@ import (
 	"github.com/rs/zerolog"
 )
 
-// story collects what the daemons log, to be shown if the test fails.
-type story struct {
+// logBuffer collects what the daemons log, to be shown if the test fails.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	last time.Time // of the newest line
 }
 
 // Write implements io.Writer.
-func (s *story) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.last = time.Now()
-	return s.text.Write(b)
+func (l *logBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last = time.Now()
+	return l.text.Write(b)
 }
 
 // silence returns how old the newest line is.
-func (s *story) silence() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Since(s.last)
+func (l *logBuffer) silence() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Since(l.last)
 }
 
-func (s *story) logger() zerolog.Logger {
-	out := zerolog.ConsoleWriter{Out: s, NoColor: true, TimeFormat: "04:05.000"}
+func (l *logBuffer) logger() zerolog.Logger {
+	out := zerolog.ConsoleWriter{Out: l, NoColor: true, TimeFormat: "04:05.000"}
 	return zerolog.New(out).Level(zerolog.InfoLevel).Hook(zerolog.HookFunc(func(e *zerolog.Event, _ zerolog.Level, _ string) {
 		e.Str(zerolog.TimestampFieldName, time.Now().Format(time.RFC3339Nano)) // finer than the logger's own
 	}))
 }
 
 // note writes what the test does between what the daemons say.
-func (s *story) note(text string) {
-	_, _ = fmt.Fprintf(s, "%s ---- %s\n", time.Now().Format("04:05.000"), text) // it cannot fail
+func (l *logBuffer) note(text string) {
+	_, _ = fmt.Fprintf(l, "%s ---- %s\n", time.Now().Format("04:05.000"), text) // it cannot fail
 }
 
-// count counts the lines of the story that hold a text.
-func (s *story) count(text string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// count counts the lines that hold a text.
+func (l *logBuffer) count(text string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	n := 0
-	for line := range strings.Lines(s.text.String()) {
+	for line := range strings.Lines(l.text.String()) {
 		if strings.Contains(line, text) {
 			n++
 		}
@@ -60,11 +60,11 @@ func (s *story) count(text string) int {
 	return n
 }
 
-// matching returns the lines of the story that match.
-func (s *story) matching(pattern *regexp.Regexp) (lines []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for line := range strings.Lines(s.text.String()) {
+// matching returns the lines that match.
+func (l *logBuffer) matching(pattern *regexp.Regexp) (lines []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for line := range strings.Lines(l.text.String()) {
 		if pattern.MatchString(line) {
 			lines = append(lines, line)
 		}
@@ -72,10 +72,10 @@ func (s *story) matching(pattern *regexp.Regexp) (lines []string) {
 	return lines
 }
 
-func (s *story) tell(t *testing.T) {
+func (l *logBuffer) printIfFailed(t *testing.T) {
 	if t.Failed() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		_, _ = io.WriteString(t.Output(), s.text.String()) // it cannot fail
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		_, _ = io.WriteString(t.Output(), l.text.String()) // it cannot fail
 	}
 }

@@ -22,7 +22,7 @@ func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.New
 // runCopy copies a node's directory as it is at this moment, and starts a second
 // process on the copy, on a host of its own and maybe under another name.
 func (c *cluster) runCopy(of, name, host string) {
-	c.story.note("the directory of " + of + " is copied to " + host)
+	c.logs.note("the directory of " + of + " is copied to " + host)
 	c.strangers[host] = &stranger{newNode(c.nodes[of].mem.Copy()), of, name}
 	c.startStranger(host)
 }
@@ -33,7 +33,7 @@ func (c *cluster) startStranger(host string) {
 }
 
 func (c *cluster) crashStranger(host string) {
-	c.story.note("the process on " + host + " crashes")
+	c.logs.note("the process on " + host + " crashes")
 	c.net.Crash(host)
 	c.strangers[host].kill()
 }
@@ -57,13 +57,13 @@ func (c *cluster) moveAway(name, host string) {
 // moveTo has a node or a monitor run on another host from its next start on. It must not
 // run.
 func (c *cluster) moveTo(name, host string) {
-	c.story.note(name + " moves to " + host)
+	c.logs.note(name + " moves to " + host)
 	c.http.move(name, host)
 }
 
 // restore gives a node an earlier copy of its directory. It must not run.
 func (c *cluster) restore(name string, copied *memdisk.Disk) {
-	c.story.note(name + " gets an older copy of its directory")
+	c.logs.note(name + " gets an older copy of its directory")
 	c.nodes[name] = newNode(copied.Copy())
 }
 
@@ -101,14 +101,14 @@ func files(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 
 // fillDisks leaves no node any room, as other people's files do.
 func (c *cluster) fillDisks() {
-	c.story.note("all disks are full")
+	c.logs.note("all disks are full")
 	for _, n := range c.nodes {
 		n.mem.SetRoom(max(1, n.mem.Used()))
 	}
 }
 
 func (c *cluster) emptyDisks() {
-	c.story.note("all disks have room")
+	c.logs.note("all disks have room")
 	for _, n := range c.nodes {
 		n.mem.SetRoom(0)
 	}

@@ -43,7 +43,7 @@ func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
 		c.start("app1")
 		c.start("app2")
 		c.waitMaps("all copies", whole)
-		c.judgeWriters(all)
+		c.checkWriters(all)
 	})
 }
 
@@ -80,7 +80,7 @@ func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
 			require.Len(t, kept, len(hb.Maps), name)
 		}
 		require.Equal(t, 12, held, "six maps with two copies")
-		c.judgeWriters(all)
+		c.checkWriters(all)
 	})
 }
 
@@ -110,7 +110,7 @@ func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
 		a = c.order(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
 		require.Empty(t, a.code(), "%s", a.body)
 		c.waitMaps("all copies", whole)
-		c.judgeWriters(all)
+		c.checkWriters(all)
 	})
 }
 

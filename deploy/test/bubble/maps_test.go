@@ -103,7 +103,7 @@ func (c *cluster) read(name, key string) string {
 	return string(a.body)
 }
 
-func (c *cluster) judgeWriters(all map[string]*writer) {
+func (c *cluster) checkWriters(all map[string]*writer) {
 	c.t.Helper()
 	for name, w := range all {
 		require.Empty(c.t, w.failed, name)
@@ -152,7 +152,7 @@ func TestMapsAreSpreadOverTheNodes(t *testing.T) {
 			primaries[g.Primary] = name
 		}
 		require.Len(t, primaries, 3, "the balance is back")
-		c.judgeWriters(all)
+		c.checkWriters(all)
 	})
 }
 
@@ -206,7 +206,7 @@ func TestARollingRestartFollowsReadiness(t *testing.T) {
 			}
 		}
 		stop()
-		c.judgeWriters(all)
+		c.checkWriters(all)
 		for name, w := range all {
 			require.Less(t, time.Duration(w.longest.Load()), 100*time.Millisecond, name)
 		}
@@ -274,7 +274,7 @@ func TestEachMapIsAdoptedFromItsBestNode(t *testing.T) {
 		require.Len(t, adopted.Maps, 2)
 		require.Empty(t, adopted.Loss)
 		c.waitMaps("all copies", whole)
-		c.judgeWriters(all)
+		c.checkWriters(all)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
 	})
 }
@@ -339,7 +339,7 @@ func mapsInTrouble(t *testing.T, c *cluster, seed uint64) {
 		c.waitMaps("all copies", whole)
 	}
 	stop()
-	c.judgeWriters(all)
+	c.checkWriters(all)
 	for id, seen := range c.epochs() {
 		require.LessOrEqual(t, seen, 1, "map %d has one primary", id)
 	}

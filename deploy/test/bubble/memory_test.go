@@ -51,42 +51,42 @@ type scriptFaults interface {
 // realFaults does to daemons what the faults in memory stand for.
 type realFaults struct{ *cluster }
 
-func (c realFaults) Failover() {
-	primary, standby := c.roles()
-	c.crash(primary)
-	c.waitInSync(standby)
+func (r realFaults) Failover() {
+	primary, standby := r.roles()
+	r.crash(primary)
+	r.waitInSync(standby)
 }
 
-func (c realFaults) Hang() {
-	for _, name := range c.names() {
-		c.crash(name)
+func (r realFaults) Hang() {
+	for _, name := range r.names() {
+		r.crash(name)
 	}
 	time.Sleep(10 * time.Millisecond) // the connections end
 }
 
-func (c realFaults) LoseAnswer() {
-	primary, _ := c.roles()
-	c.net.Cut(primary, libraryHost)
+func (r realFaults) LoseAnswer() {
+	primary, _ := r.roles()
+	r.net.Cut(primary, libraryHost)
 	time.AfterFunc(50*time.Millisecond, func() {
-		c.net.Reset(primary, libraryHost)
-		c.net.Heal(primary, libraryHost)
+		r.net.Reset(primary, libraryHost)
+		r.net.Heal(primary, libraryHost)
 	})
 }
 
-func (c realFaults) HangAfterWrite() {
-	for _, name := range append(c.names(), monitorName) {
-		c.net.Cut(name, libraryHost)
+func (r realFaults) HangAfterWrite() {
+	for _, name := range append(r.names(), monitorName) {
+		r.net.Cut(name, libraryHost)
 	}
 }
 
-func (c realFaults) Resume() {
-	c.net.HealAll()
-	for _, name := range c.names() {
-		if !c.nodes[name].running() {
-			c.start(name)
+func (r realFaults) Resume() {
+	r.net.HealAll()
+	for _, name := range r.names() {
+		if !r.nodes[name].running() {
+			r.start(name)
 		}
 	}
-	c.waitInSync(c.names()...)
+	r.waitInSync(r.names()...)
 }
 
 // script notes all answers.
@@ -143,7 +143,8 @@ func (s *script) put(key string, options ...understudy.Option) {
 
 func (s *script) txn(t kv.Txn) {
 	res, err := s.lib.Txn(s.t.Context(), t)
-	if s.note("transaction", err); err == nil {
+	s.note("transaction", err)
+	if err == nil {
 		s.note([]any{res.Revision, res.Succeeded, res.Copies, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
 	}
 }

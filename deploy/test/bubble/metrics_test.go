@@ -45,38 +45,38 @@ func newScraper(c *cluster) *scraper {
 }
 
 // scrape records what every process exports now.
-func (p *scraper) scrape() {
-	p.count++
-	for _, name := range p.c.monitorNames() {
-		p.take(monitorsJob, name, monitorAt(name))
+func (s *scraper) scrape() {
+	s.count++
+	for _, name := range s.c.monitorNames() {
+		s.take(monitorsJob, name, monitorAt(name))
 	}
-	for _, name := range p.c.names() {
-		p.take(nodesJob, name, address(name))
+	for _, name := range s.c.names() {
+		s.take(nodesJob, name, address(name))
 	}
-	for series, values := range p.series {
-		if len(values) < p.count {
-			p.series[series] = append(values, gone)
+	for series, values := range s.series {
+		if len(values) < s.count {
+			s.series[series] = append(values, gone)
 		}
 	}
 }
 
-func (p *scraper) take(job, instance, at string) {
+func (s *scraper) take(job, instance, at string) {
 	add := func(sample string) {
 		i := strings.LastIndexByte(sample, ' ')
 		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
 		series := fmt.Sprintf(`%s{cluster="main",job=%q,instance=%q,%s}`, name, job, instance, labels)
-		if p.series[series] == nil {
-			p.series[series] = slices.Repeat([]string{gone}, p.count-1)
+		if s.series[series] == nil {
+			s.series[series] = slices.Repeat([]string{gone}, s.count-1)
 		}
-		p.series[series] = append(p.series[series], sample[i+1:])
+		s.series[series] = append(s.series[series], sample[i+1:])
 	}
-	a := p.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
+	a := s.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
 	if a.err != nil {
 		add("up 0")
 		return
 	}
-	require.Equal(p.c.t, http.StatusOK, a.status, "%s: %s", instance, a.body)
-	p.texts[instance] = a.body
+	require.Equal(s.c.t, http.StatusOK, a.status, "%s: %s", instance, a.body)
+	s.texts[instance] = a.body
 	add("up 1")
 	for line := range strings.Lines(string(a.body)) {
 		if strings.HasPrefix(line, "understudy_") {
@@ -86,17 +86,17 @@ func (p *scraper) take(job, instance, at string) {
 }
 
 // watch scrapes for a while.
-func (p *scraper) watch(d time.Duration) {
+func (s *scraper) watch(d time.Duration) {
 	for range d / scrapeEvery {
 		time.Sleep(scrapeEvery)
-		p.scrape()
+		s.scrape()
 	}
 }
 
 // expect checks that these alerts are pending or firing now. Others may be, too.
-func (p *scraper) expect(alerts ...string) {
+func (s *scraper) expect(alerts ...string) {
 	for _, alert := range alerts {
-		p.check(`absent(ALERTS{alertname="` + alert + `"})`)
+		s.check(`absent(ALERTS{alertname="` + alert + `"})`)
 	}
 }
 
@@ -143,50 +143,50 @@ func recordCluster(t *testing.T) (p *scraper) {
 }
 
 // custom is what callers do that work does not: a watch, and a write that comes again.
-func (p *scraper) custom() {
-	c := p.c
+func (s *scraper) custom() {
+	c := s.c
 	var watching sync.WaitGroup
 	watching.Go(func() { c.http.sendWithin(2*scrapeEvery, http.MethodGet, monitorAddress+wire.PathWatch, "") })
 	for range 2 {
 		a := c.http.send(http.MethodPut, monitorAddress+"/v1/kv/again", "v", "Idempotency-Key", "k")
 		require.Equal(c.t, http.StatusNoContent, a.status, "%s", a.body)
 	}
-	p.watch(scrapeEvery)
+	s.watch(scrapeEvery)
 	watching.Wait()
 }
 
 // trouble causes one fault after the other, each with the alerts that it must raise.
-func (p *scraper) trouble() {
-	c := p.c
+func (s *scraper) trouble() {
+	c := s.c
 	primary, standby := c.roles()
 	c.crash(standby)
-	p.watch(aWhile)
-	p.expect("UnderstudyTargetDown", "UnderstudyNodeUnreachable", "UnderstudyCopiesBelowWanted")
+	s.watch(aWhile)
+	s.expect("UnderstudyTargetDown", "UnderstudyNodeUnreachable", "UnderstudyCopiesBelowWanted")
 	for _, other := range c.names() {
 		if other != primary && other != standby {
 			c.powerOff(other)
 			c.wipe(other)
 		}
 	}
-	p.watch(aWhile)
-	p.expect("UnderstudyPrimaryAlone", "UnderstudyFailoverImpossible")
+	s.watch(aWhile)
+	s.expect("UnderstudyPrimaryAlone", "UnderstudyFailoverImpossible")
 	c.crash(primary)
-	p.watch(2 * aWhile)
-	p.expect("UnderstudyNoPrimary", "UnderstudyRequestsFailing", "UnderstudyProxyHolding")
+	s.watch(2 * aWhile)
+	s.expect("UnderstudyNoPrimary", "UnderstudyRequestsFailing", "UnderstudyProxyHolding")
 	for _, name := range c.names() {
 		c.start(name)
 	}
 	c.waitInSync(c.names()...)
 	c.crashMonitorOf(c.leader())
-	p.watch(aWhile)
-	p.expect("UnderstudyMonitorUnreachable")
+	s.watch(aWhile)
+	s.expect("UnderstudyMonitorUnreachable")
 	for _, name := range c.monitorNames() {
 		if c.monitors[name].running() {
 			c.crashMonitorOf(name)
 		}
 	}
-	p.watch(aWhile)
-	p.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
+	s.watch(aWhile)
+	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
 	for _, name := range c.monitorNames() {
 		c.startMonitorOf(name)
 	}
@@ -196,27 +196,27 @@ func (p *scraper) trouble() {
 		_, to := c.roles()
 		a := c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", `{"to":"`+to+`"}`)
 		require.Empty(c.t, a.code(), "%s", a.body)
-		p.watch(scrapeEvery)
+		s.watch(scrapeEvery)
 	}
-	p.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
+	s.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
 	c.dropMap("orders") // its primary could not be removed
 	_, standby = c.roles()
-	p.remove(standby)
+	s.remove(standby)
 }
 
 // remove takes a node out of the cluster for good. Afterwards no process exports
 // a series about it.
-func (p *scraper) remove(name string) {
-	c := p.c
+func (s *scraper) remove(name string) {
+	c := s.c
 	c.crash(name)
 	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name, "")
 	require.Empty(c.t, a.code(), "%s", a.body)
 	c.eventually(name+" is forgotten", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeView) bool { return n.Name == name })
 	})
-	p.watch(aWhile)
-	for series, values := range p.series {
-		if values[p.count-1] != gone {
+	s.watch(aWhile)
+	for series, values := range s.series {
+		if values[s.count-1] != gone {
 			require.NotContains(c.t, strings.Replace(series, `instance="`+name+`"`, "", 1), `"`+name+`"`)
 		}
 	}

@@ -17,7 +17,7 @@ func (c *cluster) disk(name string) string { return filepath.Join(c.dir, name) }
 
 // lose removes a part of a monitor's data directory. The monitor must not run.
 func (c *cluster) lose(name string, files ...string) {
-	c.story.note(name + " loses a part of its disk")
+	c.logs.note(name + " loses a part of its disk")
 	for _, file := range files {
 		require.NoError(c.t, os.RemoveAll(filepath.Join(c.disk(name), file)))
 	}
@@ -29,7 +29,7 @@ func (c *cluster) copyMonitor(name string) {
 }
 
 func (c *cluster) restoreMonitor(name string) {
-	c.story.note(name + " gets an older copy of its disk")
+	c.logs.note(name + " gets an older copy of its disk")
 	require.NoError(c.t, os.RemoveAll(c.disk(name)))
 	require.NoError(c.t, os.Rename(c.disk(name)+".copy", c.disk(name)))
 }
@@ -105,8 +105,8 @@ func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
 					c.startMonitorOf(m)
 				}
 				c.waitReady(c.monitorNames()...)
-				require.Equal(t, 1, c.story.count("restarting as a new monitor"))
-				require.Equal(t, 1, c.story.count("make m2 a voter"))
+				require.Equal(t, 1, c.logs.count("restarting as a new monitor"))
+				require.Equal(t, 1, c.logs.count("make m2 a voter"))
 				time.Sleep(5 * time.Second)
 				require.NotEqual(t, "before", string(c.http.get(monitorAddress, "key").body))
 				c.start(primary)

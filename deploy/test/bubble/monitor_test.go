@@ -67,7 +67,7 @@ func TestMonitorDiesBetweenSteps(t *testing.T) {
 	}
 }
 
-// A monitor that starts has heard nobody, which is not a reason to judge.
+// A monitor that starts has heard nobody, which is not a reason to fail over.
 func TestMonitorStartsOnARunningCluster(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {

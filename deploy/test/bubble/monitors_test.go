@@ -53,7 +53,7 @@ func (c *cluster) startMonitorOf(name string) {
 			o.Peers = append(o.Peers, monitor.Peer{Name: name, Address: c.http.at(monitorAt(name))})
 		}
 	}
-	o.Network, o.Log = c.network(name, c.http.host(name)), c.story.logger()
+	o.Network, o.Log = c.network(name, c.http.host(name)), c.logs.logger()
 	if c.opts.monitor != nil {
 		c.opts.monitor(&o)
 	}
@@ -70,7 +70,7 @@ func (c *cluster) stopMonitorOf(name string) {
 
 // crashMonitorOf ends a monitor without a word.
 func (c *cluster) crashMonitorOf(name string) {
-	c.story.note(name + " crashes")
+	c.logs.note(name + " crashes")
 	c.net.Crash(c.http.host(name))
 	_ = c.monitors[name].end() // how a crash ends does not matter
 }

@@ -13,39 +13,39 @@ import (
 func TestNineNodesWithTwoIllStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	ill := func(s *scene) {
-		s.freeze(s.standbys[0])
-		s.full(s.standbys[1])
-		require.Empty(s.t, s.writeBig("big-"), "writes go on")
-		s.inSync(7)
-		for _, name := range s.standbys[:2] {
-			require.NotContains(s.t, s.mapView().InSync, name)
+	ill := func(f *fixture) {
+		f.freeze(f.standbys[0])
+		f.full(f.standbys[1])
+		require.Empty(f.t, f.writeBig("big-"), "writes go on")
+		f.inSync(7)
+		for _, name := range f.standbys[:2] {
+			require.NotContains(f.t, f.mapView().InSync, name)
 		}
 	}
-	tell(t, clusterOptions{nodes: 9},
-		tale{name: "one frozen, one full", pause: silentStandby, epoch: 1, hit: ill},
-		tale{name: "one full", pause: crashedStandby, epoch: 1, hit: func(s *scene) {
-			s.full(s.standbys[0])
-			require.Empty(s.t, s.writeBig("big-"))
-			s.inSync(8)
+	runFaultCases(t, clusterOptions{nodes: 9},
+		faultCase{name: "one frozen, one full", pause: silentStandby, epoch: 1, inject: ill},
+		faultCase{name: "one full", pause: crashedStandby, epoch: 1, inject: func(f *fixture) {
+			f.full(f.standbys[0])
+			require.Empty(f.t, f.writeBig("big-"))
+			f.inSync(8)
 		}},
-		tale{name: "four die at once", pause: crashedStandby, epoch: 1, hit: func(s *scene) {
-			for _, name := range s.standbys[:4] {
-				s.crash(name)
+		faultCase{name: "four die at once", pause: crashedStandby, epoch: 1, inject: func(f *fixture) {
+			for _, name := range f.standbys[:4] {
+				f.crash(name)
 			}
-			s.inSync(5)
+			f.inSync(5)
 		}},
-		tale{name: "the primary dies beside two ill ones", pause: silentStandby, epoch: 2, hit: func(s *scene) {
-			ill(s)
-			s.crash(s.primary)
-			s.served()
+		faultCase{name: "the primary dies beside two ill ones", pause: silentStandby, epoch: 2, inject: func(f *fixture) {
+			ill(f)
+			f.crash(f.primary)
+			f.served()
 		}},
-		tale{name: "the primary dies while both are in sync", pause: silentPrimary, hit: func(s *scene) {
-			s.freeze(s.standbys[0])
-			s.full(s.standbys[1])
-			s.crash(s.primary)
-			s.served()
-			s.inSync(7)
+		faultCase{name: "the primary dies while both are in sync", pause: silentPrimary, inject: func(f *fixture) {
+			f.freeze(f.standbys[0])
+			f.full(f.standbys[1])
+			f.crash(f.primary)
+			f.served()
+			f.inSync(7)
 		}},
 	)
 }

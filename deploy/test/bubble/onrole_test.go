@@ -28,7 +28,7 @@ func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
 	require.NoError(c.t, err)
 	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
 	o.Map, o.Limit, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Limit, role.DefaultLimit), c.monitorAddresses()
-	o.Start, o.Say = p.start, c.story.note
+	o.Start, o.Say = p.start, c.logs.note
 	watching := run(func(ctx context.Context) error {
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)

@@ -59,13 +59,13 @@ func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
 	})
 }
 
-// judgePage compares what the page of a leading monitor says with its status, whatever has happened. A
+// checkPage compares what the page of a leading monitor says with its status, whatever has happened. A
 // status may change and change back while the page is asked, so an error must last.
-func (x *chaos) judgePage(name string, copies int) {
+func (c *chaos) checkPage(name string, copies int) {
 	for tries := 1; ; tries++ {
-		before := x.http.clusterAt(monitorAt(name))
-		view, ok := x.http.page(monitorAt(name))
-		after := x.http.clusterAt(monitorAt(name))
+		before := c.http.clusterAt(monitorAt(name))
+		view, ok := c.http.page(monitorAt(name))
+		after := c.http.clusterAt(monitorAt(name))
 		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(lasting(before), lasting(after)) {
 			return
 		}
@@ -74,7 +74,7 @@ func (x *chaos) judgePage(name string, copies int) {
 		case untrue == "":
 			return
 		case tries == 3:
-			x.find("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			c.find("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
 			return
 		}
 	}
@@ -118,9 +118,9 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 		return "in sync are " + strings.Join(m.InSync, ", ")
 	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies:
 		return "requests are served"
-	case v.Health != page.Well && health.Ailment(c, copies) == "" && !needsOperator(c):
+	case v.Health != page.Well && health.Diagnose(c, copies) == "" && !needsOperator(c):
 		return "nothing ails the cluster"
-	case v.Health == page.Well && (!m.Serving || len(m.InSync) < copies || copies > 1 && !m.Failover.Possible):
+	case v.Health == page.Well && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
 		return "not all is well"
 	}
 	return ""
@@ -131,20 +131,20 @@ func needsOperator(c wire.Cluster) bool {
 	return c.Settings.Paused || c.Stray() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full })
 }
 
-// judgePages requires that every process shows that all is well.
-func (x *chaos) judgePages() {
-	x.t.Helper()
+// checkPages requires that every process shows that all is well.
+func (c *chaos) checkPages() {
+	c.t.Helper()
 	var doors []string
-	for _, name := range x.monitorNames() {
+	for _, name := range c.monitorNames() {
 		doors = append(doors, monitorAt(name))
 	}
-	for _, name := range x.names() {
+	for _, name := range c.names() {
 		doors = append(doors, address(name))
 	}
 	for _, at := range doors {
-		view, ok := x.http.page(at)
+		view, ok := c.http.page(at)
 		if !ok || view.Health != page.Well || len(view.Problems) > 0 {
-			x.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
+			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}
 }

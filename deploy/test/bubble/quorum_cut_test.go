@@ -68,7 +68,7 @@ func TestLeaderCutFromAllNodes(t *testing.T) {
 }
 
 // Monitors that start again on a running cluster, or wake up, all at once or one by
-// one, judge nobody before they have heard.
+// one, declare no node down before they have heard.
 func TestMonitorsStartOrWakeOnARunningCluster(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -107,5 +107,5 @@ func (c *cluster) away(how string, d time.Duration, names ...string) {
 			c.unfreeze(name)
 		}
 	}
-	time.Sleep(2 * time.Second) // longer than anybody takes to judge
+	time.Sleep(2 * time.Second) // longer than a monitor takes to decide
 }

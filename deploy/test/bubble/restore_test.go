@@ -72,7 +72,8 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 				}
 			}
 			before := func() {
-				if left--; left == 0 {
+				left--
+				if left == 0 {
 					restore(a.Cluster, "second")
 				}
 			}
@@ -89,7 +90,8 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 			restore(first, "first")
 			for name, m := range c.allMaps() {
 				require.False(t, m.Hidden)
-				if got = append(got, c.read(name, "k")); name != "default" {
+				got = append(got, c.read(name, "k"))
+				if name != "default" {
 					c.dropMap(name)
 				}
 			}

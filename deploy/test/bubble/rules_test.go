@@ -98,18 +98,18 @@ type ruleCheck struct {
 }
 
 // check adds a check at the newest scrape. promtool runs it later.
-func (p *scraper) check(expr string) {
-	p.checks = append(p.checks, ruleCheck{expr, fmt.Sprint(scrapeEvery * time.Duration(p.count-1))})
+func (s *scraper) check(expr string) {
+	s.checks = append(s.checks, ruleCheck{expr, fmt.Sprint(scrapeEvery * time.Duration(s.count-1))})
 }
 
 // unitTest writes what was recorded, and the checks, as a file for promtool.
-func (p *scraper) unitTest(t *testing.T) string {
+func (s *scraper) unitTest(t *testing.T) string {
 	type input struct {
 		Series string `json:"series"`
 		Values string `json:"values"`
 	}
 	var inputs []input
-	for series, values := range p.series {
+	for series, values := range s.series {
 		inputs = append(inputs, input{series, strings.Join(values, " ")})
 	}
 	rules, err := filepath.Abs(filepath.Join(observability, "rules.yml"))
@@ -117,7 +117,7 @@ func (p *scraper) unitTest(t *testing.T) string {
 	text, err := json.Marshal(map[string]any{ // which is YAML, too
 		"rule_files":          []string{rules},
 		"evaluation_interval": scrapeEvery.String(),
-		"tests":               []any{map[string]any{"interval": scrapeEvery.String(), "input_series": inputs, "promql_expr_test": p.checks}},
+		"tests":               []any{map[string]any{"interval": scrapeEvery.String(), "input_series": inputs, "promql_expr_test": s.checks}},
 	})
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "recorded.yml")
@@ -127,7 +127,7 @@ func (p *scraper) unitTest(t *testing.T) string {
 
 // checkDashboard adds a check for each query of the dashboard: at some time it has
 // returned a series with all labels that its legend names.
-func (p *scraper) checkDashboard(t *testing.T) {
+func (s *scraper) checkDashboard(t *testing.T) {
 	type query struct {
 		Expr   string `json:"expr"`
 		Legend string `json:"legendFormat"`
@@ -151,7 +151,7 @@ func (p *scraper) checkDashboard(t *testing.T) {
 		for _, m := range regexp.MustCompile(`\{\{ *(\w+) *\}\}`).FindAllStringSubmatch(q.Legend, -1) {
 			expr += " unless on (" + m[1] + ") vector(1)" // drops series without this label
 		}
-		p.check("absent(count_over_time((" + expr + ")[1h:15s]))")
+		s.check("absent(count_over_time((" + expr + ")[1h:15s]))")
 	}
 }
 
@@ -167,7 +167,7 @@ func realSeries(t *testing.T, recorded map[string][]string) {
 		found := false
 		for series := range recorded {
 			n, all := split(series)
-			found = found || n == name && !slices.ContainsFunc(labels, func(l string) bool { return !slices.Contains(all, l) })
+			found = found || (n == name && !slices.ContainsFunc(labels, func(l string) bool { return !slices.Contains(all, l) }))
 		}
 		require.True(t, found, "rules_test.yml uses %s, and no process exports it", m[1])
 	}

@@ -15,7 +15,8 @@ func TestAScanShowsOneRevisionThroughAFailover(t *testing.T) {
 		want, got := a.fill("default", "a"), map[string]string{}
 		for e, err := range a.lib.Scan(t.Context(), "") {
 			require.NoError(t, err)
-			if got[e.Key] = string(e.Value); len(got) == 1 {
+			got[e.Key] = string(e.Value)
+			if len(got) == 1 {
 				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
 				primary, _ := c.roles()
 				c.crash(primary)

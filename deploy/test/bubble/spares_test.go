@@ -178,7 +178,7 @@ func TestNodeIsRemoved(t *testing.T) {
 		c.start(leaver) // with its old disk
 		time.Sleep(3 * time.Second)
 		require.Len(t, c.http.cluster().Nodes, 2)
-		require.Positive(t, c.story.count("start it with an empty one"))
+		require.Positive(t, c.logs.count("start it with an empty one"))
 		c.stopNode(leaver)
 		c.wipe(leaver)
 		c.start(leaver)

@@ -152,7 +152,7 @@ func TestFailedSyncAtPrimary(t *testing.T) {
 		c.net.Crash(primary)
 		c.start(primary)
 		c.finish()
-		require.Equal(t, 1, c.story.count("setting its data aside"))
+		require.Equal(t, 1, c.logs.count("setting its data aside"))
 	})
 }
 
@@ -327,7 +327,7 @@ func TestTailIsSetAside(t *testing.T) {
 		c.net.HealAll()
 		c.start(primary)
 		c.finish()
-		require.Equal(t, 1, c.story.count("records that the primary does not have were set aside"))
+		require.Equal(t, 1, c.logs.count("records that the primary does not have were set aside"))
 		hb, err := c.http.heartbeat(primary)
 		require.NoError(t, err)
 		require.Equal(t, protocol.StateStandby, hb.State)

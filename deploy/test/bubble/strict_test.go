@@ -85,7 +85,7 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 	defer l.mu.Unlock()
 	l.calls++
 	l.longest = max(l.longest, took)
-	if a.err != nil || a.code() != "" && a.status != fits {
+	if a.err != nil || (a.code() != "" && a.status != fits) {
 		l.find("%s %s %s %q after %s: %v", method, key, body, header, took, a.failure())
 	}
 	return a
@@ -94,7 +94,7 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 // find notes what must not be. The caller holds mu.
 func (l *strictLoad) find(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	l.c.story.note("finding: " + text)
+	l.c.logs.note("finding: " + text)
 	l.findings = append(l.findings, text)
 }
 
@@ -134,7 +134,8 @@ func (l *strictLoad) addOne() {
 		condition = []string{"If-Match", a.header.Get("ETag")}
 		n, _ = strconv.Atoi(string(a.body)) // what is no number gives a sum that is wrong
 	}
-	if a = l.call(http.MethodPut, sharedCounter, strconv.Itoa(n+1), http.StatusPreconditionFailed, condition...); a.code() == "" {
+	a = l.call(http.MethodPut, sharedCounter, strconv.Itoa(n+1), http.StatusPreconditionFailed, condition...)
+	if a.code() == "" {
 		l.mu.Lock()
 		l.adds++
 		l.mu.Unlock()
@@ -207,7 +208,7 @@ func (l *strictLoad) zeros() time.Duration {
 
 // order gives the monitor an operator's order.
 func (c *cluster) order(method, path, body string) answer {
-	c.story.note(strings.TrimSpace("an operator orders " + path + " " + body))
+	c.logs.note(strings.TrimSpace("an operator orders " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }
 
@@ -236,6 +237,6 @@ func (c *cluster) pauseFailover(on bool) {
 // terminate ends a node as SIGTERM does: it hands over first.
 func (c *cluster) terminate(name string) {
 	c.t.Helper()
-	c.story.note(name + " is told to stop")
+	c.logs.note(name + " is told to stop")
 	c.stopNode(name)
 }

@@ -21,7 +21,7 @@ func TestTroubleWithoutAFailure(t *testing.T) {
 	})
 }
 
-// troubles does harm eight times, and judges what clients saw.
+// troubles does harm eight times, and checks what clients saw.
 func (c *cluster) troubles(rng *rand.Rand) {
 	c.plainLinks()
 	l := c.startStrict()

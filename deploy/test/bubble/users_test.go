@@ -100,7 +100,7 @@ func TestAUserOfOneMap(t *testing.T) {
 		// The library, during a failover.
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: c.monitorAddresses(), User: "ann", Password: ann.password, CAFile: c.caFile(),
-			Dial: c.net.Host("ann").Dial, Log: c.story.logger().With().Str("host", "ann").Logger(),
+			Dial: c.net.Host("ann").Dial, Log: c.logs.logger().With().Str("host", "ann").Logger(),
 		})
 		require.NoError(t, err)
 		defer lib.Close()

@@ -97,7 +97,7 @@ func (v virtual) client(at string) *client {
 func (v virtual) dial(at string) secure.Dial {
 	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, at) })
 	if file := v.encryption(clientHost).SecretFile; file != "" {
-		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.story.logger())
+		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
 		require.NoError(v.t, err)
 		dial = n.DialNew
 	}

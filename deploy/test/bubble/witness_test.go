@@ -37,21 +37,21 @@ type witness struct {
 
 // startWitnesses starts one at every monitor, which stays, and one that goes from
 // node to node.
-func (x *chaos) startWitnesses() []*witness {
+func (c *chaos) startWitnesses() []*witness {
 	var all []*witness
 	begin := func(stays bool, at ...string) {
-		w := &witness{x: x, at: at, stays: stays, seen: map[string]bool{}}
+		w := &witness{x: c, at: at, stays: stays, seen: map[string]bool{}}
 		ctx, cancel := context.WithCancel(context.Background())
 		w.end = cancel
 		w.work.Go(func() { w.follow(ctx) })
-		x.t.Cleanup(w.stop)
+		c.t.Cleanup(w.stop)
 		all = append(all, w)
 	}
-	for _, name := range x.monitorNames() {
+	for _, name := range c.monitorNames() {
 		begin(true, monitorAt(name))
 	}
 	var nodes []string
-	for _, name := range x.names() {
+	for _, name := range c.names() {
 		nodes = append(nodes, address(name))
 	}
 	begin(false, nodes...)
@@ -125,7 +125,7 @@ func (w *witness) refused(at string, code problem.Code, body string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if code == problem.Compacted {
-		w.x.story.note("a watch at " + at + " is told that it begins anew")
+		w.x.logs.note("a watch at " + at + " is told that it begins anew")
 		w.last = ""
 	}
 	if code == problem.BadRequest {
@@ -195,20 +195,21 @@ func (w *witness) takeBatch(at string, e web.Event) {
 	}
 }
 
-// judgeWitnesses requires that each has seen all that was acknowledged, once the one
+// checkWitnesses requires that each has seen all that was acknowledged, once the one
 // that goes about has been where all is known.
-func (x *chaos) judgeWitnesses() {
-	x.t.Helper()
-	for _, w := range x.witnesses {
+func (c *chaos) checkWitnesses() {
+	c.t.Helper()
+	for _, w := range c.witnesses {
 		var missed []string
 		for began := time.Now(); time.Since(began) < 30*time.Second; time.Sleep(100 * time.Millisecond) {
-			if missed = x.ledger.missed(w.saw); len(missed) == 0 {
+			missed = c.ledger.missed(w.saw)
+			if len(missed) == 0 {
 				break
 			}
 		}
 		w.stop()
 		if len(missed) > 0 {
-			x.find("a watch at %s has not seen %d keys: %s", w.now(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
+			c.find("a watch at %s has not seen %d keys: %s", w.now(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
 		}
 	}
 }

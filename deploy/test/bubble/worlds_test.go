@@ -185,13 +185,13 @@ func TestStandbyReturnsWithoutAFile(t *testing.T) {
 			if lost < 0 {
 				return
 			}
-			c.story.note(standby + " loses " + names[lost])
+			c.logs.note(standby + " loses " + names[lost])
 			require.NoError(t, mem.Remove("lose", names[lost]))
 			time.Sleep(time.Second)
 			c.start(standby)
 			time.Sleep(3 * time.Second)
 			c.start(primary)
-			c.judgeServed()
+			c.checkServed()
 			c.replaceEnded()
 			c.finish()
 		}

@@ -125,7 +125,8 @@ func (c *composed) nothingLost() {
 		var page wire.Page
 		require.NoError(c.t, json.Unmarshal(body, &page))
 		items = append(items, page.Items...)
-		if after = page.Next; after == "" {
+		after = page.Next
+		if after == "" {
 			break
 		}
 	}

@@ -32,24 +32,24 @@ const (
 // bytes for a client, while normal clients read and write.
 func TestHostileClients(t *testing.T) {
 	const limit = 17_000_000 // bytes of the map: it has room for the normal clients only
-	s := tellAlone(t, with(nil, []string{"-max-bytes", strconv.Itoa(limit)}))
-	s.expectAttack()
-	epoch := s.awaitView().Epoch
-	s.fill()
+	f := startClusterAlone(t, with(nil, []string{"-max-bytes", strconv.Itoa(limit)}))
+	f.expectAttack()
+	epoch := f.awaitView().Epoch
+	f.fill()
 	before := map[string]int64{}
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		before[p.Name] = mostResidentOf(t, p.PID)
 	}
-	doors := []string{s.Monitor(), s.Node("app1"), s.Node("app2")}
+	doors := []string{f.MonitorURL(), f.URL("app1"), f.URL("app2")}
 	ctx, cancel := context.WithCancel(t.Context())
 	var normal, hostile, held sync.WaitGroup
 	defer held.Wait()
 	defer cancel()
 	clients := make([]normalClient, len(doors))
 	for i, door := range doors {
-		clients[i].url, clients[i].way = door+"/v1/kv/normal-"+strconv.Itoa(i), &http.Transport{DialContext: s.Dial}
+		clients[i].url, clients[i].way = door+"/v1/kv/normal-"+strconv.Itoa(i), &http.Transport{DialContext: f.Dial}
 		normal.Go(func() { clients[i].run(ctx) })
-		a := &attack{s: s, address: strings.TrimPrefix(door, "http://"), ctx: ctx, held: &held}
+		a := &attack{s: f, address: strings.TrimPrefix(door, "http://"), ctx: ctx, held: &held}
 		hostile.Go(a.run)
 		if i == 0 { // the monitor has no copy of the map: it holds what a node has sent
 			for range 200 {
@@ -62,12 +62,12 @@ func TestHostileClients(t *testing.T) {
 	cancel()
 	normal.Wait()
 	t.Logf("the attack took %s", time.Since(began).Round(time.Millisecond))
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		resident := mostResidentOf(t, p.PID)
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
 		require.Less(t, resident-before[p.Name], int64(mostAdded), p.Name)
 	}
-	require.Equal(t, epoch, s.mapView().Epoch, "a needless failover")
+	require.Equal(t, epoch, f.mapView().Epoch, "a needless failover")
 	for _, c := range clients {
 		t.Logf("%s: written and read %d times, the longest answer after %s", c.url, c.pairs, c.longest)
 		require.Empty(t, c.failures)
@@ -77,9 +77,9 @@ func TestHostileClients(t *testing.T) {
 
 // expectAttack raises the expiry: an attack shares the processors with the cluster, so a heartbeat
 // may be late. That it causes no failover cannot be tested in package bubble, where work takes no time.
-func (s *story) expectAttack() {
-	s.t.Helper()
-	s.order("-set", "heartbeat-expiry=2s")
+func (f *fixture) expectAttack() {
+	f.t.Helper()
+	f.order("-set", "heartbeat-expiry=2s")
 }
 
 // mostResidentOf returns the most memory, in bytes, that a process had since its start.
@@ -108,13 +108,13 @@ func patch() string {
 }
 
 // fill writes values of 1 MiB that JSON writes with six bytes for each, and the patch.
-func (s *story) fill() {
-	s.t.Helper()
+func (f *fixture) fill() {
+	f.t.Helper()
 	for i := range 8 {
-		require.Equal(s.t, http.StatusNoContent, s.put(soon, s.Monitor(), "fill-"+strconv.Itoa(i), strings.Repeat("\x01", 1<<20)))
+		require.Equal(f.t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "fill-"+strconv.Itoa(i), strings.Repeat("\x01", 1<<20)))
 	}
-	status, answer := s.call(soon, http.MethodPatch, s.Monitor()+"/v1/state", patch())
-	require.Equal(s.t, http.StatusOK, status, answer[:min(len(answer), 300)])
+	status, answer := f.call(soon, http.MethodPatch, f.MonitorURL()+"/v1/state", patch())
+	require.Equal(f.t, http.StatusOK, status, answer[:min(len(answer), 300)])
 }
 
 // normalClient writes a key and reads it back.
@@ -163,7 +163,7 @@ func (c *normalClient) ask(h *http.Client, method, body, want string) {
 
 // attack is hostile clients of one process. What they keep open ends with ctx.
 type attack struct {
-	s       *story
+	s       *fixture
 	address string
 	ctx     context.Context
 	held    *sync.WaitGroup

@@ -17,29 +17,29 @@ import (
 const patience = 90 * time.Second
 
 // await polls until the condition holds.
-func (s *story) await(what string, holds func() bool) {
-	s.t.Helper()
+func (f *fixture) await(what string, holds func() bool) {
+	f.t.Helper()
 	deadline := time.Now().Add(patience)
 	for !holds() {
 		if time.Now().After(deadline) {
-			view, err := s.View(s.t.Context())
-			require.FailNow(s.t, "this never came to be: "+what, "the cluster: %+v (%v)", view.Maps, err)
+			view, err := f.View(f.t.Context())
+			require.FailNow(f.t, "this never came to be: "+what, "the cluster: %+v (%v)", view.Maps, err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-func (s *story) awaitQuiet() {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+func (f *fixture) awaitQuiet() {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), patience)
 	defer cancel()
-	require.NoError(s.t, s.WaitQuiet(ctx))
+	require.NoError(f.t, f.WaitQuiet(ctx))
 }
 
 // map is the monitor's view of the map, zero where it does not answer.
-func (s *story) mapView() wire.MapView {
-	s.t.Helper()
-	view, err := s.View(s.t.Context())
+func (f *fixture) mapView() wire.MapView {
+	f.t.Helper()
+	view, err := f.View(f.t.Context())
 	if err != nil || len(view.Maps) != 1 {
 		return wire.MapView{}
 	}
@@ -47,73 +47,73 @@ func (s *story) mapView() wire.MapView {
 }
 
 // awaitPrimary waits until the node serves as primary.
-func (s *story) awaitPrimary(name string) {
-	s.t.Helper()
-	s.await(name+" serves as primary", func() bool {
-		g := s.mapView()
+func (f *fixture) awaitPrimary(name string) {
+	f.t.Helper()
+	f.await(name+" serves as primary", func() bool {
+		g := f.mapView()
 		return g.Primary == name && g.Serving
 	})
 }
 
 // awaitInSync waits until exactly these are in sync.
-func (s *story) awaitInSync(names ...string) {
-	s.t.Helper()
-	s.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(s.mapView().InSync, names) })
+func (f *fixture) awaitInSync(names ...string) {
+	f.t.Helper()
+	f.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(f.mapView().InSync, names) })
 }
 
 // awaitSuccessor waits until a primary serves in a later epoch. It returns false if that cannot happen:
 // on a busy machine the standbys may have left the in-sync set just before the primary failed.
-func (s *story) awaitSuccessor(before wire.MapView) (found bool) {
-	s.t.Helper()
-	s.await("the next primary serves, or no standby is in sync", func() bool {
-		m := s.mapView()
+func (f *fixture) awaitSuccessor(before wire.MapView) (found bool) {
+	f.t.Helper()
+	f.await("the next primary serves, or no standby is in sync", func() bool {
+		m := f.mapView()
 		found = m.Serving && m.Epoch > before.Epoch
 		return found || (!m.Serving && slices.Equal(m.InSync, []string{before.Primary}))
 	})
 	if !found {
-		s.t.Logf("there was no failover, because only %s was in sync", before.Primary)
+		f.t.Logf("there was no failover, because only %s was in sync", before.Primary)
 	}
 	return found
 }
 
 // awaitPromotion waits until the registry has the standby as primary. If it had left the in-sync set, the rest
-// of the story cannot happen, and is skipped. Package bubble tests that no standby leaves without a reason.
-func (s *story) awaitPromotion(standby string) {
-	s.t.Helper()
-	s.await(standby+" is promoted", func() bool {
-		m := s.mapView()
+// of the test cannot happen, and is skipped. Package bubble tests that no standby leaves without a reason.
+func (f *fixture) awaitPromotion(standby string) {
+	f.t.Helper()
+	f.await(standby+" is promoted", func() bool {
+		m := f.mapView()
 		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
-			require.Empty(s.t, s.ledger.Violations())
-			require.Empty(s.t, s.watch.Violations())
-			s.t.Skipf("%s left the in-sync set before the failover: the machine is too busy for this test", standby)
+			require.Empty(f.t, f.ledger.Violations())
+			require.Empty(f.t, f.watch.Violations())
+			f.t.Skipf("%s left the in-sync set before the failover: the machine is too busy for this test", standby)
 		}
 		return m.Primary == standby
 	})
 }
 
-// awaitTakeover is [story.awaitPromotion], and then waits until the new primary serves.
-func (s *story) awaitTakeover(standby string) {
-	s.t.Helper()
-	s.awaitPromotion(standby)
-	s.awaitView()
+// awaitTakeover is [fixture.awaitPromotion], and then waits until the new primary serves.
+func (f *fixture) awaitTakeover(standby string) {
+	f.t.Helper()
+	f.awaitPromotion(standby)
+	f.awaitView()
 }
 
 // awaitView returns the monitor's view of the map once a primary serves.
-func (s *story) awaitView() (m wire.MapView) {
-	s.t.Helper()
-	s.await("a primary serves", func() bool {
-		m = s.mapView()
+func (f *fixture) awaitView() (m wire.MapView) {
+	f.t.Helper()
+	f.await("a primary serves", func() bool {
+		m = f.mapView()
 		return m.Serving
 	})
 	return m
 }
 
-// roles waits until a failover is possible, and returns the primary and its successor. A story asks
+// roles waits until a failover is possible, and returns the primary and its successor. A test asks
 // right before it does harm: on a busy machine the primary may have changed since the start.
-func (s *story) roles() (primary, standby string) {
-	s.t.Helper()
-	s.await("a standby can take over", func() bool {
-		m := s.mapView()
+func (f *fixture) roles() (primary, standby string) {
+	f.t.Helper()
+	f.await("a standby can take over", func() bool {
+		m := f.mapView()
 		primary, standby = m.Primary, m.Failover.Candidate
 		return m.Serving && m.Failover.Possible
 	})
@@ -122,35 +122,35 @@ func (s *story) roles() (primary, standby string) {
 
 // awaitStatusLine waits until the client's status has the text. After a pause a monitor says
 // something else for one expiry.
-func (s *story) awaitStatusLine(text string) {
-	s.t.Helper()
-	s.await("the status says: "+text, func() bool { return strings.Contains(s.client("-status").stdout, text) })
+func (f *fixture) awaitStatusLine(text string) {
+	f.t.Helper()
+	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("-status").stdout, text) })
 }
 
 // awaitRefused waits until the monitor says why nobody is promoted, and checks
 // that it names who is awaited.
-func (s *story) awaitRefused(awaited string) {
-	s.t.Helper()
-	s.await("a failover is refused, naming "+awaited, func() bool {
-		g := s.mapView()
+func (f *fixture) awaitRefused(awaited string) {
+	f.t.Helper()
+	f.await("a failover is refused, naming "+awaited, func() bool {
+		g := f.mapView()
 		return !g.Serving && !g.Failover.Possible && strings.Contains(g.Failover.Reason, awaited)
 	})
 }
 
 // staysRefused checks for longer than an expiry that no node is promoted.
-func (s *story) staysRefused() {
-	s.t.Helper()
-	before := s.mapView()
-	require.NotContains(s.t, success, s.put(1700*time.Millisecond, s.Monitor(), "refused", "x"))
-	after := s.mapView()
-	require.Equal(s.t, before.Epoch, after.Epoch)
-	require.False(s.t, after.Serving)
+func (f *fixture) staysRefused() {
+	f.t.Helper()
+	before := f.mapView()
+	require.NotContains(f.t, success, f.put(1700*time.Millisecond, f.MonitorURL(), "refused", "x"))
+	after := f.mapView()
+	require.Equal(f.t, before.Epoch, after.Epoch)
+	require.False(f.t, after.Serving)
 }
 
 // status is the node's word on its replica, zero where it does not answer.
-func (s *story) status(node string) protocol.MapReport {
-	s.t.Helper()
-	hb, err := s.Heartbeat(s.t.Context(), node)
+func (f *fixture) status(node string) protocol.MapReport {
+	f.t.Helper()
+	hb, err := f.Heartbeat(f.t.Context(), node)
 	if err != nil || len(hb.Maps) != 1 {
 		return protocol.MapReport{}
 	}

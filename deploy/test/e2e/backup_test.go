@@ -9,14 +9,14 @@ import (
 
 // The faults are in bubble/backup_test.go. This is about the command line, files and pipes.
 func TestTheCommandLineSavesAndRestores(t *testing.T) {
-	s := tell(t, encrypted)
+	f := startCluster(t, encrypted)
 	does := func(args ...string) string {
-		o := s.client(append(args, "-timeout", "1m")...)
+		o := f.client(append(args, "-timeout", "1m")...)
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
 	does("-put", "name=saved")
-	file := s.file("backup", "")
+	file := f.file("backup", "")
 	require.Contains(t, does("-backup", file), "saved the settings")
 	info, err := os.Stat(file)
 	require.NoError(t, err)
@@ -25,12 +25,12 @@ func TestTheCommandLineSavesAndRestores(t *testing.T) {
 	does("-put", "name=former")
 	require.Contains(t, does("-restore", file, "-replace"), "its former keys are in map default-old-1")
 	require.Equal(t, "saved\n", does("-get", "name"))
-	o := s.run("sh", "-c", `"$@" -backup - | "$@" -restore - -from default-old-1 -map copy`, "sh", binaries.Client, "-timeout", "1m", "-monitor", s.Monitor()[len("http://"):])
+	o := f.run("sh", "-c", `"$@" -backup - | "$@" -restore - -from default-old-1 -map copy`, "sh", binaries.Client, "-timeout", "1m", "-monitor", f.MonitorURL()[len("http://"):])
 	require.Zero(t, o.code, o.stderr)
 	require.Equal(t, "former\n", does("-map", "copy", "-get", "name"))
 
 	require.NoError(t, os.Truncate(file, info.Size()-1))
-	o = s.client("-restore", file, "-map", "cut")
+	o = f.client("-restore", file, "-map", "cut")
 	require.Equal(t, 1, o.code)
 	require.Contains(t, o.stderr, "cut off")
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tab is a browser that shows one page.
-type tab struct {
+// browserTab is a browser that shows one page.
+type browserTab struct {
 	t   *testing.T
 	ctx context.Context
 
@@ -27,7 +27,7 @@ type tab struct {
 // openTab shows a page in a browser of its own. Without one the test is skipped, but not in CI.
 // Its test must run alone: the browser gives requests up when an interface of the machine comes or goes,
 // as in other tests.
-func openTab(t *testing.T, url string) *tab {
+func openTab(t *testing.T, url string) *browserTab {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
 	if err != nil {
@@ -48,7 +48,7 @@ func openTab(t *testing.T, url string) *tab {
 	t.Cleanup(end)
 	ctx, end = chromedp.NewContext(ctx)
 	t.Cleanup(end)
-	b := &tab{t: t, ctx: ctx}
+	b := &browserTab{t: t, ctx: ctx}
 	messages := chromedp.Console(ctx)
 	go func() { // ends with the browser
 		for m, err := range messages {
@@ -64,7 +64,7 @@ func openTab(t *testing.T, url string) *tab {
 	return b
 }
 
-func (b *tab) show(url string) {
+func (b *browserTab) show(url string) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, soon)
 	defer cancel()
@@ -77,7 +77,7 @@ func (b *tab) show(url string) {
 }
 
 // run runs a script in the page, and returns its value.
-func run[T any](b *tab, script string) T {
+func run[T any](b *browserTab, script string) T {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, soon)
 	defer cancel()
@@ -87,13 +87,13 @@ func run[T any](b *tab, script string) T {
 }
 
 // text returns what a person reads in an element; "" if it is hidden.
-func (b *tab) text(selector string) string {
+func (b *browserTab) text(selector string) string {
 	b.t.Helper()
 	return run[string](b, fmt.Sprintf("(e => e?.checkVisibility() ? e.innerText : '')(document.querySelector(%q))", selector))
 }
 
 // await waits until an element has a text.
-func (b *tab) await(selector, text string) {
+func (b *browserTab) await(selector, text string) {
 	b.t.Helper()
 	for end := time.Now().Add(soon); !strings.Contains(b.text(selector), text); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -104,7 +104,7 @@ func (b *tab) await(selector, text string) {
 
 // click clicks a button, once it is enabled and nothing covers it. Its label is what a screen reader says, or
 // else its text. A script does that in one call: the browser's own search and mouse take much longer.
-func (b *tab) click(label string) {
+func (b *browserTab) click(label string) {
 	b.t.Helper()
 	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled")].some(e => {
 		if ((e.ariaLabel ?? e.textContent.trim()) !== %q || !e.checkVisibility()) return false;
@@ -120,7 +120,7 @@ func (b *tab) click(label string) {
 }
 
 // reported returns the errors of the browser, such as breaches of the page's own policy.
-func (b *tab) reported() []string {
+func (b *browserTab) reported() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.messages)

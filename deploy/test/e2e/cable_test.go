@@ -14,74 +14,74 @@ import (
 var severed = netns.Link{Cut: true}
 
 func TestTheSideWithoutTheMonitorAnswersNothingOld(t *testing.T) {
-	s := tell(t, quickExpiry, three, machines)
-	s.write()
-	_, next := s.roles()
-	apart := slices.DeleteFunc(s.Nodes(), func(n string) bool { return n == next })
-	judge := s.ticking()
+	f := startCluster(t, quickExpiry, three, machines)
+	f.write()
+	_, next := f.roles()
+	apart := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == next })
+	verify := f.ticking()
 	for _, n := range apart {
-		s.net.Both(n, next, severed)
-		s.net.Both(n, "m1", severed)
+		f.net.Both(n, next, severed)
+		f.net.Both(n, "m1", severed)
 	}
-	s.awaitTakeover(next)
-	s.moreAcknowledged(20)
+	f.awaitTakeover(next)
+	f.moreAcknowledged(20)
 	for range 3 {
 		for _, n := range apart {
-			status, _ := s.call(300*time.Millisecond, http.MethodGet, s.Node(n)+"/v1/kv/name", "")
+			status, _ := f.call(300*time.Millisecond, http.MethodGet, f.URL(n)+"/v1/kv/name", "")
 			require.NotEqual(t, http.StatusOK, status, "%s answered a read", n)
 			// Nothing acknowledges it here. A request goes on without its client, so it can be written after the cut.
-			require.NotContains(t, success, s.put(200*time.Millisecond, s.Node(n), "minority", "x"))
+			require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(n), "minority", "x"))
 		}
 	}
 	for _, n := range apart {
-		require.Less(t, s.status(n).Epoch, s.mapView().Epoch)
-		require.True(t, s.has(n, "name"), "a stale read is answered")
+		require.Less(t, f.status(n).Epoch, f.mapView().Epoch)
+		require.True(t, f.has(n, "name"), "a stale read is answered")
 	}
-	s.net.Heal()
-	s.awaitInSync(s.Nodes()...)
-	s.moreAcknowledged(20)
-	judge()
-	s.rest()
-	s.settled()
+	f.net.Heal()
+	f.awaitInSync(f.Nodes()...)
+	f.moreAcknowledged(20)
+	verify()
+	f.rest()
+	f.settled()
 }
 
 func TestAPrimaryThatLosesItsNetworkIsReplaced(t *testing.T) {
-	s := tell(t, quickExpiry, machines)
-	s.write()
-	primary, standby := s.roles()
-	judge := s.ticking()
-	lines := len(s.logged("m1"))
-	require.NoError(t, s.hosts[primary].Up(false))
-	s.awaitTakeover(standby)
-	s.moreAcknowledged(20)
-	took := s.awaitComplete(lines)["serving_ms"]
+	f := startCluster(t, quickExpiry, machines)
+	f.write()
+	primary, standby := f.roles()
+	verify := f.ticking()
+	lines := len(f.logged("m1"))
+	require.NoError(t, f.hosts[primary].Up(false))
+	f.awaitTakeover(standby)
+	f.moreAcknowledged(20)
+	took := f.awaitComplete(lines)["serving_ms"]
 	t.Logf("served %.0f ms after the last sign of life", took)
-	require.NoError(t, s.hosts[primary].Up(true))
-	s.awaitInSync("app1", "app2")
-	s.moreAcknowledged(20)
-	judge()
-	s.rest()
-	s.settled()
+	require.NoError(t, f.hosts[primary].Up(true))
+	f.awaitInSync("app1", "app2")
+	f.moreAcknowledged(20)
+	verify()
+	f.rest()
+	f.settled()
 }
 
 func TestOneWayCutsAreSlowAtWorst(t *testing.T) {
 	for _, link := range [][2]string{{"app1", "app2"}, {"app1", "m1"}, {"app2", "m1"}} {
 		t.Run(link[0]+" and "+link[1], func(t *testing.T) {
-			s := tell(t, quickExpiry, machines)
-			s.write()
+			f := startCluster(t, quickExpiry, machines)
+			f.write()
 			for _, way := range [][2]string{link, {link[1], link[0]}} {
-				judge := s.ticking()
-				s.net.Set(way[0], way[1], severed)
+				verify := f.ticking()
+				f.net.Set(way[0], way[1], severed)
 				time.Sleep(700 * time.Millisecond) // longer than anything expires
-				s.moreAcknowledged(20)
-				s.await("packets are dropped", func() bool { return s.net.Traffic(way[0], way[1]).Dropped > 0 })
-				s.net.Heal()
-				s.awaitInSync("app1", "app2")
-				s.moreAcknowledged(20)
-				judge()
+				f.moreAcknowledged(20)
+				f.await("packets are dropped", func() bool { return f.net.Traffic(way[0], way[1]).Dropped > 0 })
+				f.net.Heal()
+				f.awaitInSync("app1", "app2")
+				f.moreAcknowledged(20)
+				verify()
 			}
-			s.rest()
-			s.settled()
+			f.rest()
+			f.settled()
 		})
 	}
 }
@@ -93,26 +93,26 @@ func TestBadLinksAreSlowAtWorst(t *testing.T) {
 		"doubled, disordered": {Delay: 5 * time.Millisecond, Duplicate: 0.3, Reorder: 0.3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := tell(t, quickExpiry, machines)
-			s.write()
-			judge := s.ticking()
+			f := startCluster(t, quickExpiry, machines)
+			f.write()
+			verify := f.ticking()
 			for _, link := range [][2]string{{"app1", "app2"}, {"m1", "app2"}, {netns.Client, "m1"}, {"m1", "app1"}} {
-				s.through(link, bad)
+				f.through(link, bad)
 			}
-			s.awaitInSync("app1", "app2")
-			s.moreAcknowledged(20)
-			judge()
-			s.rest()
-			s.settled()
+			f.awaitInSync("app1", "app2")
+			f.moreAcknowledged(20)
+			verify()
+			f.rest()
+			f.settled()
 		})
 	}
 }
 
 // through has writes go on for a while beside a bad link.
-func (s *story) through(link [2]string, bad netns.Link) {
-	s.t.Helper()
-	s.net.Both(link[0], link[1], bad)
+func (f *fixture) through(link [2]string, bad netns.Link) {
+	f.t.Helper()
+	f.net.Both(link[0], link[1], bad)
 	time.Sleep(700 * time.Millisecond) // longer than anything expires
-	s.moreAcknowledged(5)
-	s.net.Heal()
+	f.moreAcknowledged(5)
+	f.net.Heal()
 }

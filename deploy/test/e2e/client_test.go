@@ -18,39 +18,39 @@ type outcome struct {
 }
 
 // client runs the client as its user would, but with a timeout that suits a busy machine.
-func (s *story) client(args ...string) outcome {
-	s.t.Helper()
+func (f *fixture) client(args ...string) outcome {
+	f.t.Helper()
 	if !slices.Contains(args, "-timeout") {
 		args = append([]string{"-timeout", soon.String()}, args...)
 	}
-	return s.run(binaries.Client, append([]string{"-monitor", s.Monitor()[len("http://"):]}, args...)...)
+	return f.run(binaries.Client, append([]string{"-monitor", f.MonitorURL()[len("http://"):]}, args...)...)
 }
 
-func (s *story) run(program string, args ...string) outcome {
-	s.t.Helper()
-	cmd := exec.CommandContext(s.t.Context(), program, args...)
-	cmd.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile())
+func (f *fixture) run(program string, args ...string) outcome {
+	f.t.Helper()
+	cmd := exec.CommandContext(f.t.Context(), program, args...)
+	cmd.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+f.SecretFile())
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
-		require.NoError(s.t, err)
+		require.NoError(f.t, err)
 	}
 	return outcome{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
 // state reads the map of a replica with the client.
-func (s *story) state(who string) map[string]string {
-	s.t.Helper()
-	return s.parse(s.client("-get-state", who))
+func (f *fixture) state(who string) map[string]string {
+	f.t.Helper()
+	return f.parse(f.client("-get-state", who))
 }
 
 // parse reads a map that the client has printed.
-func (s *story) parse(o outcome) map[string]string {
-	s.t.Helper()
-	require.Zero(s.t, o.code, o.stderr)
+func (f *fixture) parse(o outcome) map[string]string {
+	f.t.Helper()
+	require.Zero(f.t, o.code, o.stderr)
 	var m map[string]string
-	require.NoError(s.t, json.Unmarshal([]byte(o.stdout), &m))
+	require.NoError(f.t, json.Unmarshal([]byte(o.stdout), &m))
 	return m
 }

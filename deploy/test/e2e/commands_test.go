@@ -18,38 +18,38 @@ import (
 // commander is a client in the background, in a process group of its own.
 type commander struct {
 	*exec.Cmd
-	s   *story
+	s   *fixture
 	out string // the file with all that it and its command have printed
 }
 
 // command starts the client on a host, or with nil on this one. Its command is a line of the shell.
-func (s *story) command(host *netns.Host, line string, args ...string) *commander {
-	s.t.Helper()
+func (f *fixture) command(host *netns.Host, line string, args ...string) *commander {
+	f.t.Helper()
 	if runtime.GOOS != "linux" {
-		s.t.Skip("the client runs commands on Linux only")
+		f.t.Skip("the client runs commands on Linux only")
 	}
-	return s.background(host, append(args, "--", "sh", "-c", line)...)
+	return f.background(host, append(args, "--", "sh", "-c", line)...)
 }
 
 // background starts the client on a host, or with nil on this one. It has the secret, unless it is a user.
-func (s *story) background(host *netns.Host, args ...string) *commander {
-	s.t.Helper()
-	args = append([]string{"-monitor", strings.ReplaceAll(strings.Join(s.Monitors(), ","), "http://", ""), "-timeout", soon.String()}, args...)
-	c := &commander{exec.CommandContext(s.t.Context(), binaries.Client, args...), s, filepath.Join(s.t.TempDir(), "out")}
+func (f *fixture) background(host *netns.Host, args ...string) *commander {
+	f.t.Helper()
+	args = append([]string{"-monitor", strings.ReplaceAll(strings.Join(f.MonitorURLs(), ","), "http://", ""), "-timeout", soon.String()}, args...)
+	c := &commander{exec.CommandContext(f.t.Context(), binaries.Client, args...), f, filepath.Join(f.t.TempDir(), "out")}
 	out, err := os.Create(c.out)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	defer out.Close()
 	c.Stdout, c.Stderr = out, out
 	if !slices.Contains(args, "-user") {
-		c.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+s.SecretFile())
+		c.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+f.SecretFile())
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if host == nil {
-		require.NoError(s.t, c.Start())
+		require.NoError(f.t, c.Start())
 	} else {
-		require.NoError(s.t, host.Start(c.Cmd))
+		require.NoError(f.t, host.Start(c.Cmd))
 	}
-	s.t.Cleanup(func() { c.wait() })
+	f.t.Cleanup(func() { c.wait() })
 	return c
 }
 
@@ -91,8 +91,8 @@ func stubborn(file string) string {
 }
 
 func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
-	s := tell(t, machines)
-	apart, err := s.net.Add("apart")
+	f := startCluster(t, machines)
+	apart, err := f.net.Add("apart")
 	require.NoError(t, err)
 	faults := map[string]func(pid int) error{
 		"cut":    func(int) error { return apart.Up(false) },
@@ -102,12 +102,12 @@ func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
 	}
 	holders, nexts := map[string]*commander{}, map[string]*commander{}
 	for name, fault := range faults {
-		file, host := s.file(name, ""), s.hosts["app1"]
+		file, host := f.file(name, ""), f.hosts["app1"]
 		if name == "cut" {
 			host = apart
 		}
-		holders[name] = s.command(host, stubborn(file), "lock", name, "-ttl", "8s").await("running")
-		nexts[name] = s.command(s.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
+		holders[name] = f.command(host, stubborn(file), "lock", name, "-ttl", "8s").await("running")
+		nexts[name] = f.command(f.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
 		require.NoError(t, fault(holders[name].Process.Pid))
 	}
 	for name, next := range nexts {
@@ -122,10 +122,10 @@ func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
 
 // A client of etcd waits in the same queue. SIGHUP would not do here: under nohup, all processes ignore it.
 func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
-	s := tell(t, with(nil, []string{"-fsync", "none"})) // a release waits only 2 s
-	holder := s.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
-	require.Equal(t, 4, s.command(nil, "true", "-lock", "job", "-no-wait").wait())
-	waiter := s.command(nil, "true", "-lock", "job").await("waiting")
+	f := startCluster(t, with(nil, []string{"-fsync", "none"})) // a release waits only 2 s
+	holder := f.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
+	require.Equal(t, 4, f.command(nil, "true", "-lock", "job", "-no-wait").wait())
+	waiter := f.command(nil, "true", "-lock", "job").await("waiting")
 	require.NoError(t, waiter.Process.Signal(syscall.SIGUSR1))
 	require.Equal(t, 1, waiter.wait())
 
@@ -133,11 +133,11 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	holder.await("usr1")
 	etcd := make(chan int, 1)
 	go func() {
-		status, _ := s.call(patience, "POST", s.Monitor()+"/v3/lock/lock", `{"name":"am9i"}`)
+		status, _ := f.call(patience, "POST", f.MonitorURL()+"/v3/lock/lock", `{"name":"am9i"}`)
 		etcd <- status
 	}()
-	s.await("both are in the queue", func() bool {
-		_, keys := s.call(soon, "GET", s.Monitor()+"/v1/kv?prefix=job/", "")
+	f.await("both are in the queue", func() bool {
+		_, keys := f.call(soon, "GET", f.MonitorURL()+"/v1/kv?prefix=job/", "")
 		return strings.Count(keys, `"job/`) == 2
 	})
 	require.Empty(t, etcd)
@@ -145,36 +145,36 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	require.Equal(t, 9, holder.wait())
 	require.Regexp(t, `^job/[0-9a-f]+ running\nusr1\n$`, holder.printed())
 	require.Equal(t, 200, <-etcd)
-	s.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
+	f.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
 }
 
 func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
-	s := tell(t, quickExpiry, machines)
+	f := startCluster(t, quickExpiry, machines)
 	beside := map[string]*commander{}
-	for _, name := range s.Nodes() {
-		beside[name] = s.command(s.hosts[name], sayRole, "on-role", name)
+	for _, name := range f.Nodes() {
+		beside[name] = f.command(f.hosts[name], sayRole, "on-role", name)
 	}
 	awaitRoles := func() { // a busy machine may cause further failovers
-		s.await("the commands have run for the primary and for the standby", func() bool {
+		f.await("the commands have run for the primary and for the standby", func() bool {
 			roles := []string{beside["app1"].role(), beside["app2"].role()}
-			if s.mapView().Primary == "app2" {
+			if f.mapView().Primary == "app2" {
 				slices.Reverse(roles)
 			}
 			return slices.Equal(roles, []string{"primary", "standby"})
 		})
 	}
 	awaitRoles()
-	old, next := s.roles()
-	s.net.Both(old, "m1", severed)
-	s.net.Both(old, next, severed)
-	s.awaitTakeover(next)
+	old, next := f.roles()
+	f.net.Both(old, "m1", severed)
+	f.net.Both(old, next, severed)
+	f.awaitTakeover(next)
 	beside[old].awaitRole("none")
 	beside[next].awaitRole("primary")
-	s.net.Heal()
+	f.net.Heal()
 	awaitRoles()
-	s.roles()
-	s.order("-switchover", "-to", old)
-	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, s.client("-switchover", "-to", old))
+	f.roles()
+	f.order("-switchover", "-to", old)
+	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, f.client("-switchover", "-to", old))
 	awaitRoles()
 	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, beside[old].wait())
@@ -182,13 +182,13 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 
 // programsAcross starts a command with a lock, and one that follows a role. The result requires that both
 // have lasted through all that happened in between.
-func (s *story) programsAcross() (judge func()) {
-	holder := s.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "-lock", "across", "-ttl", "1m").await("running")
-	follower := s.command(nil, sayRole, "-on-role", "app1").await("ROLE=")
+func (f *fixture) programsAcross() (verify func()) {
+	holder := f.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "-lock", "across", "-ttl", "1m").await("running")
+	follower := f.command(nil, sayRole, "-on-role", "app1").await("ROLE=")
 	return func() {
-		s.t.Helper()
-		s.await("the command has the role of app1", func() bool { return follower.role() == string(s.status("app1").Role) })
-		require.NoError(s.t, holder.Process.Signal(syscall.SIGTERM))
-		require.Equal(s.t, 9, holder.wait(), holder.printed())
+		f.t.Helper()
+		f.await("the command has the role of app1", func() bool { return follower.role() == string(f.status("app1").Role) })
+		require.NoError(f.t, holder.Process.Signal(syscall.SIGTERM))
+		require.Equal(f.t, 9, holder.wait(), holder.printed())
 	}
 }

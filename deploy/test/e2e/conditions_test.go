@@ -16,12 +16,12 @@ import (
 
 // The request of docs/http.md moves a job, once. The conditions of the library mean what they say.
 func TestConditionsOnSeveralKeys(t *testing.T) {
-	s := tellAtBothSizes(t)
+	f := startClusterAtBothSizes(t)
 	doc, err := os.ReadFile(root + "/docs/http.md")
 	require.NoError(t, err)
 	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v3/kv/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
 	require.NotNil(t, request)
-	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(s.Monitor(), "http://")}, SecretFile: s.SecretFile()})
+	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, SecretFile: f.SecretFile()})
 	require.NoError(t, err)
 	defer c.Close()
 	holds := func(condition kv.Cond) bool {
@@ -32,7 +32,7 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 	}
 	move := func() string {
 		t.Helper()
-		status, answer := s.call(soon, http.MethodPost, s.Monitor()+request[1], request[2])
+		status, answer := f.call(soon, http.MethodPost, f.MonitorURL()+request[1], request[2])
 		require.Equal(t, http.StatusOK, status, answer)
 		return answer
 	}

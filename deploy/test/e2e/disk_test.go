@@ -24,193 +24,193 @@ const (
 )
 
 // smallDisks puts the data directories of nodes on small disks with a filler.
-func smallDisks(nodes ...string) func(*story, *cluster.Options) {
-	return func(s *story, o *cluster.Options) {
+func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
+	return func(f *fixture, o *cluster.Options) {
 		if unisolated != nil {
-			s.t.Skipf("there can be no small disks for this test: %v", unisolated)
+			f.t.Skipf("there can be no small disks for this test: %v", unisolated)
 		}
 		for _, n := range nodes {
 			dir := filepath.Join(o.Dir, n)
-			require.NoError(s.t, os.MkdirAll(dir, 0o755))
-			require.NoError(s.t, isolate.Mount(dir, smallDisk))
-			s.t.Cleanup(func() { require.NoError(s.t, isolate.Unmount(dir)) })
-			require.NoError(s.t, os.WriteFile(filepath.Join(dir, "filler"), make([]byte, filler), 0o600))
+			require.NoError(f.t, os.MkdirAll(dir, 0o755))
+			require.NoError(f.t, isolate.Mount(dir, smallDisk))
+			f.t.Cleanup(func() { require.NoError(f.t, isolate.Unmount(dir)) })
+			require.NoError(f.t, os.WriteFile(filepath.Join(dir, "filler"), make([]byte, filler), 0o600))
 		}
 	}
 }
 
 // makeRoom takes the filler away.
-func (s *story) makeRoom(nodes ...string) {
-	s.t.Helper()
+func (f *fixture) makeRoom(nodes ...string) {
+	f.t.Helper()
 	for _, n := range nodes {
-		require.NoError(s.t, os.Remove(filepath.Join(s.Data(n), "filler")))
+		require.NoError(f.t, os.Remove(filepath.Join(f.DataDir(n), "filler")))
 	}
 }
 
 // overwrite writes large values over each other at the node until something
 // holds, or a write is not acknowledged, whose answer it returns.
-func (s *story) overwrite(node string, size int, until func() bool) (status int, answer string) {
-	s.t.Helper()
+func (f *fixture) overwrite(node string, size int, until func() bool) (status int, answer string) {
+	f.t.Helper()
 	value := strings.Repeat("x", size)
 	for n := range 10_000 {
 		if until() {
 			return http.StatusNoContent, ""
 		}
-		status, answer = s.call(soon, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", s.Node(node), n%3), value)
+		status, answer = f.call(soon, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", f.URL(node), n%3), value)
 		if status != http.StatusNoContent {
 			return status, answer
 		}
 	}
-	require.FailNow(s.t, "the disk does not get full")
+	require.FailNow(f.t, "the disk does not get full")
 	return 0, ""
 }
 
 // fillUp writes at the primary until nothing more can be written.
-func (s *story) fillUp(node string) {
-	s.t.Helper()
+func (f *fixture) fillUp(node string) {
+	f.t.Helper()
 	for _, size := range []int{1 << 20, 64 << 10, 4 << 10, 256, 1} {
-		status, answer := s.overwrite(node, size, func() bool { return false })
-		require.Equal(s.t, http.StatusInsufficientStorage, status, answer)
-		require.Contains(s.t, answer, `"code":"disk_full"`)
+		status, answer := f.overwrite(node, size, func() bool { return false })
+		require.Equal(f.t, http.StatusInsufficientStorage, status, answer)
+		require.Contains(f.t, answer, `"code":"disk_full"`)
 	}
 }
 
 // isFull tells what the node says of its disk.
-func (s *story) isFull(node string) bool {
-	s.t.Helper()
-	hb, err := s.Heartbeat(s.t.Context(), node)
+func (f *fixture) isFull(node string) bool {
+	f.t.Helper()
+	hb, err := f.Heartbeat(f.t.Context(), node)
 	return err == nil && hb.Disk.Full
 }
 
 func TestAStandbyWithAFullDiskIsLeftOut(t *testing.T) {
-	s := tell(t, smallDisks("app2"))
-	s.write()
+	f := startCluster(t, smallDisks("app2"))
+	f.write()
 	// Before that, it may be left out for a moment because it is slow.
-	status, answer := s.overwrite("app1", 1<<20, func() bool { return s.isFull("app2") && len(s.mapView().InSync) == 1 })
+	status, answer := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapView().InSync) == 1 })
 	require.Equal(t, http.StatusNoContent, status, answer)
-	require.Equal(t, []string{"app1"}, s.mapView().InSync)
-	require.NotEmpty(t, s.said("app2", 0, "the disk is full, nothing can be written"))
-	require.False(t, s.mapView().Failover.Possible)
-	s.moreAcknowledged(20)
-	s.kill("app1")
-	s.awaitRefused("app1 is down")
-	s.staysRefused()
-	s.start("app1")
-	s.awaitPrimary("app1")
-	s.moreAcknowledged(20)
-	s.makeRoom("app2")
-	s.awaitInSync("app1", "app2")
-	require.False(t, s.isFull("app2"))
-	s.rest()
-	s.settled()
+	require.Equal(t, []string{"app1"}, f.mapView().InSync)
+	require.NotEmpty(t, f.said("app2", 0, "the disk is full, nothing can be written"))
+	require.False(t, f.mapView().Failover.Possible)
+	f.moreAcknowledged(20)
+	f.kill("app1")
+	f.awaitRefused("app1 is down")
+	f.staysRefused()
+	f.start("app1")
+	f.awaitPrimary("app1")
+	f.moreAcknowledged(20)
+	f.makeRoom("app2")
+	f.awaitInSync("app1", "app2")
+	require.False(t, f.isFull("app2"))
+	f.rest()
+	f.settled()
 }
 
 func TestAPrimaryWithAFullDiskIsReplaced(t *testing.T) {
-	s := tell(t, smallDisks("app1"))
-	s.write()
-	s.rest()
-	status, answer := s.overwrite("app1", 1<<20, func() bool { return false })
+	f := startCluster(t, smallDisks("app1"))
+	f.write()
+	f.rest()
+	status, answer := f.overwrite("app1", 1<<20, func() bool { return false })
 	require.Equal(t, http.StatusInsufficientStorage, status, answer)
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
-		status, answer := s.call(soon, http.MethodGet, s.Monitor()+"/v1/kv/name", "")
+		status, answer := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, answer)
 	}
-	s.await("the one with room takes over", func() bool { return s.mapView().Primary == "app2" && s.mapView().Serving })
-	s.makeRoom("app1")
-	s.await("app1 sees the room", func() bool { return !s.isFull("app1") })
-	s.write()
-	s.rest()
-	s.settled()
+	f.await("the one with room takes over", func() bool { return f.mapView().Primary == "app2" && f.mapView().Serving })
+	f.makeRoom("app1")
+	f.await("app1 sees the room", func() bool { return !f.isFull("app1") })
+	f.write()
+	f.rest()
+	f.settled()
 }
 
 // takeRoom has another file take every byte that is left on the disks of nodes.
-func (s *story) takeRoom(nodes ...string) {
-	s.t.Helper()
+func (f *fixture) takeRoom(nodes ...string) {
+	f.t.Helper()
 	for _, n := range nodes {
-		f, err := os.OpenFile(filepath.Join(s.Data(n), "filler"), os.O_WRONLY|os.O_APPEND, 0o600)
-		require.NoError(s.t, err)
+		file, err := os.OpenFile(filepath.Join(f.DataDir(n), "filler"), os.O_WRONLY|os.O_APPEND, 0o600)
+		require.NoError(f.t, err)
 		for size := 1 << 20; size > 0; size /= 2 {
 			for err = nil; err == nil; {
-				_, err = f.Write(make([]byte, size))
+				_, err = file.Write(make([]byte, size))
 			}
-			require.ErrorIs(s.t, err, syscall.ENOSPC)
+			require.ErrorIs(f.t, err, syscall.ENOSPC)
 		}
-		require.NoError(s.t, f.Close())
+		require.NoError(f.t, file.Close())
 	}
 }
 
 // With no byte left on any disk, nodes are killed, started again and promoted as ever.
 func TestFullDisksEverywhere(t *testing.T) {
-	s := tell(t, smallDisks("m1", "app1", "app2"))
-	s.write()
-	s.rest()
+	f := startCluster(t, smallDisks("m1", "app1", "app2"))
+	f.write()
+	f.rest()
 	serves := func() {
 		t.Helper()
-		status, answer := s.call(soon, http.MethodGet, s.Monitor()+"/v1/kv/name", "")
+		status, answer := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, answer)
 	}
-	s.takeRoom("m1", "app1", "app2")
+	f.takeRoom("m1", "app1", "app2")
 	for range 3 {
-		before := s.mapView()
-		s.kill(before.Primary)
-		if s.awaitSuccessor(before) {
+		before := f.mapView()
+		f.kill(before.Primary)
+		if f.awaitSuccessor(before) {
 			serves()
 		}
-		s.start(before.Primary)
-		s.awaitInSync("app1", "app2")
-		s.takeRoom("m1", "app1", "app2")
+		f.start(before.Primary)
+		f.awaitInSync("app1", "app2")
+		f.takeRoom("m1", "app1", "app2")
 	}
-	epoch := s.mapView().Epoch
-	s.kill("m1", "app1", "app2")
-	s.start("m1", "app1", "app2")
-	s.await("they are back", func() bool { return s.mapView().Epoch > epoch && s.mapView().Serving })
-	s.awaitInSync("app1", "app2")
+	epoch := f.mapView().Epoch
+	f.kill("m1", "app1", "app2")
+	f.start("m1", "app1", "app2")
+	f.await("they are back", func() bool { return f.mapView().Epoch > epoch && f.mapView().Serving })
+	f.awaitInSync("app1", "app2")
 	serves()
 
-	s.fillUp(s.mapView().Primary)
+	f.fillUp(f.mapView().Primary)
 	serves()
-	s.makeRoom("m1", "app1", "app2")
-	s.await("there is room", func() bool { return !s.isFull("app1") && !s.isFull("app2") })
-	s.awaitInSync("app1", "app2")
-	s.write()
-	s.rest()
-	s.settled()
+	f.makeRoom("m1", "app1", "app2")
+	f.await("there is room", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
+	f.awaitInSync("app1", "app2")
+	f.write()
+	f.rest()
+	f.settled()
 }
 
 // Whoever is promoted has no room for its first record, or just for that.
 func TestWithEveryDiskFullNobodyTakesTurns(t *testing.T) {
-	s := tell(t, smallDisks("app1", "app2"))
-	s.write()
-	s.rest()
-	s.fillUp("app1")
+	f := startCluster(t, smallDisks("app1", "app2"))
+	f.write()
+	f.rest()
+	f.fillUp("app1")
 	for range 2 {
-		before := s.mapView()
-		s.kill(before.Primary)
-		s.start(before.Primary)
-		s.await("the next epoch begins", func() bool { return s.mapView().Epoch > before.Epoch })
+		before := f.mapView()
+		f.kill(before.Primary)
+		f.start(before.Primary)
+		f.await("the next epoch begins", func() bool { return f.mapView().Epoch > before.Epoch })
 	}
-	s.await("nothing more can be written", func() bool {
-		return s.put(time.Second, s.Monitor(), "small", "x") != http.StatusNoContent && (s.isFull("app1") || s.isFull("app2"))
+	f.await("nothing more can be written", func() bool {
+		return f.put(time.Second, f.MonitorURL(), "small", "x") != http.StatusNoContent && (f.isFull("app1") || f.isFull("app2"))
 	})
-	s.awaitNoMoreEpochs()
-	s.makeRoom("app1", "app2")
-	s.awaitInSync("app1", "app2")
-	s.write()
-	s.rest()
-	s.settled()
+	f.awaitNoMoreEpochs()
+	f.makeRoom("app1", "app2")
+	f.awaitInSync("app1", "app2")
+	f.write()
+	f.rest()
+	f.settled()
 }
 
 // awaitNoMoreEpochs waits until nobody has been promoted for longer than a new
 // primary is waited for, and each node has been at most once.
-func (s *story) awaitNoMoreEpochs() {
-	s.t.Helper()
-	first := s.mapView().Epoch
+func (f *fixture) awaitNoMoreEpochs() {
+	f.t.Helper()
+	first := f.mapView().Epoch
 	last, since := first, time.Now()
 	for time.Since(since) < 2500*time.Millisecond {
 		time.Sleep(20 * time.Millisecond)
-		if now := s.mapView().Epoch; now != last {
+		if now := f.mapView().Epoch; now != last {
 			last, since = now, time.Now()
 		}
-		require.LessOrEqual(s.t, last, first+2)
+		require.LessOrEqual(f.t, last, first+2)
 	}
 }

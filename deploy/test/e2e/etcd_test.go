@@ -17,34 +17,34 @@ import (
 )
 
 // etcdClient logs in as a new user who may write. It knows only one process.
-func (s *story) etcdClient(url string) *clientv3.Client {
-	s.t.Helper()
-	o := s.client("-ca")
-	require.Zero(s.t, o.code, o.stderr)
+func (f *fixture) etcdClient(url string) *clientv3.Client {
+	f.t.Helper()
+	o := f.client("-ca")
+	require.Zero(f.t, o.code, o.stderr)
 	roots := x509.NewCertPool()
-	require.True(s.t, roots.AppendCertsFromPEM([]byte(o.stdout)))
-	o = s.client("-add-user", "ann", "-can", "write")
-	require.Zero(s.t, o.code, o.stderr)
+	require.True(f.t, roots.AppendCertsFromPEM([]byte(o.stdout)))
+	o = f.client("-add-user", "ann", "-can", "write")
+	require.Zero(f.t, o.code, o.stderr)
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{strings.Replace(url, "http://", "https://", 1)}, TLS: &tls.Config{RootCAs: roots},
 		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: soon, Logger: zap.NewNop(),
 	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended
 	return c
 }
 
 // Kubernetes can log in with a certificate only. It is replaced like a password.
 func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
-	s := tell(t, encrypted)
-	o := s.client("-ca")
+	f := startCluster(t, encrypted)
+	o := f.client("-ca")
 	roots := x509.NewCertPool()
 	require.True(t, roots.AppendCertsFromPEM([]byte(o.stdout)))
 	login := func(dir string) *clientv3.Client {
 		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "kube.crt"), filepath.Join(dir, "kube.key"))
 		require.NoError(t, err)
 		c, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{strings.Replace(s.Node("app1"), "http://", "https://", 1)}, DialTimeout: soon, Logger: zap.NewNop(),
+			Endpoints: []string{strings.Replace(f.URL("app1"), "http://", "https://", 1)}, DialTimeout: soon, Logger: zap.NewNop(),
 			TLS: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}},
 		})
 		require.NoError(t, err)
@@ -52,25 +52,25 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 		return c
 	}
 	first, second := t.TempDir(), t.TempDir()
-	o = s.client("-add-user", "kube", "-can", "write", "-cert", first)
+	o = f.client("-add-user", "kube", "-can", "write", "-cert", first)
 	require.Zero(t, o.code, o.stderr)
 	require.Empty(t, o.stdout, "it has no password")
 	old := login(first)
 	_, err := old.Put(t.Context(), "k", "1")
 	require.NoError(t, err)
 
-	o = s.client("-add-user", "kube", "-can", "write", "-cert", second)
+	o = f.client("-add-user", "kube", "-can", "write", "-cert", second)
 	require.NotZero(t, o.code)
 	require.Contains(t, o.stderr, "use client -new-password kube -cert DIR")
-	o = s.client("-new-password", "kube", "-cert", second)
+	o = f.client("-new-password", "kube", "-cert", second)
 	require.Zero(t, o.code, o.stderr)
-	o = s.client("-new-password", "kube", "-cert", second)
+	o = f.client("-new-password", "kube", "-cert", second)
 	require.Contains(t, o.stderr, "file exists")
 	for _, c := range []*clientv3.Client{old, login(second)} {
 		_, err = c.Put(t.Context(), "k", "2")
 		require.NoError(t, err)
 	}
-	o = s.client("-drop-old-password", "kube")
+	o = f.client("-drop-old-password", "kube")
 	require.Zero(t, o.code, o.stderr)
 	_, err = login(second).Put(t.Context(), "k", "3")
 	require.NoError(t, err)
@@ -81,8 +81,8 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 // A client of etcd notices nothing of a primary that dies: no write fails, its watch misses and
 // repeats nothing, and a lock stays with its holder while others wait for it.
 func TestClientsOfEtcdOutliveAPrimary(t *testing.T) {
-	s := tell(t, encrypted)
-	c := s.etcdClient(s.Monitor())
+	f := startCluster(t, encrypted)
+	c := f.etcdClient(f.MonitorURL())
 	session, err := concurrency.NewSession(c, concurrency.WithTTL(5))
 	require.NoError(t, err)
 	lock := concurrency.NewMutex(session, "lock")
@@ -122,14 +122,15 @@ func TestClientsOfEtcdOutliveAPrimary(t *testing.T) {
 			require.NoError(t, r.Err())
 			for _, e := range r.Events {
 				require.Equal(t, fmt.Sprint(next), string(e.Kv.Value))
-				if next++; next == writes/3 {
-					primary, standby = s.roles()
-					s.kill(primary)
+				next++
+				if next == writes/3 {
+					primary, standby = f.roles()
+					f.kill(primary)
 				}
 			}
 		}
 	}
-	s.awaitTakeover(standby)
+	f.awaitTakeover(standby)
 	select {
 	case <-session.Done():
 		t.Fatal("the lock's lease has ended")

@@ -29,21 +29,21 @@ import (
 // tests what must come quickly.
 const soon = 20 * time.Second
 
-// lateExpiry is the heartbeat expiry of a story. It keeps a busy machine from causing a failover, and a
+// lateExpiry is the heartbeat expiry of a test. It keeps a busy machine from causing a failover, and a
 // kill is noticed as fast as ever. It cannot be much longer: after its start and after each pause of
 // .ci/paused, a monitor decides nothing for one expiry.
 const lateExpiry = "1s"
 
-// quickExpiry is for stories in which a node falls silent. They have the expiry that users have.
-func quickExpiry(_ *story, o *cluster.Options) {
+// quickExpiry is for tests in which a node falls silent. They have the expiry that users have.
+func quickExpiry(_ *fixture, o *cluster.Options) {
 	o.MonitorFlags = append(o.MonitorFlags, "-heartbeat-expiry", "300ms")
 }
 
 // secretVariable, set to anything, has every cluster of this package use encryption.
 const secretVariable = "UNDERSTUDY_SECRET"
 
-// story is a cluster and what happens to it.
-type story struct {
+// fixture is a cluster of real processes, with the load and the checks of one test.
+type fixture struct {
 	t *testing.T
 	*cluster.Cluster
 	http   *http.Client // with the secret, if there is one
@@ -56,34 +56,35 @@ type story struct {
 	stop   func()                        // ends the load; nil: there is none
 }
 
-// tell starts a story beside others: most of a story is waiting. Only the full size has it.
-func tell(t *testing.T, change ...func(*story, *cluster.Options)) *story {
+// startCluster calls [newFixture] for a test that runs in parallel with others, because most of its time is spent
+// waiting. The test is skipped in the short size.
+func startCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
-	return tellAtBothSizes(t, change...)
+	return startClusterAtBothSizes(t, change...)
 }
 
-// tellAlone is [tell] for a story that must not run beside others.
-func tellAlone(t *testing.T, change ...func(*story, *cluster.Options)) *story {
+// startClusterAlone is [startCluster] for a test that must not run beside others.
+func startClusterAlone(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
-	return newStory(t, change...)
+	return newFixture(t, change...)
 }
 
-// tellAtBothSizes is [tell] for the few stories that the short size has, too. They must need
+// startClusterAtBothSizes is [startCluster] for the few tests that the short size has, too. They must need
 // no namespace, no root, and no program but Go.
-func tellAtBothSizes(t *testing.T, change ...func(*story, *cluster.Options)) *story {
+func startClusterAtBothSizes(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	t.Parallel()
-	return newStory(t, change...)
+	return newFixture(t, change...)
 }
 
-// newStory starts a cluster of two nodes and waits until both are in sync, with
+// newFixture starts a cluster of two nodes and waits until both are in sync, with
 // app1 as primary. A change of the options comes before the start.
-func newStory(t *testing.T, change ...func(*story, *cluster.Options)) *story {
+func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	build.DependOnSources(t)
-	s := &story{t: t, ways: map[string]*forward.Forwarder{}, paused: watchForPauses(t)}
+	f := &fixture{t: t, ways: map[string]*forward.Forwarder{}, paused: watchForPauses(t)}
 	dir, err := os.MkdirTemp("", "understudy-e2e-") //nolint:usetesting // it is kept after a failure
 	require.NoError(t, err)
 	opts := cluster.Options{
@@ -93,26 +94,26 @@ func newStory(t *testing.T, change ...func(*story, *cluster.Options)) *story {
 	}
 	t.Cleanup(func() { keepAfterFailure(t, dir) })
 	for _, c := range change {
-		c(s, &opts)
+		c(f, &opts)
 	}
 	for i := 2; i <= opts.Nodes; i++ { // the first node that the monitors hear becomes the primary
 		opts.Later = append(opts.Later, fmt.Sprint("app", i))
 	}
-	s.Cluster, err = cluster.Start(t.Context(), opts)
+	f.Cluster, err = cluster.Start(t.Context(), opts)
 	require.NoError(t, err)
-	t.Cleanup(s.Close)
-	s.http = &http.Client{Transport: &http.Transport{DialContext: s.Dial}}
-	t.Cleanup(s.http.CloseIdleConnections)
-	s.watch = witness.New(s.Dial)
-	s.ledger = ledger.New(ledger.Options{Target: s.Monitor(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: s.Dial})
-	s.await("app1 has joined", func() bool {
-		view, err := s.View(t.Context())
+	t.Cleanup(f.Close)
+	f.http = &http.Client{Transport: &http.Transport{DialContext: f.Dial}}
+	t.Cleanup(f.http.CloseIdleConnections)
+	f.watch = witness.New(f.Dial)
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.await("app1 has joined", func() bool {
+		view, err := f.View(t.Context())
 		return err == nil && len(view.Nodes) > 0
 	})
-	s.start(opts.Later...)
-	s.awaitQuiet()
-	s.watchFromNowOn()
-	return s
+	f.start(opts.Later...)
+	f.awaitQuiet()
+	f.watchFromNowOn()
+	return f
 }
 
 func keepAfterFailure(t *testing.T, dir string) {
@@ -124,22 +125,22 @@ func keepAfterFailure(t *testing.T, dir string) {
 }
 
 // with adds to the command lines.
-func with(monitor, nodes []string) func(*story, *cluster.Options) {
-	return func(_ *story, o *cluster.Options) {
+func with(monitor, nodes []string) func(*fixture, *cluster.Options) {
+	return func(_ *fixture, o *cluster.Options) {
 		o.MonitorFlags = append(o.MonitorFlags, monitor...)
 		o.NodeFlags = append(o.NodeFlags, nodes...)
 	}
 }
 
-func (s *story) watchFromNowOn() {
-	ctx, cancel := context.WithCancel(s.t.Context())
+func (f *fixture) watchFromNowOn() {
+	ctx, cancel := context.WithCancel(f.t.Context())
 	var watching sync.WaitGroup
 	var nodes []string
-	for _, n := range s.Nodes() {
-		nodes = append(nodes, s.Node(n))
+	for _, n := range f.Nodes() {
+		nodes = append(nodes, f.URL(n))
 	}
-	watching.Go(func() { s.watch.Watch(ctx, 20*time.Millisecond, s.Monitor(), nodes) })
-	s.t.Cleanup(func() {
+	watching.Go(func() { f.watch.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
+	f.t.Cleanup(func() {
 		cancel()
 		watching.Wait()
 	})
@@ -147,91 +148,91 @@ func (s *story) watchFromNowOn() {
 
 // write has four writers write through the monitor until rest. When it returns
 // all nodes are in sync: on a busy machine one may have been left out meanwhile.
-func (s *story) write() {
-	s.t.Helper()
-	s.startWriting()
-	s.awaitInSync(s.Nodes()...)
+func (f *fixture) write() {
+	f.t.Helper()
+	f.startWriting()
+	f.awaitInSync(f.Nodes()...)
 }
 
-// startWriting is [story.write] without the wait for all nodes: spares are never in sync.
-func (s *story) startWriting() {
-	s.t.Helper()
-	require.Nil(s.t, s.stop)
-	ctx, cancel := context.WithCancel(s.t.Context())
+// startWriting is [fixture.write] without the wait for all nodes: spares are never in sync.
+func (f *fixture) startWriting() {
+	f.t.Helper()
+	require.Nil(f.t, f.stop)
+	ctx, cancel := context.WithCancel(f.t.Context())
 	var writing sync.WaitGroup
-	writing.Go(func() { s.ledger.Run(ctx) })
-	s.stop = func() {
+	writing.Go(func() { f.ledger.Run(ctx) })
+	f.stop = func() {
 		cancel()
 		writing.Wait()
-		s.stop = nil
+		f.stop = nil
 	}
-	s.t.Cleanup(func() { // a test that has failed
-		if s.stop != nil {
-			s.stop()
+	f.t.Cleanup(func() { // a test that has failed
+		if f.stop != nil {
+			f.stop()
 		}
 	})
-	s.moreAcknowledged(20)
+	f.moreAcknowledged(20)
 }
 
 // moreAcknowledged waits until so many more writes have been acknowledged.
-func (s *story) moreAcknowledged(n int) {
-	s.t.Helper()
-	n += s.ledger.Counts().Acknowledged
-	s.await("more writes are acknowledged", func() bool { return s.ledger.Counts().Acknowledged >= n })
+func (f *fixture) moreAcknowledged(n int) {
+	f.t.Helper()
+	n += f.ledger.Counts().Acknowledged
+	f.await("more writes are acknowledged", func() bool { return f.ledger.Counts().Acknowledged >= n })
 }
 
 // rest ends the load.
-func (s *story) rest() {
-	s.t.Helper()
-	require.NotNil(s.t, s.stop)
-	s.stop()
+func (f *fixture) rest() {
+	f.t.Helper()
+	require.NotNil(f.t, f.stop)
+	f.stop()
 }
 
-// settled waits until the cluster is whole and quiet, and judges everything.
-func (s *story) settled() {
-	s.t.Helper()
-	s.awaitQuiet()
-	items, err := s.Agreed(s.t.Context())
-	require.NoError(s.t, err)
-	s.ledger.Check(items)
-	require.Empty(s.t, s.ledger.Violations())
-	require.Empty(s.t, s.watch.Violations())
+// settled waits until the cluster is whole and quiet, and checks everything.
+func (f *fixture) settled() {
+	f.t.Helper()
+	f.awaitQuiet()
+	items, err := f.AgreedItems(f.t.Context())
+	require.NoError(f.t, err)
+	f.ledger.Check(items)
+	require.Empty(f.t, f.ledger.Violations())
+	require.Empty(f.t, f.watch.Violations())
 }
 
-func (s *story) kill(names ...string) {
-	s.t.Helper()
+func (f *fixture) kill(names ...string) {
+	f.t.Helper()
 	for _, n := range names {
-		require.NoError(s.t, s.Kill(n))
+		require.NoError(f.t, f.Kill(n))
 	}
 }
 
-func (s *story) start(names ...string) {
-	s.t.Helper()
+func (f *fixture) start(names ...string) {
+	f.t.Helper()
 	for _, n := range names {
-		require.NoError(s.t, s.Start(n))
+		require.NoError(f.t, f.Start(n))
 	}
 }
 
 // freeze stops a process, and waits until it does nothing more: on a busy
 // machine its threads run on for a while after the signal.
-func (s *story) freeze(name string) {
-	s.t.Helper()
-	require.NoError(s.t, s.Stop(name))
-	s.await(name+" stops", func() bool { return !s.runs(name) })
+func (f *fixture) freeze(name string) {
+	f.t.Helper()
+	require.NoError(f.t, f.Stop(name))
+	f.await(name+" stops", func() bool { return !f.runs(name) })
 }
 
 // runs tells whether a thread of the process is not stopped. Where the system
 // does not tell, none is.
-func (s *story) runs(name string) bool {
-	s.t.Helper()
+func (f *fixture) runs(name string) bool {
+	f.t.Helper()
 	var pid int
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		if p.Name == name {
 			pid = p.PID
 		}
 	}
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	for _, file := range threads {
 		stat, err := os.ReadFile(file)
 		_, state, found := strings.Cut(string(stat), ") ")
@@ -242,35 +243,35 @@ func (s *story) runs(name string) bool {
 	return false
 }
 
-func (s *story) thaw(name string) {
-	s.t.Helper()
-	require.NoError(s.t, s.Cont(name))
+func (f *fixture) thaw(name string) {
+	f.t.Helper()
+	require.NoError(f.t, f.Cont(name))
 }
 
 // wipe empties the data directory of a process that is dead.
-func (s *story) wipe(name string) {
-	s.t.Helper()
-	require.NoError(s.t, os.RemoveAll(s.Data(name)))
+func (f *fixture) wipe(name string) {
+	f.t.Helper()
+	require.NoError(f.t, os.RemoveAll(f.DataDir(name)))
 }
 
 // copyDir copies the files of a data directory.
-func (s *story) copyDir(from, to string) {
-	s.t.Helper()
-	require.NoError(s.t, os.RemoveAll(to))
-	require.NoError(s.t, os.CopyFS(to, os.DirFS(from)))
+func (f *fixture) copyDir(from, to string) {
+	f.t.Helper()
+	require.NoError(f.t, os.RemoveAll(to))
+	require.NoError(f.t, os.CopyFS(to, os.DirFS(from)))
 }
 
 // call makes one request, without following redirects; 0: it was not answered.
-func (s *story) call(timeout time.Duration, method, url, body string) (status int, answer string) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
+func (f *fixture) call(timeout time.Duration, method, url, body string) (status int, answer string) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
-	require.NoError(s.t, err)
-	transport := &http.Transport{DialContext: s.Dial}
+	require.NoError(f.t, err)
+	transport := &http.Transport{DialContext: f.Dial}
 	if strings.HasPrefix(req.URL.Path, "/internal/") {
 		req.Host = access.MemberHost
-		transport.DialContext = s.DialAs(access.Peer{Role: access.RoleMonitor, Name: "m1"})
+		transport.DialContext = f.DialAs(access.Peer{Role: access.RoleMonitor, Name: "m1"})
 	}
 	defer transport.CloseIdleConnections()
 	res, err := transport.RoundTrip(req)
@@ -286,23 +287,23 @@ func (s *story) call(timeout time.Duration, method, url, body string) (status in
 }
 
 // put writes one key at a node or the monitor.
-func (s *story) put(timeout time.Duration, at, key, value string) int {
-	s.t.Helper()
-	status, _ := s.call(timeout, http.MethodPut, at+"/v1/kv/"+key, value)
+func (f *fixture) put(timeout time.Duration, at, key, value string) int {
+	f.t.Helper()
+	status, _ := f.call(timeout, http.MethodPut, at+"/v1/kv/"+key, value)
 	return status
 }
 
 // has tells whether a node's own copy holds the key.
-func (s *story) has(node, key string) bool {
-	s.t.Helper()
-	return len(s.lacks(node, key)) == 0
+func (f *fixture) has(node, key string) bool {
+	f.t.Helper()
+	return len(f.lacks(node, key)) == 0
 }
 
 // lacks returns those of the keys that a node's own copy does not hold.
-func (s *story) lacks(node string, keys ...string) (missing []string) {
-	s.t.Helper()
-	items, err := s.Items(s.t.Context(), node)
-	require.NoError(s.t, err)
+func (f *fixture) lacks(node string, keys ...string) (missing []string) {
+	f.t.Helper()
+	items, err := f.Items(f.t.Context(), node)
+	require.NoError(f.t, err)
 	held := map[string]bool{}
 	for _, it := range items {
 		held[it.Key] = true
@@ -315,9 +316,9 @@ func (s *story) lacks(node string, keys ...string) (missing []string) {
 	return missing
 }
 
-func (s *story) file(name, text string) string {
-	s.t.Helper()
-	path := filepath.Join(s.t.TempDir(), name)
-	require.NoError(s.t, os.WriteFile(path, []byte(text), 0o600))
+func (f *fixture) file(name, text string) string {
+	f.t.Helper()
+	path := filepath.Join(f.t.TempDir(), name)
+	require.NoError(f.t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }

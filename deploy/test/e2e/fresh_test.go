@@ -27,11 +27,11 @@ type clock struct {
 }
 
 // ticking has a clock written, and read at all nodes, until the returned
-// function is called, which judges the reads.
-func (s *story) ticking() (judge func()) {
-	s.t.Helper()
+// function is called, which checks the reads.
+func (f *fixture) ticking() (verify func()) {
+	f.t.Helper()
 	c := &clock{key: "clock/0", http: &http.Client{
-		Timeout: time.Second, Transport: &http.Transport{DialContext: s.Dial},
+		Timeout: time.Second, Transport: &http.Transport{DialContext: f.Dial},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	end := make(chan struct{})
@@ -48,33 +48,33 @@ func (s *story) ticking() (judge func()) {
 			}
 		})
 	}
-	repeat(func(n int) { s.tick(c, n) })
-	for _, node := range s.Nodes() {
-		repeat(func(int) { s.readClock(c, node) })
+	repeat(func(n int) { f.tick(c, n) })
+	for _, node := range f.Nodes() {
+		repeat(func(int) { f.readClock(c, node) })
 	}
 	stop := sync.OnceFunc(func() {
 		close(end)
 		working.Wait()
 		c.http.CloseIdleConnections()
 	})
-	s.t.Cleanup(stop)
+	f.t.Cleanup(stop)
 	return func() {
-		s.t.Helper()
-		s.await("the clock was read", func() bool {
+		f.t.Helper()
+		f.await("the clock was read", func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.answers > 10
 		})
 		stop()
-		require.Empty(s.t, c.stale)
+		require.Empty(f.t, c.stale)
 	}
 }
 
 // tick writes the next number. Where nobody tells what became of it it may be
 // written late, so the clock goes on under another key.
-func (s *story) tick(c *clock, n int) {
+func (f *fixture) tick(c *clock, n int) {
 	key, _ := c.now()
-	status, _ := c.send(http.MethodPut, s.Monitor(), key, strconv.Itoa(n))
+	status, _ := c.send(http.MethodPut, f.MonitorURL(), key, strconv.Itoa(n))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if status == http.StatusNoContent {
@@ -108,9 +108,9 @@ func (c *clock) now() (key string, floor int) {
 	return c.key, c.floor
 }
 
-func (s *story) readClock(c *clock, node string) {
+func (f *fixture) readClock(c *clock, node string) {
 	key, floor := c.now()
-	status, body := c.send(http.MethodGet, s.Node(node), key, "")
+	status, body := c.send(http.MethodGet, f.URL(node), key, "")
 	if status != http.StatusOK && status != http.StatusNotFound {
 		return // it says that it cannot tell
 	}

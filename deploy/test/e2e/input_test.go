@@ -22,19 +22,19 @@ const (
 // TestWrongInput gives every program what it must refuse: with a sentence, with
 // the right exit code or status, and with the map as it was.
 func TestWrongInput(t *testing.T) {
-	s := tell(t)
-	before := s.state("primary")
-	t.Run("files", func(t *testing.T) { s.wrongFiles(t) })
-	t.Run("command lines", func(t *testing.T) { s.wrongCommandLines(t) })
-	t.Run("requests", func(t *testing.T) { s.wrongRequests(t, before["name"]) })
-	t.Run("web pages", func(t *testing.T) { s.webPages(t) })
-	t.Run("taken ports", func(t *testing.T) { s.takenPorts(t) })
-	require.Equal(t, before, s.state("primary"))
-	require.Equal(t, before, s.state("standby"))
-	s.settled()
+	f := startCluster(t)
+	before := f.state("primary")
+	t.Run("files", func(t *testing.T) { f.wrongFiles(t) })
+	t.Run("command lines", func(t *testing.T) { f.wrongCommandLines(t) })
+	t.Run("requests", func(t *testing.T) { f.wrongRequests(t, before["name"]) })
+	t.Run("web pages", func(t *testing.T) { f.webPages(t) })
+	t.Run("taken ports", func(t *testing.T) { f.takenPorts(t) })
+	require.Equal(t, before, f.state("primary"))
+	require.Equal(t, before, f.state("standby"))
+	f.settled()
 }
 
-func (s *story) wrongFiles(t *testing.T) {
+func (f *fixture) wrongFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, c := range map[string]struct {
 		text string
@@ -57,11 +57,11 @@ func (s *story) wrongFiles(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, strings.ReplaceAll(name, " ", "-"))
 			require.NoError(t, os.WriteFile(file, []byte(c.text), 0o600))
-			refused(t, s.client("-update", "-file", file), c.code, c.says)
+			refused(t, f.client("-update", "-file", file), c.code, c.says)
 		})
 	}
-	refused(t, s.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
-	refused(t, s.client("-update", "-file", dir), exitFailed, "is a directory: name a file of key=value lines")
+	refused(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
+	refused(t, f.client("-update", "-file", dir), exitFailed, "is a directory: name a file of key=value lines")
 }
 
 // many returns so many lines of nearly 1 MiB each.
@@ -82,24 +82,24 @@ func refused(t *testing.T, o outcome, code int, says string) {
 	require.Less(t, len(o.stderr), 1000, "a sentence, not a dump")
 }
 
-func (s *story) wrongCommandLines(t *testing.T) {
-	refused(t, s.client("-updat", "-file", "x"), exitUsage, "unknown flag -updat: did you mean -update?")
-	refused(t, s.client(), exitUsage, "an action is missing")
-	refused(t, s.client("-status", "-history"), exitUsage, "are several actions")
-	refused(t, s.client("-update"), exitUsage, "-update needs a file of key=value lines")
-	refused(t, s.client("-put", "name"), exitUsage, `"name" has no "=": write key=value`)
-	refused(t, s.client("-put", "=x"), exitUsage, "the key is empty")
-	refused(t, s.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
-	refused(t, s.client("-get", "nothing"), exitFailed, `there is no key "nothing"`)
-	refused(t, s.client("-delete", "gender"), exitRefused, `key "gender" cannot be updated`)
-	refused(t, s.client("-kill", "app9"), exitFailed, `no node is named "app9"`)
-	refused(t, s.run(binaries.Client, "-monitor", "127.0.0.1:1", "-timeout", "300ms", "-put", "name=Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
-	refused(t, s.run(binaries.Client, "-monitor", "nowhere", "-status"), exitUsage, `"nowhere" is not of the form host:port`)
-	refused(t, s.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag -retrys: did you mean -retries?")
-	refused(t, s.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: -name app1")
+func (f *fixture) wrongCommandLines(t *testing.T) {
+	refused(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag -updat: did you mean -update?")
+	refused(t, f.client(), exitUsage, "an action is missing")
+	refused(t, f.client("-status", "-history"), exitUsage, "are several actions")
+	refused(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
+	refused(t, f.client("-put", "name"), exitUsage, `"name" has no "=": write key=value`)
+	refused(t, f.client("-put", "=x"), exitUsage, "the key is empty")
+	refused(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
+	refused(t, f.client("-get", "nothing"), exitFailed, `there is no key "nothing"`)
+	refused(t, f.client("-delete", "gender"), exitRefused, `key "gender" cannot be updated`)
+	refused(t, f.client("-kill", "app9"), exitFailed, `no node is named "app9"`)
+	refused(t, f.run(binaries.Client, "-monitor", "127.0.0.1:1", "-timeout", "300ms", "-put", "name=Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
+	refused(t, f.run(binaries.Client, "-monitor", "nowhere", "-status"), exitUsage, `"nowhere" is not of the form host:port`)
+	refused(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag -retrys: did you mean -retries?")
+	refused(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: -name app1")
 }
 
-func (s *story) wrongRequests(t *testing.T, name string) {
+func (f *fixture) wrongRequests(t *testing.T, name string) {
 	state, key := "/v1/state", "/v1/kv/"
 	for name, c := range map[string]struct {
 		method, path, body string
@@ -126,25 +126,25 @@ func (s *story) wrongRequests(t *testing.T, name string) {
 		"a write to a replica": {"PATCH", state + "?from=standby", `{"name": "Eve"}`, 400, "bad_request", "from"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			status, body := s.call(soon, c.method, s.Monitor()+c.path, c.body)
+			status, body := f.call(soon, c.method, f.MonitorURL()+c.path, c.body)
 			require.Equal(t, c.status, status, body)
 			require.Contains(t, body, `"code":"`+c.code+`"`)
 			require.Contains(t, body, c.says)
 			require.Less(t, len(body), 1000)
 		})
 	}
-	status, body := s.call(soon, http.MethodPut, s.Node("app2")+key+"name", name)
+	status, body := f.call(soon, http.MethodPut, f.URL("app2")+key+"name", name)
 	require.Equal(t, http.StatusNoContent, status, "a standby passes writes on: %s", body)
 }
 
 // webPages has a browser ask for what a page could want, at every process.
-func (s *story) webPages(t *testing.T) {
+func (f *fixture) webPages(t *testing.T) {
 	record := `{"v": 1, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
 	members := "for members of the cluster"
-	if s.SecretFile() != "" {
+	if f.SecretFile() != "" {
 		members = "for monitors or nodes"
 	}
-	for _, process := range []string{s.Monitor(), s.Node("app1"), s.Node("app2")} {
+	for _, process := range []string{f.MonitorURL(), f.URL("app1"), f.URL("app2")} {
 		for _, c := range []struct{ method, path, host, origin, says string }{
 			{"POST", "/internal/assign", "", "http://evil.example", members},
 			{"PUT", "/v1/kv/name", "", "http://evil.example", "a web page of another site"},
@@ -157,7 +157,7 @@ func (s *story) webPages(t *testing.T) {
 			if c.origin != "" {
 				r.Header.Set("Origin", c.origin)
 			}
-			res, err := s.http.Do(r)
+			res, err := f.http.Do(r)
 			require.NoError(t, err)
 			body, err := io.ReadAll(res.Body)
 			require.NoError(t, err)
@@ -168,13 +168,13 @@ func (s *story) webPages(t *testing.T) {
 	}
 }
 
-func (s *story) takenPorts(t *testing.T) {
-	taken := s.Node("app1")[len("http://"):]
+func (f *fixture) takenPorts(t *testing.T) {
+	taken := f.URL("app1")[len("http://"):]
 	for program, args := range map[string][]string{
 		binaries.Monitor: nil,
 		binaries.Appnode: {"-name", "app3"},
 	} {
-		o := s.run(program, append(args, "-listen", taken, "-data", t.TempDir())...)
+		o := f.run(program, append(args, "-listen", taken, "-data", t.TempDir())...)
 		require.Equal(t, exitFailed, o.code)
 		lines := strings.Split(strings.TrimSpace(o.stderr), "\n")
 		last := lines[len(lines)-1]

@@ -62,48 +62,48 @@ type killPlan struct {
 
 func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64) {
 	// The short expiry lets a freeze cause a failover. Small snapshots are written often, so kills meet them too.
-	s := tell(t, quickExpiry, with([]string{"-replace-after", "1s"}, []string{"-snapshot-bytes", "1048576"}),
-		func(_ *story, o *cluster.Options) { o.Nodes, o.WantCopies = plan.nodes, plan.copies })
+	f := startCluster(t, quickExpiry, with([]string{"-replace-after", "1s"}, []string{"-snapshot-bytes", "1048576"}),
+		func(_ *fixture, o *cluster.Options) { o.Nodes, o.WantCopies = plan.nodes, plan.copies })
 	if plan.nodes > plan.copies {
-		s.watch.ExpectSpares()
+		f.watch.ExpectSpares()
 	}
 	// Longer values than in other tests bring the next snapshot sooner.
-	s.ledger = ledger.New(ledger.Options{
-		Target: s.Monitor(), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 400, Dial: s.Dial,
+	f.ledger = ledger.New(ledger.Options{
+		Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 400, Dial: f.Dial,
 	})
 	rng := rand.New(rand.NewPCG(seed, 0))
 	end := time.Now().Add(search)
 	for round := 1; round <= 2 || time.Now().Before(end); round++ {
-		s.startWriting()
+		f.startWriting()
 		sleepUpTo(rng, 1200*time.Millisecond)
-		s.strike(rng, plan.away)
+		f.strike(rng, plan.away)
 		for rng.IntN(4) == 0 {
 			sleepUpTo(rng, 400*time.Millisecond) // The next fault falls into the recovery.
-			s.strike(rng, plan.away)
+			f.strike(rng, plan.away)
 		}
 		sleepUpTo(rng, 500*time.Millisecond)
-		s.rest()
+		f.rest()
 
 		// The copies are compared only when no spare is stepping in or out any more.
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		err := s.WaitWell(ctx)
+		err := f.WaitWell(ctx)
 		cancel()
 		require.NoError(t, err)
-		s.settled()
-		counts := s.ledger.Counts()
+		f.settled()
+		counts := f.ledger.Counts()
 		t.Logf("after round %d: %d writes acknowledged, %d requests checked, %d keys undecided, %d answers witnessed",
-			round, counts.Acknowledged, counts.Judged, counts.Undecided, s.watch.Looks())
+			round, counts.Acknowledged, counts.Checked, counts.Undecided, f.watch.Observations())
 	}
 }
 
 // strike kills or freezes one process or two, and brings them back in a random order.
-func (s *story) strike(rng *rand.Rand, away time.Duration) {
-	s.t.Helper()
+func (f *fixture) strike(rng *rand.Rand, away time.Duration) {
+	f.t.Helper()
 	victims := 1
 	if rng.IntN(3) == 0 {
 		victims = 2
 	}
-	all := s.Processes()
+	all := f.Processes()
 	var undo []func()
 	for i, victim := range rng.Perm(len(all))[:victims] {
 		if i > 0 && rng.IntN(2) == 0 {
@@ -111,13 +111,13 @@ func (s *story) strike(rng *rand.Rand, away time.Duration) {
 		}
 		name := all[victim].Name
 		if rng.IntN(4) == 0 {
-			s.t.Log("freeze", name)
-			s.freeze(name)
-			undo = append(undo, func() { s.thaw(name) })
+			f.t.Log("freeze", name)
+			f.freeze(name)
+			undo = append(undo, func() { f.thaw(name) })
 		} else {
-			s.t.Log("kill", name)
-			s.kill(name)
-			undo = append(undo, func() { s.start(name) })
+			f.t.Log("kill", name)
+			f.kill(name)
+			undo = append(undo, func() { f.start(name) })
 		}
 	}
 	for _, i := range rng.Perm(len(undo)) {

@@ -21,7 +21,7 @@ const nowhere = "127.0.0.1:1"
 
 // links puts a forwarder on every way between the processes. It reads what is sent, to tell the
 // kinds of traffic apart, so there is no encryption.
-func links(s *story, o *cluster.Options) {
+func links(f *fixture, o *cluster.Options) {
 	o.Secure = false
 	o.Route = func(from, to, address string) (string, error) {
 		if from == "" && strings.HasPrefix(to, "m") {
@@ -29,7 +29,7 @@ func links(s *story, o *cluster.Options) {
 			// goes on using its own way to the monitor.
 			return nowhere, nil
 		}
-		f, err := forward.Listen(s.t.Context(), address, func(first string) string {
+		forwarder, err := forward.Listen(f.t.Context(), address, func(first string) string {
 			if strings.Contains(first, " /internal/stream") || strings.Contains(first, " /internal/snapshot") {
 				return peers
 			}
@@ -38,87 +38,87 @@ func links(s *story, o *cluster.Options) {
 		if err != nil {
 			return "", err
 		}
-		s.t.Cleanup(func() { require.NoError(s.t, f.Close()) })
-		s.ways[from+">"+to] = f
-		return f.Address(), nil
+		f.t.Cleanup(func() { require.NoError(f.t, forwarder.Close()) })
+		f.ways[from+">"+to] = forwarder
+		return forwarder.Address(), nil
 	}
 }
 
 // monitorLink cuts a node from the monitor as told: its heartbeats and proposals,
 // and what the monitor sends to it.
-func (s *story) monitorLink(node string, beats, orders forward.Cut) {
-	s.ways[node+">m1"].Set(monitors, beats)
-	s.ways[">"+node].Set(monitors, orders)
+func (f *fixture) monitorLink(node string, beats, orders forward.Cut) {
+	f.ways[node+">m1"].Set(monitors, beats)
+	f.ways[">"+node].Set(monitors, orders)
 }
 
 var bothWays, noCut = forward.Both(), forward.Cut{}
 
 // cutMonitor cuts a node from the monitor, both ways; heal ends it.
-func (s *story) cutMonitor(node string) {
-	if s.net != nil {
-		s.net.Both("m1", node, netns.Link{Cut: true})
+func (f *fixture) cutMonitor(node string) {
+	if f.net != nil {
+		f.net.Both("m1", node, netns.Link{Cut: true})
 		return
 	}
-	s.monitorLink(node, bothWays, bothWays)
+	f.monitorLink(node, bothWays, bothWays)
 }
 
-func (s *story) healMonitor(node string) {
-	if s.net != nil {
-		s.net.Both("m1", node, netns.Link{})
+func (f *fixture) healMonitor(node string) {
+	if f.net != nil {
+		f.net.Both("m1", node, netns.Link{})
 		return
 	}
-	s.monitorLink(node, noCut, noCut)
+	f.monitorLink(node, noCut, noCut)
 }
 
 // cutPeers cuts all streams between nodes.
-func (s *story) cutPeers() {
-	if s.net != nil {
-		s.linkPeers(netns.Link{Cut: true})
+func (f *fixture) cutPeers() {
+	if f.net != nil {
+		f.linkPeers(netns.Link{Cut: true})
 		return
 	}
-	s.setPeers(bothWays)
+	f.setPeers(bothWays)
 }
 
 // healPeers ends the cut. What a forwarder held is lost, as in a network that was
 // down for longer than its buffers last.
-func (s *story) healPeers() {
-	if s.net != nil {
-		s.linkPeers(netns.Link{})
+func (f *fixture) healPeers() {
+	if f.net != nil {
+		f.linkPeers(netns.Link{})
 		return
 	}
-	for _, n := range s.Nodes() {
-		s.ways[">"+n].Break(peers)
+	for _, n := range f.Nodes() {
+		f.ways[">"+n].Break(peers)
 	}
-	s.setPeers(noCut)
+	f.setPeers(noCut)
 }
 
 // abandonAll leaves all connections between processes open, and carries nothing
 // on them any more.
-func (s *story) abandonAll() {
-	for i, n := range s.Nodes() {
-		if s.net == nil {
-			s.ways[">"+n].Abandon(peers)
-			s.ways[n+">m1"].Abandon(monitors)
+func (f *fixture) abandonAll() {
+	for i, n := range f.Nodes() {
+		if f.net == nil {
+			f.ways[">"+n].Abandon(peers)
+			f.ways[n+">m1"].Abandon(monitors)
 			continue
 		}
-		s.net.Abandon("m1", n)
-		for _, b := range s.Nodes()[i+1:] {
-			s.net.Abandon(n, b)
+		f.net.Abandon("m1", n)
+		for _, b := range f.Nodes()[i+1:] {
+			f.net.Abandon(n, b)
 		}
 	}
 }
 
 // linkPeers makes the links between all nodes like l.
-func (s *story) linkPeers(l netns.Link) {
-	for i, a := range s.Nodes() {
-		for _, b := range s.Nodes()[i+1:] {
-			s.net.Both(a, b, l)
+func (f *fixture) linkPeers(l netns.Link) {
+	for i, a := range f.Nodes() {
+		for _, b := range f.Nodes()[i+1:] {
+			f.net.Both(a, b, l)
 		}
 	}
 }
 
-func (s *story) setPeers(c forward.Cut) {
-	for _, n := range s.Nodes() {
-		s.ways[">"+n].Set(peers, c)
+func (f *fixture) setPeers(c forward.Cut) {
+	for _, n := range f.Nodes() {
+		f.ways[">"+n].Set(peers, c)
 	}
 }

@@ -18,10 +18,10 @@ import (
 
 // The map default has read-only keys.
 func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
-	s := tell(t)
+	f := startCluster(t)
 	ok := func(args ...string) string {
 		t.Helper()
-		o := s.client(append(args, "-timeout", soon.String())...)
+		o := f.client(append(args, "-timeout", soon.String())...)
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
@@ -52,10 +52,10 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	require.Equal(t, before, ok("get", "session", "-o", "json"), "an unchanged key is not written")
 
 	changed := strings.Replace(state, "Robin Sample", "Ada", 1)
-	refused := s.client("update", "-file", file(strings.Replace(changed, "female", "male", 1)))
+	refused := f.client("update", "-file", file(strings.Replace(changed, "female", "male", 1)))
 	require.Equal(t, problem.ExitRefused, refused.code)
 	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
-	refused = s.client("delete", "-prefix", "g", "-yes", "g")
+	refused = f.client("delete", "-prefix", "g", "-yes", "g")
 	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
 	require.Equal(t, "gender\nguid\n", ok("list", "-prefix", "g"))
 	for range 2 {

@@ -12,24 +12,24 @@ import (
 
 // machines gives every process a network namespace of its own. Where the system
 // has none the test is skipped, with the reason.
-func machines(s *story, o *cluster.Options) {
-	s.t.Helper()
+func machines(f *fixture, o *cluster.Options) {
+	f.t.Helper()
 	if unwired != nil {
-		s.t.Skipf("there can be no network for this test: %v", unwired)
+		f.t.Skipf("there can be no network for this test: %v", unwired)
 	}
 	network, err := netns.New()
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { require.NoError(s.t, network.Close()) })
-	s.net, s.hosts = network, map[string]*netns.Host{}
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { require.NoError(f.t, network.Close()) })
+	f.net, f.hosts = network, map[string]*netns.Host{}
 	names := []string{"m1"}
 	for i := range o.Nodes {
 		names = append(names, "app"+strconv.Itoa(i+1))
 	}
 	for _, n := range names {
-		s.hosts[n], err = network.Add(n)
-		require.NoError(s.t, err)
+		f.hosts[n], err = network.Add(n)
+		require.NoError(f.t, err)
 	}
-	o.Hosts = rack(s.hosts)
+	o.Hosts = rack(f.hosts)
 	if !o.Secure { // only the hosts of this network reach them
 		o.MonitorFlags = append(o.MonitorFlags, "-insecure")
 		o.NodeFlags = append(o.NodeFlags, "-insecure")
@@ -45,13 +45,13 @@ func (r rack) Start(process string, cmd *exec.Cmd) error { return r[process].Sta
 
 // wires makes the links between processes such that they can be cut: with
 // namespaces, and with forwarders where there can be none.
-func wires(s *story, o *cluster.Options) {
+func wires(f *fixture, o *cluster.Options) {
 	if unwired != nil {
-		links(s, o)
+		links(f, o)
 		return
 	}
-	machines(s, o)
+	machines(f, o)
 }
 
 // three gives the cluster a third node.
-func three(_ *story, o *cluster.Options) { o.Nodes = 3 }
+func three(_ *fixture, o *cluster.Options) { o.Nodes = 3 }

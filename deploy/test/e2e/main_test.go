@@ -19,8 +19,8 @@ var binaries cluster.Binaries
 // network of machines; nil: there can.
 var unisolated, unwired error
 
-// stories is how many run beside each other: most of a story is waiting.
-const stories = 5
+// parallelClusters is how many tests run at the same time. They spend most of their time waiting.
+const parallelClusters = 5
 
 func TestMain(m *testing.M) {
 	if targets := os.Getenv(strangerVariable); targets != "" {
@@ -30,18 +30,20 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	var err error
 	// Here and not in the isolated process: it may have to fetch modules.
-	if binaries, err = cluster.Build(context.Background()); err != nil {
+	binaries, err = cluster.Build(context.Background())
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	preparePrevious()
 	os.Exit(isolate.Main(!*without, func(missing error) int {
-		if unisolated, unwired = missing, missing; missing == nil {
+		unisolated, unwired = missing, missing
+		if missing == nil {
 			unwired = tryNetwork()
 		}
 		parallel := flag.Lookup("test.parallel")
 		if parallel.Value.String() == parallel.DefValue {
-			if err := parallel.Value.Set(fmt.Sprint(stories)); err != nil {
+			if err := parallel.Value.Set(fmt.Sprint(parallelClusters)); err != nil {
 				fmt.Fprintln(os.Stderr, err)
 				return 1
 			}

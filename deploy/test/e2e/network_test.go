@@ -17,8 +17,8 @@ var success = []int{http.StatusOK, http.StatusNoContent}
 
 // insisting writes keys directly at a node until the returned function is
 // called, which returns those that were acknowledged.
-func (s *story) insisting(node string) (acknowledged func() []string) {
-	s.t.Helper()
+func (f *fixture) insisting(node string) (acknowledged func() []string) {
+	f.t.Helper()
 	end, keys := make(chan struct{}), []string{}
 	var writing sync.WaitGroup
 	writing.Go(func() {
@@ -29,7 +29,7 @@ func (s *story) insisting(node string) (acknowledged func() []string) {
 			case <-time.After(time.Millisecond):
 			}
 			key := "direct-" + time.Now().Format("150405.000000")
-			if status := s.put(time.Second, s.Node(node), key, "x"); status == http.StatusNoContent {
+			if status := f.put(time.Second, f.URL(node), key, "x"); status == http.StatusNoContent {
 				keys = append(keys, key)
 			}
 		}
@@ -42,169 +42,169 @@ func (s *story) insisting(node string) (acknowledged func() []string) {
 }
 
 func TestAFrozenPrimaryHandsOverWhatItHadReceived(t *testing.T) {
-	s := tell(t, quickExpiry)
-	s.write()
-	primary, standby := s.roles()
-	lines := len(s.logged("m1"))
-	s.freeze(primary)
+	f := startCluster(t, quickExpiry)
+	f.write()
+	primary, standby := f.roles()
+	lines := len(f.logged("m1"))
+	f.freeze(primary)
 	// A client that is connected to the primary has its requests in the socket.
 	answers := make(chan int)
 	for range 4 {
-		go func() { answers <- s.put(soon, s.Node(primary), "frozen", "lost") }()
+		go func() { answers <- f.put(soon, f.URL(primary), "frozen", "lost") }()
 	}
-	s.awaitTakeover(standby)
-	s.moreAcknowledged(20)
+	f.awaitTakeover(standby)
+	f.moreAcknowledged(20)
 	// So has a client that asks for what has been written meanwhile.
-	require.Equal(t, http.StatusNoContent, s.put(soon, s.Monitor(), "fresh", "new"))
+	require.Equal(t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "fresh", "new"))
 	reads := make(chan string)
 	for range 4 {
 		go func() {
-			status, body := s.call(soon, http.MethodGet, s.Node(primary)+"/v1/kv/fresh", "")
+			status, body := f.call(soon, http.MethodGet, f.URL(primary)+"/v1/kv/fresh", "")
 			reads <- fmt.Sprint(status, " ", body)
 		}()
 	}
-	retries := s.said("m1", lines, "heartbeat expired, retrying")
+	retries := f.said("m1", lines, "heartbeat expired, retrying")
 	retries = slices.DeleteFunc(retries, func(line map[string]any) bool { return line["subject"] != primary })
 	require.GreaterOrEqual(t, len(retries), 3)
-	s.awaitComplete(lines)
-	s.thaw(primary)
+	f.awaitComplete(lines)
+	f.thaw(primary)
 	written := false
 	for range 4 {
 		written = slices.Contains(success, <-answers) || written
 		read := <-reads
-		require.True(t, read == "200 new" || !strings.HasPrefix(read, "200") && !strings.HasPrefix(read, "404"), read)
+		require.True(t, read == "200 new" || (!strings.HasPrefix(read, "200") && !strings.HasPrefix(read, "404")), read)
 	}
-	s.awaitInSync("app1", "app2")
-	s.moreAcknowledged(20)
-	s.rest()
-	s.settled()
-	require.True(t, !written || s.has(primary, "frozen") && s.has(standby, "frozen"), "it was acknowledged")
+	f.awaitInSync("app1", "app2")
+	f.moreAcknowledged(20)
+	f.rest()
+	f.settled()
+	require.True(t, !written || (f.has(primary, "frozen") && f.has(standby, "frozen")), "it was acknowledged")
 }
 
 func TestAPrimaryThatTheMonitorDoesNotHearIsFenced(t *testing.T) {
-	s := tell(t, quickExpiry, wires)
-	s.write()
-	primary, standby := s.roles()
-	acknowledged := s.insisting(primary)
-	s.cutMonitor(primary)
-	s.awaitTakeover(standby)
-	s.moreAcknowledged(20)
+	f := startCluster(t, quickExpiry, wires)
+	f.write()
+	primary, standby := f.roles()
+	acknowledged := f.insisting(primary)
+	f.cutMonitor(primary)
+	f.awaitTakeover(standby)
+	f.moreAcknowledged(20)
 	keys := acknowledged()
 	for _, key := range []string{"late-1", "late-2", "late-3"} { // the primary can pass them on
-		if slices.Contains(success, s.put(200*time.Millisecond, s.Node(primary), key, "x")) {
+		if slices.Contains(success, f.put(200*time.Millisecond, f.URL(primary), key, "x")) {
 			keys = append(keys, key)
 		}
 	}
-	s.healMonitor(primary)
-	s.awaitInSync("app1", "app2")
-	s.rest()
-	s.settled()
-	require.Empty(t, s.lacks(standby, keys...), "they were acknowledged")
+	f.healMonitor(primary)
+	f.awaitInSync("app1", "app2")
+	f.rest()
+	f.settled()
+	require.Empty(t, f.lacks(standby, keys...), "they were acknowledged")
 }
 
 func TestAStandbyThatCannotBeReachedIsLeftOut(t *testing.T) {
-	s := tell(t, wires)
-	s.write()
-	primary, standby := s.roles()
-	s.cutPeers()
-	s.awaitInSync(primary)
-	s.moreAcknowledged(20)
-	s.await(standby+" knows that it is behind", func() bool { return s.status(standby).State == "catching-up" })
-	require.False(t, s.mapView().Failover.Possible)
-	s.awaitStatusLine("only " + primary + " holds every acknowledged write")
-	s.kill(primary)
-	s.awaitRefused(primary + " is down")
-	s.staysRefused()
-	s.healPeers()
-	s.start(primary)
-	s.awaitInSync("app1", "app2")
-	s.moreAcknowledged(20)
-	s.rest()
-	s.settled()
+	f := startCluster(t, wires)
+	f.write()
+	primary, standby := f.roles()
+	f.cutPeers()
+	f.awaitInSync(primary)
+	f.moreAcknowledged(20)
+	f.await(standby+" knows that it is behind", func() bool { return f.status(standby).State == "catching-up" })
+	require.False(t, f.mapView().Failover.Possible)
+	f.awaitStatusLine("only " + primary + " holds every acknowledged write")
+	f.kill(primary)
+	f.awaitRefused(primary + " is down")
+	f.staysRefused()
+	f.healPeers()
+	f.start(primary)
+	f.awaitInSync("app1", "app2")
+	f.moreAcknowledged(20)
+	f.rest()
+	f.settled()
 }
 
 func TestWithTooFewCopiesWritesAreRefused(t *testing.T) {
-	s := tell(t, wires, with([]string{"-min-copies", "2"}, nil))
-	s.write()
-	primary, _ := s.roles()
-	s.cutPeers()
-	s.awaitInSync(primary)
-	status, body := s.call(soon, http.MethodPut, s.Monitor()+"/v1/kv/few", "x")
+	f := startCluster(t, wires, with([]string{"-min-copies", "2"}, nil))
+	f.write()
+	primary, _ := f.roles()
+	f.cutPeers()
+	f.awaitInSync(primary)
+	status, body := f.call(soon, http.MethodPut, f.MonitorURL()+"/v1/kv/few", "x")
 	require.Equal(t, http.StatusServiceUnavailable, status)
 	require.Contains(t, body, `"code":"too_few_copies"`)
-	status, _ = s.call(soon, http.MethodGet, s.Monitor()+"/v1/kv/name", "")
+	status, _ = f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 	require.Equal(t, http.StatusOK, status)
-	s.healPeers()
-	s.awaitInSync("app1", "app2")
-	s.moreAcknowledged(20)
-	s.rest()
-	s.settled()
-	require.False(t, s.has(primary, "few"))
+	f.healPeers()
+	f.awaitInSync("app1", "app2")
+	f.moreAcknowledged(20)
+	f.rest()
+	f.settled()
+	require.False(t, f.has(primary, "few"))
 }
 
 func TestAPrimaryThatIsAllAloneAcknowledgesNothing(t *testing.T) {
-	s := tell(t, quickExpiry, wires)
-	s.write()
-	primary, standby := s.roles()
-	acknowledged := s.insisting(primary)
-	s.cutPeers()
-	s.cutMonitor(primary)
-	s.awaitTakeover(standby)
-	s.moreAcknowledged(20)
-	alone := s.status(primary)
-	require.Less(t, alone.Epoch, s.mapView().Epoch)
+	f := startCluster(t, quickExpiry, wires)
+	f.write()
+	primary, standby := f.roles()
+	acknowledged := f.insisting(primary)
+	f.cutPeers()
+	f.cutMonitor(primary)
+	f.awaitTakeover(standby)
+	f.moreAcknowledged(20)
+	alone := f.status(primary)
+	require.Less(t, alone.Epoch, f.mapView().Epoch)
 	keys := acknowledged()
 	for range 3 {
 		// A request goes on without its client, so it can be written after the cut.
-		require.NotContains(t, success, s.put(200*time.Millisecond, s.Node(primary), "alone", "x"))
+		require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(primary), "alone", "x"))
 	}
-	require.Equal(t, alone.Commit, s.status(primary).Commit)
-	s.healPeers()
-	s.healMonitor(primary)
-	s.awaitInSync("app1", "app2")
-	s.rest()
-	s.settled()
-	require.Empty(t, s.lacks(standby, keys...), "they were acknowledged")
+	require.Equal(t, alone.Commit, f.status(primary).Commit)
+	f.healPeers()
+	f.healMonitor(primary)
+	f.awaitInSync("app1", "app2")
+	f.rest()
+	f.settled()
+	require.Empty(t, f.lacks(standby, keys...), "they were acknowledged")
 }
 
 func TestHalfOpenConnectionsAreNoticed(t *testing.T) {
-	s := tell(t, quickExpiry, wires)
-	s.write()
-	s.abandonAll()
-	s.moreAcknowledged(100)
-	s.awaitInSync("app1", "app2")
-	s.moreAcknowledged(20)
-	s.rest()
-	s.settled()
+	f := startCluster(t, quickExpiry, wires)
+	f.write()
+	f.abandonAll()
+	f.moreAcknowledged(100)
+	f.awaitInSync("app1", "app2")
+	f.moreAcknowledged(20)
+	f.rest()
+	f.settled()
 }
 
 func TestAStandbyThatTheMonitorDoesNotHearCannotTakeOver(t *testing.T) {
-	s := tell(t, quickExpiry, wires)
-	s.write()
-	_, standby := s.roles()
-	s.cutMonitor(standby)
-	s.awaitStatusLine("can take over now: " + standby + " ")
-	s.moreAcknowledged(20)
-	s.healMonitor(standby)
-	s.await(standby+" can take over", func() bool { return s.mapView().Failover.Possible })
-	s.rest()
-	s.settled()
+	f := startCluster(t, quickExpiry, wires)
+	f.write()
+	_, standby := f.roles()
+	f.cutMonitor(standby)
+	f.awaitStatusLine("can take over now: " + standby + " ")
+	f.moreAcknowledged(20)
+	f.healMonitor(standby)
+	f.await(standby+" can take over", func() bool { return f.mapView().Failover.Possible })
+	f.rest()
+	f.settled()
 }
 
 func TestWritesGoOnWhileTheMonitorHearsNoNode(t *testing.T) {
-	s := tell(t, quickExpiry, wires)
-	primary, standby := s.roles()
-	acknowledged := s.insisting(primary)
-	s.cutMonitor(primary)
-	s.cutMonitor(standby)
-	s.await("the primary is judged", func() bool { return !s.mapView().Failover.Possible && !s.mapView().Serving })
-	before := s.status(primary).Commit.Seq
-	s.await("the data path goes on", func() bool { return s.status(primary).Commit.Seq > before+20 })
-	s.healMonitor(standby)
-	s.healMonitor(primary)
-	s.awaitView()
+	f := startCluster(t, quickExpiry, wires)
+	primary, standby := f.roles()
+	acknowledged := f.insisting(primary)
+	f.cutMonitor(primary)
+	f.cutMonitor(standby)
+	f.await("the primary is declared down", func() bool { return !f.mapView().Failover.Possible && !f.mapView().Serving })
+	before := f.status(primary).Commit.Seq
+	f.await("the data path goes on", func() bool { return f.status(primary).Commit.Seq > before+20 })
+	f.healMonitor(standby)
+	f.healMonitor(primary)
+	f.awaitView()
 	keys := acknowledged()
 	require.NotEmpty(t, keys)
-	s.settled()
-	require.Empty(t, s.lacks(standby, keys...), "they were acknowledged")
+	f.settled()
+	require.Empty(t, f.lacks(standby, keys...), "they were acknowledged")
 }

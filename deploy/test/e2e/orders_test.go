@@ -17,140 +17,140 @@ import (
 )
 
 // orders asks the monitor for what it would tell a node now, in the node's name.
-func (s *story) orders(node string) string {
-	s.t.Helper()
-	status, beat := s.call(soon, http.MethodGet, s.Node(node)+wire.PathProbe, "")
-	require.Equal(s.t, http.StatusOK, status, beat)
+func (f *fixture) orders(node string) string {
+	f.t.Helper()
+	status, beat := f.call(soon, http.MethodGet, f.URL(node)+wire.PathProbe, "")
+	require.Equal(f.t, http.StatusOK, status, beat)
 	var hb wire.Heartbeat
-	require.NoError(s.t, json.Unmarshal([]byte(beat), &hb))
+	require.NoError(f.t, json.Unmarshal([]byte(beat), &hb))
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
-	sender := &heartbeat.Sender{Dial: s.DialAs(self), Monitor: strings.TrimPrefix(s.Monitor(), "http://"), Timeout: soon}
+	sender := &heartbeat.Sender{Dial: f.DialAs(self), Monitor: strings.TrimPrefix(f.MonitorURL(), "http://"), Timeout: soon}
 	defer sender.Close()
-	a, err := sender.Send(s.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &hb.NodeReport})
-	require.NoError(s.t, err)
-	require.Len(s.t, a.Maps, 1)
+	a, err := sender.Send(f.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &hb.NodeReport})
+	require.NoError(f.t, err)
+	require.Len(f.t, a.Maps, 1)
 	answer, err := json.Marshal(a)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	return string(answer)
 }
 
 // give orders to a node, as the monitor would.
-func (s *story) give(node, orders string) {
-	s.t.Helper()
-	status, answer := s.call(soon, http.MethodPost, s.Node(node)+wire.PathAssign, orders)
-	require.Equal(s.t, http.StatusOK, status, answer)
+func (f *fixture) give(node, orders string) {
+	f.t.Helper()
+	status, answer := f.call(soon, http.MethodPost, f.URL(node)+wire.PathAssign, orders)
+	require.Equal(f.t, http.StatusOK, status, answer)
 }
 
 func TestAnOrderThatIsLostArrivesWithTheNextHeartbeat(t *testing.T) {
-	s := tell(t, links)
-	s.write()
-	primary, standby := s.roles()
-	s.monitorLink(standby, noCut, bothWays)
-	s.kill(primary)
-	s.awaitPromotion(standby)
-	s.await(standby+" serves", func() bool { return s.status(standby).Serving })
-	s.monitorLink(standby, noCut, noCut)
-	s.moreAcknowledged(20)
-	s.rest()
-	s.start(primary)
-	s.settled()
+	f := startCluster(t, links)
+	f.write()
+	primary, standby := f.roles()
+	f.monitorLink(standby, noCut, bothWays)
+	f.kill(primary)
+	f.awaitPromotion(standby)
+	f.await(standby+" serves", func() bool { return f.status(standby).Serving })
+	f.monitorLink(standby, noCut, noCut)
+	f.moreAcknowledged(20)
+	f.rest()
+	f.start(primary)
+	f.settled()
 }
 
 func TestOrdersThatAreRepeatedOrLateChangeNothing(t *testing.T) {
-	s := tell(t)
-	s.write()
-	primary, standby := s.roles()
-	old := s.orders(primary)
-	s.kill(primary)
-	s.awaitTakeover(standby)
-	middle := s.orders(standby)
-	s.start(primary)
-	s.awaitInSync("app1", "app2")
-	before := s.mapView()
+	f := startCluster(t)
+	f.write()
+	primary, standby := f.roles()
+	old := f.orders(primary)
+	f.kill(primary)
+	f.awaitTakeover(standby)
+	middle := f.orders(standby)
+	f.start(primary)
+	f.awaitInSync("app1", "app2")
+	before := f.mapView()
 	for range 3 {
-		for _, orders := range []string{old, middle, s.orders(standby), s.orders(standby)} {
-			s.give(primary, orders)
-			s.give(standby, orders)
+		for _, orders := range []string{old, middle, f.orders(standby), f.orders(standby)} {
+			f.give(primary, orders)
+			f.give(standby, orders)
 		}
 	}
-	s.moreAcknowledged(50)
-	for _, n := range s.Nodes() {
-		require.GreaterOrEqual(t, s.status(n).Epoch, before.Epoch)
-		require.GreaterOrEqual(t, s.status(n).Version, before.Version)
+	f.moreAcknowledged(50)
+	for _, n := range f.Nodes() {
+		require.GreaterOrEqual(t, f.status(n).Epoch, before.Epoch)
+		require.GreaterOrEqual(t, f.status(n).Version, before.Version)
 	}
-	s.rest()
-	s.settled()
+	f.rest()
+	f.settled()
 }
 
 // A standby with a new, empty disk may get the map's record before it is registered. It is
 // not a member then, and takes no copy.
 func TestAnEmptyStandbyThatHeardOfTheGroupIsTakenIn(t *testing.T) {
-	s := tell(t, links)
-	primary, standby := s.roles()
-	s.kill(standby)
-	s.wipe(standby)
-	orders := s.orders(primary)
-	s.cutMonitor(standby)
-	s.start(standby)
-	s.await(standby+" answers", func() bool {
-		_, err := s.Heartbeat(t.Context(), standby)
+	f := startCluster(t, links)
+	primary, standby := f.roles()
+	f.kill(standby)
+	f.wipe(standby)
+	orders := f.orders(primary)
+	f.cutMonitor(standby)
+	f.start(standby)
+	f.await(standby+" answers", func() bool {
+		_, err := f.Heartbeat(t.Context(), standby)
 		return err == nil
 	})
-	s.give(standby, orders)
-	hb, err := s.Heartbeat(t.Context(), standby)
+	f.give(standby, orders)
+	hb, err := f.Heartbeat(t.Context(), standby)
 	require.NoError(t, err)
 	require.NotEmpty(t, hb.Cluster)
 	require.Empty(t, hb.Maps)
-	s.healMonitor(standby)
-	s.settled()
+	f.healMonitor(standby)
+	f.settled()
 }
 
 func TestAMonitorWithAnOldRegistryChangesNothing(t *testing.T) {
-	s := tell(t)
-	s.write()
-	primary, standby := s.roles()
-	s.kill("m1")
-	s.copyDir(s.Data("m1"), s.Data("m1")+".old")
-	s.start("m1")
-	s.kill(primary)
-	s.awaitTakeover(standby)
-	s.start(primary)
-	s.awaitInSync("app1", "app2")
-	s.rest()
-	s.settled()
-	epoch, version := s.status(standby).Epoch, s.status(standby).Version
+	f := startCluster(t)
+	f.write()
+	primary, standby := f.roles()
+	f.kill("m1")
+	f.copyDir(f.DataDir("m1"), f.DataDir("m1")+".old")
+	f.start("m1")
+	f.kill(primary)
+	f.awaitTakeover(standby)
+	f.start(primary)
+	f.awaitInSync("app1", "app2")
+	f.rest()
+	f.settled()
+	epoch, version := f.status(standby).Epoch, f.status(standby).Version
 
-	s.kill("m1")
-	s.copyDir(s.Data("m1"), s.Data("m1")+".new")
-	s.copyDir(s.Data("m1")+".old", s.Data("m1"))
-	s.start("m1")
-	s.await("the monitor sees that its registry is old", func() bool { return len(s.said("m1", 0, "failover refused")) > 0 })
-	refused := s.said("m1", 0, "failover refused")
+	f.kill("m1")
+	f.copyDir(f.DataDir("m1"), f.DataDir("m1")+".new")
+	f.copyDir(f.DataDir("m1")+".old", f.DataDir("m1"))
+	f.start("m1")
+	f.await("the monitor sees that its registry is old", func() bool { return len(f.said("m1", 0, "failover refused")) > 0 })
+	refused := f.said("m1", 0, "failover refused")
 	require.Contains(t, refused[0]["detail"], "the registry is older than the nodes")
-	for _, n := range s.Nodes() {
-		require.Equal(t, epoch, s.status(n).Epoch)
-		require.Equal(t, version, s.status(n).Version)
+	for _, n := range f.Nodes() {
+		require.Equal(t, epoch, f.status(n).Epoch)
+		require.Equal(t, version, f.status(n).Version)
 	}
-	require.Equal(t, http.StatusNoContent, s.put(soon, s.Node(standby), "meanwhile", "x"), "the data path goes on")
+	require.Equal(t, http.StatusNoContent, f.put(soon, f.URL(standby), "meanwhile", "x"), "the data path goes on")
 
-	s.kill("m1")
-	s.copyDir(s.Data("m1")+".new", s.Data("m1"))
-	s.start("m1")
-	s.awaitQuiet()
-	require.Equal(t, epoch, s.mapView().Epoch)
-	require.True(t, s.has(primary, "meanwhile"))
+	f.kill("m1")
+	f.copyDir(f.DataDir("m1")+".new", f.DataDir("m1"))
+	f.start("m1")
+	f.awaitQuiet()
+	require.Equal(t, epoch, f.mapView().Epoch)
+	require.True(t, f.has(primary, "meanwhile"))
 }
 
 // A monitor hangs with orders in its sockets, and wakes after their senders have given
 // up. It carries out none of them. With encryption nothing is sent to a monitor that hangs.
 func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
-	s := tell(t, unencrypted)
-	before := s.mapView()
-	s.freeze("m1")
+	f := startCluster(t, unencrypted)
+	before := f.mapView()
+	f.freeze("m1")
 	var senders sync.WaitGroup // their timeouts outlast a pause of the machine, or else they might send nothing
 	for _, order := range [][]string{{"-pause"}, {"-maintenance", "app2=on"}, {"-switchover"}, {"-kill", "app2"}} {
 		senders.Go(func() {
-			o := s.client(append(order, "-timeout", "3s")...)
+			o := f.client(append(order, "-timeout", "3s")...)
 			require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 			require.Contains(t, o.stderr, "no monitor answered")
 		})
@@ -164,32 +164,32 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 		"/v1/nodes/app2":             {http.MethodDelete, ""},
 	} {
 		senders.Go(func() {
-			status, _ := s.call(3*time.Second, order[0], s.Monitor()+path, order[1])
+			status, _ := f.call(3*time.Second, order[0], f.MonitorURL()+path, order[1])
 			require.Zero(t, status)
 		})
 	}
 	senders.Wait()
-	s.thaw("m1")
-	s.await("the monitor has read them", func() bool { return len(s.said("m1", 0, "order refused")) >= 6 })
-	s.await("it has learned who is there", func() bool { return s.mapView().Failover.Possible })
-	after := s.mapView()
+	f.thaw("m1")
+	f.await("the monitor has read them", func() bool { return len(f.said("m1", 0, "order refused")) >= 6 })
+	f.await("it has learned who is there", func() bool { return f.mapView().Failover.Possible })
+	after := f.mapView()
 	after.Failover = before.Failover // it says something else for a while after each pause of the machine
 	require.Equal(t, before, after)
-	cluster, err := s.View(t.Context())
+	cluster, err := f.View(t.Context())
 	require.NoError(t, err)
 	require.False(t, cluster.Settings.Paused)
-	s.settled()
+	f.settled()
 }
 
 // The same for what a monitor passes on to a node that hangs.
 func TestAKillThatANodeReadsLateIsVoid(t *testing.T) {
-	s := tell(t)
-	_, standby := s.roles()
-	s.freeze(standby)
-	o := s.client("-kill", standby, "-timeout", "1500ms")
+	f := startCluster(t)
+	_, standby := f.roles()
+	f.freeze(standby)
+	o := f.client("-kill", standby, "-timeout", "1500ms")
 	require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 	require.Contains(t, o.stderr, "does not answer")
-	s.thaw(standby)
-	s.settled()
-	require.Empty(t, s.said(standby, 0, "killed on request"))
+	f.thaw(standby)
+	f.settled()
+	require.Empty(t, f.said(standby, 0, "killed on request"))
 }

@@ -14,13 +14,13 @@ import (
 )
 
 // fill enters a text into a field.
-func (b *tab) fill(selector, text string) {
+func (b *browserTab) fill(selector, text string) {
 	b.t.Helper()
 	run[bool](b, fmt.Sprintf("(e => { e.value = %q; return e.dispatchEvent(new Event('input')); })(document.querySelector(%q))", text, selector))
 }
 
 // openKey clicks a key of the list.
-func (b *tab) openKey(key string) {
+func (b *browserTab) openKey(key string) {
 	b.t.Helper()
 	b.await("#data-keys", key+"\n")
 	run[bool](b, fmt.Sprintf("![...document.querySelectorAll('#data-keys .key')].find(e => e.textContent === %q).click()", key))
@@ -28,7 +28,7 @@ func (b *tab) openKey(key string) {
 }
 
 // drop drops the file f.txt on the page.
-func (b *tab) drop(file []byte) {
+func (b *browserTab) drop(file []byte) {
 	b.t.Helper()
 	run[bool](b, fmt.Sprintf(`(dataTransfer => {
 		const text = atob(%q), bytes = new Uint8Array(text.length);
@@ -41,10 +41,10 @@ func (b *tab) drop(file []byte) {
 
 // The parts share a cluster, and the page of its standby.
 func TestThePageShowsTheData(t *testing.T) {
-	s := tellAlone(t, unencrypted)
-	b := openTab(t, s.Node("app2"))
+	f := startClusterAlone(t, unencrypted)
+	b := openTab(t, f.URL("app2"))
 	b.await("#data-source", "The copy of app2, a standby")
-	p := dataPage{s, b}
+	p := dataPage{f, b}
 	p.changesAreNotOverwrittenUnseen()
 	p.oddKeysAreHarmless()
 	p.listsHavePages()
@@ -56,18 +56,18 @@ func TestThePageShowsTheData(t *testing.T) {
 }
 
 type dataPage struct {
-	s *story
-	*tab
+	s *fixture
+	*browserTab
 }
 
 func (p dataPage) set(key, query, value string) {
 	p.t.Helper()
-	require.Equal(p.t, http.StatusNoContent, p.s.put(soon, p.s.Monitor(), url.PathEscape(key)+query, value))
+	require.Equal(p.t, http.StatusNoContent, p.s.put(soon, p.s.MonitorURL(), url.PathEscape(key)+query, value))
 }
 
 func (p dataPage) stored(key string) string {
 	p.t.Helper()
-	status, value := p.s.call(soon, http.MethodGet, p.s.Monitor()+"/v1/kv/"+url.PathEscape(key), "")
+	status, value := p.s.call(soon, http.MethodGet, p.s.MonitorURL()+"/v1/kv/"+url.PathEscape(key), "")
 	if status != http.StatusOK {
 		return fmt.Sprint(status)
 	}
@@ -105,7 +105,7 @@ func (p dataPage) changesAreNotOverwrittenUnseen() {
 	p.click("New key")
 	for key, problem := range map[string]string{"..": "cannot name this key", "base64:!": "in base64url", "age": "now is: 34"} {
 		p.fill("#edit-key", key)
-		run[bool](p.tab, "!document.querySelector('#edit-save').click()")
+		run[bool](p.browserTab, "!document.querySelector('#edit-save').click()")
 		p.await("#edit-problem", problem)
 	}
 	p.click("Cancel the change")
@@ -117,7 +117,7 @@ func (p dataPage) oddKeysAreHarmless() {
 	p.fill("#data-prefix", "<")
 	p.openKey(html)
 	require.Equal(p.t, html, p.text("#key-value"))
-	require.Zero(p.t, run[int](p.tab, "document.querySelectorAll('#data img').length"))
+	require.Zero(p.t, run[int](p.browserTab, "document.querySelectorAll('#data img').length"))
 	p.click("Change")
 	p.fill("#edit-value", "é\n")
 	p.click("Save")
@@ -142,7 +142,7 @@ func (p dataPage) listsHavePages() {
 	for i := range 20 {
 		keys += fmt.Sprintf(`, "long/%d": ""`, i)
 	}
-	status, answer := p.s.call(soon, http.MethodPatch, p.s.Monitor()+"/v1/state", keys+"}")
+	status, answer := p.s.call(soon, http.MethodPatch, p.s.MonitorURL()+"/v1/state", keys+"}")
 	require.Equal(p.t, http.StatusOK, status, answer)
 	p.fill("#data-prefix", "long/")
 	p.await("#data-count", "1 more")

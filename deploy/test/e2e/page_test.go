@@ -24,9 +24,9 @@ const (
 // machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
 // In package bubble, the event and the view are there 300 ms after a crash.
 func TestAKillByThePage(t *testing.T) {
-	s := tellAlone(t, unencrypted)
-	b := openTab(t, s.Monitor())
-	require.Zero(t, s.client("-put", "a=1").code)
+	f := startClusterAlone(t, unencrypted)
+	b := openTab(t, f.MonitorURL())
+	require.Zero(t, f.client("-put", "a=1").code)
 	b.await("#health", "All is well")
 	b.await(primaryOnPage, "app1")
 	b.click("Kill: app1")
@@ -41,28 +41,28 @@ func TestAKillByThePage(t *testing.T) {
 	b.await("#changes", "until declared down")
 	b.await("#recent", "Failover: app2 took over map default in")
 	b.await("#line", " 0 failed, longest ")
-	s.start("app1")
+	f.start("app1")
 	b.await("#health", "All is well")
 	// A minute later by the monitor's clock, the failover is no longer on top.
 	run[bool](b, `import("/page/history.js").then(({History: {prototype: p}}) => { const show = p.showRecent; p.showRecent = function (now) { show.call(this, now + 60000); }; }), true`)
 	b.await("body:has(#recent[hidden]) #changes", "until declared down")
 	require.Empty(t, b.reported())
-	s.settled()
+	f.settled()
 }
 
 // The page of a process that is gone says so. That of a node works without a monitor.
 func TestThePageOfALostMonitor(t *testing.T) {
-	s := tellAlone(t, unencrypted)
-	b := openTab(t, s.Monitor())
+	f := startClusterAlone(t, unencrypted)
+	b := openTab(t, f.MonitorURL())
 	b.await("#health", "All is well")
-	s.kill("m1")
+	f.kill("m1")
 	b.await("#lost", "does not answer")
-	require.Equal(t, s.Node("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
-	node := openTab(t, s.Node("app1"))
+	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
+	node := openTab(t, f.URL("app1"))
 	node.await("#summary", "No monitor answers app1")
 	node.await(primaryOnPage, "app1")
-	s.start("m1")
-	for _, b := range []*tab{b, node} {
+	f.start("m1")
+	for _, b := range []*browserTab{b, node} {
 		b.await("#health", "All is well")
 		require.Empty(t, b.text("#lost"))
 	}
@@ -72,19 +72,19 @@ func TestThePageOfALostMonitor(t *testing.T) {
 // With encryption people log in. They see what they may see, and get the orders that they may give.
 // Several monitors are tested in package bubble: beside a browser, a busy machine makes them lose their leader.
 func TestThePageShowsWhatAUserMaySee(t *testing.T) {
-	s := tellAlone(t, encrypted)
-	require.NoError(t, s.CreateMap(t.Context(), "orders"))
+	f := startClusterAlone(t, encrypted)
+	require.NoError(t, f.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // one for all users: each logs in at another process
 	login := func(at, user string, right ...string) {
 		t.Helper()
-		o := s.client(append([]string{"-add-user", user, "-can"}, right...)...)
+		o := f.client(append([]string{"-add-user", user, "-can"}, right...)...)
 		require.Zero(t, o.code, o.stderr)
 		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
 		b.await("#summary", "no acknowledged write would be lost")
 	}
 	buttons := func() int { return run[int](b, "document.querySelectorAll('td button').length") }
 
-	login(s.Node("app1"), "dan", "write", "-map", "orders")
+	login(f.URL("app1"), "dan", "write", "-map", "orders")
 	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
 	require.Contains(t, b.text("#maps"), "orders")
 	require.Empty(t, b.text("#nodes")+b.text("#history")+b.text("#numbers"))
@@ -95,7 +95,7 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.click("Set 1 key")
 	b.await("#data-keys", "a\n1")
 
-	login(s.Monitor(), "eve", "read")
+	login(f.MonitorURL(), "eve", "read")
 	b.await("#history", "joined at")
 	require.Contains(t, b.text("#nodes"), "app2")
 	require.Zero(t, buttons())
@@ -105,10 +105,10 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.drop([]byte("a=1\n"))
 	b.await("#answer", "you may not write to this map")
 
-	login(s.Node("app2"), "ann", "admin")
+	login(f.URL("app2"), "ann", "admin")
 	b.click("Switch over map default")
 	b.click("Change the primary")
-	s.await("the page shows an answer", func() bool {
+	f.await("the page shows an answer", func() bool {
 		answer := b.text("#answer")
 		if strings.Contains(answer, "Not done: this monitor was suspended") {
 			t.Skipf("the machine has paused, and the page does not repeat an order: %s", answer)

@@ -67,7 +67,7 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 		u.finish()
 	})
 	t.Run("nodes first, with a secret", func(t *testing.T) {
-		u := beginUpgrade(t, previous, func(_ *story, o *cluster.Options) { o.Secure = true })
+		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
 		u.upgradeNodes()
 		u.failOver()
 		u.upgrade("m1")
@@ -79,22 +79,22 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 
 // upgrade is a cluster that began with the previous release.
 type upgrade struct {
-	*story
+	*fixture
 	previous cluster.Binaries
 	upgraded []string
 	past     []*loads
-	across   func() // judges the programs that run during the whole upgrade
+	across   func() // checks the programs that run during the whole upgrade
 }
 
-func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*story, *cluster.Options)) *upgrade {
+func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, *cluster.Options)) *upgrade {
 	t.Helper()
 	// No power is cut here, and a busy disk would take standbys out of the in-sync set.
 	unsynced := with(nil, []string{"-fsync", "none"})
-	u := &upgrade{previous: previous, story: tell(t, shape, small, unsynced, func(_ *story, o *cluster.Options) {
+	u := &upgrade{previous: previous, fixture: startCluster(t, shape, small, unsynced, func(_ *fixture, o *cluster.Options) {
 		o.Binaries, o.WantCopies = previous, 2
 	})}
 	u.await("both nodes have a snapshot", func() bool {
-		require.Equal(t, 204, u.put(soon, u.Monitor(), "large", strings.Repeat("x", 16<<10)))
+		require.Equal(t, 204, u.put(soon, u.MonitorURL(), "large", strings.Repeat("x", 16<<10)))
 		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
 	})
 	u.across = u.programsAcross()
@@ -102,7 +102,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*story, *c
 }
 
 func (u *upgrade) hasSnapshot(node string) bool {
-	_, err := os.Stat(filepath.Join(u.Data(node), "maps", "0", "snapshot"))
+	_, err := os.Stat(filepath.Join(u.DataDir(node), "maps", "0", "snapshot"))
 	return err == nil
 }
 
@@ -120,7 +120,7 @@ func (u *upgrade) underLoad(name string, end func()) {
 	end()
 	u.start(name)
 	u.await(name+" is ready", func() bool {
-		status, _ := u.call(soon, "GET", u.Node(name)+"/readyz", "")
+		status, _ := u.call(soon, "GET", u.URL(name)+"/readyz", "")
 		return status == 200
 	})
 	load.more(20)
@@ -175,7 +175,7 @@ func (u *upgrade) awaitVersions() {
 	u.await("the status has the version of each process", func() bool {
 		view, _ := u.View(u.t.Context())
 		programs := maps.Collect(view.Programs)
-		return !slices.ContainsFunc(u.Processes(), func(p cluster.Info) bool {
+		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
 			release := programs[p.Name].Release
 			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == strings.TrimSpace(previousCommit))
 		})
@@ -187,7 +187,7 @@ func (u *upgrade) useClients(key string, clients ...string) {
 	u.t.Helper()
 	for i, client := range clients {
 		run := func(args ...string) string {
-			o := u.run(client, append([]string{"-monitor", strings.TrimPrefix(u.Monitor(), "http://"), "-timeout", soon.String()}, args...)...)
+			o := u.run(client, append([]string{"-monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "-timeout", soon.String()}, args...)...)
 			require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
 			return o.stdout
 		}
@@ -198,7 +198,7 @@ func (u *upgrade) useClients(key string, clients ...string) {
 	}
 }
 
-// finish requires that all features are on, and judges the requests of all steps.
+// finish requires that all features are on, and checks the requests of all steps.
 func (u *upgrade) finish() {
 	u.t.Helper()
 	u.await("all features are on", func() bool {
@@ -210,6 +210,6 @@ func (u *upgrade) finish() {
 	for _, load := range u.past[1:] {
 		all.ledgers = append(all.ledgers, load.ledgers...)
 	}
-	all.judge()
+	all.verify()
 	require.Empty(u.t, u.watch.Violations())
 }

@@ -46,31 +46,31 @@ func freeAddress(t *testing.T) string {
 func TestHAProxy(t *testing.T) {
 	testsize.FullOnly(t)
 	program(t, "haproxy")
-	s := tell(t, encrypted)
+	f := startCluster(t, encrypted)
 	doc, err := os.ReadFile(root + "/docs/http.md")
 	require.NoError(t, err)
 	config := regexp.MustCompile("(?ms)^```haproxy\n(.*?)^```$").FindStringSubmatch(string(doc))
 	require.NotNil(t, config)
 	dir, address := t.TempDir(), freeAddress(t)
-	ca := s.client("-ca")
+	ca := f.client("-ca")
 	require.Zero(t, ca.code, ca.stderr)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.pem"), []byte(ca.stdout), 0o600))
 	site := filepath.Join(dir, "site.pem")
 	newIssuer(t, filepath.Join(dir, "site-ca.pem")).issue(t, 1, site, site+".key") // HAProxy looks there for the key
 	text := strings.NewReplacer("default_backend understudy", "default_backend understudy\n    stats uri /haproxy", "bind :443", "bind "+address, "/etc/haproxy/", dir+"/",
-		"10.0.0.1:8080", strings.TrimPrefix(s.Node("app1"), "http://"), "10.0.0.2:8080", strings.TrimPrefix(s.Node("app2"), "http://")).Replace(config[1])
-	start(t, exec.CommandContext(t.Context(), "haproxy", "-db", "-f", s.file("haproxy.cfg", text)), (*exec.Cmd).Start)
+		"10.0.0.1:8080", strings.TrimPrefix(f.URL("app1"), "http://"), "10.0.0.2:8080", strings.TrimPrefix(f.URL("app2"), "http://")).Replace(config[1])
+	start(t, exec.CommandContext(t.Context(), "haproxy", "-db", "-f", f.file("haproxy.cfg", text)), (*exec.Cmd).Start)
 
 	roots := x509.NewCertPool()
 	authority, err := os.ReadFile(filepath.Join(dir, "site-ca.pem"))
 	require.NoError(t, err)
 	require.True(t, roots.AppendCertsFromPEM(authority))
-	url := "https://shop:" + s.addUser("shop", "write") + "@" + address
-	s.await("HAProxy listens", func() bool {
+	url := "https://shop:" + f.addUser("shop", "write") + "@" + address
+	f.await("HAProxy listens", func() bool {
 		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
 		return err == nil && conn.Close() == nil
 	})
-	s.write()
+	f.write()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var asking sync.WaitGroup
@@ -82,9 +82,9 @@ func TestHAProxy(t *testing.T) {
 	}
 	way := &http.Client{Transport: all[0].way}
 	for range 2 {
-		s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) })
-		s.awaitInSync("app1", "app2")
-		s.await("HAProxy uses both nodes again", func() bool {
+		f.replace(func(p string) { f.kill(p) }, func(p string) { f.start(p) })
+		f.awaitInSync("app1", "app2")
+		f.await("HAProxy uses both nodes again", func() bool {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address+"/haproxy;csv", nil)
 			require.NoError(t, err)
 			res, err := way.Do(req)
@@ -98,10 +98,10 @@ func TestHAProxy(t *testing.T) {
 	}
 	cancel()
 	asking.Wait()
-	s.rest()
+	f.rest()
 	for _, c := range all {
 		require.Positive(t, c.pairs)
-		if s.paused() { // HAProxy's checks time out in a pause, and then it has no server
+		if f.paused() { // HAProxy's checks time out in a pause, and then it has no server
 			t.Logf("the machine has paused, and %d requests failed", len(c.failures))
 			continue
 		}
@@ -114,7 +114,7 @@ func TestHAProxy(t *testing.T) {
 func TestPrometheus(t *testing.T) {
 	testsize.FullOnly(t)
 	program(t, "prometheus")
-	s := tell(t, encrypted)
+	f := startCluster(t, encrypted)
 	dir, address := t.TempDir(), freeAddress(t)
 	example, err := os.ReadFile(root + "/deploy/observability/prometheus.yml")
 	require.NoError(t, err)
@@ -123,10 +123,10 @@ func TestPrometheus(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "rules.yml"), rules, 0o600))
 
 	here := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s",
-		"127.0.0.1:8080", s.Monitor()[len("http://"):], "127.0.0.1:8081", s.Node("app1")[len("http://"):], "127.0.0.1:8082", s.Node("app2")[len("http://"):])
+		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
 	text := here.Replace(string(example))
 	for _, command := range regexp.MustCompile(`(?m)^#   client (.* > .*)$`).FindAllStringSubmatch(text, -1) {
-		o := s.run("sh", "-c", binaries.Client+" -monitor "+s.Monitor()[len("http://"):]+" "+command[1])
+		o := f.run("sh", "-c", binaries.Client+" -monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
 		require.Zero(t, o.code, o.stderr)
 	}
 	var lines string
@@ -143,8 +143,8 @@ func TestPrometheus(t *testing.T) {
 		all := strings.Count(text, `"health":"`)
 		return all >= least && strings.Count(text, `"health":"`+as+`"`) == all
 	}
-	s.await("all processes are scraped", func() bool { return healthy("targets", "up", len(s.Processes())) })
-	s.await("all rules were evaluated", func() bool { return healthy("rules", "ok", 1) })
+	f.await("all processes are scraped", func() bool { return healthy("targets", "up", len(f.Processes())) })
+	f.await("all rules were evaluated", func() bool { return healthy("rules", "ok", 1) })
 }
 
 // fetch returns what a program answers, or an empty text.

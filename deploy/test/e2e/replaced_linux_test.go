@@ -30,42 +30,42 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	authority := newIssuer(t, ca)
 	authority.issue(t, 1, cert, key)
 	flags := []string{"-tls-cert", cert, "-tls-key", key}
-	s := tell(t, encrypted, with(flags, flags))
-	password := s.addUser("shop", "write")
-	file := s.file("password", password)
-	library := s.countingAs(understudy.Options{User: "shop", PasswordFile: file, CAFile: ca})
+	f := startCluster(t, encrypted, with(flags, flags))
+	password := f.addUser("shop", "write")
+	file := f.file("password", password)
+	library := f.countingAs(understudy.Options{User: "shop", PasswordFile: file, CAFile: ca})
 	login := []string{"-user", "shop", "-password-file", file, "-ca-file", ca}
-	watch, events := s.background(nil, append(login, "-watch", "-prefix", "marker")...), s.background(nil, append(login, "-events")...)
-	stopOld := s.curls("shop:"+password, ca)
+	watch, events := f.background(nil, append(login, "-watch", "-prefix", "marker")...), f.background(nil, append(login, "-events")...)
+	stopOld := f.curls("shop:"+password, ca)
 
 	authority.issue(t, 2, cert, key)
-	for _, p := range s.Processes() {
-		s.await(p.Name+" shows the new certificate", func() bool { return shownBy(t, p) == 2 })
+	for _, p := range f.Processes() {
+		f.await(p.Name+" shows the new certificate", func() bool { return shownBy(t, p) == 2 })
 	}
-	s.moreRequests(library, 500)
-	require.Zero(t, s.client("-put", "marker=before").code)
+	f.moreRequests(library, 500)
+	require.Zero(t, f.client("-put", "marker=before").code)
 	watch.await("before")
 	events.await("app1")
 
-	o := s.client("-new-password", "shop")
+	o := f.client("-new-password", "shop")
 	require.Zero(t, o.code, o.stderr)
 	password = strings.TrimSpace(o.stdout)
 	require.NoError(t, os.WriteFile(file, []byte(o.stdout), 0o600))
-	stopNext := s.curls("shop:"+password, ca)
+	stopNext := f.curls("shop:"+password, ca)
 	stopOld()
-	o = s.client("-drop-old-password", "shop")
+	o = f.client("-drop-old-password", "shop")
 	require.Zero(t, o.code, o.stderr)
-	s.moreRequests(library, 500)
-	require.Zero(t, s.client("-put", "marker=after").code)
+	f.moreRequests(library, 500)
+	require.Zero(t, f.client("-put", "marker=after").code)
 	watch.await("after")
-	require.Zero(t, s.client("-create-map", "after-the-drop").code)
+	require.Zero(t, f.client("-create-map", "after-the-drop").code)
 	events.await("after-the-drop")
 	library.stop()
 	stopNext()
 }
 
 // shownBy returns the serial number of the certificate that a process shows to clients.
-func shownBy(t *testing.T, p cluster.Info) int64 {
+func shownBy(t *testing.T, p cluster.ProcessInfo) int64 {
 	t.Helper()
 	d := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // it looks at the certificate itself
 	conn, err := d.DialContext(t.Context(), "tcp", strings.TrimPrefix(p.URL, "http://"))
@@ -94,12 +94,12 @@ func newIssuer(t *testing.T, file string) *issuer {
 }
 
 // issue writes a new certificate for this machine, and its key.
-func (a *issuer) issue(t *testing.T, serial int64, certFile, keyFile string) {
+func (i *issuer) issue(t *testing.T, serial int64, certFile, keyFile string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	a.write(t, &x509.Certificate{
-		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "localhost"}, NotBefore: a.cert.NotBefore, NotAfter: a.cert.NotAfter,
+	i.write(t, &x509.Certificate{
+		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "localhost"}, NotBefore: i.cert.NotBefore, NotAfter: i.cert.NotAfter,
 		DNSNames: []string{"localhost"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, key, certFile)
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
@@ -107,9 +107,9 @@ func (a *issuer) issue(t *testing.T, serial int64, certFile, keyFile string) {
 	writePEM(t, keyFile, "PRIVATE KEY", raw)
 }
 
-func (a *issuer) write(t *testing.T, cert *x509.Certificate, key *ecdsa.PrivateKey, file string) {
+func (i *issuer) write(t *testing.T, cert *x509.Certificate, key *ecdsa.PrivateKey, file string) {
 	t.Helper()
-	raw, err := x509.CreateCertificate(rand.Reader, cert, a.cert, key.Public(), a.key)
+	raw, err := x509.CreateCertificate(rand.Reader, cert, i.cert, key.Public(), i.key)
 	require.NoError(t, err)
 	writePEM(t, file, "CERTIFICATE", raw)
 }

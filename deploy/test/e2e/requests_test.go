@@ -16,39 +16,39 @@ import (
 )
 
 // doors are the addresses of all processes.
-func (s *story) doors() []string {
+func (f *fixture) doors() []string {
 	var all []string
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		all = append(all, p.URL)
 	}
 	return all
 }
 
 // send makes a request with headers, and returns the status and the answer.
-func (s *story) send(method, url, body string, header http.Header) (status int, answer string) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), soon)
+func (f *fixture) send(method, url, body string, header http.Header) (status int, answer string) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), soon)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	r.Header = header
-	res, err := s.http.Do(r)
-	require.NoError(s.t, err)
+	res, err := f.http.Do(r)
+	require.NoError(f.t, err)
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	return res.StatusCode, string(text)
 }
 
 // Requests that no replica would take are refused at the door, while others go on.
 func TestRequestsThatCannotBe(t *testing.T) {
-	s := tell(t)
-	s.write()
+	f := startCluster(t)
+	f.write()
 	var many []string
 	for range 300 {
 		many = append(many, `"1"`)
 	}
-	for _, door := range s.doors() {
+	for _, door := range f.doors() {
 		for name, c := range map[string]struct {
 			method, path string
 			header       http.Header
@@ -61,30 +61,30 @@ func TestRequestsThatCannotBe(t *testing.T) {
 			"a write under many":       {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
 			"a watch of what may come": {"GET", "/v1/watch?since=1000000", nil, 400, "is still to come"},
 		} {
-			status, answer := s.send(c.method, door+c.path, "", c.header)
+			status, answer := f.send(c.method, door+c.path, "", c.header)
 			require.Equal(t, c.status, status, "%s: %s", name, answer)
 			require.Contains(t, answer, c.says, name)
 		}
 	}
-	s.rest()
-	counts := s.ledger.Counts()
+	f.rest()
+	counts := f.ledger.Counts()
 	require.Zero(t, counts.Refused+counts.Unknown, "the load had no error")
-	s.settled()
+	f.settled()
 }
 
 // curl -d names a type that is not JSON.
 func TestAPatchAsCurlSendsIt(t *testing.T) {
-	s := tell(t)
-	for i, door := range s.doors() {
+	f := startCluster(t)
+	for i, door := range f.doors() {
 		name := "Grace" + strings.Repeat("!", i)
-		status, answer := s.send("PATCH", door+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
+		status, answer := f.send("PATCH", door+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
 		require.Equal(t, http.StatusOK, status, answer)
 		require.Contains(t, answer, `"name":"`+name+`"`)
 	}
 }
 
-// slowly reads at so many bytes a second.
-type slowly struct {
+// slowReader reads at so many bytes a second.
+type slowReader struct {
 	from  io.Reader
 	rate  int
 	began time.Time
@@ -92,29 +92,29 @@ type slowly struct {
 }
 
 // Read implements [io.Reader].
-func (r *slowly) Read(p []byte) (int, error) {
-	if r.read == 0 {
-		r.began = time.Now()
+func (s *slowReader) Read(p []byte) (int, error) {
+	if s.read == 0 {
+		s.began = time.Now()
 	}
-	n, err := r.from.Read(p[:min(len(p), 32<<10)])
-	r.read += n
-	time.Sleep(time.Until(r.began.Add(time.Duration(r.read) * time.Second / time.Duration(r.rate))))
+	n, err := s.from.Read(p[:min(len(p), 32<<10)])
+	s.read += n
+	time.Sleep(time.Until(s.began.Add(time.Duration(s.read) * time.Second / time.Duration(s.rate))))
 	return n, err
 }
 
 // A watcher that reads 2 MB a second gets an event of 8 MB, and what comes after it.
 func TestASlowWatcherGetsPastALargeEvent(t *testing.T) {
-	s := tell(t)
+	f := startCluster(t)
 	var watching sync.WaitGroup
-	for _, door := range s.doors() {
+	for _, door := range f.doors() {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, door+"/v1/watch?prefix=large", nil)
 		require.NoError(t, err)
-		res, err := s.http.Do(r)
+		res, err := f.http.Do(r)
 		require.NoError(t, err)
 		require.Equal(t, http.StatusOK, res.StatusCode)
 		watching.Go(func() {
 			defer res.Body.Close()
-			in := bufio.NewReader(&slowly{from: res.Body, rate: 2_000_000})
+			in := bufio.NewReader(&slowReader{from: res.Body, rate: 2_000_000})
 			for got := ""; !strings.Contains(got, `"key":"large-end"`); {
 				line, err := in.ReadString('\n')
 				if err != nil {
@@ -129,73 +129,73 @@ func TestASlowWatcherGetsPastALargeEvent(t *testing.T) {
 	for _, n := range []string{"1", "2", "3", "4", "5", "6", "7"} {
 		large += `,"large-` + n + `":"` + strings.Repeat("x", 1_000_000) + `"`
 	}
-	status, _ := s.call(soon, http.MethodPatch, s.Monitor()+"/v1/state", large+"}")
+	status, _ := f.call(soon, http.MethodPatch, f.MonitorURL()+"/v1/state", large+"}")
 	require.Equal(t, http.StatusOK, status)
-	require.Equal(t, http.StatusNoContent, s.put(soon, s.Monitor(), "large-end", "x"))
+	require.Equal(t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "large-end", "x"))
 	watching.Wait()
 }
 
 // Nodes are restarted one after the other while clients read long answers through the monitor
 // and from the nodes: all end well.
 func TestARollingRestartCostsNoRequest(t *testing.T) {
-	s := tell(t)
+	f := startCluster(t)
 	for i := range 16 {
-		require.Equal(t, http.StatusNoContent, s.put(soon, s.Monitor(), "long-"+string(rune('a'+i)), strings.Repeat("x", 1_000_000)))
+		require.Equal(t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "long-"+string(rune('a'+i)), strings.Repeat("x", 1_000_000)))
 	}
-	s.write()
+	f.write()
 	for _, node := range []string{"app1", "app2"} {
 		var reading sync.WaitGroup
-		for _, door := range []string{s.Monitor(), s.Node(node)} {
+		for _, door := range []string{f.MonitorURL(), f.URL(node)} {
 			r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, door+"/v1/state", nil)
 			require.NoError(t, err)
-			res, err := s.http.Do(r)
+			res, err := f.http.Do(r)
 			require.NoError(t, err)
 			reading.Go(func() {
 				defer res.Body.Close()
-				n, err := io.Copy(io.Discard, &slowly{from: res.Body, rate: 16_000_000})
+				n, err := io.Copy(io.Discard, &slowReader{from: res.Body, rate: 16_000_000})
 				if err != nil || n < 16_000_000 {
 					t.Errorf("%s, with %s: %d bytes, %v", door, node, n, err)
 				}
 			})
 		}
-		require.NoError(t, s.Terminate(node))
+		require.NoError(t, f.Terminate(node))
 		reading.Wait()
-		s.start(node)
-		s.awaitInSync("app1", "app2")
-		s.moreAcknowledged(20)
+		f.start(node)
+		f.awaitInSync("app1", "app2")
+		f.moreAcknowledged(20)
 	}
-	s.rest()
-	counts := s.ledger.Counts()
+	f.rest()
+	counts := f.ledger.Counts()
 	require.Zero(t, counts.Refused+counts.Unknown)
-	s.settled()
+	f.settled()
 }
 
 // A client that is opened while the monitors have no registry works once that is rebuilt.
 func TestAClientFromBeforeAnAdoption(t *testing.T) {
-	s := tell(t)
-	s.kill("m1")
-	s.wipe("m1")
-	s.start("m1")
-	s.await("the monitor knows the nodes", func() bool { return strings.Contains(s.client("-status").stdout, "client -adopt") })
-	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(s.Monitor(), "http://")}, Hold: time.Second, SecretFile: s.SecretFile()})
+	f := startCluster(t)
+	f.kill("m1")
+	f.wipe("m1")
+	f.start("m1")
+	f.await("the monitor knows the nodes", func() bool { return strings.Contains(f.client("-status").stdout, "client -adopt") })
+	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, Hold: time.Second, SecretFile: f.SecretFile()})
 	require.NoError(t, err)
 	defer c.Close()
 	_, err = c.Put(t.Context(), "early", []byte("x"))
 	require.Error(t, err)
 	require.NotErrorIs(t, err, understudy.ErrOutcomeUnknown)
-	o := s.client("-adopt", "app1", "-reason", "the disk is lost")
+	o := f.client("-adopt", "app1", "-reason", "the disk is lost")
 	require.Zero(t, o.code, o.stderr)
-	s.await("the client writes", func() bool { _, err := c.Put(t.Context(), "late", []byte("x")); return err == nil })
-	require.False(t, s.has("app1", "early"))
+	f.await("the client writes", func() bool { _, err := c.Put(t.Context(), "late", []byte("x")); return err == nil })
+	require.False(t, f.has("app1", "early"))
 }
 
 // While there is no primary nothing is applied, and the client says so, whatever -timeout is.
 func TestTheTimeoutOfTheClientAndTheHold(t *testing.T) {
-	s := tell(t, with([]string{"-hold", "2s"}, nil))
-	s.kill("app1", "app2")
-	s.await("the primary is missed", func() bool { return !s.mapView().Serving })
+	f := startCluster(t, with([]string{"-hold", "2s"}, nil))
+	f.kill("app1", "app2")
+	f.await("the primary is missed", func() bool { return !f.mapView().Serving })
 	for _, timeout := range []string{"300ms", "1900ms", "2s", "2100ms", "4s"} {
-		o := s.client("-timeout", timeout, "-put", "name=Eve")
+		o := f.client("-timeout", timeout, "-put", "name=Eve")
 		require.Equal(t, exitUnavailable, o.code, "%s: %s", timeout, o.stderr)
 		require.NotContains(t, o.stderr, "may or may not", timeout)
 	}

@@ -16,72 +16,73 @@ var small = with(nil, []string{"-snapshot-bytes", "65536", "-log-level", "debug"
 
 // fallBehind kills app2 and writes until app1's journal no longer reaches back
 // to where app2 ends. Then app2 is started, and its snapshot stops on the way.
-func (s *story) fallBehind() {
-	s.t.Helper()
-	require.Equal(s.t, 204, s.put(soon, s.Monitor(), "before", "old"))
+func (f *fixture) fallBehind() {
+	f.t.Helper()
+	require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), "before", "old"))
 	// That a record is committed is on the disk with the next one.
-	require.Equal(s.t, 204, s.put(soon, s.Monitor(), "after", "old"))
-	s.awaitQuiet()
-	s.kill("app2")
-	s.awaitInSync("app1")
+	require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), "after", "old"))
+	f.awaitQuiet()
+	f.kill("app2")
+	f.awaitInSync("app1")
 	// A segment of the journal goes with the second snapshot after it was filled. The first
 	// one may end where app2 does.
 	value, n := strings.Repeat("x", 1<<20), 0
-	trimmed := func() bool { return len(s.said("app1", 0, "journal trimmed")) > 1 }
-	s.await("app1 trims its journal", func() bool {
-		require.Equal(s.t, 204, s.put(soon, s.Monitor(), fmt.Sprintf("big-%d", n%3), value))
-		if n++; n > 20 {
+	trimmed := func() bool { return len(f.said("app1", 0, "journal trimmed")) > 1 }
+	f.await("app1 trims its journal", func() bool {
+		require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), fmt.Sprintf("big-%d", n%3), value))
+		n++
+		if n > 20 {
 			time.Sleep(50 * time.Millisecond) // the snapshots come once a second
 		}
 		return trimmed()
 	})
-	s.ways[">app1"].Set(peers, forward.Cut{AnswersAfter: 100_000})
-	s.start("app2")
-	s.awaitFetching(1)
+	f.ways[">app1"].Set(peers, forward.Cut{AnswersAfter: 100_000})
+	f.start("app2")
+	f.awaitFetching(1)
 }
 
 // awaitFetching waits until app2 fetches a snapshot for the n-th time.
-func (s *story) awaitFetching(n int) {
-	s.t.Helper()
-	s.await("app2 fetches a snapshot", func() bool { return len(s.said("app2", 0, fetching)) == n })
-	require.EqualValues(s.t, "catching-up", s.status("app2").State)
+func (f *fixture) awaitFetching(n int) {
+	f.t.Helper()
+	f.await("app2 fetches a snapshot", func() bool { return len(f.said("app2", 0, fetching)) == n })
+	require.EqualValues(f.t, "catching-up", f.status("app2").State)
 }
 
 const fetching = "the primary's journal no longer reaches back, fetching a snapshot"
 
 // hasOldCopy checks that app2 shows what it had before, and nothing of what it
 // is fetching.
-func (s *story) hasOldCopy() {
-	s.t.Helper()
-	require.True(s.t, s.has("app2", "before"))
-	require.False(s.t, s.has("app2", "big-0"))
+func (f *fixture) hasOldCopy() {
+	f.t.Helper()
+	require.True(f.t, f.has("app2", "before"))
+	require.False(f.t, f.has("app2", "big-0"))
 }
 
 func TestAResynchronisationThatIsKilled(t *testing.T) {
-	s := tell(t, links, small)
-	s.fallBehind()
-	s.hasOldCopy()
-	s.kill("app2")
-	s.start("app2")
-	s.awaitFetching(2)
-	s.hasOldCopy()
-	s.kill("app1")
-	s.awaitRefused("app1 is down")
-	s.staysRefused()
-	s.hasOldCopy()
-	s.ways[">app1"].Set(peers, noCut)
-	s.start("app1")
-	s.settled()
-	require.NotEmpty(t, s.said("app2", 0, "snapshot installed"))
-	require.True(t, s.has("app2", "before"))
-	require.True(t, s.has("app2", "big-0"))
+	f := startCluster(t, links, small)
+	f.fallBehind()
+	f.hasOldCopy()
+	f.kill("app2")
+	f.start("app2")
+	f.awaitFetching(2)
+	f.hasOldCopy()
+	f.kill("app1")
+	f.awaitRefused("app1 is down")
+	f.staysRefused()
+	f.hasOldCopy()
+	f.ways[">app1"].Set(peers, noCut)
+	f.start("app1")
+	f.settled()
+	require.NotEmpty(t, f.said("app2", 0, "snapshot installed"))
+	require.True(t, f.has("app2", "before"))
+	require.True(t, f.has("app2", "big-0"))
 }
 
 func TestASnapshotThatStallsIsFetchedAgain(t *testing.T) {
-	s := tell(t, links, small)
-	s.fallBehind()
-	s.ways[">app1"].Abandon(peers)
-	s.ways[">app1"].Set(peers, noCut)
-	s.settled()
-	require.True(t, s.has("app2", "big-0"))
+	f := startCluster(t, links, small)
+	f.fallBehind()
+	f.ways[">app1"].Abandon(peers)
+	f.ways[">app1"].Set(peers, noCut)
+	f.settled()
+	require.True(t, f.has("app2", "big-0"))
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // spreading has three nodes, whose reads through the monitor go to all.
-func spreading(_ *story, o *cluster.Options) {
+func spreading(_ *fixture, o *cluster.Options) {
 	o.Nodes = 3
 	o.MonitorFlags = append(o.MonitorFlags, "-reads", "spread")
 }
@@ -24,43 +24,43 @@ func spreading(_ *story, o *cluster.Options) {
 // reads go to all of them: writes and reads through the monitor are answered, no
 // read is stale, and each node answers its share once all is well.
 func TestSpreadReads(t *testing.T) {
-	s := tell(t, quickExpiry, spreading)
-	s.put(soon, s.Monitor(), "read", "v")
-	readers := s.readAlways(4)
-	s.noneFails([]happening{
-		{"freeze of a standby", func(s *story) { s.without(s.freeze, s.thaw) }},
-		{"switchover", func(s *story) { s.replace(s.switchOver, func(string) {}) }},
-		{"stop of a standby", func(s *story) { s.without(s.terminate, func(n string) { s.start(n) }) }},
-		{"kill of the primary", func(s *story) { s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
-		{"kill of a standby", func(s *story) { s.without(func(n string) { s.kill(n) }, func(n string) { s.start(n) }) }},
+	f := startCluster(t, quickExpiry, spreading)
+	f.put(soon, f.MonitorURL(), "read", "v")
+	readers := f.readAlways(4)
+	f.noneFails([]disruption{
+		{"freeze of a standby", func(f *fixture) { f.without(f.freeze, f.thaw) }},
+		{"switchover", func(f *fixture) { f.replace(f.switchOver, func(string) {}) }},
+		{"stop of a standby", func(f *fixture) { f.without(f.terminate, func(n string) { f.start(n) }) }},
+		{"kill of the primary", func(f *fixture) { f.replace(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
+		{"kill of a standby", func(f *fixture) { f.without(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
 	})
 	require.Empty(t, readers(), "reads that were not answered")
-	s.answeredByAll()
+	f.answeredByAll()
 }
 
 // without has the others go on without a standby, and undoes what they did without
 // it for.
-func (s *story) without(do, undo func(standby string)) {
-	s.t.Helper()
-	primary := s.mapView().Primary
-	standby := slices.DeleteFunc(s.Nodes(), func(n string) bool { return n == primary })[0]
+func (f *fixture) without(do, undo func(standby string)) {
+	f.t.Helper()
+	primary := f.mapView().Primary
+	standby := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == primary })[0]
 	do(standby)
-	s.awaitInSync(slices.DeleteFunc(s.Nodes(), func(n string) bool { return n == standby })...)
-	s.moreAcknowledged(20)
+	f.awaitInSync(slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == standby })...)
+	f.moreAcknowledged(20)
 	undo(standby)
 }
 
 // readAlways reads a key through the monitor, again and again. Its end returns what
 // was no answer.
-func (s *story) readAlways(readers int) (end func() []string) {
-	ctx, cancel := context.WithCancel(s.t.Context())
+func (f *fixture) readAlways(readers int) (end func() []string) {
+	ctx, cancel := context.WithCancel(f.t.Context())
 	var reading sync.WaitGroup
 	var mu sync.Mutex // guards failures
 	var failures []string
 	for range readers {
 		reading.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-				if status, text := s.call(soon, http.MethodGet, s.Monitor()+"/v1/kv/read", ""); status != http.StatusOK || text != "v" {
+				if status, text := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/read", ""); status != http.StatusOK || text != "v" {
 					mu.Lock()
 					failures = append(failures, text)
 					mu.Unlock()
@@ -73,30 +73,30 @@ func (s *story) readAlways(readers int) (end func() []string) {
 		reading.Wait()
 		return failures
 	}
-	s.t.Cleanup(func() { end() })
+	f.t.Cleanup(func() { end() })
 	return end
 }
 
 // answeredByAll waits until each of the nodes answers every third read.
-func (s *story) answeredByAll() {
-	s.t.Helper()
-	s.await("each answers its share", func() bool {
+func (f *fixture) answeredByAll() {
+	f.t.Helper()
+	f.await("each answers its share", func() bool {
 		counts := map[string]int{}
 		for range 300 {
-			counts[s.answerer()]++
+			counts[f.answerer()]++
 		}
 		return min(counts["app1"], counts["app2"], counts["app3"]) >= 50
 	})
 }
 
 // answerer returns the name of the node that answers a read.
-func (s *story) answerer() string {
-	s.t.Helper()
-	req, err := http.NewRequestWithContext(s.t.Context(), http.MethodGet, s.Monitor()+"/v1/kv/read", nil)
-	require.NoError(s.t, err)
-	res, err := s.http.Do(req)
-	require.NoError(s.t, err)
+func (f *fixture) answerer() string {
+	f.t.Helper()
+	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, f.MonitorURL()+"/v1/kv/read", nil)
+	require.NoError(f.t, err)
+	res, err := f.http.Do(req)
+	require.NoError(f.t, err)
 	defer res.Body.Close()
-	require.Equal(s.t, http.StatusOK, res.StatusCode)
+	require.Equal(f.t, http.StatusOK, res.StatusCode)
 	return res.Header.Get(wire.HeaderNode)
 }

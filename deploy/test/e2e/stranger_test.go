@@ -148,7 +148,7 @@ func (s *stranger) tryDoors() {
 func (s *stranger) ask(conn net.Conn, d doorPath, method, more, header string) bool {
 	const body = `{"name":"stranger"}`
 	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+more, header, len(body), body)
-	open := d.open || method == http.MethodOptions && d.path+more == "/" // a load balancer's check
+	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's check
 	if err != nil || !s.answer(conn, "door", method, open) {
 		_ = conn.Close()
 		return false
@@ -156,7 +156,7 @@ func (s *stranger) ask(conn net.Conn, d doorPath, method, more, header string) b
 	return true
 }
 
-// answer reads and judges an answer. It returns false if there is none.
+// answer reads and checks an answer. It returns false if there is none.
 func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
 	res, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 	if err != nil {
@@ -169,7 +169,7 @@ func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
 		res.Header.Del(usual)
 	}
 	bare := open && len(text) == 0 && len(res.Header) == 0
-	if bare || slices.Contains(refusalStatuses, res.StatusCode) && !open {
+	if bare || (slices.Contains(refusalStatuses, res.StatusCode) && !open) {
 		s.note(way, strconv.Itoa(res.StatusCode), false)
 	} else {
 		s.note(way, fmt.Sprintf("%s %v %s", res.Status, res.Header, text), true)

@@ -42,91 +42,91 @@ func TestStrangersAchieveNothing(t *testing.T) {
 		length, err = time.ParseDuration(text)
 		require.NoError(t, err, attackVariable)
 	}
-	s := tellAlone(t, encrypted, machines)
-	password := s.addUser("shop", "write")
-	library := s.countingAs(understudy.Options{User: "shop", Password: password, CAFile: s.CAFile()})
-	curls := s.curls("shop:"+password, s.CAFile())
-	s.write()
-	s.expectAttack()
-	before, memory, lines := s.mapView(), map[string]int64{}, map[string]int{}
-	for _, p := range s.Processes() {
-		memory[p.Name], lines[p.Name] = mostResidentOf(t, p.PID), len(s.logged(p.Name))
+	f := startClusterAlone(t, encrypted, machines)
+	password := f.addUser("shop", "write")
+	library := f.countingAs(understudy.Options{User: "shop", Password: password, CAFile: f.CAFile()})
+	curls := f.curls("shop:"+password, f.CAFile())
+	f.write()
+	f.expectAttack()
+	before, memory, lines := f.mapView(), map[string]int64{}, map[string]int{}
+	for _, p := range f.Processes() {
+		memory[p.Name], lines[p.Name] = mostResidentOf(t, p.PID), len(f.logged(p.Name))
 	}
 
-	seen := s.attacked(length)
+	seen := f.attacked(length)
 	for _, way := range slices.Sorted(maps.Keys(seen.Answers)) {
 		t.Logf("%s: %d times", way, seen.Answers[way])
 	}
 	require.Empty(t, seen.Breaches)
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		added := mostResidentOf(t, p.PID) - memory[p.Name]
 		t.Logf("%s: %d MiB more memory", p.Name, added>>20)
 		require.Less(t, added, strangersMemory+int64(writtenMemory*length.Seconds()), p.Name)
 	}
-	after := s.awaitView()
+	after := f.awaitView()
 	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
-	if s.paused() {
+	if f.paused() {
 		t.Log("the machine has paused, which breaks connections: logs and the in-sync set are not checked")
 	} else {
-		for _, p := range s.Processes() {
-			logged := s.logged(p.Name)[lines[p.Name]:]
+		for _, p := range f.Processes() {
+			logged := f.logged(p.Name)[lines[p.Name]:]
 			require.LessOrEqual(t, len(logged), strangersLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
 		}
-		require.Empty(t, s.said("m1", 0, "heartbeat expired, retrying"))
+		require.Empty(t, f.said("m1", 0, "heartbeat expired, retrying"))
 		// Other tests use the same disk and processors, so the standby may be slow for a moment.
-		for _, removal := range s.said(before.Primary, 0, "standby removed from the in-sync set") {
+		for _, removal := range f.said(before.Primary, 0, "standby removed from the in-sync set") {
 			require.Equal(t, "it is too slow", removal["reason"], "a node left the in-sync set")
 		}
 	}
-	s.awaitInSync("app1", "app2")
+	f.awaitInSync("app1", "app2")
 	library.stop()
 	curls()
-	require.False(t, s.has("app1", "stranger"))
-	s.noneFailed()
+	require.False(t, f.has("app1", "stranger"))
+	f.noneFailed()
 }
 
 // attacked has a new host attack all processes.
-func (s *story) attacked(length time.Duration) (seen attackReport) {
-	s.t.Helper()
-	host, err := s.net.Add("stranger")
-	require.NoError(s.t, err)
+func (f *fixture) attacked(length time.Duration) (seen attackReport) {
+	f.t.Helper()
+	host, err := f.net.Add("stranger")
+	require.NoError(f.t, err)
 	var targets []string
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		targets = append(targets, strings.TrimPrefix(p.URL, "http://"))
 	}
 	self, err := os.Executable()
-	require.NoError(s.t, err)
-	cmd := exec.CommandContext(s.t.Context(), "nice", "-n", "19", self) // its host has other processors
+	require.NoError(f.t, err)
+	cmd := exec.CommandContext(f.t.Context(), "nice", "-n", "19", self) // its host has other processors
 	cmd.Env = append(os.Environ(), strangerVariable+"="+strings.Join(targets, ","))
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	out, err := cmd.StdoutPipe()
-	require.NoError(s.t, err)
-	require.NoError(s.t, host.Start(cmd))
+	require.NoError(f.t, err)
+	require.NoError(f.t, host.Start(cmd))
 	began := time.Now()
 	time.AfterFunc(length, func() { _ = in.Close() })
 	text, err := io.ReadAll(out)
-	require.NoError(s.t, err)
-	require.NoError(s.t, cmd.Wait())
-	s.t.Logf("strangers attacked for %s", time.Since(began).Round(time.Millisecond))
-	require.NoError(s.t, json.Unmarshal(text, &seen))
+	require.NoError(f.t, err)
+	require.NoError(f.t, cmd.Wait())
+	f.t.Logf("strangers attacked for %s", time.Since(began).Round(time.Millisecond))
+	require.NoError(f.t, json.Unmarshal(text, &seen))
 	return seen
 }
 
 // curls starts a client of each process, with a password. It connects anew for each request. The returned function
 // ends them, and fails the test if a request has failed.
-func (s *story) curls(login, caFile string) (stop func()) {
-	s.t.Helper()
+func (f *fixture) curls(login, caFile string) (stop func()) {
+	f.t.Helper()
 	ca, err := os.ReadFile(caFile)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	roots := x509.NewCertPool()
-	require.True(s.t, roots.AppendCertsFromPEM(ca))
-	ctx, cancel := context.WithCancel(s.t.Context())
-	s.t.Cleanup(cancel)
+	require.True(f.t, roots.AppendCertsFromPEM(ca))
+	ctx, cancel := context.WithCancel(f.t.Context())
+	f.t.Cleanup(cancel)
 	var all []*normalClient
 	var running sync.WaitGroup
-	for _, p := range s.Processes() {
+	for _, p := range f.Processes() {
 		c := &normalClient{way: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
 		c.url = fmt.Sprintf("%s/v1/kv/normal-%p", strings.Replace(p.URL, "http://", "https://"+login+"@", 1), c)
 		all = append(all, c)
@@ -136,9 +136,9 @@ func (s *story) curls(login, caFile string) (stop func()) {
 		cancel()
 		running.Wait()
 		for _, c := range all {
-			s.t.Logf("a client wrote and read %d times, the longest answer after %s", c.pairs, c.longest)
-			require.Empty(s.t, c.failures)
-			require.Positive(s.t, c.pairs)
+			f.t.Logf("a client wrote and read %d times, the longest answer after %s", c.pairs, c.longest)
+			require.Empty(f.t, c.failures)
+			require.Positive(f.t, c.pairs)
 		}
 	}
 }

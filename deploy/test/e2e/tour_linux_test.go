@@ -40,13 +40,13 @@ var (
 // print. See [printed] for what may differ. It assumes no duration, and no order of the launcher's lines.
 func TestTheTour(t *testing.T) {
 	same := strings.NewReplacer()
-	tour(t, "", same, func(*terminal, shell) *strings.Replacer { return same })
+	tour(t, "", same, func(*terminalWindow, shell) *strings.Replacer { return same })
 }
 
 // TestTheEncryptedTour does the same with encryption.
 func TestTheEncryptedTour(t *testing.T) {
 	start := strings.NewReplacer("browser: http:", "browser, as a user that client -add-user adds: https:")
-	tour(t, " -secure", start, func(first *terminal, user shell) *strings.Replacer {
+	tour(t, " -secure", start, func(first *terminalWindow, user shell) *strings.Replacer {
 		secret := first.finds(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)
 		ca := first.finds(t, `--cacert (\S+)`)
 		user.run(t, "export "+secret[1])
@@ -58,14 +58,14 @@ func TestTheEncryptedTour(t *testing.T) {
 
 // tour runs the commands, the launcher's with more flags. start replaces what differs in its first
 // lines. Then begin says what its user has to replace in all that follows.
-func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminal, user shell) *strings.Replacer) {
+func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminalWindow, user shell) *strings.Replacer) {
 	t.Helper()
 	needsPorts(t)
 	program(t, "curl")
 	readme := readme(t)
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
-	var first terminal
+	var first terminalWindow
 	var here *strings.Replacer
 	for _, b := range block.FindAllStringSubmatchIndex(readme, -1) {
 		switch kind, text := readme[b[2]:b[3]], readme[b[4]:b[5]]; kind {
@@ -164,14 +164,14 @@ func printed(lines string) string {
 	return pattern.String()
 }
 
-// terminal is where the launcher runs.
-type terminal struct {
+// terminalWindow is where the launcher runs.
+type terminalWindow struct {
 	output string // a file
 	seen   int    // bytes of it that are older than the last kill or other command
 }
 
 // openTerminal starts the launcher, and presses Ctrl-C at the end of the test.
-func openTerminal(t *testing.T, command string) terminal {
+func openTerminal(t *testing.T, command string) terminalWindow {
 	t.Helper()
 	output, err := os.Create(filepath.Join(t.TempDir(), "output"))
 	require.NoError(t, err)
@@ -180,7 +180,7 @@ func openTerminal(t *testing.T, command string) terminal {
 	launcher.Dir, launcher.Stdout, launcher.Stderr = root, output, output
 	start(t, launcher, (*exec.Cmd).Start)
 	t.Cleanup(func() { require.NoError(t, syscall.Kill(-launcher.Process.Pid, syscall.SIGINT)) })
-	return terminal{output: output.Name()}
+	return terminalWindow{output: output.Name()}
 }
 
 // start has begin start a process in a group of its own, and waits for its end when the test has
@@ -200,7 +200,7 @@ func start(t *testing.T, cmd *exec.Cmd, begin func(*exec.Cmd) error) {
 }
 
 // text returns all that the terminal has shown.
-func (w *terminal) text(t *testing.T) string {
+func (w *terminalWindow) text(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile(w.output)
 	require.NoError(t, err)
@@ -208,13 +208,13 @@ func (w *terminal) text(t *testing.T) string {
 }
 
 // skip excludes what the terminal has shown so far from later searches.
-func (w *terminal) skip(t *testing.T) {
+func (w *terminalWindow) skip(t *testing.T) {
 	t.Helper()
 	w.seen = strings.LastIndex(w.text(t), "\n") + 1
 }
 
 // shows waits until the terminal has shown the lines, in any order: they come from several processes.
-func (w *terminal) shows(t *testing.T, lines string) {
+func (w *terminalWindow) shows(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
 		w.finds(t, `(?m)^`+printed(line))
@@ -222,7 +222,7 @@ func (w *terminal) shows(t *testing.T, lines string) {
 }
 
 // finds waits until the terminal has shown what fits a pattern, and returns its groups.
-func (w *terminal) finds(t *testing.T, expected string) []string {
+func (w *terminalWindow) finds(t *testing.T, expected string) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(expected)
 	for end := time.Now().Add(launchWithin); ; time.Sleep(20 * time.Millisecond) {

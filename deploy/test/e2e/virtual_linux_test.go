@@ -31,7 +31,7 @@ import (
 
 // lan is a cluster on an Ethernet, with a virtual address.
 type lan struct {
-	*story
+	*fixture
 	ethernet *netns.Ethernet
 	address  netip.Addr
 	url      string
@@ -48,10 +48,10 @@ func (l *lan) Address(process string) string {
 func (l *lan) Start(process string, cmd *exec.Cmd) error { return l.hosts[process].Start(cmd) }
 
 // onEthernet starts a cluster whose nodes have no virtual address yet.
-func onEthernet(t *testing.T, six bool, change ...func(*story, *cluster.Options)) *lan {
+func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Options)) *lan {
 	t.Helper()
 	l := new(lan)
-	tell(t, append(change, quickExpiry, func(s *story, o *cluster.Options) {
+	startCluster(t, append(change, quickExpiry, func(f *fixture, o *cluster.Options) {
 		err := unwired
 		if err == nil {
 			l.ethernet, err = netns.NewEthernet(six)
@@ -60,9 +60,9 @@ func onEthernet(t *testing.T, six bool, change ...func(*story, *cluster.Options)
 			t.Skipf("there can be no Ethernet for this test: %v", err)
 		}
 		t.Cleanup(func() { require.NoError(t, l.ethernet.Close()) })
-		l.story, s.hosts, l.address = s, map[string]*netns.Host{}, l.ethernet.Address(100)
+		l.fixture, f.hosts, l.address = f, map[string]*netns.Host{}, l.ethernet.Address(100)
 		for _, name := range []string{"m1", "app1", "app2"} {
-			s.hosts[name], err = l.ethernet.Add(name)
+			f.hosts[name], err = l.ethernet.Add(name)
 			require.NoError(t, err)
 		}
 		o.Hosts, o.NodeFlags = l, append(o.NodeFlags, "-fsync", "none")
@@ -82,7 +82,7 @@ func onEthernet(t *testing.T, six bool, change ...func(*story, *cluster.Options)
 // restart gives a node more flags.
 func (l *lan) restart(name string, flags ...string) {
 	l.t.Helper()
-	require.NoError(l.t, errors.Join(l.Flags(name, flags...), l.Terminate(name)))
+	require.NoError(l.t, errors.Join(l.AddFlags(name, flags...), l.Terminate(name)))
 	l.start(name)
 	l.awaitQuiet()
 }
@@ -165,7 +165,7 @@ func (l *lan) underLoad(requests []func() error, move func(primary string)) (sta
 	last := time.Now()
 	requests = append(slices.Clip(requests), func() error {
 		for _, name := range l.Nodes() {
-			req, _ := http.NewRequestWithContext(l.t.Context(), http.MethodHead, l.Node(name)+"/v1/kv/k", nil) // the URL is valid
+			req, _ := http.NewRequestWithContext(l.t.Context(), http.MethodHead, l.URL(name)+"/v1/kv/k", nil) // the URL is valid
 			if res, err := l.http.Do(req); err == nil {
 				res.Body.Close()
 			}
@@ -235,7 +235,7 @@ func TestVirtualAddress(t *testing.T) {
 	t.Parallel()
 	for name, six := range map[string]bool{"IPv4 with a secret": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
-			l := onEthernet(t, six, func(_ *story, o *cluster.Options) { o.Secure = o.Secure || !six })
+			l := onEthernet(t, six, func(_ *fixture, o *cluster.Options) { o.Secure = o.Secure || !six })
 			l.restart("app2", "-virtual-address", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
 			l.awaitStatus("app1 would not take the virtual address")
 			l.restart("app1", "-virtual-address", l.address.String())
@@ -302,7 +302,7 @@ func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
 			require.NoError(t, l.Install("app2", cluster.Binaries{Appnode: l.withoutRights()}))
 			l.restart("app2", "-virtual-address", l.address.String())
 			l.awaitStatus("the node needs CAP_NET_ADMIN and CAP_NET_RAW")
-			require.Equal(t, http.StatusNoContent, l.put(soon, l.Node("app2"), "k", "v"))
+			require.Equal(t, http.StatusNoContent, l.put(soon, l.URL("app2"), "k", "v"))
 		})
 	}
 }
@@ -326,7 +326,7 @@ func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
 		t.Skipf("the previous release cannot be built: %v", err)
 	}
 	require.NoError(t, err)
-	l := onEthernet(t, false, func(_ *story, o *cluster.Options) { o.Binaries = previous })
+	l := onEthernet(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = previous })
 	lead := func(name string, holders ...string) {
 		if l.awaitView().Primary != name {
 			l.switchOver(name)

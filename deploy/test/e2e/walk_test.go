@@ -16,96 +16,96 @@ import (
 // TestTheWalk goes the whole way of a first user, and then ten times more under
 // load.
 func TestTheWalk(t *testing.T) {
-	s := tellAlone(t, func(_ *story, o *cluster.Options) { o.Respawn = 300 * time.Millisecond })
-	born := s.state("primary")
+	f := startClusterAlone(t, func(_ *fixture, o *cluster.Options) { o.Respawn = 300 * time.Millisecond })
+	born := f.state("primary")
 	require.Equal(t, "Robin Sample", born["name"])
-	require.Equal(t, born, s.state("standby"))
+	require.Equal(t, born, f.state("standby"))
 
-	file := s.file("person", "# a comment\nid=999\nname=Paola\n")
+	file := f.file("person", "# a comment\nid=999\nname=Paola\n")
 	want := maps.Clone(born)
 	want["id"], want["name"] = "999", "Paola"
-	require.Equal(t, want, s.parse(s.client("-update", "-file", file)))
-	require.Equal(t, want, s.state("standby"))
+	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
+	require.Equal(t, want, f.state("standby"))
 
-	s.roles()
-	lines := len(s.logged("m1"))
-	killed := s.client("-kill-primary")
+	f.roles()
+	lines := len(f.logged("m1"))
+	killed := f.client("-kill-primary")
 	require.Zero(t, killed.code, killed.stderr)
 	require.Regexp(t, `^killed app1\napp2 took over in epoch \d+ after \d+ ms\n$`, killed.stdout)
-	require.Equal(t, want, s.parse(s.client("-update", "-file", file)))
-	s.tellsTheFailover(lines)
+	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
+	f.tellsTheFailover(lines)
 
-	s.awaitQuiet() // app1 comes back by itself, with everything
-	require.Equal(t, want, s.state("app1"))
-	require.Equal(t, want, s.state("standby"))
-	s.tenMore()
+	f.awaitQuiet() // app1 comes back by itself, with everything
+	require.Equal(t, want, f.state("app1"))
+	require.Equal(t, want, f.state("standby"))
+	f.tenMore()
 	for _, who := range []string{"primary", "app1", "app2"} {
-		require.Equal(t, s.state("standby"), s.state(who), who)
+		require.Equal(t, f.state("standby"), f.state(who), who)
 	}
 }
 
 // TestTheWalkWithASpare has a standby die: the spare takes its place by itself, and
 // the dead one is the spare when it is back.
 func TestTheWalkWithASpare(t *testing.T) {
-	s := tell(t, quickExpiry, three, with([]string{"-replace-after", "1s"}, nil), func(_ *story, o *cluster.Options) {
+	f := startCluster(t, quickExpiry, three, with([]string{"-replace-after", "1s"}, nil), func(_ *fixture, o *cluster.Options) {
 		o.WantCopies, o.Respawn = 2, 5*time.Second
 	})
-	require.Zero(t, s.client("-put", "name=Grace").code)
-	born := s.mapView()
+	require.Zero(t, f.client("-put", "name=Grace").code)
+	born := f.mapView()
 	victim := born.InSync[0]
 	if victim == born.Primary {
 		victim = born.InSync[1]
 	}
-	s.await("the spare is known", func() bool { return len(s.mapView().Spares) == 1 })
-	spare := s.mapView().Spares[0]
-	require.Equal(t, "killed "+victim+"\n", s.client("-kill", victim).stdout)
-	s.await("the spare is in sync", func() bool { return len(s.mapView().InSync) == 2 && slices.Contains(s.mapView().InSync, spare) })
-	require.Equal(t, "Grace", s.state(spare)["name"])
-	require.Contains(t, s.client("-history").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
+	f.await("the spare is known", func() bool { return len(f.mapView().Spares) == 1 })
+	spare := f.mapView().Spares[0]
+	require.Equal(t, "killed "+victim+"\n", f.client("-kill", victim).stdout)
+	f.await("the spare is in sync", func() bool { return len(f.mapView().InSync) == 2 && slices.Contains(f.mapView().InSync, spare) })
+	require.Equal(t, "Grace", f.state(spare)["name"])
+	require.Contains(t, f.client("-history").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
-	require.NoError(t, s.WaitWell(ctx))
-	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, s.client("-status").stdout)
-	s.settled()
+	require.NoError(t, f.WaitWell(ctx))
+	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("-status").stdout)
+	f.settled()
 }
 
-// tellsTheFailover checks the monitor's story of the failover in its log.
-func (s *story) tellsTheFailover(skip int) {
-	s.t.Helper()
+// tellsTheFailover checks the monitor's account of the failover in its log.
+func (f *fixture) tellsTheFailover(skip int) {
+	f.t.Helper()
 	var retries []string
-	for _, line := range s.said("m1", skip, "heartbeat connection lost, retrying") {
-		require.Equal(s.t, "app1", line["subject"])
+	for _, line := range f.said("m1", skip, "heartbeat connection lost, retrying") {
+		require.Equal(f.t, "app1", line["subject"])
 		retries = append(retries, line["retry"].(string))
 	}
-	require.Regexp(s.t, `1/3 2/3 3/3$`, strings.Join(retries, " "), "the probes begin anew after a pause of the monitor")
-	over := s.said("m1", skip, "primary down, failing over")
-	require.Len(s.t, over, 1)
-	require.Contains(s.t, over[0]["detail"], "app2 takes over in epoch ")
-	complete := s.awaitComplete(skip)
+	require.Regexp(f.t, `1/3 2/3 3/3$`, strings.Join(retries, " "), "the probes begin anew after a pause of the monitor")
+	over := f.said("m1", skip, "primary down, failing over")
+	require.Len(f.t, over, 1)
+	require.Contains(f.t, over[0]["detail"], "app2 takes over in epoch ")
+	complete := f.awaitComplete(skip)
 	var timeline []float64
 	for _, step := range []string{"suspected_ms", "declared_ms", "committed_ms", "accepted_ms", "serving_ms"} {
 		timeline = append(timeline, complete[step].(float64))
 	}
-	require.True(s.t, slices.IsSorted(timeline), "%v", timeline)
-	s.t.Logf("served %.0f ms after the last sign of life, steps %v", timeline[4], timeline)
+	require.True(f.t, slices.IsSorted(timeline), "%v", timeline)
+	f.t.Logf("served %.0f ms after the last sign of life, steps %v", timeline[4], timeline)
 }
 
 // tenMore kills the primary ten times under load.
-func (s *story) tenMore() {
-	s.t.Helper()
-	s.write()
+func (f *fixture) tenMore() {
+	f.t.Helper()
+	f.write()
 	for range 10 {
-		s.roles()
-		killed := s.client("-kill-primary")
-		require.Zero(s.t, killed.code, killed.stderr)
-		require.Contains(s.t, killed.stdout, " took over in epoch ")
-		s.moreAcknowledged(20)
-		s.awaitInSync(s.Nodes()...)
-		s.moreAcknowledged(20)
+		f.roles()
+		killed := f.client("-kill-primary")
+		require.Zero(f.t, killed.code, killed.stderr)
+		require.Contains(f.t, killed.stdout, " took over in epoch ")
+		f.moreAcknowledged(20)
+		f.awaitInSync(f.Nodes()...)
+		f.moreAcknowledged(20)
 	}
-	s.rest()
-	s.settled()
-	n := s.ledger.Counts()
-	s.t.Logf("%d writes acknowledged, %d of unknown outcome, longest pause %s", n.Acknowledged, n.Unknown, n.LongestGap.Round(time.Millisecond))
-	require.Positive(s.t, strings.Count(s.client("-history").stdout, "failover"))
+	f.rest()
+	f.settled()
+	n := f.ledger.Counts()
+	f.t.Logf("%d writes acknowledged, %d of unknown outcome, longest pause %s", n.Acknowledged, n.Unknown, n.LongestGap.Round(time.Millisecond))
+	require.Positive(f.t, strings.Count(f.client("-history").stdout, "failover"))
 }

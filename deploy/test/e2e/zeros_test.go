@@ -11,14 +11,14 @@ import (
 )
 
 // many gives the load sixteen writers, which read as well.
-func (s *story) many() {
-	s.ledger = ledger.New(ledger.Options{Target: s.Monitor(), Writers: 16, Prefix: "load/", Pause: 10 * time.Millisecond, Padding: 50, Dial: s.Dial})
+func (f *fixture) many() {
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 16, Prefix: "load/", Pause: 10 * time.Millisecond, Padding: 50, Dial: f.Dial})
 }
 
-// happening is what happens to a cluster under load, and is undone.
-type happening struct {
-	name    string
-	happens func(s *story)
+// disruption is something that is done to a cluster under load, and then undone.
+type disruption struct {
+	name string
+	run  func(f *fixture)
 }
 
 // TestNoRequestFails has things happen under load, one after the other. Nobody who asks
@@ -27,30 +27,30 @@ type happening struct {
 func TestNoRequestFails(t *testing.T) {
 	t.Parallel()
 	t.Run("processes", func(t *testing.T) {
-		tell(t, quickExpiry).noneFails([]happening{
-			{"death of the standby", func(s *story) { s.leftOut(func(n string) { s.kill(n) }, func(n string) { s.start(n) }) }},
-			{"kill", func(s *story) { s.replace(func(p string) { s.kill(p) }, func(p string) { s.start(p) }) }},
-			{"freeze", func(s *story) { s.replace(s.freeze, s.thaw) }},
-			{"freeze by an operator", func(s *story) {
-				s.replace(func(p string) { s.order("-freeze", p, "-for", "10s") }, s.thaw)
+		startCluster(t, quickExpiry).noneFails([]disruption{
+			{"death of the standby", func(f *fixture) { f.leftOut(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
+			{"kill", func(f *fixture) { f.replace(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
+			{"freeze", func(f *fixture) { f.replace(f.freeze, f.thaw) }},
+			{"freeze by an operator", func(f *fixture) {
+				f.replace(func(p string) { f.order("-freeze", p, "-for", "10s") }, f.thaw)
 			}},
-			{"terminate", func(s *story) { s.replace(s.terminate, func(p string) { s.start(p) }) }},
-			{"switchover", func(s *story) { s.replace(s.switchOver, func(string) {}) }},
-			{"stop of the standby", func(s *story) { s.leftOut(s.terminate, func(n string) { s.start(n) }) }},
-			{"maintenance", func(s *story) {
-				s.replace(func(p string) { s.order("-maintenance", p+"=on") }, func(p string) { s.order("-maintenance", p+"=off") })
+			{"terminate", func(f *fixture) { f.replace(f.terminate, func(p string) { f.start(p) }) }},
+			{"switchover", func(f *fixture) { f.replace(f.switchOver, func(string) {}) }},
+			{"stop of the standby", func(f *fixture) { f.leftOut(f.terminate, func(n string) { f.start(n) }) }},
+			{"maintenance", func(f *fixture) {
+				f.replace(func(p string) { f.order("-maintenance", p+"=on") }, func(p string) { f.order("-maintenance", p+"=off") })
 			}},
 		})
 	})
 	// A node learns the monitor's address, and passes a forwarder by. So there are machines.
 	t.Run("cuts", func(t *testing.T) {
-		tell(t, quickExpiry, machines).noneFails([]happening{
-			{"cut between primary and standby", func(s *story) { s.leftOut(func(string) { s.cutPeers() }, func(string) { s.healPeers() }) }},
-			{"cut between primary and monitor", func(s *story) { s.replace(s.cutMonitor, s.healMonitor) }},
-			{"cut between standby and monitor", func(s *story) {
-				s.cutMonitor(s.standby())
-				s.moreAcknowledged(200)
-				s.healMonitor(s.standby())
+		startCluster(t, quickExpiry, machines).noneFails([]disruption{
+			{"cut between primary and standby", func(f *fixture) { f.leftOut(func(string) { f.cutPeers() }, func(string) { f.healPeers() }) }},
+			{"cut between primary and monitor", func(f *fixture) { f.replace(f.cutMonitor, f.healMonitor) }},
+			{"cut between standby and monitor", func(f *fixture) {
+				f.cutMonitor(f.standby())
+				f.moreAcknowledged(200)
+				f.healMonitor(f.standby())
 			}},
 		})
 	})
@@ -58,73 +58,73 @@ func TestNoRequestFails(t *testing.T) {
 
 // noneFails has all this happen under load. After each the cluster is whole again, and no
 // request has failed.
-func (s *story) noneFails(all []happening) {
-	s.t.Helper()
-	s.many()
-	s.write()
+func (f *fixture) noneFails(all []disruption) {
+	f.t.Helper()
+	f.many()
+	f.write()
 	for _, h := range all {
-		h.happens(s)
-		s.awaitInSync(s.Nodes()...)
-		s.moreAcknowledged(50)
-		counts := s.ledger.Counts()
-		require.Zero(s.t, counts.Refused, "%s: requests that were told that nothing was applied", h.name)
-		require.Zero(s.t, counts.Unknown, "%s: requests that were told nothing", h.name)
+		h.run(f)
+		f.awaitInSync(f.Nodes()...)
+		f.moreAcknowledged(50)
+		counts := f.ledger.Counts()
+		require.Zero(f.t, counts.Refused, "%s: requests that were told that nothing was applied", h.name)
+		require.Zero(f.t, counts.Unknown, "%s: requests that were told nothing", h.name)
 	}
-	s.rest()
-	s.settled()
-	counts := s.ledger.Counts()
-	require.Zero(s.t, counts.Refused+counts.Unknown)
-	s.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
+	f.rest()
+	f.settled()
+	counts := f.ledger.Counts()
+	require.Zero(f.t, counts.Refused+counts.Unknown)
+	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
 }
 
 // replace does what makes the primary change, waits for the next one, and undoes it.
-func (s *story) replace(do, undo func(primary string)) {
-	s.t.Helper()
-	before := s.awaitView()
+func (f *fixture) replace(do, undo func(primary string)) {
+	f.t.Helper()
+	before := f.awaitView()
 	do(before.Primary)
-	if s.awaitSuccessor(before) {
-		s.moreAcknowledged(20)
+	if f.awaitSuccessor(before) {
+		f.moreAcknowledged(20)
 	}
 	undo(before.Primary)
 }
 
 // leftOut has the standby be left out, and undoes what did it.
-func (s *story) leftOut(do, undo func(standby string)) {
-	s.t.Helper()
-	primary, standby := s.roles()
+func (f *fixture) leftOut(do, undo func(standby string)) {
+	f.t.Helper()
+	primary, standby := f.roles()
 	do(standby)
-	s.awaitInSync(primary)
-	s.moreAcknowledged(20)
+	f.awaitInSync(primary)
+	f.moreAcknowledged(20)
 	undo(standby)
 }
 
 // standby is the one of two nodes that is not the primary.
-func (s *story) standby() string {
-	s.t.Helper()
-	if s.mapView().Primary == "app1" {
+func (f *fixture) standby() string {
+	f.t.Helper()
+	if f.mapView().Primary == "app1" {
 		return "app2"
 	}
 	return "app1"
 }
 
-func (s *story) terminate(name string) {
-	s.t.Helper()
-	require.NoError(s.t, s.Terminate(name))
+func (f *fixture) terminate(name string) {
+	f.t.Helper()
+	require.NoError(f.t, f.Terminate(name))
 }
 
 // order has the client carry out an order. After a pause of the machine, a monitor may take a node for
-// down for a moment, and rightly refuse. Then the rest of the story cannot happen.
-func (s *story) order(args ...string) {
-	s.t.Helper()
-	o := s.client(args...)
-	if o.code == problem.ExitRefused && s.paused() {
-		s.t.Skipf("the machine has paused, and %v was refused: %s", args, o.stderr)
+// down for a moment, and rightly refuse. Then the rest of the test cannot happen.
+func (f *fixture) order(args ...string) {
+	f.t.Helper()
+	o := f.client(args...)
+	if o.code == problem.ExitRefused && f.paused() {
+		f.t.Skipf("the machine has paused, and %v was refused: %s", args, o.stderr)
 	}
-	require.Zero(s.t, o.code, o.stderr)
+	require.Zero(f.t, o.code, o.stderr)
 }
 
-func (s *story) switchOver(string) {
-	s.t.Helper()
-	s.roles() // the order is refused while no standby can take over
-	s.order("-switchover")
+func (f *fixture) switchOver(string) {
+	f.t.Helper()
+	f.roles() // the order is refused while no standby can take over
+	f.order("-switchover")
 }

@@ -39,15 +39,15 @@ func TestEachHasUnder100Lines(t *testing.T) {
 	}
 }
 
-// scene is the cluster that all examples share.
-type scene struct {
+// fixture is the cluster that all examples share.
+type fixture struct {
 	*cluster.Cluster
 	bin, monitor, primary string
 	store                 *understudy.Client
 }
 
 // An example is started by its function. The result checks it after the failover.
-type example func(*testing.T, *scene) (after func(*testing.T))
+type example func(*testing.T, *fixture) (after func(*testing.T))
 
 // All examples are at work when the primary is killed.
 func TestThroughAFailover(t *testing.T) {
@@ -58,19 +58,19 @@ func TestThroughAFailover(t *testing.T) {
 	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: cluster.BinariesIn(bin), Nodes: 2, Monitors: 1, Dir: t.TempDir()})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
-	s := &scene{Cluster: c, bin: bin, monitor: strings.TrimPrefix(c.Monitor(), "http://")}
-	s.store, err = understudy.Open(understudy.Options{Monitors: []string{s.monitor}})
+	f := &fixture{Cluster: c, bin: bin, monitor: strings.TrimPrefix(c.MonitorURL(), "http://")}
+	f.store, err = understudy.Open(understudy.Options{Monitors: []string{f.monitor}})
 	require.NoError(t, err)
-	t.Cleanup(s.store.Close)
-	s.awaitStandby(t)
+	t.Cleanup(f.store.Close)
+	f.awaitStandby(t)
 
 	checks := map[string]func(*testing.T){}
 	for name, begin := range map[string]example{"shop": shop, "queue": queue, "config": config, "leader": leader} {
-		checks[name] = begin(t, s)
+		checks[name] = begin(t, f)
 	}
-	s.awaitStandby(t)
-	require.NoError(t, s.Kill(s.primary))
-	_, err = s.store.Put(t.Context(), "failover", nil) // answered by the next primary
+	f.awaitStandby(t)
+	require.NoError(t, f.Kill(f.primary))
+	_, err = f.store.Put(t.Context(), "failover", nil) // answered by the next primary
 	require.NoError(t, err)
 	for name, check := range checks {
 		t.Run(name, func(t *testing.T) {
@@ -81,23 +81,23 @@ func TestThroughAFailover(t *testing.T) {
 }
 
 // awaitStandby waits until a failover is possible, and notes the primary.
-func (s *scene) awaitStandby(t *testing.T) {
+func (f *fixture) awaitStandby(t *testing.T) {
 	await(t, "a standby is in sync", func() bool {
-		view, err := s.View(t.Context())
+		view, err := f.View(t.Context())
 		if err != nil || len(view.Maps) == 0 {
 			return false
 		}
-		s.primary = view.Maps[0].Primary
+		f.primary = view.Maps[0].Primary
 		return view.Maps[0].Serving && view.Maps[0].Failover.Possible
 	})
 }
 
-func (s *scene) start(t *testing.T, name string, args ...string) *program {
-	return start(t, filepath.Join(s.bin, name), append([]string{"-monitors", s.monitor}, args...)...)
+func (f *fixture) start(t *testing.T, name string, args ...string) *program {
+	return start(t, filepath.Join(f.bin, name), append([]string{"-monitors", f.monitor}, args...)...)
 }
 
-func (s *scene) list(t *testing.T, prefix string) map[string]string {
-	entries, _, err := s.store.List(t.Context(), prefix, "", 0)
+func (f *fixture) list(t *testing.T, prefix string) map[string]string {
+	entries, _, err := f.store.List(t.Context(), prefix, "", 0)
 	require.NoError(t, err)
 	values := map[string]string{}
 	for _, e := range entries {
@@ -128,7 +128,7 @@ func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func
 }
 
 // One visitor fills a cart at two servers at once. No request fails, and each counts once.
-func shop(t *testing.T, s *scene) func(*testing.T) {
+func shop(t *testing.T, f *fixture) func(*testing.T) {
 	jar, err := cookiejar.New(nil)
 	require.NoError(t, err)
 	visitor := &http.Client{Jar: jar, Timeout: patience}
@@ -151,7 +151,7 @@ func shop(t *testing.T, s *scene) func(*testing.T) {
 		free, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		require.NoError(t, free.Close())
-		servers[i], carts[i] = s.start(t, "shop", "-listen", free.Addr().String()), "http://"+free.Addr().String()+"/cart"
+		servers[i], carts[i] = f.start(t, "shop", "-listen", free.Addr().String()), "http://"+free.Addr().String()+"/cart"
 		await(t, "the shop answers", func() bool { cart, _ := ask(t.Context(), "GET", carts[i]); return cart == "{}\n" })
 	}
 	_, err = ask(t.Context(), "POST", carts[0]+"/pear")
@@ -168,46 +168,46 @@ func shop(t *testing.T, s *scene) func(*testing.T) {
 		cart, err := ask(t.Context(), "GET", carts[1])
 		require.NoError(t, err)
 		require.JSONEq(t, fmt.Sprintf(`{"apple": %d, "pear": 1}`, apples), cart)
-		require.Len(t, s.list(t, "sessions/"), 1)
+		require.Len(t, f.list(t, "sessions/"), 1)
 	}
 }
 
 // Each job gets one result, also the one whose worker is killed.
-func queue(t *testing.T, s *scene) func(*testing.T) {
+func queue(t *testing.T, f *fixture) func(*testing.T) {
 	add := func(ctx context.Context, id, job string) error {
-		_, err := s.store.Put(ctx, "jobs/"+id, []byte(job))
+		_, err := f.store.Put(ctx, "jobs/"+id, []byte(job))
 		return err
 	}
 	// The command of this worker kills it.
 	require.NoError(t, add(t.Context(), "orphan", "left"))
-	dying := s.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
+	dying := f.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
 	require.ErrorContains(t, dying.cmd.Wait(), "killed")
 	var workers [2]*program
 	for i := range workers {
-		workers[i] = s.start(t, "queue", "sh", "-c", `read -r job; [ "$job" = endless ] && exec yes; [ "$job" != bad ] && printf %s "$job!"`)
+		workers[i] = f.start(t, "queue", "sh", "-c", `read -r job; [ "$job" = endless ] && exec yes; [ "$job" != bad ] && printf %s "$job!"`)
 	}
 	require.NoError(t, add(t.Context(), "bad", "bad"))
 	require.NoError(t, add(t.Context(), "endless", "endless"))
 	end := repeat(t, func(ctx context.Context, i int) error { return add(ctx, strconv.Itoa(i), strconv.Itoa(i)) })
-	await(t, "a job is done", func() bool { return len(s.list(t, "done/")) > 0 })
+	await(t, "a job is done", func() bool { return len(f.list(t, "done/")) > 0 })
 	return func(t *testing.T) {
 		done := map[string]string{"done/orphan": "left!"}
 		for i := range end(t) {
 			done[fmt.Sprint("done/", i+1)] = fmt.Sprint(i+1, "!")
 		}
 		results := func() int { return len(workers[0].lines()) + len(workers[1].lines()) }
-		await(t, "all jobs have a result", func() bool { return len(s.list(t, "jobs/")) == 0 && results() > len(done)+1 })
+		await(t, "all jobs have a result", func() bool { return len(f.list(t, "jobs/")) == 0 && results() > len(done)+1 })
 		require.Equal(t, len(done)+2, results())
-		require.Equal(t, map[string]string{"fail/bad": "bad", "fail/endless": "endless"}, s.list(t, "fail/"))
-		state, err := s.store.State(t.Context())
+		require.Equal(t, map[string]string{"fail/bad": "bad", "fail/endless": "endless"}, f.list(t, "fail/"))
+		state, err := f.store.State(t.Context())
 		require.NoError(t, err)
 		require.Subset(t, state, done)
-		require.Empty(t, s.list(t, "busy/"))
+		require.Empty(t, f.list(t, "busy/"))
 	}
 }
 
 // The follower reads from the node that is killed. It prints each state once, in order, and whole.
-func config(t *testing.T, s *scene) func(*testing.T) {
+func config(t *testing.T, f *fixture) func(*testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
 		require.NotEqual(t, "true", os.Getenv("CI"), "python3 is not installed")
@@ -215,12 +215,12 @@ func config(t *testing.T, s *scene) func(*testing.T) {
 	}
 	set := func(ctx context.Context, i int) error { // the name of the second key changes, too
 		n := strconv.Itoa(i)
-		_, err := s.store.Update(ctx, map[string]*string{"config/n": &n, "config/" + n: new("é"), fmt.Sprint("config/", i-1): nil})
+		_, err := f.store.Update(ctx, map[string]*string{"config/n": &n, "config/" + n: new("é"), fmt.Sprint("config/", i-1): nil})
 		return err
 	}
 	require.NoError(t, set(t.Context(), 0))
 	file := filepath.Join(t.TempDir(), "config.json")
-	p := start(t, python, sources+"config/follow.py", "--servers", strings.TrimPrefix(s.Node(s.primary), "http://")+","+s.monitor, file)
+	p := start(t, python, sources+"config/follow.py", "--servers", strings.TrimPrefix(f.URL(f.primary), "http://")+","+f.monitor, file)
 	await(t, "the first state is printed", func() bool { return len(p.lines()) > 0 })
 	end := repeat(t, set)
 	return func(t *testing.T) {
@@ -238,12 +238,12 @@ func config(t *testing.T, s *scene) func(*testing.T) {
 }
 
 // The checks go on after the failover, and after the end of the leader. Only the leader stores results.
-func leader(t *testing.T, s *scene) func(*testing.T) {
+func leader(t *testing.T, f *fixture) func(*testing.T) {
 	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(site.Close)
-	began, all := s.store.Revision(), map[string]*program{}
+	began, all := f.store.Revision(), map[string]*program{}
 	for _, name := range []string{"a", "b", "c"} {
-		all[name] = s.start(t, "leader", "-name", name, "-every", "100ms", site.URL)
+		all[name] = f.start(t, "leader", "-name", name, "-every", "100ms", site.URL)
 	}
 	leading := func(t *testing.T) (name string) { // one that is left, once it has stored another result
 		before := map[string]int{}
@@ -251,7 +251,7 @@ func leader(t *testing.T, s *scene) func(*testing.T) {
 			before[name] = len(p.lines())
 		}
 		await(t, "a leader checks", func() bool {
-			name = s.list(t, "leaders/")["leaders/"+site.URL]
+			name = f.list(t, "leaders/")["leaders/"+site.URL]
 			return all[name] != nil && len(all[name].lines()) > before[name]
 		})
 		return name
@@ -266,7 +266,7 @@ func leader(t *testing.T, s *scene) func(*testing.T) {
 		holder, results, authors := "", "", map[string]bool{}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		for event, err := range s.store.Watch(ctx, "", understudy.Since(began)) {
+		for event, err := range f.store.Watch(ctx, "", understudy.Since(began)) {
 			require.NoError(t, err)
 			switch change := event.Changes[0]; change.Key {
 			case "leaders/" + site.URL:

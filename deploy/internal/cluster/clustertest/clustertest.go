@@ -1,5 +1,5 @@
-// Package clustertest lets a test binary play the monitor and the nodes of a
-// cluster, as far as a launcher can tell them from real ones.
+// Package clustertest lets a test binary act as a fake monitor or node. Tests of package cluster and of the
+// launcher start these fakes, so that they need not compile the real programs.
 package clustertest
 
 import (
@@ -20,18 +20,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Main is for TestMain, and returns the exit code: with a daemon's flags on the
-// command line it plays that daemon until it is ended, else it runs the tests. Two
-// flags of its own make a daemon end at once with that text (-die), or ignore SIGTERM
-// (-deaf).
+// Main is called by TestMain, and returns the exit code. If the command line is that of a daemon, Main runs a fake
+// daemon until the process is killed. Otherwise it runs the tests.
+//
+// The fakes have two flags of their own: -die TEXT prints the text and exits at once, and -deaf ignores SIGTERM.
 func Main(tests interface{ Run() int }) int {
 	if args := os.Args[1:]; slices.Contains(args, "-data") {
-		return play(args)
+		return runFakeDaemon(args)
 	}
 	return tests.Run()
 }
 
-func play(args []string) int {
+func runFakeDaemon(args []string) int {
 	fs := flag.NewFlagSet("fake", flag.ExitOnError)
 	name, listen := fs.String("name", "", ""), fs.String("listen", "", "")
 	monitors := fs.String("monitors", "", "")
@@ -53,13 +53,13 @@ func play(args []string) int {
 		signal.Ignore(syscall.SIGTERM)
 	}
 	if *monitors != "" {
-		return playNode(*name, strings.Split(*monitors, ",")[0])
+		return runFakeNode(*name, strings.Split(*monitors, ",")[0])
 	}
-	return playMonitor(*listen)
+	return runFakeMonitor(*listen)
 }
 
-// playNode tells the monitor that it lives, every 10 ms.
-func playNode(name, monitor string) int {
+// runFakeNode sends a request to the fake monitor every 10 ms, in place of heartbeats.
+func runFakeNode(name, monitor string) int {
 	for {
 		req, err := http.NewRequestWithContext(context.Background(), http.MethodPost, "http://"+monitor+"/alive/"+name, nil)
 		if err != nil {
@@ -73,8 +73,9 @@ func playNode(name, monitor string) int {
 	}
 }
 
-// playMonitor makes the lowest name heard within 200 ms the primary.
-func playMonitor(listen string) int {
+// runFakeMonitor serves a status with one map. The nodes that sent a request in the last 200 ms are in sync, and
+// the first of them by name is the primary.
+func runFakeMonitor(listen string) int {
 	var mu sync.Mutex
 	heard := map[string]time.Time{}
 	err := http.ListenAndServe(listen, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -84,17 +85,17 @@ func playMonitor(listen string) int {
 			heard[name] = time.Now()
 			return
 		}
-		g := wire.MapView{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverView{Reason: "no node has joined"}}
+		m := wire.MapView{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverView{Reason: "no node has joined"}}
 		for n, at := range heard {
 			if time.Since(at) < 200*time.Millisecond {
-				g.InSync = append(g.InSync, n)
+				m.InSync = append(m.InSync, n)
 			}
 		}
-		slices.Sort(g.InSync)
-		if len(g.InSync) > 0 {
-			g.Primary, g.Serving = g.InSync[0], true
+		slices.Sort(m.InSync)
+		if len(m.InSync) > 0 {
+			m.Primary, m.Serving = m.InSync[0], true
 		}
-		_ = json.NewEncoder(w).Encode(wire.Cluster{Leader: "m1", Maps: []wire.MapView{g}})
+		_ = json.NewEncoder(w).Encode(wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}})
 	}))
 	fmt.Fprintln(os.Stderr, err)
 	return 1

@@ -21,24 +21,24 @@ import (
 type allowance struct {
 	sentence string // of that page
 	// applies returns true if the answers may differ. It may also remove a part in which they may.
-	applies func(j *judge, r proto.Message, ours, etcds *answer) bool
+	applies func(v *verifier, r proto.Message, ours, etcds *answer) bool
 }
 
 var allowed = []allowance{
 	{"Serializable reads are answered by the node that you ask, from its own copy", asOf},
-	{"The shortest lease is one second", func(_ *judge, r proto.Message, ours, etcds *answer) bool {
+	{"The shortest lease is one second", func(_ *verifier, r proto.Message, ours, etcds *answer) bool {
 		a, ok := ours.message.(*pb.LeaseGrantResponse)
 		b, _ := etcds.message.(*pb.LeaseGrantResponse)
 		return ok && b != nil && a.TTL == 1 && b.TTL == 2 && proto.Equal(a.Header, b.Header) && r.(*pb.LeaseGrantRequest).TTL < 2
 	}},
-	{"Reads without values include the leases of keys", func(_ *judge, r proto.Message, ours, etcds *answer) bool {
+	{"Reads without values include the leases of keys", func(_ *verifier, r proto.Message, ours, etcds *answer) bool {
 		if keysOnly(r) {
 			ours.forgetLeases()
 			etcds.forgetLeases()
 		}
 		return false
 	}},
-	{"Some errors have another text", func(_ *judge, _ proto.Message, ours, etcds *answer) bool {
+	{"Some errors have another text", func(_ *verifier, _ proto.Message, ours, etcds *answer) bool {
 		return ours.err != nil && etcds.err != nil && status.Code(ours.err) == status.Code(etcds.err) && !ofEtcd(ours.err)
 	}},
 }
@@ -68,8 +68,8 @@ func checkAllowed(page string) error {
 const stillHas = "After a compaction at revision 9, a watch from 9 still has the previous value"
 
 // lacksPrevious returns true if two events differ only by that.
-func (j *judge) lacksPrevious(ours, etcds *mvccpb.Event) bool {
-	if ours.Kv.ModRevision > j.compacted || etcds.PrevKv != nil {
+func (v *verifier) lacksPrevious(ours, etcds *mvccpb.Event) bool {
+	if ours.Kv.ModRevision > v.compacted || etcds.PrevKv != nil {
 		return false
 	}
 	c := proto.Clone(ours).(*mvccpb.Event)
@@ -78,7 +78,7 @@ func (j *judge) lacksPrevious(ours, etcds *mvccpb.Event) bool {
 }
 
 // asOf has etcd answer a serializable read as of the revision that the node has.
-func asOf(j *judge, r proto.Message, ours, etcds *answer) bool {
+func asOf(v *verifier, r proto.Message, ours, etcds *answer) bool {
 	q, ok := r.(*pb.RangeRequest)
 	if !ok || !q.Serializable || etcds.err != nil {
 		return false
@@ -87,12 +87,12 @@ func asOf(j *judge, r proto.Message, ours, etcds *answer) bool {
 		return q.Revision > 0 && errors.Is(ours.err, rpctypes.ErrGRPCFutureRev)
 	}
 	at := ours.message.(*pb.RangeResponse).Header.Revision
-	if q.Revision <= 0 && at < j.now {
+	if q.Revision <= 0 && at < v.now {
 		q = proto.Clone(q).(*pb.RangeRequest)
 		q.Revision = at
-		*etcds = plain(j.etcd.ask(0, q, false))
+		*etcds = plain(v.etcd.ask(0, q, false))
 	}
-	if etcds.err == nil && at <= j.now {
+	if etcds.err == nil && at <= v.now {
 		etcds.message.(*pb.RangeResponse).Header.Revision = at
 	}
 	return errors.Is(etcds.err, rpctypes.ErrGRPCCompacted)
@@ -102,7 +102,7 @@ func asOf(j *judge, r proto.Message, ours, etcds *answer) bool {
 func keysOnly(r proto.Message) (found bool) {
 	eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 		q, ok := m.Interface().(*pb.RangeRequest)
-		found = found || ok && q.KeysOnly
+		found = found || (ok && q.KeysOnly)
 	})
 	return found
 }
@@ -151,7 +151,7 @@ func tooLong(r proto.Message) (long bool) {
 	eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 		key, ok := m.Interface().(interface{ GetKey() []byte })
 		to, isRange := m.Interface().(interface{ GetRangeEnd() []byte })
-		long = long || ok && len(key.GetKey()) > longestKey && !(isRange && len(to.GetRangeEnd()) > 0)
+		long = long || (ok && len(key.GetKey()) > longestKey && !(isRange && len(to.GetRangeEnd()) > 0))
 	})
 	return long
 }

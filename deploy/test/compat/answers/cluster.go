@@ -56,10 +56,10 @@ func (c *cluster) primary() (int, error) {
 // kill kills the primary while the next requests are on their way.
 type kill struct{ after time.Duration }
 
-func (s kill) String() string { return fmt.Sprint("the primary is killed ", s.after, " later") }
+func (k kill) String() string { return fmt.Sprint("the primary is killed ", k.after, " later") }
 
-func (s kill) run(j *judge) error {
-	c := j.cluster
+func (k kill) run(v *verifier) error {
+	c := v.cluster
 	if c.dead.Load() != 0 {
 		return nil
 	}
@@ -69,7 +69,7 @@ func (s kill) run(j *judge) error {
 	}
 	c.dead.Store(int32(i))
 	go func() {
-		time.Sleep(s.after)
+		time.Sleep(k.after)
 		if err := c.restart(places[i]); err != nil {
 			fmt.Fprintln(os.Stderr, "restart", places[i], err)
 			return

@@ -44,15 +44,15 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	j := &judge{ours: ours, etcd: etcd, cluster: &cluster{monitor: *monitor, dir: *dir}}
+	v := &verifier{ours: ours, etcd: etcd, cluster: &cluster{monitor: *monitor, dir: *dir}}
 	rounds := 0
 	for began := time.Now(); time.Since(began) < *length; rounds++ {
-		if steps, err := j.round(*seed, *kills && *seed%2 == 1); err != nil {
-			fmt.Printf("seed %d, after %d requests: %v\n", *seed, j.asked, err)
-			j.reduce(steps, *reduce)
+		if steps, err := v.round(*seed, *kills && *seed%2 == 1); err != nil {
+			fmt.Printf("seed %d, after %d requests: %v\n", *seed, v.asked, err)
+			v.reduce(steps, *reduce)
 			os.Exit(1)
 		}
 		*seed++
 	}
-	fmt.Printf("%d requests in %d rounds up to seed %d: all answers and events agree\n", j.asked, rounds, *seed-1)
+	fmt.Printf("%d requests in %d rounds up to seed %d: all answers and events agree\n", v.asked, rounds, *seed-1)
 }

@@ -10,23 +10,23 @@ import (
 
 // search looks for fewer steps that still show a difference.
 type search struct {
-	*judge
+	*verifier
 	steps []step
 	why   error // what they show
 	until time.Time
 }
 
 // reduce prints the steps that are needed for a difference, as far as it finds them in time.
-func (j *judge) reduce(steps []step, longest time.Duration) {
-	j.ours.patience, j.etcd.patience = 5*time.Second, 5*time.Second
-	s := &search{judge: j, until: time.Now().Add(longest)}
+func (v *verifier) reduce(steps []step, longest time.Duration) {
+	v.ours.patience, v.etcd.patience = 5*time.Second, 5*time.Second
+	s := &search{verifier: v, until: time.Now().Add(longest)}
 	if !s.try(steps) {
-		fmt.Printf("The same requests show no difference when they are sent again. The last ones were:\n%s", story(steps[max(0, len(steps)-30):]))
+		fmt.Printf("The same requests show no difference when they are sent again. The last ones were:\n%s", formatSteps(steps[max(0, len(steps)-30):]))
 		return
 	}
 	s.dropSteps()
 	s.simplify()
-	fmt.Printf("From an empty map at revision 1:\n%s%v\n", story(s.steps), s.why)
+	fmt.Printf("From an empty map at revision 1:\n%s%v\n", formatSteps(s.steps), s.why)
 }
 
 // try carries out steps, and keeps them if they show a difference.
@@ -35,7 +35,7 @@ func (s *search) try(steps []step) bool {
 		return false
 	}
 	for i := range steps {
-		if err := steps[i].run(s.judge); err != nil {
+		if err := steps[i].run(s.verifier); err != nil {
 			s.steps, s.why = steps[:i+1], err
 			return true
 		}

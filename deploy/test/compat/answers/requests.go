@@ -59,7 +59,7 @@ func (r *random) end(key []byte) []byte {
 
 func (r *random) value() []byte {
 	switch {
-	case r.few(100) || r.wide && r.few(8):
+	case r.few(100) || (r.wide && r.few(8)):
 		return []byte(strings.Repeat("v", pick(r.Rand, 1<<10, 64<<10, 300<<10)))
 	case r.few(500):
 		return []byte(strings.Repeat("v", pick(r.Rand, 3<<19-4<<10, 3<<19+1, 2<<20, 3<<20)))
@@ -226,7 +226,9 @@ func (r *random) nestedGet() *pb.RequestOp_RequestRange {
 }
 
 func (r *random) watch() *pb.WatchCreateRequest {
-	w := &pb.WatchCreateRequest{Key: r.key(), StartRevision: r.maybe(2), PrevKv: r.few(2), Fragment: r.few(3), ProgressNotify: r.few(3)}
+	w := &pb.WatchCreateRequest{
+		Key: r.key(), StartRevision: r.maybe(2), PrevKv: r.few(2), Fragment: r.few(3), ProgressNotify: r.few(3),
+	}
 	if tooLong(w) {
 		w.Key = nil
 	}

@@ -9,21 +9,21 @@ import (
 )
 
 // round carries out random steps, and returns them up to the one that showed a difference.
-func (j *judge) round(seed uint64, kills bool) (done []step, err error) {
-	if err := j.begin(); err != nil {
+func (v *verifier) round(seed uint64, kills bool) (done []step, err error) {
+	if err := v.begin(); err != nil {
 		return nil, err
 	}
 	r := &random{Rand: rand.New(rand.NewPCG(seed, 0))}
 	r.wide = r.few(3)
 	count := pick(r.Rand, 50, 200, 500)
 	for i := range count + 1 {
-		r.now = j.now
+		r.now = v.now
 		s := r.step(kills)
 		if i == count {
 			s = settle{last: true}
 		}
 		done = append(done, s)
-		if err := s.run(j); err != nil {
+		if err := s.run(v); err != nil {
 			return done, err
 		}
 	}
@@ -50,7 +50,9 @@ func (r *random) step(kills bool) step {
 	case k < 810 && !r.wide: // the first revisions have few of the keys
 		return send(&pb.CompactionRequest{Revision: r.revision(), Physical: r.few(2)})
 	case k < 840:
-		return send(&pb.LeaseGrantRequest{ID: r.lease(), TTL: pick[int64](r.Rand, 1000, 5000, 1_000_000, 9_000_000_000, 9_000_000_001)})
+		return send(&pb.LeaseGrantRequest{
+			ID: r.lease(), TTL: pick[int64](r.Rand, 1000, 5000, 1_000_000, 9_000_000_000, 9_000_000_001),
+		})
 	case k < 855:
 		return send(&pb.LeaseRevokeRequest{ID: r.lease()})
 	case k < 875:
@@ -68,7 +70,9 @@ func (r *random) step(kills bool) step {
 	case k < 955:
 		return unwatch{r.IntN(streams), r.Int64N(4)}
 	case k < 985:
-		q := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: 1 + r.Int64N(1+r.Int64N(r.now)), Limit: 1 + r.Int64N(8)}
+		q := &pb.RangeRequest{
+			Key: []byte{0}, RangeEnd: []byte{0}, Revision: 1 + r.Int64N(1+r.Int64N(r.now)), Limit: 1 + r.Int64N(8),
+		}
 		return pages{request{process: process, proto: q}}
 	case k < 986:
 		return lapse{pick[int64](r.Rand, -1, 0, 1, 2, 3)}

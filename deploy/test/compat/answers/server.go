@@ -25,7 +25,7 @@ type server struct {
 	name     string
 	conns    []*grpc.ClientConn // to each process that answers
 	base     int64              // revision before which the round began, less one
-	streams  [streams]*stream
+	streams  [streams]*watchStream
 	patience time.Duration
 }
 
@@ -33,7 +33,8 @@ type server struct {
 func startEtcd(dir string, port int) error {
 	c := embed.NewConfig()
 	c.Dir, c.LogLevel, c.UnsafeNoFsync = dir, "fatal", true
-	client, peer := url.URL{Scheme: "http", Host: fmt.Sprint("127.0.0.1:", port)}, url.URL{Scheme: "http", Host: fmt.Sprint("127.0.0.1:", port+1)}
+	client := url.URL{Scheme: "http", Host: fmt.Sprint("127.0.0.1:", port)}
+	peer := url.URL{Scheme: "http", Host: fmt.Sprint("127.0.0.1:", port+1)}
 	c.ListenClientUrls, c.AdvertiseClientUrls = []url.URL{client}, []url.URL{client}
 	c.ListenPeerUrls, c.AdvertisePeerUrls = []url.URL{peer}, []url.URL{peer}
 	c.InitialCluster = c.InitialClusterFromName(c.Name)
@@ -50,7 +51,9 @@ func connect(name string, addresses ...string) (*server, error) {
 	for _, address := range addresses {
 		c, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(1<<30)),
-			grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1, MaxDelay: 20 * time.Millisecond}}))
+			grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1, MaxDelay: 20 * time.Millisecond},
+			}))
 		if err != nil {
 			return nil, err
 		}

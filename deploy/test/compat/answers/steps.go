@@ -13,7 +13,7 @@ import (
 
 // step is one step of a round. It returns an error if the two servers differ.
 type step interface {
-	run(j *judge) error
+	run(v *verifier) error
 	String() string
 }
 
@@ -33,36 +33,36 @@ type request struct {
 	streamed bool // a read whose answer comes in parts
 }
 
-func (s request) message() proto.Message    { return s.proto }
-func (s request) with(m proto.Message) step { s.proto = m; return s }
+func (r request) message() proto.Message    { return r.proto }
+func (r request) with(m proto.Message) step { r.proto = m; return r }
 
-func (s request) String() string {
+func (r request) String() string {
 	parts := ""
-	if s.streamed {
+	if r.streamed {
 		parts = ", in parts"
 	}
-	return fmt.Sprintf("%s (at %s%s)", text(s.proto), places[s.process], parts)
+	return fmt.Sprintf("%s (at %s%s)", text(r.proto), places[r.process], parts)
 }
 
-func (s request) run(j *judge) error {
-	if c, ok := s.proto.(*pb.CompactionRequest); ok { // etcd may end watches that are behind
-		if j.again[c.Revision] {
+func (r request) run(v *verifier) error {
+	if c, ok := r.proto.(*pb.CompactionRequest); ok { // etcd may end watches that are behind
+		if v.again[c.Revision] {
 			return nil
 		}
-		if err := (settle{last: j.cluster.dead.Load() != 0}.run(j)); err != nil {
+		if err := (settle{last: v.cluster.dead.Load() != 0}.run(v)); err != nil {
 			return err
 		}
 	}
-	a, err := j.both(s)
+	a, err := v.both(r)
 	if a.err != nil {
 		return err
 	}
-	switch r := s.proto.(type) {
+	switch m := r.proto.(type) {
 	case *pb.CompactionRequest:
-		j.compacted = r.Revision
+		v.compacted = m.Revision
 	case *pb.TxnRequest:
-		if deletes(r) {
-			j.again[j.now] = true
+		if deletes(m) {
+			v.again[v.now] = true
 		}
 	}
 	return err
@@ -71,12 +71,12 @@ func (s request) run(j *judge) error {
 // pages reads a range page by page, each from where the last one ended.
 type pages struct{ request }
 
-func (s pages) with(m proto.Message) step { s.proto = m; return s }
-func (s pages) String() string            { return "page by page: " + s.request.String() }
+func (p pages) with(m proto.Message) step { p.proto = m; return p }
+func (p pages) String() string            { return "page by page: " + p.request.String() }
 
-func (s pages) run(j *judge) error {
+func (p pages) run(v *verifier) error {
 	for {
-		got, err := j.both(s.request)
+		got, err := v.both(p.request)
 		if err != nil || got.err != nil {
 			return err
 		}
@@ -84,24 +84,26 @@ func (s pages) run(j *judge) error {
 		if len(page.Kvs) == 0 {
 			return nil
 		}
-		next := proto.Clone(s.proto).(*pb.RangeRequest)
+		next := proto.Clone(p.proto).(*pb.RangeRequest)
 		next.Key = append(slices.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
-		s.proto = next
+		p.proto = next
 	}
 }
 
 // changes is many changes.
 type changes struct{ count int }
 
-func (s changes) String() string { return fmt.Sprint(s.count, " transactions that put all keys") }
+func (c changes) String() string { return fmt.Sprint(c.count, " transactions that put all keys") }
 
-func (s changes) run(j *judge) error {
+func (c changes) run(v *verifier) error {
 	t := &pb.TxnRequest{}
 	for _, key := range keys {
-		t.Success = append(t.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}})
+		t.Success = append(t.Success, &pb.RequestOp{
+			Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}},
+		})
 	}
-	for range s.count {
-		if _, err := j.both(request{proto: t}); err != nil {
+	for range c.count {
+		if _, err := v.both(request{proto: t}); err != nil {
 			return err
 		}
 	}
@@ -115,33 +117,33 @@ type watch struct {
 	proto   *pb.WatchCreateRequest
 }
 
-func (s watch) message() proto.Message    { return s.proto }
-func (s watch) with(m proto.Message) step { s.proto = m.(*pb.WatchCreateRequest); return s }
-func (s watch) String() string {
-	return fmt.Sprint("on stream ", s.stream, " at ", places[s.process], ": ", text(s.proto))
+func (w watch) message() proto.Message    { return w.proto }
+func (w watch) with(m proto.Message) step { w.proto = m.(*pb.WatchCreateRequest); return w }
+func (w watch) String() string {
+	return fmt.Sprint("on stream ", w.stream, " at ", places[w.process], ": ", text(w.proto))
 }
 
-func (s watch) run(j *judge) error {
-	if s.proto.WatchId != 0 { // it may be that of a watch that is about to end
-		if err := (settle{}.run(j)); err != nil {
+func (w watch) run(v *verifier) error {
+	if w.proto.WatchId != 0 { // it may be that of a watch that is about to end
+		if err := (settle{}.run(v)); err != nil {
 			return err
 		}
 	}
 	var got [2]answer
-	for i, server := range j.servers() {
-		if server.streams[s.stream] == nil {
-			w, err := server.open(s.process)
+	for i, server := range v.servers() {
+		if server.streams[w.stream] == nil {
+			opened, err := server.open(w.process)
 			if err != nil {
 				return err
 			}
-			server.streams[s.stream] = w
+			server.streams[w.stream] = opened
 		}
-		got[i] = server.streams[s.stream].create(s.proto)
+		got[i] = server.streams[w.stream].create(w.proto)
 	}
-	j.starts = max(j.starts, s.proto.StartRevision)
-	err := j.compare(s.proto, got[0], got[1])
-	if err == nil && s.proto.StartRevision > 0 && s.proto.StartRevision < j.compacted { // it ends at once, and its id is free
-		err = settle{}.run(j)
+	v.starts = max(v.starts, w.proto.StartRevision)
+	err := v.compare(w.proto, got[0], got[1])
+	if err == nil && w.proto.StartRevision > 0 && w.proto.StartRevision < v.compacted { // it ends at once, and its id is free
+		err = settle{}.run(v)
 	}
 	return err
 }
@@ -152,16 +154,16 @@ type unwatch struct {
 	id     int64
 }
 
-func (s unwatch) String() string { return fmt.Sprint("end watch ", s.id, " on stream ", s.stream) }
+func (u unwatch) String() string { return fmt.Sprint("end watch ", u.id, " on stream ", u.stream) }
 
-func (s unwatch) run(j *judge) error {
-	if j.ours.streams[s.stream] == nil {
+func (u unwatch) run(v *verifier) error {
+	if v.ours.streams[u.stream] == nil {
 		return nil
 	}
-	if err := (settle{}.run(j)); err != nil {
+	if err := (settle{}.run(v)); err != nil {
 		return err
 	}
-	return errors.Join(j.ours.streams[s.stream].end(s.id), j.etcd.streams[s.stream].end(s.id))
+	return errors.Join(v.ours.streams[u.stream].end(u.id), v.etcd.streams[u.stream].end(u.id))
 }
 
 // settle waits until all watches have sent everything, and compares what they sent. Understudy tells
@@ -170,20 +172,20 @@ type settle struct{ last bool }
 
 func (s settle) String() string { return "wait for all watches" }
 
-func (s settle) run(j *judge) error {
-	for j.now < j.starts { // etcd tells no progress before all watches have begun
-		if _, err := j.both(request{proto: &pb.PutRequest{Key: []byte("later")}}); err != nil {
+func (s settle) run(v *verifier) error {
+	for v.now < v.starts { // etcd tells no progress before all watches have begun
+		if _, err := v.both(request{proto: &pb.PutRequest{Key: []byte("later")}}); err != nil {
 			return err
 		}
 	}
 	for i := range streams {
-		ours, etcds := j.ours.streams[i], j.etcd.streams[i]
+		ours, etcds := v.ours.streams[i], v.etcd.streams[i]
 		if ours == nil {
 			continue
 		}
-		err := in("etcd", etcds.reach(j.now))
+		err := in("etcd", etcds.reach(v.now))
 		if err == nil && s.last {
-			err = in("Understudy", ours.reach(j.now))
+			err = in("Understudy", ours.reach(v.now))
 		}
 		if err != nil {
 			return fmt.Errorf("stream %d: %w", i, err)
@@ -191,7 +193,7 @@ func (s settle) run(j *judge) error {
 		// If something is missing, sameEvents says what. The progress can be from before the newest watch.
 		_ = ours.wait("further events", func() bool { return ours.hasAll(etcds) })
 		_ = etcds.wait("further events", func() bool { return etcds.hasAll(ours) })
-		if err := j.sameEvents(ours, etcds); err != nil {
+		if err := v.sameEvents(ours, etcds); err != nil {
 			return fmt.Errorf("stream %d: %w", i, err)
 		}
 	}
@@ -206,7 +208,7 @@ func in(name string, err error) error {
 }
 
 // sameEvents compares what the watches of two streams have sent.
-func (j *judge) sameEvents(ours, etcds *stream) error {
+func (v *verifier) sameEvents(ours, etcds *watchStream) error {
 	ours.mu.Lock()
 	defer ours.mu.Unlock()
 	etcds.mu.Lock()
@@ -218,7 +220,7 @@ func (j *judge) sameEvents(ours, etcds *stream) error {
 		}
 		for i := range max(len(o.events), len(e.events)) {
 			a, b := at(o.events, i), at(e.events, i)
-			if a == nil || b == nil || !proto.Equal(a, b) && !j.lacksPrevious(a, b) {
+			if a == nil || b == nil || (!proto.Equal(a, b) && !v.lacksPrevious(a, b)) {
 				return fmt.Errorf("watch %d, event %d:\n  Understudy: %s\n  etcd:       %s", id, i, text(a), text(b))
 			}
 		}
@@ -239,33 +241,33 @@ func at(events []*mvccpb.Event, i int) *mvccpb.Event {
 // lapse has a lease with a few keys end by itself.
 type lapse struct{ ttl int64 }
 
-func (s lapse) String() string { return fmt.Sprint("a lease of ", s.ttl, " s ends") }
+func (l lapse) String() string { return fmt.Sprint("a lease of ", l.ttl, " s ends") }
 
-func (s lapse) run(j *judge) error {
+func (l lapse) run(v *verifier) error {
 	const id = 99
-	granted, err := j.both(request{proto: &pb.LeaseGrantRequest{ID: id, TTL: s.ttl}})
+	granted, err := v.both(request{proto: &pb.LeaseGrantRequest{ID: id, TTL: l.ttl}})
 	if err != nil || granted.err != nil {
 		return err
 	}
 	for _, key := range keys[:3] {
-		if _, err := j.both(request{proto: &pb.PutRequest{Key: []byte(key), Lease: id}}); err != nil {
+		if _, err := v.both(request{proto: &pb.PutRequest{Key: []byte(key), Lease: id}}); err != nil {
 			return err
 		}
 	}
-	for _, server := range j.servers() {
+	for _, server := range v.servers() {
 		if err := server.gone(id); err != nil {
 			return err
 		}
 	}
-	_, err = j.both(everything)
+	_, err = v.both(everything)
 	return err
 }
 
 // everything reads all keys. Their revisions show whether anything has changed.
 var everything = request{proto: &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true}}
 
-// story returns steps, one on a line.
-func story(all []step) string {
+// formatSteps returns steps, one on a line.
+func formatSteps(all []step) string {
 	var b strings.Builder
 	for i, s := range all {
 		fmt.Fprintf(&b, "%4d  %s\n", i+1, s)

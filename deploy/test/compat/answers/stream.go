@@ -15,8 +15,8 @@ import (
 // streams is how many streams of watches there are.
 const streams = 3
 
-// stream is a stream of watches at one server.
-type stream struct {
+// watchStream is a stream of watches at one server.
+type watchStream struct {
 	grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 	cancel   context.CancelFunc
 	base     int64
@@ -40,18 +40,22 @@ type seen struct {
 	partial bool  // more fragments follow
 }
 
-func (s *server) open(process int) (*stream, error) {
+func (s *server) open(process int) (*watchStream, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	c, err := pb.NewWatchClient(s.conns[min(process, len(s.conns)-1)]).Watch(ctx)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	w := &stream{BidiStreamingClient: c, cancel: cancel, base: s.base, patience: s.patience, changed: make(chan struct{}), seen: map[int64]*seen{}}
+	w := &watchStream{
+		BidiStreamingClient: c, cancel: cancel, base: s.base, patience: s.patience,
+		changed: make(chan struct{}), seen: map[int64]*seen{},
+	}
 	go func() {
 		for err := error(nil); err == nil; {
 			var r *pb.WatchResponse
-			if r, err = w.Recv(); err == nil {
+			r, err = w.Recv()
+			if err == nil {
 				r = shifted(r, -w.base).(*pb.WatchResponse)
 			}
 			w.take(r, err)
@@ -60,17 +64,19 @@ func (s *server) open(process int) (*stream, error) {
 	return w, nil
 }
 
-func (w *stream) send(r *pb.WatchRequest) error {
+func (w *watchStream) send(r *pb.WatchRequest) error {
 	w.sending.Lock()
 	defer w.sending.Unlock()
 	return w.Send(r)
 }
 
-func (w *stream) sendEnd(id int64) error {
-	return w.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
+func (w *watchStream) sendEnd(id int64) error {
+	return w.send(&pb.WatchRequest{
+		RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}},
+	})
 }
 
-func (w *stream) take(r *pb.WatchResponse, err error) {
+func (w *watchStream) take(r *pb.WatchResponse, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	defer func() { close(w.changed); w.changed = make(chan struct{}) }()
@@ -110,8 +116,10 @@ func (w *stream) take(r *pb.WatchResponse, err error) {
 	}
 	for _, e := range r.Events {
 		at := e.Kv.ModRevision
-		if at <= s.passed || at < s.newest || at > r.Header.Revision || at == s.newest && !s.partial && e == r.Events[0] {
-			w.fault = fmt.Errorf("after progress %d and an event at %d comes one at %d, in a message at %d", s.passed, s.newest, at, r.Header.Revision)
+		if at <= s.passed || at < s.newest || at > r.Header.Revision ||
+			(at == s.newest && !s.partial && e == r.Events[0]) {
+			w.fault = fmt.Errorf("after progress %d and an event at %d comes one at %d, in a message at %d",
+				s.passed, s.newest, at, r.Header.Revision)
 		}
 		s.newest = at
 		s.events = append(s.events, e)
@@ -120,7 +128,7 @@ func (w *stream) take(r *pb.WatchResponse, err error) {
 }
 
 // wait waits until ready returns true, which is called with the mutex held.
-func (w *stream) wait(what string, ready func() bool) error {
+func (w *watchStream) wait(what string, ready func() bool) error {
 	for late := time.After(w.patience); ; {
 		w.mu.Lock()
 		done, changed, fault := ready(), w.changed, w.fault
@@ -140,7 +148,7 @@ func (w *stream) wait(what string, ready func() bool) error {
 }
 
 // create begins a watch, and returns the answer.
-func (w *stream) create(r *pb.WatchCreateRequest) answer {
+func (w *watchStream) create(r *pb.WatchCreateRequest) answer {
 	w.mu.Lock()
 	n := len(w.created)
 	w.mu.Unlock()
@@ -157,7 +165,7 @@ func (w *stream) create(r *pb.WatchCreateRequest) answer {
 }
 
 // end ends a watch.
-func (w *stream) end(id int64) error {
+func (w *watchStream) end(id int64) error {
 	w.mu.Lock()
 	s := w.seen[id]
 	known := s != nil && s.ended == ""
@@ -170,11 +178,11 @@ func (w *stream) end(id int64) error {
 
 // hasAll returns true if every watch has sent as much as that of the other stream. The mutex is
 // held.
-func (w *stream) hasAll(other *stream) bool {
+func (w *watchStream) hasAll(other *watchStream) bool {
 	other.mu.Lock()
 	defer other.mu.Unlock()
 	for id, s := range other.seen {
-		if own := w.seen[id]; own != nil && (len(own.events) < len(s.events) || own.ended == "" && s.ended != "") {
+		if own := w.seen[id]; own != nil && (len(own.events) < len(s.events) || (own.ended == "" && s.ended != "")) {
 			return false
 		}
 	}
@@ -182,13 +190,14 @@ func (w *stream) hasAll(other *stream) bool {
 }
 
 // reach waits until all watches have sent their events up to a revision.
-func (w *stream) reach(revision int64) error {
+func (w *watchStream) reach(revision int64) error {
 	done, stop := make(chan struct{}), sync.WaitGroup{}
 	defer stop.Wait()
 	defer close(done)
 	stop.Go(func() { // etcd does not answer while a watch is behind
 		for {
-			if w.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}) != nil {
+			progress := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
+			if w.send(&pb.WatchRequest{RequestUnion: progress}) != nil {
 				return
 			}
 			select {

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// judge compares the answers of a cluster and an etcd.
-type judge struct {
+// verifier compares the answers of a cluster and an etcd.
+type verifier struct {
 	ours, etcd *server
 	cluster    *cluster
 	asked      int
@@ -22,11 +22,11 @@ type judge struct {
 	again map[int64]bool
 }
 
-func (j *judge) servers() []*server { return []*server{j.ours, j.etcd} }
+func (v *verifier) servers() []*server { return []*server{v.ours, v.etcd} }
 
 // begin makes both empty. Their revisions count anew: the empty state is at revision 1.
-func (j *judge) begin() error {
-	for _, s := range j.servers() {
+func (v *verifier) begin() error {
+	for _, s := range v.servers() {
 		for i, w := range s.streams {
 			if w != nil {
 				w.cancel()
@@ -45,7 +45,9 @@ func (j *judge) begin() error {
 		}
 		// The put makes a revision that was not compacted yet.
 		for _, r := range []proto.Message{
-			&pb.PutRequest{Key: []byte("last")}, &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, &pb.CompactionRequest{Revision: 1},
+			&pb.PutRequest{Key: []byte("last")},
+			&pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}},
+			&pb.CompactionRequest{Revision: 1},
 		} {
 			a := s.ask(0, r, false)
 			if a.err != nil {
@@ -54,42 +56,42 @@ func (j *judge) begin() error {
 			s.base += a.message.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader().Revision - 1
 		}
 	}
-	j.now, j.starts, j.compacted, j.again = 1, 0, 1, map[int64]bool{}
+	v.now, v.starts, v.compacted, v.again = 1, 0, 1, map[int64]bool{}
 	return nil
 }
 
 // both asks both servers, and returns etcd's answer, or an error if they differ.
-func (j *judge) both(r request) (answer, error) {
-	j.asked++
+func (v *verifier) both(r request) (answer, error) {
+	v.asked++
 	if i := slices.IndexFunc(refusals, func(f refusal) bool { return f.of(r.proto) }); i >= 0 {
-		if a := j.ours.ask(j.cluster.place(r.process), r.proto, r.streamed); a.err == nil {
+		if a := v.ours.ask(v.cluster.place(r.process), r.proto, r.streamed); a.err == nil {
 			return a, fmt.Errorf("%s, and this is accepted: %s", refusals[i].sentence, text(r.proto))
 		}
 		r = everything
 	}
-	ours, etcds := j.ours.ask(j.cluster.place(r.process), r.proto, r.streamed), j.etcd.ask(0, r.proto, r.streamed)
+	ours, etcds := v.ours.ask(v.cluster.place(r.process), r.proto, r.streamed), v.etcd.ask(0, r.proto, r.streamed)
 	if h, ok := etcds.message.(interface{ GetHeader() *pb.ResponseHeader }); ok && h.GetHeader() != nil {
-		j.now = max(j.now, h.GetHeader().Revision)
+		v.now = max(v.now, h.GetHeader().Revision)
 	}
-	if err := j.compare(r.proto, ours, etcds); err != nil {
+	if err := v.compare(r.proto, ours, etcds); err != nil {
 		return etcds, err
 	}
 	if ours.err != nil && r.proto != everything.proto {
-		if _, err := j.both(everything); err != nil {
+		if _, err := v.both(everything); err != nil {
 			return etcds, fmt.Errorf("a refused request has changed something: %w", err)
 		}
 	}
 	return etcds, nil
 }
 
-func (j *judge) compare(r proto.Message, ours, etcds answer) error {
+func (v *verifier) compare(r proto.Message, ours, etcds answer) error {
 	ours, etcds = plain(ours), plain(etcds)
 	for _, a := range allowed {
-		if a.applies(j, r, &ours, &etcds) {
+		if a.applies(v, r, &ours, &etcds) {
 			return nil
 		}
 	}
-	if a, b := ours.String(), etcds.String(); a != b || ours.err == nil && !proto.Equal(ours.message, etcds.message) {
+	if a, b := ours.String(), etcds.String(); a != b || (ours.err == nil && !proto.Equal(ours.message, etcds.message)) {
 		return fmt.Errorf("other answers to %s\n  Understudy: %s\n  etcd:       %s", text(r), a, b)
 	}
 	return nil

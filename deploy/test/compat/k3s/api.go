@@ -76,7 +76,8 @@ func (a api) watchedWriter(ctx context.Context, label string) (writer, error) {
 	events := json.NewDecoder(watch)
 	return func(ctx context.Context, name string) error {
 		defer context.AfterFunc(ctx, func() { watch.Close() })()
-		if _, err := a.call(ctx, "POST", "", fmt.Sprintf(`{"metadata": {"name": %q, "labels": {"load": %q}}}`, name, label)); err != nil {
+		manifest := fmt.Sprintf(`{"metadata": {"name": %q, "labels": {"load": %q}}}`, name, label)
+		if _, err := a.call(ctx, "POST", "", manifest); err != nil {
 			return err
 		}
 		var event struct {

@@ -43,7 +43,7 @@ func (s server) bootstrap(ctx context.Context) error {
 // exists returns true if Create found the key. Kine has only a text for that.
 func exists(err error) bool { return err != nil && err.Error() == "key exists" }
 
-const keyPrefix = "/judge/"
+const keyPrefix = "/compat/"
 
 // writeKey leaves a key whose value is its name. On the way it takes a lock, breaks it and takes it
 // again. Each write has a condition, so it fails if it is applied twice.

@@ -74,7 +74,10 @@ func main() {
 	for _, clients := range []int{1, 16, 64, 256} {
 		measures = append(measures, measure{fmt.Sprint(clients, " clients read"), many(clients, read)})
 	}
-	measures = append(measures, measure{"10000 leases renewed by 64 clients", renewals}, measure{"1000 watchers get each write", watches})
+	measures = append(measures,
+		measure{"10000 leases renewed by 64 clients", renewals},
+		measure{"1000 watchers get each write", watches},
+	)
 
 	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight|tabwriter.Debug)
 	fmt.Fprintln(out, "\tserver\tper second\tmedian\t99 %\t")
@@ -97,7 +100,8 @@ func main() {
 		}
 		for i, s := range subjects {
 			r := median(results[i])
-			fmt.Fprintf(out, "%s\t%s\t%.0f\t%s\t%s\t\n", m.name, s.name, r.rate, r.p50.Round(10*time.Microsecond), r.p99.Round(10*time.Microsecond))
+			fmt.Fprintf(out, "%s\t%s\t%.0f\t%s\t%s\t\n",
+				m.name, s.name, r.rate, r.p50.Round(10*time.Microsecond), r.p99.Round(10*time.Microsecond))
 		}
 	}
 	if err := out.Flush(); err != nil {

@@ -1,11 +1,9 @@
-// Package forward stands between processes: a forwarder carries the connections
-// to one of them, and a test cuts what it carries, in one direction or both, for
-// some kinds of traffic or all. It works with any program that can be told
-// another address, without privileges.
+// Package forward is a TCP proxy with which tests cut connections between processes. A [Forwarder] carries the
+// connections to one process. A test cuts them in one direction or both, for one kind of traffic at a time. This
+// needs no privileges, and works with any program whose target address can be configured.
 //
-// A cut loses no bytes by itself: as on a real network, what is held waits in
-// the buffers of the system and goes on when the cut ends, and nobody is told of
-// anything. [Forwarder.Break] ends the connections as well, with what they hold.
+// A cut loses no bytes and closes no connection. As on a real network, the data waits in the buffers of the system,
+// and is delivered when the cut ends. [Forwarder.Break] closes the connections and discards their data.
 package forward
 
 import (
@@ -17,7 +15,7 @@ import (
 	"sync"
 )
 
-// Cut says what of a kind of traffic is held. The zero Cut holds nothing.
+// Cut selects the data that is held back. The zero Cut holds nothing back.
 type Cut struct {
 	Requests bool // what the dialling side sends, and the dialling itself
 	Answers  bool // what the other side sends
@@ -26,7 +24,7 @@ type Cut struct {
 	AnswersAfter int64
 }
 
-// Both holds everything.
+// Both returns a Cut of both directions.
 func Both() Cut { return Cut{Requests: true, Answers: true} }
 
 // Forwarder carries connections to one address. Its methods may be called
@@ -88,9 +86,8 @@ func (f *Forwarder) tell() {
 	f.changed = make(chan struct{})
 }
 
-// Abandon leaves the present connections of a kind open and carries nothing on
-// them any more, as when a machine in between has lost its power. New ones are
-// not concerned.
+// Abandon stops forwarding on the current connections of a kind, and leaves them open. This resembles a router or
+// firewall that has lost its state. New connections work.
 func (f *Forwarder) Abandon(kind string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,7 +97,7 @@ func (f *Forwarder) Abandon(kind string) {
 	f.tell()
 }
 
-// Break ends the connections of a kind, both sides, and loses what they hold.
+// Break closes both sides of all connections of a kind, and discards the data that was held back.
 func (f *Forwarder) Break(kind string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -112,7 +109,7 @@ func (f *Forwarder) Break(kind string) {
 	f.tell()
 }
 
-// Close ends the forwarder and everything that it carries.
+// Close stops the forwarder and closes all its connections.
 func (f *Forwarder) Close() error {
 	err := f.ln.Close()
 	f.cancel()

@@ -51,48 +51,48 @@ func listen(t *testing.T, target string) *Forwarder {
 	return f
 }
 
-type talk struct {
+type clientConn struct {
 	t    *testing.T
 	conn net.Conn
 	in   *bufio.Reader
 }
 
-func dial(t *testing.T, f *Forwarder) *talk {
+func dial(t *testing.T, f *Forwarder) *clientConn {
 	t.Helper()
 	c, err := new(net.Dialer).DialContext(t.Context(), "tcp", f.Address())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	return &talk{t, c, bufio.NewReader(c)}
+	return &clientConn{t, c, bufio.NewReader(c)}
 }
 
-func (k *talk) say(line string) {
-	k.t.Helper()
-	_, err := fmt.Fprintln(k.conn, line)
-	require.NoError(k.t, err)
+func (c *clientConn) say(line string) {
+	c.t.Helper()
+	_, err := fmt.Fprintln(c.conn, line)
+	require.NoError(c.t, err)
 }
 
-func (k *talk) hear(want string) {
-	k.t.Helper()
-	require.NoError(k.t, k.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
-	got, err := k.in.ReadString('\n')
-	require.NoError(k.t, err)
-	require.Equal(k.t, want+"\n", got)
+func (c *clientConn) hear(want string) {
+	c.t.Helper()
+	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+	got, err := c.in.ReadString('\n')
+	require.NoError(c.t, err)
+	require.Equal(c.t, want+"\n", got)
 }
 
 // silent waits for a moment in which a byte would have come.
-func (k *talk) silent() {
-	k.t.Helper()
-	require.NoError(k.t, k.conn.SetReadDeadline(time.Now().Add(30*time.Millisecond)))
-	_, err := k.in.ReadByte()
-	require.ErrorIs(k.t, err, os.ErrDeadlineExceeded)
+func (c *clientConn) silent() {
+	c.t.Helper()
+	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(30*time.Millisecond)))
+	_, err := c.in.ReadByte()
+	require.ErrorIs(c.t, err, os.ErrDeadlineExceeded)
 }
 
-func (k *talk) ended() {
-	k.t.Helper()
-	require.NoError(k.t, k.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
-	_, err := k.in.ReadByte()
-	require.Error(k.t, err)
-	require.NotErrorIs(k.t, err, os.ErrDeadlineExceeded, "the connection is still open")
+func (c *clientConn) ended() {
+	c.t.Helper()
+	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+	_, err := c.in.ReadByte()
+	require.Error(c.t, err)
+	require.NotErrorIs(c.t, err, os.ErrDeadlineExceeded, "the connection is still open")
 }
 
 func TestCutsHoldOneKindInOneDirection(t *testing.T) {

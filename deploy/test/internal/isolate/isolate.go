@@ -1,16 +1,13 @@
-// Package isolate runs a test program on a network and with mounts of its own,
-// so that it may build cables and fill disks without anything of the machine
-// being touched: the program starts itself again in new namespaces. All that it
-// makes there goes with its processes, however they end.
+// Package isolate runs a test binary in its own network and mount namespaces. Tests can then create network devices
+// and fill file systems without affecting the machine. [Main] starts the binary again inside the namespaces, which
+// disappear with its processes, however those end.
 //
-// It needs Linux and root, or a system that lets users make namespaces. Where it
-// does not work the program runs as ever and is told why.
+// This needs Linux, and either root or unprivileged user namespaces. Otherwise the tests run without isolation, and
+// receive the reason as an error.
 package isolate
 
-// Main runs the tests of a program in namespaces of their own and returns their
-// exit code. Run is called once, in the process that is to run the tests, with
-// nil if that is isolated and else with the reason why it is not. Unless wanted
-// it is not tried.
+// Main calls run once, and returns its exit code. If wanted is true, it tries to do so in a child process with new
+// namespaces. The argument of run is nil if the process is isolated, and otherwise the reason why it is not.
 func Main(wanted bool, run func(missing error) int) int {
 	return start(wanted, run)
 }
@@ -20,5 +17,5 @@ func Main(wanted bool, run func(missing error) int) int {
 // where Main has said that the process is isolated.
 func Mount(dir string, bytes int64) error { return mount(dir, bytes) }
 
-// Unmount ends what Mount began, with all files. Nobody may use them any more.
+// Unmount removes a file system of [Mount], with all its files. They must no longer be in use.
 func Unmount(dir string) error { return unmount(dir) }

@@ -7,9 +7,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Check judges the map of a cluster that is quiet: nothing is written, and
-// every replica is in sync. What it finds joins the violations. Writes of
-// unknown outcome are settled by it: what is not there now must never come.
+// Check compares items, the content of the map, with the recorded answers, and adds what is wrong to
+// [Ledger.Violations]. No write may be in progress, and every replica must be in sync. Check also settles the
+// writes of unknown outcome: one that is absent now must never appear.
 func (l *Ledger) Check(items []wire.Item) {
 	have := map[string]wire.Item{}
 	for _, it := range items {
@@ -26,7 +26,7 @@ func (l *Ledger) Check(items []wire.Item) {
 	for key := range have {
 		l.violate("%s is there, and nobody wrote it", key)
 	}
-	l.judge(items)
+	l.checkHistory(items)
 }
 
 func (l *Ledger) ours(key string) bool {

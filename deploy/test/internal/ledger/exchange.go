@@ -74,7 +74,7 @@ func (l *Ledger) once(req request) answer {
 		return l.broken(true, err)
 	}
 	a := answer{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), why: res.Status + ": " + string(body)}
-	a.verdict = judge(res, body)
+	a.verdict = classify(res, body)
 	if a.verdict == done && req.method != http.MethodGet {
 		l.acknowledged(res.Header.Get(wire.HeaderNode), res.Header.Get(wire.HeaderRevision))
 	}
@@ -88,7 +88,7 @@ func (l *Ledger) broken(sent bool, err error) answer {
 	return answer{verdict: refused, why: err.Error()}
 }
 
-func judge(res *http.Response, body []byte) verdict {
+func classify(res *http.Response, body []byte) verdict {
 	switch res.StatusCode {
 	case http.StatusOK, http.StatusNoContent:
 		return done

@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// judgeLimit bounds the judgement of one key's history.
-const judgeLimit = 5 * time.Second
+// checkTimeout bounds the linearizability check of one key's history.
+const checkTimeout = 5 * time.Second
 
 // What requests do. The history knows a value by its number.
 func put(n int, keys ...string) (ops []history.Operation) {
@@ -73,8 +73,8 @@ func settle(calls []begun, a answer) {
 	}
 }
 
-// judge ends the history with what is there, has it judged, and begins another.
-func (l *Ledger) judge(items []wire.Item) {
+// checkHistory ends the history with the content of the map, checks that it is linearizable, and begins a new one.
+func (l *Ledger) checkHistory(items []wire.Item) {
 	there := map[string]string{}
 	for _, it := range items {
 		if l.ours(it.Key) {
@@ -84,12 +84,12 @@ func (l *Ledger) judge(items []wire.Item) {
 	for _, key := range l.history.Keys() {
 		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(there[key])
 	}
-	v := l.history.Judge(judgeLimit)
+	v := l.history.Judge(checkTimeout)
 	for _, finding := range v.Broken {
 		l.violate("%s", finding)
 	}
 	l.mu.Lock()
-	l.counts.Judged += v.Operations
+	l.counts.Checked += v.Operations
 	l.counts.Undecided += len(v.Undecided)
 	l.mu.Unlock()
 	begin := map[string]string{}

@@ -1,12 +1,9 @@
-// Package ledger writes to a cluster, keeps a record of what it was told about
-// each write, and judges the map by it: no acknowledged write lost, none applied
-// twice, none torn, none back from the dead. It keeps a history of every request,
-// too, and has that judged: no read, of a writer's own key or another's, may be
-// stale.
+// Package ledger puts a cluster under load, records the answer to each request, and checks the map against these
+// answers. No acknowledged write may be lost, no write may be applied twice or in part, and no deleted key may
+// return. It also checks that the history of all requests is linearizable, which finds stale reads.
 //
-// Its writers repeat a request only where that is safe: after an answer that
-// says that nothing was applied, or under a condition that lets it be applied
-// once.
+// The writers repeat a request only if that is safe: after an answer that says that nothing was applied, or with a
+// condition that lets it apply only once. Start reading at [Ledger], in ledger.go.
 package ledger
 
 import (
@@ -35,19 +32,19 @@ type Options struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Counts sums up what the writers were told.
+// Counts summarizes the answers that the writers have received.
 type Counts struct {
 	Acknowledged int
 	Refused      int // answers and connections that said that nothing was applied
-	Unknown      int // writes whose outcome nobody told
-	Judged       int // requests in histories that were judged
-	Undecided    int // keys whose histories took too long to judge
+	Unknown      int // writes whose outcome is unknown
+	Checked      int // requests in histories that were checked
+	Undecided    int // keys whose histories took too long to check
 	// LongestGap is the longest time between two acknowledgements within a run.
 	LongestGap time.Duration
 }
 
-// Ledger is the record of all writers. Its methods may be called concurrently,
-// but for Run and Check, which take turns.
+// Ledger runs the writers and keeps their results. Its methods may be called concurrently, except that calls of Run
+// and Check must not overlap.
 type Ledger struct {
 	opts    Options
 	http    *http.Client
@@ -93,7 +90,7 @@ func (l *Ledger) Run(ctx context.Context) {
 	l.http.CloseIdleConnections()
 }
 
-// Counts returns what the writers were told so far.
+// Counts returns the counts so far.
 func (l *Ledger) Counts() Counts {
 	l.mu.Lock()
 	defer l.mu.Unlock()

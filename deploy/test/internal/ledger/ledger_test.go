@@ -21,8 +21,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// shop is a server of the client API whose honesty a test chooses.
-type shop struct {
+// fakeServer serves the client API. A test chooses which promises it breaks.
+type fakeServer struct {
 	mu     sync.Mutex // guards the fields below
 	seq    int
 	items  map[string]wire.Item
@@ -31,31 +31,31 @@ type shop struct {
 	node   string
 	// lie is asked before every write; it may apply it by calling apply, and
 	// answers it unless it returns false.
-	lie func(s *shop, w http.ResponseWriter, writes int, apply func()) (honest bool)
+	lie func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (honest bool)
 	// stale has every read answered from what was there before the last write of
 	// its key.
 	stale  bool
 	before map[string]wire.Item
 }
 
-func open(t *testing.T, lie func(*shop, http.ResponseWriter, int, func()) bool) (*shop, *Ledger) {
+func open(t *testing.T, lie func(*fakeServer, http.ResponseWriter, int, func()) bool) (*fakeServer, *Ledger) {
 	t.Helper()
-	s := &shop{items: map[string]wire.Item{}, before: map[string]wire.Item{}, each: map[string]int{}, node: "app1", lie: lie}
+	s := &fakeServer{items: map[string]wire.Item{}, before: map[string]wire.Item{}, each: map[string]int{}, node: "app1", lie: lie}
 	server := httptest.NewServer(s)
 	t.Cleanup(server.Close)
 	return s, New(Options{Target: server.URL, Writers: 2, Prefix: "p/", Padding: 10})
 }
 
-func (s *shop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	key := strings.TrimPrefix(r.URL.Path, "/v1/kv/")
-	items := s.items
-	if s.stale && r.Method == http.MethodGet {
-		items = s.before
+	items := f.items
+	if f.stale && r.Method == http.MethodGet {
+		items = f.before
 	}
 	it, there := items[key]
-	w.Header().Set(wire.HeaderNode, s.node)
+	w.Header().Set(wire.HeaderNode, f.node)
 	switch {
 	case r.Method == http.MethodGet && !there:
 		web.WriteError(w, problem.Errorf(problem.NotFound, "no"))
@@ -74,33 +74,33 @@ func (s *shop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		values = map[string]string{}
 		_ = json.Unmarshal(body, &values)
 	}
-	s.writes++
+	f.writes++
 	for k := range values {
-		s.each[k[:len("p/w0")]]++
+		f.each[k[:len("p/w0")]]++
 	}
 	apply := func() {
-		s.seq++
+		f.seq++
 		for k, v := range values {
-			if is, there := s.items[k]; there {
-				s.before[k] = is
+			if is, there := f.items[k]; there {
+				f.before[k] = is
 			}
-			s.items[k] = wire.Item{Key: k, Value: &v, ETag: fmt.Sprintf(`"%d"`, s.seq)}
+			f.items[k] = wire.Item{Key: k, Value: &v, ETag: fmt.Sprintf(`"%d"`, f.seq)}
 		}
 	}
-	if s.lie != nil && !s.lie(s, w, s.writes, apply) {
+	if f.lie != nil && !f.lie(f, w, f.writes, apply) {
 		return
 	}
 	apply()
-	w.Header().Set(wire.HeaderRevision, strconv.Itoa(s.seq))
-	w.Header().Set("ETag", fmt.Sprintf(`"%d"`, s.seq))
+	w.Header().Set(wire.HeaderRevision, strconv.Itoa(f.seq))
+	w.Header().Set("ETag", fmt.Sprintf(`"%d"`, f.seq))
 	w.WriteHeader(http.StatusNoContent)
 }
 
-func (s *shop) list() []wire.Item {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (f *fakeServer) list() []wire.Item {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var all []wire.Item
-	for _, it := range s.items {
+	for _, it := range f.items {
 		all = append(all, it)
 	}
 	return all
@@ -108,7 +108,7 @@ func (s *shop) list() []wire.Item {
 
 // write has the ledger write until the shop has seen n more writes, as many of
 // each writer.
-func write(t *testing.T, s *shop, l *Ledger, n int) {
+func write(t *testing.T, s *fakeServer, l *Ledger, n int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -140,12 +140,12 @@ func TestAnHonestServer(t *testing.T) {
 	require.GreaterOrEqual(t, l.Counts().Acknowledged, 100)
 	require.Zero(t, l.Counts().Unknown)
 	require.Positive(t, l.Counts().LongestGap)
-	require.Greater(t, l.Counts().Judged, 150, "reads as well as writes")
+	require.Greater(t, l.Counts().Checked, 150, "reads as well as writes")
 	require.Zero(t, l.Counts().Undecided)
 }
 
 func TestAServerInTroubleThatIsHonest(t *testing.T) {
-	s, l := open(t, func(_ *shop, w http.ResponseWriter, n int, apply func()) bool {
+	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		switch n % 7 {
 		case 1:
 			web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
@@ -172,26 +172,26 @@ func TestAServerInTroubleThatIsHonest(t *testing.T) {
 }
 
 func TestLiesAreFound(t *testing.T) {
-	at := func(n int, lie func(s *shop, w http.ResponseWriter, apply func()) bool) func(*shop, http.ResponseWriter, int, func()) bool {
-		return func(s *shop, w http.ResponseWriter, now int, apply func()) bool {
+	at := func(n int, lie func(s *fakeServer, w http.ResponseWriter, apply func()) bool) func(*fakeServer, http.ResponseWriter, int, func()) bool {
+		return func(s *fakeServer, w http.ResponseWriter, now int, apply func()) bool {
 			return now != n || lie(s, w, apply)
 		}
 	}
-	for want, lie := range map[string]func(*shop, http.ResponseWriter, int, func()) bool{
-		"does not hold, and nobody else writes it": func(_ *shop, w http.ResponseWriter, n int, apply func()) bool {
+	for want, lie := range map[string]func(*fakeServer, http.ResponseWriter, int, func()) bool{
+		"does not hold, and nobody else writes it": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%5 == 0 { // applied in spite of a refusal
 				apply()
 				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 			}
 			return n%5 != 0
 		},
-		"revision 29 was acknowledged by app": at(30, func(s *shop, w http.ResponseWriter, _ func()) bool {
+		"revision 29 was acknowledged by app": at(30, func(s *fakeServer, w http.ResponseWriter, _ func()) bool {
 			s.seq-- // the write gets the revision of the one before
 			s.node = "app2"
 			w.Header().Set(wire.HeaderNode, "app2")
 			return true
 		}),
-		"500 Internal Server Error": at(30, func(_ *shop, w http.ResponseWriter, _ func()) bool {
+		"500 Internal Server Error": at(30, func(_ *fakeServer, w http.ResponseWriter, _ func()) bool {
 			w.WriteHeader(http.StatusInternalServerError)
 			return false
 		}),
@@ -228,15 +228,15 @@ func TestWhatTheMapMustNotBe(t *testing.T) {
 	}
 }
 
-// Reads of another's keys are judged by the history alone: who reads does not know
+// Reads of another's keys are checked by the history alone: who reads does not know
 // what should be there.
 func TestTheHistoryShowsAStaleReadAndALostWrite(t *testing.T) {
 	for name, test := range map[string]struct {
 		stale bool
-		lie   func(*shop, http.ResponseWriter, int, func()) bool
+		lie   func(*fakeServer, http.ResponseWriter, int, func()) bool
 	}{
 		"a stale read": {stale: true},
-		"a lost write": {lie: func(s *shop, w http.ResponseWriter, n int, apply func()) bool {
+		"a lost write": {lie: func(s *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%20 == 0 {
 				w.Header().Set(wire.HeaderRevision, strconv.Itoa(1000000+n))
 				w.Header().Set("ETag", `"0.0"`)
@@ -251,7 +251,7 @@ func TestTheHistoryShowsAStaleReadAndALostWrite(t *testing.T) {
 			write(t, s, l, 80)
 			l.Check(s.list())
 			require.True(t, slices.ContainsFunc(l.Violations(), func(v string) bool { return strings.Contains(v, "no order explains its") }), "%v", l.Violations())
-			require.Positive(t, l.Counts().Judged)
+			require.Positive(t, l.Counts().Checked)
 		})
 	}
 }
@@ -269,7 +269,7 @@ func set(m map[string]wire.Item, key string, value *string, etag string) {
 
 func TestADeadWriteMustNotComeBack(t *testing.T) {
 	var late func()
-	s, l := open(t, func(_ *shop, w http.ResponseWriter, n int, apply func()) bool {
+	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		if n != 30 {
 			return true
 		}

@@ -80,7 +80,9 @@ func (w *writer) chainKey() string { return w.prefix + "chain" }
 // single writes one key that is never written again.
 func (w *writer) single(ctx context.Context) {
 	key := fmt.Sprintf("%sonce/%d", w.prefix, w.step)
-	a := w.ledger.insist(ctx, request{method: http.MethodPut, path: path(key), body: w.ledger.value(w.step), ops: put(w.step, key)})
+	a := w.ledger.insist(ctx, request{
+		method: http.MethodPut, path: path(key), body: w.ledger.value(w.step), ops: put(w.step, key),
+	})
 	w.enter(a, entry{n: w.step, keys: []string{key}, etag: a.etag})
 }
 
@@ -135,7 +137,8 @@ func (w *writer) forge(ctx context.Context, n int) answer {
 		header = map[string]string{"If-Match": w.etag}
 	}
 	return w.ledger.insist(ctx, request{
-		method: http.MethodPut, path: path(w.chainKey()), header: header, body: w.ledger.value(n), ops: swap(w.chainKey(), w.chain, n),
+		method: http.MethodPut, path: path(w.chainKey()), header: header,
+		body: w.ledger.value(n), ops: swap(w.chainKey(), w.chain, n),
 	})
 }
 

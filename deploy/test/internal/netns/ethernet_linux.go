@@ -28,7 +28,10 @@ func NewEthernet(six bool) (*Ethernet, error) {
 	e := &Ethernet{six: six, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
 	for number := 0; e.bridge == nil; number++ {
 		// Without a hardware address of its own, a bridge would change it with its ports.
-		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "switch" + strconv.Itoa(number), HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1}}}
+		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
+			Name:         "switch" + strconv.Itoa(number),
+			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1},
+		}}
 		if err := netlink.LinkAdd(bridge); err == nil {
 			e.bridge = bridge
 		} else if !errors.Is(err, unix.EEXIST) {
@@ -49,7 +52,10 @@ func (e *Ethernet) Address(n byte) netip.Addr {
 
 // configure gives a device an address, and brings it up.
 func configure(device netlink.Link, address netip.Addr) error {
-	a := &netlink.Addr{IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen()-8, address.BitLen())}, Flags: unix.IFA_F_NODAD}
+	a := &netlink.Addr{
+		IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen()-8, address.BitLen())},
+		Flags: unix.IFA_F_NODAD,
+	}
 	return errors.Join(netlink.LinkSetUp(device), netlink.AddrAdd(device, a))
 }
 

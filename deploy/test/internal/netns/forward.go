@@ -15,7 +15,7 @@ func (n *Network) forward(from *Host, data []byte) {
 	if !ok {
 		return // no IPv4: what systems say on every network
 	}
-	to, times, delay := n.judge(from, p, len(data))
+	to, times, delay := n.route(from, p, len(data))
 	if to == nil {
 		return
 	}
@@ -35,9 +35,9 @@ func (n *Network) forward(from *Host, data []byte) {
 // any network.
 func (h *Host) receive(data []byte) { _, _ = h.cable.Write(data) }
 
-// judge decides who gets a packet, how often, and how much later. A nil host
+// route decides which host gets a packet, how often, and how much later. A nil host
 // gets nothing.
-func (n *Network) judge(from *Host, p packet, size int) (to *Host, times int, delay time.Duration) {
+func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, delay time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	to = n.hosts[p.to]

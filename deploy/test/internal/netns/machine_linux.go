@@ -159,8 +159,8 @@ func (m *machine) set(what uint, device string, fill func(*unix.Ifreq) error) er
 	return nil
 }
 
-// Up brings the host's end of its cable up, or takes it down as a machine does
-// whose network card is gone: its processes are told that there is no network.
+// Up brings the host's network device up or down. While it is down, the host's processes get errors at once, unlike
+// during a cut.
 func (h *Host) Up(up bool) error { return h.machine.setUp(h.machine.device, up) }
 
 // Start starts a command on the host.

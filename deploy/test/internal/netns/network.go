@@ -1,13 +1,11 @@
-// Package netns gives each process of a test a machine of its own: a network
-// namespace with one cable to a switch that the test holds in its hand. What
-// goes over the switch are the packets of the real TCP, and the test cuts,
-// loses, delays, doubles and reorders them, in each direction for itself.
+// Package netns gives each process of a test its own network namespace, connected to a switch that the test
+// controls. The switch forwards the packets of the kernel's real TCP. A test can cut, drop, delay, duplicate and
+// reorder them, separately in each direction.
 //
-// The switch is this process: a cable's other end is a file (a TUN device) that
-// packets are read from and written to. So it asks nothing of the kernel but
-// namespaces and that device: no traffic control, no filters, no other program.
-// Nothing is left behind, however the process ends: namespaces and devices go
-// with the last file that holds them.
+// The switch of a [Network] is this process: it reads and writes packets through one TUN device for each host. So
+// it needs no traffic control, no packet filter and no other program. The namespaces and devices disappear with
+// their last open file, however the process ends. [Ethernet] is a simpler network for tests that need ARP. Read
+// network.go first.
 package netns
 
 import (
@@ -20,7 +18,7 @@ import (
 	"time"
 )
 
-// Client is the host of whoever made the network.
+// Client is the name of the host on which the test process itself runs.
 const Client = "client"
 
 // Link is what one direction between two hosts does to packets. The zero Link
@@ -124,8 +122,8 @@ func (n *Network) Both(a, b string, l Link) {
 	n.Set(b, a, l)
 }
 
-// Abandon lets nothing of the present connections between two hosts arrive any
-// more, and new ones pass: as when a machine in between has forgotten them.
+// Abandon drops all further packets of the current connections between two hosts, like a firewall that has lost its
+// state. New connections work.
 func (n *Network) Abandon(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

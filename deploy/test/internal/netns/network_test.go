@@ -11,13 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// cord is a cable whose host is the test.
-type cord struct {
+// fakeCable replaces a host's TUN device, so that the test sends and receives its packets.
+type fakeCable struct {
 	sent chan []byte // by the host
 	got  chan []byte // by the host
 }
 
-func (c *cord) Read(b []byte) (int, error) {
+func (c *fakeCable) Read(b []byte) (int, error) {
 	data, open := <-c.sent
 	if !open {
 		return 0, io.EOF
@@ -25,42 +25,42 @@ func (c *cord) Read(b []byte) (int, error) {
 	return copy(b, data), nil
 }
 
-func (c *cord) Write(b []byte) (int, error) {
+func (c *fakeCable) Write(b []byte) (int, error) {
 	c.got <- append([]byte(nil), b...)
 	return len(b), nil
 }
 
-func (c *cord) Close() error {
+func (c *fakeCable) Close() error {
 	close(c.sent)
 	return nil
 }
 
-// table is a network with the hosts a and b, in a bubble.
-type table struct {
+// fixture is a network with the hosts a and b, in a bubble.
+type fixture struct {
 	*Network
 	t    *testing.T
-	a, b *cord
+	a, b *fakeCable
 }
 
-func atTable(t *testing.T, story func(t *testing.T, s *table)) {
+func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &table{Network: newNetwork(), t: t}
-		s.chance = func() float64 { return 0.5 }
-		s.a, s.b = s.seat("a", 1), s.seat("b", 2)
-		t.Cleanup(func() { require.NoError(t, s.Close()) })
-		story(t, s)
+		f := &fixture{Network: newNetwork(), t: t}
+		f.chance = func() float64 { return 0.5 }
+		f.a, f.b = f.seat("a", 1), f.seat("b", 2)
+		t.Cleanup(func() { require.NoError(t, f.Close()) })
+		test(t, f)
 	})
 }
 
-func (s *table) seat(name string, last byte) *cord {
-	c := &cord{make(chan []byte), make(chan []byte, 100)}
-	require.NoError(s.t, s.plug(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), cable: c}))
+func (f *fixture) seat(name string, last byte) *fakeCable {
+	c := &fakeCable{make(chan []byte), make(chan []byte, 100)}
+	require.NoError(f.t, f.plug(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), cable: c}))
 	return c
 }
 
 // after waits and returns what a host has got since.
-func (s *table) after(d time.Duration, c *cord) (got []byte) {
+func (f *fixture) after(d time.Duration, c *fakeCable) (got []byte) {
 	time.Sleep(d)
 	synctest.Wait()
 	for {
@@ -96,45 +96,45 @@ func segment(from byte, fromPort uint16, to byte, toPort uint16, flags, mark byt
 }
 
 func TestPlainLinksPassEverythingOnInOrder(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for i := range byte(5) {
-			s.a.sent <- say(1, 2, i)
+			f.a.sent <- say(1, 2, i)
 		}
-		require.Equal(t, []byte{0, 1, 2, 3, 4}, s.after(0, s.b))
-		require.Empty(t, s.after(0, s.a))
-		require.Equal(t, Traffic{Delivered: 5}, s.Traffic("a", "b"))
-		require.Zero(t, s.Traffic("b", "a"))
+		require.Equal(t, []byte{0, 1, 2, 3, 4}, f.after(0, f.b))
+		require.Empty(t, f.after(0, f.a))
+		require.Equal(t, Traffic{Delivered: 5}, f.Traffic("a", "b"))
+		require.Zero(t, f.Traffic("b", "a"))
 	})
 }
 
 func TestACutIsOfOneDirection(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
-		s.Set("a", "b", Link{Cut: true})
-		s.a.sent <- say(1, 2, 1)
-		s.b.sent <- say(2, 1, 2)
-		require.Empty(t, s.after(time.Hour, s.b))
-		require.Equal(t, []byte{2}, s.after(0, s.a))
-		require.Equal(t, Traffic{Dropped: 1}, s.Traffic("a", "b"))
-		s.Heal()
-		s.a.sent <- say(1, 2, 3)
-		require.Equal(t, []byte{3}, s.after(0, s.b), "what was cut does not come later")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.Set("a", "b", Link{Cut: true})
+		f.a.sent <- say(1, 2, 1)
+		f.b.sent <- say(2, 1, 2)
+		require.Empty(t, f.after(time.Hour, f.b))
+		require.Equal(t, []byte{2}, f.after(0, f.a))
+		require.Equal(t, Traffic{Dropped: 1}, f.Traffic("a", "b"))
+		f.Heal()
+		f.a.sent <- say(1, 2, 3)
+		require.Equal(t, []byte{3}, f.after(0, f.b), "what was cut does not come later")
 	})
 }
 
 func TestDelayKeepsTheOrder(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
-		s.Both("a", "b", Link{Delay: time.Second})
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.Both("a", "b", Link{Delay: time.Second})
 		for i := range byte(5) {
-			s.a.sent <- say(1, 2, i)
+			f.a.sent <- say(1, 2, i)
 		}
-		require.Empty(t, s.after(999*time.Millisecond, s.b))
-		require.Equal(t, []byte{0, 1, 2, 3, 4}, s.after(time.Millisecond, s.b))
-		s.Set("a", "b", Link{Delay: 2 * time.Second})
-		s.a.sent <- say(1, 2, 5)
+		require.Empty(t, f.after(999*time.Millisecond, f.b))
+		require.Equal(t, []byte{0, 1, 2, 3, 4}, f.after(time.Millisecond, f.b))
+		f.Set("a", "b", Link{Delay: 2 * time.Second})
+		f.a.sent <- say(1, 2, 5)
 		synctest.Wait()
-		s.Set("a", "b", Link{Delay: time.Second})
-		s.a.sent <- say(1, 2, 6)
-		require.Equal(t, []byte{6, 5}, s.after(2*time.Second, s.b), "each has the delay of its moment")
+		f.Set("a", "b", Link{Delay: time.Second})
+		f.a.sent <- say(1, 2, 6)
+		require.Equal(t, []byte{6, 5}, f.after(2*time.Second, f.b), "each has the delay of its moment")
 	})
 }
 
@@ -152,10 +152,10 @@ func TestChances(t *testing.T) {
 		"doubly late":  {Link{Duplicate: 0.6, Delay: time.Second}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			atTable(t, func(t *testing.T, s *table) {
-				s.Set("a", "b", test.link)
-				s.a.sent <- say(1, 2, 1)
-				require.Equal(t, test.got, s.after(0, s.b))
+			withFixture(t, func(t *testing.T, f *fixture) {
+				f.Set("a", "b", test.link)
+				f.a.sent <- say(1, 2, 1)
+				require.Equal(t, test.got, f.after(0, f.b))
 				want := 1
 				if test.link.Duplicate > 0.5 {
 					want = 2
@@ -163,51 +163,51 @@ func TestChances(t *testing.T) {
 				if test.link.Loss > 0.5 {
 					want = 0
 				}
-				require.Equal(t, want, s.Traffic("a", "b").Delivered)
+				require.Equal(t, want, f.Traffic("a", "b").Delivered)
 			})
 		})
 	}
 }
 
 func TestAbandonedConnectionsStaySilent(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		const syn, ack = flagSYN, flagACK
-		s.a.sent <- segment(1, 1000, 2, 80, syn, 1)
-		require.Len(t, s.after(0, s.b), 1)
-		s.b.sent <- segment(2, 80, 1, 1000, syn|ack, 2)
-		require.Len(t, s.after(0, s.a), 1)
-		s.Abandon("a", "b")
-		s.a.sent <- segment(1, 1000, 2, 80, ack, 3)
-		s.b.sent <- segment(2, 80, 1, 1000, ack, 4)
-		require.Empty(t, s.after(0, s.a))
-		require.Empty(t, s.after(0, s.b))
-		s.b.sent <- segment(2, 1000, 1, 80, syn, 5)
-		require.Equal(t, []byte{5}, s.after(0, s.a))
-		s.a.sent <- segment(1, 80, 2, 1000, syn|ack, 6)
-		s.a.sent <- say(1, 2, 7)
-		require.Equal(t, []byte{6, 7}, s.after(0, s.b), "a new connection passes, and what is no connection")
-		s.Heal()
-		s.a.sent <- segment(1, 1000, 2, 80, ack, 8)
-		require.Empty(t, s.after(0, s.b), "for ever")
+		f.a.sent <- segment(1, 1000, 2, 80, syn, 1)
+		require.Len(t, f.after(0, f.b), 1)
+		f.b.sent <- segment(2, 80, 1, 1000, syn|ack, 2)
+		require.Len(t, f.after(0, f.a), 1)
+		f.Abandon("a", "b")
+		f.a.sent <- segment(1, 1000, 2, 80, ack, 3)
+		f.b.sent <- segment(2, 80, 1, 1000, ack, 4)
+		require.Empty(t, f.after(0, f.a))
+		require.Empty(t, f.after(0, f.b))
+		f.b.sent <- segment(2, 1000, 1, 80, syn, 5)
+		require.Equal(t, []byte{5}, f.after(0, f.a))
+		f.a.sent <- segment(1, 80, 2, 1000, syn|ack, 6)
+		f.a.sent <- say(1, 2, 7)
+		require.Equal(t, []byte{6, 7}, f.after(0, f.b), "a new connection passes, and what is no connection")
+		f.Heal()
+		f.a.sent <- segment(1, 1000, 2, 80, ack, 8)
+		require.Empty(t, f.after(0, f.b), "for ever")
 	})
 }
 
 func TestWhatIsForNobodyIsLost(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for _, data := range [][]byte{nil, {4 << 4}, say(1, 9, 1), say(1, 1, 1), append([]byte{6 << 4}, make([]byte, 60)...)} {
-			s.a.sent <- data
+			f.a.sent <- data
 		}
-		require.Empty(t, s.after(0, s.a))
-		require.Empty(t, s.after(0, s.b))
-		require.Zero(t, s.Traffic("a", "b"))
+		require.Empty(t, f.after(0, f.a))
+		require.Empty(t, f.after(0, f.b))
+		require.Zero(t, f.Traffic("a", "b"))
 	})
 }
 
 func TestMistakesOfATest(t *testing.T) {
-	atTable(t, func(t *testing.T, s *table) {
-		require.PanicsWithValue(t, `netns: there is no way from "a" to "c"`, func() { s.Set("a", "c", Link{}) })
-		require.PanicsWithValue(t, `netns: there is no way from "a" to "a"`, func() { s.Both("a", "a", Link{}) })
-		require.EqualError(t, s.plug(&Host{name: "a"}), "there is a host a already")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		require.PanicsWithValue(t, `netns: there is no way from "a" to "c"`, func() { f.Set("a", "c", Link{}) })
+		require.PanicsWithValue(t, `netns: there is no way from "a" to "a"`, func() { f.Both("a", "a", Link{}) })
+		require.EqualError(t, f.plug(&Host{name: "a"}), "there is a host a already")
 	})
 }
 

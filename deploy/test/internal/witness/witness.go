@@ -1,6 +1,6 @@
-// Package witness watches a cluster from outside and remembers what must never
-// go back: the registry's epochs and versions, the epochs that a node accepted,
-// the commit seq of a boot; and that an epoch has one primary.
+// Package witness polls a cluster from outside, and records violations of its invariants. An epoch has only one
+// primary, and these numbers never decrease: the registry's epochs and versions, the epoch that a node has
+// accepted, and a node's commit seq within one boot.
 package witness
 
 import (
@@ -66,7 +66,10 @@ type leadership struct {
 // New returns a witness that has seen nothing. dial connects to the processes.
 func New(dial func(ctx context.Context, network, address string) (net.Conn, error)) *Witness {
 	return &Witness{
-		http:    &http.Client{Timeout: 500 * time.Millisecond, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}},
+		http: &http.Client{
+			Timeout:   500 * time.Millisecond,
+			Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true},
+		},
 		allMaps: map[protocol.MapID]mapID{}, replicas: map[replica]seen{},
 		boots: map[boot]committed{}, serving: map[leadership]protocol.ReplicaBoot{},
 	}
@@ -81,13 +84,13 @@ func (w *Witness) ExpectSpares() {
 	w.spares = true
 }
 
-// Watch looks at the monitor and the nodes, given by URL, every so often until
-// ctx ends. Who does not answer is passed over.
+// Watch calls [Witness.Poll] at an interval until ctx ends. The monitor and the nodes are given by URL. A process
+// that does not answer is skipped.
 func (w *Witness) Watch(ctx context.Context, every time.Duration, monitor string, nodes []string) {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()
 	for {
-		w.Look(ctx, monitor, nodes)
+		w.Poll(ctx, monitor, nodes)
 		select {
 		case <-ctx.Done():
 			return
@@ -96,8 +99,8 @@ func (w *Witness) Watch(ctx context.Context, every time.Duration, monitor string
 	}
 }
 
-// Look looks once.
-func (w *Witness) Look(ctx context.Context, monitor string, nodes []string) {
+// Poll requests the state of the monitor and of each node once, and checks the answers.
+func (w *Witness) Poll(ctx context.Context, monitor string, nodes []string) {
 	var c wire.Cluster
 	if w.get(ctx, monitor+"/v1/cluster", &c) == nil {
 		w.Cluster(c)
@@ -126,8 +129,8 @@ func (w *Witness) get(ctx context.Context, url string, into any) error {
 	return json.NewDecoder(res.Body).Decode(into)
 }
 
-// Cluster takes the monitor's word, if it leads: one that has just started may
-// show an older state.
+// Cluster checks a monitor's status against earlier ones. It ignores a monitor that does not lead, because one that
+// has just started may show an older state.
 func (w *Witness) Cluster(c wire.Cluster) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,13 +147,14 @@ func (w *Witness) Cluster(c wire.Cluster) {
 	for _, g := range c.Maps {
 		before := w.allMaps[g.Map]
 		if g.Epoch < before.epoch || g.Version < before.version {
-			w.violate("the registry went back from epoch %d, version %d to epoch %d, version %d", before.epoch, before.version, g.Epoch, g.Version)
+			w.violate("the registry went back from epoch %d, version %d to epoch %d, version %d",
+				before.epoch, before.version, g.Epoch, g.Version)
 		}
 		w.allMaps[g.Map] = mapID{max(g.Epoch, before.epoch), max(g.Version, before.version)}
 	}
 }
 
-// Node takes a node's word.
+// Node checks a node's heartbeat against earlier observations.
 func (w *Witness) Node(hb wire.Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -201,15 +205,15 @@ func (w *Witness) violate(format string, args ...any) {
 	w.violations = append(w.violations, fmt.Sprintf(format, args...))
 }
 
-// Violations returns everything that went back or was there twice.
+// Violations describes each violation that was found so far.
 func (w *Witness) Violations() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.violations)
 }
 
-// Looks returns how many answers were looked at.
-func (w *Witness) Looks() int {
+// Observations returns how many answers were checked.
+func (w *Witness) Observations() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.looks

@@ -36,7 +36,7 @@ func TestWhatMayHappen(t *testing.T) {
 	w.Node(node("a", 1, 1, 7, true))  // late
 	w.Node(node("b", 1, 2, 8, true))
 	require.Empty(t, w.Violations())
-	require.Equal(t, 6, w.Looks())
+	require.Equal(t, 6, w.Observations())
 }
 
 func TestWhatMustNotHappen(t *testing.T) {
@@ -117,7 +117,7 @@ func TestWatching(t *testing.T) {
 		defer close(ended)
 		w.Watch(ctx, time.Millisecond, server.URL, []string{server.URL, "http://127.0.0.1:1", server.URL + "/nowhere"})
 	}()
-	require.Eventually(t, func() bool { return w.Looks() >= 4 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return w.Observations() >= 4 }, 10*time.Second, time.Millisecond)
 	cancel()
 	<-ended
 	require.Empty(t, w.Violations())

@@ -1,7 +1,5 @@
-// Package call sends single requests to a cluster on one of several ways: at a
-// fixed address, such as a monitor's, at whoever is the primary now, or by the
-// client library. It never repeats a request by itself: what a way is worth
-// shows in the attempts that fail.
+// Package call sends single requests to a cluster, over HTTP or through the Go library, behind the one interface
+// [Caller]. It never repeats a request itself, because the benchmarks count the attempts that fail.
 package call
 
 import (
@@ -44,7 +42,7 @@ type Caller interface {
 	Close()
 }
 
-// Success tells whether an answer is one.
+// Success reports whether the attempt succeeded.
 func (a Answer) Success() bool {
 	return a.Status >= http.StatusOK && a.Status < http.StatusMultipleChoices
 }

@@ -23,13 +23,13 @@ type HTTP struct {
 	conn    *rawhttp.Client // nil: not connected
 }
 
-// NewHTTP returns a caller of whoever target names when a connection is needed,
-// host:port. The timeout bounds the connection and the answer, each.
+// NewHTTP returns a caller that asks target for a host:port whenever it needs a new connection. The timeout applies
+// separately to connecting and to each answer.
 func NewHTTP(target func(ctx context.Context) (string, error), timeout time.Duration) *HTTP {
 	return &HTTP{target: target, timeout: timeout}
 }
 
-// At is a target that never changes.
+// At returns a target for [NewHTTP] that is always the same address.
 func At(address string) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) { return address, nil }
 }
@@ -76,7 +76,7 @@ func (h *HTTP) connect(ctx context.Context) error {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
-	conn, err := rawhttp.DialBy(ctx, dial, address)
+	conn, err := rawhttp.DialWith(ctx, dial, address)
 	if err != nil {
 		return err
 	}
@@ -107,5 +107,5 @@ func encode(req Request) rawhttp.Request {
 func explain(a *Answer) {
 	e := web.ParseError(a.Status, http.Header{}, a.Body)
 	a.Code, a.Detail, a.Key = string(e.Code), e.Detail, e.Key
-	a.Sent = e.Code == problem.OutcomeUnknown || a.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable
+	a.Sent = e.Code == problem.OutcomeUnknown || (a.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)
 }

@@ -12,13 +12,13 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// Store is what is called of the client library. Many callers share one.
+// Store is the part of the Go library that [Library] uses. Many callers share one.
 type Store interface {
 	Get(ctx context.Context, key string, options ...understudy.Option) (understudy.Entry, error)
 	Put(ctx context.Context, key string, value []byte, options ...understudy.Option) (understudy.Revision, error)
 }
 
-// Library calls by the client library.
+// Library is a [Caller] that uses the Go library.
 type Library struct {
 	store   Store
 	timeout time.Duration
@@ -29,10 +29,10 @@ func NewLibrary(store Store, timeout time.Duration) *Library {
 	return &Library{store, timeout}
 }
 
-// Close leaves the store to its owner.
+// Close does nothing: the store is shared, and its owner closes it.
 func (l *Library) Close() {}
 
-// Call sends a request once, as far as its sender can tell.
+// Call makes one call of the library, which may retry internally.
 func (l *Library) Call(ctx context.Context, req Request) Answer {
 	// A deadline and nothing else: what became of a write that was begun matters.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.timeout)

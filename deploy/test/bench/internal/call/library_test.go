@@ -13,30 +13,30 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// shelf is a store with one answer for all.
-type shelf struct {
+// fakeStore gives the same answer to every request.
+type fakeStore struct {
 	options int
 	bounded bool
 	err     error
 }
 
-func (s *shelf) note(ctx context.Context, options []understudy.Option) {
-	s.options = len(options)
-	_, s.bounded = ctx.Deadline()
+func (f *fakeStore) note(ctx context.Context, options []understudy.Option) {
+	f.options = len(options)
+	_, f.bounded = ctx.Deadline()
 }
 
-func (s *shelf) Get(ctx context.Context, key string, options ...understudy.Option) (understudy.Entry, error) {
-	s.note(ctx, options)
-	return understudy.Entry{Key: key, Value: []byte("v"), Revision: 11}, s.err
+func (f *fakeStore) Get(ctx context.Context, key string, options ...understudy.Option) (understudy.Entry, error) {
+	f.note(ctx, options)
+	return understudy.Entry{Key: key, Value: []byte("v"), Revision: 11}, f.err
 }
 
-func (s *shelf) Put(ctx context.Context, _ string, _ []byte, options ...understudy.Option) (understudy.Revision, error) {
-	s.note(ctx, options)
-	return 12, s.err
+func (f *fakeStore) Put(ctx context.Context, _ string, _ []byte, options ...understudy.Option) (understudy.Revision, error) {
+	f.note(ctx, options)
+	return 12, f.err
 }
 
 func TestTheLibraryIsCalled(t *testing.T) {
-	s := &shelf{}
+	s := &fakeStore{}
 	c := NewLibrary(s, time.Second)
 	defer c.Close()
 	a := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k", Stale: true})
@@ -57,7 +57,7 @@ func TestErrorsOfTheLibrary(t *testing.T) {
 		{Status: 412, Code: "precondition_failed", Detail: "no"}:                              problem.Errorf(problem.PreconditionFailed, "no"),
 		{Code: NoAnswer, Detail: "closed", Sent: true}:                                        errors.New("closed"),
 	} {
-		c := NewLibrary(&shelf{err: err}, time.Second)
+		c := NewLibrary(&fakeStore{err: err}, time.Second)
 		for _, method := range []string{http.MethodGet, http.MethodPut} {
 			require.Equal(t, *want, c.Call(t.Context(), Request{Method: method}))
 		}

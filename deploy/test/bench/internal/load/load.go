@@ -1,6 +1,5 @@
-// Package load measures a cluster's throughput and latency, in a closed loop, where
-// each of a number of clients sends its next request when the last is answered, or
-// at fixed rates.
+// Package load measures a cluster's throughput and latency. [Run] uses a closed loop: each client sends its next
+// request when the last one is answered. [RunRates] uses an open loop: it sends requests at fixed rates.
 package load
 
 import (
@@ -105,8 +104,8 @@ func Run(ctx context.Context, opts Options, done func(Cell)) error {
 	return nil
 }
 
-// Medians makes one cell of the rounds of each, in the order of the first round. Errors
-// are added up, and the longest time is that of all rounds: a median would hide them.
+// Medians merges the rounds of each cell into one cell of medians, in the order of the first round. Errors are
+// added up, and Max is the maximum of all rounds, because a median would hide them.
 func Medians(cells []Cell) []Cell {
 	var all []Cell
 	for i, c := range cells {

@@ -16,15 +16,15 @@ import (
 // is due while as many are waits, and its time runs.
 const callersOfRate = 64
 
-// Rate is an operation that is done so many times a second, whatever becomes of
-// the requests before: an open loop.
+// Rate is an operation that is started a fixed number of times a second, whether or not earlier requests have been
+// answered.
 type Rate struct {
 	Op     string
 	PerSec int
 }
 
-// Flow is what became of the requests of a rate. Times are in microseconds, from
-// the moment at which a request was due.
+// Flow is the result of the requests of one [Rate]. Times are in microseconds, from the moment for which a request
+// was scheduled.
 type Flow struct {
 	Op       string         `json:"op"`
 	Rate     int            `json:"per_second"`
@@ -38,8 +38,8 @@ type Flow struct {
 	Nodes    map[string]int `json:"nodes"` // how many each has answered
 }
 
-// Uneven tells by which part of its share the node differs most whose share
-// differs most from the others'; 0: all have answered the same number.
+// Uneven returns the largest relative deviation of a node from an equal share of the answers. It is 0 if all nodes
+// have answered the same number of requests.
 func (f Flow) Uneven() float64 {
 	if f.Requests == 0 {
 		return 0
@@ -51,8 +51,8 @@ func (f Flow) Uneven() float64 {
 	return worst
 }
 
-// RunRates sends requests at all rates at the same time, and tells what became of
-// each. Of the options it goes by the first target, the times, keys and values.
+// RunRates sends requests at all rates at the same time, and returns the result of each rate. Of the options it
+// uses the first target, the times, the keys and the values.
 func RunRates(ctx context.Context, opts Options, rates []Rate) ([]Flow, error) {
 	if err := prepare(ctx, opts); err != nil {
 		return nil, err

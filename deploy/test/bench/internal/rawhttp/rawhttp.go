@@ -34,11 +34,13 @@ type Client struct {
 
 // Dial connects to address, host:port.
 func Dial(ctx context.Context, address string) (*Client, error) {
-	return DialBy(ctx, new(net.Dialer).DialContext, address)
+	return DialWith(ctx, new(net.Dialer).DialContext, address)
 }
 
-// DialBy is [Dial] with another way to connect.
-func DialBy(ctx context.Context, dial func(ctx context.Context, network, address string) (net.Conn, error), address string) (*Client, error) {
+// DialWith is like [Dial], but connects with the given function.
+func DialWith(
+	ctx context.Context, dial func(ctx context.Context, network, address string) (net.Conn, error), address string,
+) (*Client, error) {
 	conn, err := dial(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
@@ -102,7 +104,8 @@ func (c *Client) encode(req Request) []byte {
 var errMalformed = errors.New("the answer is not HTTP/1.1")
 
 func (c *Client) read(head bool) (res Response, err error) {
-	if res.Status, err = c.statusLine(); err != nil {
+	res.Status, err = c.statusLine()
+	if err != nil {
 		return res, err
 	}
 	f, err := c.headers()
@@ -160,7 +163,8 @@ func (c *Client) headers() (framing, error) {
 			return f, err
 		}
 		if v, ok := value(line, nodeHeader); ok {
-			if named = true; string(v) != c.node {
+			named = true
+			if string(v) != c.node {
 				c.node = string(v)
 			}
 			continue
@@ -238,7 +242,8 @@ func (c *Client) chunks(body []byte) ([]byte, error) {
 			return body, errMalformed
 		}
 		if n > 0 {
-			if body, err = c.fill(body, n); err != nil {
+			body, err = c.fill(body, n)
+			if err != nil {
 				return body, err
 			}
 		}

@@ -104,7 +104,8 @@ func (g *gauge) read(ctx context.Context, id int) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(g.o.Keys.Len()))})
-		if g.answered(false, began, a); !a.Success() {
+		g.answered(false, began, a)
+		if !a.Success() {
 			_ = wait(ctx, afterError) // the loop sees the end of ctx
 		}
 	}

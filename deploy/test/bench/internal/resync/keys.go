@@ -26,12 +26,11 @@ const (
 	fillers = 4
 	// fillBytes is about how much each of them writes.
 	fillBytes = 1 << 20
-	// LeastValue is the shortest value that can carry its key and version.
-	LeastValue = 32
+	// MinValueBytes is the shortest value that can carry its key and version.
+	MinValueBytes = 32
 )
 
-// Keys are the keys of the map, and what is known to be in them. Each belongs to
-// one writer, who alone changes it.
+// Keys are the keys of the map, with their expected values. Each key is changed by only one writer.
 type Keys struct {
 	value   []byte   // what follows key and version in every value
 	version []uint32 // acknowledged
@@ -117,8 +116,8 @@ func (k *Keys) fill(ctx context.Context, address string, from, to int) error {
 // maxNamed bounds the keys that an error names.
 const maxNamed = 5
 
-// Check reads all keys from the copy of one node and compares them with what was
-// acknowledged. Nobody may write meanwhile.
+// Check reads all keys from the copy of one node, and compares them with the acknowledged writes. No write may be
+// in progress.
 func (k *Keys) Check(ctx context.Context, address string) (wrong []string, err error) {
 	next, after := 0, ""
 	for {
@@ -140,7 +139,8 @@ func (k *Keys) Check(ctx context.Context, address string) (wrong []string, err e
 			}
 			next++
 		}
-		if after = page.Next; after == "" {
+		after = page.Next
+		if after == "" {
 			for ; next < k.Len(); next++ {
 				wrong = note(wrong, name(next)+" is missing")
 			}
@@ -164,7 +164,7 @@ func (k *Keys) compare(i int, it wire.Item) string {
 	var of int
 	var version uint32
 	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &of, &version); err != nil || of != i || len(*it.Value) != len(k.value) ||
-		!strings.HasSuffix(*it.Value, string(k.value[LeastValue:])) {
+		!strings.HasSuffix(*it.Value, string(k.value[MinValueBytes:])) {
 		return "holds what was never written to it"
 	}
 	if version < k.version[i] || version > k.tried[i] {

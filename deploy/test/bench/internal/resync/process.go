@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// Process is one of the cluster's. PID is 0 while it does not run.
+// Process is a monitor or node of the cluster. PID is 0 while it does not run.
 type Process struct {
 	Name string
 	PID  int

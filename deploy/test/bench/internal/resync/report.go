@@ -31,7 +31,7 @@ type Row struct {
 	Disk    []int64 `json:"disk_bytes"`
 }
 
-// Figures are of one kind of request. Times are in milliseconds.
+// Figures are the rate and the latencies of one kind of request. Times are in milliseconds.
 type Figures struct {
 	PerSec float64 `json:"per_second"`
 	P50    float64 `json:"p50_ms"`

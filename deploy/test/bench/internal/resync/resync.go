@@ -1,6 +1,5 @@
-// Package resync measures what it costs clients that a node with an empty
-// directory is filled while they write at full speed: it fills a cluster, loads
-// it, has the node join, and goes on until that is in sync and a while longer.
+// Package resync measures how much clients are slowed while an empty node is filled. [Keys.Fill] fills the cluster.
+// [Run] then puts it under full load, starts the empty node, and measures until a while after that node is in sync.
 package resync
 
 import (

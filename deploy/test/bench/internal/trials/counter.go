@@ -60,7 +60,7 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 		if err != nil || !again {
 			return req, err
 		}
-		id = "" // of a request that was judged
+		id = "" // of a request that was evaluated
 	}
 }
 

@@ -1,7 +1,6 @@
-// Package trials takes the primary of a cluster away under load, again and
-// again and in several ways, and judges what the cluster's clients saw: requests
-// that failed, how long each client waited, acknowledged writes that were lost,
-// writes applied twice, and reads of something old.
+// Package trials makes the primary of a cluster fail under load, repeatedly and in several ways. It records what
+// the clients saw: failed requests, each client's longest wait, lost writes, writes that were applied twice, and
+// stale reads. [Run] is the entry point, and trial.go has the steps of one trial.
 package trials
 
 import (
@@ -33,8 +32,7 @@ type Cluster interface {
 	Cont(name string) error
 }
 
-// Options says how to try. None of them is optional but Readers and Settle,
-// After, Down and Think.
+// Options describe the trials. Readers, Settle, After, Down and Think are optional.
 type Options struct {
 	Kind    Kind
 	Trials  int

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Kind is a way in which a primary comes to an end.
+// Kind is a way in which a primary fails or is replaced.
 type Kind struct {
 	Name string
 	// Linked: the cluster must have links that can be cut.
@@ -24,7 +24,7 @@ type Kind struct {
 	strike, undo func(ctx context.Context, c Cluster, name string) error
 }
 
-// Linked is a cluster whose nodes can be cut off from everybody else.
+// Linked is a cluster whose nodes can be cut off from all other processes.
 type Linked interface {
 	Cut(name string) error
 	Heal(name string) error

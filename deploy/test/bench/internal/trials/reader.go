@@ -30,7 +30,8 @@ func (r *reader) step(ctx context.Context) error {
 	}
 	switch most := greatest(); {
 	case value < least:
-		r.stale = append(r.stale, fmt.Sprintf("%s: value %d was acknowledged before the read, which returned %d (-1: nothing)", key, least, value))
+		r.stale = append(r.stale, fmt.Sprintf("%s: value %d was acknowledged before the read, which returned %d (-1: nothing)",
+			key, least, value))
 	case value > most:
 		r.stale = append(r.stale, fmt.Sprintf("%s: the read returned %d, and nobody had written more than %d", key, value, most))
 	}

@@ -31,7 +31,7 @@ type store struct {
 	seq     int
 	primary string
 	down    bool
-	story   []string
+	calls   []string
 
 	onStrike func(*store)                                   // as the other takes over
 	spoil    func(*store, call.Request) (call.Answer, bool) // answers in the store's place
@@ -110,13 +110,13 @@ func (s *store) Primary(context.Context) (string, string, error) {
 	return s.primary, "", nil
 }
 
-func (s *store) tell(what, name string) { s.story = append(s.story, what+" "+name) }
+func (s *store) record(what, name string) { s.calls = append(s.calls, what+" "+name) }
 
 // strike lets the other take over a moment later.
 func (s *store) strike(what, name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tell(what, name)
+	s.record(what, name)
 	s.down = true
 	if s.deaf {
 		return nil
@@ -136,7 +136,7 @@ func (s *store) strike(what, name string) error {
 func (s *store) undo(what, name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tell(what, name)
+	s.record(what, name)
 	return nil
 }
 
@@ -172,9 +172,9 @@ func (s *store) Items(_ context.Context, prefix string) (all []wire.Item, err er
 // linked is a store with links and a switchover.
 type linked struct{ *store }
 
-func (s linked) Cut(name string) error            { return s.strike("cut", name) }
-func (s linked) Heal(name string) error           { return s.undo("heal", name) }
-func (s linked) Switchover(context.Context) error { return s.strike("switchover", s.primary) }
+func (l linked) Cut(name string) error            { return l.strike("cut", name) }
+func (l linked) Heal(name string) error           { return l.undo("heal", name) }
+func (l linked) Switchover(context.Context) error { return l.strike("switchover", l.primary) }
 
 func options(s *store, kind string) Options {
 	return Options{

@@ -16,11 +16,11 @@ func TestLongest(t *testing.T) {
 		return all
 	}
 	strike, never := time.UnixMilli(100), time.Time{}
-	require.Zero(t, longest(nil, strike, never))
-	require.Zero(t, longest(at(10, 60, 90), strike, never), "gaps before the strike do not count")
-	require.InDelta(t, 150, longest(at(10, 95, 245, 250), strike, never), 0.001)
-	require.InDelta(t, 40, longest(at(95, 105, 145), strike, never), 0.001)
-	require.InDelta(t, 85, longest(at(10, 95, 245), never, strike), 0.001)
+	require.Zero(t, longestPause(nil, strike, never))
+	require.Zero(t, longestPause(at(10, 60, 90), strike, never), "gaps before the strike do not count")
+	require.InDelta(t, 150, longestPause(at(10, 95, 245, 250), strike, never), 0.001)
+	require.InDelta(t, 40, longestPause(at(95, 105, 145), strike, never), 0.001)
+	require.InDelta(t, 85, longestPause(at(10, 95, 245), never, strike), 0.001)
 }
 
 func TestSpread(t *testing.T) {

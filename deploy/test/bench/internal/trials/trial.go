@@ -12,8 +12,8 @@ import (
 
 const (
 	pollPause = 5 * time.Millisecond
-	// judging bounds the reading and the removal of a trial's keys.
-	judging = 30 * time.Second
+	// verifyTimeout bounds the reading and the removal of a trial's keys.
+	verifyTimeout = 30 * time.Second
 )
 
 // trial is one strike and what belongs to it.
@@ -52,7 +52,7 @@ func newTrial(opts Options, number int) *trial {
 		if i%2 == 0 && opts.Conditional {
 			t.writers = append(t.writers, &counter{worker: w, key: prefix + "counter"})
 		} else {
-			t.writers = append(t.writers, &scribe{worker: w, prefix: prefix})
+			t.writers = append(t.writers, &onceWriter{worker: w, prefix: prefix})
 		}
 	}
 	for range opts.Readers {
@@ -81,13 +81,13 @@ func (t *trial) run(ctx context.Context, c Cluster) (Trial, error) {
 	if err := t.underLoad(ctx, c); err != nil {
 		return t.Trial, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, judging)
+	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 	defer cancel()
 	items, err := c.Items(ctx, t.prefix)
 	if err != nil {
 		return t.Trial, fmt.Errorf("read everything back: %w", err)
 	}
-	t.judge(items)
+	t.verify(items)
 	t.sum()
 	keys := make([]string, len(items))
 	for i, it := range items {
@@ -99,7 +99,7 @@ func (t *trial) run(ctx context.Context, c Cluster) (Trial, error) {
 	return t.Trial, nil
 }
 
-// underLoad runs the story while all workers work, and stops them: each ends
+// underLoad runs strikeAndRecover while all workers work, and stops them: each ends
 // when its request has been answered, so that no outcome is left open.
 func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -125,7 +125,7 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 			}
 		})
 	}
-	err := t.story(ctx, c)
+	err := t.strikeAndRecover(ctx, c)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx) // a worker's error is the reason
 	}
@@ -142,12 +142,13 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	return err
 }
 
-// story lets the load settle, strikes, and waits until all is as before.
-func (t *trial) story(ctx context.Context, c Cluster) (err error) {
+// strikeAndRecover lets the load settle, strikes, and waits until all is as before.
+func (t *trial) strikeAndRecover(ctx context.Context, c Cluster) (err error) {
 	if err := pause(ctx, t.opts.Settle+rand.N(t.opts.Settle+1)); err != nil {
 		return err
 	}
-	if t.Struck, _, err = c.Primary(ctx); err != nil {
+	t.Struck, _, err = c.Primary(ctx)
+	if err != nil {
 		return fmt.Errorf("find the primary: %w", err)
 	}
 	t.struck = time.Now()
@@ -193,7 +194,8 @@ func (t *trial) awaitSuccessor(ctx context.Context, c Cluster) error {
 		if limit.Err() != nil {
 			return fmt.Errorf("nobody took over from %s within %s: %w", t.Struck, t.opts.Limit, why)
 		}
-		if why = err; err == nil {
+		why = err
+		if err == nil {
 			why = errUnchanged
 		}
 		_ = pause(limit, pollPause) // its end is seen above
@@ -202,7 +204,8 @@ func (t *trial) awaitSuccessor(ctx context.Context, c Cluster) error {
 	for _, w := range t.workers {
 		for w.lastSuccess().Before(taken) {
 			if pause(limit, pollPause) != nil {
-				return fmt.Errorf("a client was not served again within %s; the last that it was told: %s", t.opts.Limit, w.lastFailure())
+				return fmt.Errorf("a client was not served again within %s; the last that it was told: %s",
+					t.opts.Limit, w.lastFailure())
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 func TestEveryKindStrikesAndUndoes(t *testing.T) {
-	for kind, story := range map[string]string{
+	for kind, want := range map[string]string{
 		"kill":       "kill app1, start app1, ready ",
 		"stop":       "stop app1, cont app1, ready ",
 		"cut":        "cut app1, heal app1, ready ",
@@ -28,7 +28,7 @@ func TestEveryKindStrikesAndUndoes(t *testing.T) {
 			opts.Settle = 0
 			trials, err := run(t, linked{s}, opts)
 			require.NoError(t, err)
-			require.Equal(t, story, strings.Join(s.story, ", "))
+			require.Equal(t, want, strings.Join(s.calls, ", "))
 			require.Equal(t, []string{"app1", "app2"}, []string{trials[0].Struck, trials[0].Successor})
 			// What lasts is under load for as long: a writer does a step in 2 ms or 3.
 			steps := 1 + int(opts.Down/(3*time.Millisecond))
@@ -66,7 +66,8 @@ func failing(n int, answer func(*store, call.Request) call.Answer) func(*store, 
 		if req.Method == http.MethodGet {
 			return call.Answer{}, false
 		}
-		if writes++; writes%n != 0 {
+		writes++
+		if writes%n != 0 {
 			return call.Answer{}, false
 		}
 		return answer(s, req), true
@@ -97,7 +98,7 @@ func TestFailuresAreCountedAndAreNoFaults(t *testing.T) {
 			tr := one(t, s)
 			require.Positive(t, tr.Failed)
 			require.Equal(t, map[string]int{c.code: tr.Failed}, tr.Codes)
-			require.Len(t, tr.Examples, maxTold)
+			require.Len(t, tr.Examples, maxTrialExamples)
 			require.Contains(t, tr.Examples[0], "PUT b/0/w")
 			require.Contains(t, tr.Examples[0], ": "+c.code+": ")
 			require.False(t, tr.Broken(), "%+v", tr)

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// judge compares what is there with what was acknowledged.
-func (t *trial) judge(items []wire.Item) {
+// verify compares items, the content of the map, with the acknowledged writes.
+func (t *trial) verify(items []wire.Item) {
 	t.Lost, t.Doubled, t.Stale = []string{}, []string{}, []string{}
 	have := make(map[string]wire.Item, len(items))
 	for _, it := range items {
@@ -48,9 +48,9 @@ func (t *trial) sum() {
 	t.Codes = map[string]int{}
 	var writes []time.Time
 	for i, w := range t.workers {
-		t.Quiet = max(t.Quiet, longest(w.successes, time.Time{}, t.struck))
-		pause := longest(w.successes, t.struck, time.Time{})
-		t.Return = max(t.Return, longest(w.successes, t.returned, time.Time{}))
+		t.Quiet = max(t.Quiet, longestPause(w.successes, time.Time{}, t.struck))
+		pause := longestPause(w.successes, t.struck, time.Time{})
+		t.Return = max(t.Return, longestPause(w.successes, t.returned, time.Time{}))
 		t.Pauses = append(t.Pauses, pause)
 		if i < len(t.writers) { // writers come first
 			t.WritePause = max(t.WritePause, pause)
@@ -71,22 +71,22 @@ func (t *trial) sum() {
 		t.Stale = append(t.Stale, w.stale...)
 	}
 	slices.SortFunc(writes, time.Time.Compare)
-	t.Outage = longest(writes, t.struck, time.Time{})
+	t.Outage = longestPause(writes, t.struck, time.Time{})
 	slices.Sort(t.Examples)
-	t.Examples = t.Examples[:min(len(t.Examples), maxTold)]
+	t.Examples = t.Examples[:min(len(t.Examples), maxTrialExamples)]
 }
 
-// maxTold bounds how many failures of a trial are told in full.
-const maxTold = 3
+// maxTrialExamples bounds how many failures of a trial are reported in full.
+const maxTrialExamples = 3
 
-// longest returns the longest time between two successes that ended after from
+// longestPause returns the longest time between two successes that ended after from
 // and not after until, zero for any time, in milliseconds.
-func longest(successes []time.Time, from, until time.Time) float64 {
-	most := time.Duration(0)
+func longestPause(successes []time.Time, from, until time.Time) float64 {
+	result := time.Duration(0)
 	for i := 1; i < len(successes); i++ {
 		if at := successes[i]; at.After(from) && (until.IsZero() || !at.After(until)) {
-			most = max(most, at.Sub(successes[i-1]))
+			result = max(result, at.Sub(successes[i-1]))
 		}
 	}
-	return float64(most.Microseconds()) / 1e3
+	return float64(result.Microseconds()) / 1e3
 }
