@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -17,18 +16,11 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/reroute"
-	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
-)
-
-const (
-	dialTimeout   = time.Second // bounds the making of a connection to a monitor
-	answerTimeout = time.Second // how long a monitor may take to find a map, until the next one is asked
 )
 
 // Options are what [Open] needs. Only Monitors is required.
@@ -70,23 +62,6 @@ type Client struct {
 	requests kv.Service // failover, with its failures and waits counted
 }
 
-// connection is what the clients of a cluster's maps have in common.
-type connection struct {
-	options Options
-	login   *secure.Login
-	pool    rpc.Pool // of the clients of all maps
-	views   *views
-	waited  waited
-	http    *http.Client // to monitors
-
-	ctx     context.Context // ends with Close
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-
-	mu      sync.Mutex // guards clients
-	clients map[protocol.MapID]*Client
-}
-
 // Open returns a client at once. It connects in the background: a cluster that cannot be reached is an
 // error of requests, not of Open.
 func Open(o Options) (*Client, error) {
@@ -120,67 +95,23 @@ func Open(o Options) (*Client, error) {
 	return open(o, login), nil
 }
 
-func open(o Options, login *secure.Login) *Client {
-	c := &connection{options: o, login: login, views: newViews(o.Monitors, o.Log), waited: waited{news: wake.NewBell()}, clients: map[protocol.MapID]*Client{}}
-	c.http = &http.Client{Transport: access.UserTransport(&http.Transport{
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-			defer cancel()
-			return login.Dial(ctx, network, address)
-		},
-		DisableCompression: true, IdleConnTimeout: time.Minute,
-	}, login.Authorization)}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
-	first := c.client(protocol.DefaultMap)
-	c.running.Go(func() {
-		c.views.follow(c.ctx, c.http, func() bool {
-			return first.failover.Open() || c.views.refusal(protocol.DefaultMap) != nil // this user may not see that map
-		})
-	})
-	c.running.Go(func() { c.report(c.ctx) })
-	c.running.Go(func() { login.Run(c.ctx) })
-	return first
-}
-
-// client returns the client of a map.
-func (c *connection) client(id protocol.MapID) *Client {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if m := c.clients[id]; m != nil {
-		return m
+// Close ends this client, and those of all other maps. A request in flight returns with [ErrClosed], and a write that may
+// have been applied with [ErrOutcomeUnknown]. Nothing is left of the client when Close
+// returns. If a request has just failed, Close takes up to 250 ms to report that to a monitor.
+func (c *Client) Close() {
+	seen, monitor := c.waited.take(), c.views.followed() // first: the requests that Close ends have not failed
+	open := c.ctx.Err() == nil
+	c.cancel()
+	c.running.Wait()
+	if open && seen.Failed > 0 && monitor != "" {
+		c.post(context.Background(), lastReport, monitor, seen)
 	}
-	m := &Client{connection: c, id: id, failover: c.reach(c.ctx, id)}
-	m.requests = c.observed(id, m.failover)
-	c.clients[id] = m
-	return m
+	c.http.CloseIdleConnections()
 }
 
-// Service returns the requests to a map as the data model has them, for tools such as the backup.
-// Each request must name that map. The service follows the map's primary until end is called.
-func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
-	ctx, end := context.WithCancel(c.ctx)
-	return c.observed(id, c.reach(ctx, id)), end
-}
-
-// Dropped returns true if a monitor has reported that the map was dropped. The errors of a
-// [Client.Service] do not tell that from a map without a primary.
-func (c *Client) Dropped(id protocol.MapID) bool {
-	view, _ := c.views.of(id)
-	return view.Primary.Dropped
-}
-
-// reach follows the primary of a map until ctx ends.
-func (c *connection) reach(ctx context.Context, id protocol.MapID) *reroute.Client {
-	m := reroute.New(reroute.Options{
-		View: func() (reroute.View, <-chan struct{}) { return c.views.of(id) },
-		Map:  id, Hold: c.options.Hold, Stopped: ErrClosed, Log: c.options.Log,
-		Connect: func(address string, forward bool) reroute.Node {
-			return rpc.NewClient(rpc.ClientOptions{Dial: c.login.Dial, Authorization: c.login.Authorization, Address: address, Map: id, Forward: forward, Pool: &c.pool})
-		},
-	})
-	c.running.Go(func() { _ = m.Run(ctx) }) // it ends with the context, without an error
-	return m
-}
+// Revision returns the newest revision that this client has been answered. A read with
+// [Session] of it sees every write that the client has made.
+func (c *Client) Revision() Revision { return c.failover.Newest() }
 
 // Map returns the client of another map of the cluster, or ErrNotFound. It asks a monitor for the
 // name each time. The same map has the same client, which ends with this one. If the map is
@@ -221,20 +152,16 @@ func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.M
 	return view, err
 }
 
-// Close ends this client, and those of all other maps. A request in flight returns with [ErrClosed], and a write that may
-// have been applied with [ErrOutcomeUnknown]. Nothing is left of the client when Close
-// returns. If a request has just failed, Close takes up to 250 ms to report that to a monitor.
-func (c *Client) Close() {
-	seen, monitor := c.waited.take(), c.views.followed() // first: the requests that Close ends have not failed
-	open := c.ctx.Err() == nil
-	c.cancel()
-	c.running.Wait()
-	if open && seen.Failed > 0 && monitor != "" {
-		c.post(context.Background(), lastReport, monitor, seen)
-	}
-	c.http.CloseIdleConnections()
+// Service returns the requests to a map as the data model has them, for tools such as the backup.
+// Each request must name that map. The service follows the map's primary until end is called.
+func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
+	ctx, end := context.WithCancel(c.ctx)
+	return c.observed(id, c.reach(ctx, id)), end
 }
 
-// Revision returns the newest revision that this client has been answered. A read with
-// [Session] of it sees every write that the client has made.
-func (c *Client) Revision() Revision { return c.failover.Newest() }
+// Dropped returns true if a monitor has reported that the map was dropped. The errors of a
+// [Client.Service] do not tell that from a map without a primary.
+func (c *Client) Dropped(id protocol.MapID) bool {
+	view, _ := c.views.of(id)
+	return view.Primary.Dropped
+}

@@ -86,3 +86,5 @@ func (n *node) surviving(rng *rand.Rand) []byte {
 	}
 	return out
 }
+
+func cloneNames(n *node) map[string]*node { return maps.Clone(n.durable) }

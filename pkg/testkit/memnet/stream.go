@@ -122,3 +122,9 @@ func (s *stream) space() int { return max(0, cmp.Or(s.link.Buffer, bufferSize)-s
 
 // drop forgets everything in the stream.
 func (s *stream) drop() { s.queue, s.arrived, s.bytes = nil, 0, 0 }
+
+// block cuts this stream alone, for good.
+func (s *stream) block(now time.Time) {
+	s.settle(now)
+	s.link = &link{cut: true}
+}

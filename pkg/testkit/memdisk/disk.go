@@ -121,34 +121,6 @@ func (m *Disk) Copy() *Disk {
 	return c
 }
 
-// step counts one change, and returns an error if the power is off. The caller holds
-// mu.
-func (m *Disk) step() error {
-	if m.off {
-		return ErrPowerOff
-	}
-	if m.last > 0 && m.steps >= m.last {
-		m.off = true
-		return ErrPowerOff
-	}
-	m.steps++
-	if m.steps == m.fills {
-		m.room = max(1, m.used)
-	}
-	return nil
-}
-
-// enter counts the creation of a name, which needs some room. The caller holds mu.
-func (m *Disk) enter(op, name string) error {
-	if err := m.step(); err != nil {
-		return err
-	}
-	if m.room > 0 && m.used >= m.room {
-		return pathError(op, name, syscall.ENOSPC)
-	}
-	return nil
-}
-
 // OpenFile implements FS.
 func (m *Disk) OpenFile(_, name string, flag int, _ fs.FileMode) (disk.File, error) {
 	m.mu.Lock()
@@ -247,6 +219,40 @@ func (m *Disk) Mkdir(_, name string, _ fs.FileMode) error {
 	return nil
 }
 
+// SyncDir implements FS. It also makes earlier changes of other directories durable if
+// the changes of this one depend on them, but no others.
+func (m *Disk) SyncDir(_, name string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, _, n, err := m.find("syncdir", name)
+	if err != nil {
+		return err
+	}
+	if n == nil || !n.dir {
+		return pathError("syncdir", name, fs.ErrNotExist)
+	}
+	if err := m.step(); err != nil {
+		return err
+	}
+	dirs := map[*node]bool{n: true}
+	chosen := make([]bool, len(m.pending))
+	for i := len(m.pending) - 1; i >= 0; i-- {
+		if chosen[i] = m.pending[i].touches(dirs); chosen[i] {
+			m.pending[i].mark(dirs)
+		}
+	}
+	var rest []change
+	for i, c := range m.pending {
+		if chosen[i] {
+			c.apply(func(d *node) map[string]*node { return d.durable })
+		} else {
+			rest = append(rest, c)
+		}
+	}
+	m.pending = rest
+	return nil
+}
+
 // ReadDir implements FS.
 func (m *Disk) ReadDir(_, name string) ([]fs.DirEntry, error) {
 	m.mu.Lock()
@@ -312,6 +318,104 @@ func (l memLock) Close() error {
 	defer l.m.mu.Unlock()
 	delete(l.m.locks, l.name)
 	return nil
+}
+
+// find returns the directory of a name, the last element of the name, and the node
+// there; nil if there is none. The caller holds mu.
+func (m *Disk) find(op, name string) (dir *node, base string, n *node, err error) {
+	if m.off {
+		return nil, "", nil, ErrPowerOff
+	}
+	dir, n = m.root, m.root
+	base = "/"
+	for part := range strings.SplitSeq(filepath.ToSlash(filepath.Clean("/"+name)), "/") {
+		if part == "" {
+			continue
+		}
+		if n == nil || !n.dir {
+			return nil, "", nil, pathError(op, name, fs.ErrNotExist)
+		}
+		dir, base, n = n, part, n.entries[part]
+	}
+	return dir, base, n, nil
+}
+
+// step counts one change, and returns an error if the power is off. The caller holds
+// mu.
+func (m *Disk) step() error {
+	if m.off {
+		return ErrPowerOff
+	}
+	if m.last > 0 && m.steps >= m.last {
+		m.off = true
+		return ErrPowerOff
+	}
+	m.steps++
+	if m.steps == m.fills {
+		m.room = max(1, m.used)
+	}
+	return nil
+}
+
+// enter counts the creation of a name, which needs some room. The caller holds mu.
+func (m *Disk) enter(op, name string) error {
+	if err := m.step(); err != nil {
+		return err
+	}
+	if m.room > 0 && m.used >= m.room {
+		return pathError(op, name, syscall.ENOSPC)
+	}
+	return nil
+}
+
+// fit returns how many of n bytes the disk has room for. The caller holds mu.
+func (m *Disk) fit(n int) int {
+	if m.room == 0 {
+		return n
+	}
+	return int(max(0, min(int64(n), m.room-m.used)))
+}
+
+// change applies edits, which are not durable yet. The caller holds mu.
+func (m *Disk) change(edits ...edit) {
+	change(edits).apply(func(d *node) map[string]*node { return d.entries })
+	m.pending = append(m.pending, edits)
+}
+
+// edit sets a name in a directory, or removes it if to is nil.
+type edit struct {
+	dir  *node
+	name string
+	to   *node
+}
+
+// change is a set of edits that take effect atomically: a creation, a removal or a
+// rename.
+type change []edit
+
+func (c change) apply(names func(dir *node) map[string]*node) {
+	for _, e := range c {
+		if e.to == nil {
+			delete(names(e.dir), e.name)
+		} else {
+			names(e.dir)[e.name] = e.to
+		}
+	}
+}
+
+func (c change) touches(dirs map[*node]bool) bool {
+	for _, e := range c {
+		if dirs[e.dir] {
+			return true
+		}
+	}
+	return false
+}
+
+func (c change) mark(dirs map[*node]bool) {
+	for _, e := range c {
+		dirs[e.dir] = true
+	}
 }
 
 func pathError(op, name string, err error) error {

@@ -5,6 +5,23 @@ import (
 	"time"
 )
 
+// signal wakes all waiting goroutines. The network's mutex guards it.
+type signal struct{ ch chan struct{} }
+
+func (s *signal) wait() <-chan struct{} {
+	if s.ch == nil {
+		s.ch = make(chan struct{})
+	}
+	return s.ch
+}
+
+func (s *signal) broadcast() {
+	if s.ch != nil {
+		close(s.ch)
+		s.ch = nil
+	}
+}
+
 // alarm wakes the one goroutine that waits in a Read, and only when there may be something for it.
 // The network's mutex guards it.
 //

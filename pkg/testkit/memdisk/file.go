@@ -193,34 +193,3 @@ func (f *memFile) Close() error {
 	f.closed = true
 	return nil
 }
-
-// soil marks the bytes between the two offsets as not durable.
-func (n *node) soil(from, to int64) {
-	if from >= to {
-		return
-	}
-	r := run{int(from / sector), int((to + sector - 1) / sector)}
-	if k := len(n.dirty); k > 0 && n.dirty[k-1].first <= r.first && r.first <= n.dirty[k-1].end {
-		n.dirty[k-1].end = max(n.dirty[k-1].end, r.end) // most writes continue the last one
-		return
-	}
-	n.dirty = append(n.dirty, r)
-}
-
-func (n *node) save() {
-	n.saved = resized(n.saved, len(n.data))
-	for _, r := range n.dirty {
-		if end := min(len(n.data), r.end*sector); r.first*sector < end {
-			copy(n.saved[r.first*sector:end], n.data[r.first*sector:end])
-		}
-	}
-	n.dirty = n.dirty[:0]
-}
-
-// resized returns b with the given size, cut off or extended with zeros.
-func resized(b []byte, size int) []byte {
-	if size <= len(b) {
-		return b[:size:size]
-	}
-	return append(b, make([]byte, size-len(b))...)
-}

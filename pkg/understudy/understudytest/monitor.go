@@ -1,6 +1,7 @@
 package understudytest
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"net/http"
@@ -114,4 +115,45 @@ func (c *Cluster) news(sent map[protocol.MapID]wire.PrimaryEvent) (events []wire
 		}
 	}
 	return events
+}
+
+func (c *Cluster) mapView(name string) (wire.MapView, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m, err := c.named(name)
+	if err != nil {
+		return wire.MapView{}, err
+	}
+	return c.describe(m), nil
+}
+
+// mapViews describes all maps, the default one first.
+func (c *Cluster) mapViews() (all []wire.MapView) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.maps {
+		all = append(all, c.describe(m))
+	}
+	slices.SortFunc(all, func(a, b wire.MapView) int {
+		return cmp.Or(cmp.Compare(min(a.Map, 1), min(b.Map, 1)), cmp.Compare(a.Name, b.Name))
+	})
+	return all
+}
+
+// describe returns the status of a map. mu is held.
+func (c *Cluster) describe(m *namedMap) wire.MapView {
+	state, primary := m.State()
+	return wire.MapView{
+		Map: m.id, Name: m.name, Epoch: c.epoch, Version: protocol.Version(c.epoch), Primary: primary, Serving: c.faults.refusal() == nil,
+		InSync: nodes(), Members: nodes(), Spares: []string{},
+		Size: wire.MapSize{Keys: state.Len(), Bytes: state.Bytes(), Writes: state.Position().Seq},
+	}
+}
+
+// primaryEvent names the primary of a map. mu is held.
+func (c *Cluster) primaryEvent(m *namedMap) wire.PrimaryEvent {
+	return wire.PrimaryEvent{
+		Cluster: c.id, Map: m.id, MapName: m.name, Name: c.primary(), Address: c.address,
+		Epoch: c.epoch, Version: protocol.Version(c.epoch), Serving: true,
+	}
 }
