@@ -23,54 +23,69 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Options are what [Open] needs. Only Monitors is required.
+// Options configures [Open]. Only Monitors is required.
+//
+// A cluster with encryption also needs credentials: either SecretFile, or User with a password. The client
+// reads the secret, password and CA files again when they change, so you can replace them while it runs. While
+// a file is missing, empty or incomplete, the client keeps the contents that it read before.
 type Options struct {
-	// Monitors are the addresses of the monitors, each host:port. One that answers suffices.
+	// Monitors has the addresses of the cluster's monitors, each as host:port. One reachable monitor is enough.
 	Monitors []string
-	// Hold bounds every request, from the call to the first page of its answer; 0 is ten
-	// seconds. It is how long a pause of the cluster may last without an error.
+
+	// Hold is how long a request waits for its answer, and so the longest outage that causes no error. For a long
+	// answer it applies to each page. Zero means ten seconds.
 	Hold time.Duration
-	// SecretFile is the cluster's secret file, if it uses encryption. This client may then do
-	// everything.
+
+	// SecretFile is the path of the cluster's secret. A client with the secret has all rights.
 	SecretFile string
-	// User and PasswordFile log this client in, in place of the secret. CAFile has the certificate by
-	// which it verifies the servers, as client -ca prints it. Without it those count that the
-	// system trusts.
-	//
-	// The client follows changes of all three files, so they can be replaced while it runs. While a file is
-	// missing, empty or incomplete, it goes on with what it has read before.
+
+	// User is the name under which the client logs in, and PasswordFile is the path of that user's password.
+	// CAFile is the path of the certificate that verifies the servers, as "client -ca" prints it. Without a CAFile
+	// the client uses the certificates that the system trusts.
 	User, PasswordFile, CAFile string
-	// Password is in place of PasswordFile. Requests fail once this password is dropped.
+
+	// Password is an alternative to PasswordFile. It cannot change while the client runs, so requests fail once the
+	// cluster drops this password.
 	Password string
-	// Login is in place of all of the above that log in, and of Dial. It is for tools that also make
-	// connections of their own: a file that is a pipe can be read only once.
+
+	// Login is for Understudy's own programs, and may change in any release. Applications leave it nil.
+	//
+	// It replaces the credentials above and Dial. A program that also makes other connections uses one Login for
+	// all of them, because a credentials file that is a pipe can be read only once.
 	Login *secure.Login
-	// Dial makes the connections; nil dials TCP.
+
+	// Dial opens the connections to monitors and nodes. If it is nil, the client uses TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Log gets changes of the way to the primary and of the files, and the waits of watches. The zero value is silent.
+
+	// Log receives changes of the primary, the monitor and the credentials, and warnings about interrupted
+	// watches. The zero value logs nothing.
 	Log zerolog.Logger
 }
 
-// Revision numbers the states of a map. Later states have higher revisions.
+// Revision numbers the states of a map. A later state has a higher revision, also after a failover.
 type Revision = kv.Revision
 
-// Client reads and writes one map of a cluster. Its methods may be called at the same time.
+// Client reads and writes one map of a cluster. [Open] and [Client.Map] create it. It is safe for concurrent
+// use.
 type Client struct {
-	*connection
+	*clusterClient
 	id       protocol.MapID
-	failover *reroute.Client
-	requests kv.Service // failover, with its failures and waits counted
+	rerouter *reroute.Client // finds the map's primary, holds requests during a failover, and sends them again
+	service  kv.Service      // rerouter, wrapped to count failed and slow requests
 }
 
-// Open returns a client at once. It connects in the background: a cluster that cannot be reached is an
-// error of requests, not of Open.
+// Open returns a client for the map "default". The caller must call [Client.Close].
+//
+// Open does not wait for the cluster: the client connects in the background. So Open fails only if the options
+// are invalid or a file cannot be read. An unreachable cluster or a wrong password is an error of the requests.
 func Open(o Options) (*Client, error) {
 	if len(o.Monitors) == 0 {
 		return nil, errors.New("a client needs the address of a monitor, for example 127.0.0.1:8080")
 	}
 	for _, m := range o.Monitors {
 		if host, port, err := net.SplitHostPort(m); err != nil || host == "" || port == "" {
-			return nil, fmt.Errorf("%q is not the address of a monitor: it is of the form host:port, for example 127.0.0.1:8080", m)
+			return nil, fmt.Errorf(
+				"%q is not the address of a monitor: it is of the form host:port, for example 127.0.0.1:8080", m)
 		}
 		if err := protocol.CheckAddress(m); err != nil {
 			return nil, err
@@ -95,41 +110,48 @@ func Open(o Options) (*Client, error) {
 	return open(o, login), nil
 }
 
-// Close ends this client, and those of all other maps. A request in flight returns with [ErrClosed], and a write that may
-// have been applied with [ErrOutcomeUnknown]. Nothing is left of the client when Close
-// returns. If a request has just failed, Close takes up to 250 ms to report that to a monitor.
+// Close closes this client and the clients of all other maps that stem from the same [Open]. It returns when
+// their goroutines have ended. It may be called more than once.
+//
+// Calls in progress return [ErrClosed]. For a write that may have been applied, the error is also
+// [ErrOutcomeUnknown]. If a request has just failed, Close takes up to 250 ms to report that to a monitor.
 func (c *Client) Close() {
-	seen, monitor := c.waited.take(), c.views.followed() // first: the requests that Close ends have not failed
-	open := c.ctx.Err() == nil
+	// Take the counts first: the requests that Close itself ends are no failures of the cluster.
+	counts := c.unreported.take()
+	monitor := c.views.currentMonitor()
+	wasOpen := c.ctx.Err() == nil
 	c.cancel()
 	c.running.Wait()
-	if open && seen.Failed > 0 && monitor != "" {
-		c.post(context.Background(), lastReport, monitor, seen)
+	if wasOpen && counts.Failed > 0 && monitor != "" {
+		c.sendReport(context.Background(), closeReportTimeout, monitor, counts)
 	}
 	c.http.CloseIdleConnections()
 }
 
-// Revision returns the newest revision that this client has been answered. A read with
-// [Session] of it sees every write that the client has made.
-func (c *Client) Revision() Revision { return c.failover.Newest() }
+// Revision returns the highest revision in the answers that this client has received, or 0 before the first
+// answer. A read with the option Session(c.Revision()) sees every write that this client has completed.
+func (c *Client) Revision() Revision { return c.rerouter.Newest() }
 
-// Map returns the client of another map of the cluster, or ErrNotFound. It asks a monitor for the
-// name each time. The same map has the same client, which ends with this one. If the map is
-// dropped, its requests fail, also after another of that name was created.
+// Map returns the client of the map with this name, or [ErrNotFound]. Each call asks a monitor, unless the name
+// is "default". Calls for the same map return the same client.
+//
+// The new client needs no Close of its own: closing any client closes them all. If the map is dropped, the
+// requests of its client fail, even after another map with that name was created. Call Map again to reach the
+// new one.
 func (c *Client) Map(ctx context.Context, name string) (*Client, error) {
 	if name == protocol.DefaultMapName {
 		return c.client(protocol.DefaultMap), nil
 	}
-	id, err := c.find(ctx, name)
+	id, err := c.findMap(ctx, name)
 	if err != nil {
-		return nil, c.because(ctx, err)
+		return nil, c.annotate(ctx, err)
 	}
 	return c.client(id), nil
 }
 
-// find asks the monitors for the id of a map, as long as the hold lasts.
-func (c *Client) find(ctx context.Context, name string) (protocol.MapID, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.failover.Hold())
+// findMap asks the monitors in turn for the id of a map, until one answers or the hold is over.
+func (c *Client) findMap(ctx context.Context, name string) (protocol.MapID, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.rerouter.Hold())
 	defer cancel()
 	for i := 0; ; i++ {
 		view, err := c.mapView(ctx, c.options.Monitors[i%len(c.options.Monitors)], name)
@@ -139,12 +161,13 @@ func (c *Client) find(ctx context.Context, name string) (protocol.MapID, error) 
 		if e, ok := errors.AsType[*problem.Error](err); ok && !e.Code.Meaning().Retryable {
 			return 0, e
 		}
-		if wake.Sleep(ctx, anew) != nil {
+		if wake.Sleep(ctx, retryDelay) != nil {
 			return 0, problem.Errorf(problem.NoPrimary, "no monitor has answered where the map %s is: %v", name, err)
 		}
 	}
 }
 
+// mapView asks one monitor for the status of a map.
 func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.MapView, err error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -152,16 +175,20 @@ func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.M
 	return view, err
 }
 
-// Service returns the requests to a map as the data model has them, for tools such as the backup.
-// Each request must name that map. The service follows the map's primary until end is called.
+// Service is for Understudy's own programs, such as the backup, and may change in any release.
+//
+// It returns direct access to a map, with the same behaviour in a failover as a Client. Each request must name
+// that map. The service follows the map's primary until end is called or the client is closed.
 func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	ctx, end := context.WithCancel(c.ctx)
-	return c.observed(id, c.reach(ctx, id)), end
+	return c.withCounting(id, c.startRerouter(ctx, id)), end
 }
 
-// Dropped returns true if a monitor has reported that the map was dropped. The errors of a
-// [Client.Service] do not tell that from a map without a primary.
+// Dropped is for Understudy's own programs, and may change in any release.
+//
+// It reports whether a monitor has announced that the map was dropped. Users of [Client.Service] need it,
+// because a dropped map and a map without a primary have the same error code there.
 func (c *Client) Dropped(id protocol.MapID) bool {
-	view, _ := c.views.of(id)
+	view, _ := c.views.get(id)
 	return view.Primary.Dropped
 }

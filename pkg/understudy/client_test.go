@@ -20,46 +20,46 @@ import (
 func one() []string { return []string{"m1"} }
 
 func TestTheCallsOfAClient(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		ctx := t.Context()
-		_, err := s.Get(ctx, "a/ b")
+		_, err := f.Get(ctx, "a/ b")
 		require.ErrorIs(t, err, ErrNotFound)
 		require.Equal(t, problem.NotFound, problem.CodeOf(err))
 		require.EqualError(t, err, `there is no key "a/ b"`)
 
-		first, err := s.Put(ctx, "a/ b", []byte("1"), IfAbsent())
+		first, err := f.Put(ctx, "a/ b", []byte("1"), IfAbsent())
 		require.NoError(t, err)
-		e, err := s.Get(ctx, "a/ b")
+		e, err := f.Get(ctx, "a/ b")
 		require.NoError(t, err)
 		require.Equal(t, Entry{Key: "a/ b", Value: []byte("1"), Revision: first}, e)
 
 		// A condition that fails is an error, and nothing is changed.
-		_, err = s.Put(ctx, "a/ b", []byte("2"), IfAbsent())
+		_, err = f.Put(ctx, "a/ b", []byte("2"), IfAbsent())
 		require.ErrorIs(t, err, ErrPrecondition)
 		require.EqualError(t, err, `the condition does not hold for key "a/ b"`)
-		_, err = s.Put(ctx, "none", []byte("2"), IfPresent())
+		_, err = f.Put(ctx, "none", []byte("2"), IfPresent())
 		require.ErrorIs(t, err, ErrPrecondition)
-		second, err := s.Put(ctx, "a/ b", []byte("\xff"), IfPresent(), IfRevision(7, first))
+		second, err := f.Put(ctx, "a/ b", []byte("\xff"), IfPresent(), IfRevision(7, first))
 		require.NoError(t, err)
 		require.Greater(t, second, first)
-		require.ErrorIs(t, s.Delete(ctx, "a/ b", IfRevision(first)), ErrPrecondition)
-		state, err := s.State(ctx)
+		require.ErrorIs(t, f.Delete(ctx, "a/ b", IfRevision(first)), ErrPrecondition)
+		state, err := f.State(ctx)
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{"a/ b": "\xff"}, state)
-		require.NoError(t, s.Delete(ctx, "a/ b"))
-		require.ErrorIs(t, s.Delete(ctx, "a/ b"), ErrNotFound)
+		require.NoError(t, f.Delete(ctx, "a/ b"))
+		require.ErrorIs(t, f.Delete(ctx, "a/ b"), ErrNotFound)
 
-		at, err := s.Update(ctx, map[string]*string{"x": new("<b>"), "y": new("2"), "none": nil})
+		at, err := f.Update(ctx, map[string]*string{"x": new("<b>"), "y": new("2"), "none": nil})
 		require.NoError(t, err)
-		require.Equal(t, at, s.Revision())
-		state, err = s.State(ctx, Session(at))
+		require.Equal(t, at, f.Revision())
+		state, err = f.State(ctx, Session(at))
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{"x": "<b>", "y": "2"}, state)
-		_, err = s.State(ctx, Session(at+1))
+		_, err = f.State(ctx, Session(at+1))
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err), "the node has not come so far")
 
 		// A transaction whose condition fails is no error.
-		res, err := s.Txn(ctx, kv.Txn{
+		res, err := f.Txn(ctx, kv.Txn{
 			If: []kv.Cond{kv.Absent("x")}, Else: []kv.Op{{Kind: kv.OpRange, End: kv.NoEnd}, {Kind: kv.OpDelete, Key: "y"}},
 		})
 		require.NoError(t, err)
@@ -67,21 +67,21 @@ func TestTheCallsOfAClient(t *testing.T) {
 		require.Len(t, res.Op(0).Entries, 2)
 		require.Equal(t, 1, res.Op(1).Count)
 
-		_, err = s.Put(ctx, "k", []byte("1"), IdempotencyKey("mine"))
+		_, err = f.Put(ctx, "k", []byte("1"), IdempotencyKey("mine"))
 		require.NoError(t, err)
-		s.put("k")
-		_, err = s.Put(ctx, "k", []byte("1"), IdempotencyKey("mine"))
+		f.put("k")
+		_, err = f.Put(ctx, "k", []byte("1"), IdempotencyKey("mine"))
 		require.NoError(t, err)
-		e, err = s.Get(ctx, "k", Stale())
+		e, err = f.Get(ctx, "k", Stale())
 		require.NoError(t, err)
 		require.Equal(t, "k", string(e.Value), "it was applied once")
-		require.Zero(t, s.monitors["m1"].passed.Load(), "all of it went directly")
+		require.Zero(t, f.monitors["m1"].passed.Load(), "all of it went directly")
 	})
 }
 
 // Pages of any size have every key once, in order.
 func TestPagesOfAList(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{"a": new("")}
 		var all []string
 		for i := range 25 {
@@ -92,14 +92,14 @@ func TestPagesOfAList(t *testing.T) {
 		for _, key := range []string{"b", "c", "\U0010ffff"} {
 			changes[key] = new("")
 		}
-		_, err := s.Update(t.Context(), changes)
+		_, err := f.Update(t.Context(), changes)
 		require.NoError(t, err)
 		for _, limit := range []int{0, 1, 7, 24, 25, 26} {
 			var got []string
 			next, pages := "", 0
 			for more := true; more; more = next != "" {
 				var entries []Entry
-				entries, next, err = s.List(t.Context(), "b/", next, limit)
+				entries, next, err = f.List(t.Context(), "b/", next, limit)
 				require.NoError(t, err)
 				for _, e := range entries {
 					require.Equal(t, e.Key, string(e.Value))
@@ -113,32 +113,32 @@ func TestPagesOfAList(t *testing.T) {
 			}
 		}
 		for after, want := range map[string]int{"": 29, "b": 27, "b/24": 2, "\U0010ffff": 0} {
-			entries, _, err := s.List(t.Context(), "", after, 0)
+			entries, _, err := f.List(t.Context(), "", after, 0)
 			require.NoError(t, err)
 			require.Len(t, entries, want, after)
 		}
-		entries, _, err := s.List(t.Context(), "b/", "c", 0)
+		entries, _, err := f.List(t.Context(), "b/", "c", 0)
 		require.NoError(t, err)
 		require.Empty(t, entries)
 	})
 }
 
 func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		for key, code := range map[string]problem.Code{"": problem.BadRequest, strings.Repeat("x", 1025): problem.TooLarge} {
-			_, err := s.Put(t.Context(), key, nil)
+			_, err := f.Put(t.Context(), key, nil)
 			require.Equal(t, code, problem.CodeOf(err))
 		}
-		_, err := s.Put(t.Context(), "a", make([]byte, kv.MaxValue+1))
+		_, err := f.Put(t.Context(), "a", make([]byte, kv.MaxValue+1))
 		require.Equal(t, problem.TooLarge, problem.CodeOf(err))
-		_, err = s.Put(t.Context(), "a", nil, IdempotencyKey("us1.x"))
+		_, err = f.Put(t.Context(), "a", nil, IdempotencyKey("us1.x"))
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		for _, condition := range []Option{IfAbsent(), IfPresent(), IfRevision(1)} {
-			_, err = s.Update(t.Context(), map[string]*string{"a": nil}, condition)
+			_, err = f.Update(t.Context(), map[string]*string{"a": nil}, condition)
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 			require.ErrorContains(t, err, "use Txn with the conditions in its If")
 		}
-		applied, _ := s.data.counts()
+		applied, _ := f.data.counts()
 		require.Zero(t, applied)
 	})
 	for _, o := range []Options{
@@ -154,38 +154,38 @@ func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
 }
 
 func TestAFailoverIsAPauseAndEveryWriteIsAppliedOnce(t *testing.T) {
-	play(t, []string{"m1", "m2", "m3"}, func(t *testing.T, s *scene) {
+	play(t, []string{"m1", "m2", "m3"}, func(t *testing.T, f *fixture) {
 		const writers, writes = 16, 50
 		var all sync.WaitGroup
 		for range writers {
 			all.Go(func() {
 				for range writes {
-					_, err := s.Put(t.Context(), "k", []byte("v"))
+					_, err := f.Put(t.Context(), "k", []byte("v"))
 					require.NoError(t, err)
 					time.Sleep(10 * time.Millisecond)
 				}
 			})
 		}
 		time.Sleep(100 * time.Millisecond)
-		s.crash("a")
+		f.crash("a")
 		time.Sleep(200 * time.Millisecond)
-		s.failover("b")
+		f.failover("b")
 		all.Wait()
-		applied, _ := s.data.counts()
+		applied, _ := f.data.counts()
 		require.Equal(t, writers*writes, applied)
 	})
 }
 
 func TestAnAnswerThatIsLostIsAskedForAgain(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		var lost atomic.Int32
-		s.data.meddles(func(stage, node string) {
+		f.data.meddles(func(stage, node string) {
 			if stage == "after" && lost.Add(1) <= 3 {
-				s.net.Reset("client", node)
+				f.net.Reset("client", node)
 			}
 		})
-		s.put("k")
-		applied, repeats := s.data.counts()
+		f.put("k")
+		applied, repeats := f.data.counts()
 		require.Equal(t, 1, applied)
 		require.Equal(t, 3, repeats)
 	})
@@ -194,126 +194,126 @@ func TestAnAnswerThatIsLostIsAskedForAgain(t *testing.T) {
 // A long answer is read anew if its revision is forgotten meanwhile, within the hold. A lost connection costs only a
 // page.
 func TestAStateOfWhichTheEndIsLost(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{}
 		for i := range 4 {
 			changes[fmt.Sprint(i)] = new(strings.Repeat("v", kv.MaxValue))
 		}
-		_, err := s.Update(t.Context(), changes)
+		_, err := f.Update(t.Context(), changes)
 		require.NoError(t, err)
 		var pages atomic.Int32
-		s.data.meddles(func(stage, node string) {
+		f.data.meddles(func(stage, node string) {
 			if stage == "read" && pages.Add(1) == 3 {
-				s.net.Reset("client", node)
+				f.net.Reset("client", node)
 			}
 		})
-		state, err := s.State(t.Context())
+		state, err := f.State(t.Context())
 		require.NoError(t, err)
 		require.Len(t, state, 4)
 		require.EqualValues(t, 5, pages.Load())
 		require.Len(t, state["3"], kv.MaxValue)
 
 		pages.Store(10)
-		s.data.forgets = 2
-		state, err = s.State(t.Context())
+		f.data.forgets = 2
+		state, err = f.State(t.Context())
 		require.NoError(t, err)
 		require.Len(t, state, 4)
 		require.EqualValues(t, 10+2+2+4, pages.Load())
 
-		s.data.forgets = 1 << 30
-		s.Client.failover.SetHold(500 * time.Millisecond)
+		f.data.forgets = 1 << 30
+		f.Client.rerouter.SetHold(500 * time.Millisecond)
 		began := time.Now()
-		_, err = s.State(t.Context())
+		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "the end of the answer was lost")
 		require.InDelta(t, 0.5, time.Since(began).Seconds(), 0.1)
 		require.Less(t, pages.Load(), int32(60), "and at a pace")
-		s.data.forgets = 0
+		f.data.forgets = 0
 	})
 }
 
 // Nothing of a list was returned yet when its revision is forgotten.
 func TestAListOfWhichTheEndIsLost(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		for i := range 4 {
-			s.put(fmt.Sprint(i))
+			f.put(fmt.Sprint(i))
 		}
-		s.data.short, s.data.forgets = true, 2
-		entries, next, err := s.List(t.Context(), "", "", 3)
+		f.data.short, f.data.forgets = true, 2
+		entries, next, err := f.List(t.Context(), "", "", 3)
 		require.NoError(t, err)
 		require.Len(t, entries, 3)
 		require.Equal(t, "2", next)
-		require.Zero(t, s.data.forgets)
+		require.Zero(t, f.data.forgets)
 
-		s.data.forgets = 1
-		_, _, err = s.List(t.Context(), "", "", 3, At(2))
+		f.data.forgets = 1
+		_, _, err = f.List(t.Context(), "", "", 3, At(2))
 		require.Equal(t, problem.Compacted, problem.CodeOf(err), "the caller wants no other revision")
 	})
 }
 
 func TestAConnectionThatIsCutWithoutAWord(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.put("k")
-		s.net.CutBoth("client", "a")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.put("k")
+		f.net.CutBoth("client", "a")
 		began := time.Now()
 		go func() {
 			time.Sleep(2 * time.Second)
-			s.failover("b")
+			f.failover("b")
 		}()
-		s.put("k")
+		f.put("k")
 		require.Less(t, time.Since(began), 2100*time.Millisecond)
 	})
 }
 
 func TestErrorsSayWhatIsTrue(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.crash("a")
-		_, err := s.Put(t.Context(), "k", []byte("v"))
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.crash("a")
+		_, err := f.Put(t.Context(), "k", []byte("v"))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "nothing was applied: waited for 10s")
 		require.Empty(t, RetryKey(err))
 
-		s.crash("m1")
+		f.crash("m1")
 		time.Sleep(time.Second)
-		_, err = s.Get(t.Context(), "k")
+		_, err = f.Get(t.Context(), "k")
 		require.ErrorContains(t, err, "; no monitor answered at m1:8080: ")
 		require.ErrorContains(t, err, "connection refused")
 	})
 }
 
 func TestAWriteOfUnknownOutcomeCanBeAskedForAgain(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.data.meddles(func(stage, node string) {
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.data.meddles(func(stage, node string) {
 			if stage == "after" {
-				s.net.CutBoth("client", node)
-				s.net.CutBoth("m1", node)
+				f.net.CutBoth("client", node)
+				f.net.CutBoth("m1", node)
 			}
 		})
-		_, err := s.Put(t.Context(), "k", []byte("v"))
+		_, err := f.Put(t.Context(), "k", []byte("v"))
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		key := RetryKey(err)
 		require.Contains(t, err.Error(), key)
-		_, err = s.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
+		_, err = f.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
 		require.ErrorIs(t, err, ErrOutcomeUnknown, "it still is")
 		require.Equal(t, key, RetryKey(err))
-		s.data.meddles(nil)
-		s.net.HealAll()
-		_, err = s.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
+		f.data.meddles(nil)
+		f.net.HealAll()
+		_, err = f.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
 		require.NoError(t, err)
-		applied, repeats := s.data.counts()
+		applied, repeats := f.data.counts()
 		require.Equal(t, 1, applied)
 		require.NotZero(t, repeats)
 	})
 }
 
 func TestTheContextEndsARequest(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.put("k")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.put("k")
 		release := make(chan struct{})
-		s.data.meddles(func(string, string) { <-release })
+		f.data.meddles(func(string, string) { <-release })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := s.Get(ctx, "k")
+		_, err := f.Get(ctx, "k")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 		require.ErrorContains(t, err, "waited for 1s: a is the primary and did not answer in time")
@@ -323,45 +323,45 @@ func TestTheContextEndsARequest(t *testing.T) {
 			time.Sleep(time.Second)
 			cancel()
 		}()
-		_, err = s.Put(ctx, "k", nil)
+		_, err = f.Put(ctx, "k", nil)
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		require.NotEmpty(t, RetryKey(err))
-		require.True(t, s.Client.failover.Open(), "it says nothing of the way")
+		require.True(t, f.Client.rerouter.Open(), "it says nothing of the way")
 		close(release)
-		_, err = s.Put(ctx, "k", nil)
+		_, err = f.Put(ctx, "k", nil)
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorContains(t, err, "the request was cancelled")
 	})
 }
 
 func TestCloseEndsWhatIsInFlight(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.put("k")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.put("k")
 		release := make(chan struct{})
 		goOn := sync.OnceFunc(func() { close(release) })
 		defer goOn()
 		errs := make(chan error, 3)
 		go func() {
-			for _, err := range s.Watch(t.Context(), "") {
+			for _, err := range f.Watch(t.Context(), "") {
 				if err != nil {
 					errs <- err
 				}
 			}
 		}()
 		synctest.Wait()
-		s.data.meddles(func(string, string) { <-release })
+		f.data.meddles(func(string, string) { <-release })
 		go func() {
-			_, err := s.Put(t.Context(), "k", nil)
+			_, err := f.Put(t.Context(), "k", nil)
 			errs <- err
 		}()
 		go func() {
-			_, err := s.Get(t.Context(), "k")
+			_, err := f.Get(t.Context(), "k")
 			errs <- err
 		}()
 		time.Sleep(time.Second)
 		began := time.Now()
-		s.Close()
+		f.Close()
 		unknown := 0
 		for range 3 {
 			err := <-errs
@@ -376,50 +376,50 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 		goOn()
 		synctest.Wait()
 
-		_, err := s.Get(t.Context(), "k")
+		_, err := f.Get(t.Context(), "k")
 		require.ErrorIs(t, err, ErrClosed)
 		require.EqualError(t, err, "the client is closed")
-		for _, err = range s.Watch(t.Context(), "") {
+		for _, err = range f.Watch(t.Context(), "") {
 			require.EqualError(t, err, "the client is closed")
 		}
-		s.Close() // once more does no harm
+		f.Close() // once more does no harm
 	})
 }
 
 func TestAClientThatReachesNoMonitorClosesAtOnce(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.net.PowerOff("m1")
-		s.stop["m1"]()
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.net.PowerOff("m1")
+		f.stop["m1"]()
 		time.Sleep(time.Minute)
 		began := time.Now()
-		s.Close()
+		f.Close()
 		require.Zero(t, time.Since(began))
 	})
 }
 
 func TestAMapIsFoundByItsName(t *testing.T) {
-	play(t, []string{"m1", "m2"}, func(t *testing.T, s *scene) {
-		s.crash("m1")
-		s.monitors["m2"].creates(7, "orders")
-		orders, err := s.Map(t.Context(), "orders")
+	play(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
+		f.crash("m1")
+		f.monitors["m2"].creates(7, "orders")
+		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		_, err = orders.Put(t.Context(), "k", nil)
 		require.NoError(t, err)
-		first, err := s.Map(t.Context(), "default")
+		first, err := f.Map(t.Context(), "default")
 		require.NoError(t, err)
 		_, err = first.Put(t.Context(), "k", nil)
 		require.NoError(t, err)
-		s.put("k")
-		require.Equal(t, 1, s.data.writesOf(7))
-		require.Equal(t, 2, s.data.writesOf(0))
+		f.put("k")
+		require.Equal(t, 1, f.data.writesOf(7))
+		require.Equal(t, 2, f.data.writesOf(0))
 
 		began := time.Now()
-		_, err = s.Map(t.Context(), "users")
+		_, err = f.Map(t.Context(), "users")
 		require.ErrorIs(t, err, ErrNotFound)
 		require.ErrorContains(t, err, `there is no map "users"`)
 		require.Less(t, time.Since(began), time.Second)
-		s.crash("m2")
-		_, err = s.Map(t.Context(), "orders")
+		f.crash("m2")
+		_, err = f.Map(t.Context(), "orders")
 		require.ErrorIs(t, err, ErrNoMonitor)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 	})
@@ -427,40 +427,40 @@ func TestAMapIsFoundByItsName(t *testing.T) {
 
 // A program may ask for the map at each of its requests. That must not start anything each time.
 func TestAMapHasOneClient(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.monitors["m1"].creates(7, "orders")
-		orders, err := s.Map(t.Context(), "orders")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].creates(7, "orders")
+		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		again, err := s.Map(t.Context(), "orders")
+		again, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		require.Same(t, orders, again)
 		first, err := orders.Map(t.Context(), "default")
 		require.NoError(t, err)
-		require.Same(t, s.Client, first)
+		require.Same(t, f.Client, first)
 	})
 }
 
 // Requests for a dropped map fail at once, also where it was dropped while no monitor was
 // followed.
 func TestADroppedMap(t *testing.T) {
-	for name, drop := range map[string]func(s *scene){
-		"while a monitor is followed": func(s *scene) { s.monitors["m1"].drops() },
-		"unseen": func(s *scene) {
-			s.crash("m1")
+	for name, drop := range map[string]func(f *fixture){
+		"while a monitor is followed": func(f *fixture) { f.monitors["m1"].drops() },
+		"unseen": func(f *fixture) {
+			f.crash("m1")
 			time.Sleep(time.Second)
-			s.monitors["m1"].drops()
-			s.startMonitor("m1")
+			f.monitors["m1"].drops()
+			f.startMonitor("m1")
 			time.Sleep(time.Second)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, one(), func(t *testing.T, s *scene) {
-				s.monitors["m1"].creates(7, "orders")
-				orders, err := s.Map(t.Context(), "orders")
+			play(t, one(), func(t *testing.T, f *fixture) {
+				f.monitors["m1"].creates(7, "orders")
+				orders, err := f.Map(t.Context(), "orders")
 				require.NoError(t, err)
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.NoError(t, err)
-				drop(s)
+				drop(f)
 				time.Sleep(10 * time.Millisecond) // until the client has heard of it
 				began := time.Now()
 				_, err = orders.Put(t.Context(), "k", nil)
@@ -472,20 +472,20 @@ func TestADroppedMap(t *testing.T) {
 					require.ErrorContains(t, err, "the map orders was dropped")
 				}
 				require.Zero(t, time.Since(began))
-				s.put("k")
+				f.put("k")
 			})
 		})
 	}
 }
 
 func TestAMonitorThatHangsHoldsUpCloseOnlyBriefly(t *testing.T) {
-	for failed, want := range []time.Duration{0, lastReport} {
-		play(t, []string{"m1"}, func(t *testing.T, s *scene) {
-			s.put("k")
-			s.net.Freeze("m1")
-			s.waited.add(uint64(failed), time.Second)
+	for failed, want := range []time.Duration{0, closeReportTimeout} {
+		play(t, []string{"m1"}, func(t *testing.T, f *fixture) {
+			f.put("k")
+			f.net.Freeze("m1")
+			f.unreported.add(uint64(failed), time.Second)
 			began := time.Now()
-			s.Close()
+			f.Close()
 			require.Equal(t, want, time.Since(began))
 		})
 	}

@@ -16,12 +16,12 @@ import (
 type Entry struct {
 	Key      string
 	Value    []byte
-	Revision Revision // of the last write of the key
+	Revision Revision // of the write that last set the key; see IfRevision and Unchanged
 }
 
 func entryOf(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
 
-// Get returns the entry of a key, or ErrNotFound.
+// Get returns the entry of a key, or [ErrNotFound].
 func (c *Client) Get(ctx context.Context, key string, options ...Option) (Entry, error) {
 	res, err := c.read(ctx, &kv.RangeRequest{Key: key}, options)
 	if err != nil {
@@ -29,30 +29,36 @@ func (c *Client) Get(ctx context.Context, key string, options ...Option) (Entry,
 	}
 	defer res.Close()
 	if len(res.Entries) == 0 {
-		return Entry{}, failed(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
+		return Entry{}, newRequestError(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
 	}
 	return entryOf(res.Entries[0]), nil
 }
 
-// maxPage is how many entries List returns at most.
-const maxPage = 1000
+// maxListLimit is the most entries that one call of List returns.
+const maxListLimit = 1000
 
-// List returns the entries whose keys begin with the prefix and come after the key that
-// after names, in the order of the keys: at most limit of them, or 1,000 where limit is 0.
-// next is the after of the next page, "" behind the last one. Each page is a state of its
-// own.
-func (c *Client) List(ctx context.Context, prefix, after string, limit int, options ...Option) (entries []Entry, next string, err error) {
-	if limit <= 0 || limit > maxPage {
-		limit = maxPage
+// List returns one page of the entries whose keys begin with the prefix, in the order of the keys. The page has
+// at most limit entries. A limit that is not between 1 and 1,000 means 1,000.
+//
+// Pass "" as after for the first page, and the returned next for each further one. next is "" on the last page.
+// Each page is consistent in itself, but the map may change between two calls. [Client.Scan] reads one
+// revision.
+func (c *Client) List(
+	ctx context.Context, prefix, after string, limit int, options ...Option,
+) (entries []Entry, next string, err error) {
+	if limit <= 0 || limit > maxListLimit {
+		limit = maxListLimit
 	}
+	// One more entry than the limit shows whether there is a next page.
 	r := kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), Limit: limit + 1}
 	if after != "" {
+		// Begin at the smallest key above after, but stay within the range of the prefix.
 		r.Key = max(prefix, after+"\x00")
 		if r.End != kv.NoEnd {
 			r.Key = min(r.Key, r.End)
 		}
 	}
-	all, err := c.all(ctx, r, options)
+	all, err := c.readAll(ctx, r, options)
 	if len(all) > limit {
 		all = all[:limit]
 		next = all[limit-1].Key
@@ -63,10 +69,11 @@ func (c *Client) List(ctx context.Context, prefix, after string, limit int, opti
 	return entries, next, err
 }
 
-// Scan returns all entries whose keys begin with the prefix, in the order of the keys. They are of one
-// revision, also through a failover, and only a small page of them is in memory at a time. An error
-// is the last thing that it returns. Its code is compacted if the caller took longer than the map
-// keeps the revision: see [At].
+// Scan yields all entries whose keys begin with the prefix, in the order of the keys. They all belong to one
+// revision, even across a failover. Scan fetches them in small pages, so it suits ranges of any size.
+//
+// An error is the last value that Scan yields. Its code is [problem.Compacted] if the loop took so long that
+// the map no longer keeps the revision: see [At].
 func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		res, err := c.read(ctx, &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)}, options)
@@ -78,7 +85,7 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) ite
 		for !res.Last() {
 			entries, err := res.Next(ctx)
 			if err != nil {
-				yield(Entry{}, c.because(ctx, err))
+				yield(Entry{}, c.annotate(ctx, err))
 				return
 			}
 			for _, e := range entries {
@@ -90,10 +97,10 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) ite
 	}
 }
 
-// State returns the whole map. Where the end of a long answer is lost, it is read anew as long
-// as the hold lasts.
+// State returns all keys and values of the map, at one revision. They must fit into memory: for a large map use
+// [Client.Scan].
 func (c *Client) State(ctx context.Context, options ...Option) (map[string]string, error) {
-	entries, err := c.all(ctx, kv.RangeRequest{End: kv.NoEnd}, options)
+	entries, err := c.readAll(ctx, kv.RangeRequest{End: kv.NoEnd}, options)
 	state := make(map[string]string, len(entries))
 	for _, e := range entries {
 		state[e.Key] = e.Value
@@ -101,30 +108,40 @@ func (c *Client) State(ctx context.Context, options ...Option) (map[string]strin
 	return state, err
 }
 
+// read completes r from the options, sends it, and returns the first page of the answer. The caller must close
+// it.
 func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []Option) (*kv.RangeResult, error) {
-	o := settingsOf(options)
-	r.Map, r.Level, r.Least, r.At = c.id, o.level, o.least, o.at
-	res, err := c.requests.Range(ctx, r)
+	o := applyOptions(options)
+	r.Map = c.id
+	r.Level = o.level
+	r.Least = o.revision
+	r.At = o.at
+	res, err := c.service.Range(ctx, r)
 	if err != nil {
-		return nil, c.because(ctx, err)
+		return nil, c.annotate(ctx, err)
 	}
 	return res, nil
 }
 
-// all returns all entries of a range. Where the end of a long answer is lost, also because its revision is no
-// longer kept, it is read anew as long as the hold lasts.
-func (c *Client) all(ctx context.Context, r kv.RangeRequest, options []Option) ([]*kv.Entry, error) {
-	for began := time.Now(); ; {
-		entries, lost, err := c.once(ctx, r, options)
-		if lost && c.ctx.Err() == nil && time.Since(began) < c.failover.Hold() && wake.Sleep(ctx, anew) == nil {
-			continue
+// readAll returns all entries of a range, at one revision. If a later page cannot be read, for example because
+// the map no longer keeps that revision, it starts again until the hold is over.
+func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []Option) ([]*kv.Entry, error) {
+	began := time.Now()
+	for {
+		entries, interrupted, err := c.readAllOnce(ctx, r, options)
+		if !interrupted || c.ctx.Err() != nil || time.Since(began) >= c.rerouter.Hold() {
+			return entries, err
 		}
-		return entries, err
+		if wake.Sleep(ctx, retryDelay) != nil {
+			return entries, err
+		}
 	}
 }
 
-// once is all with one attempt. lost tells that the end of the answer was lost.
-func (c *Client) once(ctx context.Context, r kv.RangeRequest, options []Option) (all []*kv.Entry, lost bool, err error) {
+// readAllOnce is one attempt of readAll. interrupted reports that the error occurred after the first page.
+func (c *Client) readAllOnce(
+	ctx context.Context, r kv.RangeRequest, options []Option,
+) (all []*kv.Entry, interrupted bool, err error) {
 	res, err := c.read(ctx, &r, options)
 	if err != nil {
 		return nil, false, err
@@ -133,7 +150,8 @@ func (c *Client) once(ctx context.Context, r kv.RangeRequest, options []Option) 
 	for {
 		entries, err := res.Next(ctx)
 		if err != nil {
-			return nil, true, c.because(ctx, failed(problem.Errorf(problem.NoPrimary, "the end of the answer was lost: %v", err)))
+			lost := problem.Errorf(problem.NoPrimary, "the end of the answer was lost: %v", err)
+			return nil, true, c.annotate(ctx, newRequestError(lost))
 		}
 		if len(entries) == 0 {
 			return all, false, nil
@@ -142,8 +160,9 @@ func (c *Client) once(ctx context.Context, r kv.RangeRequest, options []Option) 
 	}
 }
 
-// Put sets the value of a key and returns the revision of the write. The value must not be
-// changed until Put returns.
+// Put sets the value of a key, and returns the revision of the write. The caller must not modify value until
+// Put returns. With [IfRevision], [IfAbsent] or [IfPresent] the write is conditional, and with [TTL] the key
+// expires.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (Revision, error) {
 	res, err := c.write(ctx, key, kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}, options)
 	if err != nil {
@@ -152,17 +171,18 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...O
 	return res.Revision, nil
 }
 
-// Delete removes a key, or returns ErrNotFound.
+// Delete removes a key. It returns [ErrNotFound] if the key does not exist, and [ErrPrecondition] if a
+// condition such as [IfRevision] does not hold.
 func (c *Client) Delete(ctx context.Context, key string, options ...Option) error {
 	res, err := c.write(ctx, key, kv.Op{Kind: kv.OpDelete, Key: key}, options)
 	if err == nil && res.Op(0).Count == 0 {
-		err = failed(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
+		err = newRequestError(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
 	}
 	return err
 }
 
-// Update sets the keys of changes, and removes those whose value is nil: all of them or
-// none. It returns the revision of the map after it.
+// Update changes several keys atomically. It sets each key of changes to its value, or deletes the key if the
+// value is nil. It returns the revision of the map afterwards. For conditions use [Client.Txn].
 func (c *Client) Update(ctx context.Context, changes map[string]*string, options ...Option) (Revision, error) {
 	t := kv.Txn{}
 	for _, key := range slices.Sorted(maps.Keys(changes)) {
@@ -179,22 +199,27 @@ func (c *Client) Update(ctx context.Context, changes map[string]*string, options
 	return res.Revision, nil
 }
 
-// Txn carries out a transaction: conditions, and operations that are done if all of them
-// hold, or others if not. A condition that fails is no error: the result tells. Map and ID
-// of t do not count. t must not be changed until Txn returns. Options that are conditions are
-// refused: they name no key. [If] makes the usual transactions.
+// Txn executes a transaction atomically: the operations in t.Then if all conditions in t.If hold, and otherwise
+// those in t.Else. [If] builds the usual transactions. A condition that does not hold is not an error, so check
+// the field Succeeded of the result.
+//
+// Txn ignores t.Map and t.ID. The caller must not modify the slices of t until Txn returns. The options
+// [IfRevision], [IfAbsent] and [IfPresent] are an error here, because they name no key.
 func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...Option) (*kv.TxnResult, error) {
-	o := settingsOf(options)
+	o := applyOptions(options)
 	if len(o.conditions) > 0 {
-		return nil, failed(problem.Errorf(problem.BadRequest, "IfRevision, IfAbsent and IfPresent are for Put and Delete of one key: for several keys use Txn with the conditions in its If"))
+		return nil, newRequestError(problem.Errorf(problem.BadRequest,
+			"IfRevision, IfAbsent and IfPresent are for Put and Delete of one key: "+
+				"for several keys use Txn with the conditions in its If"))
 	}
 	t.ID = kv.ID{}
 	return c.txn(ctx, &t, o)
 }
 
-// write carries out one operation. A condition that failed is an error here.
+// write executes one operation on a key, under the conditions in the options. A condition that does not hold is
+// an error.
 func (c *Client) write(ctx context.Context, key string, op kv.Op, options []Option) (*kv.TxnResult, error) {
-	o := settingsOf(options)
+	o := applyOptions(options)
 	op.TTL = o.ttl
 	t := &kv.Txn{Then: []kv.Op{op}}
 	for _, condition := range o.conditions {
@@ -203,26 +228,28 @@ func (c *Client) write(ctx context.Context, key string, op kv.Op, options []Opti
 	}
 	res, err := c.txn(ctx, t, o)
 	if err == nil && !res.Succeeded {
-		err = failed(problem.Errorf(problem.PreconditionFailed, "the condition does not hold for key %s", kv.Quote(key)))
+		err = newRequestError(problem.Errorf(problem.PreconditionFailed,
+			"the condition does not hold for key %s", kv.Quote(key)))
 	}
 	return res, err
 }
 
-func (c *Client) txn(ctx context.Context, t *kv.Txn, o settings) (*kv.TxnResult, error) {
+// txn sends t to this client's map. Without an idempotency key, the rerouter gives a write its id.
+func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResult, error) {
 	t.Map = c.id
-	if o.key != "" {
-		id, err := kv.ParseKey(o.key)
+	if o.idempotencyKey != "" {
+		id, err := kv.ParseKey(o.idempotencyKey)
 		if err != nil {
-			return nil, c.because(ctx, err)
+			return nil, c.annotate(ctx, err)
 		}
 		t.ID = id
 	}
-	res, err := c.requests.Txn(ctx, t)
+	res, err := c.service.Txn(ctx, t)
 	if err != nil {
-		return nil, c.because(ctx, err)
+		return nil, c.annotate(ctx, err)
 	}
 	return res, nil
 }
 
-// anew is the pause before a long answer whose end was lost is read anew.
-const anew = 50 * time.Millisecond
+// retryDelay is the pause before the client repeats a read, a watch or the search for a map.
+const retryDelay = 50 * time.Millisecond

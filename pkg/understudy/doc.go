@@ -1,51 +1,70 @@
-// Package understudy is the client library of Understudy, which keeps maps of keys
-// and values available when a machine dies.
+// Package understudy is the Go client of Understudy, a store of keys and values that stays available when a
+// machine fails.
 //
 //	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
 //	if err != nil {
 //		return err
 //	}
 //	defer c.Close()
+//
 //	revision, err := c.Put(ctx, "name", []byte("Ada"))
 //	entry, err := c.Get(ctx, "name")
 //
-// The client reads and writes the map "default". [Client.Map] returns the client of
-// another map.
+// A cluster holds named maps of keys and values. [Open] returns a [Client] for the map "default", and
+// [Client.Map] returns one for another map. A client can:
 //
-// # What it promises
+//   - read, with [Client.Get], [Client.List], [Client.Scan] and [Client.State];
+//   - write one key, with [Client.Put] and [Client.Delete];
+//   - write several keys atomically, with [Client.Update] and [Client.Txn];
+//   - follow changes, with [Client.Watch].
 //
-// No request fails because of one failover: while the primary is being replaced
-// a request is held, for ten seconds unless the options say otherwise, and then
-// carried out by the next primary. Every write has an id, and the map applies
-// it exactly once, however often it had to be sent. Reads are linearizable: they
-// return nothing older than the newest write that was acknowledged before they
-// began. [Stale] and [Session] ask for less.
+// Each write that changes a map gives it the next [Revision]. An [Option] makes a write conditional
+// ([IfRevision], [IfAbsent]), lets a key expire ([TTL]), or reads an earlier state ([At]).
+//
+// For the tests of your program, [understudy.example/pkg/understudy/understudytest] has a cluster in memory.
+//
+// # Failover
+//
+// One node is the primary of each map. If it fails, the cluster's monitors promote a standby. For a call, a
+// failover is a pause and not an error: the client holds the request, and sends it to the new primary. With the
+// cluster's default settings the pause is under a second. So you need no retry loop.
+//
+//   - A write is applied once, even if the client had to send it several times.
+//   - A write that returned without an error is on the disk of every copy that can be promoted.
+//   - A read is linearizable: it sees every write that was acknowledged before the read began. [Stale] and
+//     [Session] ask for less.
+//   - A watch continues, and neither misses nor repeats a change.
+//
+// A call gives up when its context ends, or after the hold. The hold is [Options.Hold], ten seconds by default.
 //
 // # Errors
 //
-// Every refusal is a *problem.Error with a code and a sentence; [errors.As] finds
-// it, and [errors.Is] knows the frequent ones: [ErrNotFound], [ErrPrecondition],
-// [ErrOutcomeUnknown]. Where the hold has passed without an answer to a write,
-// or the context has ended first, the error says which of two is true: either
-// nothing was applied (code no_primary), or nobody can tell any more
-// (outcome_unknown). In the second case [RetryKey] returns a key; the same call
-// with [IdempotencyKey] and that key asks again, and applies the write only if it
-// was not applied before.
+// Test for the frequent errors with [errors.Is]: [ErrNotFound], [ErrPrecondition] and [ErrOutcomeUnknown]. For
+// the others, [problem.CodeOf] returns a code, and [errors.As] finds the [*problem.Error]. If a call ended
+// because of its context, the error also matches the context's error.
 //
-// # How it finds its way
+// If a write gives up, its error distinguishes two cases:
 //
-// A client keeps one stream of events open to one of the monitors, and turns to the next one
-// when it falls silent for a second. Requests go directly to the primary of their map, many at
-// once on two connections for each map. If the primary cannot be reached from here, they go
-// through a monitor until it can. If no monitor can be reached and the primary can, only the
-// news of the next failover is missing.
+//   - The code is [problem.NoPrimary] or [problem.Overloaded]. This call has applied nothing, and never will.
+//     It is safe to call again.
+//   - The error is [ErrOutcomeUnknown]. The write may have been applied, or may still be. To find out, repeat
+//     the call with the option IdempotencyKey(RetryKey(err)). The map then applies the write only if it has not
+//     done so already. See the example of [RetryKey].
 //
-// # Following changes
+// # Limits
 //
-// [Client.Watch] yields the state and then every change of it, in order, each
-// once, and goes on through failovers and longer outages.
+// Keys and values can hold any bytes. A key has 1 to 1,024 bytes, and a value up to 1.5 MiB. A transaction has
+// up to 8 MiB, and concerns one map. A map has up to 200,000 keys with a [TTL]. docs/guarantees.md in the
+// repository lists all guarantees and limits.
 //
-// # Testing
+// # Concurrency
 //
-// Package understudytest has a cluster in memory for the tests of your program.
+// A [Client] is safe for concurrent use. Open one for each cluster, and use it in the whole program: concurrent
+// requests travel on the same few connections.
+//
+// # Connections
+//
+// A client learns the primaries from one monitor, and changes to the next monitor after a second of silence. It
+// sends requests directly to the primary, or through a monitor while the primary cannot be reached directly. If
+// no monitor answers, requests to a known primary still succeed, but the client does not learn of the next failover.
 package understudy

@@ -7,30 +7,31 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// What [errors.Is] finds in the errors of a [Client].
+// The errors of a [Client] wrap these, so test for them with [errors.Is]. One error can match several of them.
 var (
-	// ErrNotFound: there is no such key, or no such map.
+	// ErrNotFound means that the key or the map does not exist.
 	ErrNotFound = errors.New("there is no such key or map")
-	// ErrPrecondition: the condition of the write does not hold.
+	// ErrPrecondition means that the condition of a Put or Delete did not hold, so nothing was changed.
 	ErrPrecondition = errors.New("the condition does not hold")
-	// ErrOutcomeUnknown: the write may or may not have been applied; RetryKey returns the key
-	// to ask again.
+	// ErrOutcomeUnknown means that the write may or may not have been applied. See [RetryKey].
 	ErrOutcomeUnknown = errors.New("whether the write was applied is not known")
-	// ErrNoMonitor: no monitor answered, so the primary is not known.
+	// ErrNoMonitor means that the request found no primary, and that no monitor answered either.
 	ErrNoMonitor = errors.New("no monitor answered")
-	// ErrClosed: the client was closed.
+	// ErrClosed means that the client was closed before or during the call.
 	ErrClosed = errors.New("the client is closed")
 )
 
-// sentinels are the codes that have an error of their own.
+// sentinels maps error codes to the exported errors that they match.
 var sentinels = map[problem.Code]error{
 	problem.NotFound:           ErrNotFound,
 	problem.PreconditionFailed: ErrPrecondition,
 	problem.OutcomeUnknown:     ErrOutcomeUnknown,
 }
 
-// RetryKey returns the key by which a write whose outcome is unknown is asked for again, with
-// [IdempotencyKey]; "" for any other error.
+// RetryKey returns the id of the write that failed with [ErrOutcomeUnknown], and "" for any other error.
+//
+// Repeat the same call with [IdempotencyKey] and this key. If the write was applied, the call returns its
+// result. Otherwise the call applies it now. Do so soon: a map remembers a write for only about ten minutes.
 func RetryKey(err error) string {
 	if e, ok := errors.AsType[*problem.Error](err); ok {
 		return e.Key
@@ -38,55 +39,61 @@ func RetryKey(err error) string {
 	return ""
 }
 
-// failure is an error with a code, and what else is true of it.
-type failure struct {
+// requestError is the error of a request. It has the text and the code of a [problem.Error], and also matches
+// the exported errors and the context's error that apply.
+type requestError struct {
 	problem *problem.Error
-	also    []error
+	causes  []error
 }
 
 // Error implements error.
-func (f *failure) Error() string { return f.problem.Error() }
+func (r *requestError) Error() string { return r.problem.Error() }
 
-// Unwrap lets errors.Is and errors.As find all of it.
-func (f *failure) Unwrap() []error { return append([]error{f.problem}, f.also...) }
+// Unwrap returns the problem and its causes, for [errors.Is] and [errors.As].
+func (r *requestError) Unwrap() []error { return append([]error{r.problem}, r.causes...) }
 
-func failed(e *problem.Error) *failure {
-	f := &failure{problem: e}
-	if s := sentinels[e.Code]; s != nil {
-		f.also = append(f.also, s)
+// newRequestError wraps a problem, so that it matches the exported error of its code.
+func newRequestError(p *problem.Error) *requestError {
+	err := &requestError{problem: p}
+	if sentinel := sentinels[p.Code]; sentinel != nil {
+		err.causes = append(err.causes, sentinel)
 	}
-	return f
+	return err
 }
 
-// because returns the error of a request with what else is known: that no monitor
-// answered, and who ended the request, if it was the caller.
-func (c *Client) because(ctx context.Context, err error) error {
-	e, ok := errors.AsType[*problem.Error](err)
-	switch {
-	case ok:
-	case c.ctx.Err() != nil:
-		return ErrClosed
-	default:
+// annotate turns the error of a request into the one that the application gets.
+//
+// The rerouter reports no_primary whenever it reached no primary. The client may know the reason: the user has
+// no access, no monitor answers, the client was closed, or ctx has ended.
+func (c *Client) annotate(ctx context.Context, err error) error {
+	original, ok := errors.AsType[*problem.Error](err)
+	if !ok {
+		if c.ctx.Err() != nil {
+			return ErrClosed
+		}
 		return err
 	}
-	said := *e
-	trouble := c.views.trouble()
-	lost := trouble != nil && said.Code == problem.NoPrimary && c.ctx.Err() == nil
-	if refused, ok := errors.AsType[*problem.Error](c.views.refusal(c.id)); ok && said.Code == problem.NoPrimary {
-		lost, said = false, *refused
+
+	p := *original // The original belongs to the rerouter, so change only a copy.
+	monitorErr := c.views.monitorError()
+	noMonitor := monitorErr != nil && p.Code == problem.NoPrimary && c.ctx.Err() == nil
+	if denied, ok := errors.AsType[*problem.Error](c.views.accessError(c.id)); ok && p.Code == problem.NoPrimary {
+		p = *denied
+		noMonitor = false
 	}
-	if lost {
-		said.Detail += "; no monitor answered at " + trouble.Error()
+	if noMonitor {
+		p.Detail += "; no monitor answered at " + monitorErr.Error()
 	}
-	f := failed(&said)
-	if lost {
-		f.also = append(f.also, ErrNoMonitor)
+
+	annotated := newRequestError(&p)
+	if noMonitor {
+		annotated.causes = append(annotated.causes, ErrNoMonitor)
 	}
 	switch {
 	case c.ctx.Err() != nil:
-		f.also = append(f.also, ErrClosed)
+		annotated.causes = append(annotated.causes, ErrClosed)
 	case ctx.Err() != nil:
-		f.also = append(f.also, ctx.Err())
+		annotated.causes = append(annotated.causes, ctx.Err())
 	}
-	return f
+	return annotated
 }

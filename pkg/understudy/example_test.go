@@ -12,8 +12,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// Example writes and reads a key of a cluster in memory. An
-// application's options are
+// This example writes and reads a key of a cluster in memory. For a real cluster, the options are:
 //
 //	understudy.Options{Monitors: []string{"127.0.0.1:8080"}}
 func Example() {
@@ -43,8 +42,7 @@ func Example() {
 	// true there is no key "surname"
 }
 
-// ExampleClient_Put counts a key up, however many others do the same. It needs a
-// cluster.
+// This example increments a counter safely, however many other clients do the same. It needs a cluster.
 func ExampleClient_Put() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"}})
 	if err != nil {
@@ -70,11 +68,11 @@ func ExampleClient_Put() {
 		if !errors.Is(err, understudy.ErrPrecondition) {
 			log.Fatal(err)
 		}
-		// Another client has counted: look again.
+		// Another client has changed the counter, so read it again.
 	}
 }
 
-// ExampleClient_Update changes several keys at once. It needs a cluster.
+// This example sets one key and deletes another, atomically. It needs a cluster.
 func ExampleClient_Update() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
 	if err != nil {
@@ -90,7 +88,7 @@ func ExampleClient_Update() {
 	fmt.Println("the map is at revision", revision)
 }
 
-// ExampleClient_Watch keeps a copy of all settings. It needs a cluster.
+// This example keeps a local copy of all keys below "settings/". It needs a cluster.
 func ExampleClient_Watch() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
 	if err != nil {
@@ -116,8 +114,8 @@ func ExampleClient_Watch() {
 	}
 }
 
-// ExampleRetryKey asks again for a write of which it is not known whether it was applied,
-// perhaps because the cluster was down for longer than the hold. It needs a cluster.
+// This example repeats a write whose outcome is unknown, for example because the cluster was down for longer
+// than the hold. It needs a cluster.
 func ExampleRetryKey() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}, Hold: time.Minute})
 	if err != nil {
@@ -135,8 +133,8 @@ func ExampleRetryKey() {
 	}
 }
 
-// ExampleSession reads what this client itself has written. The primary answers at once,
-// without asking the standbys whether it still is the primary. It needs a cluster.
+// This example reads the client's own write. The primary answers at once, without asking the standbys whether
+// it is still the primary. It needs a cluster.
 func ExampleSession() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// ExampleIf moves a job from one key to another. Two workers have read it, and only one gets it.
+// This example moves a job from one key to another. Two workers have read the job, and only one gets it.
 func ExampleIf() {
 	cluster := understudytest.Start(nil)
 	defer cluster.Close()

@@ -26,128 +26,128 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// scene is a cluster that a test plays, with a client, in a bubble.
-type scene struct {
+// fixture is a client with a fake cluster, on a network in memory and in virtual time.
+type fixture struct {
 	*Client
 	t        *testing.T
 	net      *memnet.Net
 	data     *replicated
-	monitors map[string]*monitor
+	monitors map[string]*fakeMonitor
 	stop     map[string]func() // by host
 	serving  sync.WaitGroup
-	log      story
+	log      logBuffer
 }
 
-// story is what the client logs, to be shown if the test fails.
-type story struct {
+// logBuffer collects the client's log, which is shown if the test fails.
+type logBuffer struct {
 	mu   sync.Mutex // guards text
 	text strings.Builder
 }
 
 // Write implements [io.Writer].
-func (s *story) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.Write(b)
+func (l *logBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
 }
 
-func (s *story) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.String()
+func (l *logBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
 }
 
 // play runs fn with the nodes a and b and the monitors given, which know a as the primary.
 // The client has found it.
-func play(t *testing.T, monitors []string, fn func(t *testing.T, s *scene)) {
+func play(t *testing.T, monitors []string, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t: t, net: memnet.New(1), data: newReplicated(), monitors: map[string]*monitor{}, stop: map[string]func(){}}
-		s.startNode("a")
-		s.startNode("b")
+		f := &fixture{t: t, net: memnet.New(1), data: newReplicated(), monitors: map[string]*fakeMonitor{}, stop: map[string]func(){}}
+		f.startNode("a")
+		f.startNode("b")
 		var addresses []string
 		for _, m := range monitors {
-			s.monitors[m] = &monitor{}
+			f.monitors[m] = &fakeMonitor{}
 			addresses = append(addresses, m+":8080")
 		}
-		s.failover("a")
+		f.failover("a")
 		for _, m := range monitors {
-			s.startMonitor(m)
+			f.startMonitor(m)
 		}
 		var err error
-		s.Client, err = Open(Options{Monitors: addresses, Dial: s.net.Host("client").Dial, Log: zerolog.New(&s.log)})
+		f.Client, err = Open(Options{Monitors: addresses, Dial: f.net.Host("client").Dial, Log: zerolog.New(&f.log)})
 		require.NoError(t, err)
-		defer s.end()
+		defer f.end()
 		synctest.Wait() // the client connects by itself
-		fn(t, s)
+		fn(t, f)
 	})
 }
 
 // end stops everything, and checks that nothing is left of the client.
-func (s *scene) end() {
-	s.Close()
-	s.net.HealAll()
-	for name := range s.monitors {
-		s.net.Unfreeze(name)
-		s.net.Host(name) // a machine without power keeps its connections until it returns
+func (f *fixture) end() {
+	f.Close()
+	f.net.HealAll()
+	for name := range f.monitors {
+		f.net.Unfreeze(name)
+		f.net.Host(name) // a machine without power keeps its connections until it returns
 	}
-	for _, stop := range s.stop {
+	for _, stop := range f.stop {
 		stop()
 	}
-	s.serving.Wait()
+	f.serving.Wait()
 	synctest.Wait()
-	if s.t.Failed() {
-		s.t.Log(s.log.String())
+	if f.t.Failed() {
+		f.t.Log(f.log.String())
 	} else {
-		require.Zero(s.t, s.net.Open(), "connections are left")
+		require.Zero(f.t, f.net.Open(), "connections are left")
 	}
-	s.net.Close()
+	f.net.Close()
 }
 
 // run serves a handler at a host.
-func (s *scene) run(address string, h http.Handler, last func()) {
+func (f *fixture) run(address string, h http.Handler, last func()) {
 	host, _, _ := strings.Cut(address, ":")
-	ln, err := s.net.Host(host).Listen(s.t.Context(), address)
-	require.NoError(s.t, err)
+	ln, err := f.net.Host(host).Listen(f.t.Context(), address)
+	require.NoError(f.t, err)
 	srv := &http.Server{Handler: h, ReadHeaderTimeout: time.Second}
-	s.serving.Go(func() { _ = srv.Serve(ln) })
-	s.stop[host] = func() {
-		delete(s.stop, host)
+	f.serving.Go(func() { _ = srv.Serve(ln) })
+	f.stop[host] = func() {
+		delete(f.stop, host)
 		_ = srv.Close()
 		last()
 	}
 }
 
-func (s *scene) startNode(name string) {
-	h, stop := s.data.start(name)
-	s.run(name+":8081", h, stop)
+func (f *fixture) startNode(name string) {
+	h, stop := f.data.start(name)
+	f.run(name+":8081", h, stop)
 }
 
-func (s *scene) startMonitor(name string) {
-	h, stop := s.monitors[name].start(s.net.Host(name))
-	s.run(name+":8080", h, stop)
+func (f *fixture) startMonitor(name string) {
+	h, stop := f.monitors[name].start(f.net.Host(name))
+	f.run(name+":8080", h, stop)
 }
 
 // crash ends a host's process as kill -9 does.
-func (s *scene) crash(host string) {
-	s.net.Crash(host)
-	s.stop[host]()
+func (f *fixture) crash(host string) {
+	f.net.Crash(host)
+	f.stop[host]()
 }
 
 // names has every monitor say that a node is the primary of an epoch.
-func (s *scene) names(node string, epoch protocol.Epoch) {
-	for _, m := range s.monitors {
+func (f *fixture) names(node string, epoch protocol.Epoch) {
+	for _, m := range f.monitors {
 		m.say(node, epoch)
 	}
 }
 
 // failover makes another node the primary.
-func (s *scene) failover(to string) { s.names(to, s.data.leads(to)) }
+func (f *fixture) failover(to string) { f.names(to, f.data.leads(to)) }
 
-func (s *scene) put(key string) {
-	s.t.Helper()
-	_, err := s.Put(s.t.Context(), key, []byte(key))
-	require.NoError(s.t, err)
+func (f *fixture) put(key string) {
+	f.t.Helper()
+	_, err := f.Put(f.t.Context(), key, []byte(key))
+	require.NoError(f.t, err)
 }
 
 // replicated is the map of a cluster, and which node leads it. All nodes use one [fakemap.Map], so the
@@ -170,118 +170,118 @@ func newReplicated() *replicated {
 }
 
 // leads makes a node the primary of the next epoch.
-func (m *replicated) leads(name string) protocol.Epoch {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.primary = name
-	m.epoch++
-	m.TakeOver(name)
-	return m.epoch
+func (r *replicated) leads(name string) protocol.Epoch {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.primary = name
+	r.epoch++
+	r.TakeOver(name)
+	return r.epoch
 }
 
-func (m *replicated) meddles(fn func(stage, node string)) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.meddle = fn
+func (r *replicated) meddles(fn func(stage, node string)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.meddle = fn
 }
 
-func (m *replicated) stage(name, node string) {
-	m.mu.Lock()
-	fn := m.meddle
-	m.mu.Unlock()
+func (r *replicated) stage(name, node string) {
+	r.mu.Lock()
+	fn := r.meddle
+	r.mu.Unlock()
 	if fn != nil {
 		fn(name, node)
 	}
 }
 
 // counts returns how many writes were applied, and how many came again.
-func (m *replicated) counts() (applied, repeats int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, n := range m.writes {
+func (r *replicated) counts() (applied, repeats int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, n := range r.writes {
 		applied += n
 	}
-	return applied, m.repeats
+	return applied, r.repeats
 }
 
 // start returns what a node serves, and what ends it.
-func (m *replicated) start(name string) (h http.Handler, stop func()) {
-	n := &node{m, name}
+func (r *replicated) start(name string) (h http.Handler, stop func()) {
+	n := &fakeNode{r, name}
 	calls := rpc.NewServer(rpc.Services{Local: n, Any: n, Serves: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.Serves(ctx) }}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
 	return mux, calls.Close
 }
 
-// node is one replica of the map. It implements [kv.Service]. Only the primary reads and writes, but
+// fakeNode is one replica of the map. It implements [kv.Service]. Only the primary reads and writes, but
 // standbys can be watched.
-type node struct {
+type fakeNode struct {
 	*replicated
 	name string
 }
 
 // Serves tells whether the node is the primary.
-func (n *node) Serves(context.Context) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.primary != n.name {
-		return problem.Errorf(problem.NotPrimary, "%s is not the primary", n.name)
+func (f *fakeNode) Serves(context.Context) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.primary != f.name {
+		return problem.Errorf(problem.NotPrimary, "%s is not the primary", f.name)
 	}
 	return nil
 }
 
 // Range implements [kv.Service]. Without a limit, each page has one entry.
-func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	if err := n.Serves(ctx); err != nil {
+func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if err := f.Serves(ctx); err != nil {
 		return nil, err
 	}
-	n.stage("read", n.name)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if view, _ := n.State(); r.Least > view.Revision() {
+	f.stage("read", f.name)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if view, _ := f.State(); r.Least > view.Revision() {
 		return nil, problem.Errorf(problem.Overloaded, "revision %s is not reached", r.Least)
 	}
-	if r.At > 0 && n.forgets > 0 {
-		n.forgets--
+	if r.At > 0 && f.forgets > 0 {
+		f.forgets--
 		return nil, problem.Errorf(problem.Compacted, "revision %s is forgotten", r.At)
 	}
 	page := *r
-	if r.Limit == 0 || n.short {
+	if r.Limit == 0 || f.short {
 		page.Limit = 1
 	}
-	return n.Map.Range(ctx, &page)
+	return f.Map.Range(ctx, &page)
 }
 
 // Txn implements [kv.Service].
-func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	if err := n.Serves(ctx); err != nil {
+func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	if err := f.Serves(ctx); err != nil {
 		return nil, err
 	}
-	n.stage("before", n.name)
-	res, err := n.Map.Txn(ctx, t)
+	f.stage("before", f.name)
+	res, err := f.Map.Txn(ctx, t)
 	if err != nil {
 		return nil, err
 	}
-	n.mu.Lock()
+	f.mu.Lock()
 	if res.Repeated {
-		n.repeats++
+		f.repeats++
 	} else {
-		n.writes[t.Map]++
+		f.writes[t.Map]++
 	}
-	n.mu.Unlock()
-	n.stage("after", n.name)
+	f.mu.Unlock()
+	f.stage("after", f.name)
 	return res, nil
 }
 
 // writesOf returns how many writes of a map were applied.
-func (m *replicated) writesOf(id protocol.MapID) int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.writes[id]
+func (r *replicated) writesOf(id protocol.MapID) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.writes[id]
 }
 
-// monitor is a fake that tells of the primary, and passes requests on to it.
-type monitor struct {
+// fakeMonitor announces the primary that the test chooses, and passes requests on to it.
+type fakeMonitor struct {
 	passed atomic.Int32 // requests
 
 	mu      sync.Mutex // guards the fields below
@@ -293,64 +293,64 @@ type monitor struct {
 }
 
 // sayThat has the monitor tell of another primary.
-func (m *monitor) sayThat(e wire.PrimaryEvent) { m.learns(func() { m.primary = e }) }
+func (f *fakeMonitor) sayThat(e wire.PrimaryEvent) { f.learns(func() { f.primary = e }) }
 
 // creates gives the cluster another map, whose primary is the node a.
-func (m *monitor) creates(id protocol.MapID, name string) {
-	m.learns(func() {
-		m.other = wire.PrimaryEvent{Cluster: "c1", Map: id, MapName: name, Name: "a", Address: "a:8081", Epoch: 1, Version: 1, Serving: true}
+func (f *fakeMonitor) creates(id protocol.MapID, name string) {
+	f.learns(func() {
+		f.other = wire.PrimaryEvent{Cluster: "c1", Map: id, MapName: name, Name: "a", Address: "a:8081", Epoch: 1, Version: 1, Serving: true}
 	})
 }
 
 // drops drops that map.
-func (m *monitor) drops() {
-	m.learns(func() {
-		m.dropped = append(m.dropped, wire.PrimaryEvent{Cluster: m.other.Cluster, Map: m.other.Map, MapName: m.other.MapName, Dropped: true})
-		m.other = wire.PrimaryEvent{}
+func (f *fakeMonitor) drops() {
+	f.learns(func() {
+		f.dropped = append(f.dropped, wire.PrimaryEvent{Cluster: f.other.Cluster, Map: f.other.Map, MapName: f.other.MapName, Dropped: true})
+		f.other = wire.PrimaryEvent{}
 	})
 }
 
-func (m *monitor) learns(change func()) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (f *fakeMonitor) learns(change func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	change()
-	if m.changed != nil {
-		close(m.changed)
+	if f.changed != nil {
+		close(f.changed)
 	}
-	m.changed = make(chan struct{})
+	f.changed = make(chan struct{})
 }
 
 // say has the monitor tell that a node is the primary of an epoch, and serves.
-func (m *monitor) say(name string, epoch protocol.Epoch) {
-	m.sayThat(wire.PrimaryEvent{Cluster: "c1", Name: name, Address: name + ":8081", Epoch: epoch, Version: protocol.Version(epoch), Serving: true})
+func (f *fakeMonitor) say(name string, epoch protocol.Epoch) {
+	f.sayThat(wire.PrimaryEvent{Cluster: "c1", Name: name, Address: name + ":8081", Epoch: epoch, Version: protocol.Version(epoch), Serving: true})
 }
 
-func (m *monitor) followed() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.streams
+func (f *fakeMonitor) followed() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.streams
 }
 
-func (m *monitor) view() (reroute.View, <-chan struct{}) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return reroute.View{Primary: m.primary}, m.changed
+func (f *fakeMonitor) view() (reroute.View, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return reroute.View{Primary: f.primary}, f.changed
 }
 
 // start returns what the monitor serves at a host, and what ends it.
-func (m *monitor) start(host *memnet.Host) (h http.Handler, stop func()) {
-	way := reroute.New(reroute.Options{View: m.view, Dial: host.Dial})
+func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
+	way := reroute.New(reroute.Options{View: f.view, Dial: host.Dial})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = way.Run(ctx) }) // it ends without an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Once(), &m.passed},
+		Local: kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Once(), &f.passed},
 		Serves: func(context.Context, protocol.MapID, bool) error { return way.Reached() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
-	mux.HandleFunc(wire.PathEvents, m.events)
-	mux.HandleFunc(wire.PathMaps+"/{name}", m.find)
+	mux.HandleFunc(wire.PathEvents, f.events)
+	mux.HandleFunc(wire.PathMaps+"/{name}", f.find)
 	return mux, func() {
 		calls.Close()
 		cancel()
@@ -376,26 +376,26 @@ func (c counted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return c.Service.Txn(ctx, t)
 }
 
-func (m *monitor) find(w http.ResponseWriter, r *http.Request) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if name := r.PathValue("name"); name != m.other.MapName {
+func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if name := r.PathValue("name"); name != f.other.MapName {
 		web.WriteError(w, protocol.NoMap(name))
 		return
 	}
-	_ = json.NewEncoder(w).Encode(wire.MapView{Map: m.other.Map, Name: m.other.MapName})
+	_ = json.NewEncoder(w).Encode(wire.MapView{Map: f.other.Map, Name: f.other.MapName})
 }
 
-func (m *monitor) events(w http.ResponseWriter, r *http.Request) {
+func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 	every, err := time.ParseDuration(r.URL.Query().Get(wire.QueryKeepAlive))
 	if err != nil {
 		web.WriteError(w, problem.Errorf(problem.BadRequest, "%v", err))
 		return
 	}
-	m.mu.Lock()
-	m.streams++
-	told := len(m.dropped)
-	m.mu.Unlock()
+	f.mu.Lock()
+	f.streams++
+	told := len(f.dropped)
+	f.mu.Unlock()
 	if id := r.Header.Get(web.HeaderLastEventID); id != "" {
 		told, _ = strconv.Atoi(id)
 	}
@@ -403,9 +403,9 @@ func (m *monitor) events(w http.ResponseWriter, r *http.Request) {
 	defer beat.Stop()
 	said := map[bool]wire.PrimaryEvent{} // of the default map, and of the other
 	for {
-		m.mu.Lock()
-		now, dropped, changed := map[bool]wire.PrimaryEvent{true: m.primary, false: m.other}, m.dropped, m.changed
-		m.mu.Unlock()
+		f.mu.Lock()
+		now, dropped, changed := map[bool]wire.PrimaryEvent{true: f.primary, false: f.other}, f.dropped, f.changed
+		f.mu.Unlock()
 		out := web.AppendComment(nil, "quiet")
 		tell := func(e wire.PrimaryEvent) {
 			text, _ := json.Marshal(e)

@@ -6,34 +6,42 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Option changes what a call asks for.
-type Option struct{ set func(*settings) }
+// Option modifies one call. There are options for:
+//
+//   - reads: [Stale], [Session] and [At];
+//   - [Client.Put] and [Client.Delete]: [IfRevision], [IfAbsent] and [IfPresent];
+//   - [Client.Put] alone: [TTL];
+//   - all writes: [IdempotencyKey];
+//   - [Client.Watch]: [Since].
+//
+// Reads ignore the options of writes, and writes ignore those of reads. The zero Option has no effect.
+type Option struct{ set func(*callOptions) }
 
-// settings are what the options of one call ask for.
-type settings struct {
-	level      kv.Level
-	least      kv.Revision
-	conditions []kv.Cond // of which the key is to be filled in
-	key        string
-	at         kv.Revision
-	ttl        time.Duration
+// callOptions is the combined effect of the options of one call.
+type callOptions struct {
+	level          kv.Level    // the consistency of a read, or levelSince
+	revision       kv.Revision // the argument of Session or Since
+	at             kv.Revision
+	conditions     []kv.Cond // without their Key, which only the call knows
+	idempotencyKey string
+	ttl            time.Duration
 }
 
-func settingsOf(options []Option) (s settings) {
+func applyOptions(options []Option) (result callOptions) {
 	for _, o := range options {
 		if o.set != nil {
-			o.set(&s)
+			o.set(&result)
 		}
 	}
-	return s
+	return result
 }
 
 func condition(c kv.Cond) Option {
-	return Option{func(s *settings) { s.conditions = append(s.conditions, c) }}
+	return Option{func(o *callOptions) { o.conditions = append(o.conditions, c) }}
 }
 
-// IfRevision has a write applied only if the key was last written at one of the revisions.
-// Otherwise the error is ErrPrecondition.
+// IfRevision applies a Put or Delete only if the key was last written at one of the revisions. Otherwise the
+// error is [ErrPrecondition]. A key that does not exist has the revision 0.
 func IfRevision(revisions ...Revision) Option {
 	c := kv.Cond{Target: kv.TargetMod, Is: kv.Equal}
 	for _, r := range revisions {
@@ -42,40 +50,47 @@ func IfRevision(revisions ...Revision) Option {
 	return condition(c)
 }
 
-// IfAbsent has a Put applied only if there is no such key. Otherwise the error is
-// ErrPrecondition.
+// IfAbsent applies a Put only if the key does not exist. Otherwise the error is [ErrPrecondition].
 func IfAbsent() Option { return condition(kv.Absent("")) }
 
-// IfPresent has a write applied only if there is such a key. Otherwise the error is
-// ErrPrecondition.
+// IfPresent applies a Put or Delete only if the key exists. Otherwise the error is [ErrPrecondition].
 func IfPresent() Option { return condition(kv.Exists("")) }
 
-// Stale lets a read return what the replica holds, without asking whether that still is the
-// newest.
-func Stale() Option { return Option{func(s *settings) { s.level = kv.Stale }} }
+// Stale makes a read faster, but allows an outdated answer. The primary answers from its memory, without first
+// confirming with the standbys that it is still the primary.
+func Stale() Option { return Option{func(o *callOptions) { o.level = kv.Stale }} }
 
-// Session lets a read return any state at the revision or after it. With the revision of a
-// client, [Client.Revision], it sees all that this client has written and read, and with one
-// that another process has passed on, what that one has.
+// Session lets a read return the state at the given revision or any later one. It is usually as fast as
+// [Stale].
+//
+// With [Client.Revision] as the argument, the read sees everything that this client has written or read. With
+// the revision of another process, it sees everything that process had seen.
 func Session(at Revision) Option {
-	return Option{func(s *settings) { s.level, s.least = kv.Session, at }}
+	return Option{func(o *callOptions) { o.level, o.revision = kv.Session, at }}
 }
 
-// IdempotencyKey names a write, so that it is applied once, however often it is sent with the
-// same key within ten minutes, and by whom. The key is the caller's own, of 1 to 64 printable
-// ASCII characters, or what [RetryKey] has returned.
-func IdempotencyKey(key string) Option { return Option{func(s *settings) { s.key = key }} }
-
-// At has a read return the state at an earlier revision. Maps keep their revisions for ten minutes,
-// unless that takes too much memory. Then the code of the error is compacted.
-func At(revision Revision) Option { return Option{func(s *settings) { s.at = revision }} }
-
-// TTL has a Put deleted after a time, in whole seconds, unless the key is written again before. It
-// never ends early.
+// IdempotencyKey gives a write an id. The map applies writes with the same id only once within ten minutes,
+// even if different clients send them, and answers each repetition with the first result. A different write
+// with the same id fails with the code id_reused.
 //
-// A client that writes a key with [IfAbsent] is the only one that holds it until its time is over. Count
-// the time from before the call of Put, not from its return: the caller may be stopped in between.
+// The key is either your own, of 1 to 64 printable ASCII characters, or the result of [RetryKey]. You need no
+// key for a failover, only to repeat a call yourself, for example after a restart of your program.
+func IdempotencyKey(key string) Option {
+	return Option{func(o *callOptions) { o.idempotencyKey = key }}
+}
+
+// At makes a read return the state at an earlier revision. A map keeps its revisions for ten minutes, or less
+// if they take too much memory. For an older revision the error has the code compacted.
+func At(revision Revision) Option { return Option{func(o *callOptions) { o.at = revision }} }
+
+// TTL makes the key of a Put expire after d, unless it is written again before. d must be a whole number of
+// seconds. A key never expires early, but may expire somewhat late, and a failover restarts its time. In a
+// transaction use [PutFor]: [Client.Txn] and [Client.Update] ignore this option.
 //
-// If the time of a Put with a condition may be over before its answer can be given, the error has the code
-// lease_not_found. The write was applied.
-func TTL(d time.Duration) Option { return Option{func(s *settings) { s.ttl = d }} }
+// A Put with TTL and [IfAbsent] acquires a lock: no other such Put succeeds until the key expires or is
+// deleted. Count the time from before the call, not from its return, because your process may be paused in
+// between.
+//
+// If a conditional Put was applied, but its key may have expired before the answer, the error has the code
+// lease_not_found. The caller does not hold the lock then.
+func TTL(d time.Duration) Option { return Option{func(o *callOptions) { o.ttl = d }} }

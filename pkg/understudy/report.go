@@ -15,79 +15,85 @@ import (
 )
 
 const (
-	// slow is the least time of a request that is reported. For shorter ones, the time that the replica
-	// has measured is close enough.
-	slow = 10 * time.Millisecond
-	// reportAfter lets the other requests end that have waited for the same primary.
-	reportAfter = 100 * time.Millisecond
-	reportPause = time.Second
-	// lastReport bounds the report of [Client.Close].
-	lastReport = 250 * time.Millisecond
+	// slowThreshold is the shortest duration of a request that is reported. For faster requests, the time that the
+	// replica measures is close enough.
+	slowThreshold = 10 * time.Millisecond
+	// reportDelay is the wait before a report, so that it includes all requests that waited for the same primary.
+	reportDelay = 100 * time.Millisecond
+	// reportInterval is the least time between two reports.
+	reportInterval = time.Second
+	// closeReportTimeout bounds the last report, which [Client.Close] sends.
+	closeReportTimeout = 250 * time.Millisecond
 )
 
-// waited has the failed and slow requests that no monitor knows of yet. Without it, the cluster's page
-// would show no failure and no wait while no primary answers this client.
-type waited struct {
-	news wake.Bell
+// requestCounts counts the failed and slow requests that have not been reported to a monitor yet.
+//
+// A request that waits for a primary waits inside this library, where no server sees it. Without the reports,
+// the cluster's page would show no failure and no delay during an outage.
+type requestCounts struct {
+	added wake.Bell // rings when there is something to report
 
-	mu   sync.Mutex // guards seen
-	seen wire.Waited
+	mu     sync.Mutex // guards counts
+	counts wire.Waited
 }
 
-// observed counts the requests to a map. A wrong password, a missing right and a dropped map are no
-// failures of the cluster, although their requests find no primary.
-func (c *connection) observed(id protocol.MapID, s kv.Service) kv.Service {
+// withCounting wraps the service of a map so that its requests are counted. It leaves out failures that are due
+// to a wrong password, a missing right or a dropped map. Those requests find no primary, but the cluster is
+// healthy.
+func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
 	return tally.Observed(s, func(failed uint64, took time.Duration) {
 		if failed > 0 {
-			if view, _ := c.views.of(id); view.Refused != "" {
+			if view, _ := c.views.get(id); view.Refused != "" {
 				return
 			}
 		}
-		c.waited.add(failed, took)
+		c.unreported.add(failed, took)
 	})
 }
 
-// add counts a request.
-func (w *waited) add(failed uint64, took time.Duration) {
-	if failed == 0 && took < slow {
+// add counts a request that has ended. failed is 1 if it failed, and otherwise 0.
+func (r *requestCounts) add(failed uint64, took time.Duration) {
+	if failed == 0 && took < slowThreshold {
 		return
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.seen = wire.Waited{Failed: min(w.seen.Failed+failed, wire.MaxFailed), LongestUS: max(w.seen.LongestUS, tally.Microseconds(took))}
-	w.news.Ring()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.counts.Failed = min(r.counts.Failed+failed, wire.MaxFailed)
+	r.counts.LongestUS = max(r.counts.LongestUS, tally.Microseconds(took))
+	r.added.Ring()
 }
 
-func (w *waited) take() wire.Waited {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	seen := w.seen
-	w.seen = wire.Waited{}
-	return seen
+// take returns the counts and resets them.
+func (r *requestCounts) take() wire.Waited {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	counts := r.counts
+	r.counts = wire.Waited{}
+	return counts
 }
 
-// report tells the monitor that this client follows, until ctx ends. While there is none, the counts
-// are kept.
-func (c *connection) report(ctx context.Context) {
+// runReports sends the counts to the current monitor until ctx ends. While no monitor answers, it keeps them.
+func (c *clusterClient) runReports(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.waited.news:
+		case <-c.unreported.added:
 		}
-		_ = wake.Sleep(ctx, reportAfter)
-		if monitor := c.views.followed(); monitor == "" {
-			c.waited.news.Ring()
-		} else if seen := c.waited.take(); seen != (wire.Waited{}) {
-			c.post(ctx, answerTimeout, monitor, seen)
+		_ = wake.Sleep(ctx, reportDelay)
+		if monitor := c.views.currentMonitor(); monitor == "" {
+			c.unreported.added.Ring() // Try again after the interval.
+		} else if counts := c.unreported.take(); counts != (wire.Waited{}) {
+			c.sendReport(ctx, answerTimeout, monitor, counts)
 		}
-		_ = wake.Sleep(ctx, reportPause)
+		_ = wake.Sleep(ctx, reportInterval)
 	}
 }
 
-// post sends a report. It is not repeated: it could count twice, and version 0.1.0 refuses it.
-func (c *connection) post(ctx context.Context, within time.Duration, monitor string, seen wire.Waited) {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// sendReport sends counts to a monitor. It does not try again after an error: the requests could be counted
+// twice, and a monitor of version 0.1.0 refuses every report.
+func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.Waited) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathWaited, seen, new(wire.Waited))
+	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathWaited, counts, new(wire.Waited))
 }

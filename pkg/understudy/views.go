@@ -19,156 +19,189 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// views are what the monitors have said of each map's primary.
+// views keeps what the monitors have announced about the primary of each map. The rerouters read it to know
+// where to send requests.
+//
+// One goroutine, in follow, writes it from the event stream of one monitor at a time. Any goroutine may read
+// it. mu guards the state, and is never held during network access.
+//
+// Believing the latest event would be wrong, because monitors differ. One may lag behind, be cut off from the
+// others, or belong to another cluster. So three rules hold:
+//
+//   - The epoch and the version of a map never go back, and a dropped map stays dropped.
+//   - The client stays with the first cluster that named a primary.
+//   - If a monitor's events do not lead to the primary of the default map, the client tries the next monitor.
+//
+// An outdated view only delays requests. It cannot cause a stale read or a lost write, because a node that is
+// no longer the primary cannot complete them: see pkg/protocol/DESIGN.md.
 type views struct {
 	monitors []string
 	log      zerolog.Logger
-	changed  wake.Signal // there may be a newer view of a map
+	changed  wake.Signal // sent when the view of any map may have changed
 
-	mu      sync.Mutex // guards the fields below
-	cluster string     // "" until a monitor has named a primary
-	known   map[protocol.MapID]wire.PrimaryEvent
-	source  string                  // the monitor whose events arrive; "": none
-	missing error                   // the last monitor asked, and why it does not answer; nil: one does
-	shown   map[protocol.MapID]bool // maps that any monitor has named: a user may not see all
+	mu         sync.Mutex // guards the fields below
+	cluster    string     // the cluster's id; "" until a monitor has named a primary
+	primaries  map[protocol.MapID]wire.PrimaryEvent
+	visible    map[protocol.MapID]bool // the maps in any event so far; monitors hide those that the user may not see
+	monitor    string                  // the address of the monitor whose events arrive; "" if there is none
+	monitorErr error                   // why the last stream of events failed; nil once a valid event arrives
 }
 
 func newViews(monitors []string, log zerolog.Logger) *views {
-	return &views{monitors: monitors, log: log, known: map[protocol.MapID]wire.PrimaryEvent{}, shown: map[protocol.MapID]bool{}}
-}
-
-// of returns what is known of a map, and a channel that is closed when there may be more to know.
-func (v *views) of(id protocol.MapID) (reroute.View, <-chan struct{}) {
-	changed := v.changed.Next() // before the state is read, so that no change is missed
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	now := reroute.View{Primary: v.known[id], Monitors: v.monitors}
-	if now.Primary.Dropped {
-		now.Refused = "the map " + now.Primary.MapName + " was dropped"
-	} else if err := v.refuses(id); err != nil {
-		now.Refused = err.Error()
+	return &views{
+		monitors:  monitors,
+		log:       log,
+		primaries: map[protocol.MapID]wire.PrimaryEvent{},
+		visible:   map[protocol.MapID]bool{},
 	}
-	return now, changed
 }
 
-// refusal returns why this client has no access to a map, or nil.
-func (v *views) refusal(id protocol.MapID) error {
+// get returns the view of a map, and a channel that is closed when that view may have changed.
+func (v *views) get(id protocol.MapID) (reroute.View, <-chan struct{}) {
+	changed := v.changed.Next() // Subscribe before reading the state, so that no change is missed.
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.refuses(id)
+	view := reroute.View{Primary: v.primaries[id], Monitors: v.monitors}
+	if view.Primary.Dropped {
+		view.Refused = "the map " + view.Primary.MapName + " was dropped"
+	} else if err := v.accessErrorLocked(id); err != nil {
+		view.Refused = err.Error()
+	}
+	return view, changed
 }
 
-// refuses is refusal with mu held. Monitors name the default map first, unless the user may not
-// see it. For the others, [Client.Map] has asked.
-func (v *views) refuses(id protocol.MapID) error {
+// accessError returns why this client has no access to a map, or nil.
+func (v *views) accessError(id protocol.MapID) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.accessErrorLocked(id)
+}
+
+// accessErrorLocked is accessError for callers that hold mu.
+//
+// Monitors announce the default map first. So if other maps were announced without it, the user may not see it.
+// For all other maps, [Client.Map] has already checked the right.
+func (v *views) accessErrorLocked(id protocol.MapID) error {
 	switch {
-	case problem.CodeOf(v.missing) == problem.Unauthenticated:
-		return problem.Errorf(problem.Unauthenticated, "%s", v.missing)
-	case id == protocol.DefaultMap && len(v.shown) > 0 && !v.shown[id]:
-		return problem.Errorf(problem.Forbidden, "this user has no right for the map %s: use another one with Map", protocol.DefaultMapName)
+	case problem.CodeOf(v.monitorErr) == problem.Unauthenticated:
+		return problem.Errorf(problem.Unauthenticated, "%s", v.monitorErr)
+	case id == protocol.DefaultMap && len(v.visible) > 0 && !v.visible[id]:
+		return problem.Errorf(problem.Forbidden,
+			"this user has no right for the map %s: use another one with Map", protocol.DefaultMapName)
 	}
 	return nil
 }
 
-// trouble returns why no monitor answers, or nil.
-func (v *views) trouble() error {
+// monitorError returns why no monitor answers, or nil.
+func (v *views) monitorError() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.missing
+	return v.monitorErr
 }
 
-// followed returns the monitor whose events arrive, or "".
-func (v *views) followed() string {
+// currentMonitor returns the monitor whose events arrive, or "".
+func (v *views) currentMonitor() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.source
+	return v.monitor
 }
 
-// adrift is how long the primary may not be found with what one monitor says until another one is asked.
-const adrift = 500 * time.Millisecond
+// searchTimeout is how long the client stays with a monitor whose events do not lead to the primary. Such a
+// monitor may be cut off from the others, and not know of a failover.
+const searchTimeout = 500 * time.Millisecond
 
-var errAdrift = errors.New("what it says does not lead to the primary")
+// errPrimaryNotFound ends the event stream of a monitor after searchTimeout.
+var errPrimaryNotFound = errors.New("what it says does not lead to the primary")
 
-// follow has a monitor tell of all changes until ctx ends. found returns false while the primary of the
-// default map is looked for.
-func (v *views) follow(ctx context.Context, client *http.Client, found func() bool) {
-	var foundAt time.Time // with what this monitor says; zero: it was not asked yet
-	f := web.EventStream{HTTP: client, Monitors: v.monitors}
-	f.Take = func(monitor string, e web.Event) error {
+// follow reads the events of one monitor after the other until ctx ends. searchDone reports false while the
+// client is still looking for the primary of the default map.
+func (v *views) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
+	// searchStart is when this monitor's first event arrived, or when the primary was last known. It is zero before
+	// the first event. Keep-alive messages also reach Take, so the timeout needs no timer.
+	var searchStart time.Time
+	stream := web.EventStream{HTTP: client, Monitors: v.monitors}
+	stream.Take = func(monitor string, e web.Event) error {
 		if e.Name == wire.EventPrimary {
-			if err := v.hear(monitor, e.Data); err != nil {
+			if err := v.handleEvent(monitor, e.Data); err != nil {
 				return err
 			}
 		}
 		switch now := time.Now(); {
-		case foundAt.IsZero() || found():
-			foundAt = now
-		case len(v.monitors) > 1 && now.Sub(foundAt) >= adrift:
-			return errAdrift
+		case searchStart.IsZero() || searchDone():
+			searchStart = now
+		case len(v.monitors) > 1 && now.Sub(searchStart) >= searchTimeout:
+			return errPrimaryNotFound
 		}
 		return nil
 	}
-	f.Lost = func(monitor string, why error) error {
-		foundAt = time.Time{}
-		v.lost(fmt.Errorf("%s: %w", monitor, why))
-		v.log.Info().Str("monitor", monitor).Err(why).Msg("monitor lost")
+	stream.Lost = func(monitor string, err error) error {
+		searchStart = time.Time{}
+		v.monitorLost(fmt.Errorf("%s: %w", monitor, err))
+		v.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
-	_ = f.Run(ctx) // it ends with ctx
+	_ = stream.Run(ctx) // Run ends only with ctx, because Lost returns no error.
 }
 
-// hear takes an event about a primary.
-func (v *views) hear(monitor string, data []byte) error {
+// handleEvent decodes and applies an event about a primary. An error makes the client change to the next
+// monitor.
+func (v *views) handleEvent(monitor string, data []byte) error {
 	var e wire.PrimaryEvent
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("read an event: %w", err)
 	}
-	news, err := v.take(monitor, e)
-	if news {
-		v.log.Info().Str("map", e.MapName).Str("primary", e.Name).Str("address", e.Address).Uint64("epoch", uint64(e.Epoch)).
-			Str("monitor", monitor).Msg("primary learnt")
+	changed, err := v.update(monitor, e)
+	if changed {
+		v.log.Info().Str("map", e.MapName).Str("primary", e.Name).Str("address", e.Address).
+			Uint64("epoch", uint64(e.Epoch)).Str("monitor", monitor).Msg("primary learnt")
 	}
 	return err
 }
 
-// take notes what a monitor says of a primary, and reports whether it is news. One that lags
-// behind what is known already says nothing new. Another cluster than the first that had a
-// primary is refused: the revisions of this client mean nothing there. Monitors that have
-// lost their registry are of a new cluster, without a primary, until they are given the old
-// one back.
-func (v *views) take(monitor string, e wire.PrimaryEvent) (news bool, err error) {
+// update applies an event about a primary, and reports whether it changed the view. It ignores an outdated
+// event. It returns an error for an event of another cluster, where the revisions that this client has seen
+// mean nothing.
+func (v *views) update(monitor string, e wire.PrimaryEvent) (changed bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.shown[e.Map], v.source = true, monitor
-	if e.Cluster == "" || e.Name == "" && e.Epoch == 0 && !e.Dropped {
-		v.note(nil) // a registry that is empty says nothing of the cluster
+	v.visible[e.Map] = true
+	v.monitor = monitor
+	if e.Cluster == "" || (e.Name == "" && e.Epoch == 0 && !e.Dropped) {
+		// The monitor's registry is empty, so its cluster id does not count. Monitors that have lost their registry
+		// have a new id until the old registry is rebuilt.
+		v.setMonitorError(nil)
 		return false, nil
 	}
 	if v.cluster != "" && e.Cluster != v.cluster {
-		return false, fmt.Errorf("the monitor at %s is of cluster %q, and this client of cluster %q", monitor, e.Cluster, v.cluster)
+		return false, fmt.Errorf("the monitor at %s is of cluster %q, and this client of cluster %q",
+			monitor, e.Cluster, v.cluster)
 	}
 	v.cluster = e.Cluster
-	v.note(nil)
-	if old := v.known[e.Map]; e == old || old.Dropped || !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version) {
+	v.setMonitorError(nil)
+	old := v.primaries[e.Map]
+	outdated := !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version)
+	if e == old || old.Dropped || outdated {
 		return false, nil
 	}
-	v.known[e.Map] = e
+	v.primaries[e.Map] = e
 	v.changed.Send()
 	return true, nil
 }
 
-// lost notes that a monitor's events have ended, or were not to be had.
-func (v *views) lost(why error) {
+// monitorLost records that the event stream of a monitor has ended, or could not be opened.
+func (v *views) monitorLost(err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.source = ""
-	v.note(why)
+	v.monitor = ""
+	v.setMonitorError(err)
 }
 
-// note sets why no monitor answers. No request waits if the reason is a wrong password. mu is held.
-func (v *views) note(missing error) {
-	before := problem.CodeOf(v.missing)
-	if v.missing = missing; problem.CodeOf(missing) != before {
+// setMonitorError records why no monitor answers. It wakes the rerouters if the error's code changes, because
+// requests must fail at once on a wrong password and wait again afterwards. The caller holds mu.
+func (v *views) setMonitorError(err error) {
+	before := problem.CodeOf(v.monitorErr)
+	v.monitorErr = err
+	if problem.CodeOf(err) != before {
 		v.changed.Send()
 	}
 }

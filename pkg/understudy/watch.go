@@ -11,84 +11,97 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// Change is what happened to one key.
+// Change is the new state of one key in an [Event].
 type Change struct {
 	Key      string
-	Value    []byte
-	Revision Revision
-	Deleted  bool // and there is no value
+	Value    []byte   // nil if the key was deleted
+	Revision Revision // of the write that set or deleted the key
+	Deleted  bool
 }
 
-// Event is a part of the state with which a watch begins, or what one write changed, all of
-// it at once. Who applies the changes of every event to a map, and empties the map where
-// Reset says so, has a copy of the state.
-type Event struct {
-	// Snapshot: the changes are entries of the state from which the watch goes on.
-	Snapshot bool
-	// Reset: the snapshot begins, or begins anew because it was cut: what earlier events
-	// brought is to be forgotten.
-	Reset bool
-	// Complete: the snapshot ends with this event.
-	Complete bool
-	Revision Revision // pass it to Since to go on behind this event later; 0 in a snapshot that is not complete
-	Changes  []Change // in order
-}
-
-// Since has a watch begin behind a revision, without the state. It is no option of other
-// calls.
-func Since(at Revision) Option { return Option{func(s *settings) { s.level, s.least = since, at }} }
-
-// since marks the settings of a watch that goes on.
-const since kv.Level = 0xff
-
-// quiet is how long a watch waits for changes at a time.
-const quiet = time.Minute
-
-// Watch yields the keys that begin with the prefix as they are, and then every change of them
-// that is committed, in order, each once.
+// Event is one step of [Client.Watch]. A watch begins with a snapshot of the existing keys, in one or more
+// events. Each later event has all changes that one write made to the watched keys.
 //
-// Its beginning fails like any request if no primary answers within the hold. After that it goes on
-// through failovers and outages of any length, and logs a warning for each hold that passes without a
-// primary. Only ctx, Close, and a refusal end it, with an error that is yielded last. The refusal has
-// the code compacted if the changes behind the revision are no longer kept: with [Since], or where
-// the caller was too slow or cut off for too long.
+// To keep a copy of the keys, clear the copy if Reset is set, and then apply the changes.
+type Event struct {
+	// Snapshot is set if the changes are existing keys, and not a new write.
+	Snapshot bool
+	// Reset is set in the first event of a snapshot: discard what earlier events have delivered. A snapshot that
+	// was interrupted starts again with such an event.
+	Reset bool
+	// Complete is set in the last event of a snapshot.
+	Complete bool
+	// Revision is the revision of the map after this event. Pass it to [Since] to resume from here. It is 0 until
+	// the snapshot is complete.
+	Revision Revision
+	// Changes are in the order of the keys in a snapshot, and otherwise in the order of the write's operations.
+	Changes []Change
+}
+
+// Since makes [Client.Watch] skip the snapshot, and begin with the first change after the revision. Use it only
+// with Watch.
+func Since(at Revision) Option {
+	return Option{func(o *callOptions) { o.level, o.revision = levelSince, at }}
+}
+
+// levelSince is the value of callOptions.level that stands for [Since]. It is not a valid level of a read.
+const levelSince kv.Level = 0xff
+
+// watchIdleTimeout is how long a watch waits for a change before it asks again.
+const watchIdleTimeout = time.Minute
+
+// Watch yields a snapshot of the keys that begin with the prefix, and then every committed change of such keys,
+// in order and exactly once. With [Since] there is no snapshot. Leave the loop to end the watch.
+//
+// The start of a watch fails like any request if no primary answers within the hold. After that the watch
+// continues through failovers and outages of any length. It logs a warning for each hold that passes without a
+// primary.
+//
+// An error is the last value that Watch yields. It means that ctx has ended, the client was closed, or the
+// cluster has refused the watch. The code is [problem.Compacted] if the map no longer keeps the next changes:
+// the revision of Since is too old, or the caller was too slow or disconnected for too long. Then start a watch
+// without Since.
 func (c *Client) Watch(ctx context.Context, prefix string, options ...Option) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
-		if !errors.Is(err, errEnough) {
+		if !errors.Is(err, errStopIteration) {
 			yield(Event{}, err)
 		}
 	}
 }
 
-// errEnough ends a watch whose reader has left the loop.
-var errEnough = errors.New("the reader has left")
+// errStopIteration means that the caller has left its loop over Watch, so nothing more may be yielded.
+var errStopIteration = errors.New("the reader has left")
 
+// watch runs a watch until it fails. It always returns an error.
 func (c *Client) watch(ctx context.Context, prefix string, options []Option, yield func(Event) bool) error {
 	w := &kv.WatchRequest{Map: c.id, Key: prefix, End: kv.PrefixEnd(prefix)}
-	o := settingsOf(options)
-	if o.level == since {
-		w.After = o.least
+	o := applyOptions(options)
+	if o.level == levelSince {
+		w.After = o.revision
 	} else {
-		at, err := c.snapshot(ctx, w, options, yield)
+		at, err := c.yieldSnapshot(ctx, w, options, yield)
 		if err != nil {
 			return err
 		}
 		w.After = at
 	}
-	events, err := c.failover.Watch(ctx, w)
-	for err != nil && o.level != since && c.outlasts(ctx, c.because(ctx, err)) { // it began with the snapshot
-		events, err = c.failover.Watch(ctx, w)
+	events, err := c.rerouter.Watch(ctx, w)
+	// After a snapshot the watch has already started for the caller, so an outage must not end it.
+	for err != nil && o.level != levelSince && c.retryWatch(ctx, c.annotate(ctx, err)) {
+		events, err = c.rerouter.Watch(ctx, w)
 	}
 	if err != nil {
-		return c.because(ctx, err)
+		return c.annotate(ctx, err)
 	}
 	defer events.Close()
-	next := Event{}
+
+	next := Event{} // collects the parts in which a large write arrives
 	for {
-		e, err := events.Next(ctx, quiet)
+		e, err := events.Next(ctx, watchIdleTimeout)
 		if err != nil {
-			if err = c.because(ctx, err); c.outlasts(ctx, err) {
+			err = c.annotate(ctx, err)
+			if c.retryWatch(ctx, err) {
 				continue
 			}
 			return err
@@ -96,26 +109,28 @@ func (c *Client) watch(ctx context.Context, prefix string, options []Option, yie
 		for _, entry := range e.Entries {
 			next.Changes = append(next.Changes, changeOf(entry))
 		}
-		if next.Revision = e.Revision; e.Partial || len(next.Changes) == 0 {
+		next.Revision = e.Revision
+		if e.Partial || len(next.Changes) == 0 {
 			continue
 		}
 		if !yield(next) {
-			return errEnough
+			return errStopIteration
 		}
 		next = Event{}
 	}
 }
 
-// outlasts returns true, after a moment, if a watch that has begun goes on after an error. A caller could do
-// no better than to begin it again.
-func (c *Client) outlasts(ctx context.Context, err error) bool {
+// retryWatch reports whether a watch that has started should continue after err. If so, it first logs a warning
+// and waits briefly. An outage is not passed to the caller, which could only start the same watch again.
+func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
-	view, _ := c.views.of(c.id) // the code is no_primary for a dropped map too
-	if code != problem.NoPrimary && code != problem.Overloaded || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
+	outage := code == problem.NoPrimary || code == problem.Overloaded
+	view, _ := c.views.get(c.id) // A dropped map also has the code no_primary, but never comes back.
+	if !outage || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}
 	c.options.Log.Warn().Err(err).Msg("the watch is interrupted, and goes on when a primary answers")
-	_ = wake.Sleep(ctx, anew) // the next attempt reports the end of ctx
+	_ = wake.Sleep(ctx, retryDelay) // If ctx has ended, the next attempt reports that.
 	return true
 }
 
@@ -127,28 +142,32 @@ func changeOf(e *kv.Entry) Change {
 	return c
 }
 
-// snapshot yields the present state, and returns its revision. One that is cut begins anew.
-func (c *Client) snapshot(ctx context.Context, w *kv.WatchRequest, options []Option, yield func(Event) bool) (Revision, error) {
+// yieldSnapshot yields the present state of the watched keys, and returns its revision. If a page cannot be
+// read, it starts again with a newer state.
+func (c *Client) yieldSnapshot(
+	ctx context.Context, w *kv.WatchRequest, options []Option, yield func(Event) bool,
+) (Revision, error) {
 	for begun := false; ; begun = true {
 		res, err := c.read(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, options)
 		if err != nil {
-			if begun && c.outlasts(ctx, err) {
+			if begun && c.retryWatch(ctx, err) {
 				continue
 			}
 			return 0, err
 		}
-		err = pages(ctx, res, yield)
+		err = yieldPages(ctx, res, yield)
 		res.Close()
-		if err == nil || errors.Is(err, errEnough) {
+		if err == nil || errors.Is(err, errStopIteration) {
 			return res.Revision, err
 		}
-		if wake.Sleep(ctx, anew) != nil {
-			return 0, c.because(ctx, err)
+		if wake.Sleep(ctx, retryDelay) != nil {
+			return 0, c.annotate(ctx, err)
 		}
 	}
 }
 
-func pages(ctx context.Context, res *kv.RangeResult, yield func(Event) bool) error {
+// yieldPages yields each page of res as an event of a snapshot.
+func yieldPages(ctx context.Context, res *kv.RangeResult, yield func(Event) bool) error {
 	for reset := true; ; reset = false {
 		entries, err := res.Next(ctx)
 		if err != nil {
@@ -162,7 +181,7 @@ func pages(ctx context.Context, res *kv.RangeResult, yield func(Event) bool) err
 			e.Revision = res.Revision
 		}
 		if !yield(e) {
-			return errEnough
+			return errStopIteration
 		}
 		if e.Complete {
 			return nil

@@ -27,8 +27,8 @@ type replica struct {
 }
 
 // follow applies what a watch yields, until it ends.
-func (s *scene) follow(ctx context.Context, r *replica, options ...Option) {
-	for e, err := range s.Watch(ctx, "", options...) {
+func (f *fixture) follow(ctx context.Context, r *replica, options ...Option) {
+	for e, err := range f.Watch(ctx, "", options...) {
 		r.take(e, err)
 	}
 }
@@ -61,12 +61,12 @@ func (r *replica) look() (state map[string]string, history []string) {
 }
 
 // following runs fn while a watch runs.
-func (s *scene) following(r *replica, options []Option, fn func()) {
-	ctx, cancel := context.WithCancel(s.t.Context())
+func (f *fixture) following(r *replica, options []Option, fn func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.follow(ctx, r, options...)
+		f.follow(ctx, r, options...)
 	}()
 	fn()
 	cancel()
@@ -74,11 +74,11 @@ func (s *scene) following(r *replica, options []Option, fn func()) {
 }
 
 func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
-	play(t, []string{"m1", "m2"}, func(t *testing.T, s *scene) {
-		s.put("old1")
-		s.put("old2")
+	play(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
+		f.put("old1")
+		f.put("old2")
 		r := &replica{}
-		s.following(r, nil, func() {
+		f.following(r, nil, func() {
 			time.Sleep(time.Second)
 			state, history := r.look()
 			require.Equal(t, map[string]string{"old1": "old1", "old2": "old2"}, state)
@@ -89,29 +89,29 @@ func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
 				want = append(want, key)
 				switch i {
 				case 10:
-					s.crash("a")
-					s.failover("b")
+					f.crash("a")
+					f.failover("b")
 				case 20:
-					s.net.Reset("client", "b")
+					f.net.Reset("client", "b")
 				case 30:
-					s.net.CutBoth("client", "b")
-					s.startNode("a")
-					s.failover("a")
+					f.net.CutBoth("client", "b")
+					f.startNode("a")
+					f.failover("a")
 				case 40:
-					s.net.Freeze("m1")
+					f.net.Freeze("m1")
 				}
-				s.put(key)
+				f.put(key)
 				time.Sleep(10 * time.Millisecond)
 			}
 			want = append(want, "old1")
-			require.NoError(t, s.Delete(t.Context(), "old1"))
+			require.NoError(t, f.Delete(t.Context(), "old1"))
 			time.Sleep(time.Second)
 			state, history = r.look()
 			require.Equal(t, want, history, "nothing is missed, and nothing repeated")
 			require.Len(t, state, 61)
 			require.NotContains(t, state, "old1")
 			require.Equal(t, 1, r.resets)
-			require.Equal(t, s.Revision(), r.at)
+			require.Equal(t, f.Revision(), r.at)
 		})
 		require.ErrorIs(t, r.err, context.Canceled)
 	})
@@ -119,19 +119,20 @@ func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
 
 // Each event is all that one write did to the keys with the prefix.
 func TestTheEventsOfAWatch(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		large := strings.Repeat("v", 200<<10) // such an event travels in parts
-		old, err := s.Update(t.Context(), map[string]*string{"a": new("1"), "b/1": new("\xff"), "c": new("1")})
+		old, err := f.Update(t.Context(), map[string]*string{"a": new("1"), "b/1": new("\xff"), "c": new("1")})
 		require.NoError(t, err)
 		var events []Event
 		var last Revision
-		for e, err := range s.Watch(t.Context(), "b/") {
+		for e, err := range f.Watch(t.Context(), "b/") {
 			require.NoError(t, err)
-			if events = append(events, e); len(events) == 2 {
+			events = append(events, e)
+			if len(events) == 2 {
 				break
 			}
-			s.put("a") // which is not watched
-			last, err = s.Update(t.Context(), map[string]*string{"b/1": nil, "b/2": &large, "b/3": &large, "c": nil})
+			f.put("a") // which is not watched
+			last, err = f.Update(t.Context(), map[string]*string{"b/1": nil, "b/2": &large, "b/3": &large, "c": nil})
 			require.NoError(t, err)
 		}
 		require.Equal(t, []Event{
@@ -146,18 +147,18 @@ func TestTheEventsOfAWatch(t *testing.T) {
 }
 
 func TestASnapshotThatIsCutBeginsAnew(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{}
 		for i := range 4 {
 			changes[fmt.Sprint(i)] = new(strings.Repeat("v", kv.MaxValue))
 		}
-		_, err := s.Update(t.Context(), changes)
+		_, err := f.Update(t.Context(), changes)
 		require.NoError(t, err)
-		s.data.forgets = 1
+		f.data.forgets = 1
 		r := &replica{}
-		s.following(r, nil, func() {
+		f.following(r, nil, func() {
 			time.Sleep(time.Second)
-			s.put("new")
+			f.put("new")
 			time.Sleep(time.Second)
 			state, history := r.look()
 			require.Len(t, state, 5)
@@ -168,36 +169,36 @@ func TestASnapshotThatIsCutBeginsAnew(t *testing.T) {
 }
 
 func TestAWatchFromARevision(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.put("a")
-		at := s.Revision()
-		s.put("b")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.put("a")
+		at := f.Revision()
+		f.put("b")
 		r := &replica{state: map[string]string{}}
-		s.following(r, []Option{Since(at)}, func() {
+		f.following(r, []Option{Since(at)}, func() {
 			time.Sleep(time.Second)
-			s.put("c")
+			f.put("c")
 			time.Sleep(time.Second)
 			_, history := r.look()
 			require.Equal(t, []string{"b", "c"}, history)
 			require.Zero(t, r.resets)
 		})
 
-		_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: s.Revision()}}})
+		_, err := f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: f.Revision()}}})
 		require.NoError(t, err)
-		s.follow(t.Context(), r, Since(at))
+		f.follow(t.Context(), r, Since(at))
 		require.Equal(t, problem.Compacted, problem.CodeOf(r.err), "it ends with the refusal")
 	})
 }
 
 func TestASlowReaderLosesNothing(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
+	play(t, one(), func(t *testing.T, f *fixture) {
 		go func() {
 			time.Sleep(time.Second)
-			s.put("a")
-			s.put("b")
+			f.put("a")
+			f.put("b")
 		}()
 		var got []string
-		for e, err := range s.Watch(t.Context(), "") {
+		for e, err := range f.Watch(t.Context(), "") {
 			require.NoError(t, err)
 			time.Sleep(2 * time.Minute) // longer than anybody waits for a reader
 			for _, c := range e.Changes {
@@ -219,9 +220,9 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 		"after a change":      func(e Event) bool { return !e.Snapshot },
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, one(), func(t *testing.T, s *scene) {
+			play(t, one(), func(t *testing.T, f *fixture) {
 				for i := range 4 {
-					_, err := s.Put(t.Context(), fmt.Sprint(i), make([]byte, kv.MaxValue))
+					_, err := f.Put(t.Context(), fmt.Sprint(i), make([]byte, kv.MaxValue))
 					require.NoError(t, err)
 				}
 				ctx, cancel := context.WithCancel(t.Context())
@@ -231,48 +232,49 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 				r, reached, down := &replica{}, make(chan struct{}), make(chan struct{})
 				pause := sync.OnceFunc(func() { close(reached); <-down })
 				watching.Go(func() {
-					for e, err := range s.Watch(ctx, "") {
-						if r.take(e, err); err == nil && begins(e) {
+					for e, err := range f.Watch(ctx, "") {
+						r.take(e, err)
+						if err == nil && begins(e) {
 							pause()
 						}
 					}
 				})
 				time.Sleep(time.Second)
-				s.put("before")
+				f.put("before")
 				<-reached
-				s.crash("a")
+				f.crash("a")
 				close(down)
 				time.Sleep(time.Minute)
-				s.failover("b")
-				s.put("after")
+				f.failover("b")
+				f.put("after")
 				time.Sleep(time.Second)
 				cancel()
 				watching.Wait()
 				require.ErrorIs(t, r.err, context.Canceled)
 				require.Len(t, r.state, 6)
-				require.Contains(t, s.log.String(), "the watch is interrupted")
+				require.Contains(t, f.log.String(), "the watch is interrupted")
 			})
 		})
 	}
 }
 
 func TestWhatEndsAWatchInAnOutage(t *testing.T) {
-	for says, end := range map[string]func(*scene, context.CancelFunc){
-		"the request was cancelled":  func(_ *scene, cancel context.CancelFunc) { cancel() },
-		"the client is closed":       func(s *scene, _ context.CancelFunc) { s.Close() },
-		"the map orders was dropped": func(s *scene, _ context.CancelFunc) { s.monitors["m1"].drops() },
+	for says, end := range map[string]func(*fixture, context.CancelFunc){
+		"the request was cancelled":  func(_ *fixture, cancel context.CancelFunc) { cancel() },
+		"the client is closed":       func(f *fixture, _ context.CancelFunc) { f.Close() },
+		"the map orders was dropped": func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].drops() },
 	} {
-		play(t, one(), func(t *testing.T, s *scene) {
-			s.monitors["m1"].creates(7, "orders")
-			orders, err := s.Map(t.Context(), "orders")
+		play(t, one(), func(t *testing.T, f *fixture) {
+			f.monitors["m1"].creates(7, "orders")
+			orders, err := f.Map(t.Context(), "orders")
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			time.AfterFunc(25*time.Second, func() { end(s, cancel) })
+			time.AfterFunc(25*time.Second, func() { end(f, cancel) })
 			began := time.Now()
 			for _, err = range orders.Watch(ctx, "") {
 				if err == nil {
-					s.crash("a")
+					f.crash("a")
 				}
 			}
 			require.ErrorContains(t, err, says)
@@ -283,11 +285,11 @@ func TestWhatEndsAWatchInAnOutage(t *testing.T) {
 
 // Otherwise a wrong address would never show.
 func TestAWatchDoesNotBeginInAnOutage(t *testing.T) {
-	play(t, one(), func(t *testing.T, s *scene) {
-		s.crash("a")
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.crash("a")
 		for _, option := range []Option{{}, Since(1)} {
 			r := &replica{}
-			s.follow(t.Context(), r, option)
+			f.follow(t.Context(), r, option)
 			require.Equal(t, problem.NoPrimary, problem.CodeOf(r.err))
 		}
 	})

@@ -2,19 +2,36 @@
 //
 //	func TestShop(t *testing.T) {
 //		shop := NewShop(understudytest.New(t))
-//		…
+//		// ...
 //	}
 //
-// The client is the real one, and so are the data model and the HTTP interface behind it: conditions,
-// transactions, watches, earlier revisions, keys that end, repeated writes, and their limits. There is
-// no replication and no disk. To cause faults, keep the [Cluster]:
+// [New] returns a real [understudy.Client]. The data model behind it is also the real one, with conditions,
+// transactions, watches, earlier revisions, expiring keys, repeated writes and the limits of keys and values.
+//
+// # Faults
+//
+// To test how your program handles faults, keep the [Cluster]:
 //
 //	cluster := understudytest.NewCluster(t)
 //	shop := NewShop(cluster.Client())
 //	cluster.Failover()
 //
-// Both work in a bubble of [testing/synctest] if they are called in it. Then a test does not
-// really wait for a key to end, or for a request to give up.
+// A fault affects all maps and all clients. This is what a call of the client sees:
+//
+//   - [Cluster.Failover]: a short pause, and no error.
+//   - [Cluster.LoseAnswer]: no error, and the write is applied once.
+//   - [Cluster.Hang]: an error with the code no_primary, once the call gives up.
+//   - [Cluster.HangAfterWrite]: [understudy.ErrOutcomeUnknown], once the call gives up.
+//
+// # Virtual time
+//
+// Call New or [NewCluster] inside a bubble of [testing/synctest], and the test does not really wait for a key
+// to expire or for a call to give up.
+//
+// # Differences from a real cluster
+//
+// There is no disk, replication, encryption or login. A stale read is never outdated, and only the memory of
+// the process limits the size of a map. docs/testing.md in the repository has the details.
 package understudytest
 
 import (
@@ -41,38 +58,39 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// New returns a client of an empty cluster in memory. Both end with the test.
+// New returns a client of a new, empty cluster in memory. Both are closed when the test ends.
 func New(t testing.TB) *understudy.Client { return NewCluster(t).Client() }
 
-// NewCluster returns an empty cluster in memory, which ends with the test. It opens no port.
+// NewCluster returns a new, empty cluster in memory, which is closed when the test ends. It opens no network
+// port.
 func NewCluster(t testing.TB) *Cluster {
 	c := Start(nil)
 	t.Cleanup(c.Close)
 	return c
 }
 
-// Cluster acts as a monitor and two nodes, app1 and app2, at one address. Its methods may be called
-// concurrently.
+// Cluster is a cluster in memory. It acts as one monitor and two nodes, app1 and app2, all at one address. It
+// begins with the empty map "default". It is safe for concurrent use.
 type Cluster struct {
 	id, address string
-	network     *memnet.Net // nil: it has a port of the machine
-	port        *endpoint.Endpoint
+	network     *memnet.Net        // nil if the cluster serves on the caller's listener
+	endpoint    *endpoint.Endpoint // the same client interfaces as in a real monitor or node
 	group       *daemon.Group
-	changed     wake.Signal // of the maps or their primary
+	changed     wake.Signal // sent when a map is created or dropped, and at a failover
 
 	mu      sync.Mutex // guards the fields below
 	maps    map[protocol.MapID]*namedMap
-	created protocol.MapID // maps so far: no id is used twice
-	epoch   protocol.Epoch // of all maps
+	lastID  protocol.MapID // of the newest map; no id is used twice
+	epoch   protocol.Epoch // of all maps; it decides which node is the primary
 	faults  faults
-	clients []*understudy.Client
+	clients []*understudy.Client // the results of Client, which Close closes
 }
 
-// Start starts an empty cluster, for callers without a test. It serves HTTP, the API of etcd and the Go
-// library on ln, or with nil on a network in memory. The caller must call [Cluster.Close].
+// Start starts an empty cluster, for callers that have no [testing.TB]. It serves the Go library, HTTP and the
+// API of etcd on ln. If ln is nil, it uses a network in memory. The caller must call [Cluster.Close].
 func Start(ln net.Listener) *Cluster {
 	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}}
-	c.add(protocol.DefaultMapName)
+	c.addMap(protocol.DefaultMapName)
 	if ln == nil {
 		c.network = memnet.New(1)
 		ln = must(c.network.Host("memory").Listen(context.Background(), "memory:8080"))
@@ -80,19 +98,25 @@ func Start(ln net.Listener) *Cluster {
 	c.address = ln.Addr().String()
 	o := daemon.DefaultOptions()
 	o.Name, o.Listen = "memory", c.address
-	c.port = endpoint.New(endpoint.Options{
-		Options: o, Users: new(access.Users), Metrics: prometheus.NewRegistry(),
-		Reach: c.reach, Own: c.replica, MapNamed: c.mapNamed, Size: c.size, Cluster: func() string { return c.id },
+	c.endpoint = endpoint.New(endpoint.Options{
+		Options:  o,
+		Users:    new(access.Users),
+		Metrics:  prometheus.NewRegistry(),
+		Reach:    c.configureRerouter,
+		Own:      c.replica,
+		MapNamed: c.mapID,
+		Size:     c.defaultMapSize,
+		Cluster:  func() string { return c.id },
 	})
 	c.addPaths()
 	c.group = daemon.NewGroup(context.Background(), o.Log)
-	c.group.Go("clock", c.passTime)
-	c.port.Start(c.group, ln)
+	c.group.Go("clock", c.runClock)
+	c.endpoint.Start(c.group, ln)
 	return c
 }
 
-// Options returns what [understudy.Open] needs, for a program that opens its client itself, or
-// with another Hold. Their Dial also serves for clients of HTTP and of etcd.
+// Options returns the options with which [understudy.Open] reaches this cluster. Use them if your program opens
+// its client itself, or to set another Hold. Clients of HTTP and of etcd can connect with their Dial function.
 func (c *Cluster) Options() understudy.Options {
 	o := understudy.Options{Monitors: []string{c.address}, Dial: new(net.Dialer).DialContext}
 	if c.network != nil {
@@ -101,7 +125,7 @@ func (c *Cluster) Options() understudy.Options {
 	return o
 }
 
-// Client returns a new client, which is closed with the cluster.
+// Client returns a new client of the map "default". [Cluster.Close] closes it.
 func (c *Cluster) Client() *understudy.Client {
 	client := must(understudy.Open(c.Options()))
 	c.mu.Lock()
@@ -110,8 +134,8 @@ func (c *Cluster) Client() *understudy.Client {
 	return client
 }
 
-// Close ends the cluster, and the clients that [Cluster.Client] has returned. Nothing is left of them
-// when it returns.
+// Close stops the cluster, and closes the clients that [Cluster.Client] has returned. It returns when their
+// goroutines have ended.
 func (c *Cluster) Close() {
 	c.mu.Lock()
 	clients := c.clients
@@ -122,18 +146,18 @@ func (c *Cluster) Close() {
 	}
 	c.group.Stop()
 	if c.network != nil {
-		c.network.Close() // else the port would give other clients time to leave
+		c.network.Close() // Otherwise the endpoint would wait for other clients to disconnect.
 	}
-	_ = c.group.Wait() // it can only say that the listener was closed
+	_ = c.group.Wait() // The only possible error is that the listener was closed.
 }
 
-// passTime moves the clocks of the maps until ctx ends. As in a cluster, they stand still without a
-// primary: no holder could renew a lease then.
-func (c *Cluster) passTime(ctx context.Context) error {
+// runClock advances the clocks of the maps until ctx ends. As in a real cluster, they stand still while there
+// is no primary, because no client could renew a lease then.
+func (c *Cluster) runClock(ctx context.Context) error {
 	for last := time.Now(); wake.Sleep(ctx, fakemap.MaxStep/2) == nil; {
 		c.mu.Lock()
 		now := time.Now()
-		if c.faults.refusal() == nil {
+		if c.faults.check() == nil {
 			for _, m := range c.maps {
 				m.Pass(min(now.Sub(last), fakemap.MaxStep))
 			}
@@ -144,62 +168,66 @@ func (c *Cluster) passTime(ctx context.Context) error {
 	return nil
 }
 
-// namedMap is a map of the cluster.
+// namedMap is a map of the cluster, with its id and name.
 type namedMap struct {
 	*fakemap.Map
 	id   protocol.MapID
 	name string
 }
 
-// nodes returns the names of the nodes. They are the primary in turn.
+// nodes returns the names of the nodes. They swap roles at each failover.
 func nodes() []string { return []string{"app1", "app2"} }
 
-// primary and standby return the names of these nodes. mu is held.
+// primary and standby return the name of the node in that role. The caller holds mu.
 func (c *Cluster) primary() string { return nodes()[(c.epoch+1)%2] }
 func (c *Cluster) standby() string { return nodes()[c.epoch%2] }
 
-// CreateMap adds an empty map, for [understudy.Client.Map]. It refuses what a cluster refuses: an
-// invalid name, one that is in use, and more than 1,000 maps.
+// CreateMap adds an empty map, which [understudy.Client.Map] then finds. Like a real cluster, it returns an
+// error if the name is invalid or in use, or if there are 1,000 maps already.
 func (c *Cluster) CreateMap(name string) error {
 	if err := protocol.CheckName("map", name); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch _, err := c.named(name); {
+	switch _, err := c.mapByName(name); {
 	case err == nil:
 		return problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
 	case len(c.maps) >= protocol.MaxMaps:
-		return problem.Errorf(problem.StaleVersion, "there are %d maps, and no more are possible: drop one first", len(c.maps))
+		return problem.Errorf(problem.StaleVersion,
+			"there are %d maps, and no more are possible: drop one first", len(c.maps))
 	}
-	c.add(name)
+	c.addMap(name)
 	return nil
 }
 
-// add adds a map. mu is held.
-func (c *Cluster) add(name string) {
+// addMap adds an empty map. The caller holds mu, unless the cluster has not started yet.
+func (c *Cluster) addMap(name string) {
 	m := &namedMap{fakemap.New(c.primary()), protocol.DefaultMap, name}
 	if name != protocol.DefaultMapName {
-		c.created++
-		m.id += c.created
+		c.lastID++
+		m.id += c.lastID
 	}
 	c.maps[m.id] = m
 	c.changed.Send()
 }
 
-// DropMap deletes a map with its keys. Its requests and watches fail.
+// DropMap deletes a map with all its keys. Its requests and watches fail from then on. DropMap returns an error
+// if there is no such map, and for the map "default".
 func (c *Cluster) DropMap(name string) error {
-	id, err := c.drop(name)
+	id, err := c.removeMap(name)
 	if err == nil {
-		c.port.Maps.Keep(func(other protocol.MapID) bool { return other != id }) // without mu: its clients take that
+		// mu must not be held here. Keep needs a lock under which the endpoint calls configureRerouter, which takes mu.
+		c.endpoint.Maps.Keep(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
 }
 
-func (c *Cluster) drop(name string) (protocol.MapID, error) {
+// removeMap is the part of DropMap that runs under mu. It returns the id that the map had.
+func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m, err := c.named(name)
+	m, err := c.mapByName(name)
 	switch {
 	case err != nil:
 		return 0, err
@@ -214,16 +242,16 @@ func (c *Cluster) drop(name string) (protocol.MapID, error) {
 
 func errDropped() error { return problem.Errorf(problem.NotFound, "the map was dropped") }
 
-// find returns a map by its id. mu is held.
-func (c *Cluster) find(id protocol.MapID) (*namedMap, error) {
+// mapByID returns the map with this id. The caller holds mu.
+func (c *Cluster) mapByID(id protocol.MapID) (*namedMap, error) {
 	if m := c.maps[id]; m != nil {
 		return m, nil
 	}
 	return nil, errDropped()
 }
 
-// named returns a map by its name. mu is held.
-func (c *Cluster) named(name string) (*namedMap, error) {
+// mapByName returns the map with this name. The caller holds mu.
+func (c *Cluster) mapByName(name string) (*namedMap, error) {
 	for _, m := range c.maps {
 		if m.name == name {
 			return m, nil
@@ -232,26 +260,30 @@ func (c *Cluster) named(name string) (*namedMap, error) {
 	return nil, protocol.NoMap(name)
 }
 
-func (c *Cluster) mapNamed(name string) (protocol.MapID, error) {
+func (c *Cluster) mapID(name string) (protocol.MapID, error) {
 	view, err := c.mapView(name)
 	return view.Map, err
 }
 
-// size returns the bytes of the default map.
-func (c *Cluster) size() int64 {
-	view, _ := c.mapView(protocol.DefaultMapName) // it is always there
+// defaultMapSize returns the size of the default map in bytes.
+func (c *Cluster) defaultMapSize() int64 {
+	view, _ := c.mapView(protocol.DefaultMapName) // The default map cannot be dropped.
 	return view.Size.Bytes
 }
 
-// reach completes the options of the port's client of a map.
-func (c *Cluster) reach(o *reroute.Options) error {
+// configureRerouter gives the endpoint's rerouter for a map its view of the cluster. It returns an error if the
+// map does not exist.
+func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m, err := c.find(o.Map)
+	m, err := c.mapByID(o.Map)
 	o.View = func() (reroute.View, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		view := reroute.View{Primary: c.primaryEvent(m), Standby: reroute.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch}}
+		view := reroute.View{
+			Primary: c.primaryEvent(m),
+			Standby: reroute.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch},
+		}
 		for _, name := range nodes() {
 			view.Nodes = append(view.Nodes, wire.NodeInfo{Name: name, Address: c.address})
 		}
@@ -260,7 +292,7 @@ func (c *Cluster) reach(o *reroute.Options) error {
 	return err
 }
 
-// must is for calls whose arguments are this package's own.
+// must panics on an error. It is for calls that can fail only through a bug in this package.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(fmt.Sprintf("understudytest: %v", err))

@@ -64,7 +64,8 @@ func TestNoFaultReachesTheLibrary(t *testing.T) {
 		for event, err := range c.Watch(t.Context(), "", understudy.Since(1)) {
 			require.NoError(t, err)
 			require.Equal(t, []understudy.Change{{Key: "n", Value: []byte(strconv.Itoa(seen)), Revision: understudy.Revision(seen + 2)}}, event.Changes)
-			if seen++; seen == writes {
+			seen++
+			if seen == writes {
 				break
 			}
 		}

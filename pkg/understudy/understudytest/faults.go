@@ -9,66 +9,70 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// failoverPause is about as long as a cluster has no primary after a crash.
-const failoverPause = 100 * time.Millisecond
+// failoverDelay is about how long a real cluster has no primary after a crash.
+const failoverDelay = 100 * time.Millisecond
 
-// faults are those that were ordered.
+// faults has the faults that a test has requested. The cluster's mutex guards it.
 type faults struct {
-	failingOver    time.Time // until when
-	hangs          bool
-	loseAnswer     bool
-	hangAfterWrite bool
+	failoverUntil  time.Time // when the latest failover ends
+	hanging        bool
+	loseAnswer     bool // applies to the next write
+	hangAfterWrite bool // applies to the next write
 }
 
-// Failover has the other node take over all maps, as after a crash of the primary. It returns at once.
-// Requests wait for 100 ms and do not fail, watches go on, and all leases and keys that end begin
-// their time anew.
+// Failover makes the other node the primary of all maps, as after a crash. It returns at once. Requests wait
+// for 100 ms and then succeed, and watches continue. The time of all leases and expiring keys restarts.
 func (c *Cluster) Failover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.epoch++
-	c.faults.failingOver = time.Now().Add(failoverPause)
+	c.faults.failoverUntil = time.Now().Add(failoverDelay)
 	for _, m := range c.maps {
 		m.TakeOver(c.primary())
 	}
 	c.changed.Send()
 }
 
-// Hang leaves the cluster without a primary until [Cluster.Resume]. Nothing is applied, and no key ends.
-// Requests wait. After the client's Hold, or when their context ends, they fail with the code no_primary.
-// Watches that have begun go on afterwards.
-func (c *Cluster) Hang() { c.order(func(f *faults) { f.hangs = true }) }
+// Hang leaves the cluster without a primary until [Cluster.Resume]. Meanwhile no write is applied, and no key
+// expires. Requests wait, and fail with the code no_primary when the client's Hold or their context ends.
+// Watches that have started continue after Resume.
+func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hanging = true }) }
 
-// LoseAnswer has the next write applied, and then closes its connection without an answer. The Go library
-// sends the write again and gets the stored answer. Clients of HTTP and of etcd see the broken
+// LoseAnswer makes the cluster apply the next write, and then close its connection without an answer. The Go
+// library sends the write again and receives the stored answer. Clients of HTTP and of etcd see the broken
 // connection.
-func (c *Cluster) LoseAnswer() { c.order(func(f *faults) { f.loseAnswer = true }) }
+func (c *Cluster) LoseAnswer() { c.setFaults(func(f *faults) { f.loseAnswer = true }) }
 
-// HangAfterWrite has the next write applied but not answered, and then the cluster hangs as after
-// [Cluster.Hang]. Unless it resumes in time, that write fails with [understudy.ErrOutcomeUnknown].
-func (c *Cluster) HangAfterWrite() { c.order(func(f *faults) { f.hangAfterWrite = true }) }
+// HangAfterWrite makes the cluster apply the next write, and then hang as after [Cluster.Hang] without
+// answering it. That write fails with [understudy.ErrOutcomeUnknown], unless [Cluster.Resume] is called before
+// it gives up.
+func (c *Cluster) HangAfterWrite() { c.setFaults(func(f *faults) { f.hangAfterWrite = true }) }
 
-// Resume ends a hang, and withdraws the faults that wait for the next write.
-func (c *Cluster) Resume() { c.order(func(f *faults) { *f = faults{failingOver: f.failingOver} }) }
+// Resume ends a hang. It also cancels a [Cluster.LoseAnswer] or [Cluster.HangAfterWrite] that no write has
+// triggered yet.
+func (c *Cluster) Resume() {
+	c.setFaults(func(f *faults) { *f = faults{failoverUntil: f.failoverUntil} })
+}
 
-func (c *Cluster) order(change func(*faults)) {
+func (c *Cluster) setFaults(change func(*faults)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change(&c.faults)
 }
 
-// refusal returns why no request is answered now, or nil.
-func (f *faults) refusal() error {
+// check returns the error with which requests are refused now, or nil if the cluster serves.
+func (f *faults) check() error {
 	switch {
-	case f.hangs:
+	case f.hanging:
 		return problem.RetryLater(problem.NoPrimary, "the cluster in memory was told to hang")
-	case time.Now().Before(f.failingOver):
+	case time.Now().Before(f.failoverUntil):
 		return problem.RetryLater(problem.NotPrimary, "the cluster in memory is failing over")
 	}
 	return nil
 }
 
-// afterWrite returns an error if the write of ctx, which was applied, gets no answer.
+// afterWrite triggers the faults that wait for a write. It is called when the write of ctx has been applied,
+// and returns an error if that write must not be answered.
 func (f *faults) afterWrite(ctx context.Context) error {
 	if !f.loseAnswer && !f.hangAfterWrite {
 		return nil
@@ -76,7 +80,8 @@ func (f *faults) afterWrite(ctx context.Context) error {
 	if f.loseAnswer {
 		breakConnection(ctx)
 	}
-	f.hangs, f.loseAnswer, f.hangAfterWrite = f.hangAfterWrite, false, false
+	f.hanging = f.hangAfterWrite
+	f.loseAnswer, f.hangAfterWrite = false, false
 	return problem.Errorf(problem.OutcomeUnknown, "the cluster in memory was told to lose this answer")
 }
 
@@ -87,6 +92,6 @@ func breakConnection(ctx context.Context) {
 		conn = etcdapi.ConnOf(ctx)
 	}
 	if conn != nil {
-		_ = conn.Close() // the client may have closed it
+		_ = conn.Close() // The client may have closed it already.
 	}
 }

@@ -17,22 +17,28 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// keepAlive is the longest time without data on the stream of events. Clients give it up after a second.
-const keepAlive = 300 * time.Millisecond
+// keepAliveInterval is the longest silence on the event stream. Clients give up on a stream after a second of
+// silence.
+const keepAliveInterval = 300 * time.Millisecond
 
-// addPaths adds what clients need of a monitor, and the orders for faults.
+// addPaths adds the HTTP paths of a monitor that clients need, and the paths that cause faults.
 func (c *Cluster) addPaths() {
-	r := c.port.Router
-	r.Hint = ": a cluster in memory has only the data, the maps, and POST /v1/faults/ with failover, hang, lose-answer, hang-after-write or resume"
-	r.Get(wire.PathEvents, c.events)
-	r.Get(wire.PathMaps, c.reply(func(http.ResponseWriter, *http.Request) (any, error) { return c.mapViews(), nil }))
-	r.Get(wire.PathMaps+"/{name}", c.reply(func(_ http.ResponseWriter, r *http.Request) (any, error) {
+	r := c.endpoint.Router
+	r.Hint = ": a cluster in memory has only the data, the maps, " +
+		"and POST /v1/faults/ with failover, hang, lose-answer, hang-after-write or resume"
+	r.Get(wire.PathEvents, c.serveEvents)
+	r.Get(wire.PathMaps, c.handler(func(http.ResponseWriter, *http.Request) (any, error) { return c.mapViews(), nil }))
+	r.Get(wire.PathMaps+"/{name}", c.handler(func(_ http.ResponseWriter, r *http.Request) (any, error) {
 		return c.mapView(chi.URLParam(r, "name"))
 	}))
-	r.Post(wire.PathMaps, c.reply(c.postMap))
-	r.Delete(wire.PathMaps+"/{name}", c.reply(c.deleteMap))
+	r.Post(wire.PathMaps, c.handler(c.postMap))
+	r.Delete(wire.PathMaps+"/{name}", c.handler(c.deleteMap))
 	for name, fault := range map[string]func(){
-		"failover": c.Failover, "hang": c.Hang, "lose-answer": c.LoseAnswer, "hang-after-write": c.HangAfterWrite, "resume": c.Resume,
+		"failover":         c.Failover,
+		"hang":             c.Hang,
+		"lose-answer":      c.LoseAnswer,
+		"hang-after-write": c.HangAfterWrite,
+		"resume":           c.Resume,
 	} {
 		r.Post("/v1/faults/"+name, func(w http.ResponseWriter, _ *http.Request) {
 			fault()
@@ -41,11 +47,11 @@ func (c *Cluster) addPaths() {
 	}
 }
 
-// reply answers with what fn returns.
-func (c *Cluster) reply(fn func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
+// handler returns a handler that answers with the result or the error of fn.
+func (c *Cluster) handler(fn func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := fn(w, r)
-		c.port.Done(w, r, v, err)
+		c.endpoint.Done(w, r, v, err)
 	}
 }
 
@@ -63,49 +69,53 @@ func (c *Cluster) postMap(w http.ResponseWriter, r *http.Request) (any, error) {
 
 func (c *Cluster) deleteMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	name := chi.URLParam(r, "name")
-	id, err := c.mapNamed(name)
+	id, err := c.mapID(name)
 	if err != nil {
 		return nil, err
 	}
 	if r.URL.Query().Get("yes") != name {
-		return nil, problem.Errorf(problem.BadRequest, "dropping map %[1]s deletes all its data: repeat its name, with client -drop-map %[1]s -yes %[1]s or ?yes=%[1]s", name)
+		return nil, problem.Errorf(problem.BadRequest, "dropping map %[1]s deletes all its data: "+
+			"repeat its name, with client -drop-map %[1]s -yes %[1]s or ?yes=%[1]s", name)
 	}
 	return wire.MapChanged{Name: name, Map: id}, c.DropMap(name)
 }
 
-// events sends the primary of each map, and then each change.
-func (c *Cluster) events(w http.ResponseWriter, r *http.Request) {
+// serveEvents serves the event stream: first the primary of each map, then every change.
+func (c *Cluster) serveEvents(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", web.EventsType)
-	w.Header().Set("Connection", "close") // the write deadline would affect later requests
-	out, sent := web.Answer(w, -1), map[protocol.MapID]wire.PrimaryEvent{}
+	w.Header().Set("Connection", "close") // The write deadline would affect later requests.
+	out := web.Answer(w, -1)
+	sent := map[protocol.MapID]wire.PrimaryEvent{}
 	for {
-		changed := c.changed.Next() // before the state is read, so that no change is missed
+		changed := c.changed.Next() // Subscribe before reading the state, so that no change is missed.
 		text := web.AppendComment(nil, "in memory")
-		for _, e := range c.news(sent) {
+		for _, e := range c.unsentEvents(sent) {
 			text = web.AppendEvent(text, "", wire.EventPrimary, must(json.Marshal(e)))
 		}
 		if _, err := out.Write(text); err != nil || http.NewResponseController(w).Flush() != nil {
-			return // the client is gone
+			return // The client has disconnected.
 		}
 		select {
 		case <-r.Context().Done():
 			return
-		case <-c.port.Ending.Done():
+		case <-c.endpoint.Ending.Done():
 			return
 		case <-changed:
-		case <-time.After(keepAlive):
+		case <-time.After(keepAliveInterval):
 		}
 	}
 }
 
-// news returns the events that are not in sent, and updates that. The default map comes first, or the
-// library would take it for forbidden.
-func (c *Cluster) news(sent map[protocol.MapID]wire.PrimaryEvent) (events []wire.PrimaryEvent) {
+// unsentEvents returns the events that a stream still has to send. sent has the stream's latest event for each
+// map, and is updated. The default map comes first, or the library would conclude that it has no access to that
+// map.
+func (c *Cluster) unsentEvents(sent map[protocol.MapID]wire.PrimaryEvent) (events []wire.PrimaryEvent) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(c.maps)) {
 		if e := c.primaryEvent(c.maps[id]); e != sent[id] {
-			events, sent[id] = append(events, e), e
+			events = append(events, e)
+			sent[id] = e
 		}
 	}
 	for id, e := range sent {
@@ -120,14 +130,14 @@ func (c *Cluster) news(sent map[protocol.MapID]wire.PrimaryEvent) (events []wire
 func (c *Cluster) mapView(name string) (wire.MapView, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m, err := c.named(name)
+	m, err := c.mapByName(name)
 	if err != nil {
 		return wire.MapView{}, err
 	}
 	return c.describe(m), nil
 }
 
-// mapViews describes all maps, the default one first.
+// mapViews returns the status of all maps: the default map first, then the others by name.
 func (c *Cluster) mapViews() (all []wire.MapView) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -140,17 +150,19 @@ func (c *Cluster) mapViews() (all []wire.MapView) {
 	return all
 }
 
-// describe returns the status of a map. mu is held.
+// describe returns the status of a map. The caller holds mu.
 func (c *Cluster) describe(m *namedMap) wire.MapView {
 	state, primary := m.State()
 	return wire.MapView{
-		Map: m.id, Name: m.name, Epoch: c.epoch, Version: protocol.Version(c.epoch), Primary: primary, Serving: c.faults.refusal() == nil,
+		Map: m.id, Name: m.name,
+		Epoch: c.epoch, Version: protocol.Version(c.epoch),
+		Primary: primary, Serving: c.faults.check() == nil,
 		InSync: nodes(), Members: nodes(), Spares: []string{},
 		Size: wire.MapSize{Keys: state.Len(), Bytes: state.Bytes(), Writes: state.Position().Seq},
 	}
 }
 
-// primaryEvent names the primary of a map. mu is held.
+// primaryEvent returns the event that announces the primary of a map. The caller holds mu.
 func (c *Cluster) primaryEvent(m *namedMap) wire.PrimaryEvent {
 	return wire.PrimaryEvent{
 		Cluster: c.id, Map: m.id, MapName: m.name, Name: c.primary(), Address: c.address,

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
-// replica is a map behind the faults of its cluster. It never waits for the end of one: package reroute
-// holds the requests and sends them again, as in a cluster.
+// replica serves one map, subject to the cluster's faults. During a fault it refuses requests and does not
+// wait. Package reroute holds them and sends them again, as in a real cluster.
 type replica struct {
 	*Cluster
 	id protocol.MapID
@@ -19,25 +19,25 @@ type replica struct {
 
 func (c *Cluster) replica(id protocol.MapID) reroute.Own { return replica{c, id} }
 
-// serving returns the map if it answers now. mu is held.
-func (r replica) serving() (*namedMap, error) {
-	m, err := r.find(r.id)
+// servingMapLocked returns the map, or an error if it was dropped or has no primary now. The caller holds mu.
+func (r replica) servingMapLocked() (*namedMap, error) {
+	m, err := r.mapByID(r.id)
 	if err != nil {
 		return nil, err
 	}
-	return m, r.faults.refusal()
+	return m, r.faults.check()
 }
 
-// open is serving for callers that do not hold mu.
-func (r replica) open() (*namedMap, error) {
+// servingMap is servingMapLocked for callers that do not hold mu.
+func (r replica) servingMap() (*namedMap, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.serving()
+	return r.servingMapLocked()
 }
 
 // Serves implements [reroute.Own].
 func (r replica) Serves(context.Context) error {
-	_, err := r.open()
+	_, err := r.servingMap()
 	return err
 }
 
@@ -45,7 +45,7 @@ func (r replica) Serves(context.Context) error {
 func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	m, err := r.serving()
+	m, err := r.servingMapLocked()
 	if err != nil {
 		return nil, err
 	}
@@ -61,19 +61,20 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // Range implements [kv.Service].
 func (r replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	m, err := r.open()
+	m, err := r.servingMap()
 	if err != nil {
 		return nil, err
 	}
 	if view, _ := m.State(); q.Level == kv.Session && q.Least > view.Revision() {
-		return nil, problem.RetryLater(problem.Overloaded, "the map has not reached revision %s yet: it is at %s", q.Least, view.Revision())
+		return nil, problem.RetryLater(problem.Overloaded,
+			"the map has not reached revision %s yet: it is at %s", q.Least, view.Revision())
 	}
 	return m.Range(ctx, q)
 }
 
 // Lease implements [kv.Service].
 func (r replica) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	m, err := r.open()
+	m, err := r.servingMap()
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +83,7 @@ func (r replica) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult
 
 // Watch implements [kv.Service].
 func (r replica) Watch(ctx context.Context, q *kv.WatchRequest) (kv.Watcher, error) {
-	m, err := r.open()
+	m, err := r.servingMap()
 	if err != nil {
 		return nil, err
 	}
@@ -93,17 +94,18 @@ func (r replica) Watch(ctx context.Context, q *kv.WatchRequest) (kv.Watcher, err
 	return watcher{w, r}, nil
 }
 
-// watcher reports no progress while its map has no primary.
+// watcher wraps the watcher of a map. While the map has no primary, it returns an error in place of a progress
+// event, so that clients notice the outage.
 type watcher struct {
 	kv.Watcher
-	from replica
+	replica replica
 }
 
 // Next implements [kv.Watcher].
 func (w watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	e, err := w.Watcher.Next(ctx, quiet)
 	if err == nil && len(e.Entries) == 0 {
-		err = w.from.Serves(ctx)
+		err = w.replica.Serves(ctx)
 	}
 	return e, err
 }

@@ -34,7 +34,7 @@ func main() {
 
 	url, ctx := flag.Arg(0), context.Background()
 	key, ttl := "leaders/"+url, every.Truncate(time.Second)+3*time.Second
-	var held u.Revision // of this process's last write of the key; 0: it is not the leader
+	var held u.Revision // the revision at which this process last wrote the key; 0 if it is not the leader
 	for stopping.Err() == nil {
 		// The time counts from before the request: the answer may come late.
 		term, end := context.WithTimeout(ctx, ttl)
@@ -53,12 +53,12 @@ func main() {
 		}
 	}
 	if held != 0 {
-		_ = c.Delete(ctx, key, u.IfRevision(held)) // if this fails, the next leader waits until the key ends
+		_ = c.Delete(ctx, key, u.IfRevision(held)) // If this fails, the next leader waits until the key expires.
 	}
 }
 
-// task is what only the leader does. ctx ends before another process can be the leader. A process
-// that was frozen may notice that too late, so the write has the condition that it still leads.
+// task is the work of the leader. ctx ends before another process can become the leader. A process that was
+// frozen may notice that too late, so the write has the condition that this process still leads.
 func task(ctx context.Context, c *u.Client, name, url string, leading u.Condition) error {
 	result := fmt.Sprintf("%s %s: %s", time.Now().UTC().Format(time.RFC3339), name, check(ctx, url))
 	stored, err := c.Txn(ctx, u.If(leading).Then(u.Put("checks/"+url, []byte(result))))
@@ -69,7 +69,7 @@ func task(ctx context.Context, c *u.Client, name, url string, leading u.Conditio
 }
 
 func check(ctx context.Context, url string) string {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // with the pause, less than the key's time
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // This plus the pause is less than the key's TTL.
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {

@@ -16,12 +16,13 @@ import (
 	u "understudy.example/pkg/understudy"
 )
 
-const keepResults = 24 * time.Hour
+const resultTTL = 24 * time.Hour
 
-type bounded []byte // the output of a job
+type limitedBuffer []byte // collects the output of a job
 
-func (b *bounded) Write(p []byte) (int, error) {
-	if *b = append(*b, p...); len(*b) > 1<<20 {
+func (l *limitedBuffer) Write(p []byte) (int, error) {
+	*l = append(*l, p...)
+	if len(*l) > 1<<20 {
 		return 0, errors.New("the output has more than 1 MiB")
 	}
 	return len(p), nil
@@ -41,8 +42,8 @@ func main() {
 		os.Exit(2)
 	}
 	for w := (worker{c, *limit, flag.Args()}); ; time.Sleep(250 * time.Millisecond) {
-		if err := w.pass(context.Background()); err != nil {
-			fmt.Fprintln(os.Stderr, err) // no job is lost: its claim ends, and it is run again
+		if err := w.tryAll(context.Background()); err != nil {
+			fmt.Fprintln(os.Stderr, err) // No job is lost: its claim expires, and it runs again.
 		}
 	}
 }
@@ -53,36 +54,36 @@ type worker struct {
 	command []string
 }
 
-// pass tries each job once, in the order of the keys.
-func (w worker) pass(ctx context.Context) error {
+// tryAll tries each job once, in the order of the keys.
+func (w worker) tryAll(ctx context.Context) error {
 	for after := ""; ; {
 		jobs, next, err := w.store.List(ctx, "jobs/", after, 20)
 		for i := 0; i < len(jobs) && err == nil; i++ {
 			err = w.try(ctx, jobs[i])
 		}
-		if after = next; err != nil || next == "" {
+		if err != nil || next == "" {
 			return err
 		}
+		after = next
 	}
 }
 
 // try runs a job, unless another worker has claimed it. The job stays in the queue until its result
-// is stored. So if this worker dies, the claim ends, and another worker runs the job.
+// is stored. So if this worker dies, the claim expires, and another worker runs the job.
 func (w worker) try(ctx context.Context, job u.Entry) error {
 	id := strings.TrimPrefix(job.Key, "jobs/")
 	claim, waiting := "busy/"+id, u.Unchanged(job.Key, job.Revision)
-	running, cancel := context.WithTimeout(ctx, w.limit) // begins before the claim, so it ends before it
+	running, cancel := context.WithTimeout(ctx, w.limit) // starts before the claim, so it expires first
 	defer cancel()
 	claimed, err := w.store.Txn(ctx, u.If(waiting, u.Absent(claim)).Then(u.PutFor(claim, nil, w.limit)))
 	if err != nil || !claimed.Succeeded {
 		return err
 	}
-	if deadline, _ := running.Deadline(); time.Until(deadline) < w.limit*9/10 {
-		// A pause of the cluster took the job's time. It must not fail for that.
+	if deadline, _ := running.Deadline(); time.Until(deadline) < w.limit*9/10 { // a slow claim must not fail the job
 		return w.store.Delete(ctx, claim, u.IfRevision(claimed.Revision))
 	}
 	cmd := exec.CommandContext(running, w.command[0], w.command[1:]...)
-	result, output := "done/"+id, bounded{}
+	result, output := "done/"+id, limitedBuffer{}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(job.Value), &output, os.Stderr, time.Second
 	if err := cmd.Run(); err != nil {
 		fmt.Fprintln(os.Stderr, job.Key, err)
@@ -90,7 +91,7 @@ func (w worker) try(ctx context.Context, job u.Entry) error {
 	}
 	// A worker that has lost its claim stores nothing. So each job has one result.
 	stored, err := w.store.Txn(ctx, u.If(waiting, u.Unchanged(claim, claimed.Revision)).
-		Then(u.Delete(job.Key), u.Delete(claim), u.PutFor(result, output, keepResults)))
+		Then(u.Delete(job.Key), u.Delete(claim), u.PutFor(result, output, resultTTL)))
 	if err == nil && stored.Succeeded {
 		fmt.Println(result)
 	}

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	sessionTime = 30 * time.Minute // since the last change of the cart
-	maxCart     = 4 << 10          // bytes
+	sessionTTL = 30 * time.Minute // since the last change of the cart
+	maxCart    = 4 << 10          // bytes
 )
 
 func main() {
@@ -71,11 +71,13 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 			http.Error(w, "the cart is full", http.StatusRequestEntityTooLarge)
 			return
 		}
-		_, err = s.store.Put(r.Context(), "sessions/"+id, value, understudy.IfRevision(revision), understudy.TTL(sessionTime))
+		_, err = s.store.Put(r.Context(), "sessions/"+id, value,
+			understudy.IfRevision(revision), understudy.TTL(sessionTTL))
 		if errors.Is(err, understudy.ErrPrecondition) {
 			continue // another request of this visitor came first
 		}
-		http.SetCookie(w, &http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
+		cookie := http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode}
+		http.SetCookie(w, &cookie)
 		answer(w, cart, err)
 		return
 	}
