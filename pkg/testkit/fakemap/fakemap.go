@@ -1,6 +1,6 @@
-// Package fakemap provides a map in memory for tests. It is a [kv.Service] with the data model of a
-// node, which is package store, but without replication and journal. Package understudytest makes a
-// cluster of such maps.
+// Package fakemap provides a map in memory for tests. [Map] is a [kv.Service] on package store, which is the
+// real data model of a node, but without replication and journal. Package understudytest builds a cluster from
+// such maps.
 package fakemap
 
 import (
@@ -18,48 +18,48 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// copies is what the answers to writes report: a primary and its standby.
+// copies is the number of copies that the answer to a write reports: a primary and its standby.
 const copies = 2
 
-// MaxStep is the most time that one call of [Map.Pass] may count of what has really passed. A lease
-// begins that much later, because the next call counts time from before its start too.
+// MaxStep is the largest step for callers that drive [Map.Pass] from a real clock. A lease starts this much
+// late, because the next step also covers time from before the lease was granted. So no lease expires early.
 const MaxStep = 200 * time.Millisecond
 
 const (
-	markEvery    = 30 * time.Second // how often the revision is noted, for the history's end
-	historyBytes = 256 << 20
+	markInterval    = 30 * time.Second // how often Pass records a mark
+	maxHistoryBytes = 256 << 20        // a larger history is compacted, whatever its age
 )
 
-// lookRuns is how many runs of changes a watcher looks at together.
-const lookRuns = 256
+// runsPerFetch is how many runs of changes a watcher takes from the history at a time.
+const runsPerFetch = 256
 
-// Map is a [kv.Service]. It is safe for concurrent use. Its leases and its history end only by
-// [Map.Pass].
+// Map is a [kv.Service]. It is safe for concurrent use. It has a clock of its own, which only [Map.Pass]
+// advances: otherwise no lease expires, and no revision is forgotten.
 type Map struct {
-	// Fail, if set, is called before each transaction. If it returns an error, that is
-	// the answer.
+	// Fail, if set, is called before each transaction, with the map's mutex held. If it returns an error, the
+	// transaction fails with that.
 	Fail func(*kv.Txn) error
 
-	born    time.Time
-	changed wake.Signal // of view and ended
+	created time.Time
+	changed wake.Signal // sent after a write, and when watchErr changes
 
-	mu     sync.Mutex // guards the fields below
-	name   string     // of the node in its answers
-	data   *store.Map
-	view   *store.View // of data
-	ended  error       // of all watches
-	now    time.Duration
-	leases map[kv.LeaseID]lease
-	marks  []mark
+	mu       sync.Mutex // guards the fields below
+	primary  string     // the name of the node in answers
+	data     *store.Map
+	view     *store.View   // the present state of data
+	watchErr error         // if not nil, all watches fail with it
+	now      time.Duration // the map's clock: the sum of all steps of Pass
+	leases   map[kv.LeaseID]lease
+	marks    []mark // oldest first
 }
 
-// lease is the time of a lease.
+// lease has the times of a lease, on the map's clock.
 type lease struct {
 	ttl, began time.Duration
-	lock       bool // a lock can hang on it
+	lock       bool // it may guard a lock, and so lasts longer: see store.Lasts
 }
 
-// mark is the revision of the map at a time.
+// mark records the revision of the map at a time. Marks show which revisions are old enough to be compacted.
 type mark struct {
 	at       time.Duration
 	revision kv.Revision
@@ -67,13 +67,13 @@ type mark struct {
 
 // New returns an empty map, whose primary is the node with this name.
 func New(name string) *Map {
-	m := &Map{born: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
+	m := &Map{created: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
 	m.data.KeepDeletions(store.MaxDeletions)
 	m.TakeOver(name)
 	return m
 }
 
-// TakeOver begins the next epoch with another primary. All leases begin anew.
+// TakeOver begins the next epoch, with the named node as the primary. The time of all leases restarts.
 func (m *Map) TakeOver(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -81,15 +81,15 @@ func (m *Map) TakeOver(name string) {
 	if err := m.data.ApplyEpochStart(protocol.Position{Epoch: at.Epoch + 1, Seq: at.Seq + 1}, nil); err != nil {
 		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // only a wrong position is refused
 	}
-	m.name, m.view = name, m.data.View()
+	m.primary, m.view = name, m.data.View()
 	m.restartLeases()
 }
 
-// End ends all watches with an error. After End(nil) they work again.
+// End makes all watches fail with err. After End(nil) they work again.
 func (m *Map) End(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.ended = err
+	m.watchErr = err
 	m.changed.Send()
 }
 
@@ -97,13 +97,13 @@ func (m *Map) End(err error) {
 func (m *Map) State() (_ *store.View, primary string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.view, m.name
+	return m.view, m.primary
 }
 
-// header returns what an answer begins with. mu is held.
+// header returns the header of an answer. The caller holds mu.
 func (m *Map) header() kv.Header {
 	h := m.view.Header()
-	h.Node = m.name
+	h.Node = m.primary
 	return h
 }
 
@@ -129,7 +129,9 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if unborn := t.ID.OfSession() && t.ID.Birth == 0; m.Fail != nil && !unborn { // that one only learns its birth
+	// A new client first sends its write without a birth, only to learn one from the refusal. Fail must not see that.
+	withoutBirth := t.ID.OfSession() && t.ID.Birth == 0
+	if m.Fail != nil && !withoutBirth {
 		if err := m.Fail(t); err != nil {
 			return nil, err
 		}
@@ -144,67 +146,72 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return &kv.TxnResult{Header: m.header(), Outcome: out}, nil
 }
 
-// write executes a transaction that can write. mu is held.
+// write executes a transaction that can change the map. The caller holds mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	next := m.data.Position()
 	next.Seq++
-	v, _, err := m.data.Execute(t, next, m.born.UnixNano()+int64(time.Since(m.born)), nil)
+	result, _, err := m.data.Execute(t, next, m.created.UnixNano()+int64(time.Since(m.created)), nil)
 	if err != nil {
 		return nil, fmt.Errorf("execute a transaction: %w", err)
 	}
 	m.view = m.data.View()
 	m.changed.Send()
-	m.noteLeases(&v.Applied)
-	if v.Err != nil {
-		return nil, v.Err
+	m.updateLeases(&result.Applied)
+	if result.Err != nil {
+		return nil, result.Err
 	}
-	res := &kv.TxnResult{Header: m.header(), Outcome: v.Outcome, Copies: copies, Repeated: v.Repeated}
-	res.Revision = v.Revision
+	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Copies: copies, Repeated: result.Repeated}
+	res.Revision = result.Revision
 	return res, nil
 }
 
-// Pass moves the map's clock. It ends the leases whose time is over, and forgets old revisions.
+// Pass advances the map's clock by d. It revokes the leases that have expired, and compacts the history.
 func (m *Map) Pass(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now += d
-	var over []kv.LeaseID
+	var expired []kv.LeaseID
 	for id, l := range m.leases {
 		if m.now-l.began >= store.Lasts(l.ttl, l.lock) {
-			over = append(over, id)
+			expired = append(expired, id)
 		}
 	}
-	for _, id := range over {
-		m.own(kv.Op{Kind: kv.OpRevoke, Lease: id})
+	for _, id := range expired {
+		m.writeInternal(kv.Op{Kind: kv.OpRevoke, Lease: id})
 	}
-	if n := len(m.marks); n == 0 || m.now-m.marks[n-1].at >= markEvery {
+	m.compact()
+}
+
+// compact forgets the revisions that are too old or take too much memory. The caller holds mu.
+func (m *Map) compact() {
+	if n := len(m.marks); n == 0 || m.now-m.marks[n-1].at >= markInterval {
 		m.marks = append(m.marks, mark{m.now, m.data.Revision()})
 	}
-	var to kv.Revision
+	var compactTo kv.Revision
 	for m.now-m.marks[0].at > store.KeepHistory {
-		to, m.marks = m.marks[0].revision, m.marks[1:]
+		compactTo, m.marks = m.marks[0].revision, m.marks[1:]
 	}
 	from, bytes := m.data.History()
-	if bytes > historyBytes {
-		to = max(to, m.data.Excess(bytes/4))
+	if bytes > maxHistoryBytes {
+		compactTo = max(compactTo, m.data.Excess(bytes/4))
 	}
-	if to > from {
-		m.own(kv.Op{Kind: kv.OpCompact, At: to, Auto: true})
+	if compactTo > from {
+		m.writeInternal(kv.Op{Kind: kv.OpCompact, At: compactTo, Auto: true})
 	}
 }
 
-// own writes what a primary writes by itself. mu is held.
-func (m *Map) own(op kv.Op) {
-	_, _ = m.write(&kv.Txn{Then: []kv.Op{op}}) // a lease may have ended with the one before it
+// writeInternal executes an operation that no client has requested. The caller holds mu.
+func (m *Map) writeInternal(op kv.Op) {
+	_, _ = m.write(&kv.Txn{Then: []kv.Op{op}}) // The lease to revoke may be gone already.
 }
 
-// startLease starts the full time of a lease. mu is held.
+// startLease starts the full time of a lease. The caller holds mu.
 func (m *Map) startLease(id kv.LeaseID, ttl time.Duration, lock bool) {
 	m.leases[id] = lease{ttl: ttl, began: m.now + MaxStep, lock: lock}
 }
 
-// restartLeases starts the full time of all leases. A new primary does not know which are locks. mu
-// is held.
+// restartLeases starts the full time of all leases. It treats each as a lock, because a new primary does not
+// know which are. The caller holds mu.
 func (m *Map) restartLeases() {
 	clear(m.leases)
 	m.data.Leases(func(id kv.LeaseID, ttl time.Duration, _ bool) bool {
@@ -213,8 +220,8 @@ func (m *Map) restartLeases() {
 	})
 }
 
-// noteLeases follows what a transaction has changed. mu is held.
-func (m *Map) noteLeases(a *store.Applied) {
+// updateLeases updates the times of the leases after a transaction. The caller holds mu.
+func (m *Map) updateLeases(a *store.Applied) {
 	if a.Swapped {
 		m.restartLeases()
 	}
@@ -271,16 +278,17 @@ func (m *Map) Watch(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	if err != nil {
 		return nil, err
 	}
-	begun := *w
-	begun.Resumed = true
-	return &watcher{m: m, request: begun, seen: seen}, nil
+	request := *w
+	request.Resumed = true
+	return &watcher{m: m, request: request, seen: seen}, nil
 }
 
+// watcher implements [kv.Watcher] by reading the map's history.
 type watcher struct {
 	m       *Map
 	request kv.WatchRequest
-	found   []kv.Event  // and not returned yet
-	seen    kv.Revision // there are no other events up to here
+	pending []kv.Event  // fetched, but not returned yet
+	seen    kv.Revision // the history was fetched up to here
 	runs    []*store.Run
 }
 
@@ -291,16 +299,16 @@ func (w *watcher) Close() {}
 func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	timer := time.NewTimer(quiet)
 	defer timer.Stop()
-	for len(w.found) == 0 {
-		changed := w.m.changed.Next() // before the state is read, so that no change is missed
+	for len(w.pending) == 0 {
+		changed := w.m.changed.Next() // Subscribe before reading the state, so that no change is missed.
 		w.m.mu.Lock()
-		view, ended := w.m.view, w.m.ended
+		view, ended := w.m.view, w.m.watchErr
 		w.m.mu.Unlock()
 		if ended != nil {
 			return kv.Event{}, ended
 		}
 		if w.seen < view.Revision() {
-			if err := w.look(view); err != nil {
+			if err := w.fetch(view); err != nil {
 				return kv.Event{}, err
 			}
 			continue
@@ -313,20 +321,20 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			return kv.Event{}, ctx.Err()
 		}
 	}
-	next := w.found[0]
-	w.found = w.found[1:]
+	next := w.pending[0]
+	w.pending = w.pending[1:]
 	w.request.Take(&next)
 	return next, nil
 }
 
-// look takes in the next changes.
-func (w *watcher) look(view *store.View) error {
+// fetch reads the next changes from the history into pending.
+func (w *watcher) fetch(view *store.View) error {
 	if w.seen > w.request.After {
 		w.request.After, w.request.Passed = w.seen, 0
 	}
-	events, err := view.Watch(&w.request, lookRuns, &w.runs)
+	events, err := view.Watch(&w.request, runsPerFetch, &w.runs)
 	if err == nil {
-		w.found, w.seen = events.Found, events.Seen
+		w.pending, w.seen = events.Found, events.Seen
 	}
 	return err
 }

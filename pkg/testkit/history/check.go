@@ -20,16 +20,16 @@ type Verdict struct {
 	Undecided []string
 }
 
-// Judge checks every key, for at most limit each; 0 means no limit. Operations without
-// an answer count as of unknown outcome.
+// Judge checks whether the operations on each key are linearizable. limit bounds the time for one key; 0 means
+// no limit. An operation without an answer has an unknown outcome.
 func (h *History) Judge(limit time.Duration) Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	byKey := map[string][]*Call{}
 	var keys []string
 	for _, c := range h.calls {
-		if c.fate == withdrawn || c.op.Kind == Read && c.fate == unknown {
-			continue // it has no effect on any answer
+		if c.outcome == withdrawn || (c.op.Kind == Read && c.outcome == unknown) {
+			continue // It cannot affect any answer.
 		}
 		if byKey[c.op.Key] == nil {
 			keys = append(keys, c.op.Key)
@@ -42,7 +42,7 @@ func (h *History) Judge(limit time.Duration) Verdict {
 		ops := operations(byKey[key])
 		v.Keys++
 		v.Operations += len(ops)
-		m := model(h.begin[key])
+		m := model(h.initial[key])
 		switch porcupine.CheckOperationsTimeout(m, ops, limit) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
@@ -56,82 +56,87 @@ func (h *History) Judge(limit time.Duration) Verdict {
 
 // operations converts the calls on one key for porcupine.
 //
-// A write of unknown outcome doubles the number of orders to try. So two cases are
-// simplified. If no answer showed its value and no refusal can be due to it, the write
-// can always be put at the end, and is left out. If an answer showed its value, the
-// write was complete when that answer arrived.
+// A write of unknown outcome may take effect at any time after it began, so it gets no end. Each such write
+// doubles the number of orders to try, and a test with many failovers would never finish. Two cases can be
+// simplified without changing the verdict:
+//
+//   - No answer showed its value, and no swap was refused after it began. Then the write fits at the end of any
+//     order, and is left out.
+//   - An answer showed its value, and no other operation writes that value. Then the write had taken effect
+//     when the first such answer arrived, and ends there.
 func operations(calls []*Call) []porcupine.Operation {
-	writers := map[string]int{} // number of writers of each value
-	seen := map[string]int64{}  // when an answer first showed the value
-	refused := int64(0)         // when a swap was last refused
+	writers := map[string]int{}     // number of writers of each value
+	firstSeen := map[string]int64{} // when an answer first showed the value
+	lastRefusal := int64(0)         // when a swap was last refused
 	for _, c := range calls {
-		if c.fate == failed {
-			refused = max(refused, c.to)
+		if c.outcome == failed {
+			lastRefusal = max(lastRefusal, c.ended)
 		}
 		if c.op.Kind != Read {
 			writers[c.op.Value]++
 		}
-		value, told := c.saw()
-		if at, ok := seen[value]; told && (!ok || c.to < at) {
-			seen[value] = c.to
+		value, observed := c.observed()
+		if at, ok := firstSeen[value]; observed && (!ok || c.ended < at) {
+			firstSeen[value] = c.ended
 		}
 	}
 	var ops []porcupine.Operation
 	for _, c := range calls {
-		end := c.to
-		if c.fate == unknown {
-			at, ok := seen[c.op.Value]
+		end := c.ended
+		if c.outcome == unknown {
+			at, ok := firstSeen[c.op.Value]
 			switch {
-			case !ok && c.from > refused:
+			case !ok && c.began > lastRefusal:
 				continue
-			case ok && writers[c.op.Value] == 1 && at > c.from:
+			case ok && writers[c.op.Value] == 1 && at > c.began:
 				end = at
 			default:
 				end = math.MaxInt64
 			}
 		}
-		ops = append(ops, porcupine.Operation{Input: c, Call: c.from, Return: end})
+		ops = append(ops, porcupine.Operation{Input: c, Call: c.began, Return: end})
 	}
 	return ops
 }
 
-// saw returns the value that the answer of a call has shown.
-func (c *Call) saw() (value string, ok bool) {
+// observed returns the value that the key must have had for this call's answer. ok is false if the answer shows
+// no value.
+func (c *Call) observed() (value string, ok bool) {
 	switch {
-	case c.fate != done || c.op.Kind == Write:
+	case c.outcome != done || c.op.Kind == Write:
 		return "", false
 	case c.op.Kind == Read:
-		return c.shown, true
+		return c.valueRead, true
 	}
 	return c.op.Old, true
 }
 
 // model is the porcupine model of one key. Its state is the value.
-func model(begin string) porcupine.Model {
+func model(initial string) porcupine.Model {
 	return porcupine.Model{
-		Init: func() any { return begin },
+		Init: func() any { return initial },
 		Step: func(state, input, _ any) (bool, any) {
-			is, c := state.(string), input.(*Call)
+			value, c := state.(string), input.(*Call)
 			switch c.op.Kind {
 			case Read:
-				return c.shown == is, is
+				return c.valueRead == value, value
 			case Write:
 				return true, c.op.Value
 			case Swap:
 			}
-			if is == c.op.Old {
-				return c.fate != failed, c.op.Value
+			if value == c.op.Old {
+				return c.outcome != failed, c.op.Value
 			}
-			return c.fate != done, is
+			return c.outcome != done, value
 		},
 	}
 }
 
-// lastShown is how many of the last explained operations a finding lists.
-const lastShown = 4
+// maxListed is how many operations an explanation lists before the one that does not fit.
+const maxListed = 4
 
-// explain describes the longest order of operations that is possible, and which
-// operation cannot follow.
+// explain describes why ops are not linearizable. It names the end of the longest order that is possible, and
+// the operation that cannot follow it.
 func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) string {
 	_, info := porcupine.CheckOperationsVerbose(m, ops, limit)
 	var longest []porcupine.Operation
@@ -144,7 +149,7 @@ func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) 
 	var before []string
 	for i, op := range longest {
 		placed[op.Input] = true
-		if i >= len(longest)-lastShown {
+		if i >= len(longest)-maxListed {
 			before = append(before, op.Input.(*Call).String())
 		}
 	}
@@ -154,5 +159,6 @@ func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) 
 			first = op
 		}
 	}
-	return fmt.Sprintf("no order explains its %d operations: after %s, nothing fits %v", len(ops), strings.Join(before, ", "), first.Input)
+	return fmt.Sprintf("no order explains its %d operations: after %s, nothing fits %v",
+		len(ops), strings.Join(before, ", "), first.Input)
 }

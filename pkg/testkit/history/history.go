@@ -1,12 +1,13 @@
-// Package history records the requests and answers of concurrent clients, and checks
-// them for linearizability with porcupine. It finds stale reads, lost writes, and
-// writes that were applied twice or out of order: no order of the operations explains
-// such answers.
+// Package history records the requests and answers of concurrent clients, and checks them for linearizability
+// with porcupine. It finds stale reads, lost writes, and writes that were applied twice or out of order: no
+// order of the operations explains such answers.
 //
-// Each operation concerns one key, so keys are checked separately. Calls and returns
-// are ordered by a counter and not by a clock. So an operation that began after another
-// one returned never counts as concurrent with it. The algorithm is from Lowe, "Testing
-// for linearizability" (2017).
+// A client calls [History.Begin] before it sends a request, and reports the answer to the [Call] that it gets.
+// At the end the test calls [History.Judge], which is in check.go.
+//
+// Each operation concerns one key, so keys are checked separately. Calls and returns are ordered by a counter
+// and not by a clock. So an operation that began after another one returned never counts as concurrent with it.
+// The algorithm is from Lowe, "Testing for linearizability" (2017).
 package history
 
 import (
@@ -36,31 +37,31 @@ type Operation struct {
 	Old   string // the value that a Swap expects
 }
 
-// History is a record of operations. It is safe for concurrent use.
+// History collects the operations of all clients. It is safe for concurrent use.
 type History struct {
-	mu    sync.Mutex // guards the fields below, and the calls' outcomes
-	clock int64
-	begin map[string]string // values at the beginning
-	calls []*Call
+	mu      sync.Mutex        // guards the fields below, and the outcomes of the calls
+	clock   int64             // counts the beginnings and ends of calls
+	initial map[string]string // the values before the first operation
+	calls   []*Call
 }
 
-// New returns an empty history. begin has the values of the map at the beginning.
-func New(begin map[string]string) *History { return &History{begin: begin} }
+// New returns an empty history. initial has the values of the map before the first operation.
+func New(initial map[string]string) *History { return &History{initial: initial} }
 
-// Call is an operation under way. If none of its methods is called, its outcome is
-// unknown: it may have been applied, may still be, or never will be.
+// Call is an operation that has begun. Until one of its methods records the answer, its outcome is unknown: it
+// may have been applied, may still be, or may never be.
 type Call struct {
-	history  *History
-	op       Operation
-	fate     fate
-	shown    string // the value that a read returned
-	from, to int64  // to is set with the outcome
+	history      *History
+	op           Operation
+	outcome      outcome
+	valueRead    string // the value that a read returned
+	began, ended int64  // on the history's clock; ended is 0 while the outcome is unknown
 }
 
-type fate uint8
+type outcome uint8
 
 const (
-	unknown fate = iota
+	unknown outcome = iota
 	done
 	failed    // a swap did not find the expected value
 	withdrawn // certainly never applied
@@ -71,7 +72,7 @@ func (h *History) Begin(op Operation) *Call {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.clock++
-	c := &Call{history: h, op: op, from: h.clock}
+	c := &Call{history: h, op: op, began: h.clock}
 	h.calls = append(h.calls, c)
 	return c
 }
@@ -88,12 +89,12 @@ func (c *Call) Failed() { c.end(failed, "") }
 // Withdrawn records that the operation certainly was not applied and never will be.
 func (c *Call) Withdrawn() { c.end(withdrawn, "") }
 
-func (c *Call) end(f fate, shown string) {
+func (c *Call) end(result outcome, valueRead string) {
 	h := c.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.clock++
-	c.fate, c.shown, c.to = f, shown, h.clock
+	c.outcome, c.valueRead, c.ended = result, valueRead, h.clock
 }
 
 // Len returns how many operations have begun.
@@ -119,25 +120,25 @@ func (c *Call) String() string {
 	what := "read"
 	switch c.op.Kind {
 	case Read:
-		if c.fate == done {
-			what = fmt.Sprintf("read %s", name(c.shown))
+		if c.outcome == done {
+			what = fmt.Sprintf("read %s", formatValue(c.valueRead))
 		}
 	case Write:
-		what = fmt.Sprintf("write %s", name(c.op.Value))
+		what = fmt.Sprintf("write %s", formatValue(c.op.Value))
 	case Swap:
-		what = fmt.Sprintf("swap %s for %s", name(c.op.Old), name(c.op.Value))
+		what = fmt.Sprintf("swap %s for %s", formatValue(c.op.Old), formatValue(c.op.Value))
 	}
-	switch c.fate {
+	switch c.outcome {
 	case failed:
 		what += ", refused"
 	case unknown:
-		return fmt.Sprintf("%s, of unknown outcome [%d-", what, c.from)
+		return fmt.Sprintf("%s, of unknown outcome [%d-", what, c.began)
 	case done, withdrawn:
 	}
-	return fmt.Sprintf("%s [%d-%d]", what, c.from, c.to)
+	return fmt.Sprintf("%s [%d-%d]", what, c.began, c.ended)
 }
 
-func name(value string) string {
+func formatValue(value string) string {
 	if value == "" {
 		return "nothing"
 	}

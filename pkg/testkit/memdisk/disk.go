@@ -1,5 +1,8 @@
-// Package memdisk is a disk in memory for tests: it loses what was not synced, fills up, and fails
-// on request.
+// Package memdisk provides a disk in memory for tests. It loses what was not synced, fills up, and fails on
+// request.
+//
+// [Disk] is the file system, and [Disk.PowerCut] shows what a power failure may leave of it. [Faulty] wraps any
+// file system, and makes chosen operations fail or wait. Read disk.go first.
 package memdisk
 
 import (
@@ -17,34 +20,42 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// ErrPowerOff is returned by every call on a Disk after a power cut or after Kill.
+// ErrPowerOff is the error of calls on a Disk after a power cut or after Kill.
 var ErrPowerOff = errors.New("the power is off")
 
-// Disk is a file system in memory for tests. It keeps two states: the one that
-// processes see, and the durable one. PowerCut returns what the next process may find
-// after a power failure. Kill returns what it finds if only the process died.
+// Disk is a [disk.FS] in memory. It is safe for concurrent use.
 //
-// The durability is the weakest that POSIX allows. Written sectors become durable with
-// Sync or Datasync of the file, and otherwise at random. Names become durable with
-// SyncDir of their directory, and otherwise as a random prefix of the directory's
-// changes.
+// It keeps two states: the one that processes see, and the durable one. [Disk.PowerCut] returns what the next
+// process may find after a power failure. [Disk.Kill] returns what it finds if only the process died.
+//
+// The durability is the weakest that POSIX allows. A real file system usually keeps more, and so hides a
+// missing sync.
+//
+//   - A written sector becomes durable with Sync or Datasync of its file. Without that it survives at random.
+//   - A name becomes durable with SyncDir of its directory. Without that, a random prefix of the directory's
+//     changes survives.
+//
+// Each write, truncation, sync, creation, rename and removal is one step. With [Disk.StopAfter] and
+// [Disk.FillAfter] a test can try a fault after every step.
 type Disk struct {
-	mu sync.Mutex // guards everything below, and the nodes
+	mu sync.Mutex // guards everything below, the nodes, and the open files
 	*state
-	off bool
+	off bool // the power was cut, or the process was killed
 }
 
 // state is the part of a Disk that outlives a process.
 type state struct {
 	root    *node
-	pending []change // changes of names that are not durable yet
-	locks   map[string]bool
-	steps   int // changes made so far
-	last    int // the step after which the power fails; 0: never
-	used    int64
-	room    int64 // bytes that all files together may take; 0: no limit
-	copying bool  // overwriting needs new room: see CopyOnWrite
-	fills   int   // the step after which the disk is full; 0: never
+	pending []change        // changes of names that are not durable yet, oldest first
+	locks   map[string]bool // the paths that are locked
+
+	steps        int // taken so far
+	powerCutStep int // the step after which the power fails; 0: never
+	fullStep     int // the step at which the disk becomes full; 0: never
+
+	used        int64 // bytes that all files take
+	capacity    int64 // the limit of used; 0: no limit
+	copyOnWrite bool  // see Disk.CopyOnWrite
 }
 
 // New returns an empty file system.
@@ -52,80 +63,79 @@ func New() *Disk { return &Disk{state: newState(newDir())} }
 
 func newState(root *node) *state { return &state{root: root, locks: map[string]bool{}} }
 
-// SetRoom limits the bytes of all files together; 0 means no limit. Beyond it, growing
-// a file or creating one fails with ENOSPC.
-func (m *Disk) SetRoom(bytes int64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.room = bytes
+// SetRoom limits the bytes of all files together; 0 means no limit. At the limit, growing or creating a file
+// fails with ENOSPC.
+func (d *Disk) SetRoom(bytes int64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.capacity = bytes
 }
 
-// FillAfter makes the disk full after n more changes, as if other files took the rest.
-func (m *Disk) FillAfter(n int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.fills = m.steps + n
+// FillAfter makes the disk full after n more steps, as if other files took the remaining space.
+func (d *Disk) FillAfter(n int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.fullStep = d.steps + n
 }
 
-// CopyOnWrite makes the disk behave like btrfs and ZFS. Overwriting needs new room
-// before the old room is free. So on a full disk it fails, possibly after some of the
-// bytes. Truncate extends files by holes, which take no room. It must be called before
-// any file exists.
-func (m *Disk) CopyOnWrite() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.copying = true
+// CopyOnWrite makes the disk behave like btrfs and ZFS. It must be called before any file exists.
+//
+// Overwriting then needs new space before the old space is free. So it fails on a full disk, possibly after
+// some of the bytes. Truncate extends a file by a hole, which takes no space.
+func (d *Disk) CopyOnWrite() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.copyOnWrite = true
 }
 
 // Used returns the bytes of all files together.
-func (m *Disk) Used() int64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.used
+func (d *Disk) Used() int64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.used
 }
 
-// StopAfter cuts the power after n more changes: writes, syncs, creations, renames and
-// removals.
-func (m *Disk) StopAfter(n int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.last, m.off = m.steps+n, n == 0
+// StopAfter cuts the power after n more steps. From then on, calls on the disk and its files fail.
+func (d *Disk) StopAfter(n int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.powerCutStep = d.steps + n
+	d.off = n == 0
 }
 
 // Off reports whether the power is off.
-func (m *Disk) Off() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.off
+func (d *Disk) Off() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.off
 }
 
-// Kill ends the process that uses m, and returns the file system for the next one, with
-// everything that was written. All later calls on m and its files fail. Its locks are
-// released.
-func (m *Disk) Kill() *Disk {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.off = true
-	s := *m.state
-	s.locks, s.last = map[string]bool{}, 0
+// Kill models the death of the process that uses d. It returns the file system for the next process, which has
+// everything that was written and no locks. Later calls on d and its files fail.
+func (d *Disk) Kill() *Disk {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.off = true
+	s := *d.state
+	s.locks, s.powerCutStep = map[string]bool{}, 0
 	return &Disk{state: &s}
 }
 
-// Copy returns a durable copy of all files as processes see them now, without locks. It
-// models a copy by hand.
-func (m *Disk) Copy() *Disk {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	c := &Disk{state: newState(m.root.copy())}
-	c.room, c.used, c.copying = m.room, m.used, m.copying
+// Copy returns a durable copy of all files as processes see them now, without locks. It models an operator who
+// copies a data directory.
+func (d *Disk) Copy() *Disk {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c := &Disk{state: newState(d.root.copy())}
+	c.capacity, c.used, c.copyOnWrite = d.capacity, d.used, d.copyOnWrite
 	return c
 }
 
-// OpenFile implements FS.
-func (m *Disk) OpenFile(_, name string, flag int, _ fs.FileMode) (disk.File, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	dir, base, n, err := m.find("open", name)
+// OpenFile implements [disk.FS].
+func (d *Disk) OpenFile(_, name string, flag int, _ fs.FileMode) (disk.File, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	dir, base, n, err := d.find("open", name)
 	if err != nil {
 		return nil, err
 	}
@@ -137,13 +147,13 @@ func (m *Disk) OpenFile(_, name string, flag int, _ fs.FileMode) (disk.File, err
 	case n != nil && n.dir:
 		return nil, pathError("open", name, syscall.EISDIR)
 	case n == nil:
-		if err := m.enter("open", name); err != nil {
+		if err := d.stepCreate("open", name); err != nil {
 			return nil, err
 		}
 		n = &node{}
-		m.change(edit{dir, base, n})
+		d.applyEdits(edit{dir, base, n})
 	}
-	f := &memFile{fs: m, node: n, name: name, readOnly: flag&(os.O_WRONLY|os.O_RDWR) == 0}
+	f := &file{disk: d, node: n, name: name, readOnly: flag&(os.O_WRONLY|os.O_RDWR) == 0}
 	if flag&os.O_TRUNC != 0 && len(n.data) > 0 {
 		if err := f.resize(0); err != nil {
 			return nil, err
@@ -152,39 +162,39 @@ func (m *Disk) OpenFile(_, name string, flag int, _ fs.FileMode) (disk.File, err
 	return f, nil
 }
 
-// Rename implements FS.
-func (m *Disk) Rename(_, old, name string) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	oldDir, oldBase, n, err := m.find("rename", old)
+// Rename implements [disk.FS].
+func (d *Disk) Rename(_, old, name string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	oldDir, oldBase, n, err := d.find("rename", old)
 	if err != nil {
 		return err
 	}
-	dir, base, there, err := m.find("rename", name)
+	dir, base, replaced, err := d.find("rename", name)
 	if err != nil {
 		return err
 	}
 	if n == nil {
 		return pathError("rename", old, fs.ErrNotExist)
 	}
-	if there != nil && (there.dir || n.dir) {
+	if replaced != nil && (replaced.dir || n.dir) {
 		return pathError("rename", name, fs.ErrExist)
 	}
-	if err := m.step(); err != nil {
+	if err := d.step(); err != nil {
 		return err
 	}
-	if there != nil {
-		m.used -= there.taken()
+	if replaced != nil {
+		d.used -= replaced.usage()
 	}
-	m.change(edit{oldDir, oldBase, nil}, edit{dir, base, n})
+	d.applyEdits(edit{oldDir, oldBase, nil}, edit{dir, base, n})
 	return nil
 }
 
-// Remove implements FS.
-func (m *Disk) Remove(_, name string) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	dir, base, n, err := m.find("remove", name)
+// Remove implements [disk.FS].
+func (d *Disk) Remove(_, name string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	dir, base, n, err := d.find("remove", name)
 	switch {
 	case err != nil:
 		return err
@@ -193,71 +203,73 @@ func (m *Disk) Remove(_, name string) error {
 	case n.dir && len(n.entries) > 0:
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
-	if err := m.step(); err != nil {
+	if err := d.step(); err != nil {
 		return err
 	}
-	m.used -= n.taken()
-	m.change(edit{dir, base, nil})
+	d.used -= n.usage()
+	d.applyEdits(edit{dir, base, nil})
 	return nil
 }
 
-// Mkdir implements FS.
-func (m *Disk) Mkdir(_, name string, _ fs.FileMode) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	dir, base, n, err := m.find("mkdir", name)
+// Mkdir implements [disk.FS].
+func (d *Disk) Mkdir(_, name string, _ fs.FileMode) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	dir, base, n, err := d.find("mkdir", name)
 	if err != nil {
 		return err
 	}
 	if n != nil {
 		return pathError("mkdir", name, fs.ErrExist)
 	}
-	if err := m.enter("mkdir", name); err != nil {
+	if err := d.stepCreate("mkdir", name); err != nil {
 		return err
 	}
-	m.change(edit{dir, base, newDir()})
+	d.applyEdits(edit{dir, base, newDir()})
 	return nil
 }
 
-// SyncDir implements FS. It also makes earlier changes of other directories durable if
-// the changes of this one depend on them, but no others.
-func (m *Disk) SyncDir(_, name string) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, _, n, err := m.find("syncdir", name)
+// SyncDir implements [disk.FS]. A rename can connect two directories. Then the earlier changes of the other
+// directory become durable too, but no others.
+func (d *Disk) SyncDir(_, name string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, _, n, err := d.find("syncdir", name)
 	if err != nil {
 		return err
 	}
 	if n == nil || !n.dir {
 		return pathError("syncdir", name, fs.ErrNotExist)
 	}
-	if err := m.step(); err != nil {
+	if err := d.step(); err != nil {
 		return err
 	}
+	// Go backwards, so that a change that is chosen also chooses the earlier ones in its directories.
 	dirs := map[*node]bool{n: true}
-	chosen := make([]bool, len(m.pending))
-	for i := len(m.pending) - 1; i >= 0; i-- {
-		if chosen[i] = m.pending[i].touches(dirs); chosen[i] {
-			m.pending[i].mark(dirs)
+	chosen := make([]bool, len(d.pending))
+	for i := len(d.pending) - 1; i >= 0; i-- {
+		if d.pending[i].touches(dirs) {
+			chosen[i] = true
+			d.pending[i].mark(dirs)
 		}
 	}
 	var rest []change
-	for i, c := range m.pending {
+	for i, c := range d.pending {
 		if chosen[i] {
-			c.apply(func(d *node) map[string]*node { return d.durable })
+			c.apply(func(dir *node) map[string]*node { return dir.durable })
 		} else {
 			rest = append(rest, c)
 		}
 	}
-	m.pending = rest
+	d.pending = rest
 	return nil
 }
 
-// ReadDir implements FS.
-func (m *Disk) ReadDir(_, name string) ([]fs.DirEntry, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, _, n, err := m.find("readdir", name)
+// ReadDir implements [disk.FS].
+func (d *Disk) ReadDir(_, name string) ([]fs.DirEntry, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, _, n, err := d.find("readdir", name)
 	if err != nil {
 		return nil, err
 	}
@@ -272,11 +284,11 @@ func (m *Disk) ReadDir(_, name string) ([]fs.DirEntry, error) {
 	return list, nil
 }
 
-// Stat implements FS.
-func (m *Disk) Stat(_, name string) (fs.FileInfo, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, base, n, err := m.find("stat", name)
+// Stat implements [disk.FS].
+func (d *Disk) Stat(_, name string) (fs.FileInfo, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, base, n, err := d.find("stat", name)
 	if err != nil {
 		return nil, err
 	}
@@ -286,47 +298,48 @@ func (m *Disk) Stat(_, name string) (fs.FileInfo, error) {
 	return n.info(base), nil
 }
 
-// Lock implements FS.
-func (m *Disk) Lock(_, name string) (io.Closer, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.off {
+// Lock implements [disk.FS].
+func (d *Disk) Lock(_, name string) (io.Closer, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.off {
 		return nil, ErrPowerOff
 	}
 	name = filepath.Clean(name)
-	if m.locks[name] {
+	if d.locks[name] {
 		return nil, fmt.Errorf("lock %s: %w", name, disk.ErrLocked)
 	}
-	dir, base, n, err := m.find("lock", name)
+	dir, base, n, err := d.find("lock", name)
 	if err != nil {
 		return nil, err
 	}
 	if n == nil {
-		m.change(edit{dir, base, &node{}})
+		d.applyEdits(edit{dir, base, &node{}})
 	}
-	m.locks[name] = true
-	return memLock{m, name}, nil
+	d.locks[name] = true
+	return fileLock{d, name}, nil
 }
 
-type memLock struct {
-	m    *Disk
+// fileLock is the result of [Disk.Lock]. Close releases the lock.
+type fileLock struct {
+	disk *Disk
 	name string
 }
 
-func (l memLock) Close() error {
-	l.m.mu.Lock()
-	defer l.m.mu.Unlock()
-	delete(l.m.locks, l.name)
+func (l fileLock) Close() error {
+	l.disk.mu.Lock()
+	defer l.disk.mu.Unlock()
+	delete(l.disk.locks, l.name)
 	return nil
 }
 
-// find returns the directory of a name, the last element of the name, and the node
-// there; nil if there is none. The caller holds mu.
-func (m *Disk) find(op, name string) (dir *node, base string, n *node, err error) {
-	if m.off {
+// find resolves a path. It returns the parent directory, the last element of the path, and the node there,
+// which is nil if there is none. The caller holds mu.
+func (d *Disk) find(op, name string) (dir *node, base string, n *node, err error) {
+	if d.off {
 		return nil, "", nil, ErrPowerOff
 	}
-	dir, n = m.root, m.root
+	dir, n = d.root, d.root
 	base = "/"
 	for part := range strings.SplitSeq(filepath.ToSlash(filepath.Clean("/"+name)), "/") {
 		if part == "" {
@@ -340,46 +353,47 @@ func (m *Disk) find(op, name string) (dir *node, base string, n *node, err error
 	return dir, base, n, nil
 }
 
-// step counts one change, and returns an error if the power is off. The caller holds
-// mu.
-func (m *Disk) step() error {
-	if m.off {
+// step counts one step, and triggers the faults that are set for it. It returns an error if the power is off.
+// The caller holds mu.
+func (d *Disk) step() error {
+	if d.off {
 		return ErrPowerOff
 	}
-	if m.last > 0 && m.steps >= m.last {
-		m.off = true
+	if d.powerCutStep > 0 && d.steps >= d.powerCutStep {
+		d.off = true
 		return ErrPowerOff
 	}
-	m.steps++
-	if m.steps == m.fills {
-		m.room = max(1, m.used)
+	d.steps++
+	if d.steps == d.fullStep {
+		d.capacity = max(1, d.used)
 	}
 	return nil
 }
 
-// enter counts the creation of a name, which needs some room. The caller holds mu.
-func (m *Disk) enter(op, name string) error {
-	if err := m.step(); err != nil {
+// stepCreate is step for the creation of a name, which also fails on a full disk. The caller holds mu.
+func (d *Disk) stepCreate(op, name string) error {
+	if err := d.step(); err != nil {
 		return err
 	}
-	if m.room > 0 && m.used >= m.room {
+	if d.capacity > 0 && d.used >= d.capacity {
 		return pathError(op, name, syscall.ENOSPC)
 	}
 	return nil
 }
 
-// fit returns how many of n bytes the disk has room for. The caller holds mu.
-func (m *Disk) fit(n int) int {
-	if m.room == 0 {
+// fit returns how many of n bytes the disk has space for. The caller holds mu.
+func (d *Disk) fit(n int) int {
+	if d.capacity == 0 {
 		return n
 	}
-	return int(max(0, min(int64(n), m.room-m.used)))
+	return int(max(0, min(int64(n), d.capacity-d.used)))
 }
 
-// change applies edits, which are not durable yet. The caller holds mu.
-func (m *Disk) change(edits ...edit) {
-	change(edits).apply(func(d *node) map[string]*node { return d.entries })
-	m.pending = append(m.pending, edits)
+// applyEdits makes one atomic change of names. Processes see it at once, but it is not durable yet. The caller
+// holds mu.
+func (d *Disk) applyEdits(edits ...edit) {
+	change(edits).apply(func(dir *node) map[string]*node { return dir.entries })
+	d.pending = append(d.pending, edits)
 }
 
 // edit sets a name in a directory, or removes it if to is nil.
@@ -393,6 +407,7 @@ type edit struct {
 // rename.
 type change []edit
 
+// apply makes the edits in the tables that names returns: the visible names, or the durable ones.
 func (c change) apply(names func(dir *node) map[string]*node) {
 	for _, e := range c {
 		if e.to == nil {
@@ -403,6 +418,7 @@ func (c change) apply(names func(dir *node) map[string]*node) {
 	}
 }
 
+// touches reports whether the change edits any of dirs.
 func (c change) touches(dirs map[*node]bool) bool {
 	for _, e := range c {
 		if dirs[e.dir] {
@@ -412,6 +428,7 @@ func (c change) touches(dirs map[*node]bool) bool {
 	return false
 }
 
+// mark adds the directories that the change edits to dirs.
 func (c change) mark(dirs map[*node]bool) {
 	for _, e := range c {
 		dirs[e.dir] = true

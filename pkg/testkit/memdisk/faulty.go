@@ -10,29 +10,37 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// Faulty wraps a file system for tests, and makes chosen operations fail or wait. Calls
-// of a File without an operation name get the name of the file's OpenFile followed by "
-// read", " write" or " truncate".
+// Faulty wraps a file system, and makes chosen operations fail or wait. It is safe for concurrent use.
+//
+// An operation is the name that the code under test passes as op. Reads, writes and truncations have no such
+// argument. Their name is that of the file's OpenFile, followed by " read", " write" or " truncate".
 type Faulty struct {
 	disk.FS
 
-	mu    sync.Mutex // guards the fields below
-	fails map[string]*failure
-	holds map[string]chan struct{}
-	takes map[string]time.Duration
-	calls map[string]int
+	mu       sync.Mutex // guards the maps below, whose keys are operations
+	failures map[string]*failure
+	stalls   map[string]chan struct{}
+	delays   map[string]time.Duration
+	calls    map[string]int
 }
 
+// failure is a fault that is set for an operation.
 type failure struct {
-	countdown int // calls before the one that fails
+	countdown int // calls that succeed before the one that fails
 	err       error
-	forever   bool
-	late      bool
+	forever   bool // every call fails
+	late      bool // the call is carried out before it fails
 }
 
 // NewFaulty returns a wrapped file system without faults.
 func NewFaulty(under disk.FS) *Faulty {
-	return &Faulty{FS: under, fails: map[string]*failure{}, holds: map[string]chan struct{}{}, takes: map[string]time.Duration{}, calls: map[string]int{}}
+	return &Faulty{
+		FS:       under,
+		failures: map[string]*failure{},
+		stalls:   map[string]chan struct{}{},
+		delays:   map[string]time.Duration{},
+		calls:    map[string]int{},
+	}
 }
 
 // Fail makes the nth call of an operation from now on fail once with err; 1 is the next
@@ -40,28 +48,28 @@ func NewFaulty(under disk.FS) *Faulty {
 func (f *Faulty) Fail(op string, nth int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.fails[op] = &failure{countdown: nth - 1, err: err}
+	f.failures[op] = &failure{countdown: nth - 1, err: err}
 }
 
 // FailLate is Fail, but the call is carried out and only its result is replaced by err.
 func (f *Faulty) FailLate(op string, nth int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.fails[op] = &failure{countdown: nth - 1, err: err, late: true}
+	f.failures[op] = &failure{countdown: nth - 1, err: err, late: true}
 }
 
 // FailAlways makes every call of an operation fail with err, until Heal.
 func (f *Faulty) FailAlways(op string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.fails[op] = &failure{err: err, forever: true}
+	f.failures[op] = &failure{err: err, forever: true}
 }
 
-// Heal ends the faults of an operation.
+// Heal removes the failure that is set for an operation. It does not end a Stall or a Slow.
 func (f *Faulty) Heal(op string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.fails, op)
+	delete(f.failures, op)
 }
 
 // Stall blocks every call of an operation until release is called. The test must call
@@ -70,20 +78,20 @@ func (f *Faulty) Stall(op string) (release func()) {
 	gate := make(chan struct{})
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.holds[op] = gate
+	f.stalls[op] = gate
 	return func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		delete(f.holds, op)
+		delete(f.stalls, op)
 		close(gate)
 	}
 }
 
-// Slow makes every call of an operation take at least so long.
-func (f *Faulty) Slow(op string, takes time.Duration) {
+// Slow delays every call of an operation.
+func (f *Faulty) Slow(op string, delay time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.takes[op] = takes
+	f.delays[op] = delay
 }
 
 // Calls returns how often an operation was called.
@@ -105,19 +113,20 @@ func (f *Faulty) call(op string, do func() error) error {
 	return fault.err
 }
 
-// begin counts a call, and returns the fault for it, if any.
+// begin counts a call and waits for its delay and its stall, without holding mu. It returns the failure of the
+// call, or nil.
 func (f *Faulty) begin(op string) *failure {
 	f.mu.Lock()
 	f.calls[op]++
-	gate, takes := f.holds[op], f.takes[op]
+	gate, delay := f.stalls[op], f.delays[op]
 	f.mu.Unlock()
-	time.Sleep(takes)
+	time.Sleep(delay)
 	if gate != nil {
 		<-gate
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	fault := f.fails[op]
+	fault := f.failures[op]
 	switch {
 	case fault == nil || fault.forever:
 		return fault
@@ -125,11 +134,11 @@ func (f *Faulty) begin(op string) *failure {
 		fault.countdown--
 		return nil
 	}
-	delete(f.fails, op)
+	delete(f.failures, op)
 	return fault
 }
 
-// OpenFile implements FS.
+// OpenFile implements [disk.FS].
 func (f *Faulty) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.File, error) {
 	var file disk.File
 	err := f.call(op, func() (err error) {
@@ -145,22 +154,22 @@ func (f *Faulty) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.Fil
 	return &faultyFile{File: file, fs: f, op: op, name: name}, nil
 }
 
-// Rename implements FS.
+// Rename implements [disk.FS].
 func (f *Faulty) Rename(op, old, name string) error {
 	return asPathError("rename", old, f.call(op, func() error { return f.FS.Rename(op, old, name) }))
 }
 
-// Remove implements FS.
+// Remove implements [disk.FS].
 func (f *Faulty) Remove(op, name string) error {
 	return asPathError("remove", name, f.call(op, func() error { return f.FS.Remove(op, name) }))
 }
 
-// Mkdir implements FS.
+// Mkdir implements [disk.FS].
 func (f *Faulty) Mkdir(op, name string, perm fs.FileMode) error {
 	return asPathError("mkdir", name, f.call(op, func() error { return f.FS.Mkdir(op, name, perm) }))
 }
 
-// SyncDir implements FS.
+// SyncDir implements [disk.FS].
 func (f *Faulty) SyncDir(op, name string) error {
 	return asPathError("sync", name, f.call(op, func() error { return f.FS.SyncDir(op, name) }))
 }
@@ -173,6 +182,7 @@ func asPathError(op, name string, err error) error {
 	return pathError(op, name, err)
 }
 
+// faultyFile is an open file of a Faulty. op is the operation that opened it.
 type faultyFile struct {
 	disk.File
 	fs       *Faulty

@@ -8,18 +8,19 @@ import (
 	"syscall"
 )
 
-// memFile is an open file of a Disk.
-type memFile struct {
-	fs       *Disk
+// file is an open file of a Disk. It implements disk.File. Its exported methods take the disk's mutex, and the
+// others expect it to be held.
+type file struct {
+	disk     *Disk
 	node     *node
 	name     string
-	at       int64 // the offset for Read and Write
+	offset   int64 // the offset for Read and Write
 	readOnly bool
 	closed   bool
 }
 
-func (f *memFile) usable() error {
-	if f.fs.off {
+func (f *file) checkOpen() error {
+	if f.disk.off {
 		return ErrPowerOff
 	}
 	if f.closed {
@@ -28,15 +29,15 @@ func (f *memFile) usable() error {
 	return nil
 }
 
-// ReadAt implements io.ReaderAt.
-func (f *memFile) ReadAt(p []byte, at int64) (int, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
+// ReadAt implements [io.ReaderAt].
+func (f *file) ReadAt(p []byte, at int64) (int, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
 	return f.readAt(p, at)
 }
 
-func (f *memFile) readAt(p []byte, at int64) (int, error) {
-	if err := f.usable(); err != nil {
+func (f *file) readAt(p []byte, at int64) (int, error) {
+	if err := f.checkOpen(); err != nil {
 		return 0, err
 	}
 	if at >= int64(len(f.node.data)) {
@@ -49,57 +50,57 @@ func (f *memFile) readAt(p []byte, at int64) (int, error) {
 	return n, nil
 }
 
-// Read implements io.Reader.
-func (f *memFile) Read(p []byte) (int, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	n, err := f.readAt(p, f.at)
-	f.at += int64(n)
+// Read implements [io.Reader].
+func (f *file) Read(p []byte) (int, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	n, err := f.readAt(p, f.offset)
+	f.offset += int64(n)
 	if n > 0 {
 		err = nil
 	}
 	return n, err
 }
 
-// WriteAt implements io.WriterAt.
-func (f *memFile) WriteAt(p []byte, at int64) (int, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
+// WriteAt implements [io.WriterAt].
+func (f *file) WriteAt(p []byte, at int64) (int, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
 	return f.writeAt(p, at)
 }
 
-func (f *memFile) writeAt(p []byte, at int64) (int, error) {
-	if err := f.writable(); err != nil {
+func (f *file) writeAt(p []byte, at int64) (int, error) {
+	if err := f.checkWritable(); err != nil {
 		return 0, err
 	}
-	if err := f.fs.step(); err != nil {
+	if err := f.disk.step(); err != nil {
 		return 0, err
 	}
-	full := error(nil)
-	if f.fs.copying {
-		if fit := f.fs.fit(len(p)); fit < len(p) {
-			p, full = p[:fit], pathError("write", f.name, syscall.ENOSPC)
+	var noSpace error // set if only a part of p is written
+	if f.disk.copyOnWrite {
+		if fit := f.disk.fit(len(p)); fit < len(p) {
+			p, noSpace = p[:fit], pathError("write", f.name, syscall.ENOSPC)
 		}
-		f.fs.used += f.node.take(at, int64(len(p)))
+		f.disk.used += f.node.allocate(at, int64(len(p)))
 	} else if err := f.grow(at + int64(len(p))); err != nil {
 		return 0, err
 	}
 	copy(f.node.data[at:], p)
-	f.node.soil(at, at+int64(len(p)))
-	return len(p), full
+	f.node.markDirty(at, at+int64(len(p)))
+	return len(p), noSpace
 }
 
-// Write implements io.Writer.
-func (f *memFile) Write(p []byte) (int, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	n, err := f.writeAt(p, f.at)
-	f.at += int64(n)
+// Write implements [io.Writer].
+func (f *file) Write(p []byte) (int, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	n, err := f.writeAt(p, f.offset)
+	f.offset += int64(n)
 	return n, err
 }
 
-func (f *memFile) writable() error {
-	if err := f.usable(); err != nil {
+func (f *file) checkWritable() error {
+	if err := f.checkOpen(); err != nil {
 		return err
 	}
 	if f.readOnly {
@@ -108,85 +109,86 @@ func (f *memFile) writable() error {
 	return nil
 }
 
-func (f *memFile) grow(size int64) error {
+// grow extends the file with zeros to at least size bytes, or fails if the disk has no space for that.
+func (f *file) grow(size int64) error {
 	more := size - int64(len(f.node.data))
 	if more <= 0 {
 		return nil
 	}
-	if f.fs.room > 0 && f.fs.used+more > f.fs.room {
+	if f.disk.capacity > 0 && f.disk.used+more > f.disk.capacity {
 		return pathError("write", f.name, syscall.ENOSPC)
 	}
-	f.fs.used += more
+	f.disk.used += more
 	f.node.data = append(f.node.data, make([]byte, more)...)
 	return nil
 }
 
 // Truncate changes the file's size.
-func (f *memFile) Truncate(size int64) error {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	if err := f.writable(); err != nil {
+func (f *file) Truncate(size int64) error {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	if err := f.checkWritable(); err != nil {
 		return err
 	}
 	return f.resize(size)
 }
 
-func (f *memFile) resize(size int64) error {
-	if err := f.fs.step(); err != nil {
+func (f *file) resize(size int64) error {
+	if err := f.disk.step(); err != nil {
 		return err
 	}
 	old := int64(len(f.node.data))
-	if f.fs.copying {
-		f.fs.used -= f.node.cut(size)
+	if f.disk.copyOnWrite {
+		f.disk.used -= f.node.truncate(size)
 	} else {
 		if err := f.grow(size); err != nil {
 			return err
 		}
-		f.fs.used -= int64(len(f.node.data)) - size
+		f.disk.used -= int64(len(f.node.data)) - size
 		f.node.data = slices.Clip(f.node.data[:size])
 	}
-	f.node.soil(size, old)
+	f.node.markDirty(size, old)
 	return nil
 }
 
 // Datasync makes the contents durable.
-func (f *memFile) Datasync(op string) error { return f.Sync(op) }
+func (f *file) Datasync(op string) error { return f.Sync(op) }
 
 // Sync makes the contents durable, but not the file's name.
-func (f *memFile) Sync(string) error {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	if err := f.usable(); err != nil {
+func (f *file) Sync(string) error {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	if err := f.checkOpen(); err != nil {
 		return err
 	}
-	if err := f.fs.step(); err != nil {
+	if err := f.disk.step(); err != nil {
 		return err
 	}
-	f.node.save()
+	f.node.sync()
 	return nil
 }
 
 // Size returns the file's size in bytes.
-func (f *memFile) Size() (int64, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	return int64(len(f.node.data)), f.usable()
+func (f *file) Size() (int64, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	return int64(len(f.node.data)), f.checkOpen()
 }
 
-// Stat implements disk.File.
-func (f *memFile) Stat() (fs.FileInfo, error) {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
-	if err := f.usable(); err != nil {
+// Stat describes the file.
+func (f *file) Stat() (fs.FileInfo, error) {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
+	if err := f.checkOpen(); err != nil {
 		return nil, err
 	}
 	return f.node.info(filepath.Base(f.name)), nil
 }
 
 // Close closes the file. It makes nothing durable.
-func (f *memFile) Close() error {
-	f.fs.mu.Lock()
-	defer f.fs.mu.Unlock()
+func (f *file) Close() error {
+	f.disk.mu.Lock()
+	defer f.disk.mu.Unlock()
 	if f.closed {
 		return pathError("close", f.name, fs.ErrClosed)
 	}

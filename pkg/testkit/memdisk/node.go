@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// sector is the unit in bytes that a disk writes completely or not at all.
-const sector = 512
+// sectorSize is the unit in bytes that a disk writes completely or not at all.
+const sectorSize = 512
 
-// node is a file or a directory without its name.
+// node is a file or a directory without its name, like an inode. The mutex of its Disk guards it.
 type node struct {
 	dir     bool
 	entries map[string]*node // a directory's names, as processes see them
 	durable map[string]*node // the names that survive a power cut
 
-	data  []byte // a file's contents, as processes see them
-	saved []byte // the contents that survive a power cut
-	dirty []run  // sectors of data that may differ from saved, in any order
-	// full marks the sectors that take room, in contrast to holes, and held is their
-	// number. Both are used only with CopyOnWrite.
-	full []bool
-	held int64
+	data   []byte        // a file's contents, as processes see them
+	synced []byte        // the contents that survive a power cut
+	dirty  []sectorRange // the sectors of data that may differ from synced, in any order
+
+	// These two are used only with CopyOnWrite.
+	allocated    []bool // for each sector, whether it takes space or is a hole
+	numAllocated int64
 }
 
-// run is a range of sectors, from first up to but not including end.
-type run struct{ first, end int }
+// sectorRange is a range of sectors, from first up to but not including end.
+type sectorRange struct{ first, end int }
 
 func newDir() *node {
 	return &node{dir: true, entries: map[string]*node{}, durable: map[string]*node{}}
@@ -36,7 +36,12 @@ func newDir() *node {
 // copy returns a durable copy of the node and everything below it, as processes see it.
 func (n *node) copy() *node {
 	if !n.dir {
-		return &node{data: bytes.Clone(n.data), saved: bytes.Clone(n.data), full: slices.Clone(n.full), held: n.held}
+		return &node{
+			data:         bytes.Clone(n.data),
+			synced:       bytes.Clone(n.data),
+			allocated:    slices.Clone(n.allocated),
+			numAllocated: n.numAllocated,
+		}
 	}
 	c := newDir()
 	for name, entry := range n.entries {
@@ -46,12 +51,12 @@ func (n *node) copy() *node {
 	return c
 }
 
-// soil marks the bytes between the two offsets as not durable.
-func (n *node) soil(from, to int64) {
+// markDirty marks the bytes between the two offsets as not durable.
+func (n *node) markDirty(from, to int64) {
 	if from >= to {
 		return
 	}
-	r := run{int(from / sector), int((to + sector - 1) / sector)}
+	r := sectorRange{int(from / sectorSize), int((to + sectorSize - 1) / sectorSize)}
 	if k := len(n.dirty); k > 0 && n.dirty[k-1].first <= r.first && r.first <= n.dirty[k-1].end {
 		n.dirty[k-1].end = max(n.dirty[k-1].end, r.end) // most writes continue the last one
 		return
@@ -59,58 +64,60 @@ func (n *node) soil(from, to int64) {
 	n.dirty = append(n.dirty, r)
 }
 
-func (n *node) save() {
-	n.saved = resized(n.saved, len(n.data))
+// sync makes the contents of a file durable.
+func (n *node) sync() {
+	n.synced = resized(n.synced, len(n.data))
 	for _, r := range n.dirty {
-		if end := min(len(n.data), r.end*sector); r.first*sector < end {
-			copy(n.saved[r.first*sector:end], n.data[r.first*sector:end])
+		if end := min(len(n.data), r.end*sectorSize); r.first*sectorSize < end {
+			copy(n.synced[r.first*sectorSize:end], n.data[r.first*sectorSize:end])
 		}
 	}
 	n.dirty = n.dirty[:0]
 }
 
-// taken returns the room that a file takes on the disk, in bytes.
-func (n *node) taken() int64 {
-	if n.full == nil {
+// usage returns the bytes that a file takes on the disk.
+func (n *node) usage() int64 {
+	if n.allocated == nil {
 		return int64(len(n.data))
 	}
-	return n.held * sector
+	return n.numAllocated * sectorSize
 }
 
-// take allocates size bytes of a file at offset at. It returns by how much the file
-// takes more room, once the room of replaced bytes is free again.
-func (n *node) take(at, size int64) int64 {
+// allocate prepares a write of size bytes at offset at, with CopyOnWrite. It returns by how many bytes the
+// file's usage grows. Sectors that are only overwritten add nothing.
+func (n *node) allocate(at, size int64) int64 {
 	if size == 0 {
 		return 0
 	}
-	before := n.held
+	before := n.numAllocated
 	n.data = append(n.data, make([]byte, max(0, at+size-int64(len(n.data))))...)
-	n.full = append(n.full, make([]bool, sectors(len(n.data))-len(n.full))...)
-	for s := at / sector; s*sector < at+size; s++ {
-		if !n.full[s] {
-			n.full[s] = true
-			n.held++
+	n.allocated = append(n.allocated, make([]bool, sectors(len(n.data))-len(n.allocated))...)
+	for s := at / sectorSize; s*sectorSize < at+size; s++ {
+		if !n.allocated[s] {
+			n.allocated[s] = true
+			n.numAllocated++
 		}
 	}
-	return (n.held - before) * sector
+	return (n.numAllocated - before) * sectorSize
 }
 
-// cut truncates a file to size, and returns by how much it takes less room. If the file
-// grows, the new part is a hole.
-func (n *node) cut(size int64) int64 {
-	before := n.held
+// truncate sets the size of a file, with CopyOnWrite. It returns by how many bytes the file's usage shrinks. If
+// the file grows, the new part is a hole.
+func (n *node) truncate(size int64) int64 {
+	before := n.numAllocated
 	n.data = resized(slices.Clip(n.data), int(size))
-	for s := sectors(len(n.data)); s < len(n.full); s++ {
-		if n.full[s] {
-			n.held--
+	for s := sectors(len(n.data)); s < len(n.allocated); s++ {
+		if n.allocated[s] {
+			n.numAllocated--
 		}
 	}
-	n.full = append([]bool{}, n.full[:min(len(n.full), sectors(len(n.data)))]...)
-	n.full = append(n.full, make([]bool, sectors(len(n.data))-len(n.full))...)
-	return (before - n.held) * sector
+	n.allocated = append([]bool{}, n.allocated[:min(len(n.allocated), sectors(len(n.data)))]...)
+	n.allocated = append(n.allocated, make([]bool, sectors(len(n.data))-len(n.allocated))...)
+	return (before - n.numAllocated) * sectorSize
 }
 
-func sectors(bytes int) int { return (bytes + sector - 1) / sector }
+// sectors returns how many sectors hold so many bytes.
+func sectors(bytes int) int { return (bytes + sectorSize - 1) / sectorSize }
 
 // resized returns b with the given size, cut off or extended with zeros.
 func resized(b []byte, size int) []byte {
@@ -121,27 +128,28 @@ func resized(b []byte, size int) []byte {
 }
 
 func (n *node) info(base string) fs.FileInfo {
-	return memInfo{base, int64(len(n.data)), n.dir, n}
+	return fileInfo{base, int64(len(n.data)), n.dir, n}
 }
 
-type memInfo struct {
+// fileInfo implements [fs.FileInfo].
+type fileInfo struct {
 	name string
 	size int64
 	dir  bool
 	node *node
 }
 
-func (i memInfo) Name() string { return i.name }
+func (i fileInfo) Name() string { return i.name }
 
-func (i memInfo) Size() int64 { return i.size }
+func (i fileInfo) Size() int64 { return i.size }
 
-func (i memInfo) ModTime() time.Time { return time.Time{} }
+func (i fileInfo) ModTime() time.Time { return time.Time{} }
 
-func (i memInfo) IsDir() bool { return i.dir }
+func (i fileInfo) IsDir() bool { return i.dir }
 
-func (i memInfo) Sys() any { return i.node } // the identity of the file
+func (i fileInfo) Sys() any { return i.node } // the identity of the file
 
-func (i memInfo) Mode() fs.FileMode {
+func (i fileInfo) Mode() fs.FileMode {
 	if i.dir {
 		return fs.ModeDir | 0o700
 	}

@@ -80,37 +80,37 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, way := range []path{{h.name, name}, {name, h.name}} {
-		if err := h.cross(ctx, way, name); err != nil {
+		if err := h.awaitHandshake(ctx, way, name); err != nil {
 			return nil, err
 		}
 	}
-	return h.knock(ctx, name, port)
+	return h.enqueue(ctx, name, port)
 }
 
-// cross waits until one segment of the handshake has passed the path: for the link's
-// delay, and until the path is not cut.
-func (h *Host) cross(ctx context.Context, way path, with string) error {
+// awaitHandshake waits until one segment of the handshake with target has crossed the path. That takes the
+// link's delay, and as long as the path is cut, this host is frozen, or the target has no power.
+func (h *Host) awaitHandshake(ctx context.Context, way path, target string) error {
 	l := h.net.link(way.from, way.to)
-	due := time.Now().Add(l.transit(h.net.rng))
+	arrival := time.Now().Add(l.transitTime(h.net.rng))
 	for {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case h.dead:
 			return net.ErrClosed
-		case l.cut || h.frozen || h.net.off[with] != nil:
+		case l.cut || h.frozen || h.net.poweredOff[target] != nil:
 			h.net.await(&h.changed, time.Time{}, ctx.Done())
-		case time.Now().Before(due):
-			h.net.await(&h.changed, due, ctx.Done())
+		case time.Now().Before(arrival):
+			h.net.await(&h.changed, arrival, ctx.Done())
 		default:
 			return nil
 		}
 	}
 }
 
-// knock adds a connection to the listener's backlog. The other side's kernel does that,
-// so it works while the process is frozen.
-func (h *Host) knock(ctx context.Context, name, port string) (*conn, error) {
+// enqueue creates a connection, adds it to the backlog of the target's listener, and returns this host's end.
+// The target's kernel would do that, so it also works while the target is frozen.
+func (h *Host) enqueue(ctx context.Context, name, port string) (*conn, error) {
 	for {
 		target := h.net.hosts[name]
 		var l *listener
@@ -122,7 +122,7 @@ func (h *Host) knock(ctx context.Context, name, port string) (*conn, error) {
 			return nil, ctx.Err()
 		case h.dead:
 			return nil, net.ErrClosed
-		case h.net.off[name] != nil, h.net.filtered[name] && name != h.name:
+		case h.net.poweredOff[name] != nil, h.net.filtered[name] && name != h.name:
 			h.net.await(&h.changed, time.Time{}, ctx.Done())
 			continue
 		case l == nil:
@@ -131,7 +131,7 @@ func (h *Host) knock(ctx context.Context, name, port string) (*conn, error) {
 			local := Addr(h.name + ":" + h.net.nextPort())
 			p := h.net.newPair(h, target, local, l.address())
 			l.queue = append(l.queue, p.ends[1])
-			l.changed.broadcast() // a dial may wait for space in the backlog
+			l.changed.broadcast() // Wake a waiting Accept.
 			return p.ends[0], nil
 		}
 		h.net.await(&l.changed, time.Time{}, ctx.Done())
@@ -142,7 +142,7 @@ func (h *Host) knock(ctx context.Context, name, port string) (*conn, error) {
 type listener struct {
 	host    *Host
 	port    string
-	queue   []*conn // not accepted yet
+	queue   []*conn // the backlog: connections that were not accepted yet
 	closed  bool
 	changed signal
 }
@@ -163,7 +163,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		case len(l.queue) > 0 && !l.host.frozen:
 			c := l.queue[0]
 			l.queue = l.queue[1:]
-			l.changed.broadcast() // a dial may wait for the place
+			l.changed.broadcast() // A dial may be waiting for space in the backlog.
 			return c, nil
 		}
 		l.host.net.await(&l.changed, time.Time{}, nil)
@@ -187,8 +187,8 @@ func (l *listener) close() {
 		delete(l.host.listeners, l.port)
 	}
 	for _, c := range l.queue {
-		c.abortive = true
-		c.shut()
+		c.resetOnClose = true
+		c.closeLocked()
 	}
 	l.queue = nil
 	l.changed.broadcast()

@@ -53,16 +53,16 @@ func TestJitterAndLossKeepTheirBounds(t *testing.T) {
 	lossy := Link{Loss: 0.3}
 	lost := 0
 	for range 10_000 {
-		d := jittery.transit(rng)
+		d := jittery.transitTime(rng)
 		require.GreaterOrEqual(t, d, 10*time.Millisecond)
 		require.LessOrEqual(t, d, 15*time.Millisecond)
-		if d := lossy.transit(rng); d > 0 {
+		if d := lossy.transitTime(rng); d > 0 {
 			lost++
-			require.GreaterOrEqual(t, d, retransmitAfter)
+			require.GreaterOrEqual(t, d, retransmitTimeout)
 		}
 	}
 	require.InDelta(t, 3000, lost, 200)
-	require.Equal(t, retransmitAfter*(1<<maxLosses-1), Link{Loss: 1}.transit(rng), "even a link that loses all is bounded")
+	require.Equal(t, retransmitTimeout*(1<<maxLosses-1), Link{Loss: 1}.transitTime(rng), "even a link that loses all is bounded")
 }
 
 func TestRate(t *testing.T) {

@@ -21,7 +21,7 @@ func (n *Net) SetResolver(r Resolver) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.resolver = r
-	n.resolves.broadcast()
+	n.resolverChanged.broadcast()
 }
 
 // Lookup resolves a host's name. Only code that needs a resolver calls it: [Host.Dial]
@@ -39,6 +39,6 @@ func (h *Host) Lookup(ctx context.Context, host string) ([]string, error) {
 		case n.resolver == ResolverFails:
 			return nil, &net.DNSError{Err: "server misbehaving", Name: host, IsTemporary: true}
 		}
-		n.await(&n.resolves, time.Time{}, ctx.Done())
+		n.await(&n.resolverChanged, time.Time{}, ctx.Done())
 	}
 }

@@ -32,9 +32,9 @@ type stream struct {
 
 // segment is a part of the stream: bytes or the end.
 type segment struct {
-	data []byte
-	end  ending
-	due  time.Time
+	data    []byte
+	end     ending
+	arrival time.Time
 }
 
 // send adds a segment to the stream.
@@ -46,51 +46,51 @@ func (s *stream) send(data []byte, end ending, now time.Time) {
 	if s.lineFree.After(start) {
 		start = s.lineFree
 	}
-	s.lineFree = start.Add(s.link.sending(len(data)))
-	due := s.lineFree.Add(s.link.transit(s.net.rng))
-	if k := len(s.queue); k > 0 && s.queue[k-1].due.After(due) {
-		due = s.queue[k-1].due // segments do not overtake each other
+	s.lineFree = start.Add(s.link.sendTime(len(data)))
+	arrival := s.lineFree.Add(s.link.transitTime(s.net.rng))
+	if k := len(s.queue); k > 0 && s.queue[k-1].arrival.After(arrival) {
+		arrival = s.queue[k-1].arrival // segments do not overtake each other
 	}
-	s.queue = append(s.queue, segment{data, end, due})
+	s.queue = append(s.queue, segment{data, end, arrival})
 	s.bytes += len(data)
 }
 
-// settle delivers the segments that are due.
-func (s *stream) settle(now time.Time) {
-	for s.arrived < len(s.queue) && !s.link.cut && !s.queue[s.arrived].due.After(now) {
+// deliver marks the segments as arrived whose time has come, unless the link is cut.
+func (s *stream) deliver(now time.Time) {
+	for s.arrived < len(s.queue) && !s.link.cut && !s.queue[s.arrived].arrival.After(now) {
 		s.ended = max(s.ended, s.queue[s.arrived].end)
 		s.arrived++
 	}
 }
 
-// redate delays all segments under way until at.
-func (s *stream) redate(at time.Time) {
+// postpone makes the segments under way arrive no earlier than at.
+func (s *stream) postpone(at time.Time) {
 	for i := s.arrived; i < len(s.queue); i++ {
-		if s.queue[i].due.Before(at) {
-			s.queue[i].due = at
+		if s.queue[i].arrival.Before(at) {
+			s.queue[i].arrival = at
 		}
 	}
 }
 
-// lose drops the segments that have not arrived by now.
-func (s *stream) lose(now time.Time) {
-	s.settle(now)
-	for _, g := range s.queue[s.arrived:] {
-		s.bytes -= len(g.data)
+// dropInFlight drops the segments that have not arrived by now.
+func (s *stream) dropInFlight(now time.Time) {
+	s.deliver(now)
+	for _, seg := range s.queue[s.arrived:] {
+		s.bytes -= len(seg.data)
 	}
 	s.queue = s.queue[:s.arrived]
 }
 
-// nextDue returns when the next segment arrives. The zero time means never.
-func (s *stream) nextDue() time.Time {
+// nextArrival returns when the next segment arrives. The zero time means never.
+func (s *stream) nextArrival() time.Time {
 	if s.link.cut || s.arrived == len(s.queue) {
 		return time.Time{}
 	}
-	return s.queue[s.arrived].due
+	return s.queue[s.arrived].arrival
 }
 
-// take moves bytes that have arrived into b.
-func (s *stream) take(b []byte) int {
+// read moves bytes that have arrived into b.
+func (s *stream) read(b []byte) int {
 	total := 0
 	for total < len(b) && s.arrived > 0 {
 		head := &s.queue[0]
@@ -107,10 +107,10 @@ func (s *stream) take(b []byte) int {
 	return total
 }
 
-// unread reports whether bytes have arrived that were not read.
-func (s *stream) unread() bool {
-	for _, g := range s.queue[:s.arrived] {
-		if len(g.data) > 0 {
+// hasUnread reports whether bytes have arrived that were not read.
+func (s *stream) hasUnread() bool {
+	for _, seg := range s.queue[:s.arrived] {
+		if len(seg.data) > 0 {
 			return true
 		}
 	}
@@ -120,11 +120,11 @@ func (s *stream) unread() bool {
 // space returns how many bytes a writer can send without waiting.
 func (s *stream) space() int { return max(0, cmp.Or(s.link.Buffer, bufferSize)-s.bytes) }
 
-// drop forgets everything in the stream.
-func (s *stream) drop() { s.queue, s.arrived, s.bytes = nil, 0, 0 }
+// dropAll discards all segments, including those that have arrived.
+func (s *stream) dropAll() { s.queue, s.arrived, s.bytes = nil, 0, 0 }
 
-// block cuts this stream alone, for good.
+// block cuts this stream forever, without affecting other connections between the same hosts.
 func (s *stream) block(now time.Time) {
-	s.settle(now)
+	s.deliver(now)
 	s.link = &link{cut: true}
 }

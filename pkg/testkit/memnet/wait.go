@@ -22,12 +22,12 @@ func (s *signal) broadcast() {
 	}
 }
 
-// alarm wakes the one goroutine that waits in a Read, and only when there may be something for it.
-// The network's mutex guards it.
+// alarm wakes the one goroutine that waits in a Read, and only when it may have something to read. The
+// network's mutex guards it.
 //
-// A broadcast to both ends of a connection would be simpler. But each message would then wake the
-// sender's own reader too, and each wait would make a timer. That took a seventh of the CPU time of
-// tests with whole daemons.
+// A signal for both ends of a connection would be simpler. But each message would then wake the sender's own
+// reader too, and each wait would create a timer. That took a seventh of the CPU time of tests with whole
+// daemons.
 type alarm struct {
 	waiting bool
 	at      time.Time // when the timer fires; zero: never

@@ -1,8 +1,8 @@
-// Package mutant removes single rules from the program's source, and runs its tests
-// against the result. A test that never fails proves nothing: each rule must make some
-// test fail when it is missing.
+// Package mutant removes single rules from the program's source, and runs its tests against the result. A test
+// that never fails proves nothing: each rule must make some test fail when it is missing.
 //
-// A mutant is built with the go command's flag -overlay, so no source file is changed.
+// A [Mutant] describes the edits, and [Mutant.Try] runs a [Trial] against it. Tests use both through package
+// mutanttest. A mutant is built with the go command's flag -overlay, so no source file is changed.
 package mutant
 
 import (
@@ -36,17 +36,19 @@ type Mutant struct {
 // notice.
 type Edit struct{ File, Old, New string }
 
-// One returns the mutant of a single edit.
-func One(rule, file, old, now string) Mutant { return Mutant{rule, []Edit{{file, old, now}}} }
+// One returns a mutant with a single edit.
+func One(rule, file, old, replacement string) Mutant {
+	return Mutant{rule, []Edit{{file, old, replacement}}}
+}
 
 // Check returns an error unless the source still has every place that the mutant edits.
 func (m Mutant) Check() error {
-	_, err := m.edited()
+	_, err := m.editedFiles()
 	return err
 }
 
-// edited returns the changed files by absolute path.
-func (m Mutant) edited() (map[string]string, error) {
+// editedFiles applies the edits in memory. It returns the new text of each changed file, by absolute path.
+func (m Mutant) editedFiles() (map[string]string, error) {
 	texts := map[string]string{}
 	for _, e := range m.Edits {
 		path, err := filepath.Abs(e.File)
@@ -61,7 +63,8 @@ func (m Mutant) edited() (map[string]string, error) {
 			texts[path] = string(b)
 		}
 		if n := strings.Count(texts[path], e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %q: %s should hold this exactly once, and holds it %d times; bring the mutant up to date with the source:\n%s", m.Rule, e.File, n, e.Old)
+			return nil, fmt.Errorf("mutant %q: %s should hold this exactly once, and holds it %d times; "+
+				"bring the mutant up to date with the source:\n%s", m.Rule, e.File, n, e.Old)
 		}
 		texts[path] = strings.Replace(texts[path], e.Old, e.New, 1)
 	}
@@ -85,19 +88,19 @@ type Result struct {
 	Took   time.Duration // including the build
 }
 
-// ErrNoTrial means that a trial proves nothing: the mutant did not compile, or its
-// tests did not finish.
-var ErrNoTrial = errors.New("the trial shows nothing")
+// errInconclusive means that a trial proves nothing: the mutant did not compile, or its tests did not finish.
+var errInconclusive = errors.New("the trial shows nothing")
 
 var (
 	failedTest = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
 	panicked   = regexp.MustCompile(`(?m)^(panic|fatal error): .{1,100}`)
 )
 
-// Try builds the mutant in dir, a directory for temporary files, and runs the tests
-// against it, at the full size.
+// Try builds the mutant and runs the trial's tests against it, at the full size. dir is for temporary files.
+// Failing tests are the result, not an error. It is an error if the mutant does not compile, or its tests do
+// not finish.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
-	overlay, err := m.Overlay(dir)
+	overlay, err := m.writeOverlay(dir)
 	if err != nil {
 		return Result{}, err
 	}
@@ -111,6 +114,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	}
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
+	// Env is cleared, or the tests would try their own mutants in turn.
 	cmd.Env = append(os.Environ(), append(slices.Clone(t.Env), Env+"=", testsize.Variable+"=1")...)
 	out, err := cmd.CombinedOutput()
 	r := Result{Output: string(out), Took: time.Since(began)}
@@ -122,21 +126,21 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	}
 	switch {
 	case ctx.Err() != nil:
-		return r, fmt.Errorf("%w: %w", ErrNoTrial, ctx.Err())
+		return r, fmt.Errorf("%w: %w", errInconclusive, ctx.Err())
 	case strings.Contains(r.Output, "panic: test timed out after"):
-		return r, fmt.Errorf("%w: the tests did not end within %s", ErrNoTrial, limit)
+		return r, fmt.Errorf("%w: the tests did not end within %s", errInconclusive, limit)
 	case len(r.Caught) == 0 && panicked.MatchString(r.Output):
 		r.Caught = []string{panicked.FindString(r.Output)}
 	case len(r.Caught) == 0:
-		return r, fmt.Errorf("%w: %w:\n%s", ErrNoTrial, err, r.Tail())
+		return r, fmt.Errorf("%w: %w:\n%s", errInconclusive, err, r.Tail())
 	}
 	return r, nil
 }
 
-// Overlay writes the changed files to dir, with the file for the go command's flag
-// -overlay. It returns the name of that file.
-func (m Mutant) Overlay(dir string) (string, error) {
-	texts, err := m.edited()
+// writeOverlay writes the changed files to dir, and a file for the go command's flag -overlay that lists them.
+// It returns the path of that file.
+func (m Mutant) writeOverlay(dir string) (string, error) {
+	texts, err := m.editedFiles()
 	if err != nil {
 		return "", err
 	}

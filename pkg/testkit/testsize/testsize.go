@@ -1,7 +1,7 @@
 // Package testsize selects one of the two sizes of the test suite.
 //
-// The short size is the default. It is for people, and takes two minutes. The full size has all
-// cases under the full load, and is what .ci/run tests.
+// The short size is the default, and takes two minutes. The full size has all cases under the full load, and is
+// what .ci/run tests.
 package testsize
 
 import (
@@ -12,8 +12,8 @@ import (
 // Variable is the environment variable that selects the full size, if it is not empty.
 const Variable = "UNDERSTUDY_ALL"
 
-// Full reports whether the full size is selected. Call it while a test runs: go test keys a cached
-// result by the variables that were read then, and not by those that TestMain read.
+// Full reports whether the full size is selected. Call it from a test, and not from TestMain. Otherwise go test
+// does not notice that the result depends on the variable, and may reuse a cached result of the other size.
 func Full() bool { return os.Getenv(Variable) != "" }
 
 // Choose returns the value for the selected size.

@@ -11,9 +11,8 @@ import (
 	"understudy.example/pkg/testkit/mutant"
 )
 
-// Run requires that every mutant still fits the source. If [mutant.Env] is set, it also
-// requires that the tests of the trial find each mutant. found, if not nil, checks the
-// result of each trial.
+// Run requires that every mutant still fits the source. If the variable [mutant.Env] is set, it also requires
+// that the trial's tests fail for each mutant. If found is not nil, it is called to check how they failed.
 func Run(t *testing.T, mutants []mutant.Mutant, trial mutant.Trial, found func(*testing.T, mutant.Result)) {
 	t.Helper()
 	for _, m := range mutants {
