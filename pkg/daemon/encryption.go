@@ -1,16 +1,12 @@
 package daemon
 
 import (
-	"context"
 	"errors"
 	"flag"
-	"fmt"
 	"net"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -74,49 +70,4 @@ func (e Encryption) Open(n Network, self access.Peer, hosts []string, log zerolo
 		log.Warn().Msg("connections without encryption are accepted too, and may do everything: restart without -insecure when client -status shows none")
 	}
 	return n.secured(keys), keys, nil
-}
-
-// plain is n for a process without a secret.
-func (n Network) plain(log zerolog.Logger) Network {
-	listen := n.Listen
-	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
-		ln, err := listen(ctx, address)
-		if err != nil {
-			return nil, err
-		}
-		return secure.ListenPlain(ln, log), nil
-	}
-	return n
-}
-
-// secured is n with encryption.
-func (n Network) secured(keys *secure.Keys) Network {
-	listen := n.Listen
-	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
-		ln, err := listen(ctx, address)
-		if err != nil {
-			return nil, err
-		}
-		return keys.Listen(ln, n.Known, quota.OpenFiles()/8), nil
-	}
-	n.Dial, n.DialNew = keys.Dial, keys.DialNew
-	return n
-}
-
-// registerEncryption registers the metric of connections that were refused before they were
-// encrypted. Without keys there is none.
-func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
-	if keys == nil {
-		return nil
-	}
-	for _, kind := range secure.Failures() {
-		if err := reg.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name:        "understudy_connections_refused_total",
-			Help:        "Connections that were refused before their encryption was set up, by reason.",
-			ConstLabels: prometheus.Labels{"reason": string(kind)},
-		}, func() float64 { return float64(keys.Failed(kind)) })); err != nil {
-			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
-		}
-	}
-	return nil
 }

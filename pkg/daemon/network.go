@@ -4,13 +4,27 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strconv"
 	"syscall"
+	"time"
+
+	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/dialer"
+	"understudy.example/pkg/transport/secure"
 )
+
+// reachWithin bounds the answer of [Network.Reaches]. It is a little less than the interval of
+// these questions, so that the next one is not late.
+const reachWithin = 990 * time.Millisecond
+
+// maxReached bounds what is read of an answer, in bytes.
+const maxReached = 4096
 
 // Network is a daemon's access to the network: TCP in production, an in-memory network in
 // tests. The functions may be called concurrently.
@@ -42,6 +56,58 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
 	return ln, nil
+}
+
+// Reaches asks the process at an address for /livez on a new connection, and returns true if
+// there was any answer. Connections that are in use, or kept ready, can go on while a firewall or
+// a full table refuses new ones.
+func (n Network) Reaches(ctx context.Context, address string) bool {
+	return n.ask(ctx, address, "/livez", reachWithin)
+}
+
+// ask asks for a path on a new connection, and returns true if there was any answer in time.
+func (n Network) ask(ctx context.Context, address, path string, within time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	conn, err := n.DialNew(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // ends reads and writes
+	if _, err := io.WriteString(conn, "GET "+path+" HTTP/1.1\r\nHost: "+access.MemberHost+"\r\nConnection: close\r\n\r\n"); err != nil {
+		return false
+	}
+	// The whole answer is read, so that the other side closes the connection in order.
+	answer, _ := io.ReadAll(io.LimitReader(conn, maxReached))
+	return len(answer) > 0
+}
+
+// plain is n for a process without a secret.
+func (n Network) plain(log zerolog.Logger) Network {
+	listen := n.Listen
+	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
+		ln, err := listen(ctx, address)
+		if err != nil {
+			return nil, err
+		}
+		return secure.ListenPlain(ln, log), nil
+	}
+	return n
+}
+
+// secured is n with encryption.
+func (n Network) secured(keys *secure.Keys) Network {
+	listen := n.Listen
+	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
+		ln, err := listen(ctx, address)
+		if err != nil {
+			return nil, err
+		}
+		return keys.Listen(ln, n.Known, quota.OpenFiles()/8), nil
+	}
+	n.Dial, n.DialNew = keys.Dial, keys.DialNew
+	return n
 }
 
 // CheckAddress returns an error if other processes could not use the address. name is the

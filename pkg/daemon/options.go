@@ -7,7 +7,10 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,11 +18,15 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
+
+// EnvPrefix is the prefix of the environment variables for a daemon's flags.
+const EnvPrefix = "UNDERSTUDY"
 
 // Options are the settings that monitors and nodes have in common.
 type Options struct {
@@ -84,6 +91,31 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *Ou
 	return err
 }
 
+// ParseFlags parses a daemon's command line and environment into fs. The variable
+// UNDERSTUDY_HEARTBEAT_EXPIRY sets -heartbeat-expiry, and the command line takes precedence.
+// -help prints the usage and returns [flag.ErrHelp].
+func ParseFlags(fs *flag.FlagSet, args []string) error {
+	return flags.Parse(fs, args, EnvPrefix)
+}
+
+// hostFlag defines the flag -host, which adds host names of this process to hosts. The
+// machine's own name is always included.
+func hostFlag(fs *flag.FlagSet, hosts *[]string) {
+	if name, err := os.Hostname(); err == nil {
+		*hosts = append(*hosts, name)
+	}
+	fs.Func("host", "further host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of -listen and -advertise); may be repeated", func(text string) error {
+		for name := range strings.SplitSeq(text, ",") {
+			name = strings.TrimSpace(name)
+			if name == "" || strings.ContainsAny(name, ":/*") {
+				return fmt.Errorf("%q is not a host name such as db.example.org", name)
+			}
+			*hosts = append(*hosts, name)
+		}
+		return nil
+	})
+}
+
 // Validate checks the options, and the relations between them. kind is monitor or node.
 func (o Options) Validate(kind string) error {
 	switch err := protocol.CheckName(kind, o.Name); {
@@ -131,4 +163,20 @@ func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})))
 	return reg, err
+}
+
+// freezeDelay gives the answer to the order time to be sent.
+const freezeDelay = 20 * time.Millisecond
+
+// freeze stops this process for d, soon after it has returned. A shell sends SIGSTOP and,
+// later, SIGCONT.
+func freeze(d time.Duration) error {
+	const script = "sleep $2; kill -STOP $1; sleep $3; kill -CONT $1"
+	seconds := func(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', 3, 64) }
+	cmd := exec.Command("sh", "-c", script, "sh", strconv.Itoa(os.Getpid()), seconds(freezeDelay), seconds(d)) //nolint:noctx // it must outlive the request
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("freeze this process: %w", err)
+	}
+	go func() { _ = cmd.Wait() }() // ends with the freeze; its result does not matter
+	return nil
 }

@@ -29,6 +29,9 @@ import (
 // until a request of a user or a member was let in. Each takes about 40 KiB.
 const maxStrangers = 1000
 
+// lookAt bounds the number of connections that idle compares.
+const lookAt = 1000
+
 // connections is a server's listener. It tracks the accepted connections.
 type connections struct {
 	net.Listener
@@ -52,39 +55,6 @@ func newConnections(ln net.Listener, most int, log zerolog.Logger) *connections 
 		users: quota.Limit{Name: "connections in use", PerClient: max(1, most/4)},
 	}
 }
-
-// server returns an HTTP server that passes requests within the limits to h.
-func (l *connections) server(h http.Handler) *http.Server {
-	return &http.Server{
-		Handler:           l.limited(lasting(draining(h))),
-		ConnState:         track,
-		ConnContext:       withConnection,
-		ReadHeaderTimeout: readHeaderTimeout,
-		ReadTimeout:       web.BodyPatience, // web.Body extends it
-		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
-	}
-}
-
-// connection is an accepted connection.
-type connection struct {
-	net.Conn
-	all *connections
-	// state is the time since when the connection is idle, in Unix nanoseconds, or one of the
-	// constants below.
-	state atomic.Int64
-	// used is true after a request that was let in, other than a health check.
-	used atomic.Bool
-	// open ends when this side closes the connection, and end ends it. Both are set before the
-	// first request.
-	open context.Context
-	end  context.CancelFunc
-}
-
-const (
-	stateBusy   = 0
-	stateClosed = -1
-)
 
 // Accept implements [net.Listener]. At the limit it closes an idle connection or, if there is
 // none, the new one.
@@ -141,9 +111,6 @@ func takeIdle(among map[*connection]struct{}) *connection {
 	}
 }
 
-// lookAt bounds the number of connections that idle compares.
-const lookAt = 1000
-
 // idleOf returns the connection to close for a new one, or nil if none is idle. It is the one
 // that has been idle for longest. If more than a quarter were never used, it is one of those:
 // so clients keep their connections while another client opens many.
@@ -188,49 +155,29 @@ func (l *connections) warn() {
 		Msg("refusing requests: too many connections are in use; the limit is half of the allowed open files (ulimit -n)")
 }
 
-// Close implements [net.Conn].
-func (c *connection) Close() error {
-	c.turn(stateClosed)
-	if c.end != nil {
-		defer c.end() // after the close: a request that ends with it must not be answered
-	}
-	c.all.mu.Lock()
-	delete(c.all.open, c)
-	delete(c.all.strangers, c)
-	c.all.mu.Unlock()
-	return c.Conn.Close()
-}
-
-// use notes that a request was let in.
-func (c *connection) use() {
-	c.used.Store(true)
-	c.all.mu.Lock()
-	defer c.all.mu.Unlock()
-	delete(c.all.strangers, c)
-}
-
-// turn changes the state and updates the busy count. A closed connection stays closed.
-func (c *connection) turn(to int64) {
-	for {
-		was := c.state.Load()
-		if was == stateClosed {
-			return
-		}
-		if !c.state.CompareAndSwap(was, to) {
-			continue
-		}
-		switch {
-		case was != stateBusy && to == stateBusy:
-			c.all.busy.Add(1)
-		case was == stateBusy && to != stateBusy:
-			c.all.busy.Add(-1)
-		}
-		return
+// server returns an HTTP server that passes requests within the limits to h.
+func (l *connections) server(h http.Handler) *http.Server {
+	return &http.Server{
+		Handler:           l.limited(lasting(draining(h))),
+		ConnState:         track,
+		ConnContext:       withConnection,
+		ReadHeaderTimeout: readHeaderTimeout,
+		ReadTimeout:       web.BodyPatience, // web.Body extends it
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 	}
 }
 
-// rest marks the connection as idle.
-func (c *connection) rest() { c.turn(time.Now().UnixNano()) }
+// withConnection is for [http.Server].ConnContext.
+func withConnection(ctx context.Context, conn net.Conn) context.Context {
+	c := conn.(*connection)
+	ctx = access.WithAddress(access.WithPeer(ctx, secure.PeerOf(c.Conn)), conn.RemoteAddr().String())
+	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // the socket itself, for its state
+	c.open, c.end = context.WithCancel(context.WithValue(withVirtual(ctx, c), connectionKey{}, c))
+	return c.open
+}
+
+type connectionKey struct{}
 
 // track is for [http.Server].ConnState.
 func track(conn net.Conn, state http.ConnState) {
@@ -242,49 +189,6 @@ func track(conn net.Conn, state http.ConnState) {
 		c.rest()
 	case http.StateNew, http.StateHijacked, http.StateClosed: // Close handles the end
 	}
-}
-
-type connectionKey struct{}
-
-// withConnection is for [http.Server].ConnContext.
-func withConnection(ctx context.Context, conn net.Conn) context.Context {
-	c := conn.(*connection)
-	ctx = access.WithAddress(access.WithPeer(ctx, secure.PeerOf(c.Conn)), conn.RemoteAddr().String())
-	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // the socket itself, for its state
-	c.open, c.end = context.WithCancel(context.WithValue(withVirtual(ctx, c), connectionKey{}, c))
-	return c.open
-}
-
-// lasting lets most requests go on after the client has closed its sending side. Package net/http
-// would end their context, but the client may still read the answer. They get the context of the
-// connection, so a handler must cancel what it derives from that.
-func lasting(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !access.EndsWithClient(r) {
-			r = r.WithContext(r.Context().Value(connectionKey{}).(*connection).open)
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
-// noteUse notes the connections of the requests that reach next.
-func noteUse(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := r.Context().Value(connectionKey{}).(*connection)
-		if !c.used.Load() && access.CallerOf(r) != access.Checker {
-			c.use()
-		}
-		user := access.UserOf(r.Context())
-		if user == protocol.RootUser || access.CallerOf(r) == access.Checker {
-			user = "" // there may be many programs behind it
-		}
-		if err := c.all.users.Acquire(user); err != nil {
-			web.WriteError(w, err)
-			return
-		}
-		defer c.all.users.Release(user)
-		next.ServeHTTP(w, r)
-	})
 }
 
 // limited refuses requests above the limit for their caller. The connection of a refused
@@ -325,4 +229,100 @@ func (l *connections) limited(next http.Handler) http.Handler {
 			Code: problem.Overloaded, Detail: "too many requests are pending, and this one was not carried out: send it again", RetryAfter: time.Second,
 		})
 	})
+}
+
+// lasting lets most requests go on after the client has closed its sending side. Package net/http
+// would end their context, but the client may still read the answer. They get the context of the
+// connection, so a handler must cancel what it derives from that.
+func lasting(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !access.EndsWithClient(r) {
+			r = r.WithContext(r.Context().Value(connectionKey{}).(*connection).open)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// noteUse notes the connections of the requests that reach next.
+func noteUse(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := r.Context().Value(connectionKey{}).(*connection)
+		if !c.used.Load() && access.CallerOf(r) != access.Checker {
+			c.use()
+		}
+		user := access.UserOf(r.Context())
+		if user == protocol.RootUser || access.CallerOf(r) == access.Checker {
+			user = "" // there may be many programs behind it
+		}
+		if err := c.all.users.Acquire(user); err != nil {
+			web.WriteError(w, err)
+			return
+		}
+		defer c.all.users.Release(user)
+		next.ServeHTTP(w, r)
+	})
+}
+
+const (
+	stateBusy   = 0
+	stateClosed = -1
+)
+
+// connection is an accepted connection.
+type connection struct {
+	net.Conn
+	all *connections
+	// state is the time since when the connection is idle, in Unix nanoseconds, or one of the
+	// constants below.
+	state atomic.Int64
+	// used is true after a request that was let in, other than a health check.
+	used atomic.Bool
+	// open ends when this side closes the connection, and end ends it. Both are set before the
+	// first request.
+	open context.Context
+	end  context.CancelFunc
+}
+
+// turn changes the state and updates the busy count. A closed connection stays closed.
+func (c *connection) turn(to int64) {
+	for {
+		was := c.state.Load()
+		if was == stateClosed {
+			return
+		}
+		if !c.state.CompareAndSwap(was, to) {
+			continue
+		}
+		switch {
+		case was != stateBusy && to == stateBusy:
+			c.all.busy.Add(1)
+		case was == stateBusy && to != stateBusy:
+			c.all.busy.Add(-1)
+		}
+		return
+	}
+}
+
+// rest marks the connection as idle.
+func (c *connection) rest() { c.turn(time.Now().UnixNano()) }
+
+// use notes that a request was let in.
+func (c *connection) use() {
+	c.used.Store(true)
+	c.all.mu.Lock()
+	defer c.all.mu.Unlock()
+	delete(c.all.strangers, c)
+}
+
+// Close implements [net.Conn].
+func (c *connection) Close() error {
+	c.turn(stateClosed)
+	if c.end != nil {
+		defer c.end() // after the close: a request that ends with it must not be answered
+	}
+	c.all.mu.Lock()
+	delete(c.all.open, c)
+	delete(c.all.strangers, c)
+	c.all.mu.Unlock()
+	return c.Conn.Close()
 }

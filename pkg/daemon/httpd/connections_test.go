@@ -263,3 +263,92 @@ func TestStrangersKeepFewConnections(t *testing.T) {
 	require.LessOrEqual(t, len(conns.strangers), 4)
 	require.LessOrEqual(t, len(conns.open), 5)
 }
+
+// slowClosing accepts connections whose Close begins late, as when its goroutine is interrupted.
+type slowClosing struct{ net.Listener }
+
+func (l slowClosing) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return slowClose{conn}, err
+}
+
+type slowClose struct{ net.Conn }
+
+func (c slowClose) Close() error {
+	time.Sleep(100 * time.Millisecond)
+	return c.Conn.Close()
+}
+
+// Package net/http answers 200 for a handler that returns without an answer. A client would take
+// that for the success of its write.
+func TestARequestOnAClosingConnectionGetsNoAnswer(t *testing.T) {
+	for name, play := range map[string]func(*client, *connection){
+		"it arrives while an idle connection is closed": func(c *client, served *connection) {
+			require.Same(t, served, takeIdle(served.all.open))
+			c.sends("/", outside)
+		},
+		"it is pending": func(c *client, served *connection) {
+			c.sends("/", outside)
+			time.Sleep(10 * time.Millisecond)
+			go served.Close()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := &port{t: t, net: memnet.New(1)}
+				ln, err := p.net.Host("server").Listen(t.Context(), "server:80")
+				require.NoError(t, err)
+				conns := newConnections(slowClosing{ln}, 8, zerolog.Nop())
+				server := conns.server(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+				go func() { _ = server.Serve(conns) }()
+				c := p.connects()
+				time.Sleep(10 * time.Millisecond)
+				conns.mu.Lock()
+				served, _ := idleOf(conns.open)
+				conns.mu.Unlock()
+				play(c, served)
+				status := c.gets()
+				require.NoError(t, ln.Close())
+				time.Sleep(time.Second) // for the slow closes
+				require.Zero(t, status)
+			})
+		})
+	}
+}
+
+// A client that closes its sending side after a whole request still waits for the answer.
+func TestHalfClosedConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		ln, err := n.Host("server").Listen(t.Context(), "server:80")
+		require.NoError(t, err)
+		conns := newConnections(ln, 8, zerolog.Nop())
+		server := conns.server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			select {
+			case <-time.After(time.Second):
+				_, _ = io.WriteString(w, "answered")
+			case <-r.Context().Done():
+				_, _ = io.WriteString(w, "ended")
+			}
+		}))
+		go func() { _ = server.Serve(conns) }()
+		defer server.Close()
+		for request, answer := range map[string]string{
+			"GET /v1/state": "answered", "PUT /v1/kv/a": "answered", "POST /v3/kv/put": "answered", "GET /v1/maps/m/kv/a": "answered", "GET /health": "answered",
+			"GET /v1/watch": "ended", "GET /v1/maps/m/watch": "ended", "POST /v3/watch": "ended", "GET /v1/events": "ended", "POST /v1/switchover": "ended",
+		} {
+			conn, err := n.Host("client").Dial(t.Context(), "tcp", "server:80")
+			require.NoError(t, err)
+			_, err = io.WriteString(conn, request+" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+			require.NoError(t, err)
+			require.NoError(t, conn.(interface{ CloseWrite() error }).CloseWrite())
+			text, err := io.ReadAll(conn)
+			require.NoError(t, err)
+			require.Contains(t, string(text), "200 OK", request)
+			require.Contains(t, string(text), answer, request)
+			require.NoError(t, conn.Close())
+		}
+		synctest.Wait()
+		require.Empty(t, conns.open)
+	})
+}

@@ -73,6 +73,22 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	return nil
 }
 
+func stop(srv *http.Server, two HTTP2, grace time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
+	defer cancel()
+	if two != nil {
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			two.Shutdown(ctx)
+		}()
+		defer func() { <-ended }()
+	}
+	if srv.Shutdown(ctx) != nil {
+		_ = srv.Close() // the grace is over
+	}
+}
+
 // crashing makes a panic in a handler end the process. net/http would recover it and continue
 // with broken state.
 func crashing(h http.Handler) http.Handler {
@@ -91,22 +107,6 @@ func crashing(h http.Handler) http.Handler {
 		}()
 		h.ServeHTTP(w, r)
 	})
-}
-
-func stop(srv *http.Server, two HTTP2, grace time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), grace)
-	defer cancel()
-	if two != nil {
-		ended := make(chan struct{})
-		go func() {
-			defer close(ended)
-			two.Shutdown(ctx)
-		}()
-		defer func() { <-ended }()
-	}
-	if srv.Shutdown(ctx) != nil {
-		_ = srv.Close() // the grace is over
-	}
 }
 
 // errorLog writes net/http's errors to the daemon's log.

@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"crypto/subtle"
 	"sync"
 	"sync/atomic"
 
@@ -77,6 +78,38 @@ func (u *Users) List() protocol.Users {
 	return protocol.Users{}
 }
 
+// Login adds the user to the context who has sent a password. authorization is the header of that
+// name: Basic, Bearer, or a password alone, as clients of etcd send it.
+func (u *Users) Login(ctx context.Context, authorization string) (context.Context, error) {
+	name, password := credentials(authorization)
+	if name == "" {
+		return ctx, problem.Errorf(problem.Unauthenticated, "this process does not know who you are: send the name and password of a user, or use the cluster's secret file")
+	}
+	t := u.table.Load()
+	if t == nil {
+		return ctx, errNoList()
+	}
+	sent := user{name, hashOf(password)}
+	if known := t.byName[name]; known == nil || !has(known, sent.password) {
+		return ctx, errWrong()
+	}
+	return context.WithValue(ctx, userKey{}, sent), nil
+}
+
+// LoginByKey adds the user to the context whose certificate the peer has shown.
+func (u *Users) LoginByKey(ctx context.Context) (context.Context, error) {
+	t := u.table.Load()
+	if t == nil {
+		return ctx, errNoList()
+	}
+	key := PeerOf(ctx).Key
+	name, ok := t.byKey[key]
+	if !ok {
+		return ctx, problem.Errorf(problem.Unauthenticated, "the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
+	}
+	return context.WithValue(ctx, userKey{}, user{name, []byte(key)}), nil
+}
+
 // Enter lets the request of ctx read a map or write to it, until leave is called. The returned
 // context ends when its user loses that right. A nil u allows everything, for tests.
 func (u *Users) Enter(ctx context.Context, id protocol.MapID, write bool) (_ context.Context, leave func(), err error) {
@@ -90,36 +123,6 @@ func (u *Users) Enter(ctx context.Context, id protocol.MapID, write bool) (_ con
 	}
 	return u.enter(ctx, need{right, new(id)})
 }
-
-// MayRead returns why the user of ctx may not read a map, or nil.
-func (u *Users) MayRead(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, need{protocol.MayRead, &id})
-}
-
-// MayWrite returns why the user of ctx may not write to a map, or nil.
-func (u *Users) MayWrite(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, need{protocol.MayWrite, &id})
-}
-
-// MayReadAll returns why the user of ctx may not read all maps, or nil.
-func (u *Users) MayReadAll(ctx context.Context) error {
-	return u.check(ctx, need{right: protocol.MayRead})
-}
-
-// MayOrder returns why the user of ctx may not give orders, or nil.
-func (u *Users) MayOrder(ctx context.Context) error {
-	return u.check(ctx, need{right: protocol.MayAdmin})
-}
-
-func (u *Users) check(ctx context.Context, n need) error {
-	if who := userOf(ctx); who.name != protocol.RootUser && u != nil {
-		return u.table.Load().check(who, n)
-	}
-	return nil
-}
-
-// stay is for requests that end by themselves alone.
-func stay() {}
 
 func (u *Users) enter(ctx context.Context, n need) (context.Context, func(), error) {
 	who := userOf(ctx)
@@ -148,6 +151,36 @@ func (u *Users) enter(ctx context.Context, n need) (context.Context, func(), err
 	return ctx, leave, nil
 }
 
+// stay is for requests that end by themselves alone.
+func stay() {}
+
+// MayRead returns why the user of ctx may not read a map, or nil.
+func (u *Users) MayRead(ctx context.Context, id protocol.MapID) error {
+	return u.check(ctx, need{protocol.MayRead, &id})
+}
+
+// MayWrite returns why the user of ctx may not write to a map, or nil.
+func (u *Users) MayWrite(ctx context.Context, id protocol.MapID) error {
+	return u.check(ctx, need{protocol.MayWrite, &id})
+}
+
+// MayReadAll returns why the user of ctx may not read all maps, or nil.
+func (u *Users) MayReadAll(ctx context.Context) error {
+	return u.check(ctx, need{right: protocol.MayRead})
+}
+
+// MayOrder returns why the user of ctx may not give orders, or nil.
+func (u *Users) MayOrder(ctx context.Context) error {
+	return u.check(ctx, need{right: protocol.MayAdmin})
+}
+
+func (u *Users) check(ctx context.Context, n need) error {
+	if who := userOf(ctx); who.name != protocol.RootUser && u != nil {
+		return u.table.Load().check(who, n)
+	}
+	return nil
+}
+
 // check returns why a user may not do something, or nil.
 func (t *table) check(who user, n need) error {
 	switch {
@@ -169,6 +202,20 @@ func (t *table) check(who user, n need) error {
 		return problem.Errorf(problem.Forbidden, "user %s needs the right %s for all maps", who.name, n.right)
 	}
 	return problem.Errorf(problem.Forbidden, "user %s needs the right %s for this map", who.name, n.right)
+}
+
+func has(u *protocol.User, password []byte) bool {
+	for _, valid := range u.Passwords {
+		if subtle.ConstantTimeCompare(valid, password) == 1 {
+			return true
+		}
+	}
+	return false
+}
+
+// errWrong does not tell whether there is such a user.
+func errWrong() error {
+	return problem.Errorf(problem.Unauthenticated, "the name or the password is wrong, or not valid any more")
 }
 
 // errNoList is the error of a process that has just started, among others.

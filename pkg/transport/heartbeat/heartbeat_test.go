@@ -1,9 +1,13 @@
 package heartbeat
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -190,4 +194,164 @@ func FuzzAnswer(f *testing.F) {
 		assignment, err := s.take(frame.Type(kind), payload)
 		require.NotEqual(t, assignment == nil, err == nil, "an assignment or an error")
 	})
+}
+
+// tap keeps what a sender writes and reads.
+type tap struct {
+	net.Conn
+	up, down *bytes.Buffer
+}
+
+func (t tap) Write(b []byte) (int, error) {
+	t.up.Write(b)
+	return t.Conn.Write(b)
+}
+
+func (t tap) Read(b []byte) (int, error) {
+	n, err := t.Conn.Read(b)
+	t.down.Write(b[:n])
+	return n, err
+}
+
+func tapOf(s *Sender) tap {
+	t := tap{up: new(bytes.Buffer), down: new(bytes.Buffer)}
+	dial := s.Dial
+	s.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		return tap{conn, t.up, t.down}, err
+	}
+	return t
+}
+
+// framesIn returns and removes the frames in b, each as its type and payload.
+func framesIn(t *testing.T, b *bytes.Buffer) (frames []string) {
+	t.Helper()
+	for in := bufio.NewReader(b); in.Buffered()+b.Len() > 0; {
+		h, payload, err := frame.ReadUpTo(in, nil, wire.MaxMessage)
+		require.NoError(t, err)
+		frames = append(frames, fmt.Sprintf("%d %s", h.Type, payload))
+	}
+	return frames
+}
+
+// stateOf returns both sides' lists of the maps with the given versions. Version 0 leaves a map out.
+func stateOf(level protocol.Level, versions ...protocol.Version) (*protocol.NodeReport, *wire.Assignment) {
+	report := &protocol.NodeReport{State: protocol.StateStandby, Maps: []protocol.MapReport{}}
+	assignment := &wire.Assignment{V: wire.Format, Level: level, Maps: []protocol.MapConfig{}}
+	for i, v := range versions {
+		if id := protocol.MapID(i); v > 0 {
+			report.Maps = append(report.Maps, protocol.MapReport{Map: id, Version: v})
+			assignment.Maps = append(assignment.Maps, protocol.MapConfig{Map: id, Version: v})
+		} else {
+			report.Dropped = append(report.Dropped, id)
+		}
+	}
+	return report, assignment
+}
+
+// The frames of level 1 are a format. Those of level 0 are all that version 0.1.0 reads.
+func TestTheFramesOfEachLevel(t *testing.T) {
+	m, s, _ := serve(t)
+	seen := tapOf(s)
+	beat := func(level protocol.Level, versions ...protocol.Version) {
+		seen.up.Reset()
+		seen.down.Reset()
+		report, assignment := stateOf(level, versions...)
+		m.answers(assignment, nil)
+		_, err := s.Send(t.Context(), Message{Beat: []byte("beat"), Maps: report})
+		require.NoError(t, err)
+	}
+	types := func(b *bytes.Buffer) (all string) {
+		for _, f := range framesIn(t, b) {
+			all += f[:1]
+		}
+		return all
+	}
+	beat(0, 1, 1, 1)
+	for _, step := range []struct {
+		level    protocol.Level
+		version  protocol.Version
+		up, down string
+	}{
+		{0, 1, "1", "2"},
+		{0, 2, "51", "2"},
+		{1, 3, "51", "7"}, // the node does not know the level yet
+		{1, 3, "61", "7"}, // it sends its first changes without waiting for one
+		{1, 3, "1", "7"},
+		{0, 4, "61", "2"}, // a rebuilt registry
+		{0, 5, "51", "2"},
+		{1, 1, "51", "7"},
+		{1, 1, "61", "7"},
+	} {
+		beat(step.level, 1, 1, step.version)
+		require.Equal(t, step.up, types(seen.up), step)
+		require.Equal(t, step.down, types(seen.down), step)
+	}
+	beat(1, 1, 0, 2)
+	require.Equal(t, []string{
+		`6 {"state":"standby","maps":{"after":3,"set":[{"map":2,"name":"","role":"","state":"","epoch":0,"version":2,` +
+			`"position":"0.0","durable":0,"commit":"0.0","serving":false,"keys":0,"bytes":0}],"gone":[1]},"dropped":[1]}`,
+		"1 beat",
+	}, framesIn(t, seen.up))
+	require.Contains(t, framesIn(t, seen.down)[0], `7 {"maps":{"after":5,"set":[{"map":2,"name":"","version":2,"epoch":0,`+
+		`"primary":{"uuid":"","boot":""},"in_sync":null,"addresses":null,"members":null}],"gone":[1]},"rest":{"v":1,`)
+}
+
+// Whatever happened to earlier heartbeats, each side gets exactly what the other one has now.
+func TestNeitherSideKeepsAnOldPicture(t *testing.T) {
+	m, s, _ := serve(t)
+	rng := rand.New(rand.NewPCG(1, 2))
+	versions := make([]protocol.Version, 5)
+	report, assignment := stateOf(0)
+	for range 500 {
+		if rng.IntN(2) == 0 {
+			versions[rng.IntN(len(versions))] = protocol.Version(rng.IntN(3))
+			report, assignment = stateOf(protocol.Level(min(1, rng.IntN(5))), versions...)
+		}
+		var failure error
+		switch rng.IntN(12) {
+		case 0, 1:
+			failure = problem.Errorf(problem.DuplicateNode, "refused")
+		case 2:
+			failure = net.ErrClosed // the monitor has the heartbeat, and its answer is lost
+		case 3:
+			if s.conn != nil {
+				_ = s.conn.Close() // the heartbeat is lost
+			}
+		}
+		m.answers(assignment, failure)
+		got, err := s.Send(t.Context(), Message{Beat: []byte("beat"), Maps: report})
+		m.mu.Lock()
+		heard := m.maps
+		m.mu.Unlock()
+		require.Equal(t, report, heard)
+		if failure != nil {
+			require.Error(t, err)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, assignment, got)
+	}
+}
+
+func TestChangesThatDoNotFitEndTheConnection(t *testing.T) {
+	for name, forget := range map[string]func(*Sender){
+		"up":   func(s *Sender) { s.reports = protocol.ReportMirror{} },
+		"down": func(s *Sender) { s.records = protocol.ConfigMirror{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, s, _ := serve(t)
+			for v := range protocol.Version(3) {
+				if v == 2 {
+					forget(s)
+				}
+				report, assignment := stateOf(protocol.ChangesLevel, 1, v)
+				m.answers(assignment, nil)
+				got, err := s.Send(t.Context(), Message{Beat: []byte("beat"), Maps: report})
+				require.NoError(t, err)
+				require.Equal(t, assignment, got)
+			}
+			require.Equal(t, 2, m.connections())
+		})
+	}
 }

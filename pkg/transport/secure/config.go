@@ -1,10 +1,12 @@
 package secure
 
 import (
+	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -99,4 +101,41 @@ func fixedTime() time.Time { return verifiedAt }
 func verifyPeer(s tls.ConnectionState) error {
 	_, err := peerOf(s.PeerCertificates[0])
 	return err
+}
+
+// maxShown bounds the certificates that are kept. A machine has few addresses.
+const maxShown = 64
+
+// shownCertificates are the certificates for strangers: the operator's own, or one for each
+// address of this machine.
+type shownCertificates struct {
+	authority *Authority
+	key       *ecdsa.PrivateKey
+	hosts     []string
+	own       *tls.Certificate // nil: none
+
+	mu     sync.Mutex // guards byHost
+	byHost map[string]*tls.Certificate
+}
+
+// get is for [tls.Config].GetCertificate.
+func (s *shownCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	if s.own != nil {
+		return s.own, nil
+	}
+	address := hostOf(h.Conn.LocalAddr())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if cert := s.byHost[address]; cert != nil {
+		return cert, nil
+	}
+	if len(s.byHost) >= maxShown || s.byHost == nil {
+		s.byHost = map[string]*tls.Certificate{}
+	}
+	// Through a container's published port or a tunnel, a client of loopback arrives at another address.
+	hosts := slices.Concat([]string{"localhost", "127.0.0.1", "::1", address}, s.hosts)
+	slices.Sort(hosts)
+	cert := s.authority.forStrangers(slices.Compact(hosts), s.key)
+	s.byHost[address] = &cert
+	return &cert, nil
 }

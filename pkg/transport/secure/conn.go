@@ -19,11 +19,17 @@ type Conn struct {
 	ending atomic.Bool // the line was deleted
 }
 
-// IsEnding returns true if a connection will soon be closed, because its line of the secret was
-// deleted.
-func IsEnding(c net.Conn) bool {
-	s, ok := c.(*Conn)
-	return ok && s.ending.Load()
+// Close implements [net.Conn]. It does not wait for the peer, because callers may hold locks.
+//
+// Members get no farewell: all their messages have a length. Strangers get one if there is room
+// for it, because some clients take a missing one for an attack.
+func (c *Conn) Close() error {
+	if c.line == "" {
+		c.socket.closing.Store(true)
+		return c.Conn.Close()
+	}
+	c.keys.forget(c)
+	return c.socket.Close()
 }
 
 // PeerOf returns who is at the other end of a connection: the zero value if it is not
@@ -39,6 +45,13 @@ func PeerOf(c net.Conn) access.Peer {
 // cluster.
 func IsStranger(c net.Conn) bool { return PeerOf(c).IsStranger() }
 
+// IsEnding returns true if a connection will soon be closed, because its line of the secret was
+// deleted.
+func IsEnding(c net.Conn) bool {
+	s, ok := c.(*Conn)
+	return ok && s.ending.Load()
+}
+
 // Socket returns the connection below the encryption.
 func Socket(c net.Conn) net.Conn {
 	for {
@@ -50,18 +63,8 @@ func Socket(c net.Conn) net.Conn {
 	}
 }
 
-// Close implements [net.Conn]. It does not wait for the peer, because callers may hold locks.
-//
-// Members get no farewell: all their messages have a length. Strangers get one if there is room
-// for it, because some clients take a missing one for an attack.
-func (c *Conn) Close() error {
-	if c.line == "" {
-		c.socket.closing.Store(true)
-		return c.Conn.Close()
-	}
-	c.keys.forget(c)
-	return c.socket.Close()
-}
+// farewellWait bounds the farewell of a connection whose peer does not read.
+const farewellWait = time.Millisecond
 
 // socket is a connection of which the first byte was read.
 type socket struct {
@@ -81,9 +84,6 @@ func (s *socket) Read(b []byte) (int, error) {
 	return s.Conn.Read(b)
 }
 
-// farewellWait bounds the farewell of a connection whose peer does not read.
-const farewellWait = time.Millisecond
-
 // SetWriteDeadline implements [net.Conn]. Package tls would wait 5 s to say farewell.
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	if s.closing.Load() {
@@ -97,20 +97,11 @@ func (s *socket) SetWriteDeadline(t time.Time) error {
 // NetConn returns the connection itself, as [tls.Conn] does.
 func (s *socket) NetConn() net.Conn { return s.Conn }
 
-// keep adds a member's connection to those that end with their line. It returns false if the
-// line was deleted meanwhile.
-func (k *Keys) keep(c *Conn) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.has(c.line) {
-		return false
+// hostOf returns the host of an address, without its port.
+func hostOf(a net.Addr) string {
+	host, _, err := net.SplitHostPort(a.String())
+	if err != nil {
+		return a.String()
 	}
-	k.conns[c] = struct{}{}
-	return true
-}
-
-func (k *Keys) forget(c *Conn) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	delete(k.conns, c)
+	return host
 }

@@ -89,13 +89,3 @@ func (f *failures) note(kind Failure, from net.Addr, why error) {
 	f.log.WithLevel(level).Stringer("from", from).Err(why).Uint64("times", c.all-c.logged).Msg("connection refused before its encryption was set up")
 	c.logged, c.last = c.all, time.Now()
 }
-
-// Failed returns how many connections were refused for a kind of reason.
-func (k *Keys) Failed(kind Failure) uint64 {
-	k.failed.mu.Lock()
-	defer k.failed.mu.Unlock()
-	if c := k.failed.by[kind]; c != nil {
-		return c.all
-	}
-	return 0
-}

@@ -19,6 +19,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// lastRequests is how long the connections of a deleted line go on, so that pending HTTP
+// requests are answered. The other protocols send them again on the next connection.
+const lastRequests = time.Second
+
 // Options are what [Open] needs. SecretFile and Self are required.
 type Options struct {
 	SecretFile string
@@ -104,10 +108,6 @@ func (k *Keys) reread() {
 	}
 }
 
-// lastRequests is how long the connections of a deleted line go on, so that pending HTTP
-// requests are answered. The other protocols send them again on the next connection.
-const lastRequests = time.Second
-
 // use applies what was read, and ends the members' connections that rest on a deleted line.
 func (k *Keys) use() {
 	k.current.Store(k.configure(k.secret.value, k.own.value))
@@ -119,6 +119,26 @@ func (k *Keys) use() {
 		}
 	}
 }
+
+// keep adds a member's connection to those that end with their line. It returns false if the
+// line was deleted meanwhile.
+func (k *Keys) keep(c *Conn) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.has(c.line) {
+		return false
+	}
+	k.conns[c] = struct{}{}
+	return true
+}
+
+func (k *Keys) forget(c *Conn) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	delete(k.conns, c)
+}
+
+func (k *Keys) has(line string) bool { return slices.Contains(k.Lines(), line) }
 
 // Lines returns the ids of the secret's lines, in order.
 func (k *Keys) Lines() []string {
@@ -137,4 +157,33 @@ func (k *Keys) Status() *wire.Encryption {
 	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts()}
 }
 
-func (k *Keys) has(line string) bool { return slices.Contains(k.Lines(), line) }
+// Failed returns how many connections were refused for a kind of reason.
+func (k *Keys) Failed(kind Failure) uint64 {
+	k.failed.mu.Lock()
+	defer k.failed.mu.Unlock()
+	if c := k.failed.by[kind]; c != nil {
+		return c.all
+	}
+	return 0
+}
+
+// secretFile is the source of the authorities.
+func secretFile(name string) source[[]*Authority] {
+	return source[[]*Authority]{files: []string{name}, parse: func(texts [][]byte) ([]*Authority, error) { return parse(name, texts[0]) }}
+}
+
+// certificateFiles is the source of an operator's own certificate; nil if there is none.
+func certificateFiles(cert, key string) source[*tls.Certificate] {
+	s := fixed[*tls.Certificate](nil)
+	if cert != "" {
+		s.files = []string{cert, key}
+		s.parse = func(texts [][]byte) (*tls.Certificate, error) {
+			pair, err := tls.X509KeyPair(texts[0], texts[1])
+			if err != nil {
+				return nil, fmt.Errorf("%s and %s are no certificate with its key: %w", cert, key, err)
+			}
+			return &pair, nil
+		}
+	}
+	return s
+}

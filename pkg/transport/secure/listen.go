@@ -20,6 +20,13 @@ import (
 // firstByte begins every TLS connection, and no HTTP request.
 const firstByte = 0x16
 
+// answerWait bounds the answer to a request without encryption.
+const answerWait = time.Second
+
+// errNothing is the error of a connection that was closed without a byte, as health checks of
+// load balancers do.
+var errNothing = errors.New("nothing was sent")
+
 // listener does the handshakes of new connections in the background, and returns those that
 // are complete.
 type listener struct {
@@ -119,10 +126,6 @@ func (l *listener) refuse(raw net.Conn, kind Failure, err error) {
 	}
 }
 
-// errNothing is the error of a connection that was closed without a byte, as health checks of
-// load balancers do.
-var errNothing = errors.New("nothing was sent")
-
 // welcome does the handshake of a new connection.
 func (k *Keys) welcome(raw net.Conn) (net.Conn, Failure, error) {
 	s := &socket{Conn: raw, first: make([]byte, 1)}
@@ -168,9 +171,6 @@ func (c *Conn) accept() error {
 	return err
 }
 
-// answerWait bounds the answer to a request without encryption.
-const answerWait = time.Second
-
 // sayEncrypted answers an HTTP request that came without encryption.
 func sayEncrypted(s *socket) {
 	_ = s.SetDeadline(time.Now().Add(answerWait)) // a dead connection shows at the write
@@ -185,5 +185,107 @@ func sayEncrypted(s *socket) {
 	// If a request were left unread, closing the connection could destroy the answer.
 	if c, ok := s.Conn.(interface{ CloseWrite() error }); ok && c.CloseWrite() == nil {
 		_, _ = io.Copy(io.Discard, io.LimitReader(s, maxFile))
+	}
+}
+
+const (
+	// strangerPlaces bounds the handshakes of strangers at a time, and hostPlaces those from
+	// one address.
+	strangerPlaces = 32
+	hostPlaces     = strangerPlaces / 4
+	// memberPlaces bounds the handshakes from an address in the registry. They have places of
+	// their own, so no stranger can keep them out.
+	memberPlaces = 32
+	// maxStrangers bounds the strangers that wait for a place or have one. They take a little
+	// memory each.
+	maxStrangers = 1024
+)
+
+// places are the places for handshakes.
+type places struct {
+	known func(host string) bool // true for an address in the registry
+	most  int                    // strangers that wait for a place or have one; a quarter of them from one address
+
+	strangers chan struct{}
+	mu        sync.Mutex // guards the fields below
+	hosts     map[string]*host
+	waiting   int // strangers, with or without a place
+}
+
+// host is an address from which connections are being set up.
+type host struct {
+	places  chan struct{}
+	known   bool
+	waiting int // with or without a place
+}
+
+func newPlaces(known func(host string) bool, most int) *places {
+	return &places{known: known, most: min(most, maxStrangers), strangers: make(chan struct{}, strangerPlaces), hosts: map[string]*host{}}
+}
+
+// enter waits for a place for a handshake from an address, for handshakeTimeout at most. The
+// caller must call leave, unless it is nil: then there are too many already.
+func (p *places) enter(from string, end <-chan struct{}) (leave func()) {
+	h := p.join(from)
+	if h == nil {
+		return nil
+	}
+	late := time.NewTimer(handshakeTimeout)
+	defer late.Stop()
+	taken := []chan struct{}{h.places}
+	if !h.known {
+		taken = append(taken, p.strangers)
+	}
+	leave = func() {
+		for _, places := range taken {
+			<-places
+		}
+		p.part(from, h)
+	}
+	for i, places := range taken {
+		select {
+		case places <- struct{}{}:
+			continue
+		case <-late.C:
+		case <-end:
+		}
+		taken = taken[:i]
+		leave()
+		return nil
+	}
+	return leave
+}
+
+// join counts a connection; it returns nil if there are too many.
+func (p *places) join(from string) *host {
+	known := p.known != nil && p.known(from)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	h := p.hosts[from]
+	switch {
+	case h != nil && h.waiting >= p.most/4, !known && p.waiting >= p.most:
+		return nil
+	case h == nil:
+		h = &host{places: make(chan struct{}, hostPlaces), known: known}
+		if known {
+			h.places = make(chan struct{}, memberPlaces)
+		}
+		p.hosts[from] = h
+	}
+	h.waiting++
+	if !h.known {
+		p.waiting++
+	}
+	return h
+}
+
+func (p *places) part(from string, h *host) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !h.known {
+		p.waiting--
+	}
+	if h.waiting--; h.waiting == 0 {
+		delete(p.hosts, from)
 	}
 }

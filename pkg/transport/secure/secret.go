@@ -2,12 +2,27 @@ package secure
 
 import (
 	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/base64"
+	"encoding/hex"
+	"encoding/pem"
 	"fmt"
-	"os"
+	"io"
+	"math/big"
+	"net"
 	"strings"
+	"time"
+	"unicode"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
 )
 
 const (
@@ -44,14 +59,6 @@ func ReadFile(name string) ([]*Authority, error) {
 	return parse(name, text)
 }
 
-// readSmall reads a file that cannot be large.
-func readSmall(name string) ([]byte, error) {
-	if info, err := os.Stat(name); err == nil && info.Size() > maxFile {
-		return nil, fmt.Errorf("%s has %d bytes: this is another kind of file", name, info.Size())
-	}
-	return os.ReadFile(name)
-}
-
 // parse returns the authorities of a secret file's lines. Its errors never show the secret.
 func parse(name string, text []byte) ([]*Authority, error) {
 	var all []*Authority
@@ -83,4 +90,123 @@ func parseLine(line string) ([]byte, error) {
 		return nil, fmt.Errorf("the secret is damaged: copy the whole line again")
 	}
 	return both[:keySize], nil
+}
+
+// No certificate depends on a clock: a wrong one must not stop a cluster, and nothing is to be
+// renewed. Members verify them at a fixed time.
+var (
+	validFrom  = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	validTo    = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+	verifiedAt = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+)
+
+// memberName is the host name in the certificates that members show each other. Their
+// addresses say nothing: they come from others.
+const memberName = "member.understudy.internal"
+
+// Authority is the certificate authority of a line of the secret file. It is the same in every
+// process.
+type Authority struct {
+	// ID tells the authorities apart. It is public.
+	ID   string
+	key  *ecdsa.PrivateKey
+	cert *x509.Certificate
+}
+
+// derive returns the authority of a secret. [ecdsa.GenerateKey] would make another key each
+// time, whatever its source of random bytes is.
+func derive(secret []byte) *Authority {
+	var key *ecdsa.PrivateKey
+	for i := 0; key == nil; i++ { // hardly ever a second time: few numbers are no key
+		raw, err := hkdf.Key(sha256.New, secret, nil, fmt.Sprintf("understudy ca v1 %d", i), 32)
+		must(err)
+		key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
+	}
+	public, err := key.PublicKey.Bytes()
+	must(err)
+	sum := sha256.Sum256(public)
+	id := hex.EncodeToString(sum[:8])
+	t := &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "Understudy " + id}, SubjectKeyId: sum[:20],
+		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+	}
+	// Without a source of random bytes the signature is the same everywhere as well.
+	return &Authority{id, key, sign(nil, t, t, key, key)}
+}
+
+// PEM returns the authority's certificate, with which clients verify servers.
+func (a *Authority) PEM() []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
+}
+
+// forMembers returns the certificate that a process shows to other members.
+func (a *Authority) forMembers(self access.Peer, key *ecdsa.PrivateKey) tls.Certificate {
+	t := &x509.Certificate{Subject: subjectOf(self), ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	if self.Role != access.RoleClient {
+		t.ExtKeyUsage, t.DNSNames = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []string{memberName}
+	}
+	return a.leaf(t, key)
+}
+
+// forStrangers returns the certificate that a process shows to all others, for these hosts.
+func (a *Authority) forStrangers(hosts []string, key *ecdsa.PrivateKey) tls.Certificate {
+	t := &x509.Certificate{Subject: pkix.Name{CommonName: "Understudy"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			t.IPAddresses = append(t.IPAddresses, ip)
+		} else if !strings.ContainsFunc(host, func(r rune) bool { return r > unicode.MaxASCII }) { // others cannot be in a certificate
+			t.DNSNames = append(t.DNSNames, host)
+		}
+	}
+	return a.leaf(t, key)
+}
+
+func (a *Authority) leaf(t *x509.Certificate, key *ecdsa.PrivateKey) tls.Certificate {
+	t.KeyUsage = x509.KeyUsageDigitalSignature
+	cert := sign(rand.Reader, t, a.cert, key, a.key)
+	return tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key, Leaf: cert}
+}
+
+// sign returns a certificate for a key.
+func sign(random io.Reader, t, parent *x509.Certificate, key, by *ecdsa.PrivateKey) *x509.Certificate {
+	t.NotBefore, t.NotAfter = validFrom, validTo
+	der, err := x509.CreateCertificate(random, t, parent, key.Public(), by)
+	must(err)
+	cert, err := x509.ParseCertificate(der)
+	must(err)
+	return cert
+}
+
+// must panics if a function fails that cannot fail with the arguments used here.
+func must(err error) {
+	if err != nil {
+		panic(fmt.Sprintf("make a certificate: %v", err))
+	}
+}
+
+// subjectOf writes who a process is into its certificate.
+func subjectOf(p access.Peer) pkix.Name {
+	n := pkix.Name{CommonName: p.Name, OrganizationalUnit: []string{string(p.Role)}}
+	if p.Role == access.RoleNode {
+		n.SerialNumber = string(p.UUID) + " " + p.Boot.String()
+	}
+	return n
+}
+
+// peerOf reads it again. The certificate was verified.
+func peerOf(cert *x509.Certificate) (access.Peer, error) {
+	s := cert.Subject
+	p := access.Peer{Encrypted: true, Name: s.CommonName}
+	if len(s.OrganizationalUnit) == 1 {
+		p.Role = access.Role(s.OrganizationalUnit[0])
+	}
+	switch p.Role {
+	case access.RoleMonitor, access.RoleClient:
+		return p, nil
+	case access.RoleNode:
+		uuid, boot, _ := strings.Cut(s.SerialNumber, " ")
+		p.UUID = protocol.UUID(uuid)
+		return p, p.Boot.UnmarshalText([]byte(boot))
+	}
+	return p, fmt.Errorf("the certificate is of an unknown kind, %q: run the same release everywhere", s.OrganizationalUnit)
 }

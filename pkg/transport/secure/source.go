@@ -3,7 +3,6 @@ package secure
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +13,10 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
+// readEvery is how often the files are read. It is much shorter than the time that an operator
+// takes from one machine to the next.
+const readEvery = 2 * time.Second
+
 // source is a value that is read from files, and again when they change. An error changes
 // nothing.
 type source[T any] struct {
@@ -23,6 +26,11 @@ type source[T any] struct {
 	value   T
 	last    [][]byte
 	trouble string // the last error, which is returned once
+}
+
+// fixed is a source without files.
+func fixed[T any](value T) source[T] {
+	return source[T]{parse: func([][]byte) (T, error) { return value, nil }}
 }
 
 // read reads the files. It returns true if there is a new value, and an error only if it is
@@ -66,20 +74,12 @@ func (s *source[T]) reread(log zerolog.Logger) (changed bool) {
 	return changed
 }
 
-// readEvery is how often the files are read. It is much shorter than the time that an operator
-// takes from one machine to the next.
-const readEvery = 2 * time.Second
-
-// again calls read whenever the files are due, until ctx ends.
-func again(ctx context.Context, read func()) {
-	for wake.Sleep(ctx, wake.Until(readEvery)) == nil {
-		read()
+// readSmall reads a file that cannot be large.
+func readSmall(name string) ([]byte, error) {
+	if info, err := os.Stat(name); err == nil && info.Size() > maxFile {
+		return nil, fmt.Errorf("%s has %d bytes: this is another kind of file", name, info.Size())
 	}
-}
-
-// fixed is a source without files.
-func fixed[T any](value T) source[T] {
-	return source[T]{parse: func([][]byte) (T, error) { return value, nil }}
+	return os.ReadFile(name)
 }
 
 func equal(a, b [][]byte) bool {
@@ -91,23 +91,9 @@ func equal(a, b [][]byte) bool {
 	return true
 }
 
-// secretFile is the source of the authorities.
-func secretFile(name string) source[[]*Authority] {
-	return source[[]*Authority]{files: []string{name}, parse: func(texts [][]byte) ([]*Authority, error) { return parse(name, texts[0]) }}
-}
-
-// certificateFiles is the source of an operator's own certificate; nil if there is none.
-func certificateFiles(cert, key string) source[*tls.Certificate] {
-	s := fixed[*tls.Certificate](nil)
-	if cert != "" {
-		s.files = []string{cert, key}
-		s.parse = func(texts [][]byte) (*tls.Certificate, error) {
-			pair, err := tls.X509KeyPair(texts[0], texts[1])
-			if err != nil {
-				return nil, fmt.Errorf("%s and %s are no certificate with its key: %w", cert, key, err)
-			}
-			return &pair, nil
-		}
+// again calls read whenever the files are due, until ctx ends.
+func again(ctx context.Context, read func()) {
+	for wake.Sleep(ctx, wake.Until(readEvery)) == nil {
+		read()
 	}
-	return s
 }

@@ -3,7 +3,6 @@ package web
 import (
 	"context"
 	"net"
-	"syscall"
 )
 
 type connKey struct{}
@@ -20,20 +19,19 @@ func ConnOf(ctx context.Context) net.Conn {
 	return conn
 }
 
-// hasEnded returns true if the sender of a request has closed its connection. net/http cancels
-// the context then too, but only after another goroutine has run. For connections other than
-// sockets the result is false.
-func hasEnded(ctx context.Context) bool {
-	conn, ok := ConnOf(ctx).(syscall.Conn)
-	if !ok {
-		return false
+type leavingKey struct{}
+
+// WithLeaving marks the requests of a connection to a virtual address. leaving ends when this
+// process begins to release the address, or stops. If it is nil, nothing is marked.
+func WithLeaving(ctx, leaving context.Context) context.Context {
+	if leaving == nil {
+		return ctx
 	}
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return true
-	}
-	ended := false
-	// Not raw.Read: it would wait for the pending read of net/http.
-	err = raw.Control(func(fd uintptr) { ended = isEnded(fd) })
-	return ended || err != nil
+	return context.WithValue(ctx, leavingKey{}, leaving)
+}
+
+// Leaving returns the context of [WithLeaving], or nil for a connection to any other address.
+func Leaving(ctx context.Context) context.Context {
+	leaving, _ := ctx.Value(leavingKey{}).(context.Context)
+	return leaving
 }

@@ -11,6 +11,15 @@ import (
 	"understudy.example/pkg/problem"
 )
 
+// MaxError bounds an error answer, in bytes. A detail can be six times as long in JSON.
+const MaxError = 64 << 10
+
+// ErrorType is the media type of an error answer.
+const ErrorType = "application/problem+json"
+
+// maxRetryAfter bounds the Retry-After that a client accepts, in seconds.
+const maxRetryAfter = 3600
+
 // statuses maps error codes to HTTP statuses. Nothing else does.
 var statuses = map[problem.Code]int{
 	problem.BadRequest:         http.StatusBadRequest,
@@ -67,12 +76,6 @@ type ErrorBody struct {
 	Key       string       `json:"key,omitempty"`
 }
 
-// MaxError bounds an error answer, in bytes. A detail can be six times as long in JSON.
-const MaxError = 64 << 10
-
-// ErrorType is the media type of an error answer.
-const ErrorType = "application/problem+json"
-
 // ErrorBodyOf returns the JSON form of err. An error without a code becomes internal.
 func ErrorBodyOf(err error) ErrorBody {
 	e := errorOf(err)
@@ -119,9 +122,6 @@ func sendError(w http.ResponseWriter, body ErrorBody) {
 	w.WriteHeader(body.Status)
 	_ = json.NewEncoder(w).Encode(body) // the client may have disconnected
 }
-
-// maxRetryAfter bounds the Retry-After that a client accepts, in seconds.
-const maxRetryAfter = 3600
 
 // ParseError returns the error in a response. If the body is not a problem document, the
 // error has no code of the list.

@@ -2,9 +2,13 @@ package web
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"net/http"
 	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 )
 
 // A client may be gone without closing its connection. So a body that does not come, and an answer
@@ -24,6 +28,55 @@ const (
 	AnswerPatience = time.Minute
 )
 
+// ReadBody reads the body of r, of at most limit bytes. It calls take for memory as the bytes arrive: a
+// body that was only announced takes none. The error is that of take, or a [problem.Error]. take may
+// be nil.
+func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, take func(bytes int64) error) ([]byte, error) {
+	if take == nil {
+		take = func(int64) error { return nil }
+	}
+	size := r.ContentLength
+	switch {
+	case size > limit:
+		return nil, tooLarge(limit)
+	case size == 0:
+		return nil, nil
+	case size < 0:
+		size = limit + 1 // it is not known: one byte more shows that it is too long
+	}
+	in := Body(w, r, limit)
+	buf := make([]byte, 0, min(size, quota.SmallRequest))
+	if err := take(int64(cap(buf))); err != nil {
+		return nil, err
+	}
+	for int64(len(buf)) < size {
+		if len(buf) == cap(buf) {
+			grown := min(size, 4*int64(cap(buf)))
+			if err := take(grown); err != nil {
+				return nil, err
+			}
+			buf = append(make([]byte, 0, grown), buf...)
+		}
+		n, err := in.Read(buf[len(buf):cap(buf)])
+		buf = buf[:len(buf)+n]
+		if errors.Is(err, io.EOF) && r.ContentLength < 0 {
+			return buf, nil
+		}
+		if err != nil && int64(len(buf)) < size {
+			return nil, problem.Errorf(problem.BadRequest, "the body could not be read to its end: %v", err)
+		}
+	}
+	if int64(len(buf)) > limit {
+		return nil, tooLarge(limit)
+	}
+	_ = r.Body.Close() // else net/http looks for more of it before it answers
+	return buf, nil
+}
+
+func tooLarge(limit int64) error {
+	return problem.Errorf(problem.TooLarge, "the body is over %d bytes", limit)
+}
+
 // Body returns the body of r for reading. The caller reads at most limit bytes of it. A read that
 // waits for too long ends with an error.
 func Body(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
@@ -37,25 +90,6 @@ func Body(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	a := &arriving{from: r.Body, to: http.NewResponseController(w)}
 	a.last = time.Now().Add(BodyPatience + time.Duration(size)*time.Second/BodyRate)
 	return a
-}
-
-// RenewBody starts the time for a small body anew, if the server did not read it at once.
-func RenewBody(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyPatience)) // an error shows at the read
-}
-
-// WholeBody returns a body that was read, so that the next handler can read it again.
-func WholeBody(body []byte) io.ReadCloser { return whole{bytes.NewReader(body)} }
-
-type whole struct{ *bytes.Reader }
-
-// Close implements [io.Closer].
-func (whole) Close() error { return nil }
-
-// again returns what is left of the body, which stays unread.
-func (b whole) again() io.ReadCloser {
-	left := *b.Reader
-	return whole{&left}
 }
 
 // arriving reads a body that may take a while.
@@ -78,6 +112,25 @@ func (a *arriving) Read(p []byte) (n int, err error) {
 	n, err = a.from.Read(p)
 	a.ended = err != nil
 	return n, err
+}
+
+// RenewBody starts the time for a small body anew, if the server did not read it at once.
+func RenewBody(w http.ResponseWriter) {
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyPatience)) // an error shows at the read
+}
+
+// WholeBody returns a body that was read, so that the next handler can read it again.
+func WholeBody(body []byte) io.ReadCloser { return whole{bytes.NewReader(body)} }
+
+type whole struct{ *bytes.Reader }
+
+// Close implements [io.Closer].
+func (whole) Close() error { return nil }
+
+// again returns what is left of the body, which stays unread.
+func (b whole) again() io.ReadCloser {
+	left := *b.Reader
+	return whole{&left}
 }
 
 // Answer returns where an answer with so many bytes is to be written; a negative size

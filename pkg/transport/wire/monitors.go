@@ -51,14 +51,3 @@ type Held struct {
 	Term  uint64 `json:"term"`
 	Entry uint64 `json:"entry"`
 }
-
-// MonitorOrder asks for a monitor to be added: the body of POST /v1/monitors.
-type MonitorOrder struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-}
-
-// Monitors answers a change of the monitors with all current ones.
-type Monitors struct {
-	Monitors []MonitorView `json:"monitors"`
-}

@@ -17,24 +17,6 @@ type Clock struct {
 	MS  int64  `json:"ms"`
 }
 
-// PathSeal is the path for a [SealOrder] to the primary. The answer is a [SealAnswer].
-const PathSeal = "/internal/seal"
-
-// SealOrder asks the primary to stop writing, so that a standby can take over.
-type SealOrder struct {
-	V       int            `json:"v"`
-	Cluster string         `json:"cluster"`
-	Map     protocol.MapID `json:"map"`
-	Epoch   protocol.Epoch `json:"epoch"`
-	To      protocol.UUID  `json:"to"`
-}
-
-// SealAnswer has the end of the journal, which the standby holds completely.
-type SealAnswer struct {
-	V        int               `json:"v"`
-	Position protocol.Position `json:"position"`
-}
-
 // PathConfig is the path of the cluster's settings: PATCH changes some of them.
 const PathConfig = "/v1/config"
 
@@ -113,4 +95,158 @@ type MapChanged struct {
 	// Unconfirmed is the primary of a dropped map, if it has not confirmed that yet. It may
 	// still answer clients.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
+}
+
+// Killed is the answer of POST /v1/nodes/{name}/kill at a monitor.
+type Killed struct {
+	Node string `json:"node"`
+}
+
+// Moved answers POST /v1/nodes/{name}/moved at a monitor: the in-sync copy is now at Address.
+type Moved struct {
+	Node    string `json:"node"`
+	From    string `json:"from"`
+	Address string `json:"address"`
+}
+
+// Removed answers DELETE /v1/nodes/{name} at a monitor.
+type Removed struct {
+	Node string `json:"node"`
+	Why  string `json:"why"` // what happens next
+}
+
+// MonitorOrder asks for a monitor to be added: the body of POST /v1/monitors.
+type MonitorOrder struct {
+	Name    string `json:"name"`
+	Address string `json:"address"`
+}
+
+// Monitors answers a change of the monitors with all current ones.
+type Monitors struct {
+	Monitors []MonitorView `json:"monitors"`
+}
+
+// PathAdopt is the path to rebuild the registry from the nodes: POST takes an [AdoptOrder] and
+// answers with [Adopted]; GET answers with [Witnesses].
+const PathAdopt = "/v1/adopt"
+
+// AdoptOrder asks for a lost registry to be rebuilt from the nodes.
+type AdoptOrder struct {
+	Node   string `json:"node,omitempty"` // the next primary; empty: for each map the node that has all of it
+	Reason string `json:"reason"`
+	Force  bool   `json:"force,omitempty"` // even if acknowledged writes may be lost
+}
+
+// Adopted answers an [AdoptOrder] that was carried out.
+type Adopted struct {
+	Node    string               `json:"node,omitempty"`
+	Cluster string               `json:"cluster"` // the nodes' cluster, now also the registry's
+	Maps    []protocol.MapConfig `json:"maps"`
+	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty: none are
+	Serving bool                 `json:"serving"`        // the primary serves already
+	Heard   []Witness            `json:"heard"`          // the reports on which it was based
+}
+
+// Witnesses has the last report of every node to the leader, including refused ones.
+type Witnesses struct {
+	Cluster string    `json:"cluster"` // of the registry
+	Heard   []Witness `json:"heard"`
+}
+
+// Witness is a node's last report.
+type Witness struct {
+	Name    string         `json:"name"`
+	UUID    protocol.UUID  `json:"uuid"`
+	Address string         `json:"address"`
+	Cluster string         `json:"cluster"`
+	State   protocol.State `json:"state"`
+	AgoMS   int64          `json:"ago_ms"` // age of the report
+	There   bool           `json:"there"`  // the node is still reporting
+	// Why says why the node is refused; "" if it is not.
+	Why  string               `json:"why,omitempty"`
+	Maps []protocol.MapReport `json:"maps"`
+}
+
+// GET of PathBackup answers with an [Inventory]. POST of PathRestore takes a [BeginRestore] and
+// answers with [MapChanged]. PUT takes an [EndRestore].
+const (
+	PathBackup  = "/v1/backup"
+	PathRestore = "/v1/restore"
+)
+
+// Inventory is what a backup needs from the monitors. It has the hashes of all passwords.
+type Inventory struct {
+	Saved protocol.Saved `json:"saved"`
+	Maps  []MapSource    `json:"maps"` // by name, without the hidden ones
+}
+
+// MapSource says where to read a map.
+type MapSource struct {
+	Map      protocol.MapID `json:"map"`
+	Name     string         `json:"name"`
+	Standbys []string       `json:"standbys,omitempty"` // the addresses of those in sync
+}
+
+// BeginRestore prepares a map for a restore.
+type BeginRestore struct {
+	Name  string         `json:"name"`
+	Epoch protocol.Epoch `json:"epoch"` // the map gets a new one, at least this
+	// Create makes a hidden map. A hidden one of that name is dropped first.
+	Create bool `json:"create,omitempty"`
+}
+
+// EndRestore makes hidden maps visible and sets users and settings, or with Abort drops those maps.
+type EndRestore struct {
+	Maps  []protocol.MapID `json:"maps"`
+	Saved *protocol.Saved  `json:"saved,omitempty"`
+	Abort bool             `json:"abort,omitempty"`
+}
+
+// PathUsers is the path of the users: GET answers with [Users], POST takes a [NewUser]. Below it,
+// DELETE with a name removes a user. With a name and PathPassword, POST takes a [Login] and makes a second password,
+// and DELETE ends the older one.
+const (
+	PathUsers    = "/v1/users"
+	PathPassword = "/password"
+)
+
+// UserOrder adds a user, or gives another one other rights.
+type UserOrder struct {
+	Name string         `json:"name"`
+	Can  protocol.Right `json:"can"`
+	Map  string         `json:"map,omitempty"` // the map's name; empty: all maps
+}
+
+// NewUser is a [UserOrder] with what the user logs in with, if it is a new one.
+type NewUser struct {
+	UserOrder
+	Login
+}
+
+// Login is with what a new user logs in, or a user from now on, too.
+type Login struct {
+	// Key is what access.KeyCredential returns for the public key of a certificate. Without one, the
+	// answer has a new password.
+	Key []byte `json:"key,omitempty"`
+}
+
+// Users are all users, by name.
+type Users struct {
+	Users []UserView `json:"users"`
+}
+
+// UserView is a user without its passwords.
+type UserView struct {
+	UserOrder
+	Passwords int `json:"passwords"` // how many are valid
+}
+
+// UserChanged answers a change of a user.
+type UserChanged struct {
+	Name string `json:"name"`
+	// Password is a new one. It is stored nowhere.
+	Password string `json:"password,omitempty"`
+	// Unconfirmed are the nodes that have not confirmed the change yet. If a monitor reaches
+	// them, they follow within a second.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }

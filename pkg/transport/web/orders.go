@@ -5,9 +5,14 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"io"
+	stdlog "log"
+	"net"
 	"net/http"
+	"net/http/httputil"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -18,6 +23,14 @@ import (
 
 // orderPatience bounds the work on an order whose sender gives no deadline.
 const orderPatience = 30 * time.Second
+
+const (
+	// ForwardTimeout bounds the wait for the answer to a forwarded request. It is longer than an
+	// order may take.
+	ForwardTimeout = 12 * time.Second
+	// clockTimeout bounds the question for the clock of the process that gets an order.
+	clockTimeout = time.Second
+)
 
 // Clock keeps a process from carrying out an order after its sender has given up. It counts the time
 // since this start of the process, and does not follow the wall clock. Its methods may be called
@@ -113,3 +126,75 @@ func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) er
 	req.Header.Set(wire.HeaderDeadline, now.Run+"."+strconv.FormatInt(now.MS+left.Milliseconds(), 10))
 	return nil
 }
+
+// hasEnded returns true if the sender of a request has closed its connection. net/http cancels
+// the context then too, but only after another goroutine has run. For connections other than
+// sockets the result is false.
+func hasEnded(ctx context.Context) bool {
+	conn, ok := ConnOf(ctx).(syscall.Conn)
+	if !ok {
+		return false
+	}
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return true
+	}
+	ended := false
+	// Not raw.Read: it would wait for the pending read of net/http.
+	err = raw.Control(func(fd uintptr) { ended = isEnded(fd) })
+	return ended || err != nil
+}
+
+// Forward sends a request on to the process at an address, which decides about it, and that
+// process's answer to w. An order that came by [Clock.Guard] gets a deadline there too.
+//
+// After an error nothing was answered, and the request can be sent to another process. An order that
+// the process may have received is answered with outcome_unknown instead.
+func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, address string) error {
+	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	r = r.Clone(r.Context())
+	r.URL.Scheme, r.URL.Host = "http", address
+	if body, ok := r.Body.(whole); ok { // it is sent again if a kept connection turns out to be broken
+		r.Body, r.GetBody = body.again(), func() (io.ReadCloser, error) { return body.again(), nil }
+	}
+	if !reads {
+		_, order := r.Context().Deadline()
+		ctx, cancel := context.WithTimeout(r.Context(), ForwardTimeout)
+		defer cancel()
+		r = r.WithContext(ctx)
+		if order {
+			ask, cancel := context.WithTimeout(ctx, clockTimeout)
+			defer cancel()
+			if err := SetDeadline(ask, client, r); err != nil {
+				return err
+			}
+		}
+	}
+	var failed error
+	proxy := httputil.ReverseProxy{
+		Transport: client.Transport, ErrorLog: stdlog.New(io.Discard, "", 0), // of clients that are gone
+		Rewrite: func(p *httputil.ProxyRequest) {
+			for _, name := range []string{"Origin", "Authorization", "Cookie"} { // checked here already
+				p.Out.Header.Del(name)
+			}
+		},
+		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { failed = err },
+	}
+	proxy.ServeHTTP(bounded{w}, r)
+	if dial, ok := errors.AsType[*net.OpError](failed); failed == nil || reads || ok && dial.Op == "dial" {
+		return failed
+	}
+	WriteError(w, problem.Errorf(problem.OutcomeUnknown, "the connection to the monitor at %s broke before it answered: %v", address, failed))
+	return nil
+}
+
+// bounded bounds each write to a client that may read nothing any more.
+type bounded struct{ http.ResponseWriter }
+
+// Write implements [io.Writer].
+func (b bounded) Write(data []byte) (int, error) {
+	return Answer(b.ResponseWriter, -1).Write(data)
+}
+
+// Unwrap is for [http.ResponseController].
+func (b bounded) Unwrap() http.ResponseWriter { return b.ResponseWriter }

@@ -1,16 +1,11 @@
 package access
 
 import (
-	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/base64"
 	"net/http"
 	"strings"
-
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // HeaderUser names the user for whom a member sends a request. Only members may set it.
@@ -66,77 +61,6 @@ func Authorization(name, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(name+":"+password))
 }
 
-// user is for whom a request is made. The zero value is for the member itself that sent it.
-type user struct {
-	name     string
-	password []byte // the credential that was shown here; nil if another process has checked it
-}
-
-type userKey struct{}
-
-func userOf(ctx context.Context) user {
-	u, _ := ctx.Value(userKey{}).(user)
-	return u
-}
-
-// UserOf returns the name of a request's user, to be passed on to the next process. It is empty
-// if there is none, and in a client.
-func UserOf(ctx context.Context) string { return userOf(ctx).name }
-
-// Sender returns who sent a request, for logs and the history: the user, or the address if the
-// connection is not encrypted.
-func Sender(r *http.Request) string {
-	if name := UserOf(r.Context()); name != "" && PeerOf(r.Context()).Encrypted {
-		return name
-	}
-	return r.RemoteAddr
-}
-
-// For returns the context of a request that names its user. Members name the users whose requests
-// they pass on. Nobody else may name one. Without encryption the name has no meaning.
-func For(ctx context.Context, name string) (context.Context, error) {
-	switch p := PeerOf(ctx); {
-	case !p.Encrypted:
-	case p.isMember():
-		return context.WithValue(ctx, userKey{}, user{name: name}), nil
-	case name != "":
-		return ctx, problem.Errorf(problem.Forbidden, "only monitors and nodes may name the user of a request")
-	}
-	return ctx, nil
-}
-
-// Login adds the user to the context who has sent a password. authorization is the header of that
-// name: Basic, Bearer, or a password alone, as clients of etcd send it.
-func (u *Users) Login(ctx context.Context, authorization string) (context.Context, error) {
-	name, password := credentials(authorization)
-	if name == "" {
-		return ctx, problem.Errorf(problem.Unauthenticated, "this process does not know who you are: send the name and password of a user, or use the cluster's secret file")
-	}
-	t := u.table.Load()
-	if t == nil {
-		return ctx, errNoList()
-	}
-	sent := user{name, hashOf(password)}
-	if known := t.byName[name]; known == nil || !has(known, sent.password) {
-		return ctx, errWrong()
-	}
-	return context.WithValue(ctx, userKey{}, sent), nil
-}
-
-// LoginByKey adds the user to the context whose certificate the peer has shown.
-func (u *Users) LoginByKey(ctx context.Context) (context.Context, error) {
-	t := u.table.Load()
-	if t == nil {
-		return ctx, errNoList()
-	}
-	key := PeerOf(ctx).Key
-	name, ok := t.byKey[key]
-	if !ok {
-		return ctx, problem.Errorf(problem.Unauthenticated, "the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
-	}
-	return context.WithValue(ctx, userKey{}, user{name, []byte(key)}), nil
-}
-
 // authorizationOf returns the credentials of a request. Web pages can set no header for a WebSocket.
 // With etcd, they ask for the protocol Bearer instead, and for one that is their token.
 func authorizationOf(r *http.Request) string {
@@ -165,18 +89,4 @@ func credentials(authorization string) (name, password string) {
 	}
 	name = password[:max(0, strings.LastIndexByte(password, '.'))]
 	return name, password
-}
-
-func has(u *protocol.User, password []byte) bool {
-	for _, valid := range u.Passwords {
-		if subtle.ConstantTimeCompare(valid, password) == 1 {
-			return true
-		}
-	}
-	return false
-}
-
-// errWrong does not tell whether there is such a user.
-func errWrong() error {
-	return problem.Errorf(problem.Unauthenticated, "the name or the password is wrong, or not valid any more")
 }

@@ -1,0 +1,62 @@
+package daemon
+
+import (
+	"fmt"
+	"runtime"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"understudy.example/pkg/sys/version"
+	"understudy.example/pkg/transport/secure"
+)
+
+// registerBuildInfo registers the metric understudy_build_info. It is always 1, and has the
+// version as labels.
+func registerBuildInfo(reg prometheus.Registerer, role string) error {
+	number, revision := version.Info()
+	info := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "understudy_build_info",
+		Help: "Always 1; the labels tell the role and the build.",
+		ConstLabels: prometheus.Labels{
+			"role": role, "version": number, "revision": revision, "go_version": runtime.Version(),
+		},
+	})
+	info.Set(1)
+	if err := reg.Register(info); err != nil {
+		return fmt.Errorf("register understudy_build_info: %w", err)
+	}
+	return nil
+}
+
+// registerEncryption registers the metric of connections that were refused before they were
+// encrypted. Without keys there is none.
+func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
+	if keys == nil {
+		return nil
+	}
+	for _, kind := range secure.Failures() {
+		if err := reg.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name:        "understudy_connections_refused_total",
+			Help:        "Connections that were refused before their encryption was set up, by reason.",
+			ConstLabels: prometheus.Labels{"reason": string(kind)},
+		}, func() float64 { return float64(keys.Failed(kind)) })); err != nil {
+			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
+		}
+	}
+	return nil
+}
+
+// registerOutput registers the metric of lines that were dropped. Without an output there is none.
+func registerOutput(reg prometheus.Registerer, o *Output) error {
+	if o == nil {
+		return nil
+	}
+	dropped := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "understudy_log_lines_dropped_total",
+		Help: "Lines that are missing in the log, because it was not read.",
+	}, func() float64 { return float64(o.Dropped()) })
+	if err := reg.Register(dropped); err != nil {
+		return fmt.Errorf("register understudy_log_lines_dropped_total: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,354 @@
+package wire
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// Sentences that the command line and the page show alike.
+const (
+	// NotKnown is true of a monitor that has not caught up since it started.
+	NotKnown = "this monitor does not know the cluster yet: a majority of the monitors must run and reach each other"
+	// NoMap is true before the first node has joined.
+	NoMap = "there is no map yet: the monitors create it when a node has joined; see client -status for the nodes, and why some are refused"
+	// Paused is true while an operator has paused failover.
+	Paused = "automatic failover is paused: client -resume ends that"
+)
+
+// Cluster is the answer of GET /v1/cluster at a monitor.
+type Cluster struct {
+	Cluster  string        `json:"cluster"`
+	Unknown  string        `json:"unknown,omitempty"` // why this monitor is in no cluster yet
+	Leader   string        `json:"leader"`
+	Term     uint64        `json:"term"`
+	Monitors []MonitorView `json:"monitors"`
+	Maps     []MapView     `json:"maps"`
+	Nodes    []NodeView    `json:"nodes"`
+	// Refused are the nodes that send heartbeats but do not belong to the cluster.
+	Refused  []Witness         `json:"refused,omitempty"`
+	Settings protocol.Settings `json:"settings"`
+	Level    protocol.Level    `json:"level"` // features above it are off
+}
+
+// Programs yields the name and the program of each monitor, then of each node.
+func (c Cluster) Programs(yield func(string, protocol.Program) bool) {
+	for _, m := range c.Monitors {
+		if !yield(m.Name, m.Program) {
+			return
+		}
+	}
+	for _, n := range c.Nodes {
+		if !yield(n.Name, n.Program) {
+			return
+		}
+	}
+}
+
+// FeaturesOff says which processes keep the features of a newer version off; "" if none does.
+func (c Cluster) FeaturesOff() string {
+	highest := c.Level
+	for _, p := range c.Programs {
+		highest = max(highest, p.Level)
+	}
+	var older []string
+	for name, p := range c.Programs {
+		if max(p.Level, c.Level) < highest {
+			older = append(older, name)
+		}
+	}
+	if len(older) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the features of level %d are off until all monitors and nodes know them: run the newer version on %s", highest, strings.Join(older, ", "))
+}
+
+// Stray says which nodes list monitors that do not belong to the cluster, and what to do about it; ""
+// if none does.
+func (c Cluster) Stray() string {
+	var names []string
+	for _, n := range c.Nodes {
+		if n.Monitors > len(c.Monitors) {
+			names = append(names, n.Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the -monitors of %s list monitors that do not belong to this cluster: correct them, or add the monitors with client -add-monitor", strings.Join(names, ", "))
+}
+
+// AddressHolders says which node has the virtual address; "" if the cluster has none.
+func (c Cluster) AddressHolders() string {
+	var held []string
+	address := ""
+	for _, n := range c.Nodes {
+		if n.VirtualAddress.Address != "" {
+			address = n.VirtualAddress.Address
+		}
+		if n.HeldAddress() != "" {
+			held = append(held, n.Name+" has the virtual address "+n.HeldAddress())
+		}
+	}
+	if len(held) == 0 && address != "" {
+		return "no node is known to have the virtual address " + address
+	}
+	return strings.Join(held, "; ")
+}
+
+// AddressProblems says which nodes could not take the virtual address, and what to do about it.
+func (c Cluster) AddressProblems() (all []string) {
+	first := slices.IndexFunc(c.Nodes, func(n NodeView) bool { return n.VirtualAddress.Address != "" })
+	if first < 0 {
+		return nil
+	}
+	name, address := c.Nodes[first].Name, c.Nodes[first].VirtualAddress.Address
+	for _, n := range c.Nodes {
+		switch v := n.VirtualAddress; {
+		case n.State == protocol.StateUnreachable || n.Removed:
+		case v.Trouble != "":
+			all = append(all, fmt.Sprintf("%s cannot use the virtual address %s: %s", n.Name, v.Address, v.Trouble))
+		case v.Address != address && (v.Address != "" || c.mayLeadDefault(n)):
+			all = append(all, fmt.Sprintf("%s would not take the virtual address %s of %s: start it with the same -virtual-address", n.Name, address, name))
+		}
+	}
+	return all
+}
+
+// mayLeadDefault returns true if a node is the primary of the default map, or could take over now.
+func (c Cluster) mayLeadDefault(n NodeView) bool {
+	return slices.ContainsFunc(c.Maps, func(m MapView) bool { return m.Map == protocol.DefaultMap && slices.Contains(m.InSync, n.Name) })
+}
+
+// viewsAgree is how long nodes may take to notice that another one is gone, in milliseconds.
+const viewsAgree = 2000
+
+// Differences returns all disagreements between the nodes and the monitor. It ignores nodes
+// that the monitor cannot reach, because their last report is old, and nodes that have just gone.
+// It also ignores views of closed nodes: neither the others nor the monitor can connect to them.
+// Followers are too far away for the nodes' questions; their lag shows whether they are reached.
+func (c Cluster) Differences() []Difference {
+	up := map[string]bool{}
+	for _, n := range c.Nodes {
+		reached := n.State != protocol.StateUnreachable
+		if n.Closed == "" && !n.Follower && (reached || n.HeartbeatAgeMS < 0 || n.HeartbeatAgeMS >= viewsAgree) {
+			up[n.Name] = reached
+		}
+	}
+	var out []Difference
+	for _, n := range c.Nodes {
+		for _, of := range slices.Sorted(maps.Keys(n.Sees)) {
+			heard, known := up[of]
+			if known && !n.Follower && n.State != protocol.StateUnreachable && heard != (n.Sees[of] == SeesUp) {
+				out = append(out, Difference{By: n.Name, Of: of, Sees: n.Sees[of]})
+			}
+		}
+	}
+	return out
+}
+
+// Difference is a disagreement between a node and the monitor on whether another node is up.
+type Difference struct {
+	By, Of string
+	Sees   string // By's view: up or down
+}
+
+// String says who disagrees.
+func (d Difference) String() string {
+	if d.Sees == SeesUp {
+		return fmt.Sprintf("%s reaches %s, but the monitor does not", d.By, d.Of)
+	}
+	return fmt.Sprintf("%s does not reach %s, but the monitor does", d.By, d.Of)
+}
+
+// MonitorView is one monitor.
+type MonitorView struct {
+	Name      string `json:"name"`
+	Address   string `json:"address"`
+	Leader    bool   `json:"leader"`
+	Reachable bool   `json:"reachable"`
+
+	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
+	Encryption *Encryption      `json:"encryption,omitempty"`
+}
+
+// MapView is a map's status, with node names instead of ids.
+type MapView struct {
+	Map      protocol.MapID   `json:"map"`
+	Name     string           `json:"name"`
+	Epoch    protocol.Epoch   `json:"epoch"`
+	Version  protocol.Version `json:"version"`
+	Primary  string           `json:"primary"`
+	Serving  bool             `json:"serving"`
+	Hidden   bool             `json:"hidden,omitempty"` // its restore has not ended
+	Size     MapSize          `json:"size"`
+	InSync   []string         `json:"in_sync"`
+	Leaving  []string         `json:"leaving,omitempty"`
+	Members  []string         `json:"members"`
+	Spares   []string         `json:"spares"` // nodes that could replace a member
+	Failover FailoverView     `json:"failover"`
+}
+
+// MapSize is how much a map's primary holds.
+type MapSize struct {
+	Keys   int          `json:"keys"`
+	Bytes  int64        `json:"bytes"`  // of memory
+	Writes protocol.Seq `json:"writes"` // since the map was created
+}
+
+// FailoverView says whether a failover is possible now, and otherwise why not.
+type FailoverView struct {
+	Possible  bool   `json:"possible"`
+	Candidate string `json:"candidate"`
+	Reason    string `json:"reason"`
+	Loss      string `json:"loss"`       // which writes would be lost if the primary failed now
+	CrashedMS int64  `json:"crashed_ms"` // time to a promotion after a crash
+	SilentMS  int64  `json:"silent_ms"`  // the same after a hang, a power failure or a broken cable
+}
+
+// NodeView is one node as the monitor sees it.
+type NodeView struct {
+	Name           string            `json:"name"`
+	UUID           protocol.UUID     `json:"uuid"`
+	Boot           protocol.Boot     `json:"boot"`
+	Address        string            `json:"address"`
+	Program        protocol.Program  `json:"program,omitzero"`
+	State          protocol.State    `json:"state"`
+	Maintenance    bool              `json:"maintenance"`
+	Removed        bool              `json:"removed,omitempty"` // removed by an operator
+	Follower       bool              `json:"follower,omitempty"`
+	NotFollowing   string            `json:"not_following,omitempty"` // a sentence, if a follower cannot be registered as one
+	Closed         string            `json:"closed,omitempty"`        // a sentence, if no process can connect to it
+	Maps           []NodeMapView     `json:"maps"`
+	HeartbeatAgeMS int64             `json:"heartbeat_age_ms"` // -1: none yet
+	Heartbeats     uint64            `json:"heartbeats"`       // that this monitor has received since the node's start
+	Requests       Latencies         `json:"requests"`         // that copies there have answered since the node's start
+	AllowKill      bool              `json:"allow_kill,omitempty"`
+	ClockSkewMS    int64             `json:"clock_skew_ms"`
+	Disk           protocol.Disk     `json:"disk"`
+	Sees           map[string]string `json:"sees"`
+	Monitors       int               `json:"monitors"` // in its flag -monitors
+	Encryption     *Encryption       `json:"encryption,omitempty"`
+	VirtualAddress VirtualAddress    `json:"virtual_address,omitzero"`
+}
+
+// Describe returns the state of a node, or of one of its copies, with what else is true of the node.
+func (n NodeView) Describe(state protocol.State) string {
+	text := string(state)
+	if n.Maintenance && state != protocol.StateMaintenance {
+		text += " (maintenance)"
+	}
+	if n.Follower && state != protocol.StateFollower {
+		text += " (follower)"
+	}
+	if n.Removed {
+		text += " (removed)"
+	}
+	switch {
+	case n.Disk.Gone:
+		text += " (data directory gone)"
+	case n.Disk.Full:
+		text += " (disk full)"
+	}
+	return text
+}
+
+// HeldAddress returns the virtual address that the node has now, or "".
+func (n NodeView) HeldAddress() string {
+	if v := n.VirtualAddress; v.State == AddressHeld || v.State == AddressReleasing {
+		return v.Address
+	}
+	return ""
+}
+
+// NodeMapView is one replica as the monitor sees it.
+type NodeMapView struct {
+	Map            protocol.MapID    `json:"map"`
+	Name           string            `json:"name"`
+	Role           protocol.Role     `json:"role"`
+	State          protocol.State    `json:"state"`
+	Position       protocol.Position `json:"position"`
+	LagRecords     int64             `json:"lag_records"`
+	CopiesBehindMS int64             `json:"copies_behind_ms"`    // age of the oldest record that it lacks
+	LagBytes       int64             `json:"lag_bytes,omitempty"` // about, of the records that it lacks
+	// Upstream is the node from which a standby gets its records.
+	Upstream string `json:"upstream,omitempty"`
+	// Trouble is why a standby has no stream of records.
+	Trouble string `json:"trouble,omitempty"`
+}
+
+// Behind says how many bytes and seconds a copy is behind.
+func (g NodeMapView) Behind() string {
+	return fmt.Sprintf("%s, %.1f s", protocol.Size(g.LagBytes), float64(g.CopiesBehindMS)/1000)
+}
+
+// Values of a node's view of another.
+const (
+	SeesUp   = "up"
+	SeesDown = "down"
+)
+
+// Peer is a node's view of another one: part of GET /status at a node.
+type Peer struct {
+	Name    string            `json:"name"`
+	UUID    protocol.UUID     `json:"uuid"`
+	Address string            `json:"address"`
+	Sees    string            `json:"sees"`   // up or down
+	AgeMS   int64             `json:"age_ms"` // since its last answer; -1: none yet
+	Why     string            `json:"why,omitempty"`
+	State   protocol.State    `json:"state,omitempty"` // this and the following are from its last answer
+	Role    protocol.Role     `json:"role,omitempty"`
+	Epoch   protocol.Epoch    `json:"epoch"`
+	At      protocol.Position `json:"position"`
+	// LagRecords is the number of records behind the newest known position.
+	LagRecords int64 `json:"lag_records"`
+}
+
+// History is the answer of GET /v1/history at a monitor.
+type History struct {
+	Cluster string                  `json:"cluster"`
+	Events  []registry.HistoryEvent `json:"events"`
+}
+
+// Explain is the answer of GET /v1/explain at a monitor.
+type Explain struct {
+	Cluster string        `json:"cluster"`
+	Unknown string        `json:"unknown,omitempty"` // why this monitor is in no cluster yet
+	Leads   bool          `json:"leads"`             // this monitor leads
+	Paused  bool          `json:"paused"`            // no automatic failover
+	Maps    []Explanation `json:"maps"`
+}
+
+// Explanation says which nodes could take over a map.
+type Explanation struct {
+	Map     protocol.MapID `json:"map"`
+	Name    string         `json:"name"`
+	Primary string         `json:"primary"`
+	// Rule is the failover rule that applies now. When is its condition, and Does its action.
+	Rule          string         `json:"rule"`
+	When          string         `json:"when"`
+	Does          string         `json:"does"`
+	IfPrimaryDied IfPrimaryDied  `json:"if_primary_died"`
+	Nodes         []NodeProspect `json:"nodes"`
+}
+
+// IfPrimaryDied says what would happen if the primary failed now.
+type IfPrimaryDied struct {
+	Candidate string `json:"candidate"` // empty: no node could take over
+	Reason    string `json:"reason"`    // why no node could, and how to change that
+	Loss      string `json:"loss"`
+	CrashedMS int64  `json:"crashed_ms"` // time to a promotion after a crash
+	SilentMS  int64  `json:"silent_ms"`  // the same after a hang, a power failure or a broken cable
+}
+
+// NodeProspect says whether a node could be promoted now.
+type NodeProspect struct {
+	Name          string `json:"name"`
+	InSync        bool   `json:"in_sync"`
+	CanBePromoted bool   `json:"can_be_promoted"`
+	Why           string `json:"why"` // why not, and how to change that
+}
