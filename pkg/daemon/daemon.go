@@ -1,5 +1,10 @@
-// Package daemon has the common parts of monitors and nodes: flags, logs, goroutines and network
-// access. Their HTTP server is package httpd.
+// Package daemon is what monitors and nodes have in common as processes: options, log, network access, start and stop.
+//
+// Read daemon.go first: [Main] is the body of both programs' main functions. [Options] holds their common flags.
+// [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, [Output] keeps
+// the log from blocking them, and [Supervisor] reports to systemd.
+//
+// The HTTP server is package httpd. The paths that both programs serve are in package endpoint.
 package daemon
 
 import (
@@ -18,19 +23,24 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// Main runs a daemon until it ends, or until SIGINT or SIGTERM, and returns the exit code.
-// options parses the arguments, without the program's name. Errors and the log go to stderr. The
-// daemon never waits for its reader, and goes on if there is none.
+// Main runs a daemon, and returns the exit code. It calls options to parse args, which do not include the program's
+// name. It validates the result, and calls run with a context that ends at SIGINT or SIGTERM.
+//
+// Errors and the log go to stderr through an [Output]. So the daemon keeps running if stderr is slow or closed.
 func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name string,
 	options func(args []string, stderr *Output) (O, error), run func(context.Context, O) error,
 ) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	defer paceHeap()()
-	defer surviveReader()()
+	stopPacing := paceHeap()
+	defer stopPacing()
+	stopCatching := catchSIGPIPE()
+	defer stopCatching()
 	out := NewOutput(stderr)
 	defer out.Close()
-	defer redirectLogs(out)()
+	restoreLogs := redirectLogs(out)
+	defer restoreLogs()
+
 	o, err := options(args, out)
 	if errors.Is(err, flag.ErrHelp) {
 		return problem.ExitDone
@@ -49,18 +59,19 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 	return problem.ExitDone
 }
 
-// surviveReader keeps a broken pipe at stdout or stderr from ending the process, until stop is
-// called. Ignoring the signal would not do: commands of hooks would inherit that.
-func surviveReader() (stop func()) {
-	broken := make(chan os.Signal, 1) // is never read
+// catchSIGPIPE keeps a broken pipe at stdout or stderr from ending the process, until stop is called. It does not
+// ignore the signal, because the commands of hooks would inherit that setting.
+func catchSIGPIPE() (stop func()) {
+	broken := make(chan os.Signal, 1) // The channel is never read.
 	signal.Notify(broken, syscall.SIGPIPE)
 	return func() { signal.Stop(broken) }
 }
 
-// redirectLogs has the libraries that write to stderr by themselves use out, until stop is called.
+// redirectLogs sends the output of the standard logger and of gRPC to out. Both would otherwise write to stderr
+// directly, and could block there. stop restores the standard logger.
 func redirectLogs(out *Output) (stop func()) {
-	was := stdlog.Writer()
+	previous := stdlog.Writer()
 	stdlog.SetOutput(out)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, out))
-	return func() { stdlog.SetOutput(was) }
+	return func() { stdlog.SetOutput(previous) }
 }

@@ -11,27 +11,31 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// Encryption are a daemon's flags for encryption.
+// Encryption holds a daemon's flags for encryption.
 type Encryption struct {
-	SecretFile string // empty: connections are not encrypted
-	// CertFile and KeyFile are a certificate of the operator's own, for clients. Empty: one of
-	// the secret's.
+	// SecretFile is the file with the cluster's secret. If it is empty, connections are not encrypted.
+	SecretFile string
+	// CertFile and KeyFile hold an operator's certificate that is shown to clients. If they are empty, clients get a
+	// certificate that is derived from the secret.
 	CertFile, KeyFile string
-	// Insecure allows connections without encryption: with a secret besides the encrypted ones,
-	// and without a secret also from other machines.
+	// Insecure allows connections without encryption. With a secret, they are accepted besides the encrypted ones.
+	// Without a secret, the process may then listen on an address that other machines can reach.
 	Insecure bool
 }
 
 // encryptionFlags defines the flags of e.
 func encryptionFlags(fs *flag.FlagSet, e *Encryption) {
-	fs.StringVar(&e.SecretFile, "secret-file", "", "`file` with the cluster's secret, from client -new-secret; the same for every monitor and node. It encrypts all connections")
-	fs.StringVar(&e.CertFile, "tls-cert", "", "`file` with a certificate to show to clients, and the chain to its authority (default: one that client -ca verifies)")
+	fs.StringVar(&e.SecretFile, "secret-file", "",
+		"`file` with the cluster's secret, from client -new-secret; the same for every monitor and node. It encrypts all connections")
+	fs.StringVar(&e.CertFile, "tls-cert", "",
+		"`file` with a certificate to show to clients, and the chain to its authority (default: one that client -ca verifies)")
 	fs.StringVar(&e.KeyFile, "tls-key", "", "`file` with the key of -tls-cert")
-	fs.BoolVar(&e.Insecure, "insecure", false, "accept connections without encryption, also from other machines; with -secret-file, encrypted ones as well")
+	fs.BoolVar(&e.Insecure, "insecure", false,
+		"accept connections without encryption, also from other machines; with -secret-file, encrypted ones as well")
 }
 
-// Check returns an error if the flags contradict each other, or if other machines could reach
-// the address without a secret.
+// Check returns an error if the flags contradict each other. It also refuses a listen address that other machines can
+// reach, unless there is a secret or Insecure is set.
 func (e Encryption) Check(listen string) error {
 	switch {
 	case (e.CertFile == "") != (e.KeyFile == ""):
@@ -42,22 +46,32 @@ func (e Encryption) Check(listen string) error {
 	return CheckListen(listen, e.Insecure || e.SecretFile != "")
 }
 
-// Open returns the network n with encryption, and the keys for it. Without a secret the keys
-// are nil. hosts are the process's host names, with or without a port.
-func (e Encryption) Open(n Network, self access.Peer, hosts []string, log zerolog.Logger) (Network, *secure.Keys, error) {
+// Open returns a network that encrypts the connections of n, and its keys. Without a secret, the network does not
+// encrypt and the keys are nil. hosts are the process's host names, with or without a port. They go into the
+// certificate for clients.
+func (e Encryption) Open(
+	n Network, self access.Peer, hosts []string, log zerolog.Logger,
+) (Network, *secure.Keys, error) {
 	log = log.With().Str("component", "encryption").Logger()
 	n.DialNew = n.Dial
 	if e.SecretFile == "" {
-		return n.plain(log), nil, nil
+		return n.withoutEncryption(log), nil, nil
 	}
 	o := secure.Options{
-		SecretFile: e.SecretFile, Self: self, Dial: n.Dial, Spares: true, Plain: e.Insecure, CertFile: e.CertFile, KeyFile: e.KeyFile, Log: log,
+		SecretFile: e.SecretFile,
+		Self:       self,
+		Dial:       n.Dial,
+		Plain:      e.Insecure,
+		Spares:     true,
+		CertFile:   e.CertFile,
+		KeyFile:    e.KeyFile,
+		Log:        log,
 	}
 	for _, host := range hosts {
 		if name, _, err := net.SplitHostPort(host); err == nil {
 			host = name
 		}
-		if !isEvery(host) {
+		if !isWildcard(host) {
 			o.Hosts = append(o.Hosts, host)
 		}
 	}
@@ -69,5 +83,5 @@ func (e Encryption) Open(n Network, self access.Peer, hosts []string, log zerolo
 	if e.Insecure {
 		log.Warn().Msg("connections without encryption are accepted too, and may do everything: restart without -insecure when client -status shows none")
 	}
-	return n.secured(keys), keys, nil
+	return n.withEncryption(keys), keys, nil
 }

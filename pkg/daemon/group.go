@@ -16,10 +16,10 @@ type Group struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	log    zerolog.Logger
-	wait   sync.WaitGroup
+	wg     sync.WaitGroup
 
 	failOnce sync.Once
-	failure  error // written once, before cancel; read after wait
+	err      error // the first error; written once under failOnce, and read after wg.Wait
 }
 
 // NewGroup returns an empty group. Its context ends with ctx, with Stop, or with the first
@@ -33,18 +33,18 @@ func NewGroup(ctx context.Context, log zerolog.Logger) *Group {
 // Context returns the context that the group's goroutines share.
 func (g *Group) Context() context.Context { return g.ctx }
 
-// Go runs fn in a goroutine. An error stops the group, except the context's own error after the
-// group was stopped. A nil result stops nothing. A panic ends the process.
+// Go runs fn in a goroutine. If fn returns an error, the group stops, and Wait returns the error with name in front. A
+// context error is ignored once the group has stopped. If fn returns nil, the other goroutines go on.
 func (g *Group) Go(name string, fn func(ctx context.Context) error) {
 	g.log.Debug().Str("goroutine", name).Msg("goroutine started")
-	g.wait.Go(func() {
+	g.wg.Go(func() {
 		err := fn(g.ctx)
 		g.log.Debug().Str("goroutine", name).Msg("goroutine ended")
 		if err == nil || (g.ctx.Err() != nil && isContextError(err)) {
 			return
 		}
 		g.failOnce.Do(func() {
-			g.failure = fmt.Errorf("%s: %w", name, err)
+			g.err = fmt.Errorf("%s: %w", name, err)
 			g.cancel()
 		})
 	})
@@ -55,9 +55,9 @@ func (g *Group) Stop() { g.cancel() }
 
 // Wait waits until all goroutines have ended, and returns the first error.
 func (g *Group) Wait() error {
-	g.wait.Wait()
+	g.wg.Wait()
 	g.cancel()
-	return g.failure
+	return g.err
 }
 
 func isContextError(err error) bool {

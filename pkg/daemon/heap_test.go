@@ -33,7 +33,7 @@ func TestThePaceFollowsTheHeap(t *testing.T) {
 	small := heapPercent(liveHeap())
 	require.Greater(t, small, 100, "the test itself holds %d bytes", liveHeap())
 	require.Eventually(t, func() bool { return pace() > 100 }, 10*time.Second, time.Millisecond)
-	much := make([]byte, 2*fullHeap)
+	much := make([]byte, 2*largeHeap)
 	require.Eventually(t, func() bool { return pace() == 50 }, 10*time.Second, time.Millisecond)
 	runtime.KeepAlive(much)
 	much = nil

@@ -13,13 +13,12 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// logTime is the form of a log line's time: UTC, milliseconds.
-const logTime = "2006-01-02T15:04:05.000Z"
+// logTimeFormat is the format of a log line's time: UTC, with milliseconds.
+const logTimeFormat = "2006-01-02T15:04:05.000Z"
 
-// NewLogger returns a logger that writes to w. The format is console (for people) or json (one
-// object per line). The level is trace, debug, info, warn or error. w must be safe for
-// concurrent use, like an [os.File]. If it is an [Output], the log also says how many lines it has
-// dropped.
+// NewLogger returns a logger that writes to w. The format is console (for people) or json (one object per line). The
+// level is trace, debug, info, warn or error. w must be safe for concurrent use, like an [os.File]. If w is an
+// [Output], the logger also reports how many lines it has dropped.
 func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	lvl, err := parseLevel(level)
 	if err != nil {
@@ -33,7 +32,7 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	default:
 		return zerolog.Nop(), fmt.Errorf("log format %q is not known: console or json", format)
 	}
-	log := zerolog.New(shortIDs{w}).Level(lvl).Hook(zerolog.HookFunc(stamp))
+	log := zerolog.New(idShortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
 	if out != nil {
 		out.onDropped(func(lines int) {
 			log.Warn().Int("lines", lines).Msg("lines of the log are missing, because it was not read")
@@ -50,9 +49,9 @@ func parseLevel(level string) (zerolog.Level, error) {
 	return zerolog.Disabled, fmt.Errorf("log level %q is not known: trace, debug, info, warn or error", level)
 }
 
-// stamp adds the time. zerolog's own timestamp would take its format from a global variable.
-func stamp(e *zerolog.Event, _ zerolog.Level, _ string) {
-	e.Str(zerolog.TimestampFieldName, time.Now().UTC().Format(logTime))
+// addTimestamp adds the time to a line. zerolog's own timestamp would take its format from a global variable.
+func addTimestamp(e *zerolog.Event, _ zerolog.Level, _ string) {
+	e.Str(zerolog.TimestampFieldName, time.Now().UTC().Format(logTimeFormat))
 }
 
 // Console returns a writer that converts JSON log lines, one per call, to the console format.
@@ -61,18 +60,20 @@ func Console(w io.Writer) io.Writer {
 		Out:             w,
 		NoColor:         true,
 		FormatTimestamp: func(v any) string { return fmt.Sprint(v) },
-		FieldsOrder:     []string{"summary", zerolog.ErrorFieldName, "detail"}, // what people read comes first
+		FieldsOrder:     []string{"summary", zerolog.ErrorFieldName, "detail"}, // the fields for people come first
 	}
 }
 
 // longID matches the id of a cluster, a data directory or a monitor, unless it is part of a path.
 var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
 
-// shortIDs cuts ids to eight digits. In full they look like keys, and people and scanners take the log
-// for a leak. They are cut here, because most are in the texts of errors, also in those of Raft.
-type shortIDs struct{ w io.Writer }
+// idShortener cuts the ids in log lines to eight digits. Full ids look like keys, so people and secret scanners would
+// report the log as a leak. The writer does this for all callers, because most ids are inside the texts of errors,
+// including those of the Raft library.
+type idShortener struct{ w io.Writer }
 
-func (s shortIDs) Write(line []byte) (int, error) {
+// Write implements [io.Writer].
+func (s idShortener) Write(line []byte) (int, error) {
 	short := line
 	if mayHaveID(line) {
 		short = longID.ReplaceAll(line, []byte("$1"))
@@ -81,7 +82,7 @@ func (s shortIDs) Write(line []byte) (int, error) {
 	return len(line), err
 }
 
-// mayHaveID returns true if a line has 32 hexadecimal digits in a row. It is much quicker than longID, which
+// mayHaveID reports whether line has 32 hexadecimal digits in a row. It is much faster than matching longID, which
 // matters when a failover of many maps logs thousands of lines.
 func mayHaveID(line []byte) bool {
 	digits := 0
@@ -98,52 +99,57 @@ func mayHaveID(line []byte) bool {
 }
 
 const (
-	// maxWaiting bounds what waits to be written, in bytes: thousands of lines.
-	maxWaiting = 1 << 20
-	// closeWithin bounds how long the last lines may take.
-	closeWithin = time.Second
+	// maxPending bounds the bytes that an [Output] buffers. It is enough for thousands of lines.
+	maxPending = 1 << 20
+	// closeTimeout bounds how long [Output.Close] waits for the last lines to be written.
+	closeTimeout = time.Second
 )
 
-// Output writes the lines of a log in the background. Its callers never wait: if the log is not
-// read, new lines are dropped and counted. Otherwise a process would stop at its next line, and
-// still send heartbeats. Its methods may be called concurrently.
+// Output is a writer for a log that never blocks. Its methods may be called concurrently.
+//
+// Writing to stderr directly is dangerous: if the reader of the pipe stalls, each goroutine stops at its next log
+// line. Heartbeats log nothing, so the process would look healthy while it does no work.
+//
+// So Write only appends to a bounded buffer, and one goroutine writes that buffer out, without holding the mutex. When
+// the buffer is full, new lines are dropped and counted.
 type Output struct {
-	w     io.Writer // only write uses it
-	wake  wake.Bell
-	ended chan struct{}
+	w    io.Writer     // used only by run
+	wake wake.Bell     // wakes run
+	done chan struct{} // closed when run has returned
 
-	mu      sync.Mutex // guards the fields below
-	waiting []byte
-	closed  bool
-	dropped int             // lines
-	missing func(lines int) // see onDropped; may be nil
+	mu            sync.Mutex // guards the fields below
+	pending       []byte     // lines that run has not taken yet
+	closed        bool
+	dropped       int             // the number of lines that were dropped
+	reportDropped func(lines int) // set by onDropped; may be nil
 }
 
-// NewOutput returns an output to w. Close ends it.
+// NewOutput returns an Output that writes to w. The caller must close it.
 func NewOutput(w io.Writer) *Output {
-	o := &Output{w: w, wake: wake.NewBell(), ended: make(chan struct{})}
-	go o.write() // ends with Close, or with the process if w never answers
+	o := &Output{w: w, wake: wake.NewBell(), done: make(chan struct{})}
+	go o.run() // It ends after Close, or with the process if w blocks for ever.
 	return o
 }
 
-// Write takes whole lines. It never fails.
+// Write buffers whole lines, or drops them if the buffer is full. It never fails.
 func (o *Output) Write(lines []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.closed || len(o.waiting)+len(lines) > maxWaiting {
+	if o.closed || len(o.pending)+len(lines) > maxPending {
 		o.dropped += bytes.Count(lines, []byte("\n"))
 		return len(lines), nil
 	}
-	o.waiting = append(o.waiting, lines...)
+	o.pending = append(o.pending, lines...)
 	o.wake.Ring()
 	return len(lines), nil
 }
 
-// onDropped has missing called when lines were dropped and others can be written again.
-func (o *Output) onDropped(missing func(lines int)) {
+// onDropped sets a function that receives the number of newly dropped lines. It is called after the next successful
+// write, so it may log.
+func (o *Output) onDropped(report func(lines int)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.missing = missing
+	o.reportDropped = report
 }
 
 // Dropped returns how many lines were not written.
@@ -160,50 +166,54 @@ func (o *Output) Close() {
 	o.wake.Ring()
 	o.mu.Unlock()
 	select {
-	case <-o.ended:
-	case <-time.After(closeWithin):
+	case <-o.done:
+	case <-time.After(closeTimeout):
 	}
 }
 
-func (o *Output) write() {
-	defer close(o.ended)
+// run writes the buffered lines to w until the Output is closed. It swaps two buffers, so that Write can fill one
+// while the other is being written.
+func (o *Output) run() {
+	defer close(o.done)
 	var lines []byte
-	said := 0
+	reported := 0
 	for range o.wake {
 		o.mu.Lock()
-		lines, o.waiting = o.waiting, lines[:0]
+		lines, o.pending = o.pending, lines[:0]
 		closed := o.closed
 		o.mu.Unlock()
 		_, err := o.w.Write(lines)
 		o.mu.Lock()
-		if err != nil { // the log's reader has ended, or its disk is full
+		if err != nil { // The log's reader has exited, or its disk is full.
 			o.dropped += bytes.Count(lines, []byte("\n"))
 		}
-		dropped, missing := o.dropped, o.missing
+		dropped, report := o.dropped, o.reportDropped
 		o.mu.Unlock()
 		if closed {
 			return
 		}
-		if err == nil && missing != nil && dropped > said {
-			missing(dropped - said)
-			said = dropped
+		if err == nil && report != nil && dropped > reported {
+			report(dropped - reported)
+			reported = dropped
 		}
 	}
 }
 
-// Patience is how long a fault that [Lasting] logs must last to be a warning.
+// Patience is how long a fault must last before [Lasting] logs it as a warning.
 const Patience = 10 * time.Second
 
-// Lasting logs a fault that every start and stop of a cluster has for a moment, such as another
-// process that does not answer. The zero value has no fault. It is for one goroutine.
+// Lasting logs a fault that matters only if it lasts, such as another process that does not answer. Every start and
+// stop of a cluster has such faults for a moment, and they should not alarm an operator. The zero value means that
+// there is no fault. It is not safe for concurrent use.
 type Lasting struct {
-	since  time.Time
-	logged string
-	warned bool
+	since      time.Time // when the fault began; zero if there is none
+	lastReason string    // the reason in the last line
+	warned     bool      // whether the last line had the raised level
 }
 
-// Event notes that the fault is there, and returns the line to write: an info at first, a warning
-// after [Patience]. It is nil, which writes nothing, if the same reason was logged at that level.
+// Event notes that the fault is present, and returns the log event for the caller to complete. Its level is info at
+// first, and warning after [Patience]. If the same reason was last logged at the same level, the event is nil, which
+// zerolog discards.
 func (l *Lasting) Event(log *zerolog.Logger, reason string) *zerolog.Event {
 	return l.EventAt(log, zerolog.WarnLevel, reason)
 }
@@ -214,16 +224,17 @@ func (l *Lasting) EventAt(log *zerolog.Logger, level zerolog.Level, reason strin
 		l.since = time.Now()
 	}
 	warn := time.Since(l.since) >= Patience
-	if reason == l.logged && warn == l.warned {
+	if reason == l.lastReason && warn == l.warned {
 		return nil
 	}
-	if l.logged, l.warned = reason, warn; warn {
+	l.lastReason, l.warned = reason, warn
+	if warn {
 		return log.WithLevel(level).Time("since", l.since.UTC())
 	}
 	return log.Info()
 }
 
-// End notes that the fault is gone, and returns true if there was one.
+// End notes that the fault is gone, and reports whether there was one.
 func (l *Lasting) End() bool {
 	was := !l.since.IsZero()
 	*l = Lasting{}

@@ -99,7 +99,7 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 	log, err := NewLogger(o, "console", "info")
 	require.NoError(t, err)
 	r.pause.Lock()
-	line := strings.Repeat("x", maxWaiting/100)
+	line := strings.Repeat("x", maxPending/100)
 	for range 250 {
 		log.Info().Msg(line)
 	}
@@ -133,7 +133,7 @@ func TestOutputAtItsLimit(t *testing.T) {
 		}
 		send(10)
 		synctest.Wait() // it is being written
-		send(maxWaiting - 2)
+		send(maxPending - 2)
 		send(2)
 		require.Zero(t, o.Dropped())
 		send(1)
@@ -141,7 +141,7 @@ func TestOutputAtItsLimit(t *testing.T) {
 
 		began := time.Now()
 		o.Close()
-		require.Equal(t, closeWithin, time.Since(began), "the end does not wait for long")
+		require.Equal(t, closeTimeout, time.Since(began), "the end does not wait for long")
 		require.NoError(t, read.Close())
 		synctest.Wait()
 	})

@@ -28,25 +28,26 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 	return nil
 }
 
-// registerEncryption registers the metric of connections that were refused before they were
-// encrypted. Without keys there is none.
+// registerEncryption registers the counters of connections that were refused before their encryption was set up. It
+// does nothing if keys is nil.
 func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	if keys == nil {
 		return nil
 	}
 	for _, kind := range secure.Failures() {
-		if err := reg.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		refused := prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name:        "understudy_connections_refused_total",
 			Help:        "Connections that were refused before their encryption was set up, by reason.",
 			ConstLabels: prometheus.Labels{"reason": string(kind)},
-		}, func() float64 { return float64(keys.Failed(kind)) })); err != nil {
+		}, func() float64 { return float64(keys.Failed(kind)) })
+		if err := reg.Register(refused); err != nil {
 			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
 		}
 	}
 	return nil
 }
 
-// registerOutput registers the metric of lines that were dropped. Without an output there is none.
+// registerOutput registers the counter of dropped log lines. It does nothing if o is nil.
 func registerOutput(reg prometheus.Registerer, o *Output) error {
 	if o == nil {
 		return nil

@@ -19,28 +19,28 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// reachWithin bounds the answer of [Network.Reaches]. It is a little less than the interval of
-// these questions, so that the next one is not late.
-const reachWithin = 990 * time.Millisecond
-
-// maxReached bounds what is read of an answer, in bytes.
-const maxReached = 4096
+const (
+	// reachTimeout bounds [Network.Reaches]. Its callers probe once a second, so it is a little shorter than that.
+	reachTimeout = 990 * time.Millisecond
+	// maxProbeAnswer bounds how many bytes of the answer a probe reads.
+	maxProbeAnswer = 4096
+)
 
 // Network is a daemon's access to the network: TCP in production, an in-memory network in
 // tests. The functions may be called concurrently.
 type Network struct {
 	Listen func(ctx context.Context, address string) (net.Listener, error)
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
-	// DialNew is Dial, but never returns a connection that was made before. [Encryption.Open]
-	// sets it.
+	// DialNew is like Dial, but never returns a spare connection that was opened earlier. [Encryption.Open] sets it.
 	DialNew func(ctx context.Context, network, address string) (net.Conn, error)
-	// Learn resolves an address before its first use. It does not block.
+	// Learn resolves an address in the background, so that a later Dial does not wait for the resolver.
 	Learn func(address string)
-	// Known returns true for the hosts of learnt addresses. May be nil.
+	// Known reports whether host is the IP address of a host that was passed to Learn. Such hosts are members of the
+	// cluster, and their TLS handshakes do not queue behind those of clients. It may be nil.
 	Known func(host string) bool
 }
 
-// TCP returns the machine's network. Dial is bounded by its context. It depends on the resolver
+// TCP returns the machine's real network. Its Dial has no timeout but that of the context. It depends on the resolver
 // only for names that were never resolved.
 func TCP() Network {
 	d := dialer.TCP()
@@ -58,33 +58,36 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 	return ln, nil
 }
 
-// Reaches asks the process at an address for /livez on a new connection, and returns true if
-// there was any answer. Connections that are in use, or kept ready, can go on while a firewall or
-// a full table refuses new ones.
+// Reaches reports whether the process at address answers a request for /livez on a new connection, with any status. An
+// existing or spare connection would prove too little: it can keep working while a firewall or a full connection table
+// refuses new ones.
 func (n Network) Reaches(ctx context.Context, address string) bool {
-	return n.ask(ctx, address, "/livez", reachWithin)
+	return n.probe(ctx, address, "/livez", reachTimeout)
 }
 
-// ask asks for a path on a new connection, and returns true if there was any answer in time.
-func (n Network) ask(ctx context.Context, address, path string, within time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// probe requests path on a new connection, and reports whether any answer arrived within the timeout.
+func (n Network) probe(ctx context.Context, address, path string, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := n.DialNew(ctx, "tcp", address)
 	if err != nil {
 		return false
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // ends reads and writes
-	if _, err := io.WriteString(conn, "GET "+path+" HTTP/1.1\r\nHost: "+access.MemberHost+"\r\nConnection: close\r\n\r\n"); err != nil {
+	// A deadline in the past interrupts a pending read or write.
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	request := "GET " + path + " HTTP/1.1\r\nHost: " + access.MemberHost + "\r\nConnection: close\r\n\r\n"
+	if _, err := io.WriteString(conn, request); err != nil {
 		return false
 	}
-	// The whole answer is read, so that the other side closes the connection in order.
-	answer, _ := io.ReadAll(io.LimitReader(conn, maxReached))
+	// Read the whole answer. Closing with unread data would reset the connection at the other end.
+	answer, _ := io.ReadAll(io.LimitReader(conn, maxProbeAnswer))
 	return len(answer) > 0
 }
 
-// plain is n for a process without a secret.
-func (n Network) plain(log zerolog.Logger) Network {
+// withoutEncryption returns n for a process that has no secret. Its listeners log attempts to connect with TLS.
+func (n Network) withoutEncryption(log zerolog.Logger) Network {
 	listen := n.Listen
 	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
 		ln, err := listen(ctx, address)
@@ -96,8 +99,8 @@ func (n Network) plain(log zerolog.Logger) Network {
 	return n
 }
 
-// secured is n with encryption.
-func (n Network) secured(keys *secure.Keys) Network {
+// withEncryption returns a network that encrypts the connections of n with keys.
+func (n Network) withEncryption(keys *secure.Keys) Network {
 	listen := n.Listen
 	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
 		ln, err := listen(ctx, address)
@@ -110,14 +113,14 @@ func (n Network) secured(keys *secure.Keys) Network {
 	return n
 }
 
-// CheckAddress returns an error if other processes could not use the address. name is the
-// flag's name for the error.
+// CheckAddress returns an error if other processes could not connect to address. The error begins with name, which is
+// the name of the flag.
 func CheckAddress(name, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	switch {
 	case err != nil || host == "":
 		return fmt.Errorf("%s: %q is not of the form host:port, for example 127.0.0.1:8080", name, address)
-	case isEvery(host):
+	case isWildcard(host):
 		return fmt.Errorf("%s: %s stands for all addresses of a machine: use one that other machines can reach", name, address)
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
@@ -129,27 +132,28 @@ func CheckAddress(name, address string) error {
 	return nil
 }
 
-// checkAdvertise returns an error if other processes could not reach this one: by the address
-// of -advertise or, if it is empty, that of -listen.
+// checkAdvertise returns an error if other processes could not connect to this one. They use the address of
+// -advertise, or that of -listen if advertise is empty.
 func checkAdvertise(advertise, listen string) error {
 	if advertise != "" {
 		return CheckAddress("-advertise", advertise)
 	}
 	host, port, err := net.SplitHostPort(listen)
-	if err == nil && isEvery(host) {
+	if err == nil && isWildcard(host) {
 		return fmt.Errorf("-listen %s stands for all addresses of this machine: add -advertise HOST:%s with the one that other machines can reach", listen, port)
 	}
 	return nil
 }
 
-// isEvery returns true for a host that stands for all addresses of the machine.
-func isEvery(host string) bool {
+// isWildcard reports whether host stands for all addresses of the machine.
+func isWildcard(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
-// CheckListen refuses an address that other machines can reach, unless that is allowed.
-func CheckListen(address string, allowed bool) error {
+// CheckListen returns an error if address is not of the form host:port. Unless allowRemote is true, it also refuses
+// every address but a loopback one.
+func CheckListen(address string, allowRemote bool) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return fmt.Errorf("-listen %q is not of the form host:port, for example 127.0.0.1:8080", address)
@@ -157,13 +161,14 @@ func CheckListen(address string, allowed bool) error {
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 		return fmt.Errorf("-listen %q: port %q is not a number from 0 to 65535", address, port)
 	}
-	if allowed || isLoopback(host) {
+	if allowRemote || isLoopback(host) {
 		return nil
 	}
 	return fmt.Errorf("-listen %s would accept requests from any machine without encryption: add -secret-file, or use a loopback address such as 127.0.0.1:%s, or allow it with -insecure", address, port)
 }
 
-// isLoopback accepts the name localhost without a resolver, which may be slow or wrong.
+// isLoopback reports whether host is a loopback address or localhost. It does not ask the resolver, which may be slow
+// or wrong.
 func isLoopback(host string) bool {
 	if host == "localhost" {
 		return true

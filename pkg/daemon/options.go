@@ -28,24 +28,26 @@ import (
 // EnvPrefix is the prefix of the environment variables for a daemon's flags.
 const EnvPrefix = "UNDERSTUDY"
 
-// Options are the settings that monitors and nodes have in common.
+// Options are the settings that monitors and nodes have in common. A daemon starts from [DefaultOptions], and calls
+// Parse, Validate and Secure in this order.
 type Options struct {
 	Name      string   // unique in the cluster; see [protocol.CheckName]
-	Listen    string   // host:port of the one port
-	Advertise string   // host:port that other processes use; empty: Listen
+	Listen    string   // host:port of the process's only port
+	Advertise string   // host:port that other processes connect to; empty means Listen
 	Hosts     []string // further host names of this process; see package access
 	Data      string   // the data directory
-	AllowKill bool     // allow operators to freeze this process, and to kill a node's
+	AllowKill bool     // whether operators may freeze this process, or kill it if it is a node
 	Encryption
 
-	// Tests replace these.
+	// The remaining fields are the process's environment. Tests replace them.
+
 	Program protocol.Program
 	Network Network
-	// Freeze stops this process for a while, soon after it has returned.
+	// Freeze stops this process for the given time. The stop begins shortly after the call has returned.
 	Freeze     func(time.Duration) error
 	Supervisor Supervisor
 	Log        zerolog.Logger
-	Output     *Output // of the log; nil: it is not measured
+	Output     *Output // the writer behind Log, for its metric; may be nil
 
 	keys *secure.Keys // nil without a secret; set by Secure
 }
@@ -60,8 +62,8 @@ func DefaultOptions() Options {
 	}
 }
 
-// Parse parses the command line and the environment into o, and into the flags that fs already
-// has. kind is monitor or node. The log goes to stderr.
+// Parse defines the common flags in fs, which may have the program's own flags already. It then parses the command
+// line and the environment, and sets up o.Log to write to stderr. kind is "monitor" or "node".
 func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *Output) error {
 	required := ""
 	if o.Name == "" {
@@ -70,22 +72,27 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *Ou
 	fs.SetOutput(stderr)
 	fs.StringVar(&o.Name, "name", o.Name, "unique `name` of this "+kind+required)
 	fs.StringVar(&o.Listen, "listen", o.Listen, "`host:port` to listen on")
-	fs.StringVar(&o.Advertise, "advertise", o.Advertise, "`host:port` under which others reach this "+kind+" (default: -listen)")
+	fs.StringVar(&o.Advertise, "advertise", o.Advertise,
+		"`host:port` under which others reach this "+kind+" (default: -listen)")
 	hostFlag(fs, &o.Hosts)
 	fs.StringVar(&o.Data, "data", o.Data, "data `directory`; it belongs to this "+kind+" alone (required)")
-	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill, "allow operators to freeze this process with POST /v1/freeze, and to kill a node's with POST /v1/kill")
+	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
+		"allow operators to freeze this process with POST /v1/freeze, and to kill a node's with POST /v1/kill")
 	encryptionFlags(fs, &o.Encryption)
 	format := fs.String("log-format", "console", "console or json")
 	level := fs.String("log-level", "info", "debug, info, warn or error")
 	usage := fs.Usage
 	fs.Usage = func() {
 		usage()
-		_, _ = fmt.Fprintln(fs.Output(), "  -version\n    \tprint the version and the source revision") // see package flags
+		// Package flags handles -version itself, so fs does not list it.
+		_, _ = fmt.Fprintln(fs.Output(), "  -version\n    \tprint the version and the source revision")
 	}
 	if err := ParseFlags(fs, args); err != nil {
 		return err
 	}
-	o.Freeze, o.Output, o.Supervisor = freeze, stderr, supervisorOf(os.Getenv)
+	o.Freeze = freeze
+	o.Output = stderr
+	o.Supervisor = supervisorFromEnv(os.Getenv)
 	var err error
 	o.Log, err = NewLogger(stderr, *format, *level)
 	return err
@@ -118,10 +125,10 @@ func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 
 // Validate checks the options, and the relations between them. kind is monitor or node.
 func (o Options) Validate(kind string) error {
-	switch err := protocol.CheckName(kind, o.Name); {
-	case err != nil:
+	if err := protocol.CheckName(kind, o.Name); err != nil {
 		return err
-	case o.Data == "":
+	}
+	if o.Data == "" {
 		return fmt.Errorf("a %s needs a data directory: -data DIR", kind)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
@@ -139,16 +146,18 @@ func (o Options) Address() string { return cmp.Or(o.Advertise, o.Listen) }
 // HostNames returns the host names of this process, with or without a port.
 func (o Options) HostNames() []string { return slices.Concat(o.Hosts, []string{o.Listen, o.Address()}) }
 
-// Secure encrypts the network, if there is a secret.
+// Secure reads the secret, if there is one, and replaces o.Network by a network that encrypts. self is the identity in
+// this process's certificate. Call Secure once, before the network is used.
 func (o *Options) Secure(self access.Peer) (err error) {
 	o.Network, o.keys, err = o.Encryption.Open(o.Network, self, o.HostNames(), o.Log)
 	return err
 }
 
-// EncryptionStatus returns which lines of the secret this process uses; nil without a secret.
+// EncryptionStatus returns which lines of the secret this process uses. It returns nil without a secret.
 func (o Options) EncryptionStatus() *wire.Encryption { return o.keys.Status() }
 
-// FollowSecret reads the secret file again when it changes, until ctx ends.
+// FollowSecret applies changes of the secret and certificate files, and maintains the spare connections, until ctx
+// ends. Without a secret it returns at once.
 func (o Options) FollowSecret(ctx context.Context) error {
 	if o.keys == nil {
 		return nil
@@ -156,27 +165,32 @@ func (o Options) FollowSecret(ctx context.Context) error {
 	return o.keys.Run(ctx)
 }
 
-// Metrics returns a registry with the metrics of every daemon. kind is monitor or appnode.
+// Metrics returns a Prometheus registry with the metrics that every daemon has. kind is "monitor" or "appnode".
 func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
-	err := errors.Join(registerBuildInfo(reg, kind), registerEncryption(reg, o.keys), registerOutput(reg, o.Output),
+	err := errors.Join(
+		registerBuildInfo(reg, kind),
+		registerEncryption(reg, o.keys),
+		registerOutput(reg, o.Output),
 		reg.Register(collectors.NewGoCollector()),
-		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})))
+		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
+	)
 	return reg, err
 }
 
-// freezeDelay gives the answer to the order time to be sent.
+// freezeDelay is the time between the order to freeze and the stop. It lets the process send its answer first.
 const freezeDelay = 20 * time.Millisecond
 
-// freeze stops this process for d, soon after it has returned. A shell sends SIGSTOP and,
-// later, SIGCONT.
+// freeze stops this process for d, beginning after freezeDelay. A stopped process cannot wake itself, so a shell sends
+// both SIGSTOP and SIGCONT.
 func freeze(d time.Duration) error {
 	const script = "sleep $2; kill -STOP $1; sleep $3; kill -CONT $1"
 	seconds := func(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', 3, 64) }
-	cmd := exec.Command("sh", "-c", script, "sh", strconv.Itoa(os.Getpid()), seconds(freezeDelay), seconds(d)) //nolint:noctx // it must outlive the request
+	args := []string{"-c", script, "sh", strconv.Itoa(os.Getpid()), seconds(freezeDelay), seconds(d)}
+	cmd := exec.Command("sh", args...) //nolint:noctx // it must outlive the request
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("freeze this process: %w", err)
 	}
-	go func() { _ = cmd.Wait() }() // ends with the freeze; its result does not matter
+	go func() { _ = cmd.Wait() }() // This reaps the shell when the freeze is over.
 	return nil
 }

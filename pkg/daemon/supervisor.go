@@ -12,18 +12,18 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// Supervisor is what started this process, and starts it again: systemd, by the protocol of
-// sd_notify. The zero value stands for none.
+// Supervisor is the service manager that started this process, and restarts it when it hangs. That is systemd, with
+// the protocol of sd_notify. The zero value means that there is none.
 type Supervisor struct {
 	// Notify sends a message, such as READY=1.
 	Notify func(message string) error
-	// Watchdog is the time without a message after which the process is ended. 0: it never is.
+	// Watchdog is how long the supervisor waits for a message before it kills the process. 0 turns that off.
 	Watchdog time.Duration
 }
 
-// supervisorOf returns the supervisor that the environment names. Its protocol is one datagram for
-// each message, too little for a library.
-func supervisorOf(env func(string) string) Supervisor {
+// supervisorFromEnv returns the supervisor that the environment names. The protocol is one datagram for each message,
+// which does not justify a library.
+func supervisorFromEnv(env func(string) string) Supervisor {
 	socket := env("NOTIFY_SOCKET")
 	if socket == "" {
 		return Supervisor{}
@@ -38,46 +38,52 @@ func supervisorOf(env func(string) string) Supervisor {
 		return err
 	}}
 	if pid := env("WATCHDOG_PID"); pid == "" || pid == strconv.Itoa(os.Getpid()) {
-		µs, _ := strconv.ParseInt(env("WATCHDOG_USEC"), 10, 64) // 0 if there is none
-		s.Watchdog = time.Duration(µs) * time.Microsecond
+		micros, _ := strconv.ParseInt(env("WATCHDOG_USEC"), 10, 64) // 0 if the variable is not set
+		s.Watchdog = time.Duration(micros) * time.Microsecond
 	}
 	return s
 }
 
-// Run says that the port is open, and then, until ctx ends, that this process does not hang: it
-// answers /readyz on a new connection. The answer takes the lock of the protocol's state, which
-// waits for no disk. Which answer it is does not matter: a restart would not bring a monitor back.
+// Run tells the supervisor that the process is ready, and then feeds the watchdog until ctx ends. address is where the
+// process listens.
 //
-// A process that has never reached its own port is not ended: a firewall may be the reason, and a
-// restart would not help.
-func (s Supervisor) Run(ctx context.Context, n Network, port string, log zerolog.Logger) error {
+// A timer alone would feed the watchdog of a deadlocked process too. So Run requests its own /readyz on a new
+// connection, and feeds the watchdog only after an answer. That handler takes the lock of the protocol's state, which
+// is never held during disk access. The status of the answer does not matter: a restart would not bring a missing
+// monitor back.
+//
+// Until the first answer, the watchdog is fed anyway. A firewall may keep the process from its own port, and a restart
+// would not help.
+func (s Supervisor) Run(ctx context.Context, n Network, address string, log zerolog.Logger) error {
 	if s.Notify == nil {
 		return nil
 	}
-	s.say("READY=1", log)
+	s.notify("READY=1", log)
 	if s.Watchdog <= 0 {
 		return nil
 	}
 	reached, warned := false, false
 	for {
-		answered := n.ask(ctx, port, "/readyz", s.Watchdog/2)
+		answered := n.probe(ctx, address, "/readyz", s.Watchdog/2)
 		if ctx.Err() != nil {
 			return nil
 		}
 		if answered || !reached {
-			s.say("WATCHDOG=1", log)
+			s.notify("WATCHDOG=1", log)
 		}
 		if !answered && !warned {
-			log.Warn().Str("address", port).Bool("will_be_ended", reached).Msg("this process does not answer its own question on a new connection")
+			log.Warn().Str("address", address).Bool("will_be_ended", reached).
+				Msg("this process does not answer its own question on a new connection")
 		}
-		reached, warned = reached || answered, !answered
+		reached = reached || answered
+		warned = !answered
 		if wake.Sleep(ctx, wake.Until(s.Watchdog/6)) != nil {
 			return nil
 		}
 	}
 }
 
-func (s Supervisor) say(message string, log zerolog.Logger) {
+func (s Supervisor) notify(message string, log zerolog.Logger) {
 	if err := s.Notify(message); err != nil {
 		log.Warn().Err(err).Str("message", message).Msg("the supervisor was not informed")
 	}

@@ -38,8 +38,8 @@ func playPort(t *testing.T, places int, play func(p *port)) {
 		ln, err := p.net.Host("server").Listen(t.Context(), "server:80")
 		require.NoError(t, err)
 		end := make(chan struct{})
-		conns := newConnections(ln, places, zerolog.Nop())
-		server := conns.server(noteUse(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conns := newListener(ln, places, zerolog.Nop())
+		server := conns.server(countUse(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/slow" || r.URL.Path == "/internal/slow" {
 				<-end
 			}
@@ -156,8 +156,8 @@ func TestOneUserLeavesConnectionsToOthers(t *testing.T) {
 		ln, err := p.net.Host("server").Listen(t.Context(), "server:80")
 		require.NoError(t, err)
 		end := make(chan struct{})
-		conns := newConnections(ln, 8, zerolog.Nop())
-		used := noteUse(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		conns := newListener(ln, 8, zerolog.Nop())
+		used := countUse(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/slow" {
 				<-end
 			}
@@ -202,9 +202,9 @@ func TestARefusedCallHoldsNoPlace(t *testing.T) {
 func TestAnUpgradedConnectionIsNotIdle(t *testing.T) {
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	conns := newConnections(ln, 4, zerolog.Nop())
+	conns := newListener(ln, 4, zerolog.Nop())
 	taken := make(chan net.Conn, 1)
-	server := conns.server(noteUse(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	server := conns.server(countUse(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err == nil {
 			taken <- conn
@@ -235,9 +235,9 @@ func TestStrangersKeepFewConnections(t *testing.T) {
 	password, hash := access.NewPassword("ann")
 	guard := access.NewGuard()
 	guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
-	conns := newConnections(ln, 100, zerolog.Nop())
-	conns.maxStrangers = 4
-	server := conns.server(guard.Handler(noteUse(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))))
+	conns := newListener(ln, 100, zerolog.Nop())
+	conns.maxUnauthenticated = 4
+	server := conns.server(guard.Handler(countUse(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))))
 	ended := make(chan error)
 	go func() { ended <- server.Serve(conns) }()
 	defer func() { require.ErrorIs(t, <-ended, http.ErrServerClosed) }()
@@ -260,15 +260,15 @@ func TestStrangersKeepFewConnections(t *testing.T) {
 	require.Equal(t, 200, user.asks("/v1/state", login))
 	conns.mu.Lock()
 	defer conns.mu.Unlock()
-	require.LessOrEqual(t, len(conns.strangers), 4)
+	require.LessOrEqual(t, len(conns.unauthenticated), 4)
 	require.LessOrEqual(t, len(conns.open), 5)
 }
 
 // slowClosing accepts connections whose Close begins late, as when its goroutine is interrupted.
 type slowClosing struct{ net.Listener }
 
-func (l slowClosing) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
+func (s slowClosing) Accept() (net.Conn, error) {
+	conn, err := s.Listener.Accept()
 	return slowClose{conn}, err
 }
 
@@ -284,7 +284,7 @@ func (c slowClose) Close() error {
 func TestARequestOnAClosingConnectionGetsNoAnswer(t *testing.T) {
 	for name, play := range map[string]func(*client, *connection){
 		"it arrives while an idle connection is closed": func(c *client, served *connection) {
-			require.Same(t, served, takeIdle(served.all.open))
+			require.Same(t, served, claimIdle(served.listener.open))
 			c.sends("/", outside)
 		},
 		"it is pending": func(c *client, served *connection) {
@@ -298,13 +298,13 @@ func TestARequestOnAClosingConnectionGetsNoAnswer(t *testing.T) {
 				p := &port{t: t, net: memnet.New(1)}
 				ln, err := p.net.Host("server").Listen(t.Context(), "server:80")
 				require.NoError(t, err)
-				conns := newConnections(slowClosing{ln}, 8, zerolog.Nop())
+				conns := newListener(slowClosing{ln}, 8, zerolog.Nop())
 				server := conns.server(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
 				go func() { _ = server.Serve(conns) }()
 				c := p.connects()
 				time.Sleep(10 * time.Millisecond)
 				conns.mu.Lock()
-				served, _ := idleOf(conns.open)
+				served, _ := pickIdle(conns.open)
 				conns.mu.Unlock()
 				play(c, served)
 				status := c.gets()
@@ -322,7 +322,7 @@ func TestHalfClosedConnections(t *testing.T) {
 		n := memnet.New(1)
 		ln, err := n.Host("server").Listen(t.Context(), "server:80")
 		require.NoError(t, err)
-		conns := newConnections(ln, 8, zerolog.Nop())
+		conns := newListener(ln, 8, zerolog.Nop())
 		server := conns.server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			select {
 			case <-time.After(time.Second):

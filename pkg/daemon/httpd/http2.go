@@ -8,53 +8,69 @@ import (
 	"strings"
 )
 
-// HTTP2 serves the connections that begin as HTTP/2. Package net/http serves all others, as
-// HTTP/1.1.
+// HTTP2 serves the connections that begin as HTTP/2. Package net/http serves all others, as HTTP/1.1. The methods are
+// called concurrently.
 type HTTP2 interface {
-	// ServeConn takes a connection over. ctx has the same values as that of a request, and may end
-	// before the connection does. used must be called when a request was let in: before that, the
-	// connection may be closed for a new one.
+	// ServeConn takes over conn, and must close it in the end. ctx has the values of a request's context, and may end
+	// before the connection does. ServeConn must call used when it has admitted a request. Until then, the connection
+	// counts as idle, and may be closed for a new one.
 	ServeConn(ctx context.Context, conn net.Conn, used func())
-	// Shutdown lets pending requests end until ctx does, and closes all connections.
+	// Shutdown waits for pending requests until ctx ends, and then closes all connections.
 	Shutdown(ctx context.Context)
 }
 
-// preface begins each connection of HTTP/2. It looks like a request of HTTP/1.1, so that package
-// net/http passes its first lines on.
+// preface is the part of the HTTP/2 client preface (RFC 9113, section 3.4) that net/http reads as a request.
 const preface = "PRI * HTTP/2.0\r\n\r\n"
 
-// split passes connections that begin as HTTP/2 to two, and other requests to one. two may be nil.
-func split(one http.Handler, two HTTP2) http.Handler {
-	if two == nil {
-		return one
+// splitProtocols passes connections that begin as HTTP/2 to h2, and all other requests to h1. h2 may be nil.
+//
+// Clients of etcd speak gRPC, which needs HTTP/2, on the same port as all other callers. The cluster's own protocols
+// are upgrades of HTTP/1.1. The usual way to tell them apart is ALPN, but that exists only with TLS, and a cluster may
+// run without. The HTTP/2 server of net/http is no help either, because gRPC has its own, which needs the bare
+// connection. And a listener that peeks at the first bytes would need its own goroutines, timeouts and limits for
+// clients that send nothing.
+//
+// So every connection goes to net/http first. The preface of HTTP/2 looks like a request "PRI * HTTP/2.0" without
+// headers, and net/http passes that on to this handler. The handler hijacks the connection. The invariant is that h2
+// reads exactly the bytes that the client has sent: first the lines that net/http has parsed, then the bytes that it
+// has buffered, then the rest.
+//
+// The access check of HTTP/1.1 comes after this handler, so h2 must check its callers itself. The connection still
+// counts for the limits of the [listener]. It is idle until h2 has admitted a request, so that connections without
+// credentials cannot use up the limit. From then on it is busy until it is closed, because this package does not see
+// its requests. The handler runs on the connection's goroutine, and holds no lock while it calls h2.
+func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
+	if h2 == nil {
+		return h1
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != "PRI" || r.RequestURI != "*" || r.ProtoMajor != 2 {
-			one.ServeHTTP(w, r)
+			h1.ServeHTTP(w, r)
 			return
 		}
 		conn, buf, err := http.NewResponseController(w).Hijack()
 		if err != nil {
-			return // the connection has ended
+			return // The connection has ended.
 		}
-		read, _ := buf.Reader.Peek(buf.Reader.Buffered()) // it never fails
+		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
 		c := r.Context().Value(connectionKey{}).(*connection)
-		c.rest()
+		c.markIdle()
 		used := func() {
 			if !c.used.Load() {
-				c.turn(stateBusy)
-				c.use()
+				c.setState(stateBusy)
+				c.markUsed()
 			}
 		}
-		two.ServeConn(r.Context(), &begun{conn, io.MultiReader(strings.NewReader(preface+string(read)), conn)}, used)
+		fromStart := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
+		h2.ServeConn(r.Context(), &replayConn{conn, fromStart}, used)
 	})
 }
 
-// begun is a connection of which a part was read, and is read again.
-type begun struct {
+// replayConn is a connection that returns the bytes that were already read from it once more.
+type replayConn struct {
 	net.Conn
 	in io.Reader
 }
 
 // Read implements [net.Conn].
-func (b *begun) Read(p []byte) (int, error) { return b.in.Read(p) }
+func (c *replayConn) Read(p []byte) (int, error) { return c.in.Read(p) }

@@ -68,8 +68,8 @@ func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
 func TestUnusedConnectionsOfHTTP2GiveWay(t *testing.T) {
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	conns := newConnections(ln, 20, zerolog.Nop())
-	server := conns.server(split(http.NotFoundHandler(), echo{}))
+	conns := newListener(ln, 20, zerolog.Nop())
+	server := conns.server(splitProtocols(http.NotFoundHandler(), echo{}))
 	go func() { _ = server.Serve(conns) }()
 	defer server.Close()
 	connect := func(text string) net.Conn {

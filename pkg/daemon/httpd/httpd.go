@@ -1,9 +1,9 @@
-// Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and
-// leaves the answers to a handler.
+// Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and leaves the
+// answers to a handler.
 //
-// [Serve] runs the server. It keeps a part of the connections free for the cluster's members, so that
-// many clients cannot keep heartbeats and replication out. It passes connections that begin as HTTP/2
-// to an [HTTP2]. [VirtualConns] drains the connections to an address that moves to another machine.
+// Read [Serve] first: it shows the way of a request. connections.go reserves a part of the connections for the
+// cluster's members, so that clients cannot crowd out heartbeats and replication. http2.go passes connections that
+// begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections to an address that moves to another machine.
 package httpd
 
 import (
@@ -25,7 +25,7 @@ import (
 const (
 	readHeaderTimeout = 5 * time.Second
 	idleTimeout       = 2 * time.Minute
-	// maxHeaderBytes is the most bytes of a request's header fields. Package net/http adds 4 KiB.
+	// maxHeaderBytes bounds the header fields of a request. Package net/http allows 4 KiB more.
 	maxHeaderBytes = 16 << 10
 )
 
@@ -36,62 +36,72 @@ type Options struct {
 	// Names are the process's host names, with or without a port, besides its IP addresses.
 	// Package access refuses requests for other names.
 	Names []string
-	Users *access.Users // who may log in on encrypted connections
+	Users *access.Users // the users who may log in on encrypted connections; may be nil
 	Log   zerolog.Logger
 	// Grace bounds how long pending requests may take after the context has ended.
 	Grace time.Duration
 }
 
-// Serve answers HTTP requests on ln until ctx ends, and then gives pending requests the grace
-// to finish. It closes ln. It returns nil after a requested stop. Handlers must close hijacked
-// connections themselves. Serve checks each request by package access, and limits the
-// connections to half of the process's open files.
+// Serve answers HTTP requests on ln until ctx ends, and then gives pending requests opts.Grace to finish. It closes
+// ln, and returns nil if it stopped because of ctx. Handlers must close hijacked connections themselves.
+//
+// Serve keeps at most half as many connections as the process may have open files. A request passes these steps:
+//
+//	limitRequests     refuses it if too many connections are busy
+//	surviveHalfClose  keeps it running if the client closes only its sending side
+//	applyDrain        ends it or its connection if the virtual address is being released
+//	crashOnPanic      turns a panic of the later steps into a crash
+//	splitProtocols    passes an HTTP/2 connection to opts.HTTP2
+//	access.Guard      checks the caller's rights
+//	countUse          marks the connection as used, and limits the requests of each user
+//	opts.Handler      answers
 func Serve(ctx context.Context, ln net.Listener, opts Options) error {
-	// Requests may outlive ctx by the grace.
+	// The context of requests must not end with ctx, because they may go on during the grace period.
 	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()
-	conns := newConnections(ln, quota.OpenFiles()/2, opts.Log)
+	conns := newListener(ln, quota.OpenFiles()/2, opts.Log)
 	guard := access.NewGuard(opts.Names...)
 	if opts.Users != nil {
 		guard.Users = opts.Users
 	}
-	srv := conns.server(crashing(split(guard.Handler(noteUse(opts.Handler)), opts.HTTP2)))
+	srv := conns.server(crashOnPanic(splitProtocols(guard.Handler(countUse(opts.Handler)), opts.HTTP2)))
 	srv.BaseContext = func(net.Listener) context.Context { return requests }
 	srv.ErrorLog = stdlog.New(errorLog{opts.Log}, "", 0)
 	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(conns) }() // ends with Shutdown or Close below
+	go func() { ended <- srv.Serve(conns) }() // It ends when shutdown is called below.
 	select {
 	case err := <-ended:
-		stop(srv, opts.HTTP2, 0)
+		shutdown(srv, opts.HTTP2, 0)
 		return err
 	case <-ctx.Done():
 	}
-	stop(srv, opts.HTTP2, opts.Grace)
+	shutdown(srv, opts.HTTP2, opts.Grace)
 	if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
 }
 
-func stop(srv *http.Server, two HTTP2, grace time.Duration) {
+// shutdown stops both servers at the same time, and closes the connections that are left after grace. h2 may be nil.
+func shutdown(srv *http.Server, h2 HTTP2, grace time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	if two != nil {
+	if h2 != nil {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			two.Shutdown(ctx)
+			h2.Shutdown(ctx)
 		}()
 		defer func() { <-ended }()
 	}
 	if srv.Shutdown(ctx) != nil {
-		_ = srv.Close() // the grace is over
+		_ = srv.Close() // The grace period is over.
 	}
 }
 
-// crashing makes a panic in a handler end the process. net/http would recover it and continue
-// with broken state.
-func crashing(h http.Handler) http.Handler {
+// crashOnPanic makes a panic in h end the process. Package net/http would recover it, and the process would go on with
+// state that is only half changed. [http.ErrAbortHandler] keeps its usual meaning.
+func crashOnPanic(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			v := recover()
@@ -102,8 +112,9 @@ func crashing(h http.Handler) http.Handler {
 				panic(v)
 			}
 			stack := debug.Stack()
-			go panic(fmt.Sprintf("%v\n\n%s", v, stack)) // outside of net/http's recover
-			select {}                                   // the process ends
+			// Package net/http cannot recover a panic in another goroutine. This one waits for the crash.
+			go panic(fmt.Sprintf("%v\n\n%s", v, stack))
+			select {}
 		}()
 		h.ServeHTTP(w, r)
 	})
@@ -112,6 +123,7 @@ func crashing(h http.Handler) http.Handler {
 // errorLog writes net/http's errors to the daemon's log.
 type errorLog struct{ log zerolog.Logger }
 
+// Write implements [io.Writer].
 func (e errorLog) Write(line []byte) (int, error) {
 	n := len(line)
 	for n > 0 && line[n-1] == '\n' {

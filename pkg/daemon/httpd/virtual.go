@@ -17,121 +17,147 @@ import (
 )
 
 const (
-	// drainIdle is how long a drain leaves an idle connection open. A request that crosses the close
-	// fails, so a client that is at work must get "Connection: close" with an answer instead.
-	drainIdle = 400 * time.Millisecond
-	// drainNew is how long after its start a connection has for its first request.
-	drainNew = time.Second
-	// drainPause is the time between two steps of a drain from which the process counts as paused.
-	// Requests may be unread then, so drainIdle begins anew.
-	drainPause = 100 * time.Millisecond
+	// drainIdleTimeout is how long a drain leaves an idle connection open. An active client sends its next request
+	// within this time, and gets "Connection: close" with the answer.
+	drainIdleTimeout = 400 * time.Millisecond
+	// firstRequestTimeout is how long a drain waits for the first request of a new connection.
+	firstRequestTimeout = time.Second
+	// pauseThreshold is the gap between two steps of a drain from which the process counts as having been paused.
+	// Requests may be waiting unread then, so drainIdleTimeout starts again.
+	pauseThreshold = 100 * time.Millisecond
 )
 
-// VirtualConns are the connections of a server to an address that moves between machines. Those that
-// are open when the address goes would hang. So they are drained, while the server goes on at its
-// other addresses. The methods may be called concurrently.
+// VirtualConns tracks a server's connections to a virtual address, which moves to another machine with the primary.
+// Its methods may be called concurrently.
+//
+// A connection that is still open when the address goes away hangs: not even its close reaches the client. So the node
+// drains these connections before it releases the address, and goes on serving at its other addresses.
+// [http.Server.Shutdown] cannot do that, because it stops the whole server for good. Closing all idle connections at
+// once is wrong too. A request that crosses the close fails, and its client cannot know whether it was carried out.
+//
+// So a drain lets the clients close. It begins by cancelling drainCtx, of which each connection has a copy:
+//
+//   - Each request from then on is answered with "Connection: close".
+//   - Endless requests, such as watches, are cancelled. Their clients reconnect.
+//   - A connection is closed from this side only if it has been idle for drainIdleTimeout during the drain. A
+//     connection that was never used also gets firstRequestTimeout.
+//
+// The invariant is that Drain never closes a connection that the [listener] counts as busy. It claims an idle one by
+// compare-and-swap on its state, so a request that has just begun keeps its connection. Only Close interrupts
+// requests.
+//
+// VirtualConns has no goroutine. Package vip of the node calls Drain repeatedly, and decides how long to wait. mu is
+// never held while a connection is closed, because virtualConn.Close takes it.
 type VirtualConns struct {
 	address netip.Addr
 
-	mu      sync.Mutex // guards the fields below
-	open    map[*virtualConn]struct{}
-	leaving context.Context // of new connections
-	leave   context.CancelFunc
-	since   time.Time // of the drain, or of the end of its last pause
-	stepped time.Time // its last step
+	mu   sync.Mutex // guards the fields below
+	open map[*virtualConn]struct{}
+	// drainCtx is given to each new connection. It ends when a drain begins, and Resume replaces it.
+	drainCtx   context.Context
+	beginDrain context.CancelFunc // cancels drainCtx
+	drainStart time.Time          // when the drain began, or when its last pause ended
+	lastStep   time.Time          // when step was last called
 }
 
-// NewVirtualConns returns the connections to an address, of which there are none yet.
+// NewVirtualConns returns an empty set of connections to address.
 func NewVirtualConns(address netip.Addr) *VirtualConns {
 	v := &VirtualConns{address: address, open: map[*virtualConn]struct{}{}}
-	v.leaving, v.leave = context.WithCancel(context.Background())
+	v.drainCtx, v.beginDrain = context.WithCancel(context.Background())
 	return v
 }
 
-// Track returns a connection that was just accepted, and notes it if it is one to the address. It
-// must come below any encryption: connections count before their handshake, too.
+// Track takes a connection that was just accepted, and returns the connection to use in its place. It tracks only
+// connections to the virtual address. Call it before the TLS handshake, so that a drain also finds connections that
+// are still being set up.
 func (v *VirtualConns) Track(conn net.Conn) net.Conn {
-	if local, err := netip.ParseAddrPort(conn.LocalAddr().String()); err != nil || local.Addr().Unmap() != v.address {
+	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
+	if err != nil || local.Addr().Unmap() != v.address {
 		return conn
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	c := &virtualConn{Conn: conn, all: v, began: time.Now(), leaving: v.leaving}
+	c := &virtualConn{Conn: conn, set: v, acceptedAt: time.Now(), drainCtx: v.drainCtx}
 	v.open[c] = struct{}{}
 	return c
 }
 
-// Resume ends a drain. New connections are served as usual.
+// Resume ends a drain. Connections that are accepted from now on are served as usual.
 func (v *VirtualConns) Resume() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.leaving.Err() != nil {
-		v.leaving, v.leave = context.WithCancel(context.Background())
+	if v.drainCtx.Err() != nil {
+		v.drainCtx, v.beginDrain = context.WithCancel(context.Background())
 	}
 }
 
-// Drain ends endless requests, such as watches, and makes each connection end with its next answer.
-// It closes idle connections, and returns true if none is left. It does not wait: call it until then,
-// many times a second.
+// Drain begins or continues a drain, and reports whether all connections are gone. It does not block. Call it until it
+// returns true, at intervals well below 100 ms: after a longer gap, the wait for idle connections starts again.
 func (v *VirtualConns) Drain() bool {
-	open, since := v.begin()
+	open, drainStart := v.step()
 	for _, c := range open {
-		c.closeIdle(since)
+		c.closeIdle(drainStart)
 	}
 	return len(open) == 0
 }
 
-// Close closes all connections, with their requests.
+// Close closes all connections, even those with pending requests.
 func (v *VirtualConns) Close() {
-	open, _ := v.begin()
+	open, _ := v.step()
 	for _, c := range open {
-		_ = c.Close() // the client connects again
+		_ = c.Close()
 	}
 }
 
-// begin begins a drain if there is none. It returns the connections, and since when the drain has run.
-func (v *VirtualConns) begin() ([]*virtualConn, time.Time) {
+// step begins a drain, or notes that the present one goes on. It returns the open connections, and since when the
+// drain has run without a pause.
+func (v *VirtualConns) step() ([]*virtualConn, time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
-	if v.leaving.Err() == nil || now.Sub(v.stepped) >= drainPause {
-		v.leave()
-		v.since = now
+	if v.drainCtx.Err() == nil || now.Sub(v.lastStep) >= pauseThreshold {
+		v.beginDrain()
+		v.drainStart = now
 	}
-	v.stepped = now
-	return slices.Collect(maps.Keys(v.open)), v.since
+	v.lastStep = now
+	return slices.Collect(maps.Keys(v.open)), v.drainStart
 }
 
-// virtualConn is one of [VirtualConns].
+// virtualConn is a connection to the virtual address, below any encryption.
 type virtualConn struct {
 	net.Conn
-	all     *VirtualConns
-	began   time.Time
-	leaving context.Context
-	served  atomic.Pointer[connection] // nil until the server has it
+	set        *VirtualConns
+	acceptedAt time.Time
+	drainCtx   context.Context
+	served     atomic.Pointer[connection] // the HTTP server's wrapper; nil until the server has accepted it
 }
 
-// closeIdle closes the connection if it has been idle for long enough in a drain.
-func (c *virtualConn) closeIdle(drain time.Time) {
+// closeIdle closes the connection if it has been idle for drainIdleTimeout since drainStart.
+func (c *virtualConn) closeIdle(drainStart time.Time) {
 	served := c.served.Load()
-	if time.Since(drain) < drainIdle || time.Since(c.began) < drainNew && (served == nil || !served.used.Load()) {
+	if time.Since(drainStart) < drainIdleTimeout {
+		return
+	}
+	unused := served == nil || !served.used.Load()
+	if unused && time.Since(c.acceptedAt) < firstRequestTimeout {
 		return
 	}
 	if served == nil {
-		_ = c.Close() // it has not finished its handshake
+		_ = c.Close() // It is still in its handshake, or it is a spare connection of a member.
 		return
 	}
-	since := served.state.Load()
-	if since > stateBusy && time.Since(time.Unix(0, since)) >= drainIdle && served.state.CompareAndSwap(since, stateClosed) {
-		_ = served.Conn.Close() // it has no pending request
+	state := served.state.Load()
+	idle := state > stateBusy && time.Since(time.Unix(0, state)) >= drainIdleTimeout
+	if idle && served.state.CompareAndSwap(state, stateClosed) {
+		_ = served.Conn.Close()
 	}
 }
 
 // Close implements [net.Conn].
 func (c *virtualConn) Close() error {
-	c.all.mu.Lock()
-	delete(c.all.open, c)
-	c.all.mu.Unlock()
+	c.set.mu.Lock()
+	delete(c.set.open, c)
+	c.set.mu.Unlock()
 	return c.Conn.Close()
 }
 
@@ -143,37 +169,41 @@ func (c *virtualConn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// NetConn returns the connection itself.
+// NetConn returns the wrapped connection.
 func (c *virtualConn) NetConn() net.Conn { return c.Conn }
 
-// withVirtual marks the context of a connection if that is one to a virtual address.
+// withVirtual looks for a virtualConn among the connections that c wraps. If there is one, it links it to c, and adds
+// its drainCtx to ctx.
 func withVirtual(ctx context.Context, c *connection) context.Context {
 	for conn := c.Conn; ; {
-		switch below := conn.(type) {
+		switch inner := conn.(type) {
 		case *virtualConn:
-			below.served.Store(c)
-			return web.WithLeaving(ctx, below.leaving)
+			inner.served.Store(c)
+			return web.WithLeaving(ctx, inner.drainCtx)
 		case interface{ NetConn() net.Conn }:
-			conn = below.NetConn()
+			conn = inner.NetConn()
 		default:
 			return ctx
 		}
 	}
 }
 
-// draining applies a drain to the requests on connections to a virtual address.
-func draining(next http.Handler) http.Handler {
+// applyDrain applies a drain to the requests on connections to the virtual address.
+func applyDrain(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		leaving := web.Leaving(r.Context())
-		if leaving != nil && leaving.Err() != nil {
+		drainCtx := web.Leaving(r.Context())
+		if drainCtx != nil && drainCtx.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
-		if leaving != nil && access.IsEndless(r) {
+		if drainCtx != nil && access.IsEndless(r) {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
-			defer context.AfterFunc(leaving, cancel)()
+			stopWatching := context.AfterFunc(drainCtx, cancel)
+			defer stopWatching()
 			r = r.WithContext(ctx)
-			w.Header().Set("Connection", "close") // the client comes back at once, and must not get here
+			// The header is sent long before a drain. The client repeats a cancelled request at once, and must
+			// not use this connection for that.
+			w.Header().Set("Connection", "close")
 		}
 		next.ServeHTTP(w, r)
 	})

@@ -31,13 +31,13 @@ func TestADrainDoesNotTakeItsOwnPauseForIdleClients(t *testing.T) {
 		withVirtual(t.Context(), served)
 
 		require.False(t, v.Drain())
-		time.Sleep(drainIdle)
+		time.Sleep(drainIdleTimeout)
 		woke := time.Now()
 		for v.Drain(); !conn.closed; v.Drain() {
-			require.Less(t, time.Since(woke), drainIdle)
+			require.Less(t, time.Since(woke), drainIdleTimeout)
 			time.Sleep(10 * time.Millisecond)
 		}
-		require.Equal(t, drainIdle, time.Since(woke))
+		require.Equal(t, drainIdleTimeout, time.Since(woke))
 		require.True(t, v.Drain())
 	})
 }

@@ -1,26 +1,30 @@
-// Package access decides which callers may use which paths of a process. The table is in permissions.go.
+// Package access decides which callers may use which paths of a process. Read access.go first: a [Guard] checks each
+// HTTP request against the table in permissions.go. caller.go describes who has sent a request, and [Users] holds the
+// users and their rights.
 //
-// On an encrypted connection, the [Peer] tells who the caller is: a monitor or a node, or a
-// client that has the cluster's secret and may do everything. All others log in with the name and
-// password of a user, whose rights are checked for each request: first at the process that the
-// client reaches, then at each process that the request is passed on to, by its own [Users].
-// Without encryption every program that reaches the port may do everything.
+// # Callers
 //
-// Web pages must not. A browser on a machine that reaches the port sends any request that a
-// page makes. The header Origin has the page's site, and Host has the name in the requested URL.
-// A page's own host name may resolve to any address ("DNS rebinding"). Then the request is of
-// the same site, and only Host shows the attack.
+// On an encrypted connection, the [Peer] says whose certificate the caller has shown. It is a member of the cluster (a
+// monitor or a node), or a client that has the cluster's secret and acts as the user root. All other callers log in as
+// a user. The user's rights are checked for each request: first by the process that the client reaches, then by each
+// process that the request is forwarded to, with its own [Users]. Without encryption, every program that reaches the
+// port may do everything.
 //
-//	path                         accepted
-//	health checks                all requests
-//	/internal/                   requests with [MemberHost]
-//	all others                   requests with [MemberHost], and requests to an IP address or
-//	                             a host name of the process; those that may change
-//	                             something or open a WebSocket, only without an Origin
-//	                             of another site
+// # Web pages
 //
-// Monitors and nodes send [MemberHost], and so do the Go library and the command line. Browsers
-// cannot.
+// Web pages are restricted even without encryption. A browser on a machine that reaches the port sends any request
+// that a page makes. The header Origin has the page's site, and Host has the name in the requested URL. A page's own
+// host name may resolve to any address ("DNS rebinding"). The request is then of the same site, and only Host shows
+// the attack.
+//
+//	path           accepted
+//	health checks  all requests
+//	/internal/     requests with [MemberHost]
+//	all others     requests with [MemberHost], and requests to an IP address or a
+//	               host name of the process; those that may change something or
+//	               open a WebSocket, only without an Origin of another site
+//
+// Monitors and nodes send [MemberHost], and so do the Go library and the command line. Browsers cannot.
 package access
 
 import (
@@ -38,13 +42,12 @@ import (
 // names, so no web page can have this host name.
 const MemberHost = "understudy.internal"
 
-// internal is the prefix of the paths for members only.
-const internal = "/internal/"
+// internalPrefix is the prefix of the paths for members only.
+const internalPrefix = "/internal/"
 
 // Guard checks the requests to one process. Its methods may be called concurrently.
 type Guard struct {
-	// Users are those who may log in, on encrypted connections. Another value can be set before
-	// the first request.
+	// Users holds the users who may log in on encrypted connections. It may be replaced before the first request.
 	Users  *Users
 	names  []string // in lower case
 	origin *http.CrossOriginProtection
@@ -55,17 +58,19 @@ type Guard struct {
 func NewGuard(names ...string) *Guard {
 	g := &Guard{Users: new(Users), names: []string{"localhost"}, origin: http.NewCrossOriginProtection()}
 	for _, n := range names {
-		if n = hostOf(n); n != "" && !isAddress(n) && !slices.Contains(g.names, n) {
-			g.names = append(g.names, n)
+		host := hostOf(n)
+		if host != "" && !isIPAddress(host) && !slices.Contains(g.names, host) {
+			g.names = append(g.names, host)
 		}
 	}
 	return g
 }
 
-// Handler passes accepted requests to next, and answers the others.
+// Handler returns a handler that passes accepted requests to next, and answers the others with an error. The context
+// of an accepted request has its user, and ends if the user loses the necessary right.
 func (g *Guard) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx, leave, err := g.enter(r)
+		ctx, leave, err := g.authorize(r)
 		if err == nil {
 			defer leave()
 			err = g.Check(r)
@@ -78,20 +83,21 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 			r = r.WithContext(ctx)
 		}
 		if IsStranger(ctx) && permissionOf(r.Method, r.URL.Path).users == anybody {
-			w = &statusAlone{ResponseWriter: w}
+			w = &statusOnlyWriter{ResponseWriter: w}
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// enter lets a request in if its sender is permitted, until leave is called. The returned
-// context has the user, and ends when the user may not do this any more.
-func (g *Guard) enter(r *http.Request) (ctx context.Context, leave func(), err error) {
+// authorize identifies the sender of a request, and checks its rights against the table of permissions. The returned
+// context has the user, and ends if the user loses the right. Unless there is an error, the caller must call leave
+// when the request is over.
+func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), err error) {
 	p := PeerOf(r.Context())
 	if !p.Encrypted {
 		return r.Context(), func() {}, nil
 	}
-	ctx, err = r.Context(), nil
+	ctx = r.Context()
 	if p.IsStranger() {
 		ctx, err = g.Users.Login(ctx, authorizationOf(r))
 	}
@@ -99,28 +105,33 @@ func (g *Guard) enter(r *http.Request) (ctx context.Context, leave func(), err e
 		ctx, err = For(ctx, r.Header.Get(HeaderUser))
 	}
 	row := permissionOf(r.Method, r.URL.Path)
-	switch own := p.isMember() && UserOf(ctx) == ""; {
-	case row != nil && (row.users == anybody || row.users == everybody || row.users == checkers):
+	if row != nil && (row.users == anybody || row.users == everybody || row.users == checkers) {
+		// The path needs no login. But a login counts only if its user may read all maps, because the full
+		// answer of a health check describes the cluster.
 		if err != nil || g.Users.MayReadAll(ctx) != nil {
-			ctx = r.Context() // a stranger
+			ctx = r.Context()
 		}
 		return ctx, func() {}, nil
+	}
+	forItself := p.isMember() && UserOf(ctx) == ""
+	switch {
 	case err != nil:
 		return nil, nil, err
 	case row == nil:
 		return nil, nil, problem.Errorf(problem.NotFound, "there is nothing at %s", r.URL.Path)
-	case own && slices.Contains(row.members, p.Role):
+	case forItself && slices.Contains(row.members, p.Role):
 		return ctx, func() {}, nil
-	case own:
+	case forItself:
 		return nil, nil, problem.Errorf(problem.Forbidden, "%s is not for a %s: %s", r.URL.Path, p.Role, p.Name)
-	case row.users == nobody:
-		return nil, nil, problem.Errorf(problem.Forbidden, "%s is for monitors or nodes, and not for user %s", r.URL.Path, UserOf(ctx))
+	case row.users == membersOnly:
+		return nil, nil, problem.Errorf(problem.Forbidden,
+			"%s is for monitors or nodes, and not for user %s", r.URL.Path, UserOf(ctx))
 	}
-	return g.Users.enter(ctx, row.needs())
+	return g.Users.enter(ctx, row.requirement())
 }
 
-// Check returns nil if a request is accepted from its site, or a [problem.Error] that says what
-// would be.
+// Check protects against web pages, as the package's documentation describes. It returns nil if the headers Host and
+// Origin of r are acceptable, and a [*problem.Error] otherwise. It does not check the caller's rights.
 func (g *Guard) Check(r *http.Request) error {
 	scheme := "http"
 	if PeerOf(r.Context()).Encrypted {
@@ -129,26 +140,31 @@ func (g *Guard) Check(r *http.Request) error {
 	switch {
 	case r.Host == MemberHost:
 		if r.Header["Origin"] != nil {
-			return problem.Errorf(problem.Forbidden, "a web page (%s) is not a member of the cluster", r.Header.Get("Origin"))
+			return problem.Errorf(problem.Forbidden,
+				"a web page (%s) is not a member of the cluster", r.Header.Get("Origin"))
 		}
 		return nil
-	case strings.HasPrefix(r.URL.Path, internal):
-		return problem.Errorf(problem.Forbidden, "%s is for members of the cluster: they send Host: %s", r.URL.Path, MemberHost)
-	case !g.answersTo(r.Host) && !isOpen(r.Method, r.URL.Path):
-		return problem.Errorf(problem.Forbidden, "%s is not a host name of this process: use its IP address or %s, or add the name with -host",
+	case strings.HasPrefix(r.URL.Path, internalPrefix):
+		return problem.Errorf(problem.Forbidden,
+			"%s is for members of the cluster: they send Host: %s", r.URL.Path, MemberHost)
+	case !g.acceptsHost(r.Host) && !isHealthCheck(r.Method, r.URL.Path):
+		return problem.Errorf(problem.Forbidden,
+			"%s is not a host name of this process: use its IP address or %s, or add the name with -host",
 			r.Host, strings.Join(g.names, " or "))
 	case g.origin.Check(asWrite(r)) != nil:
 		origin := r.Header.Get("Origin")
 		if origin == "" {
 			origin = "unnamed"
 		}
-		return problem.Errorf(problem.Forbidden, "a web page of another site (%s) must not change anything here: only a page of %s://%s may", origin, scheme, r.Host)
+		return problem.Errorf(problem.Forbidden,
+			"a web page of another site (%s) must not change anything here: only a page of %s://%s may",
+			origin, scheme, r.Host)
 	}
 	return nil
 }
 
-// asWrite returns a request that opens a WebSocket as one that changes something. Browsers keep the
-// answers to other requests from pages of other sites, but not those of a WebSocket.
+// asWrite returns a request for an upgrade as a POST, and any other request unchanged. The cross-origin check allows
+// every GET, because browsers hide its answer from pages of other sites. They do not hide the messages of a WebSocket.
 func asWrite(r *http.Request) *http.Request {
 	if r.Header.Get("Upgrade") == "" {
 		return r
@@ -158,14 +174,14 @@ func asWrite(r *http.Request) *http.Request {
 	return write
 }
 
-// answersTo returns true if host is an IP address or a name of this process. A missing Host is
-// accepted, because every browser sends one.
-func (g *Guard) answersTo(host string) bool {
+// acceptsHost reports whether host is an IP address or a name of this process. A missing Host is accepted, because
+// every browser sends one.
+func (g *Guard) acceptsHost(host string) bool {
 	host = hostOf(host)
-	return host == "" || isAddress(host) || slices.Contains(g.names, host)
+	return host == "" || isIPAddress(host) || slices.Contains(g.names, host)
 }
 
-func isAddress(host string) bool {
+func isIPAddress(host string) bool {
 	_, err := netip.ParseAddr(host)
 	return err == nil
 }
@@ -181,50 +197,54 @@ func hostOf(address string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-// statusAlone leaves out everything but the status of an answer.
-type statusAlone struct {
+// statusOnlyWriter sends the status of an answer, and discards its headers and body. Unauthenticated health checks get
+// their answers through it.
+type statusOnlyWriter struct {
 	http.ResponseWriter
 	written bool
 }
 
 // WriteHeader implements [http.ResponseWriter].
-func (s *statusAlone) WriteHeader(status int) {
+func (s *statusOnlyWriter) WriteHeader(status int) {
 	s.written = true
 	clear(s.Header())
 	s.ResponseWriter.WriteHeader(status)
 }
 
 // Write implements [http.ResponseWriter].
-func (s *statusAlone) Write(b []byte) (int, error) {
+func (s *statusOnlyWriter) Write(b []byte) (int, error) {
 	if !s.written {
 		s.WriteHeader(http.StatusOK)
 	}
 	return len(b), nil
 }
 
-// Transport returns t for the requests of a member: it sets [MemberHost], and names the user if a
-// request is made for one. Where members enter for themselves, they do so also while they carry
-// out a user's order: no user may send what it needs.
-func Transport(t *http.Transport) http.RoundTripper { return member{t, nil} }
+// Transport wraps t for the requests of a member. It sets [MemberHost], and names the user of the request's context in
+// [HeaderUser].
+//
+// It names no user on paths that members may use on their own behalf. A member needs those also while it carries out a
+// user's order, and the user may have no right to them.
+func Transport(t *http.Transport) http.RoundTripper { return memberTransport{t, nil} }
 
-// UserTransport is [Transport] for a client that logs in with the value of [Authorization]. It calls
-// authorization for each request, unless that is nil.
+// UserTransport is [Transport] for a client that logs in. It calls authorization for each request, and sends the
+// result as the header Authorization. authorization may be nil, and usually calls [Authorization].
 func UserTransport(t *http.Transport, authorization func() string) http.RoundTripper {
-	return member{t, authorization}
+	return memberTransport{t, authorization}
 }
 
-type member struct {
+// memberTransport is the result of [Transport] and [UserTransport].
+type memberTransport struct {
 	*http.Transport
 	authorization func() string
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (m member) RoundTrip(r *http.Request) (*http.Response, error) {
+func (m memberTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	user := UserOf(r.Context())
 	if row := permissionOf(r.Method, r.URL.Path); row != nil && row.members != nil {
 		user = ""
 	}
-	r = r.WithContext(r.Context()) // a shallow copy: RoundTrip must not modify the request
+	r = r.WithContext(r.Context()) // This makes a shallow copy: RoundTrip must not modify the request.
 	r.Host = MemberHost
 	authorization := ""
 	if m.authorization != nil {

@@ -71,7 +71,7 @@ func TestTransportNamesTheUserWhereOneMayEnter(t *testing.T) {
 	defer c.CloseIdleConnections()
 	ctx, err := For(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleMonitor}), "ann")
 	require.NoError(t, err)
-	for path, user := range map[string]string{"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/meet": "", "/internal/seal": "", "/heartbeat": "", clock: ""} {
+	for path, user := range map[string]string{"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/meet": "", "/internal/seal": "", "/heartbeat": "", pathClock: ""} {
 		r, err := http.NewRequestWithContext(ctx, "GET", s.URL+path, http.NoBody)
 		require.NoError(t, err)
 		res, err := c.Do(r)

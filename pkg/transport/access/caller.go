@@ -11,38 +11,40 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Role is what a process may be in a cluster, by its certificate.
+// Role is the kind of process that a certificate of the cluster belongs to.
 type Role string
 
 // The roles.
 const (
 	RoleMonitor Role = "monitor"
 	RoleNode    Role = "node"
-	RoleClient  Role = "client" // somebody who has the cluster's secret
+	RoleClient  Role = "client" // a client that has the cluster's secret
 )
 
-// Peer is the process at the other end of a connection, by its certificate. The zero value is
-// anybody, on a connection without encryption.
+// Peer is the process at the other end of a connection, as its certificate describes it. The zero value stands for a
+// connection without encryption, where the peer is unknown.
 type Peer struct {
 	Encrypted bool
-	Role      Role // empty for a stranger
+	Role      Role // empty if the peer has shown no certificate of the cluster
 	Name      string
-	UUID      protocol.UUID // of a node
-	Boot      protocol.Boot // of a node
-	// Key is the [KeyCredential] of a stranger's certificate; empty: it has shown none.
+	UUID      protocol.UUID // only for a node
+	Boot      protocol.Boot // only for a node
+	// Key is the [KeyCredential] of a certificate that is not the cluster's, with which a user may log in. It is empty
+	// if the peer has shown no such certificate.
 	Key string
 }
 
-// isMember returns true for a monitor or a node.
+// isMember reports whether the peer is a monitor or a node.
 func (p Peer) isMember() bool { return p.Role == RoleMonitor || p.Role == RoleNode }
 
-// IsStranger returns true for a peer that has no certificate of the cluster.
+// IsStranger reports whether the connection is encrypted, but the peer has shown no certificate of the cluster. Its
+// requests may still log in as a user.
 func (p Peer) IsStranger() bool { return p.Encrypted && p.Role == "" }
 
 type peerKey struct{}
 
-// WithPeer adds the peer of a connection to the context of its requests. Those with the secret are
-// the user root, and so is everybody on a connection without encryption.
+// WithPeer returns a context for the requests of a connection to p. Their user is root if the peer is a client with
+// the secret, or if the connection is not encrypted. Otherwise they have no user yet.
 func WithPeer(ctx context.Context, p Peer) context.Context {
 	var u user
 	if !p.Encrypted || p.Role == RoleClient {
@@ -57,10 +59,13 @@ func PeerOf(ctx context.Context) Peer {
 	return p
 }
 
-// user is for whom a request is made. The zero value is for the member itself that sent it.
+// user is the user on whose behalf a request is made. The zero value means that a member has sent the request on its
+// own behalf, or that the sender has not logged in.
 type user struct {
-	name     string
-	password []byte // the credential that was shown here; nil if another process has checked it
+	name string
+	// credential is the hash of the password or key with which the user has logged in at this process. It is nil if
+	// another process has checked the login.
+	credential []byte
 }
 
 type userKey struct{}
@@ -70,12 +75,12 @@ func userOf(ctx context.Context) user {
 	return u
 }
 
-// UserOf returns the name of a request's user, to be passed on to the next process. It is empty
-// if there is none, and in a client.
+// UserOf returns the name of a request's user. It is empty if the request has no user, and for the contexts of a
+// client program.
 func UserOf(ctx context.Context) string { return userOf(ctx).name }
 
-// For returns the context of a request that names its user. Members name the users whose requests
-// they pass on. Nobody else may name one. Without encryption the name has no meaning.
+// For returns the context for a request that names its user, as members do when they forward a request. It returns an
+// error if a peer other than a member names a user. Without encryption the name is ignored.
 func For(ctx context.Context, name string) (context.Context, error) {
 	switch p := PeerOf(ctx); {
 	case !p.Encrypted:
@@ -87,11 +92,12 @@ func For(ctx context.Context, name string) (context.Context, error) {
 	return ctx, nil
 }
 
-// IsStranger returns true for the requests of somebody who has neither a certificate nor logged in.
+// IsStranger reports whether the sender of a request on an encrypted connection has neither shown a certificate of the
+// cluster nor logged in.
 func IsStranger(ctx context.Context) bool { return PeerOf(ctx).IsStranger() && UserOf(ctx) == "" }
 
-// Sender returns who sent a request, for logs and the history: the user, or the address if the
-// connection is not encrypted.
+// Sender describes the sender of a request for logs and the history. It returns the user's name, or the remote address
+// if there is no user or no encryption.
 func Sender(r *http.Request) string {
 	if name := UserOf(r.Context()); name != "" && PeerOf(r.Context()).Encrypted {
 		return name
@@ -101,8 +107,8 @@ func Sender(r *http.Request) string {
 
 type addressKey struct{}
 
-// WithAddress adds the address that a request comes from to its context. It may have a port. An empty
-// one means that the request is not of a single client: see [ClientOf].
+// WithAddress returns a context with the remote address of a request, for [ClientOf]. A port is ignored. An empty
+// address means that the request does not belong to a single client.
 func WithAddress(ctx context.Context, address string) context.Context {
 	if host, _, err := net.SplitHostPort(address); err == nil {
 		address = host
@@ -110,9 +116,9 @@ func WithAddress(ctx context.Context, address string) context.Context {
 	return context.WithValue(ctx, addressKey{}, address)
 }
 
-// ClientOf returns the client whose share of a process a request takes: its user, or its address if
-// that is root or unknown. It is empty for requests that other processes pass on for root: their
-// clients have a share there.
+// ClientOf returns the key under which a request counts for the limits of each client. That is its user, or its
+// address if the user is root or unknown. The key is empty if a member sends the request for root or for itself. The
+// process that the client has reached counts such a request.
 func ClientOf(ctx context.Context) string {
 	if name := UserOf(ctx); name != "" && name != protocol.RootUser {
 		return "user " + name
@@ -124,33 +130,34 @@ func ClientOf(ctx context.Context) string {
 	return address
 }
 
-// Caller is the kind of sender of a request.
+// Caller is the kind of sender of a request. It sets the request's priority when connections are scarce, and grants no
+// rights.
 type Caller uint8
 
 // The kinds of callers.
 const (
-	Outsider Caller = iota
-	Client          // the Go library, the command line, or a monitor that forwards a client's request
-	Member          // a monitor or a node
-	Checker         // a health check
+	Outsider Caller = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
+	Client                 // the Go library, the command line, or a monitor that forwards a client's request
+	Member                 // a monitor or a node
+	Checker                // a health check
 )
 
 // CallerOf returns the kind of sender of a request.
 func CallerOf(r *http.Request) Caller {
 	path := r.URL.Path
 	switch {
-	case isOpen(r.Method, path):
+	case isHealthCheck(r.Method, path):
 		return Checker
 	case r.Host != MemberHost || PeerOf(r.Context()).IsStranger():
 		return Outsider
-	case path == heartbeat, path == clock, path != requests && strings.HasPrefix(path, internal):
+	case path == pathProbe, path == pathClock, path != pathRPC && strings.HasPrefix(path, internalPrefix):
 		return Member
 	}
 	return Client
 }
 
-// endless are the paths whose requests last until their client leaves.
-var endless = []permission{
+// endlessPaths are the paths whose requests last until their client disconnects.
+var endlessPaths = []permission{
 	{path: "/v1/watch"},
 	{path: "/v1/maps/*/watch"},
 	{path: "/v1/events"},
@@ -161,16 +168,22 @@ var endless = []permission{
 	{path: "/v3/election/observe"},
 }
 
-// EndsWithClient returns true for requests that end when the client closes its sending side. All
-// others go on, because the client may still read: a write must not be cancelled then. Orders end
-// because their sender may have given up. Without that, endless requests would stay for ever.
+// EndsWithClient reports whether a request should be cancelled when the client closes its sending side. That is true
+// of:
+//
+//   - orders and requests between members, because their sender may have given up;
+//   - endless requests, which would otherwise stay for ever;
+//   - requests for unknown paths.
+//
+// All other requests go on. Their client may still read the answer, so a write must not be cancelled.
 func EndsWithClient(r *http.Request) bool {
 	row := permissionOf(r.Method, r.URL.Path)
-	return row == nil || row.users == admins || strings.HasPrefix(row.path, internal) || IsEndless(r)
+	return row == nil || row.users == admins || strings.HasPrefix(row.path, internalPrefix) || IsEndless(r)
 }
 
-// IsEndless returns true for requests that last until their client leaves. Their clients come again
-// if they are ended.
+// IsEndless reports whether a request lasts until its client disconnects. A server may end such a request at any time,
+// because its client reconnects.
 func IsEndless(r *http.Request) bool {
-	return r.URL.Path == requests || slices.ContainsFunc(endless, func(p permission) bool { return p.covers(r.URL.Path) })
+	path := r.URL.Path
+	return path == pathRPC || slices.ContainsFunc(endlessPaths, func(p permission) bool { return p.covers(path) })
 }

@@ -11,33 +11,33 @@ import (
 // HeaderUser names the user for whom a member sends a request. Only members may set it.
 const HeaderUser = "Understudy-User"
 
-// passwordBytes is how many random bytes a password has. So it cannot be guessed, neither here
-// nor from its hash, and needs no slow hash and no lock-out.
+// passwordBytes is the number of random bytes in a password. So many cannot be guessed, neither by trying to log in
+// nor from the hash. That is why there is no slow hash and no lock-out.
 const passwordBytes = 32
 
-// NewPassword returns a password for a user, and its SHA-256. It begins with the name, so that it
+// NewPassword returns a new password for a user, and its SHA-256. The password begins with the user's name, so that it
 // can be sent alone, as a Bearer token.
 func NewPassword(name string) (password string, hash []byte) {
 	b := make([]byte, passwordBytes)
-	_, _ = rand.Read(b) // it never fails
+	_, _ = rand.Read(b) // It never fails.
 	password = name + "." + base64.RawURLEncoding.EncodeToString(b)
 	return password, hashOf(password)
 }
 
-// IsPasswordOf reports whether text has the form that [NewPassword] returns for a user. No beginning of
-// a password has.
+// IsPasswordOf reports whether text has the form that [NewPassword] returns for a user. It is false for a truncated
+// password, as in a file that is being written.
 func IsPasswordOf(name, text string) bool {
 	random, ok := strings.CutPrefix(text, name+".")
 	b, err := base64.RawURLEncoding.DecodeString(random)
 	return ok && err == nil && len(b) == passwordBytes
 }
 
-// keyMark tells the credentials of public keys from those of passwords. A public key is no secret, so
-// its bytes must not be good as a password.
+// keyMark is the first byte of a public key's credential, and tells it from the hash of a password. A public key is no
+// secret, so its bytes must not work as a password.
 const keyMark = 1
 
-// KeyCredential returns what is stored of a certificate with which a user logs in: the mark, and the
-// SHA-256 of the public key.
+// KeyCredential returns what the registry stores for a user who logs in with a certificate: a marker byte, and the
+// SHA-256 of the certificate's public key.
 func KeyCredential(public []byte) []byte {
 	sum := sha256.Sum256(public)
 	return append([]byte{keyMark}, sum[:]...)
@@ -53,7 +53,7 @@ func hashOf(password string) []byte {
 	return sum[:]
 }
 
-// Authorization returns the value of the header with a user's password; "" without a user.
+// Authorization returns the value of the header Authorization for a user's password. It returns "" if name is empty.
 func Authorization(name, password string) string {
 	if name == "" {
 		return ""
@@ -61,8 +61,8 @@ func Authorization(name, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(name+":"+password))
 }
 
-// authorizationOf returns the credentials of a request. Web pages can set no header for a WebSocket.
-// With etcd, they ask for the protocol Bearer instead, and for one that is their token.
+// authorizationOf returns the header Authorization of a request, or its substitute. Web pages cannot set headers for a
+// WebSocket. By etcd's convention they offer two subprotocols instead: "Bearer", and their token.
 func authorizationOf(r *http.Request) string {
 	scheme, token, found := strings.Cut(r.Header.Get("Sec-WebSocket-Protocol"), ",")
 	if found && scheme == "Bearer" && r.Header.Get("Authorization") == "" {
@@ -71,8 +71,9 @@ func authorizationOf(r *http.Request) string {
 	return r.Header.Get("Authorization")
 }
 
-// credentials reads a name and a password. The name is empty if there is none.
-func credentials(authorization string) (name, password string) {
+// parseAuthorization returns the name and password in the value of a header Authorization. The name is empty if the
+// value has none.
+func parseAuthorization(authorization string) (name, password string) {
 	scheme, rest, _ := strings.Cut(authorization, " ")
 	switch {
 	case strings.EqualFold(scheme, "Basic"):

@@ -7,32 +7,32 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// permission is a row of the table: who may use a path, and everything below it.
+// permission says who may use a path, and everything below it.
 type permission struct {
-	method  string // GET is also HEAD; empty: all
+	method  string // empty means all methods; GET includes HEAD
 	path    string // a * stands for one segment
-	users   visitors
-	members []Role // who may use it for themselves. For a user, all members may pass requests on
+	users   audience
+	members []Role // the members that may use it on their own behalf; all may forward a user's request
 }
 
-// visitors are the users who may enter, with a password or with the cluster's secret.
-type visitors uint8
+// audience is the group of clients that may use a path. A client with the cluster's secret has all rights of users.
+type audience uint8
 
 const (
-	nobody    visitors = iota // only members
-	anybody                   // also strangers, who get only the status
-	everybody                 // also strangers, who get the whole answer
-	checkers                  // the same, for a health check
-	anyUser                   // users with any right. The handler checks the map by [Users.Enter]
-	readers                   // users who may read all maps
-	admins                    // users with the right admin
+	membersOnly audience = iota // no client
+	anybody                     // health checks: no login is needed, but without one the answer has only its status
+	everybody                   // no login is needed for the whole answer
+	checkers                    // health checks that need no login for the whole answer
+	anyUser                     // users with any right; the handler checks the map by [Users.Enter]
+	readers                     // users who may read all maps
+	admins                      // users with the right admin
 )
 
-// Paths that other parts of this package need.
+// The paths that are also used outside of the table.
 const (
-	requests  = "/internal/rpc" // clients' requests
-	heartbeat = "/heartbeat"    // members' probes
-	clock     = "/v1/clock"     // members read it before they send an order
+	pathRPC   = "/internal/rpc" // clients' requests
+	pathProbe = "/heartbeat"    // members' probes
+	pathClock = "/v1/clock"     // members read it before they send an order
 )
 
 var (
@@ -41,8 +41,11 @@ var (
 	members  = []Role{RoleMonitor, RoleNode}
 )
 
-// permissions has the paths of monitors and nodes. The first row that fits counts, so the most
-// frequent ones come first. On an encrypted connection a path without a row does not exist.
+// permissions lists the paths of monitors and nodes. The first matching row applies, and the most frequent requests
+// come first. On an encrypted connection, a path without a row does not exist.
+//
+// An end-to-end test reads this file as text, and attacks every path in it. It recognizes the audiences that need no
+// login by their names.
 var permissions = []permission{
 	// Data.
 	{"", "/v1/kv", anyUser, nil},
@@ -51,9 +54,9 @@ var permissions = []permission{
 	{"", "/v1/maps/*/kv", anyUser, nil},
 	{"", "/v1/maps/*/state", anyUser, nil},
 	{"", "/v1/maps/*/watch", anyUser, nil},
-	{"", requests, anyUser, members},
+	{"", pathRPC, anyUser, members},
 
-	// Clients of etcd ask for these before they log in. So do those over gRPC: see package etcdapi.
+	// Clients of etcd ask for these before they log in. Package etcdapi allows the same over gRPC.
 	{"", "/v3/auth/authenticate", everybody, nil},
 	{"", "/v3/cluster/member/list", everybody, nil},
 	{"", "/version", everybody, nil},
@@ -63,7 +66,7 @@ var permissions = []permission{
 	{"OPTIONS", "/", anybody, nil}, // HAProxy's check if it names no path
 	{"", "/livez", anybody, nil},
 	{"", "/readyz", anybody, nil},
-	{"", "/health", checkers, nil}, // its answer names nothing
+	{"", "/health", checkers, nil}, // its answer reveals no names
 	{"", "/primary", anybody, nil},
 	{"", "/replica", anybody, nil},
 	{"", "/standby", anybody, nil},
@@ -73,11 +76,11 @@ var permissions = []permission{
 	{"GET", "/v1/maps", anyUser, nil},
 	{"GET", "/v1/events", anyUser, nil},
 	{"", "/v1/waited", anyUser, nil},
-	{"", clock, anyUser, members},
+	{"", pathClock, anyUser, members},
 	{"", "/", anyUser, nil}, // the page is for all users, the text for readers
 	{"GET", "/page", anyUser, nil},
 	{"", "/status", readers, members},
-	{"", heartbeat, readers, members},
+	{"", pathProbe, readers, members},
 	{"", "/metrics", readers, nil},
 	{"", "/v1/cluster", readers, nil},
 	{"", "/v1/history", readers, nil},
@@ -99,15 +102,15 @@ var permissions = []permission{
 	{"", "/v1/users", admins, nil},
 
 	// Between members.
-	{"", "/internal/heartbeat", nobody, nodes},
-	{"", "/internal/stream", nobody, nodes},
-	{"", "/internal/snapshot", nobody, nodes},
-	{"", "/internal/proposal", nobody, members}, // monitors forward them to the leader
-	{"", "/internal/assign", nobody, members},   // a primary informs nodes that no monitor reaches
-	{"", "/internal/ring", nobody, monitors},
-	{"", "/internal/seal", nobody, monitors},
-	{"", "/internal/raft", nobody, monitors},
-	{"", "/internal/monitor", nobody, monitors},
+	{"", "/internal/heartbeat", membersOnly, nodes},
+	{"", "/internal/stream", membersOnly, nodes},
+	{"", "/internal/snapshot", membersOnly, nodes},
+	{"", "/internal/proposal", membersOnly, members}, // monitors forward them to the leader
+	{"", "/internal/assign", membersOnly, members},   // a primary informs nodes that no monitor reaches
+	{"", "/internal/ring", membersOnly, monitors},
+	{"", "/internal/seal", membersOnly, monitors},
+	{"", "/internal/raft", membersOnly, monitors},
+	{"", "/internal/monitor", membersOnly, monitors},
 }
 
 // permissionOf returns the row for a request, or nil.
@@ -123,24 +126,25 @@ func permissionOf(method, path string) *permission {
 	return nil
 }
 
-// needs returns the right that users need here.
-func (p *permission) needs() need {
+// requirement returns the right that a user needs for the row's path.
+func (p *permission) requirement() requirement {
 	switch p.users {
 	case anyUser:
-		return need{}
+		return requirement{}
 	case readers:
-		return need{right: protocol.MayRead}
-	case anybody, everybody, checkers, admins, nobody:
+		return requirement{right: protocol.MayRead}
+	case anybody, everybody, checkers, admins, membersOnly:
 	}
-	return need{right: protocol.MayAdmin}
+	return requirement{right: protocol.MayAdmin}
 }
 
+// covers reports whether path is the row's path, or is below it.
 func (p *permission) covers(path string) bool {
 	before, after, wild := strings.Cut(p.path, "*")
 	rest, ok := strings.CutPrefix(path, before)
 	if wild && ok {
 		end := strings.IndexByte(rest, '/')
-		if end <= 0 { // no name: the router may read such a path as another one
+		if end <= 0 { // An empty segment must not match: the router may read such a path as another one.
 			return false
 		}
 		rest, ok = strings.CutPrefix(rest[end:], after)
@@ -148,8 +152,8 @@ func (p *permission) covers(path string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// isOpen returns true for the checks of load balancers and supervisors.
-func isOpen(method, path string) bool {
+// isHealthCheck reports whether a request is a check by a load balancer or a supervisor.
+func isHealthCheck(method, path string) bool {
 	p := permissionOf(method, path)
 	return p != nil && (p.users == anybody || p.users == checkers)
 }

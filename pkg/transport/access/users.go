@@ -10,52 +10,62 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Users decides what users may do, by the newest list that this process has heard. When a list
-// takes something away, the requests end that rest on it. The zero value has no list yet. The
-// methods may be called concurrently.
+// Users decides what users may do, by the newest list of users that this process has received. The zero value has no
+// list yet. Its methods may be called concurrently.
+//
+// Checking a request only at its start is not enough: a watch would go on for ever after its user was removed. So
+// Enter registers each request, and Set cancels those that the new list does not allow.
+//
+// The invariant is that no request stays active against the newest list. Checks read the list from an atomic pointer,
+// without a lock. Enter first registers the request under mu, and then checks it. Set first stores the list, and then
+// checks all registered requests under mu. So if the two run at the same time, at least one of them checks the request
+// against the new list. Checking before registering would miss a list that arrives in between.
+//
+// Requests of root are neither checked nor registered.
 type Users struct {
-	table atomic.Pointer[table] // nil: no list
+	table atomic.Pointer[userTable] // nil while there is no list
 
-	mu    sync.Mutex // guards under
-	under map[*underWay]struct{}
+	mu     sync.Mutex // guards active
+	active map[*activeRequest]struct{}
 }
 
-// table is a list of users. It is replaced, never modified.
-type table struct {
+// userTable is a list of users with its indexes. It is replaced, never modified.
+type userTable struct {
 	protocol.Users
 	byName map[string]*protocol.User
 	byKey  map[string]string // names, by the credentials of public keys
 }
 
-// underWay is a request that a change of the users can end.
-type underWay struct {
-	user user
-	need need
-	end  context.CancelFunc
+// activeRequest is a pending request that a new list of users may cancel.
+type activeRequest struct {
+	user   user
+	needs  requirement
+	cancel context.CancelFunc
 }
 
-// need is the right that a request needs.
-type need struct {
-	right protocol.Right  // empty: any
-	on    *protocol.MapID // nil: all maps
+// requirement is the right that a request needs.
+type requirement struct {
+	right protocol.Right  // empty means that every user qualifies
+	mapID *protocol.MapID // nil means all maps
 }
 
-// Set replaces the list. It ends the requests that are not allowed any more.
+// Set replaces the list, and cancels the requests that the new one does not allow. It does nothing if the version is
+// the present one.
 //
-// Version 0 is no list: either nobody has added a user yet, or the registry was lost and its users
-// are still to come from the nodes. So those who log in are told to try again.
-func (u *Users) Set(l protocol.Users) {
-	if u.List().Version == l.Version {
+// Version 0 means that there is no list. Either no user was added yet, or the registry was lost and has not recovered
+// its users from the nodes. Logins then fail with an error that asks the client to try again.
+func (u *Users) Set(users protocol.Users) {
+	if u.List().Version == users.Version {
 		return
 	}
-	var t *table
-	if l.Version > 0 {
-		t = &table{Users: l, byName: make(map[string]*protocol.User, len(l.List)), byKey: map[string]string{}}
-		for i := range l.List {
-			t.byName[l.List[i].Name] = &l.List[i]
-			for _, c := range l.List[i].Passwords {
+	var t *userTable
+	if users.Version > 0 {
+		t = &userTable{Users: users, byName: make(map[string]*protocol.User, len(users.List)), byKey: map[string]string{}}
+		for i := range users.List {
+			t.byName[users.List[i].Name] = &users.List[i]
+			for _, c := range users.List[i].Passwords {
 				if IsKey(c) {
-					t.byKey[string(c)] = l.List[i].Name
+					t.byKey[string(c)] = users.List[i].Name
 				}
 			}
 		}
@@ -63,9 +73,9 @@ func (u *Users) Set(l protocol.Users) {
 	u.table.Store(t)
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for r := range u.under {
-		if t.check(r.user, r.need) != nil {
-			r.end()
+	for r := range u.active {
+		if t.check(r.user, r.needs) != nil {
+			r.cancel()
 		}
 	}
 }
@@ -78,147 +88,153 @@ func (u *Users) List() protocol.Users {
 	return protocol.Users{}
 }
 
-// Login adds the user to the context who has sent a password. authorization is the header of that
-// name: Basic, Bearer, or a password alone, as clients of etcd send it.
+// Login checks a password, and returns a context with its user. authorization is the value of the header
+// Authorization: Basic, Bearer, or a password alone, as clients of etcd send it.
 func (u *Users) Login(ctx context.Context, authorization string) (context.Context, error) {
-	name, password := credentials(authorization)
+	name, password := parseAuthorization(authorization)
 	if name == "" {
-		return ctx, problem.Errorf(problem.Unauthenticated, "this process does not know who you are: send the name and password of a user, or use the cluster's secret file")
+		return ctx, problem.Errorf(problem.Unauthenticated,
+			"this process does not know who you are: send the name and password of a user, or use the cluster's secret file")
 	}
 	t := u.table.Load()
 	if t == nil {
-		return ctx, errNoList()
+		return ctx, errNoUsers()
 	}
 	sent := user{name, hashOf(password)}
-	if known := t.byName[name]; known == nil || !has(known, sent.password) {
-		return ctx, errWrong()
+	if known := t.byName[name]; known == nil || !hasCredential(known, sent.credential) {
+		return ctx, errWrongLogin()
 	}
 	return context.WithValue(ctx, userKey{}, sent), nil
 }
 
-// LoginByKey adds the user to the context whose certificate the peer has shown.
+// LoginByKey returns a context with the user whose certificate the peer of ctx has shown.
 func (u *Users) LoginByKey(ctx context.Context) (context.Context, error) {
 	t := u.table.Load()
 	if t == nil {
-		return ctx, errNoList()
+		return ctx, errNoUsers()
 	}
 	key := PeerOf(ctx).Key
 	name, ok := t.byKey[key]
 	if !ok {
-		return ctx, problem.Errorf(problem.Unauthenticated, "the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
+		return ctx, problem.Errorf(problem.Unauthenticated,
+			"the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
 	}
 	return context.WithValue(ctx, userKey{}, user{name, []byte(key)}), nil
 }
 
-// Enter lets the request of ctx read a map or write to it, until leave is called. The returned
-// context ends when its user loses that right. A nil u allows everything, for tests.
+// Enter admits a request that reads a map, or writes to it if write is true. The returned context ends if the user of
+// ctx loses that right. Unless there is an error, the caller must call leave when the request is over. A nil u allows
+// everything, for tests.
 func (u *Users) Enter(ctx context.Context, id protocol.MapID, write bool) (_ context.Context, leave func(), err error) {
 	right := protocol.MayRead
 	if write {
 		right = protocol.MayWrite
 	}
-	// enter checks this too. Here it spares the requests of root an allocation.
+	// enter checks this too. Checking it here saves the requests of root an allocation.
 	if u == nil || userOf(ctx).name == protocol.RootUser {
-		return ctx, stay, nil
+		return ctx, noLeave, nil
 	}
-	return u.enter(ctx, need{right, new(id)})
+	return u.enter(ctx, requirement{right, new(id)})
 }
 
-func (u *Users) enter(ctx context.Context, n need) (context.Context, func(), error) {
+// enter is [Users.Enter] for any requirement.
+func (u *Users) enter(ctx context.Context, needs requirement) (context.Context, func(), error) {
 	who := userOf(ctx)
 	if who.name == protocol.RootUser || u == nil {
-		return ctx, stay, nil
+		return ctx, noLeave, nil
 	}
-	ctx, end := context.WithCancel(ctx)
-	r := &underWay{who, n, end}
+	ctx, cancel := context.WithCancel(ctx)
+	r := &activeRequest{who, needs, cancel}
 	u.mu.Lock()
-	if u.under == nil {
-		u.under = map[*underWay]struct{}{}
+	if u.active == nil {
+		u.active = map[*activeRequest]struct{}{}
 	}
-	u.under[r] = struct{}{}
+	u.active[r] = struct{}{}
 	u.mu.Unlock()
 	leave := func() {
 		u.mu.Lock()
-		delete(u.under, r)
+		delete(u.active, r)
 		u.mu.Unlock()
-		end()
+		cancel()
 	}
-	// Only now: a list that comes after this check finds the request.
-	if err := u.check(ctx, n); err != nil {
+	// Check only after registering, so that a list that arrives after this check finds the request.
+	if err := u.check(ctx, needs); err != nil {
 		leave()
-		return ctx, stay, err
+		return ctx, noLeave, err
 	}
 	return ctx, leave, nil
 }
 
-// stay is for requests that end by themselves alone.
-func stay() {}
+// noLeave is the leave function of a request that is not registered.
+func noLeave() {}
 
-// MayRead returns why the user of ctx may not read a map, or nil.
+// MayRead returns an error if the user of ctx may not read a map.
 func (u *Users) MayRead(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, need{protocol.MayRead, &id})
+	return u.check(ctx, requirement{protocol.MayRead, &id})
 }
 
-// MayWrite returns why the user of ctx may not write to a map, or nil.
+// MayWrite returns an error if the user of ctx may not write to a map.
 func (u *Users) MayWrite(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, need{protocol.MayWrite, &id})
+	return u.check(ctx, requirement{protocol.MayWrite, &id})
 }
 
-// MayReadAll returns why the user of ctx may not read all maps, or nil.
+// MayReadAll returns an error if the user of ctx may not read all maps.
 func (u *Users) MayReadAll(ctx context.Context) error {
-	return u.check(ctx, need{right: protocol.MayRead})
+	return u.check(ctx, requirement{right: protocol.MayRead})
 }
 
-// MayOrder returns why the user of ctx may not give orders, or nil.
+// MayOrder returns an error if the user of ctx may not give orders.
 func (u *Users) MayOrder(ctx context.Context) error {
-	return u.check(ctx, need{right: protocol.MayAdmin})
+	return u.check(ctx, requirement{right: protocol.MayAdmin})
 }
 
-func (u *Users) check(ctx context.Context, n need) error {
+func (u *Users) check(ctx context.Context, needs requirement) error {
 	if who := userOf(ctx); who.name != protocol.RootUser && u != nil {
-		return u.table.Load().check(who, n)
+		return u.table.Load().check(who, needs)
 	}
 	return nil
 }
 
-// check returns why a user may not do something, or nil.
-func (t *table) check(who user, n need) error {
+// check returns an error if a user does not meet a requirement, or if its credential is no longer valid. t may be nil.
+func (t *userTable) check(who user, needs requirement) error {
 	switch {
 	case who.name == "":
 		return problem.Errorf(problem.Forbidden, "the request of another process of the cluster names no user")
 	case t == nil:
-		return errNoList()
+		return errNoUsers()
 	}
 	switch u := t.byName[who.name]; {
 	case u == nil:
 		return problem.Errorf(problem.Forbidden, "there is no user %s any more", who.name)
-	case who.password != nil && !has(u, who.password):
-		return errWrong()
-	case n.right == "" || u.May(n.right, n.on):
+	case who.credential != nil && !hasCredential(u, who.credential):
+		return errWrongLogin()
+	case needs.right == "" || u.May(needs.right, needs.mapID):
 		return nil
-	case n.right == protocol.MayAdmin:
+	case needs.right == protocol.MayAdmin:
 		return problem.Errorf(problem.Forbidden, "user %s needs the right admin for this", who.name)
-	case n.on == nil:
-		return problem.Errorf(problem.Forbidden, "user %s needs the right %s for all maps", who.name, n.right)
+	case needs.mapID == nil:
+		return problem.Errorf(problem.Forbidden, "user %s needs the right %s for all maps", who.name, needs.right)
 	}
-	return problem.Errorf(problem.Forbidden, "user %s needs the right %s for this map", who.name, n.right)
+	return problem.Errorf(problem.Forbidden, "user %s needs the right %s for this map", who.name, needs.right)
 }
 
-func has(u *protocol.User, password []byte) bool {
+// hasCredential reports whether credential is one of u's. It compares in constant time.
+func hasCredential(u *protocol.User, credential []byte) bool {
 	for _, valid := range u.Passwords {
-		if subtle.ConstantTimeCompare(valid, password) == 1 {
+		if subtle.ConstantTimeCompare(valid, credential) == 1 {
 			return true
 		}
 	}
 	return false
 }
 
-// errWrong does not tell whether there is such a user.
-func errWrong() error {
+// errWrongLogin returns the error of a failed login. It does not reveal whether the user exists.
+func errWrongLogin() error {
 	return problem.Errorf(problem.Unauthenticated, "the name or the password is wrong, or not valid any more")
 }
 
-// errNoList is the error of a process that has just started, among others.
-func errNoList() error {
-	return problem.RetryLater(problem.NoPrimary, "this process knows no users yet: ask again in a moment, or add one with client -add-user")
+// errNoUsers returns the error of a process that has no list of users, for example because it has just started.
+func errNoUsers() error {
+	return problem.RetryLater(problem.NoPrimary,
+		"this process knows no users yet: ask again in a moment, or add one with client -add-user")
 }

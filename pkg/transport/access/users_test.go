@@ -53,7 +53,7 @@ func TestRequestsEndWithTheirPassword(t *testing.T) {
 		r.Header.Set("Authorization", "bearer "+password)
 		g := NewGuard()
 		g.Users = u
-		ctx, leave, err := g.enter(r)
+		ctx, leave, err := g.authorize(r)
 		if err == nil {
 			t.Cleanup(leave)
 		}
@@ -101,11 +101,11 @@ func TestHealthChecksTellStrangersOnlyTheStatus(t *testing.T) {
 
 // The router reads %2F in a name as a part of it. So no path of an order may look like one of data.
 func TestAnOrderDoesNotPassAsData(t *testing.T) {
-	for path, who := range map[string]visitors{
-		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": nobody, "/v1/nodes/a/kv": admins,
+	for path, who := range map[string]audience{
+		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
 	} {
 		d := permissionOf("DELETE", path)
-		if who == nobody {
+		if who == membersOnly {
 			require.Nil(t, d, path)
 			continue
 		}

@@ -1,12 +1,27 @@
-// Package heartbeat carries heartbeats from a node to a monitor, and the registry's state back.
-// Both use one connection, which starts as an upgrade of [wire.PathHeartbeat]. That is cheaper
-// than a request for each heartbeat, which is most of the work of an idle cluster.
+// Package heartbeat carries heartbeats from a node's [Sender] to a monitor's [Receiver], and the registry's state
+// back. Both directions use one connection, which starts as an HTTP upgrade of [wire.PathHeartbeat]. A request for
+// each heartbeat would cost more, and heartbeats are most of the work of an idle cluster.
 //
-// The node sends a heartbeat and waits for its answer before the next one. The monitor sends
-// the registry's state only if it has changed; otherwise it answers with an empty frame.
+// The node sends a heartbeat, and waits for the answer before it sends the next one. With 1,000 maps, whole messages
+// would be large and nearly always the same. So each end remembers what the connection has carried:
 //
-// From [protocol.ChangesLevel] on, both directions carry only the maps that have changed. Callers
-// always see whole lists. Each side reads both forms at every level.
+//   - The node sends its reports of the maps only if they have changed, in a frame before the heartbeat.
+//   - The monitor answers with an empty frame if its assignment is the one that it sent last.
+//   - From [protocol.ChangesLevel] on, both lists of maps carry only the elements that have changed. Each end merges
+//     them into a [protocol.Mirror], so callers always see whole lists. Both ends read both forms at every level.
+//
+// The invariant is that both ends agree on what the connection has carried. So this memory belongs to the connection,
+// and every error but a refusal closes it. The next connection begins with whole lists. A refusal keeps the
+// connection, so the monitor merges the maps of a refused heartbeat too.
+//
+// Remembering the lists for each node or monitor would not work. After a lost message, a restart or a change of the
+// leader, one end would apply changes to a list that the other does not have. Versions cannot detect that, because a
+// restored registry can give the same version to another configuration.
+//
+// There are no locks. A Sender belongs to one goroutine, and the monitor's state of a connection consists of local
+// variables of [Receiver.Serve]. Connections share only an immutable encoding of the newest assignment.
+//
+// See "Messages with only the changes" in section 12 of pkg/protocol/DESIGN.md.
 package heartbeat
 
 import (
@@ -28,14 +43,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// upgrade is the name in the Upgrade header.
-const upgrade = "understudy-heartbeat-1"
+// upgradeName is the protocol's name in the Upgrade header.
+const upgradeName = "understudy-heartbeat-1"
 
 const (
-	// buffer is the size of a connection's read buffer, in bytes. A monitor has one for each
-	// node.
-	buffer = 4 << 10
-	// answerTimeout bounds how long a node may take to read its answer.
+	// readBufferSize is the size of the monitor's read buffer, in bytes. It is small, because each node has one.
+	readBufferSize = 4 << 10
+	// answerTimeout bounds how long the monitor waits to write an answer.
 	answerTimeout = time.Second
 )
 
@@ -45,13 +59,13 @@ const (
 	frameAssignment frame.Type = 2 // monitor → node: wire.Assignment
 	frameSame       frame.Type = 3 // monitor → node: the last assignment still holds
 	frameRefused    frame.Type = 4 // monitor → node: web.ErrorBody
-	frameMaps       frame.Type = 5 // node → monitor, before a heartbeat: Message.Maps, for this and all later ones
+	frameMaps       frame.Type = 5 // node → monitor, before a heartbeat: Message.Maps, valid until the next
 
 	frameMapsChanges       frame.Type = 6 // in place of frameMaps: mapsChanges
 	frameAssignmentChanges frame.Type = 7 // in place of frameAssignment: assignmentChanges
 )
 
-var errChanges = errors.New("the changes do not fit the maps that the connection has carried")
+var errChangesMismatch = errors.New("the changes do not fit the maps that the connection has carried")
 
 // mapsChanges is Message.Maps with only the maps that have changed.
 type mapsChanges struct {
@@ -66,11 +80,11 @@ type assignmentChanges struct {
 	Rest wire.Assignment                      `json:"rest"` // without maps
 }
 
-// Message is a [wire.Heartbeat] in two parts. Each connection carries the second part only when it has
-// changed: with 1,000 maps it is most of the message.
+// Message is a [wire.Heartbeat] in two parts. A connection carries Maps only when it has changed.
 type Message struct {
-	Beat []byte // JSON of all but State, Maps and Dropped
-	// Maps has these three, and must not be modified afterwards. nil means the same as before.
+	// Beat is the JSON of the heartbeat without State, Maps and Dropped.
+	Beat []byte
+	// Maps holds these three fields. It must not be modified after Send. nil means that they have not changed.
 	Maps *protocol.NodeReport
 }
 
@@ -78,40 +92,43 @@ type Message struct {
 type Sender struct {
 	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	Monitor string        // host:port
-	Timeout time.Duration // of a heartbeat with its answer, and the connection attempt
+	Timeout time.Duration // bounds one Send, including any attempt to connect
 
-	conn   net.Conn // nil: none
-	unbind func() bool
+	conn   net.Conn    // nil while there is no connection
+	unbind func() bool // stops the closing of conn at the end of its context
 	in     *bufio.Reader
-	carried
-	out     []byte
-	payload []byte
+	last   connState
+
+	out, payload []byte // reused buffers for writing and reading
 }
 
-// carried is what the present connection has carried last. Every error but a refusal closes the
-// connection, so the monitor has received all of it.
-type carried struct {
-	assignment *wire.Assignment
-	records    protocol.ConfigMirror
-	maps       *protocol.NodeReport
-	form       frame.Type // of maps
-	reports    protocol.ReportMirror
+// connState is what a Sender's present connection has carried last. Every error but a refusal closes the connection
+// and resets this state, so the monitor has received all that it says was sent.
+type connState struct {
+	assignment *wire.Assignment      // received; nil before the first one
+	configs    protocol.ConfigMirror // received as changes
+	maps       *protocol.NodeReport  // sent
+	mapsType   frame.Type            // the type of frame for maps: frameMaps or frameMapsChanges
+	reports    protocol.ReportMirror // sent as changes
 }
 
-// Send sends a heartbeat, and returns the registry's state. The result is shared with later calls and must not be modified. A refusal by the
-// monitor is a *problem.Error; any other error closes the connection. If the monitor has closed
-// the connection meanwhile, Send opens a new one at once. A connection ends with the context of
-// the call that opened it.
+// Send sends a heartbeat, and returns the registry's state. The result is shared with later calls, and must not be
+// modified. A refusal by the monitor is a [*problem.Error]. Any other error closes the connection.
+//
+// If the monitor has closed the connection since the last call, Send opens a new one at once. A connection ends with
+// the context of the call that opened it.
 func (s *Sender) Send(ctx context.Context, heartbeat Message) (*wire.Assignment, error) {
 	deadline := time.Now().Add(s.Timeout)
 	reused := s.conn != nil
 	assignment, err := s.attempt(ctx, heartbeat, deadline)
-	if reused && s.conn == nil && !errors.Is(err, os.ErrDeadlineExceeded) && ctx.Err() == nil {
+	broken := reused && s.conn == nil
+	if broken && !errors.Is(err, os.ErrDeadlineExceeded) && ctx.Err() == nil {
 		assignment, err = s.attempt(ctx, heartbeat, deadline)
 	}
 	return assignment, err
 }
 
+// attempt sends the heartbeat once, and connects first if necessary.
 func (s *Sender) attempt(ctx context.Context, heartbeat Message, deadline time.Time) (*wire.Assignment, error) {
 	if s.conn == nil {
 		if err := s.connect(ctx, deadline); err != nil {
@@ -128,24 +145,25 @@ func (s *Sender) attempt(ctx context.Context, heartbeat Message, deadline time.T
 func (s *Sender) connect(ctx context.Context, deadline time.Time) error {
 	bounded, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	conn, in, err := frame.Dial(bounded, s.Dial, s.Monitor, wire.PathHeartbeat, upgrade)
+	conn, in, err := frame.Dial(bounded, s.Dial, s.Monitor, wire.PathHeartbeat, upgradeName)
 	if err != nil {
 		return err
 	}
 	s.conn, s.in = conn, in
-	s.unbind = context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends a pending read or write
+	s.unbind = context.AfterFunc(ctx, func() { _ = conn.Close() }) // Closing interrupts a pending read or write.
 	return nil
 }
 
+// exchange sends the frames of a heartbeat in one write, and reads the answer.
 func (s *Sender) exchange(heartbeat Message, deadline time.Time) (*wire.Assignment, error) {
 	if err := s.conn.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
-	maps, err := s.appendMaps(s.out[:0], heartbeat.Maps)
+	out, err := s.appendMaps(s.out[:0], heartbeat.Maps)
 	if err != nil {
 		return nil, fmt.Errorf("encode the maps of a heartbeat: %w", err)
 	}
-	s.out = frame.Append(maps, frameHeartbeat, 0, heartbeat.Beat)
+	s.out = frame.Append(out, frameHeartbeat, 0, heartbeat.Beat)
 	if _, err := s.conn.Write(s.out); err != nil {
 		return nil, err
 	}
@@ -154,55 +172,61 @@ func (s *Sender) exchange(heartbeat Message, deadline time.Time) (*wire.Assignme
 		return nil, err
 	}
 	s.payload = payload
-	return s.take(h.Type, payload)
+	return s.decodeAnswer(h.Type, payload)
 }
 
-// appendMaps appends a frame with the maps, unless the connection has carried the same ones last. The
-// level is that of this connection's monitor: another monitor may still run an older program. A new
-// connection has no level yet.
+// appendMaps appends a frame with maps to dst, unless the connection has carried the same maps last.
+//
+// The form depends on the level in this connection's last answer, because another monitor may still run an older
+// program. A new connection has no level yet, and uses whole lists.
 func (s *Sender) appendMaps(dst []byte, maps *protocol.NodeReport) ([]byte, error) {
-	form := frameMaps
-	if s.assignment != nil && s.assignment.Level >= protocol.ChangesLevel {
-		form = frameMapsChanges
+	mapsType := frameMaps
+	if a := s.last.assignment; a != nil && a.Level >= protocol.ChangesLevel {
+		mapsType = frameMapsChanges
 	}
-	// The first changes have all maps. They are sent at once, so that a failover does not pay for them.
-	last, lastForm := s.maps, s.form
-	s.maps, s.form = maps, form
-	if maps == nil || form == lastForm && last != nil && (maps == last || maps.HasSameMaps(last)) {
+	previous, previousType := s.last.maps, s.last.mapsType
+	s.last.maps, s.last.mapsType = maps, mapsType
+	if maps == nil {
+		return dst, nil
+	}
+	// When the form changes, even unchanged maps are sent. The first changes list all maps, and a failover should not
+	// be the one to pay for that.
+	if mapsType == previousType && previous != nil && (maps == previous || maps.HasSameMaps(previous)) {
 		return dst, nil
 	}
 	var message any = maps
-	if form == frameMapsChanges {
-		message = mapsChanges{State: maps.State, Maps: s.reports.Diff(maps.Maps), Dropped: maps.Dropped}
+	if mapsType == frameMapsChanges {
+		message = mapsChanges{State: maps.State, Maps: s.last.reports.Diff(maps.Maps), Dropped: maps.Dropped}
 	}
 	text, err := json.Marshal(message)
-	return frame.Append(dst, form, 0, text), err
+	return frame.Append(dst, mapsType, 0, text), err
 }
 
-func (s *Sender) take(t frame.Type, payload []byte) (*wire.Assignment, error) {
+// decodeAnswer returns the whole assignment that an answer stands for, or the monitor's refusal.
+func (s *Sender) decodeAnswer(t frame.Type, payload []byte) (*wire.Assignment, error) {
 	switch t {
 	case frameAssignment:
 		assignment := new(wire.Assignment)
 		if err := json.Unmarshal(payload, assignment); err != nil {
 			return nil, fmt.Errorf("the assignment of %s: %w", s.Monitor, err)
 		}
-		s.assignment = assignment
+		s.last.assignment = assignment
 		return assignment, nil
 	case frameAssignmentChanges:
 		c := new(assignmentChanges)
 		if err := json.Unmarshal(payload, c); err != nil {
 			return nil, fmt.Errorf("the assignment of %s: %w", s.Monitor, err)
 		}
-		all, ok := s.records.Merge(c.Maps)
+		all, ok := s.last.configs.Merge(c.Maps)
 		if !ok {
-			return nil, fmt.Errorf("the assignment of %s: %w", s.Monitor, errChanges)
+			return nil, fmt.Errorf("the assignment of %s: %w", s.Monitor, errChangesMismatch)
 		}
 		c.Rest.Maps = all
-		s.assignment = &c.Rest
-		return s.assignment, nil
+		s.last.assignment = &c.Rest
+		return s.last.assignment, nil
 	case frameSame:
-		if s.assignment != nil {
-			return s.assignment, nil
+		if s.last.assignment != nil {
+			return s.last.assignment, nil
 		}
 	case frameRefused:
 		var body web.ErrorBody
@@ -218,49 +242,52 @@ func (s *Sender) Close() {
 	if s.conn != nil {
 		s.unbind()
 		_ = s.conn.Close()
-		s.conn, s.in, s.carried = nil, nil, carried{}
+		s.conn, s.in, s.last = nil, nil, connState{}
 	}
 }
 
 // Receiver receives the heartbeats of all nodes at a monitor. Its zero value is ready to use,
 // and its methods may be called concurrently.
 type Receiver struct {
-	// last caches the newest encoded assignment: all nodes get the same one.
-	last atomic.Pointer[encoded]
+	// last caches the encoding of the newest assignment, because all nodes get the same one.
+	last atomic.Pointer[encodedAssignment]
 }
 
-type encoded struct {
+// encodedAssignment is an assignment with its JSON. It is never modified.
+type encodedAssignment struct {
 	assignment *wire.Assignment
-	json       []byte // without the maps, if the assignment's level has changes
+	json       []byte // without the maps from protocol.ChangesLevel on
 }
 
-// Take handles a heartbeat, and returns the answer. beat must not be used after it has returned. maps
-// has the node's present State, Maps and Dropped, which must not be modified. An error with a code is
-// sent to the node; any other error closes the connection. The assignment must not be modified
-// afterwards.
-type Take func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error)
+// Handler handles a heartbeat, and returns the answer. It must not keep beat. maps has the node's present State, Maps
+// and Dropped, and must not be modified.
+//
+// Assignments are compared by pointer, so a returned one must never be modified. An error with a code of package
+// problem is sent to the node as a refusal. Any other error closes the connection.
+type Handler func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error)
 
-// Serve upgrades a request, and calls take for each heartbeat until the connection closes. It returns
-// false if the upgrade failed; the request has been answered then.
-func (t *Receiver) Serve(w http.ResponseWriter, r *http.Request, take Take) bool {
-	conn, in, err := frame.AcceptSized(w, r, upgrade, buffer)
+// Serve upgrades a request, and calls handle for each heartbeat until the connection closes or the request's context
+// ends. It returns false if the upgrade failed. The request has been answered in that case.
+func (r *Receiver) Serve(w http.ResponseWriter, req *http.Request, handle Handler) bool {
+	conn, in, err := frame.AcceptSized(w, req, upgradeName, readBufferSize)
 	if err != nil {
 		return false
 	}
 	defer conn.Close()
-	defer context.AfterFunc(r.Context(), func() { _ = conn.Close() })() // the server has stopped
+	unbind := context.AfterFunc(req.Context(), func() { _ = conn.Close() })
+	defer unbind()
 	var (
-		maps     = new(protocol.NodeReport)
-		reports  protocol.ReportMirror
-		sent     *wire.Assignment
-		records  protocol.ConfigMirror
+		maps     = new(protocol.NodeReport) // received last
+		reports  protocol.ReportMirror      // received as changes
+		sent     *wire.Assignment           // sent last
+		configs  protocol.ConfigMirror      // sent as changes
 		buf, out []byte
 	)
 	for {
 		h, payload, err := frame.ReadUpTo(in, buf, wire.MaxMessage)
 		if err == nil && (h.Type == frameMaps || h.Type == frameMapsChanges) {
-			// The node does not send these maps again, even if its heartbeat is refused. So they are
-			// kept here, or the connection ends.
+			// The node does not send these maps again, even if its heartbeat is refused. So the monitor must either
+			// keep them or close the connection.
 			maps, err = decodeMaps(h.Type, payload, &reports)
 			if err == nil {
 				h, payload, err = frame.ReadUpTo(in, payload, wire.MaxMessage)
@@ -270,22 +297,23 @@ func (t *Receiver) Serve(w http.ResponseWriter, r *http.Request, take Take) bool
 			return true
 		}
 		buf = payload
-		assignment, err := take(payload, maps)
+		assignment, err := handle(payload, maps)
 		switch {
 		case err == nil && assignment == sent:
 			out = frame.Append(out[:0], frameSame, 0, nil)
 		case err == nil:
 			sent = assignment
-			out, err = t.appendAssignment(out[:0], assignment, &records)
+			out, err = r.appendAssignment(out[:0], assignment, &configs)
 		case problem.CodeOf(err) != "":
 			out, err = appendRefusal(out[:0], err)
 		}
-		if err != nil || send(conn, out) != nil {
+		if err != nil || writeAnswer(conn, out) != nil {
 			return true
 		}
 	}
 }
 
+// decodeMaps returns the node's whole report from a frame of either form. It merges changes into reports.
 func decodeMaps(t frame.Type, payload []byte, reports *protocol.ReportMirror) (*protocol.NodeReport, error) {
 	if t == frameMaps {
 		maps := new(protocol.NodeReport)
@@ -297,16 +325,16 @@ func decodeMaps(t frame.Type, payload []byte, reports *protocol.ReportMirror) (*
 	}
 	all, ok := reports.Merge(c.Maps)
 	if !ok {
-		return nil, errChanges
+		return nil, errChangesMismatch
 	}
 	return &protocol.NodeReport{State: c.State, Maps: all, Dropped: c.Dropped}, nil
 }
 
-// appendAssignment appends the form that the assignment's level allows. The monitor refuses the
-// heartbeats of a node that does not know that level.
-func (t *Receiver) appendAssignment(dst []byte, a *wire.Assignment, records *protocol.ConfigMirror) ([]byte, error) {
+// appendAssignment appends a frame with the assignment to dst, in the form that its level allows. The node can read
+// that form, because the monitor refuses the heartbeats of nodes that do not know the level.
+func (r *Receiver) appendAssignment(dst []byte, a *wire.Assignment, configs *protocol.ConfigMirror) ([]byte, error) {
 	whole := a.Level < protocol.ChangesLevel
-	e := t.last.Load()
+	e := r.last.Load()
 	if e == nil || e.assignment != a {
 		common := *a
 		if !whole {
@@ -316,18 +344,19 @@ func (t *Receiver) appendAssignment(dst []byte, a *wire.Assignment, records *pro
 		if err != nil {
 			return nil, fmt.Errorf("encode the registry's assignment: %w", err)
 		}
-		e = &encoded{a, text}
-		t.last.Store(e)
+		e = &encodedAssignment{a, text}
+		r.last.Store(e)
 	}
 	if whole {
 		return frame.Append(dst, frameAssignment, 0, e.json), nil
 	}
-	changes, err := json.Marshal(records.Diff(a.Maps))
+	changes, err := json.Marshal(configs.Diff(a.Maps))
 	if err != nil {
 		return nil, fmt.Errorf("encode the changes of an assignment: %w", err)
 	}
-	// This is an assignmentChanges. The rest lists all nodes, and is not encoded again for each of them.
-	return frame.Append(dst, frameAssignmentChanges, 0, fmt.Appendf(nil, `{"maps":%s,"rest":%s}`, changes, e.json)), nil
+	// Build the JSON of an assignmentChanges by hand. Its rest lists all nodes, and must not be encoded for each node.
+	payload := fmt.Appendf(nil, `{"maps":%s,"rest":%s}`, changes, e.json)
+	return frame.Append(dst, frameAssignmentChanges, 0, payload), nil
 }
 
 func appendRefusal(dst []byte, refusal error) ([]byte, error) {
@@ -338,7 +367,7 @@ func appendRefusal(dst []byte, refusal error) ([]byte, error) {
 	return frame.Append(dst, frameRefused, 0, text), nil
 }
 
-func send(conn net.Conn, b []byte) error {
+func writeAnswer(conn net.Conn, b []byte) error {
 	if err := conn.SetWriteDeadline(time.Now().Add(answerTimeout)); err != nil {
 		return err
 	}

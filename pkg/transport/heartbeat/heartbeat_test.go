@@ -191,7 +191,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Add(byte(99), []byte("{}"))
 	f.Fuzz(func(t *testing.T, kind byte, payload []byte) {
 		s := &Sender{Monitor: "m1"}
-		assignment, err := s.take(frame.Type(kind), payload)
+		assignment, err := s.decodeAnswer(frame.Type(kind), payload)
 		require.NotEqual(t, assignment == nil, err == nil, "an assignment or an error")
 	})
 }
@@ -336,8 +336,8 @@ func TestNeitherSideKeepsAnOldPicture(t *testing.T) {
 
 func TestChangesThatDoNotFitEndTheConnection(t *testing.T) {
 	for name, forget := range map[string]func(*Sender){
-		"up":   func(s *Sender) { s.reports = protocol.ReportMirror{} },
-		"down": func(s *Sender) { s.records = protocol.ConfigMirror{} },
+		"up":   func(s *Sender) { s.last.reports = protocol.ReportMirror{} },
+		"down": func(s *Sender) { s.last.configs = protocol.ConfigMirror{} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, s, _ := serve(t)

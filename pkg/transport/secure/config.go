@@ -10,32 +10,58 @@ import (
 	"time"
 )
 
-// protocolPrefix begins the names by which members offer their lines.
+// protocolPrefix begins the ALPN names with which a member offers its lines. The id of a line follows it.
 const protocolPrefix = "understudy/"
 
 const (
-	// http1 is the protocol that most connections speak. An upgrade needs it.
+	// http1 is the preferred protocol, because the cluster's own protocols are upgrades of HTTP/1.1.
 	http1 = "http/1.1"
-	// http2 is for strangers who offer nothing else, as clients of etcd do.
+	// http2 is for clients that do not offer http1, such as the gRPC clients of etcd.
 	http2 = "h2"
 )
 
-// configs are the settings of handshakes. They follow from the files, and are never modified.
-type configs struct {
+// tlsConfigs holds the settings for handshakes that follow from one content of the files. It is never modified.
+type tlsConfigs struct {
 	authorities []*Authority
 	dial        *tls.Config
 	listen      *tls.Config
 }
 
-// configure returns the settings for the lines of the secret, and a certificate for strangers,
-// which may be nil.
-func (k *Keys) configure(authorities []*Authority, own *tls.Certificate) *configs {
-	c := &configs{authorities: authorities, dial: base(), listen: base()}
-	c.dial.Time, c.dial.ServerName, c.dial.RootCAs, c.dial.VerifyConnection = fixedTime, memberName, x509.NewCertPool(), verifyPeer
+// configure returns the settings for the lines of the secret. operatorCert may be nil.
+//
+// One port serves members, which must show a certificate, and browsers, which must not be asked for one: they would
+// show their user a dialog. So one configuration with an optional client certificate does not work. Also, while a
+// secret is being replaced, two members may have different sets of lines. The server must choose its certificate
+// before it has seen the client's.
+//
+// So the server chooses a configuration by the protocols in the client's first message (ALPN):
+//
+//	offered              caller          client certificate
+//	understudy/ID, ...   a member        required, and verified by the line ID
+//	only h2              a gRPC client   optional and not verified; its key may belong to a user
+//	anything else        another client  not requested
+//
+// A member offers all its lines. The server takes the last line of its own file that was offered, and the client
+// answers with its certificate of that line. So lines can be added and deleted one process at a time, as long as any
+// two processes have one in common.
+//
+// The invariant is that a peer gets a role only from a certificate that one of the authorities has signed. The offer
+// alone proves nothing, because the ids are public. The one case with an unverified certificate always negotiates h2,
+// which a member's connection never does. Keys.handshake relies on that.
+//
+// Handshakes run concurrently, and share the result without a lock. When a file changes, Keys replaces the whole
+// result.
+func (k *Keys) configure(authorities []*Authority, operatorCert *tls.Certificate) *tlsConfigs {
+	c := &tlsConfigs{authorities: authorities, dial: baseConfig(), listen: baseConfig()}
+	c.dial.Time = fixedTime
+	c.dial.ServerName = memberName
+	c.dial.RootCAs = x509.NewCertPool()
+	c.dial.VerifyConnection = verifyPeer
 	var certificates []tls.Certificate
 	members := map[string]*tls.Config{} // by protocol
 	for _, a := range authorities {
-		cert, protocol := a.forMembers(k.opts.Self, k.key), protocolPrefix+a.ID
+		cert := a.memberCertificate(k.opts.Self, k.key)
+		protocol := protocolPrefix + a.ID
 		certificates = append(certificates, cert)
 		members[protocol] = memberConfig(a, cert)
 		c.dial.RootCAs.AddCert(a.cert)
@@ -49,46 +75,56 @@ func (k *Keys) configure(authorities []*Authority, own *tls.Certificate) *config
 		}
 		return nil, errNoLine
 	}
-	shown := &shownCertificates{authority: authorities[0], key: k.key, hosts: k.opts.Hosts, own: own}
+
+	serverCerts := &serverCertificates{authority: authorities[0], key: k.key, hosts: k.opts.Hosts, operatorCert: operatorCert}
 	c.listen.NextProtos = []string{http1, http2} // in order of preference
-	c.listen.GetCertificate = shown.get
-	// Clients of etcd may log in with a certificate. Others are not asked for one: a browser would
-	// show its user a question.
+	c.listen.GetCertificate = serverCerts.get
+	// Clients of etcd may log in with a certificate. Only its key counts, so its issuer is not verified.
 	users := c.listen.Clone()
-	users.ClientAuth = tls.RequestClientCert // of which the key counts alone
+	users.ClientAuth = tls.RequestClientCert
 	c.listen.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !slices.ContainsFunc(h.SupportedProtos, func(p string) bool { return strings.HasPrefix(p, protocolPrefix) }) {
+		if !slices.ContainsFunc(h.SupportedProtos, namesLine) {
 			if slices.Equal(h.SupportedProtos, []string{http2}) {
 				return users, nil
 			}
-			return nil, nil // a stranger
+			return nil, nil // nil selects c.listen itself.
 		}
-		for _, a := range slices.Backward(authorities) { // the last line is the one that will stay
+		// Prefer the last line: when a secret is replaced, that one stays.
+		for _, a := range slices.Backward(authorities) {
 			if protocol := protocolPrefix + a.ID; slices.Contains(h.SupportedProtos, protocol) {
 				return members[protocol], nil
 			}
 		}
+		// There is no common line. Show a certificate anyway, so that the client can report the cause too.
 		if s, ok := h.Conn.(*socket); ok {
-			s.foreign = true
+			s.otherSecret = true
 		}
-		return members[protocolPrefix+authorities[0].ID], nil // the other side then sees what is wrong
+		return members[protocolPrefix+authorities[0].ID], nil
 	}
 	return c
 }
 
-// memberConfig is for connections from members that use this line.
+// namesLine reports whether an ALPN name is a member's offer of a line.
+func namesLine(protocol string) bool { return strings.HasPrefix(protocol, protocolPrefix) }
+
+// memberConfig returns the server's settings for members that use the line of a.
 func memberConfig(a *Authority, cert tls.Certificate) *tls.Config {
-	c := base()
-	c.Time, c.Certificates, c.ClientCAs = fixedTime, []tls.Certificate{cert}, x509.NewCertPool()
+	c := baseConfig()
+	c.Time = fixedTime
+	c.Certificates = []tls.Certificate{cert}
+	c.ClientCAs = x509.NewCertPool()
 	c.ClientCAs.AddCert(a.cert)
-	c.ClientAuth, c.VerifyConnection = tls.RequireAndVerifyClientCert, verifyPeer
+	c.ClientAuth = tls.RequireAndVerifyClientCert
+	c.VerifyConnection = verifyPeer
 	return c
 }
 
-func base() *tls.Config {
+// baseConfig returns the settings that all connections share.
+func baseConfig() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{http1},
-		// A ticket would outlive a deleted line.
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{http1},
+		// With a ticket, a peer could resume its session after its line was deleted.
 		SessionTicketsDisabled: true,
 		// Many small records at the start of a connection would cost a system call each.
 		DynamicRecordSizingDisabled: true,
@@ -103,25 +139,26 @@ func verifyPeer(s tls.ConnectionState) error {
 	return err
 }
 
-// maxShown bounds the certificates that are kept. A machine has few addresses.
-const maxShown = 64
+// maxServerCertificates bounds the cache of server certificates. A machine has few addresses.
+const maxServerCertificates = 64
 
-// shownCertificates are the certificates for strangers: the operator's own, or one for each
-// address of this machine.
-type shownCertificates struct {
-	authority *Authority
-	key       *ecdsa.PrivateKey
-	hosts     []string
-	own       *tls.Certificate // nil: none
+// serverCertificates supplies the certificate for unauthenticated clients. That is the operator's if there is one.
+// Otherwise one is signed for each local address when a client first connects to it, because a process that listens on
+// all addresses does not know them in advance.
+type serverCertificates struct {
+	authority    *Authority
+	key          *ecdsa.PrivateKey
+	hosts        []string
+	operatorCert *tls.Certificate // may be nil
 
-	mu     sync.Mutex // guards byHost
-	byHost map[string]*tls.Certificate
+	mu     sync.Mutex                  // guards byHost
+	byHost map[string]*tls.Certificate // by local address
 }
 
-// get is for [tls.Config].GetCertificate.
-func (s *shownCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if s.own != nil {
-		return s.own, nil
+// get returns the certificate for a handshake. It is the GetCertificate of a [tls.Config].
+func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	if s.operatorCert != nil {
+		return s.operatorCert, nil
 	}
 	address := hostOf(h.Conn.LocalAddr())
 	s.mu.Lock()
@@ -129,13 +166,14 @@ func (s *shownCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error
 	if cert := s.byHost[address]; cert != nil {
 		return cert, nil
 	}
-	if len(s.byHost) >= maxShown || s.byHost == nil {
+	if len(s.byHost) >= maxServerCertificates || s.byHost == nil {
 		s.byHost = map[string]*tls.Certificate{}
 	}
-	// Through a container's published port or a tunnel, a client of loopback arrives at another address.
+	// Loopback is always included. Through a tunnel or a container's published port, a client that connects to
+	// loopback arrives at another address.
 	hosts := slices.Concat([]string{"localhost", "127.0.0.1", "::1", address}, s.hosts)
 	slices.Sort(hosts)
-	cert := s.authority.forStrangers(slices.Compact(hosts), s.key)
+	cert := s.authority.serverCertificate(slices.Compact(hosts), s.key)
 	s.byHost[address] = &cert
 	return &cert, nil
 }

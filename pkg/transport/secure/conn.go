@@ -15,25 +15,25 @@ type Conn struct {
 	socket *socket
 	keys   *Keys
 	peer   access.Peer
-	line   string      // id of the secret's line that a member's connection rests on; empty for a stranger's
-	ending atomic.Bool // the line was deleted
+	line   string      // the id of the line that verified the peer; empty unless both ends are members
+	ending atomic.Bool // the line was deleted, and the connection will be closed
 }
 
 // Close implements [net.Conn]. It does not wait for the peer, because callers may hold locks.
 //
-// Members get no farewell: all their messages have a length. Strangers get one if there is room
-// for it, because some clients take a missing one for an attack.
+// Between members it sends no close_notify alert: all their messages have a length, so truncation is noticed anyway.
+// On other connections it sends the alert if the socket takes it at once, because some clients treat a missing one as
+// an attack.
 func (c *Conn) Close() error {
 	if c.line == "" {
 		c.socket.closing.Store(true)
 		return c.Conn.Close()
 	}
-	c.keys.forget(c)
+	c.keys.unregister(c)
 	return c.socket.Close()
 }
 
-// PeerOf returns who is at the other end of a connection: the zero value if it is not
-// encrypted.
+// PeerOf returns the process at the other end of a connection, or the zero value if the connection is not encrypted.
 func PeerOf(c net.Conn) access.Peer {
 	if c, ok := c.(*Conn); ok {
 		return c.peer
@@ -41,18 +41,16 @@ func PeerOf(c net.Conn) access.Peer {
 	return access.Peer{}
 }
 
-// IsStranger returns true for an encrypted connection whose client has no certificate of the
-// cluster.
+// IsStranger reports whether a connection is encrypted, but its client has shown no certificate of the cluster.
 func IsStranger(c net.Conn) bool { return PeerOf(c).IsStranger() }
 
-// IsEnding returns true if a connection will soon be closed, because its line of the secret was
-// deleted.
+// IsEnding reports whether a connection will soon be closed, because its line of the secret was deleted.
 func IsEnding(c net.Conn) bool {
 	s, ok := c.(*Conn)
 	return ok && s.ending.Load()
 }
 
-// Socket returns the connection below the encryption.
+// Socket returns the innermost connection that c wraps, below the encryption and all other layers.
 func Socket(c net.Conn) net.Conn {
 	for {
 		above, ok := c.(interface{ NetConn() net.Conn })
@@ -63,15 +61,15 @@ func Socket(c net.Conn) net.Conn {
 	}
 }
 
-// farewellWait bounds the farewell of a connection whose peer does not read.
-const farewellWait = time.Millisecond
+// closeNotifyTimeout bounds the write of the close_notify alert to a peer that does not read.
+const closeNotifyTimeout = time.Millisecond
 
-// socket is a connection of which the first byte was read.
+// socket is the connection below TLS. It can replay the first byte, which the listener reads to recognize TLS.
 type socket struct {
 	net.Conn
-	first   []byte      // not read again yet
-	foreign bool        // a member with another secret is at the other end
-	closing atomic.Bool // set by [Conn.Close]
+	first       []byte      // the byte that the next Read returns; empty if there is none
+	otherSecret bool        // set in the handshake if the client has offered only lines that this process lacks
+	closing     atomic.Bool // set by [Conn.Close]
 }
 
 // Read implements [net.Conn].
@@ -84,17 +82,18 @@ func (s *socket) Read(b []byte) (int, error) {
 	return s.Conn.Read(b)
 }
 
-// SetWriteDeadline implements [net.Conn]. Package tls would wait 5 s to say farewell.
+// SetWriteDeadline implements [net.Conn]. During Close it shortens the deadline to closeNotifyTimeout, because package
+// tls would wait for 5 s.
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	if s.closing.Load() {
-		if soon := time.Now().Add(farewellWait); t.After(soon) {
+		if soon := time.Now().Add(closeNotifyTimeout); t.After(soon) {
 			t = soon
 		}
 	}
 	return s.Conn.SetWriteDeadline(t)
 }
 
-// NetConn returns the connection itself, as [tls.Conn] does.
+// NetConn returns the wrapped connection, as [tls.Conn] does.
 func (s *socket) NetConn() net.Conn { return s.Conn }
 
 // hostOf returns the host of an address, without its port.

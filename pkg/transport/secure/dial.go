@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// begin is the first byte that a member sends after the handshake, and the answer of a server
-// that has accepted it. In TLS 1.3 a client does not learn from the handshake itself whether
-// its certificate was accepted.
-const begin = '+'
+// activateByte is the first byte that a member sends after the handshake. The server echoes it if it has accepted the
+// member. In TLS 1.3 the handshake itself does not tell a client whether its certificate was accepted. Without the
+// echo, a refusal would look like a connection that broke after a request was sent.
+const activateByte = '+'
 
 // handshakeTimeout bounds a handshake, at both ends.
 const handshakeTimeout = 5 * time.Second
@@ -21,10 +21,10 @@ const handshakeTimeout = 5 * time.Second
 // Dial connects to an address, like [net.Dialer.DialContext].
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dial connects to another member, like [net.Dialer.DialContext]. It returns after the other side
-// has accepted this process: if it fails, nothing was sent.
+// Dial connects to another member, like [net.Dialer.DialContext]. It uses a spare connection if there is one. It
+// returns only after the other side has accepted this process. So after an error, no request can have been sent.
 func (k *Keys) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if c := k.spares.use(ctx, address); c != nil {
+	if c := k.spares.get(ctx, address); c != nil {
 		return c, nil
 	}
 	conn, err := k.DialNew(ctx, network, address)
@@ -38,23 +38,25 @@ func (k *Keys) Dial(ctx context.Context, network, address string) (net.Conn, err
 func (k *Keys) DialNew(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := k.connect(ctx, network, address)
 	if err == nil {
-		if err = c.begin(ctx); err != nil {
+		err = c.activate(ctx)
+		if err != nil {
 			_ = c.Close()
 		}
 	}
-	refused, ok := errors.AsType[*refusal](err)
+	setupErr, ok := errors.AsType[*setupError](err)
 	switch {
 	case err == nil:
 		return c, nil
 	case !ok:
-		return nil, err
-	case k.opts.Plain && ctx.Err() == nil && !errors.Is(err, errNotOurs):
-		return k.opts.Dial(ctx, network, address)
+		return nil, err // There was no TCP connection.
+	case k.opts.Plain && ctx.Err() == nil && !errors.Is(err, errUnknownAuthority):
+		return k.opts.Dial(ctx, network, address) // The other process may have no secret yet.
 	}
-	return nil, &net.OpError{Op: "dial", Net: network, Addr: refused.by, Err: refused.error}
+	// Callers recognize by the operation "dial" that nothing was sent.
+	return nil, &net.OpError{Op: "dial", Net: network, Addr: setupErr.peer, Err: setupErr.error}
 }
 
-// connect makes an encrypted connection. The other side waits for [Conn.begin].
+// connect opens a connection, and does the TLS handshake. The connection must be activated before it is used.
 func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, error) {
 	raw, err := k.opts.Dial(ctx, network, address)
 	if err != nil {
@@ -63,10 +65,11 @@ func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, err
 	s := &socket{Conn: raw}
 	conn := tls.Client(s, k.current.Load().dial)
 	var c *Conn
-	err = s.within(ctx, func() (err error) {
-		if err = conn.Handshake(); err == nil { //nolint:noctx // within bounds it
-			c, err = k.member(conn, s)
+	err = s.runSetupStep(ctx, func() (err error) {
+		if err := conn.Handshake(); err != nil { //nolint:noctx // runSetupStep bounds it
+			return err
 		}
+		c, err = k.memberConn(conn, s)
 		return err
 	})
 	if err != nil {
@@ -76,26 +79,32 @@ func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, err
 	return c, nil
 }
 
-// member returns the connection to another member after the handshake.
-func (k *Keys) member(conn *tls.Conn, s *socket) (*Conn, error) {
+// memberConn returns the registered connection to a member after a successful handshake, at either end. It fails if
+// the line that verified the peer was deleted meanwhile.
+func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 	state := conn.ConnectionState()
 	peer, err := peerOf(state.PeerCertificates[0])
 	if err != nil {
 		return nil, err
 	}
-	root := state.VerifiedChains[0][len(state.VerifiedChains[0])-1]
+	chain := state.VerifiedChains[0]
+	root := chain[len(chain)-1]
 	for _, a := range k.current.Load().authorities {
-		if c := (&Conn{Conn: conn, socket: s, keys: k, peer: peer, line: a.ID}); root.Equal(a.cert) && k.keep(c) {
+		if !root.Equal(a.cert) {
+			continue
+		}
+		c := &Conn{Conn: conn, socket: s, keys: k, peer: peer, line: a.ID}
+		if k.register(c) {
 			return c, nil
 		}
 	}
 	return nil, errLineDeleted
 }
 
-// begin has the other side accept the connection.
-func (c *Conn) begin(ctx context.Context) error {
-	return c.socket.within(ctx, func() error {
-		answer := []byte{begin}
+// activate sends activateByte, and waits for its echo. Only then does the server's listener hand out the connection.
+func (c *Conn) activate(ctx context.Context) error {
+	return c.socket.runSetupStep(ctx, func() error {
+		answer := []byte{activateByte}
 		_, err := c.Write(answer)
 		if err == nil {
 			_, err = c.Read(answer)
@@ -107,77 +116,94 @@ func (c *Conn) begin(ctx context.Context) error {
 	})
 }
 
-// within does a part of the set-up, until ctx ends or handshakeTimeout is over.
-func (s *socket) within(ctx context.Context, do func() error) error {
+// runSetupStep runs a step of the connection's set-up, and interrupts it when ctx ends or after handshakeTimeout.
+// Every error is a [*setupError].
+func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { _ = s.SetDeadline(time.Unix(1, 0)) }) // ends reads and writes
-	err := do()
+	// A deadline in the past interrupts a pending read or write.
+	stop := context.AfterFunc(ctx, func() { _ = s.SetDeadline(time.Unix(1, 0)) })
+	err := step()
 	if !stop() {
-		err = ctx.Err()
+		err = ctx.Err() // Even if the step has succeeded, the deadline has made the connection useless.
 	}
 	if err != nil {
-		return &refusal{inWords(err), s.RemoteAddr()}
+		return &setupError{explainSetupError(err), s.RemoteAddr()}
 	}
 	return nil
 }
 
-// inWords says what a failed handshake means.
-func inWords(err error) error {
+// explainSetupError replaces the errors of package tls that have a likely cause by ones that tell an operator what to
+// do.
+func explainSetupError(err error) error {
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return errPeerPlain
 	}
 	if _, other := errors.AsType[*tls.CertificateVerificationError](err); other {
-		return errNotOurs
+		return errUnknownAuthority
 	}
 	return fmt.Errorf("set up encryption: %w", err)
 }
 
-// refusal is an error of a connection that was made, but not accepted.
-type refusal struct {
+// setupError is the error of a TCP connection on which encryption could not be set up.
+type setupError struct {
 	error
-	by net.Addr
+	peer net.Addr
 }
 
-// Unwrap returns what was wrong.
-func (r *refusal) Unwrap() error { return r.error }
+// Unwrap returns the cause.
+func (e *setupError) Unwrap() error { return e.error }
 
 const (
-	// sparesEach is how many connections are kept for an address. A monitor needs so many at
-	// once after a failure: for a question to the candidate, the order, and the requests.
-	sparesEach = 3
-	// maxSpared bounds the addresses.
-	maxSpared = 32
-	// refillAfter is how long the place of a used connection stays empty. A handshake takes
-	// about a millisecond, which a failover may need for other things.
-	refillAfter = time.Second
-	// spareWait bounds the answer on a spare connection. Then a new one is made: a firewall may
-	// have forgotten this one.
-	spareWait = 100 * time.Millisecond
+	// sparesPerAddress is how many connections are kept for an address. A monitor needs three at once in a failover:
+	// to probe the candidate, to send it the assignment, and to forward requests.
+	sparesPerAddress = 3
+	// maxSpareAddresses bounds the addresses for which connections are kept.
+	maxSpareAddresses = 32
+	// refillDelay is the wait before a used connection is replaced. A handshake takes about a millisecond of CPU time,
+	// which a failover in progress needs for other things.
+	refillDelay = time.Second
+	// spareTimeout bounds the activation of spare connections in one Dial, which then opens a new connection. A
+	// firewall may have forgotten an idle connection, and drop its packets.
+	spareTimeout = 100 * time.Millisecond
 )
 
-// spares are connections to other members that are encrypted, but not in use yet. A new
-// connection then costs one round trip, as without encryption.
+// spares is a pool of connections to other members that have finished their TLS handshake, but are not in use yet.
+//
+// A failover opens several connections at its most urgent moment, and a probe that is late counts as a failure. A new
+// encrypted connection takes three round trips and about a millisecond of CPU time. Session resumption is no way out:
+// it saves no round trip, and a ticket would outlive a deleted line. So after each Dial, the pool prepares a few more
+// connections to the same address. Taking one costs a single round trip, like a connection without encryption.
+//
+// An ordinary pool of idle connections would not do. Its connections may have died unnoticed, and a request on a dead
+// connection has an unknown outcome. The invariant here is that get returns a connection only after the server has
+// echoed activateByte on it, during that call. So the pool needs no health checks. Until the activation the server
+// holds the connection in its listener, where the timeouts and limits of its HTTP server do not apply. A connection is
+// handed out once, and never returns to the pool.
+//
+// get runs on the caller's goroutine. Each address has at most one goroutine that refills it, and run waits for all of
+// them. mu is not held during a handshake or an activation. It is held while connections are closed, which takes the
+// mutex of Keys and does not block.
 type spares struct {
 	connect func(ctx context.Context, network, address string) (*Conn, error)
 
-	mu     sync.Mutex         // guards the fields below
-	ctx    context.Context    // of run; nil: it does not run
-	conns  map[string][]*Conn // by address
-	making map[string]bool
-	wait   sync.WaitGroup
+	mu        sync.Mutex         // guards the fields below
+	ctx       context.Context    // the context of run; nil while run is not running
+	conns     map[string][]*Conn // by address, oldest first; never an empty list
+	refilling map[string]bool    // the addresses that a goroutine is refilling
+	wg        sync.WaitGroup     // those goroutines
 }
 
-// run keeps spare connections until ctx ends.
+// run enables the pool until ctx ends, and then closes all its connections.
 func (s *spares) run(ctx context.Context) {
 	s.mu.Lock()
-	s.ctx, s.conns, s.making = ctx, map[string][]*Conn{}, map[string]bool{}
+	s.ctx, s.conns, s.refilling = ctx, map[string][]*Conn{}, map[string]bool{}
 	s.mu.Unlock()
 	<-ctx.Done()
 	s.mu.Lock()
-	s.ctx = nil // nothing is begun any more
+	s.ctx = nil // No further refill starts, so the wait below is safe.
 	s.mu.Unlock()
-	s.wait.Wait()
+	s.wg.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, all := range s.conns {
@@ -188,12 +214,12 @@ func (s *spares) run(ctx context.Context) {
 	s.conns = nil
 }
 
-// use returns a spare connection, ready for use, or nil.
-func (s *spares) use(ctx context.Context, address string) *Conn {
-	ctx, cancel := context.WithTimeout(ctx, spareWait)
+// get returns an activated connection to address, or nil if no spare one works.
+func (s *spares) get(ctx context.Context, address string) *Conn {
+	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
 	defer cancel()
-	for c := s.take(address); c != nil; c = s.take(address) {
-		if !c.ending.Load() && c.begin(ctx) == nil {
+	for c := s.pop(address); c != nil; c = s.pop(address) {
+		if !c.ending.Load() && c.activate(ctx) == nil {
 			s.refill(address)
 			return c
 		}
@@ -202,7 +228,8 @@ func (s *spares) use(ctx context.Context, address string) *Conn {
 	return nil
 }
 
-func (s *spares) take(address string) *Conn {
+// pop removes the oldest connection to address from the pool, and returns it. It returns nil if there is none.
+func (s *spares) pop(address string) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := s.conns[address]
@@ -217,10 +244,12 @@ func (s *spares) take(address string) *Conn {
 	return all[0]
 }
 
-// moveTo replaces the connections that rest on another line of the secret, if the other side has this one.
-// All connections of a deleted line end together. If the spare ones were among them, probes and standbys
-// would need a handshake, and could be too late: a healthy primary would be replaced.
-func (s *spares) moveTo(line string) {
+// migrate starts to replace the spare connections that use another line than the given one. That succeeds once the
+// other side has this line too.
+//
+// All connections of a deleted line end together. If the spare ones were among them, probes and standbys would need
+// new handshakes at the same moment. They could be too late, and a healthy primary would be replaced.
+func (s *spares) migrate(line string) {
 	var old []string
 	s.mu.Lock()
 	for address, all := range s.conns {
@@ -234,40 +263,46 @@ func (s *spares) moveTo(line string) {
 	}
 }
 
-// refill makes the missing connections to an address, a little later.
+// refill starts a goroutine that fills the pool for address after refillDelay, unless there is one already.
 func (s *spares) refill(address string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ctx == nil || s.making[address] || s.conns[address] == nil && len(s.conns) >= maxSpared {
+	if s.ctx == nil || s.refilling[address] {
 		return
 	}
-	s.making[address] = true
+	if s.conns[address] == nil && len(s.conns) >= maxSpareAddresses {
+		return
+	}
+	s.refilling[address] = true
 	ctx := s.ctx
-	s.wait.Go(func() {
+	s.wg.Go(func() {
 		select {
 		case <-ctx.Done():
-		case <-time.After(refillAfter):
+		case <-time.After(refillDelay):
 		}
 		for s.add(ctx, address) {
 		}
 	})
 }
 
-// add makes a connection, in place of the oldest if there are enough. It returns false if no more are to be made.
+// add opens a connection to address, which replaces the oldest one if the pool is full. It returns true if another one
+// is needed: the pool is not full, or its oldest connection uses another line than the new one. An error ends the
+// refill, and the next Dial starts another.
 func (s *spares) add(ctx context.Context, address string) bool {
 	c, err := s.connect(ctx, "tcp", address)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil {
 		all := append(s.conns[address], c)
-		if len(all) > sparesEach {
+		if len(all) > sparesPerAddress {
 			_ = all[0].Close()
 			all = all[1:]
 		}
-		if s.conns[address] = all; len(all) < sparesEach || all[0].line != c.line {
+		s.conns[address] = all
+		if len(all) < sparesPerAddress || all[0].line != c.line {
 			return true
 		}
 	}
-	delete(s.making, address)
+	delete(s.refilling, address)
 	return false
 }

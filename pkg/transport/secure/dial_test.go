@@ -28,14 +28,14 @@ func TestEveryStateOfAReplacedSecret(t *testing.T) {
 	states := [][]string{{old}, {old, next}, {next, old}, {next}}
 	for i, from := range states {
 		for j, to := range states {
-			play(t, func(s *scene) {
-				a, b := s.process("a", from), s.process("b", to)
+			play(t, func(f *fixture) {
+				a, b := f.process("a", from), f.process("b", to)
 				b.serves("b")
 				_, err := a.reaches("b")
 				if common := len(from) == 2 || len(to) == 2 || i == j; common {
-					require.NoError(s, err)
+					require.NoError(f, err)
 				} else {
-					require.ErrorIs(s, err, errNotOurs)
+					require.ErrorIs(f, err, errUnknownAuthority)
 				}
 			})
 		}
@@ -43,137 +43,137 @@ func TestEveryStateOfAReplacedSecret(t *testing.T) {
 }
 
 func TestBothEndsKnowEachOther(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a := s.process("app1", secret)
-		b := s.process("m1", secret, func(o *Options) { o.Self = monitor("m1") })
-		c := s.process("somebody", secret, func(o *Options) { o.Self = access.Peer{Role: access.RoleClient, Name: "root"} })
+		a := f.process("app1", secret)
+		b := f.process("m1", secret, func(o *Options) { o.Self = monitor("m1") })
+		c := f.process("somebody", secret, func(o *Options) { o.Self = access.Peer{Role: access.RoleClient, Name: "root"} })
 		met := b.serves("m1")
 		conn, err := a.reaches("m1")
-		require.NoError(s, err)
-		require.Equal(s, monitor("m1"), PeerOf(conn))
+		require.NoError(f, err)
+		require.Equal(f, monitor("m1"), PeerOf(conn))
 		_, err = c.reaches("m1")
-		require.NoError(s, err)
-		require.Equal(s, []access.Peer{node("app1"), {Encrypted: true, Role: access.RoleClient, Name: "root"}}, met.met())
+		require.NoError(f, err)
+		require.Equal(f, []access.Peer{node("app1"), {Encrypted: true, Role: access.RoleClient, Name: "root"}}, met.met())
 
 		c.serves("client")
 		_, err = a.reaches("client")
-		require.ErrorIs(s, err, errNotOurs, "a client cannot pass for a server")
+		require.ErrorIs(f, err, errUnknownAuthority, "a client cannot pass for a server")
 	})
 }
 
 // Certificates do not depend on clocks. A bubble begins in the year 2000.
 func TestClocksDoNotMatter(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret), s.process("b", secret)
+		a, b := f.process("a", secret), f.process("b", secret)
 		b.serves("b")
-		require.NotEqual(s, verifiedAt.Year(), time.Now().Year())
+		require.NotEqual(f, verifiedAt.Year(), time.Now().Year())
 		conn, err := a.reaches("b")
-		require.NoError(s, err)
+		require.NoError(f, err)
 		for _, cert := range conn.(*Conn).ConnectionState().VerifiedChains[0] {
-			require.Equal(s, 2000, cert.NotBefore.Year())
-			require.Equal(s, 9999, cert.NotAfter.Year())
+			require.Equal(f, 2000, cert.NotBefore.Year())
+			require.Equal(f, 9999, cert.NotAfter.Year())
 		}
 	})
 }
 
 func TestAChangedSecretIsReadAgain(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		old, next := NewLine(), NewLine()
-		a, b := s.process("a", []string{old}), s.process("b", []string{old})
+		a, b := f.process("a", []string{old}), f.process("b", []string{old})
 		b.serves("b")
 		first, err := a.reaches("b")
-		require.NoError(s, err)
+		require.NoError(f, err)
 		for _, p := range []*process{a, b} {
 			p.writes(old, next)
-			s.wait(readEvery)
-			require.NoError(s, talk(first), "a new line changes nothing for connections")
+			f.wait(pollInterval)
+			require.NoError(f, talk(first), "a new line changes nothing for connections")
 		}
-		require.Equal(s, b.Lines(), a.Lines())
-		require.Len(s, a.Lines(), 2)
+		require.Equal(f, b.Lines(), a.Lines())
+		require.Len(f, a.Lines(), 2)
 
 		for _, spoilt := range []string{"", "nonsense", next + "x", old + "\n" + old} {
 			a.writes(spoilt)
-			s.wait(3 * readEvery)
-			require.NoError(s, talk(first), "an unreadable file changes nothing")
+			f.wait(3 * pollInterval)
+			require.NoError(f, talk(first), "an unreadable file changes nothing")
 		}
-		require.NoError(s, os.Remove(a.file))
-		s.wait(3 * readEvery)
-		require.NoError(s, talk(first))
-		require.Equal(s, 4, strings.Count(a.log.String(), "cannot be used"), "each mistake is logged once: %s", a.log)
+		require.NoError(f, os.Remove(a.file))
+		f.wait(3 * pollInterval)
+		require.NoError(f, talk(first))
+		require.Equal(f, 4, strings.Count(a.log.String(), "cannot be used"), "each mistake is logged once: %s", a.log)
 
 		a.writes(next)
-		s.wait(readEvery)
-		require.NoError(s, talk(first), "pending requests are answered")
-		require.True(s, IsEnding(first))
-		s.wait(lastRequests)
-		require.Error(s, talk(first), "its line was deleted")
+		f.wait(pollInterval)
+		require.NoError(f, talk(first), "pending requests are answered")
+		require.True(f, IsEnding(first))
+		f.wait(deletedLineGrace)
+		require.Error(f, talk(first), "its line was deleted")
 		second, err := a.reaches("b")
-		require.NoError(s, err)
+		require.NoError(f, err)
 		b.writes(next)
-		s.wait(readEvery)
-		require.NoError(s, talk(second), "it rests on the line that is left")
-		require.Len(s, a.conns, 1)
-		require.NotContains(s, a.log.String()+b.log.String(), next[len(linePrefix):])
+		f.wait(pollInterval)
+		require.NoError(f, talk(second), "it rests on the line that is left")
+		require.Len(f, a.conns, 1)
+		require.NotContains(f, a.log.String()+b.log.String(), next[len(linePrefix):])
 	})
 }
 
 // A server refuses a certificate after the client's handshake has succeeded. Dial must fail all
 // the same: then it is certain that nothing was sent.
 func TestARefusedMemberHasSentNothing(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret), s.process("b", secret)
+		a, b := f.process("a", secret), f.process("b", secret)
 		met := b.serves("b")
-		forged := derive(make([]byte, keySize)).forMembers(node("a"), a.key)
+		forged := deriveAuthority(make([]byte, keySize)).memberCertificate(node("a"), a.key)
 		m := *a.current.Load()
 		m.dial = m.dial.Clone()
 		m.dial.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &forged, nil }
 		a.current.Store(&m)
 		_, err := a.reaches("b")
 		op, ok := errors.AsType[*net.OpError](err)
-		require.True(s, ok)
-		require.Equal(s, "dial", op.Op)
-		require.ErrorIs(s, err, errNotAccepted)
-		require.Empty(s, met.met())
+		require.True(f, ok)
+		require.Equal(f, "dial", op.Op)
+		require.ErrorIs(f, err, errNotAccepted)
+		require.Empty(f, met.met())
 		synctest.Wait() // the server notes it a moment later
-		require.EqualValues(s, 1, b.Failed(FailedOther))
+		require.EqualValues(f, 1, b.Failed(FailedOther))
 	})
 }
 
 func TestAHangingServerIsGivenUp(t *testing.T) {
-	play(t, func(s *scene) {
-		a := s.process("a", []string{NewLine()})
-		ln, err := s.net.Host("b").Listen(s.Context(), "b:80")
-		require.NoError(s, err)
+	play(t, func(f *fixture) {
+		a := f.process("a", []string{NewLine()})
+		ln, err := f.net.Host("b").Listen(f.Context(), "b:80")
+		require.NoError(f, err)
 		defer ln.Close()
-		ctx, cancel := context.WithTimeout(s.Context(), 300*time.Millisecond)
+		ctx, cancel := context.WithTimeout(f.Context(), 300*time.Millisecond)
 		defer cancel()
 		began := time.Now()
 		_, err = a.Dial(ctx, "tcp", "b:80")
-		require.ErrorIs(s, err, context.DeadlineExceeded)
-		require.Equal(s, 300*time.Millisecond, time.Since(began))
+		require.ErrorIs(f, err, context.DeadlineExceeded)
+		require.Equal(f, 300*time.Millisecond, time.Since(began))
 		_, err = a.Dial(context.Background(), "tcp", "b:80")
-		require.ErrorIs(s, err, context.DeadlineExceeded)
-		require.Equal(s, 300*time.Millisecond+handshakeTimeout, time.Since(began))
+		require.ErrorIs(f, err, context.DeadlineExceeded)
+		require.Equal(f, 300*time.Millisecond+handshakeTimeout, time.Since(began))
 	})
 }
 
 // Callers close connections while they hold locks, also those of a peer that hangs.
 func TestCloseDoesNotWaitForThePeer(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret), s.process("b", secret)
-		ln, err := s.net.Host("b").Listen(s.Context(), "b:80")
-		require.NoError(s, err)
-		ln = b.Listen(ln, nil, maxStrangers)
+		a, b := f.process("a", secret), f.process("b", secret)
+		ln, err := f.net.Host("b").Listen(f.Context(), "b:80")
+		require.NoError(f, err)
+		ln = b.Listen(ln, nil, maxPendingConns)
 		defer ln.Close()
-		for _, dial := range []Dial{a.Dial, s.stranger(b, "a")} {
-			conn, err := dial(s.Context(), "tcp", "b:80")
-			require.NoError(s, err)
+		for _, dial := range []Dial{a.Dial, f.stranger(b, "a")} {
+			conn, err := dial(f.Context(), "tcp", "b:80")
+			require.NoError(f, err)
 			served, err := ln.Accept()
-			require.NoError(s, err)
+			require.NoError(f, err)
 			go func() {
 				for err := error(nil); err == nil; {
 					_, err = served.Write(make([]byte, 1<<20))
@@ -182,32 +182,32 @@ func TestCloseDoesNotWaitForThePeer(t *testing.T) {
 			synctest.Wait() // nothing more fits
 			began := time.Now()
 			_ = served.Close()
-			require.LessOrEqual(s, time.Since(began), farewellWait)
+			require.LessOrEqual(f, time.Since(began), closeNotifyTimeout)
 			_ = conn.Close()
 		}
 	})
 }
 
 func TestTheEndOfAConnectionIsClean(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret), s.process("b", secret)
+		a, b := f.process("a", secret), f.process("b", secret)
 		b.serves("b")
-		ln, err := s.net.Host("c").Listen(s.Context(), "c:80")
-		require.NoError(s, err)
-		ln = b.Listen(ln, nil, maxStrangers)
+		ln, err := f.net.Host("c").Listen(f.Context(), "c:80")
+		require.NoError(f, err)
+		ln = b.Listen(ln, nil, maxPendingConns)
 		defer ln.Close()
-		for _, dial := range []Dial{a.Dial, s.stranger(b, "a")} {
-			conn, err := dial(s.Context(), "tcp", "c:80")
-			require.NoError(s, err)
+		for _, dial := range []Dial{a.Dial, f.stranger(b, "a")} {
+			conn, err := dial(f.Context(), "tcp", "c:80")
+			require.NoError(f, err)
 			served, err := ln.Accept()
-			require.NoError(s, err)
+			require.NoError(f, err)
 			_, err = io.WriteString(served, "last words")
-			require.NoError(s, err)
-			require.NoError(s, served.Close())
+			require.NoError(f, err)
+			require.NoError(f, served.Close())
 			text, err := io.ReadAll(conn)
-			require.NoError(s, err)
-			require.Equal(s, "last words", string(text))
+			require.NoError(f, err)
+			require.Equal(f, "last words", string(text))
 			_ = conn.Close() // the other end is closed already
 		}
 	})
@@ -228,7 +228,7 @@ func TestSecretFilesThatAreRefused(t *testing.T) {
 		{a + "\n" + b + "\n" + a, "F, line 3: this is line 1 again: delete one of them"},
 		{strings.Join(many, "\n"), "F has more than 8 lines: delete old ones"},
 	} {
-		_, err := parse("F", []byte(c.text))
+		_, err := parseSecret("F", []byte(c.text))
 		require.ErrorContains(t, err, c.says)
 		for line := range strings.SplitSeq(c.text, "\n") {
 			if len(line) > len(linePrefix) {
@@ -237,7 +237,7 @@ func TestSecretFilesThatAreRefused(t *testing.T) {
 		}
 	}
 	for _, text := range []string{a, a + "\n", a + "\r\n" + b + "\r\n", " " + a + " \n"} {
-		all, err := parse("F", []byte(text))
+		all, err := parseSecret("F", []byte(text))
 		require.NoError(t, err)
 		require.Len(t, all, strings.Count(text, linePrefix))
 	}
@@ -248,7 +248,7 @@ func TestSecretFilesThatAreRefused(t *testing.T) {
 // Machines compare what client -ca prints.
 func TestTheAuthorityIsTheSameEverywhere(t *testing.T) {
 	secret := []byte(strings.Repeat("s", keySize))
-	a, b := derive(secret), derive(secret)
+	a, b := deriveAuthority(secret), deriveAuthority(secret)
 	require.Equal(t, a.PEM(), b.PEM())
 	require.Equal(t, "f08afd824416e23a", a.ID, "with another one, releases would not reach each other")
 }
@@ -258,101 +258,101 @@ func withSpares(o *Options) { o.Spares = true }
 // A failover must not wait for a handshake: a connection costs one round trip, as without
 // encryption.
 func TestAConnectionIsReady(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		const trip = 2 * time.Millisecond
 		for _, way := range [][2]string{{"a", "b"}, {"b", "a"}} {
-			s.net.SetLink(way[0], way[1], memnet.Link{Delay: trip / 2})
+			f.net.SetLink(way[0], way[1], memnet.Link{Delay: trip / 2})
 		}
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret, withSpares), s.process("b", secret)
+		a, b := f.process("a", secret, withSpares), f.process("b", secret)
 		met := b.serves("b")
 		connects := func() time.Duration {
 			began := time.Now()
-			conn, err := a.Dial(s.Context(), "tcp", "b:80")
+			conn, err := a.Dial(f.Context(), "tcp", "b:80")
 			took := time.Since(began)
-			require.NoError(s, err)
-			require.NoError(s, talk(conn))
-			require.NoError(s, conn.Close())
+			require.NoError(f, err)
+			require.NoError(f, talk(conn))
+			require.NoError(f, conn.Close())
 			return took
 		}
-		require.Greater(s, connects(), 2*trip)
+		require.Greater(f, connects(), 2*trip)
 		for range 3 {
-			time.Sleep(2 * refillAfter)
+			time.Sleep(2 * refillDelay)
 			before := len(met.met())
-			for range sparesEach {
-				require.Equal(s, trip, connects())
+			for range sparesPerAddress {
+				require.Equal(f, trip, connects())
 			}
-			require.Greater(s, connects(), 2*trip, "there are no more")
-			require.Len(s, met.met(), before+sparesEach+1, "the server has seen no connection that is not in use")
+			require.Greater(f, connects(), 2*trip, "there are no more")
+			require.Len(f, met.met(), before+sparesPerAddress+1, "the server has seen no connection that is not in use")
 		}
-		require.Empty(s, b.log.String())
+		require.Empty(f, b.log.String())
 	})
 }
 
 // The other process was started again, or is silent: its old connections lead nowhere.
 func TestSpareConnectionsMayBeDead(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		secret := []string{NewLine()}
-		a, b := s.process("a", secret, withSpares), s.process("b", secret)
+		a, b := f.process("a", secret, withSpares), f.process("b", secret)
 		serve := func() (end func()) {
-			ln, err := s.net.Host("b").Listen(s.Context(), "b:80")
-			require.NoError(s, err)
-			ln = b.Listen(ln, nil, maxStrangers)
+			ln, err := f.net.Host("b").Listen(f.Context(), "b:80")
+			require.NoError(f, err)
+			ln = b.Listen(ln, nil, maxPendingConns)
 			var running sync.WaitGroup
 			running.Go(func() {
 				for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
 					_ = conn.Close()
 				}
 			})
-			return func() { s.net.Crash("b"); _ = ln.Close(); running.Wait() }
+			return func() { f.net.Crash("b"); _ = ln.Close(); running.Wait() }
 		}
 		end := serve()
-		_, err := a.Dial(s.Context(), "tcp", "b:80")
-		require.NoError(s, err)
-		time.Sleep(2 * refillAfter)
+		_, err := a.Dial(f.Context(), "tcp", "b:80")
+		require.NoError(f, err)
+		time.Sleep(2 * refillDelay)
 		end()
-		_, err = a.Dial(s.Context(), "tcp", "b:80")
-		require.ErrorContains(s, err, "connection refused")
+		_, err = a.Dial(f.Context(), "tcp", "b:80")
+		require.ErrorContains(f, err, "connection refused")
 		end = serve()
 		defer func() { end() }()
-		_, err = a.Dial(s.Context(), "tcp", "b:80")
-		require.NoError(s, err)
+		_, err = a.Dial(f.Context(), "tcp", "b:80")
+		require.NoError(f, err)
 
-		time.Sleep(2 * refillAfter)
-		s.net.CutBoth("a", "b")
-		ctx, cancel := context.WithTimeout(s.Context(), 2*spareWait)
+		time.Sleep(2 * refillDelay)
+		f.net.CutBoth("a", "b")
+		ctx, cancel := context.WithTimeout(f.Context(), 2*spareTimeout)
 		defer cancel()
 		began := time.Now()
 		_, err = a.Dial(ctx, "tcp", "b:80")
-		require.ErrorIs(s, err, context.DeadlineExceeded)
-		require.Equal(s, 2*spareWait, time.Since(began))
-		s.net.HealAll()
-		_, err = a.Dial(s.Context(), "tcp", "b:80")
-		require.NoError(s, err)
+		require.ErrorIs(f, err, context.DeadlineExceeded)
+		require.Equal(f, 2*spareTimeout, time.Since(began))
+		f.net.HealAll()
+		_, err = a.Dial(f.Context(), "tcp", "b:80")
+		require.NoError(f, err)
 	})
 }
 
 // Connections are ready when those of the old line end, whichever side has deleted it.
 func TestSpareConnectionsMoveToTheNewLine(t *testing.T) {
 	for _, first := range []string{"a", "b"} {
-		play(t, func(s *scene) {
+		play(t, func(f *fixture) {
 			old, next := NewLine(), NewLine()
-			a, b := s.process("a", []string{old}, withSpares), s.process("b", []string{old})
+			a, b := f.process("a", []string{old}, withSpares), f.process("b", []string{old})
 			b.serves("b")
 			_, err := a.reaches("b")
-			require.NoError(s, err)
+			require.NoError(f, err)
 			a.writes(old, next)
-			s.wait(5 * readEvery)
+			f.wait(5 * pollInterval)
 			b.mu.Lock()
 			open := len(b.conns)
 			b.mu.Unlock()
-			require.Equal(s, 1+sparesEach, open, "no more, while only one side has the line")
+			require.Equal(f, 1+sparesPerAddress, open, "no more, while only one side has the line")
 			b.writes(old, next)
-			s.wait(readEvery)
+			f.wait(pollInterval)
 			map[string]*process{"a": a, "b": b}[first].writes(next)
-			s.wait(readEvery + lastRequests)
-			for range sparesEach {
-				require.NotNil(s, a.spares.use(s.Context(), "b:80"))
+			f.wait(pollInterval + deletedLineGrace)
+			for range sparesPerAddress {
+				require.NotNil(f, a.spares.get(f.Context(), "b:80"))
 			}
 		})
 	}
@@ -361,25 +361,25 @@ func TestSpareConnectionsMoveToTheNewLine(t *testing.T) {
 // Nothing is left of the connections when the process ends, or its line of the secret is
 // deleted.
 func TestSpareConnectionsEnd(t *testing.T) {
-	play(t, func(s *scene) {
+	play(t, func(f *fixture) {
 		old, next := NewLine(), NewLine()
-		b := s.process("b", []string{old, next})
+		b := f.process("b", []string{old, next})
 		b.serves("b")
-		a := s.process("a", []string{old, next}, withSpares)
+		a := f.process("a", []string{old, next}, withSpares)
 		conn, err := a.reaches("b")
-		require.NoError(s, err)
-		s.wait(2 * refillAfter)
-		require.Len(s, b.conns, 1+sparesEach)
+		require.NoError(f, err)
+		f.wait(2 * refillDelay)
+		require.Len(f, b.conns, 1+sparesPerAddress)
 		a.writes(old)
-		s.wait(readEvery + lastRequests)
-		require.Empty(s, b.conns)
-		require.Error(s, talk(conn))
+		f.wait(pollInterval + deletedLineGrace)
+		require.Empty(f, b.conns)
+		require.Error(f, talk(conn))
 		_, err = a.reaches("b")
-		require.NoError(s, err)
-		s.wait(2 * refillAfter)
+		require.NoError(f, err)
+		f.wait(2 * refillDelay)
 		a.end()
 		synctest.Wait()
-		require.Len(s, b.conns, 1, "the one in use goes on")
+		require.Len(f, b.conns, 1, "the one in use goes on")
 	})
 }
 
@@ -391,7 +391,7 @@ func BenchmarkHandshake(b *testing.B) {
 	require.NoError(b, err)
 	ln, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(b, err)
-	ln = keys.Listen(ln, nil, maxStrangers)
+	ln = keys.Listen(ln, nil, maxPendingConns)
 	defer ln.Close()
 	go func() {
 		for {

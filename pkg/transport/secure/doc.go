@@ -1,20 +1,21 @@
-// Package secure encrypts the connections of a cluster, and tells each process who is at the
-// other end.
+// Package secure encrypts the connections of a cluster with TLS 1.3, and identifies the process at the other end.
 //
-// All processes have the same secret file. From each of its lines, each process derives the same
-// certificate authority, and signs a certificate for itself. So there is nothing to renew or to
-// distribute but the file. Who holds the file can sign any name: names prevent mistakes, and the
-// file keeps strangers out.
+// All monitors and nodes have the same secret file, and derive their certificates from it. So there is nothing to
+// renew or to distribute but that file. In this package a "member" is any process that has the file, which includes
+// clients with the secret. All other clients are "unauthenticated": they verify the server, but the handshake proves
+// nothing about them. Package access asks them to log in.
 //
-// Processes with the secret ("members") offer the ids of their lines by ALPN, a part of the TLS
-// handshake. Both ends then use a line that both have, and verify each other by it. So lines can
-// be added and deleted one process at a time. All others ("strangers") get a certificate for the
-// server's names, and prove nothing. Package access asks them for a password.
+// [Keys] is the main type: it listens and dials for a member. [Login] dials for a client program. Read the files in
+// this order:
 //
-// In TLS 1.3 a client may send data before the server has refused its certificate. So a member
-// first sends one byte, which the server returns when it has accepted the member. If [Keys.Dial]
-// fails, nothing else was sent.
-//
-// A handshake takes three round trips and about a millisecond. No failover waits for one: each
-// process keeps a few connections ready for those that it has talked to.
+//	secret.go    the secret file, and how an [Authority] is derived from each of its lines
+//	config.go    how a handshake tells members from other clients, and agrees on a line
+//	keys.go      [Keys], and what happens when the file changes
+//	dial.go      outgoing connections, and the spare ones that keep handshakes out of a failover
+//	listen.go    incoming connections, and the limits on handshakes
+//	conn.go      an encrypted connection
+//	plain.go     connections without encryption
+//	login.go     the credentials of a client program
+//	source.go    files that are read again when they change
+//	failures.go  errors, and their counters
 package secure

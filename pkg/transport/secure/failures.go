@@ -11,19 +11,18 @@ import (
 	"github.com/rs/zerolog"
 )
 
-// Failure is a kind of reason for which a connection was refused before its encryption was set
-// up.
+// Failure is a kind of reason for refusing a connection before its encryption was set up. It is a label of a metric.
 type Failure string
 
 // The failures.
 const (
 	FailedSecret Failure = "other_secret"  // the two ends have no line of a secret in common
 	FailedPlain  Failure = "not_encrypted" // the other end does not use encryption
-	FailedBusy   Failure = "too_many"      // too many strangers connect at once
+	FailedBusy   Failure = "too_many"      // too many connections wait for a handshake
 	FailedOther  Failure = "other"
 )
 
-// Failures lists them.
+// Failures returns all kinds of failures.
 func Failures() []Failure { return []Failure{FailedSecret, FailedPlain, FailedBusy, FailedOther} }
 
 // Mismatch is the error of two processes that do not have the same secret.
@@ -32,14 +31,14 @@ type Mismatch string
 // Error implements error.
 func (m Mismatch) Error() string { return string(m) }
 
-// What can be wrong: at a server, and at the process that connects to one.
+// The mismatches. A server logs the first two. The others are returned to the process that dials.
 const (
 	errNoSecret    Mismatch = "the other process uses encryption, and this one does not: give it the same -secret-file"
 	errOtherSecret Mismatch = "the other process has another secret: copy the secret file from one machine to all others"
 
-	errNotOurs     Mismatch = "it has another secret than this process, or is another program: copy the secret file from one machine to all others"
-	errNotVerified Mismatch = "its certificate cannot be verified: name the file with what client -ca prints, and an address that the certificate has (docs/operations.md, Encryption)"
-	errPeerPlain   Mismatch = "it does not use encryption, and this process does: give it the same -secret-file"
+	errUnknownAuthority Mismatch = "it has another secret than this process, or is another program: copy the secret file from one machine to all others"
+	errNotVerified      Mismatch = "its certificate cannot be verified: name the file with what client -ca prints, and an address that the certificate has (docs/operations.md, Encryption)"
+	errPeerPlain        Mismatch = "it does not use encryption, and this process does: give it the same -secret-file"
 )
 
 var (
@@ -50,42 +49,45 @@ var (
 	errNotAccepted = errors.New("it has not accepted this process")
 )
 
-// logEvery is the least time between two logged failures of a kind: strangers can cause any
-// number.
-const logEvery = time.Minute
+// logInterval is the minimum time between two log lines for a kind of failure. Any client can cause failures, and must
+// not be able to flood the log.
+const logInterval = time.Minute
 
 // failures counts failures, and logs each kind at most once a minute.
 type failures struct {
 	log zerolog.Logger
 
-	mu sync.Mutex // guards by
-	by map[Failure]*failureCount
+	mu     sync.Mutex // guards byKind and its elements
+	byKind map[Failure]*failureCount
 }
 
 type failureCount struct {
-	all, logged uint64
-	last        time.Time // when one was logged
+	total  uint64
+	logged uint64    // the value of total at the last log line
+	last   time.Time // the time of that line
 }
 
-func (f *failures) note(kind Failure, from net.Addr, why error) {
+// add counts a failure, and logs it unless its kind was logged within logInterval.
+func (f *failures) add(kind Failure, from net.Addr, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.by == nil {
-		f.by = map[Failure]*failureCount{}
+	if f.byKind == nil {
+		f.byKind = map[Failure]*failureCount{}
 	}
-	c := f.by[kind]
+	c := f.byKind[kind]
 	if c == nil {
 		c = new(failureCount)
-		f.by[kind] = c
+		f.byKind[kind] = c
 	}
-	c.all++
-	if !c.last.IsZero() && time.Since(c.last) < logEvery {
+	c.total++
+	if !c.last.IsZero() && time.Since(c.last) < logInterval {
 		return
 	}
 	level := zerolog.WarnLevel
-	if errors.Is(why, io.EOF) || errors.Is(why, syscall.ECONNRESET) || errors.Is(why, syscall.EPIPE) {
-		level = zerolog.InfoLevel // as when another process stops during a handshake
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+		level = zerolog.InfoLevel // This is normal when another process stops during a handshake.
 	}
-	f.log.WithLevel(level).Stringer("from", from).Err(why).Uint64("times", c.all-c.logged).Msg("connection refused before its encryption was set up")
-	c.logged, c.last = c.all, time.Now()
+	f.log.WithLevel(level).Stringer("from", from).Err(err).Uint64("times", c.total-c.logged).
+		Msg("connection refused before its encryption was set up")
+	c.logged, c.last = c.total, time.Now()
 }

@@ -20,23 +20,23 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// scene is a network in a bubble, with processes that have secret files.
-type scene struct {
+// fixture is a network in a bubble, with processes that have secret files.
+type fixture struct {
 	*testing.T
 	net *memnet.Net
 }
 
-func play(t *testing.T, act func(s *scene)) {
+func play(t *testing.T, act func(f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t, memnet.New(1)}
-		defer s.net.Close()
-		act(s)
+		f := &fixture{t, memnet.New(1)}
+		defer f.net.Close()
+		act(f)
 	})
 }
 
 // wait lets time pass, and waits for what happens at its end.
-func (s *scene) wait(d time.Duration) {
+func (f *fixture) wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -44,10 +44,10 @@ func (s *scene) wait(d time.Duration) {
 // process is a monitor or a node, named like its host.
 type process struct {
 	*Keys
-	scene *scene
-	file  string
-	log   *logText
-	end   func() // of Run
+	fixture *fixture
+	file    string
+	log     *logText
+	end     func() // of Run
 }
 
 // logText is what was logged.
@@ -69,28 +69,28 @@ func (l *logText) String() string {
 }
 
 // process returns one with these lines in its secret file.
-func (s *scene) process(name string, lines []string, change ...func(*Options)) *process {
-	s.Helper()
-	p := &process{scene: s, file: filepath.Join(s.TempDir(), "secret"), log: new(logText)}
+func (f *fixture) process(name string, lines []string, change ...func(*Options)) *process {
+	f.Helper()
+	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logText)}
 	p.writes(lines...)
-	o := Options{SecretFile: p.file, Self: node(name), Dial: s.net.Host(name).Dial, Log: zerolog.New(p.log)}
+	o := Options{SecretFile: p.file, Self: node(name), Dial: f.net.Host(name).Dial, Log: zerolog.New(p.log)}
 	for _, c := range change {
 		c(&o)
 	}
 	var err error
 	p.Keys, err = Open(o)
-	require.NoError(s, err)
+	require.NoError(f, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = p.Run(ctx) })
 	p.end = func() { cancel(); running.Wait() }
-	s.Cleanup(p.end)
+	f.Cleanup(p.end)
 	return p
 }
 
 func (p *process) writes(lines ...string) {
-	p.scene.Helper()
-	require.NoError(p.scene, os.WriteFile(p.file, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
+	p.fixture.Helper()
+	require.NoError(p.fixture, os.WriteFile(p.file, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
 }
 
 func node(name string) access.Peer {
@@ -114,10 +114,10 @@ func (s *server) met() []access.Peer {
 }
 
 // serves runs a server. wrap is [Keys.Listen] or [ListenPlain].
-func (s *scene) serves(host string, wrap func(net.Listener) net.Listener) *server {
-	s.Helper()
-	ln, err := s.net.Host(host).Listen(s.Context(), host+":80")
-	require.NoError(s, err)
+func (f *fixture) serves(host string, wrap func(net.Listener) net.Listener) *server {
+	f.Helper()
+	ln, err := f.net.Host(host).Listen(f.Context(), host+":80")
+	require.NoError(f, err)
 	ln = wrap(ln)
 	srv := new(server)
 	var running sync.WaitGroup
@@ -136,23 +136,23 @@ func (s *scene) serves(host string, wrap func(net.Listener) net.Listener) *serve
 			})
 		}
 	})
-	s.Cleanup(func() { _ = ln.Close(); s.net.Crash(host); running.Wait() })
+	f.Cleanup(func() { _ = ln.Close(); f.net.Crash(host); running.Wait() })
 	return srv
 }
 
 func (p *process) serves(host string) *server {
-	p.scene.Helper()
-	return p.scene.serves(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil, maxStrangers) })
+	p.fixture.Helper()
+	return p.fixture.serves(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil, maxPendingConns) })
 }
 
 // reaches connects to host:80 as a member, and sends something.
 func (p *process) reaches(host string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(p.scene.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(p.fixture.Context(), 10*time.Second)
 	defer cancel()
 	conn, err := p.Dial(ctx, "tcp", host+":80")
 	if err == nil {
-		p.scene.Cleanup(func() { _ = conn.Close() })
-		require.NoError(p.scene, talk(conn))
+		p.fixture.Cleanup(func() { _ = conn.Close() })
+		require.NoError(p.fixture, talk(conn))
 	}
 	return conn, err
 }

@@ -19,81 +19,90 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// lastRequests is how long the connections of a deleted line go on, so that pending HTTP
-// requests are answered. The other protocols send them again on the next connection.
-const lastRequests = time.Second
+// deletedLineGrace is how long the connections of a deleted line stay open, so that pending HTTP requests are
+// answered. The other protocols repeat their requests on the next connection.
+const deletedLineGrace = time.Second
 
-// Options are what [Open] needs. SecretFile and Self are required.
+// Options are the settings of [Open]. SecretFile and Self are required.
 type Options struct {
 	SecretFile string
-	Self       access.Peer // this process
+	Self       access.Peer // the identity in this process's certificate
 	Dial       Dial        // connects without encryption; nil for a process that only listens
-	// Plain also accepts connections without encryption, and makes one where encryption fails:
-	// for a cluster that is on its way to encryption.
+	// Plain also accepts connections without encryption. If a handshake fails for any reason but another secret, it
+	// dials again without encryption. So a running cluster can switch to encryption one process at a time.
 	Plain bool
-	// Spares keeps connections ready while [Keys.Run] runs.
+	// Spares keeps encrypted connections ready for [Keys.Dial] while [Keys.Run] runs.
 	Spares bool
 
-	// The rest is for servers. Hosts are the names and IP addresses by which strangers call
-	// this process, besides localhost and the address that they connect to.
+	// Hosts are the names and IP addresses in a server's certificate for unauthenticated clients. It always has
+	// localhost, and the address that the client has connected to.
 	Hosts []string
-	// CertFile and KeyFile, if any, have a certificate for strangers in place of the secret's.
+	// CertFile and KeyFile may hold an operator's certificate, which replaces that server certificate.
 	CertFile, KeyFile string
 	Log               zerolog.Logger
 }
 
-// Keys are what a process needs to encrypt its connections. Its methods may be called
-// concurrently.
+// Keys encrypts the connections of a process that has the secret. Its methods may be called concurrently.
+//
+// The secret can be replaced while the process runs. Deleting a line must also end the connections that were verified
+// by it, or a holder of the old secret could stay connected. So Keys tracks all connections between members. apply
+// first publishes the new lines, and then looks through the connections under mu. register checks the line under mu.
+// So a handshake that overlaps with the deletion is either refused, or found and closed.
 type Keys struct {
-	opts    Options
-	key     *ecdsa.PrivateKey        // of this run of the process
-	secret  source[[]*Authority]     // only reread uses it
-	own     source[*tls.Certificate] // as above
-	current atomic.Pointer[configs]  // replaced when a file has changed
-	failed  failures
-	plain   plainHosts
-	spares  spares
+	opts         Options
+	key          *ecdsa.PrivateKey            // the key of all certificates that this process derives; never stored
+	secret       fileSource[[]*Authority]     // after Open, used only by reread
+	operatorCert fileSource[*tls.Certificate] // after Open, used only by reread
+	current      atomic.Pointer[tlsConfigs]   // replaced when a file has changed
+	failures     failures
+	plain        plainHosts
+	spares       spares
 
-	mu    sync.Mutex // guards conns
-	conns map[*Conn]struct{}
+	mu    sync.Mutex         // guards conns
+	conns map[*Conn]struct{} // the open connections to and from members
 }
 
-// Open reads the files. [Keys.Run] reads them again when they change.
+// Open reads the files that o names, and returns their keys. [Keys.Run] reads them again when they change.
 func Open(o Options) (*Keys, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	k := &Keys{
-		opts: o, key: key, secret: secretFile(o.SecretFile), own: certificateFiles(o.CertFile, o.KeyFile),
-		failed: failures{log: o.Log}, conns: map[*Conn]struct{}{},
+		opts:         o,
+		key:          key,
+		secret:       secretFile(o.SecretFile),
+		operatorCert: certificateFiles(o.CertFile, o.KeyFile),
+		failures:     failures{log: o.Log},
+		conns:        map[*Conn]struct{}{},
 	}
 	k.spares.connect = k.connect
 	if _, err := k.secret.read(); err != nil {
 		return nil, fmt.Errorf("read the secret: %w", err)
 	}
-	if _, err := k.own.read(); err != nil {
+	if _, err := k.operatorCert.read(); err != nil {
 		return nil, fmt.Errorf("read the certificate: %w", err)
 	}
 	if info, err := os.Stat(o.SecretFile); err == nil && info.Mode()&0o007 != 0 {
-		o.Log.Warn().Str("file", o.SecretFile).Msg("every user of this machine can read the secret, and so control the cluster: chmod 600")
+		o.Log.Warn().Str("file", o.SecretFile).
+			Msg("every user of this machine can read the secret, and so control the cluster: chmod 600")
 	}
-	k.use()
+	k.apply()
 	return k, nil
 }
 
-// Run applies changes of the files until ctx ends. An unreadable file changes nothing. Run also
-// keeps the spare connections.
+// Run applies changes of the files, and maintains the spare connections, until ctx ends. A file that cannot be used is
+// logged, and changes nothing. Run always returns nil.
 func (k *Keys) Run(ctx context.Context) error {
-	var sparing sync.WaitGroup
+	var wg sync.WaitGroup
 	if k.opts.Spares {
-		sparing.Go(func() { k.spares.run(ctx) })
+		wg.Go(func() { k.spares.run(ctx) })
 	}
-	defer sparing.Wait()
-	again(ctx, func() {
+	defer wg.Wait()
+	poll(ctx, func() {
 		k.reread()
 		if lines := k.Lines(); len(lines) > 1 {
-			k.spares.moveTo(lines[len(lines)-1])
+			k.spares.migrate(lines[len(lines)-1])
 		}
 	})
 	return nil
@@ -101,44 +110,46 @@ func (k *Keys) Run(ctx context.Context) error {
 
 // reread applies changes of the files. It must not be called concurrently.
 func (k *Keys) reread() {
-	secret, own := k.secret.reread(k.opts.Log), k.own.reread(k.opts.Log)
-	if secret || own {
-		k.use()
+	secretChanged := k.secret.reread(k.opts.Log)
+	certChanged := k.operatorCert.reread(k.opts.Log)
+	if secretChanged || certChanged {
+		k.apply()
 		k.opts.Log.Info().Int("lines", len(k.Lines())).Msg("secret or certificate read again")
 	}
 }
 
-// use applies what was read, and ends the members' connections that rest on a deleted line.
-func (k *Keys) use() {
-	k.current.Store(k.configure(k.secret.value, k.own.value))
+// apply makes new handshakes use what was read from the files. It closes the connections of deleted lines after
+// deletedLineGrace.
+func (k *Keys) apply() {
+	k.current.Store(k.configure(k.secret.value, k.operatorCert.value))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for c := range k.conns {
-		if !k.has(c.line) && !c.ending.Swap(true) {
-			time.AfterFunc(lastRequests, func() { _ = c.Close() }) // its owner may have closed it
+		if !k.hasLine(c.line) && !c.ending.Swap(true) {
+			time.AfterFunc(deletedLineGrace, func() { _ = c.Close() }) // A second Close does no harm.
 		}
 	}
 }
 
-// keep adds a member's connection to those that end with their line. It returns false if the
-// line was deleted meanwhile.
-func (k *Keys) keep(c *Conn) bool {
+// register adds a member's connection to those that are closed when their line is deleted. It returns false if the
+// line is already deleted.
+func (k *Keys) register(c *Conn) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.has(c.line) {
+	if !k.hasLine(c.line) {
 		return false
 	}
 	k.conns[c] = struct{}{}
 	return true
 }
 
-func (k *Keys) forget(c *Conn) {
+func (k *Keys) unregister(c *Conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.conns, c)
 }
 
-func (k *Keys) has(line string) bool { return slices.Contains(k.Lines(), line) }
+func (k *Keys) hasLine(line string) bool { return slices.Contains(k.Lines(), line) }
 
 // Lines returns the ids of the secret's lines, in order.
 func (k *Keys) Lines() []string {
@@ -149,7 +160,7 @@ func (k *Keys) Lines() []string {
 	return ids
 }
 
-// Status describes the encryption for others. Without keys it is nil.
+// Status describes the encryption for the cluster's status. It returns nil if k is nil.
 func (k *Keys) Status() *wire.Encryption {
 	if k == nil {
 		return nil
@@ -157,24 +168,27 @@ func (k *Keys) Status() *wire.Encryption {
 	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts()}
 }
 
-// Failed returns how many connections were refused for a kind of reason.
+// Failed returns how many incoming connections were refused with a kind of failure.
 func (k *Keys) Failed(kind Failure) uint64 {
-	k.failed.mu.Lock()
-	defer k.failed.mu.Unlock()
-	if c := k.failed.by[kind]; c != nil {
-		return c.all
+	k.failures.mu.Lock()
+	defer k.failures.mu.Unlock()
+	if c := k.failures.byKind[kind]; c != nil {
+		return c.total
 	}
 	return 0
 }
 
-// secretFile is the source of the authorities.
-func secretFile(name string) source[[]*Authority] {
-	return source[[]*Authority]{files: []string{name}, parse: func(texts [][]byte) ([]*Authority, error) { return parse(name, texts[0]) }}
+// secretFile returns the source of the authorities in a secret file.
+func secretFile(name string) fileSource[[]*Authority] {
+	return fileSource[[]*Authority]{
+		files: []string{name},
+		parse: func(texts [][]byte) ([]*Authority, error) { return parseSecret(name, texts[0]) },
+	}
 }
 
-// certificateFiles is the source of an operator's own certificate; nil if there is none.
-func certificateFiles(cert, key string) source[*tls.Certificate] {
-	s := fixed[*tls.Certificate](nil)
+// certificateFiles returns the source of an operator's certificate. Its value is nil if cert is empty.
+func certificateFiles(cert, key string) fileSource[*tls.Certificate] {
+	s := constantSource[*tls.Certificate](nil)
 	if cert != "" {
 		s.files = []string{cert, key}
 		s.parse = func(texts [][]byte) (*tls.Certificate, error) {

@@ -17,40 +17,48 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// firstByte begins every TLS connection, and no HTTP request.
-const firstByte = 0x16
+// tlsFirstByte begins every TLS connection, and no HTTP request.
+const tlsFirstByte = 0x16
 
-// answerWait bounds the answer to a request without encryption.
-const answerWait = time.Second
+// plainAnswerTimeout bounds the refusal of a request without encryption.
+const plainAnswerTimeout = time.Second
 
-// errNothing is the error of a connection that was closed without a byte, as health checks of
-// load balancers do.
-var errNothing = errors.New("nothing was sent")
+// errNothingSent is the error of a connection that was closed before its first byte. Load balancers check a port that
+// way, so it does not count as a failure.
+var errNothingSent = errors.New("nothing was sent")
 
-// listener does the handshakes of new connections in the background, and returns those that
-// are complete.
+// listener does the handshakes of new connections in the background, and returns only connections that are ready.
+//
+// The listener of package tls leaves the handshake to the first read. But the HTTP server must know the peer when it
+// accepts a connection, and must not see a member's spare connection before that is used. Doing the handshake in
+// Accept would let one silent client block all others.
+//
+// So one goroutine accepts, and each new connection gets a goroutine that runs setUp. That goroutine owns the
+// connection until Accept has taken it from the channel ready, and closes it on any other outcome. A
+// [handshakeLimiter] bounds the handshakes. Close interrupts all these goroutines, and waits for them.
 type listener struct {
 	net.Listener
-	keys   *Keys
-	places *places
-	ready  chan result
-	ctx    context.Context // ends with Close
-	cancel context.CancelFunc
-	wait   sync.WaitGroup
+	keys    *Keys
+	limiter *handshakeLimiter
+	ready   chan acceptResult
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
 }
 
-type result struct {
+// acceptResult is what Accept returns.
+type acceptResult struct {
 	conn net.Conn
 	err  error
 }
 
-// Listen returns a listener for the connections of ln that are encrypted. known returns true
-// for the hosts of members: strangers never keep them out. It may be nil. most bounds the
-// strangers' connections that are not set up yet.
-func (k *Keys) Listen(ln net.Listener, known func(host string) bool, most int) net.Listener {
-	l := &listener{Listener: ln, keys: k, places: newPlaces(known, most), ready: make(chan result)}
+// Listen returns a listener that encrypts the connections of ln. known reports whether a host belongs to a member, and
+// may be nil. Handshakes from such hosts never wait for those from other hosts. maxPending bounds the connections from
+// other hosts that are not set up yet.
+func (k *Keys) Listen(ln net.Listener, known func(host string) bool, maxPending int) net.Listener {
+	l := &listener{Listener: ln, keys: k, limiter: newHandshakeLimiter(known, maxPending), ready: make(chan acceptResult)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.wait.Go(l.run)
+	l.wg.Go(l.run)
 	return l
 }
 
@@ -68,23 +76,24 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) Close() error {
 	l.cancel()
 	err := l.Listener.Close()
-	l.wait.Wait()
+	l.wg.Wait()
 	return err
 }
 
+// run accepts connections until the listener is closed.
 func (l *listener) run() {
 	for l.ctx.Err() == nil {
 		raw, err := l.Listener.Accept()
 		if err != nil {
-			l.pass(result{err: err}) // the caller decides how to go on, and when
+			l.deliver(acceptResult{err: err}) // The caller of Accept decides whether and when to go on.
 			continue
 		}
-		l.wait.Go(func() { l.greet(raw) })
+		l.wg.Go(func() { l.setUp(raw) })
 	}
 }
 
-// pass gives a result to Accept. It returns false if the listener was closed.
-func (l *listener) pass(r result) bool {
+// deliver waits until Accept takes r. It returns false if the listener was closed first.
+func (l *listener) deliver(r acceptResult) bool {
 	select {
 	case l.ready <- r:
 		return true
@@ -93,63 +102,66 @@ func (l *listener) pass(r result) bool {
 	}
 }
 
-// greet sets up a connection.
-func (l *listener) greet(raw net.Conn) {
+// setUp does the handshake of a new connection, and delivers it to Accept.
+func (l *listener) setUp(raw net.Conn) {
 	stop := context.AfterFunc(l.ctx, func() { _ = raw.Close() })
 	defer stop()
-	leave := l.places.enter(hostOf(raw.RemoteAddr()), l.ctx.Done())
-	if leave == nil {
+	release := l.limiter.acquire(hostOf(raw.RemoteAddr()), l.ctx.Done())
+	if release == nil {
 		l.refuse(raw, FailedBusy, errTooMany)
 		return
 	}
-	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // a dead connection shows at the read
-	conn, kind, err := l.keys.welcome(raw)
-	leave()
+	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // A broken connection fails the next read too.
+	conn, kind, err := l.keys.handshake(raw)
+	release()
 	if err != nil {
 		l.refuse(raw, kind, err)
 		return
 	}
-	_ = raw.SetDeadline(time.Time{}) // as above
-	if c, ok := conn.(*Conn); ok && c.line != "" && c.accept() != nil {
-		_ = c.Close() // it was a spare one
+	_ = raw.SetDeadline(time.Time{})
+	if c, ok := conn.(*Conn); ok && c.line != "" && c.awaitActivation() != nil {
+		_ = c.Close() // The member has closed a spare connection without using it. That is no failure.
 		return
 	}
-	if !stop() || !l.pass(result{conn: conn}) {
+	if !stop() || !l.deliver(acceptResult{conn: conn}) {
 		_ = conn.Close()
 	}
 }
 
+// refuse closes a connection that could not be set up, and counts the failure.
 func (l *listener) refuse(raw net.Conn, kind Failure, err error) {
 	_ = raw.Close()
-	if l.ctx.Err() == nil && !errors.Is(err, errNothing) {
-		l.keys.failed.note(kind, raw.RemoteAddr(), err)
+	if l.ctx.Err() == nil && !errors.Is(err, errNothingSent) {
+		l.keys.failures.add(kind, raw.RemoteAddr(), err)
 	}
 }
 
-// welcome does the handshake of a new connection.
-func (k *Keys) welcome(raw net.Conn) (net.Conn, Failure, error) {
+// handshake does the server's side of the handshake, and identifies the peer. With Options.Plain it also accepts a
+// connection that does not begin as TLS. The Failure has a meaning only with an error.
+func (k *Keys) handshake(raw net.Conn) (net.Conn, Failure, error) {
 	s := &socket{Conn: raw, first: make([]byte, 1)}
 	if _, err := io.ReadFull(raw, s.first); err != nil {
 		if errors.Is(err, io.EOF) {
-			err = errNothing
+			err = errNothingSent
 		}
 		return nil, FailedOther, err
 	}
-	if s.first[0] != firstByte {
+	if s.first[0] != tlsFirstByte {
 		if k.opts.Plain {
-			return k.plain.accept(s), "", nil
+			return k.plain.track(s), "", nil
 		}
-		sayEncrypted(s)
+		refusePlainRequest(s)
 		return nil, FailedPlain, errNeedsTLS
 	}
 	conn := tls.Server(s, k.current.Load().listen)
 	if err := conn.Handshake(); err != nil { //nolint:noctx // the deadline bounds it
-		if s.foreign {
+		if s.otherSecret {
 			return nil, FailedSecret, errOtherSecret
 		}
 		return nil, FailedOther, fmt.Errorf("%w (a client that does not trust the certificate needs the one that client -ca prints)", err)
 	}
 	state := conn.ConnectionState()
+	// A certificate on an HTTP/2 connection was not verified, so it must not give a role. See Keys.configure.
 	if len(state.PeerCertificates) == 0 || state.NegotiatedProtocol == http2 {
 		peer := access.Peer{Encrypted: true}
 		if len(state.PeerCertificates) > 0 {
@@ -157,12 +169,13 @@ func (k *Keys) welcome(raw net.Conn) (net.Conn, Failure, error) {
 		}
 		return &Conn{Conn: conn, socket: s, keys: k, peer: peer}, "", nil
 	}
-	c, err := k.member(conn, s)
+	c, err := k.memberConn(conn, s)
 	return c, FailedOther, err
 }
 
-// accept waits until a member uses its connection, which may be much later.
-func (c *Conn) accept() error {
+// awaitActivation waits for a member's activateByte, and echoes it. It has no deadline, because a spare connection may
+// stay unused for any time.
+func (c *Conn) awaitActivation() error {
 	b := make([]byte, 1)
 	_, err := c.Read(b)
 	if err == nil {
@@ -171,9 +184,9 @@ func (c *Conn) accept() error {
 	return err
 }
 
-// sayEncrypted answers an HTTP request that came without encryption.
-func sayEncrypted(s *socket) {
-	_ = s.SetDeadline(time.Now().Add(answerWait)) // a dead connection shows at the write
+// refusePlainRequest answers an HTTP request that came without encryption, with an error that says what to do.
+func refusePlainRequest(s *socket) {
+	_ = s.SetDeadline(time.Now().Add(plainAnswerTimeout)) // A broken connection fails the write too.
 	body, err := json.Marshal(web.ErrorBodyOf(problem.Errorf(problem.BadRequest,
 		"this port uses encryption: use https:// and the certificate that client -ca prints; monitors, nodes, the command line and the Go library need the secret file")))
 	must(err)
@@ -182,110 +195,124 @@ func sayEncrypted(s *socket) {
 	if err != nil {
 		return
 	}
-	// If a request were left unread, closing the connection could destroy the answer.
+	// Read the rest of the request. Closing with unread data resets the connection, which could destroy the answer.
 	if c, ok := s.Conn.(interface{ CloseWrite() error }); ok && c.CloseWrite() == nil {
-		_, _ = io.Copy(io.Discard, io.LimitReader(s, maxFile))
+		_, _ = io.Copy(io.Discard, io.LimitReader(s, maxFileSize))
 	}
 }
 
 const (
-	// strangerPlaces bounds the handshakes of strangers at a time, and hostPlaces those from
-	// one address.
-	strangerPlaces = 32
-	hostPlaces     = strangerPlaces / 4
-	// memberPlaces bounds the handshakes from an address in the registry. They have places of
-	// their own, so no stranger can keep them out.
-	memberPlaces = 32
-	// maxStrangers bounds the strangers that wait for a place or have one. They take a little
-	// memory each.
-	maxStrangers = 1024
+	// maxHandshakes bounds the concurrent handshakes from all unknown hosts together.
+	maxHandshakes = 32
+	// maxHostHandshakes bounds the concurrent handshakes from one unknown host.
+	maxHostHandshakes = maxHandshakes / 4
+	// maxMemberHandshakes bounds the concurrent handshakes from one host of a member.
+	maxMemberHandshakes = 32
+	// maxPendingConns bounds the pending connections from unknown hosts, whatever [Keys.Listen] is given. Each takes
+	// a little memory.
+	maxPendingConns = 1024
 )
 
-// places are the places for handshakes.
-type places struct {
-	known func(host string) bool // true for an address in the registry
-	most  int                    // strangers that wait for a place or have one; a quarter of them from one address
+// handshakeLimiter bounds the handshakes that run at a time, and the connections that wait for one.
+//
+// A handshake costs CPU time, and any client can start one, or stall it until the timeout. With one common limit, a
+// flood of connections would keep members out. The only thing known before the handshake is the remote host. So each
+// host has its own slots, and unknown hosts also need one of the shared slots. A known host never waits for another
+// host.
+//
+// Slots are buffered channels. A connection takes its host's slot first, so that one host cannot fill the shared slots
+// or their queue. mu is never held during a wait. A connection is pending while it waits for slots or holds them.
+type handshakeLimiter struct {
+	known      func(host string) bool // reports whether a host belongs to a member; may be nil
+	maxPending int                    // bounds pending; one host, known or not, may have a quarter as many
+	shared     chan struct{}          // the slots that unknown hosts share
 
-	strangers chan struct{}
-	mu        sync.Mutex // guards the fields below
-	hosts     map[string]*host
-	waiting   int // strangers, with or without a place
+	mu      sync.Mutex            // guards the fields below, and hostSlots.pending
+	hosts   map[string]*hostSlots // the hosts with pending connections
+	pending int                   // the pending connections from unknown hosts
 }
 
-// host is an address from which connections are being set up.
-type host struct {
-	places  chan struct{}
+// hostSlots is the state of one remote host in a handshakeLimiter.
+type hostSlots struct {
+	slots   chan struct{}
 	known   bool
-	waiting int // with or without a place
+	pending int
 }
 
-func newPlaces(known func(host string) bool, most int) *places {
-	return &places{known: known, most: min(most, maxStrangers), strangers: make(chan struct{}, strangerPlaces), hosts: map[string]*host{}}
+func newHandshakeLimiter(known func(host string) bool, maxPending int) *handshakeLimiter {
+	return &handshakeLimiter{
+		known:      known,
+		maxPending: min(maxPending, maxPendingConns),
+		shared:     make(chan struct{}, maxHandshakes),
+		hosts:      map[string]*hostSlots{},
+	}
 }
 
-// enter waits for a place for a handshake from an address, for handshakeTimeout at most. The
-// caller must call leave, unless it is nil: then there are too many already.
-func (p *places) enter(from string, end <-chan struct{}) (leave func()) {
-	h := p.join(from)
+// acquire waits until a handshake from a host may run, and returns the function that releases its slots. It returns
+// nil if too many connections are pending, if done is closed, or after handshakeTimeout.
+func (l *handshakeLimiter) acquire(from string, done <-chan struct{}) (release func()) {
+	h := l.addPending(from)
 	if h == nil {
 		return nil
 	}
-	late := time.NewTimer(handshakeTimeout)
-	defer late.Stop()
-	taken := []chan struct{}{h.places}
+	timeout := time.NewTimer(handshakeTimeout)
+	defer timeout.Stop()
+	semaphores := []chan struct{}{h.slots}
 	if !h.known {
-		taken = append(taken, p.strangers)
+		semaphores = append(semaphores, l.shared)
 	}
-	leave = func() {
-		for _, places := range taken {
-			<-places
+	release = func() {
+		for _, slots := range semaphores {
+			<-slots
 		}
-		p.part(from, h)
+		l.removePending(from, h)
 	}
-	for i, places := range taken {
+	for i, slots := range semaphores {
 		select {
-		case places <- struct{}{}:
+		case slots <- struct{}{}:
 			continue
-		case <-late.C:
-		case <-end:
+		case <-timeout.C:
+		case <-done:
 		}
-		taken = taken[:i]
-		leave()
+		semaphores = semaphores[:i] // Release only the slots that were taken.
+		release()
 		return nil
 	}
-	return leave
+	return release
 }
 
-// join counts a connection; it returns nil if there are too many.
-func (p *places) join(from string) *host {
-	known := p.known != nil && p.known(from)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	h := p.hosts[from]
+// addPending counts a connection from a host, and returns the host's state. It returns nil if too many are pending.
+func (l *handshakeLimiter) addPending(from string) *hostSlots {
+	known := l.known != nil && l.known(from)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := l.hosts[from]
 	switch {
-	case h != nil && h.waiting >= p.most/4, !known && p.waiting >= p.most:
+	case h != nil && h.pending >= l.maxPending/4, !known && l.pending >= l.maxPending:
 		return nil
 	case h == nil:
-		h = &host{places: make(chan struct{}, hostPlaces), known: known}
+		h = &hostSlots{slots: make(chan struct{}, maxHostHandshakes), known: known}
 		if known {
-			h.places = make(chan struct{}, memberPlaces)
+			h.slots = make(chan struct{}, maxMemberHandshakes)
 		}
-		p.hosts[from] = h
+		l.hosts[from] = h
 	}
-	h.waiting++
+	h.pending++
 	if !h.known {
-		p.waiting++
+		l.pending++
 	}
 	return h
 }
 
-func (p *places) part(from string, h *host) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// removePending undoes addPending.
+func (l *handshakeLimiter) removePending(from string, h *hostSlots) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if !h.known {
-		p.waiting--
+		l.pending--
 	}
-	if h.waiting--; h.waiting == 0 {
-		delete(p.hosts, from)
+	h.pending--
+	if h.pending == 0 {
+		delete(l.hosts, from)
 	}
 }

@@ -17,14 +17,14 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Credentials say who a client is: the holder of the secret, a user, or with none of them a client
-// of a cluster without encryption.
+// Credentials identify a client, as a holder of the secret or as a user. The zero value is for a cluster without
+// encryption.
 type Credentials struct {
 	SecretFile string
-	// User has Password, or the one in PasswordFile.
+	// User is the name of a user. Its password is either Password or the content of PasswordFile.
 	User, Password, PasswordFile string
-	// CAFile has the certificates by which a user verifies the servers, as client -ca prints them.
-	// Without it those count that the system trusts.
+	// CAFile has the certificates with which a user verifies the servers, as client -ca prints them. If it is empty,
+	// the system's trusted certificates are used.
 	CAFile string
 }
 
@@ -40,28 +40,35 @@ func (c Credentials) check() error {
 	return nil
 }
 
-// Login connects a client to a cluster, and follows the changes of its files. It reads them before
-// each use: an operator may drop the old password right after the file was replaced. A file that is
-// missing, empty or incomplete changes nothing. Its methods may be called concurrently.
+// Login connects a client to a cluster, and applies changes of its files. It reads them before each use, because an
+// operator may revoke the old password right after replacing the file. A file that is missing, empty or incomplete
+// changes nothing. Its methods may be called concurrently.
 type Login struct {
-	user  string
-	plain Dial
-	log   zerolog.Logger
+	user string
+	dial Dial // connects without encryption
+	log  zerolog.Logger
 
-	mu       sync.Mutex // guards the fields below, and the sources of keys
+	mu       sync.Mutex // guards password and trusted, and serializes keys.reread
 	keys     *Keys      // nil without a secret
-	password source[string]
-	trusted  source[*x509.CertPool]
+	password fileSource[string]
+	trusted  fileSource[*x509.CertPool]
 }
 
-// NewLogin reads the files. dial connects without encryption.
+// NewLogin checks the credentials, and reads their files. dial connects without encryption.
 func NewLogin(c Credentials, dial Dial, log zerolog.Logger) (l *Login, err error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
-	l = &Login{user: c.User, plain: dial, log: log, password: fixed(c.Password), trusted: fixed[*x509.CertPool](nil)}
+	l = &Login{
+		user:     c.User,
+		dial:     dial,
+		log:      log,
+		password: constantSource(c.Password),
+		trusted:  constantSource[*x509.CertPool](nil),
+	}
 	if c.SecretFile != "" {
-		l.keys, err = Open(Options{SecretFile: c.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: dial, Log: log})
+		self := access.Peer{Role: access.RoleClient, Name: "root"}
+		l.keys, err = Open(Options{SecretFile: c.SecretFile, Self: self, Dial: dial, Log: log})
 		if err != nil {
 			return nil, err
 		}
@@ -81,15 +88,15 @@ func NewLogin(c Credentials, dial Dial, log zerolog.Logger) (l *Login, err error
 	return l, nil
 }
 
-// Run reads the files again and again until ctx ends. So a new value is kept even if its file is gone
-// at the next use, and connections end whose line of the secret was deleted.
+// Run polls the files until ctx ends. So an idle client picks up a new value even if the file is gone at its next use,
+// and closes the connections of a deleted line. Without credentials Run returns at once.
 func (l *Login) Run(ctx context.Context) {
 	if l.user != "" || l.keys != nil {
-		again(ctx, func() { l.read() })
+		poll(ctx, func() { l.read() })
 	}
 }
 
-// read returns the newest values that could be used.
+// read reads the files again, and returns the newest usable values.
 func (l *Login) read() (password string, trusted *x509.CertPool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -105,7 +112,7 @@ func (l *Login) read() (password string, trusted *x509.CertPool) {
 	return l.password.value, l.trusted.value
 }
 
-// Authorization returns the value of the header with the user's password; "" without a user.
+// Authorization returns the value of the header Authorization for the user. It returns "" if there is no user.
 func (l *Login) Authorization() string {
 	if l.user == "" {
 		return ""
@@ -121,25 +128,27 @@ func (l *Login) Dial(ctx context.Context, network, address string) (net.Conn, er
 	case l.keys != nil:
 		return l.keys.Dial(ctx, network, address)
 	case l.user == "":
-		return l.plain(ctx, network, address)
+		return l.dial(ctx, network, address)
 	}
+	// A user verifies the server by its host name, like any client of HTTPS.
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
 	}
-	raw, err := l.plain(ctx, network, address)
+	raw, err := l.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	s, config := &socket{Conn: raw}, base()
+	s := &socket{Conn: raw}
+	config := baseConfig()
 	config.ServerName, config.RootCAs = host, trusted
 	conn := tls.Client(s, config)
-	err = s.within(ctx, func() error {
-		return conn.Handshake() //nolint:noctx // within bounds it
+	err = s.runSetupStep(ctx, func() error {
+		return conn.Handshake() //nolint:noctx // runSetupStep bounds it
 	})
 	if err != nil {
 		_ = raw.Close()
-		if errors.Is(err, errNotOurs) {
+		if errors.Is(err, errUnknownAuthority) {
 			err = errNotVerified
 		}
 		return nil, &net.OpError{Op: "dial", Net: network, Addr: raw.RemoteAddr(), Err: err}
@@ -147,9 +156,9 @@ func (l *Login) Dial(ctx context.Context, network, address string) (net.Conn, er
 	return &Conn{Conn: conn, socket: s}, nil
 }
 
-// passwordFile is the source of a user's password. Its errors never show the password.
-func passwordFile(name, user string) source[string] {
-	return source[string]{files: []string{name}, parse: func(texts [][]byte) (string, error) {
+// passwordFile returns the source of a user's password. Its errors never show the password.
+func passwordFile(name, user string) fileSource[string] {
+	return fileSource[string]{files: []string{name}, parse: func(texts [][]byte) (string, error) {
 		password := strings.TrimSpace(string(texts[0]))
 		if !access.IsPasswordOf(user, password) {
 			return "", fmt.Errorf("%s does not have exactly one whole password of the user %s: store there what client -add-user or -new-password prints", name, user)
@@ -158,9 +167,9 @@ func passwordFile(name, user string) source[string] {
 	}}
 }
 
-// authorityFile is the source of the certificates that a user trusts.
-func authorityFile(name string) source[*x509.CertPool] {
-	return source[*x509.CertPool]{files: []string{name}, parse: func(texts [][]byte) (*x509.CertPool, error) {
+// authorityFile returns the source of the certificates that a user trusts.
+func authorityFile(name string) fileSource[*x509.CertPool] {
+	return fileSource[*x509.CertPool]{files: []string{name}, parse: func(texts [][]byte) (*x509.CertPool, error) {
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(texts[0]) {
 			return nil, fmt.Errorf("%s has no certificate: store there what client -ca prints", name)

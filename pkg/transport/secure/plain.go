@@ -11,45 +11,47 @@ import (
 )
 
 const (
-	// plainFor is how long a host counts as one that comes without encryption.
-	plainFor = 10 * time.Minute
-	// maxPlain bounds the hosts that are kept.
-	maxPlain = 100
+	// plainHostTTL is how long a host stays listed after its last connection without encryption has ended.
+	plainHostTTL = 10 * time.Minute
+	// maxPlainHosts bounds the listed hosts.
+	maxPlainHosts = 100
 )
 
-// plainHosts are the hosts that connect without encryption.
+// plainHosts lists the hosts that connect without encryption to a process with Options.Plain. The cluster's status
+// shows them, so that an operator knows when encryption can be enforced.
 type plainHosts struct {
-	mu sync.Mutex // guards by
-	by map[string]*plainHost
+	mu     sync.Mutex // guards byHost and its elements
+	byHost map[string]*plainHost
 }
 
 type plainHost struct {
-	open int       // connections
-	last time.Time // when one began or ended
+	open int       // the number of open connections
+	last time.Time // when a connection last began or ended
 }
 
-// plainConn is a connection without encryption.
+// plainConn is a connection without encryption that plainHosts counts until it is closed.
 type plainConn struct {
 	*socket
-	end func()
+	onClose func()
 }
 
 // Close implements [net.Conn].
 func (c *plainConn) Close() error {
-	c.end()
+	c.onClose()
 	return c.socket.Close()
 }
 
-func (p *plainHosts) accept(s *socket) net.Conn {
+// track lists the host of s, and returns the connection to use in its place.
+func (p *plainHosts) track(s *socket) net.Conn {
 	host := hostOf(s.RemoteAddr())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.by[host]
+	h := p.byHost[host]
 	if h == nil {
 		h = new(plainHost)
-		p.tidy()
-		if len(p.by) < maxPlain {
-			p.by[host] = h
+		p.prune()
+		if len(p.byHost) < maxPlainHosts {
+			p.byHost[host] = h
 		}
 	}
 	h.open++
@@ -62,60 +64,62 @@ func (p *plainHosts) accept(s *socket) net.Conn {
 	})}
 }
 
-// tidy drops hosts that no longer count. p.mu is held.
-func (p *plainHosts) tidy() {
-	if p.by == nil {
-		p.by = map[string]*plainHost{}
+// prune creates the map if necessary, and drops the hosts whose plainHostTTL is over. p.mu must be held.
+func (p *plainHosts) prune() {
+	if p.byHost == nil {
+		p.byHost = map[string]*plainHost{}
 	}
-	maps.DeleteFunc(p.by, func(_ string, h *plainHost) bool { return h.open == 0 && time.Since(h.last) >= plainFor })
+	maps.DeleteFunc(p.byHost, func(_ string, h *plainHost) bool {
+		return h.open == 0 && time.Since(h.last) >= plainHostTTL
+	})
 }
 
-// hosts returns those that have connected in the last ten minutes, or are still connected.
+// hosts returns the hosts that are connected, or were within plainHostTTL, in sorted order.
 func (p *plainHosts) hosts() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.tidy()
-	return slices.Sorted(maps.Keys(p.by))
+	p.prune()
+	return slices.Sorted(maps.Keys(p.byHost))
 }
 
-// ListenPlain returns the listener of a process without a secret. It notices members that have
-// one: they cannot connect.
+// ListenPlain wraps the listener of a process without a secret. It logs attempts to connect with TLS, because they
+// usually mean that this process lacks the secret that the others have.
 func ListenPlain(ln net.Listener, log zerolog.Logger) net.Listener {
-	return &plainListener{ln, &failures{log: log}}
+	return &noSecretListener{ln, &failures{log: log}}
 }
 
-type plainListener struct {
+type noSecretListener struct {
 	net.Listener
-	failed *failures
+	failures *failures
 }
 
 // Accept implements [net.Listener].
-func (l *plainListener) Accept() (net.Conn, error) {
+func (l *noSecretListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &unencrypted{Conn: conn, failed: l.failed}, nil
+	return &noSecretConn{Conn: conn, failures: l.failures}, nil
 }
 
-// unencrypted is a connection to a process without a secret.
-type unencrypted struct {
+// noSecretConn is a connection to a process without a secret.
+type noSecretConn struct {
 	net.Conn
-	failed *failures // nil after the first byte
+	failures *failures // nil after the first byte
 }
 
-// Read implements [net.Conn]. HTTP refuses what follows the first byte of a handshake, and the
-// answer tells the other side that there is no encryption here.
-func (c *unencrypted) Read(b []byte) (int, error) {
+// Read implements [net.Conn]. It logs a first byte that begins a TLS handshake, and passes it on. The HTTP server then
+// answers with an error, from which the client learns that this process does not encrypt.
+func (c *noSecretConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 && c.failed != nil {
-		if b[0] == firstByte {
-			c.failed.note(FailedSecret, c.RemoteAddr(), errNoSecret)
+	if n > 0 && c.failures != nil {
+		if b[0] == tlsFirstByte {
+			c.failures.add(FailedSecret, c.RemoteAddr(), errNoSecret)
 		}
-		c.failed = nil
+		c.failures = nil
 	}
 	return n, err
 }
 
-// NetConn returns the connection itself.
-func (c *unencrypted) NetConn() net.Conn { return c.Conn }
+// NetConn returns the wrapped connection.
+func (c *noSecretConn) NetConn() net.Conn { return c.Conn }

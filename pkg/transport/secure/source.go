@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -13,36 +14,37 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// readEvery is how often the files are read. It is much shorter than the time that an operator
-// takes from one machine to the next.
-const readEvery = 2 * time.Second
+// pollInterval is how often the files are read. It is much shorter than the time that an operator takes to get from
+// one machine to the next.
+const pollInterval = 2 * time.Second
 
-// source is a value that is read from files, and again when they change. An error changes
-// nothing.
-type source[T any] struct {
+// fileSource is a value that is parsed from files, and parsed again when their content changes. After an error it
+// keeps the last good value. It is not safe for concurrent use.
+type fileSource[T any] struct {
 	files []string
-	parse func(texts [][]byte) (T, error)
+	parse func(texts [][]byte) (T, error) // gets the content of each file
 
-	value   T
-	last    [][]byte
-	trouble string // the last error, which is returned once
+	value     T
+	lastTexts [][]byte // the contents from which value was parsed
+	lastErr   string   // the text of the last read's error; empty if it had none
 }
 
-// fixed is a source without files.
-func fixed[T any](value T) source[T] {
-	return source[T]{parse: func([][]byte) (T, error) { return value, nil }}
+// constantSource returns a source without files. Its value is set by the first read.
+func constantSource[T any](value T) fileSource[T] {
+	return fileSource[T]{parse: func([][]byte) (T, error) { return value, nil }}
 }
 
-// read reads the files. It returns true if there is a new value, and an error only if it is
-// another one than the last time.
-func (s *source[T]) read() (changed bool, err error) {
+// read reads the files, and reports whether there is a new value. It does not return the same error twice in a row, so
+// that polling does not fill the log.
+func (s *fileSource[T]) read() (changed bool, err error) {
 	texts := make([][]byte, len(s.files))
 	for i, name := range s.files {
-		text, failed := readSmall(name)
-		texts[i], err = text, errors.Join(err, failed)
+		text, readErr := readSmall(name)
+		texts[i] = text
+		err = errors.Join(err, readErr)
 	}
-	if err == nil && s.last != nil && equal(texts, s.last) {
-		s.trouble = ""
+	if err == nil && s.lastTexts != nil && slices.EqualFunc(texts, s.lastTexts, bytes.Equal) {
+		s.lastErr = ""
 		return false, nil
 	}
 	var value T
@@ -50,21 +52,21 @@ func (s *source[T]) read() (changed bool, err error) {
 		value, err = s.parse(texts)
 	}
 	if err != nil {
-		if err.Error() == s.trouble {
+		if err.Error() == s.lastErr {
 			return false, nil
 		}
-		s.trouble = err.Error()
+		s.lastErr = err.Error()
 		return false, err
 	}
-	s.value, s.last, s.trouble = value, texts, ""
+	s.value, s.lastTexts, s.lastErr = value, texts, ""
 	return true, nil
 }
 
-// reread is read for a source that has a value. It logs the error.
-func (s *source[T]) reread(log zerolog.Logger) (changed bool) {
+// reread is like read for a source that already has a value, but logs the error.
+func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 	for _, name := range s.files {
 		if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
-			return false // a pipe has its text once: a second read could wait for ever
+			return false // A pipe delivers its text only once, and a second read could block for ever.
 		}
 	}
 	changed, err := s.read()
@@ -74,26 +76,17 @@ func (s *source[T]) reread(log zerolog.Logger) (changed bool) {
 	return changed
 }
 
-// readSmall reads a file that cannot be large.
+// readSmall reads a file, unless it is larger than maxFileSize.
 func readSmall(name string) ([]byte, error) {
-	if info, err := os.Stat(name); err == nil && info.Size() > maxFile {
+	if info, err := os.Stat(name); err == nil && info.Size() > maxFileSize {
 		return nil, fmt.Errorf("%s has %d bytes: this is another kind of file", name, info.Size())
 	}
 	return os.ReadFile(name)
 }
 
-func equal(a, b [][]byte) bool {
-	for i := range a {
-		if !bytes.Equal(a[i], b[i]) {
-			return false
-		}
-	}
-	return true
-}
-
-// again calls read whenever the files are due, until ctx ends.
-func again(ctx context.Context, read func()) {
-	for wake.Sleep(ctx, wake.Until(readEvery)) == nil {
+// poll calls read every pollInterval until ctx ends.
+func poll(ctx context.Context, read func()) {
+	for wake.Sleep(ctx, wake.Until(pollInterval)) == nil {
 		read()
 	}
 }

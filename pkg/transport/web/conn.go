@@ -7,8 +7,8 @@ import (
 
 type connKey struct{}
 
-// WithConn adds the connection to the context of its requests. [Clock.Guard] needs it to refuse
-// orders whose sender has closed the connection.
+// WithConn returns a context for the requests of conn, from which [ConnOf] returns it. [Clock.Guard] needs it to
+// refuse orders whose sender has closed the connection.
 func WithConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
@@ -19,19 +19,20 @@ func ConnOf(ctx context.Context) net.Conn {
 	return conn
 }
 
-type leavingKey struct{}
+type drainKey struct{}
 
-// WithLeaving marks the requests of a connection to a virtual address. leaving ends when this
-// process begins to release the address, or stops. If it is nil, nothing is marked.
-func WithLeaving(ctx, leaving context.Context) context.Context {
-	if leaving == nil {
+// WithLeaving returns a context for the requests of a connection to a virtual address. drain ends when this process
+// begins to release the address, or stops. If drain is nil, ctx is returned unchanged.
+func WithLeaving(ctx, drain context.Context) context.Context {
+	if drain == nil {
 		return ctx
 	}
-	return context.WithValue(ctx, leavingKey{}, leaving)
+	return context.WithValue(ctx, drainKey{}, drain)
 }
 
-// Leaving returns the context of [WithLeaving], or nil for a connection to any other address.
+// Leaving returns the drain context that [WithLeaving] has added. It returns nil for a connection to any other
+// address.
 func Leaving(ctx context.Context) context.Context {
-	leaving, _ := ctx.Value(leavingKey{}).(context.Context)
-	return leaving
+	drain, _ := ctx.Value(drainKey{}).(context.Context)
+	return drain
 }

@@ -11,7 +11,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// MaxError bounds an error answer, in bytes. A detail can be six times as long in JSON.
+// MaxError bounds the body of an error answer, in bytes. It allows for JSON's escapes, which can make the detail six
+// times as long.
 const MaxError = 64 << 10
 
 // ErrorType is the media type of an error answer.
@@ -20,7 +21,7 @@ const ErrorType = "application/problem+json"
 // maxRetryAfter bounds the Retry-After that a client accepts, in seconds.
 const maxRetryAfter = 3600
 
-// statuses maps error codes to HTTP statuses. Nothing else does.
+// statuses is the only mapping from error codes to HTTP statuses.
 var statuses = map[problem.Code]int{
 	problem.BadRequest:         http.StatusBadRequest,
 	problem.NotFound:           http.StatusNotFound,
@@ -54,7 +55,7 @@ var statuses = map[problem.Code]int{
 	problem.UnsupportedVersion: http.StatusBadRequest,
 }
 
-// Status returns the HTTP status of a code; 500 for an unknown one.
+// Status returns the HTTP status of a code, or 500 if the code is unknown.
 func Status(c problem.Code) int {
 	if s, ok := statuses[c]; ok {
 		return s
@@ -76,12 +77,18 @@ type ErrorBody struct {
 	Key       string       `json:"key,omitempty"`
 }
 
-// ErrorBodyOf returns the JSON form of err. An error without a code becomes internal.
+// ErrorBodyOf returns the JSON form of err. An error without a code gets the code "internal".
 func ErrorBodyOf(err error) ErrorBody {
 	e := errorOf(err)
 	m := e.Code.Meaning()
 	return ErrorBody{
-		Type: "about:blank", Title: m.Title, Status: Status(e.Code), Code: e.Code, Retryable: m.Retryable, Detail: problem.Head(e.Detail, problem.MaxDetail), Key: e.Key,
+		Type:      "about:blank",
+		Title:     m.Title,
+		Status:    Status(e.Code),
+		Code:      e.Code,
+		Retryable: m.Retryable,
+		Detail:    problem.Head(e.Detail, problem.MaxDetail),
+		Key:       e.Key,
 	}
 }
 
@@ -101,16 +108,17 @@ func WriteError(w http.ResponseWriter, err error) {
 		h.Set("Retry-After", strconv.FormatInt(int64((e.RetryAfter+time.Second-1)/time.Second), 10))
 	}
 	if e.Code == problem.Unauthenticated {
-		h.Set("WWW-Authenticate", `Basic realm="Understudy", charset="UTF-8"`) // browsers ask for a password
+		h.Set("WWW-Authenticate", `Basic realm="Understudy", charset="UTF-8"`) // Browsers then ask for a password.
 	}
 	sendError(w, ErrorBodyOf(e))
 }
 
-// NotAllowed refuses the method of a request with status 405, and lists the allowed ones. The code is
-// bad_request: the list of codes has none of its own for it.
+// NotAllowed refuses the method of a request with status 405, and lists the allowed methods. The error code is
+// bad_request, because package problem has none for this case.
 func NotAllowed(w http.ResponseWriter, r *http.Request, allowed string) {
 	w.Header().Set("Allow", allowed)
-	body := ErrorBodyOf(problem.Errorf(problem.BadRequest, "%s is not allowed for %s: use %s", r.Method, r.URL.Path, allowed))
+	err := problem.Errorf(problem.BadRequest, "%s is not allowed for %s: use %s", r.Method, r.URL.Path, allowed)
+	body := ErrorBodyOf(err)
 	body.Status = http.StatusMethodNotAllowed
 	sendError(w, body)
 }
@@ -120,18 +128,21 @@ func sendError(w http.ResponseWriter, body ErrorBody) {
 	h.Set("Content-Type", ErrorType)
 	h.Set("Cache-Control", "no-store")
 	w.WriteHeader(body.Status)
-	_ = json.NewEncoder(w).Encode(body) // the client may have disconnected
+	_ = json.NewEncoder(w).Encode(body) // An error means that the client is gone.
 }
 
-// ParseError returns the error in a response. If the body is not a problem document, the
-// error has no code of the list.
+// ParseError returns the error in a response. If the body is not an [ErrorBody], as from a proxy, the error has a code
+// such as "http_502", which package problem does not list.
 func ParseError(status int, header http.Header, body []byte) *problem.Error {
 	var b ErrorBody
 	if json.Unmarshal(body, &b) != nil || b.Code == "" {
 		if len(body) > 200 {
 			body = body[:200]
 		}
-		return &problem.Error{Code: "http_" + problem.Code(strconv.Itoa(status)), Detail: fmt.Sprintf("the server answered %d: %s", status, body)}
+		return &problem.Error{
+			Code:   "http_" + problem.Code(strconv.Itoa(status)),
+			Detail: fmt.Sprintf("the server answered %d: %s", status, body),
+		}
 	}
 	e := &problem.Error{Code: b.Code, Detail: b.Detail, Key: b.Key}
 	if s, err := strconv.Atoi(header.Get("Retry-After")); err == nil && s > 0 && s <= maxRetryAfter {

@@ -16,11 +16,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// HeaderLastEventID is the header with the last id that a reader has received. EventsType is the
-// media type of the stream.
 const (
+	// HeaderLastEventID is the request header with the last id that a reader has received.
 	HeaderLastEventID = "Last-Event-Id"
-	EventsType        = "text/event-stream"
+	// EventsType is the media type of a stream of server-sent events.
+	EventsType = "text/event-stream"
 )
 
 // Event is one block of a stream of server-sent events (WHATWG HTML, section 9.2). A block is lines
@@ -30,31 +30,37 @@ const (
 // continues after it reconnects. A line that starts with a colon is a comment, which keeps the
 // connection alive.
 type Event struct {
-	// ID is the position from which a reader can continue. Without one, HasID is false, and the
-	// last id still holds.
+	// ID is the position from which a reader can continue. If the block has no id, HasID is false, and the previous id
+	// still holds.
 	ID    string
 	HasID bool
-	Name  string // "" means message
+	Name  string // empty means "message", the standard's default
 	Data  []byte // lines are separated by \n; nil for a block without data
 	// Raw is the whole block with its empty line.
 	Raw []byte
 }
 
-// AppendEvent appends an event to dst. It omits an empty id. id and name must not contain line
-// breaks; data may contain \n.
+// AppendEvent appends an event to dst. It omits an empty id or name, and panics if either has a line break: both are
+// constants or numbers, never a client's input. data may contain \n.
 func AppendEvent(dst []byte, id, name string, data []byte) []byte {
 	if strings.ContainsAny(id+name, "\r\n\x00") {
-		panic(fmt.Sprintf("event with id %q or name %q holds a line break", id, name)) // ids and names are constants or numbers
+		panic(fmt.Sprintf("event with id %q or name %q holds a line break", id, name))
 	}
 	if id != "" {
-		dst = append(append(append(dst, "id: "...), id...), '\n')
+		dst = append(dst, "id: "...)
+		dst = append(dst, id...)
+		dst = append(dst, '\n')
 	}
 	if name != "" {
-		dst = append(append(append(dst, "event: "...), name...), '\n')
+		dst = append(dst, "event: "...)
+		dst = append(dst, name...)
+		dst = append(dst, '\n')
 	}
 	for len(data) > 0 {
 		line, rest, _ := bytes.Cut(data, []byte{'\n'})
-		dst = append(append(append(dst, "data: "...), line...), '\n')
+		dst = append(dst, "data: "...)
+		dst = append(dst, line...)
+		dst = append(dst, '\n')
 		data = rest
 	}
 	return append(dst, '\n')
@@ -62,7 +68,9 @@ func AppendEvent(dst []byte, id, name string, data []byte) []byte {
 
 // AppendComment appends a comment to dst, which readers ignore.
 func AppendComment(dst []byte, text string) []byte {
-	return append(append(append(dst, ": "...), text...), "\n\n"...)
+	dst = append(dst, ": "...)
+	dst = append(dst, text...)
+	return append(dst, "\n\n"...)
 }
 
 // ErrEventTooLong is returned for a block above the reader's limit.
@@ -87,7 +95,7 @@ func (r *EventReader) Next() (Event, error) {
 	r.raw = r.raw[:0]
 	for {
 		begin := len(r.raw)
-		if err := r.line(); err != nil {
+		if err := r.readLine(); err != nil {
 			if errors.Is(err, io.EOF) && len(r.raw) > 0 {
 				err = io.ErrUnexpectedEOF
 			}
@@ -97,14 +105,14 @@ func (r *EventReader) Next() (Event, error) {
 			continue
 		}
 		if begin > 0 {
-			return parse(r.raw), nil
+			return parseEvent(r.raw), nil
 		}
-		r.raw = r.raw[:0] // ignore empty lines before a block
+		r.raw = r.raw[:0] // Empty lines before a block are ignored.
 	}
 }
 
-// line appends the next line to raw, with its line break.
-func (r *EventReader) line() error {
+// readLine appends the next line to r.raw, with its line break.
+func (r *EventReader) readLine() error {
 	for {
 		part, err := r.in.ReadSlice('\n')
 		if len(r.raw)+len(part) > r.limit {
@@ -121,8 +129,8 @@ func trimBreak(line []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(line, []byte{'\n'}), []byte{'\r'})
 }
 
-// parse parses the fields of a block. It ignores unknown fields, as the standard requires.
-func parse(raw []byte) Event {
+// parseEvent parses the fields of a block. It ignores unknown fields, as the standard requires.
+func parseEvent(raw []byte) Event {
 	e := Event{Raw: raw}
 	for line := range bytes.Lines(raw) {
 		name, value, _ := bytes.Cut(trimBreak(line), []byte{':'})
@@ -147,122 +155,131 @@ func parse(raw []byte) Event {
 	return e
 }
 
-// How a monitor is followed.
+// The timing of an [EventStream].
 const (
-	keepAlive = 300 * time.Millisecond // how often it sends something, even without an event
-	silence   = time.Second            // how long it may send nothing, also at first
-	// minPause and maxPause bound the wait after all monitors have failed.
-	minPause = 20 * time.Millisecond
-	maxPause = 500 * time.Millisecond
+	// keepAliveInterval is how often the monitor is asked to send something, even if there is no event.
+	keepAliveInterval = 300 * time.Millisecond
+	// silenceTimeout is how long a monitor may send nothing before the stream moves on. It also bounds connecting.
+	silenceTimeout = time.Second
+	// minRetryDelay and maxRetryDelay bound the wait between attempts after all monitors have failed.
+	minRetryDelay = 20 * time.Millisecond
+	maxRetryDelay = 500 * time.Millisecond
 )
 
-// ErrSilent is why a process is left that sends nothing more.
+// ErrSilent is the error for a monitor that has sent nothing for too long.
 var ErrSilent = errors.New("the monitor stopped responding")
 
-var errEnded = errors.New("it ended the stream of events")
+var errStreamEnded = errors.New("it ended the stream of events")
 
-// EventStream reads the events of a cluster from one monitor at a time. If that one fails, it continues at the
-// next one, behind the last event.
+// EventStream reads the events of a cluster from one monitor at a time. If that monitor fails, the stream continues at
+// the next one, after the last event that it has received. All exported fields are required. The two functions are
+// called on the goroutine of Run.
 type EventStream struct {
 	HTTP     *http.Client
 	Monitors []string // host:port
-	// Take gets each block, also those without an event. After an error, the next monitor is asked.
+	// Take is called for each block, including those without an event. If it returns an error, the stream moves to the
+	// next monitor.
 	Take func(monitor string, e Event) error
-	// Lost gets why a monitor is not followed any more, or could not be. If it returns an error, Run ends with it.
+	// Lost is called when the stream from a monitor has ended, or could not be opened. If it returns an error, Run
+	// returns that error.
 	Lost func(monitor string, why error) error
 
-	last string // id of the last event
+	lastID string // id of the last event
 }
 
-// Run reads events until ctx ends.
-func (e *EventStream) Run(ctx context.Context) error {
+// Run reads events until ctx ends or a lost monitor ends the stream. It always returns an error.
+func (s *EventStream) Run(ctx context.Context) error {
 	failures := 0 // in a row
 	for i := 0; ; i++ {
-		monitor := e.Monitors[i%len(e.Monitors)]
-		told, err := e.listen(ctx, monitor)
+		monitor := s.Monitors[i%len(s.Monitors)]
+		gotEvent, err := s.readFrom(ctx, monitor)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := e.Lost(monitor, err); err != nil {
+		if err := s.Lost(monitor, err); err != nil {
 			return err
 		}
-		if failures++; told {
-			failures = 1
+		if gotEvent {
+			failures = 0
 		}
-		if err := wake.Sleep(ctx, e.pause(failures)); err != nil {
+		failures++
+		if err := wake.Sleep(ctx, s.retryDelay(failures)); err != nil {
 			return err
 		}
 	}
 }
 
-// pause returns how long to wait after so many failures in a row: not at all as long as there is a monitor
-// that was not asked since.
-func (e *EventStream) pause(failures int) time.Duration {
-	rounds := failures / len(e.Monitors)
+// retryDelay returns how long to wait after so many failures in a row. It is zero until each monitor has failed once,
+// and then doubles with each round.
+func (s *EventStream) retryDelay(failures int) time.Duration {
+	rounds := failures / len(s.Monitors)
 	switch {
 	case rounds == 0:
 		return 0
 	case rounds > 5:
-		return maxPause
+		return maxRetryDelay
 	}
-	return min(minPause<<(rounds-1), maxPause)
+	return min(minRetryDelay<<(rounds-1), maxRetryDelay)
 }
 
-// listen takes one monitor's events until they end. It returns why they did, and whether there were any.
-func (f *EventStream) listen(ctx context.Context, monitor string) (told bool, err error) {
+// readFrom reads one monitor's events until an error occurs. It reports whether there was a named event, and returns
+// the error.
+func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	alarm := time.AfterFunc(silence, func() { cancel(ErrSilent) })
-	defer alarm.Stop()
-	res, err := f.open(ctx, monitor)
+	watchdog := time.AfterFunc(silenceTimeout, func() { cancel(ErrSilent) })
+	defer watchdog.Stop()
+	res, err := s.open(ctx, monitor)
 	if err != nil {
-		return false, reason(ctx, err)
+		return false, endCause(ctx, err)
 	}
 	defer res.Body.Close()
-	for in := NewEventReader(res.Body, wire.MaxEvent); ; {
+	in := NewEventReader(res.Body, wire.MaxEvent)
+	for {
 		e, err := in.Next()
 		if err != nil {
-			return told, reason(ctx, err)
+			return gotEvent, endCause(ctx, err)
 		}
-		alarm.Reset(silence)
-		if err := f.Take(monitor, e); err != nil {
-			return told, err
+		watchdog.Reset(silenceTimeout)
+		if err := s.Take(monitor, e); err != nil {
+			return gotEvent, err
 		}
-		told = told || e.Name != ""
+		gotEvent = gotEvent || e.Name != ""
 		if e.HasID {
-			f.last = e.ID
+			s.lastID = e.ID
 		}
 	}
 }
 
-// open asks a monitor for its events. The error is a [problem.Error] if the monitor refuses.
-func (e *EventStream) open(ctx context.Context, monitor string) (*http.Response, error) {
-	req, err := NewRequest(ctx, http.MethodGet, monitor, wire.PathEvents+"?"+url.Values{wire.QueryKeepAlive: {keepAlive.String()}}.Encode(), nil)
+// open requests the events of a monitor. If the monitor refuses, the error is a [*problem.Error].
+func (s *EventStream) open(ctx context.Context, monitor string) (*http.Response, error) {
+	query := url.Values{wire.QueryKeepAlive: {keepAliveInterval.String()}}
+	req, err := NewRequest(ctx, http.MethodGet, monitor, wire.PathEvents+"?"+query.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
-	if e.last != "" {
-		req.Header.Set(HeaderLastEventID, e.last)
+	if s.lastID != "" {
+		req.Header.Set(HeaderLastEventID, s.lastID)
 	}
-	res, err := e.HTTP.Do(req)
+	res, err := s.HTTP.Do(req)
 	if err != nil || res.StatusCode == http.StatusOK {
 		return res, err
 	}
 	defer res.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(res.Body, MaxError)) // the status tells enough
+	body, _ := io.ReadAll(io.LimitReader(res.Body, MaxError)) // If the body cannot be read, the status is enough.
 	return nil, ParseError(res.StatusCode, res.Header, body)
 }
 
-// reason returns why a stream ended, in as few words as are needed.
-func reason(ctx context.Context, err error) error {
-	if why := context.Cause(ctx); why != nil {
-		return why
+// endCause returns the most specific error for a stream that has ended with err.
+func endCause(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause != nil {
+		return cause
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return errEnded
+		return errStreamEnded
 	}
-	if of, ok := errors.AsType[*url.Error](err); ok {
-		return of.Err // without the address, which the caller has
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		return urlErr.Err // The wrapper adds only the address, which the caller knows.
 	}
 	return err
 }

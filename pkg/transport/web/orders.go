@@ -21,50 +21,53 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// orderPatience bounds the work on an order whose sender gives no deadline.
-const orderPatience = 30 * time.Second
+// defaultOrderTimeout bounds the work on an order whose sender gives no deadline.
+const defaultOrderTimeout = 30 * time.Second
 
 const (
 	// ForwardTimeout bounds the wait for the answer to a forwarded request. It is longer than an
 	// order may take.
 	ForwardTimeout = 12 * time.Second
-	// clockTimeout bounds the question for the clock of the process that gets an order.
+	// clockTimeout bounds how long [Forward] waits for the clock of an order's receiver.
 	clockTimeout = time.Second
 )
 
-// Clock keeps a process from carrying out an order after its sender has given up. It counts the time
-// since this start of the process, and does not follow the wall clock. Its methods may be called
-// concurrently.
+// Clock keeps a process from carrying out an order after its sender has given up. An order is a request that changes
+// the cluster, such as a switchover. Clock counts the time since the start of the process, and does not follow the
+// wall clock. It is immutable, so its methods may be called concurrently.
 //
-// A request may be read late: the process was stopped, or the network held the request back. So the
-// sender first asks the receiver for its clock, and then sends the order with a deadline on that
-// clock ([SetDeadline]). The receiver refuses an order that it reads after the deadline
-// ([Clock.Guard]). No two clocks are compared, so none has to be right.
+// A request may be read late, because the process was stopped or the network held the request back. The operator has
+// seen a timeout by then, and does not expect the order to take effect. A timeout in the request would not help,
+// because it would start when the request is read. A deadline on the wall clock would need synchronized clocks.
 //
-// An order without a deadline, as curl sends it, is refused if the sender has closed the connection.
-// That covers a process that was stopped, but not a network that held back the request: the end of
-// the connection is then held back as well.
+// So the sender first asks the receiver for its clock, and then sends the order with a deadline on that clock
+// ([SetDeadline]). The receiver refuses an order that it reads after the deadline ([Clock.Guard]). No two clocks are
+// compared, so none has to be right.
+//
+// An order without a deadline, as curl sends it, is refused if the sender has closed the connection. That covers a
+// process that was stopped. It does not cover a network that held back the request, because the end of the connection
+// is then held back as well.
 type Clock struct {
-	run   string
-	began time.Time
+	runID string // random, so that a deadline from before a restart is recognized
+	start time.Time
 	log   zerolog.Logger
 }
 
-// NewClock returns a clock that starts now. Orders that it refuses are logged.
+// NewClock returns a clock that starts now. It logs the orders that it refuses.
 func NewClock(log zerolog.Logger) *Clock {
-	return &Clock{run: rand.Text(), began: time.Now(), log: log}
+	return &Clock{runID: rand.Text(), start: time.Now(), log: log}
 }
 
 // ServeHTTP answers with the time on this clock, a [wire.Clock].
 func (c *Clock) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	text, _ := json.Marshal(wire.Clock{Run: c.run, MS: c.ms()}) // it never fails
+	text, _ := json.Marshal(wire.Clock{Run: c.runID, MS: c.elapsedMS()}) // This type always encodes.
 	WriteJSON(w, http.StatusOK, text)
 }
 
-func (c *Clock) ms() int64 { return time.Since(c.began).Milliseconds() }
+func (c *Clock) elapsedMS() int64 { return time.Since(c.start).Milliseconds() }
 
-// Guard refuses orders whose sender has given up, and gives next the others. It reads the
-// whole body first, because that may take long. The context that next gets ends at the
+// Guard returns a handler that refuses orders whose sender has given up, and passes the others to next. It reads the
+// whole body before it checks the deadline, because reading may take long. The context that next gets ends at the
 // deadline.
 func (c *Clock) Guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -74,12 +77,13 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 			return
 		}
 		r.Body = WholeBody(body)
-		left, err := c.left(r.Header.Get(wire.HeaderDeadline))
-		if err == nil && (r.Context().Err() != nil || hasEnded(r.Context())) {
+		left, err := c.timeLeft(r.Header.Get(wire.HeaderDeadline))
+		if err == nil && (r.Context().Err() != nil || senderHasClosed(r.Context())) {
 			err = problem.Errorf(problem.TooLate, "the sender has closed the connection: the order is not carried out")
 		}
 		if err != nil {
-			c.log.Warn().Err(err).Str("method", r.Method).Str("path", r.URL.Path).Str("by", r.RemoteAddr).Msg("order refused")
+			c.log.Warn().Err(err).Str("method", r.Method).Str("path", r.URL.Path).Str("by", r.RemoteAddr).
+				Msg("order refused")
 			WriteError(w, err)
 			return
 		}
@@ -89,31 +93,34 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 	})
 }
 
-// left returns the time until a deadline of the form RUN.MS, "" for none. It is an error
-// if there is none left.
-func (c *Clock) left(by string) (time.Duration, error) {
-	if by == "" {
-		return orderPatience, nil
+// timeLeft returns the time until a deadline of the form RUN.MS, or defaultOrderTimeout if deadline is empty. It
+// returns an error if the deadline is malformed, has passed, or is from another run of the process.
+func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
+	if deadline == "" {
+		return defaultOrderTimeout, nil
 	}
-	run, text, _ := strings.Cut(by, ".")
+	run, text, _ := strings.Cut(deadline, ".")
 	ms, err := strconv.ParseInt(text, 10, 64)
-	left := time.Duration(ms-c.ms()) * time.Millisecond
+	left := time.Duration(ms-c.elapsedMS()) * time.Millisecond
 	switch {
 	case err != nil:
-		return 0, problem.Errorf(problem.BadRequest, "%s %q is not of the form RUN.MS, as GET %s gives them", wire.HeaderDeadline, by, wire.PathClock)
-	case run != c.run:
-		return 0, problem.Errorf(problem.TooLate, "this process has started since the order was prepared: the order is not carried out, send it again")
+		return 0, problem.Errorf(problem.BadRequest,
+			"%s %q is not of the form RUN.MS, as GET %s gives them", wire.HeaderDeadline, deadline, wire.PathClock)
+	case run != c.runID:
+		return 0, problem.Errorf(problem.TooLate,
+			"this process has started since the order was prepared: the order is not carried out, send it again")
 	case left <= 0:
-		return 0, problem.Errorf(problem.TooLate, "the order was read %s after its deadline: it is not carried out, send it again", -left)
+		return 0, problem.Errorf(problem.TooLate,
+			"the order was read %s after its deadline: it is not carried out, send it again", -left)
 	}
 	return left, nil
 }
 
-// SetDeadline asks the receiver of an order for its clock, and gives the order a deadline on that
-// clock: a little before the context of req ends, so that a refusal still reaches the
-// sender. ctx bounds the question. After an error nothing of the order has been sent.
+// SetDeadline asks the receiver of the order req for its clock, and adds a deadline on that clock to req. The deadline
+// is a little before the context of req ends, so that a refusal still reaches the sender. ctx bounds only the request
+// for the clock. SetDeadline does not send the order.
 func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) error {
-	ends, ok := req.Context().Deadline()
+	deadline, ok := req.Context().Deadline()
 	if !ok {
 		return errors.New("an order needs a context with a deadline")
 	}
@@ -121,16 +128,16 @@ func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) er
 	if err := Call(ctx, client, http.MethodGet, req.URL.Host, wire.PathClock, nil, &now); err != nil {
 		return err
 	}
-	// The clock was read before its answer came, so the deadline is early, never late.
-	left := time.Until(ends) * 9 / 10
+	// The receiver read its clock before its answer arrived here. So the deadline errs on the early side.
+	left := time.Until(deadline) * 9 / 10
 	req.Header.Set(wire.HeaderDeadline, now.Run+"."+strconv.FormatInt(now.MS+left.Milliseconds(), 10))
 	return nil
 }
 
-// hasEnded returns true if the sender of a request has closed its connection. net/http cancels
-// the context then too, but only after another goroutine has run. For connections other than
-// sockets the result is false.
-func hasEnded(ctx context.Context) bool {
+// senderHasClosed reports whether the sender of a request has closed its connection. Package net/http cancels the
+// request's context in that case too, but only after another goroutine has run. The result is false for connections
+// other than sockets.
+func senderHasClosed(ctx context.Context) bool {
 	conn, ok := ConnOf(ctx).(syscall.Conn)
 	if !ok {
 		return false
@@ -139,62 +146,71 @@ func hasEnded(ctx context.Context) bool {
 	if err != nil {
 		return true
 	}
-	ended := false
-	// Not raw.Read: it would wait for the pending read of net/http.
-	err = raw.Control(func(fd uintptr) { ended = isEnded(fd) })
-	return ended || err != nil
+	closed := false
+	// raw.Read would wait for the read that net/http has pending.
+	err = raw.Control(func(fd uintptr) { closed = peerHasClosed(fd) })
+	return closed || err != nil
 }
 
-// Forward sends a request on to the process at an address, which decides about it, and that
-// process's answer to w. An order that came by [Clock.Guard] gets a deadline there too.
+// Forward sends r to the process at address, and copies the answer to w. An order that has passed [Clock.Guard] gets a
+// deadline on the clock of that process.
 //
-// After an error nothing was answered, and the request can be sent to another process. An order that
-// the process may have received is answered with outcome_unknown instead.
+// If Forward returns an error, it has written nothing to w, and the caller may try another process. If the process may
+// have received a request other than GET or HEAD, repeating it is not safe. Forward then answers with outcome_unknown,
+// and returns nil.
 func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, address string) error {
-	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	readOnly := r.Method == http.MethodGet || r.Method == http.MethodHead
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host = "http", address
-	if body, ok := r.Body.(whole); ok { // it is sent again if a kept connection turns out to be broken
-		r.Body, r.GetBody = body.again(), func() (io.ReadCloser, error) { return body.again(), nil }
+	if body, ok := r.Body.(bufferedBody); ok {
+		// The transport needs GetBody to send the request again if an idle connection turns out to be broken.
+		r.Body = body.clone()
+		r.GetBody = func() (io.ReadCloser, error) { return body.clone(), nil }
 	}
-	if !reads {
-		_, order := r.Context().Deadline()
+	if !readOnly {
+		_, isOrder := r.Context().Deadline() // Clock.Guard has set the deadline.
 		ctx, cancel := context.WithTimeout(r.Context(), ForwardTimeout)
 		defer cancel()
 		r = r.WithContext(ctx)
-		if order {
-			ask, cancel := context.WithTimeout(ctx, clockTimeout)
+		if isOrder {
+			clockCtx, cancel := context.WithTimeout(ctx, clockTimeout)
 			defer cancel()
-			if err := SetDeadline(ask, client, r); err != nil {
+			if err := SetDeadline(clockCtx, client, r); err != nil {
 				return err
 			}
 		}
 	}
-	var failed error
+	var proxyErr error
 	proxy := httputil.ReverseProxy{
-		Transport: client.Transport, ErrorLog: stdlog.New(io.Discard, "", 0), // of clients that are gone
+		Transport: client.Transport,
+		ErrorLog:  stdlog.New(io.Discard, "", 0), // The proxy would log every client that disconnects.
 		Rewrite: func(p *httputil.ProxyRequest) {
-			for _, name := range []string{"Origin", "Authorization", "Cookie"} { // checked here already
+			// This process has checked the caller already. The client's transport names the user to the next one.
+			for _, name := range []string{"Origin", "Authorization", "Cookie"} {
 				p.Out.Header.Del(name)
 			}
 		},
-		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { failed = err },
+		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { proxyErr = err },
 	}
-	proxy.ServeHTTP(bounded{w}, r)
-	if dial, ok := errors.AsType[*net.OpError](failed); failed == nil || reads || ok && dial.Op == "dial" {
-		return failed
+	proxy.ServeHTTP(deadlineWriter{w}, r)
+	if proxyErr == nil || readOnly {
+		return proxyErr
 	}
-	WriteError(w, problem.Errorf(problem.OutcomeUnknown, "the connection to the monitor at %s broke before it answered: %v", address, failed))
+	if opErr, ok := errors.AsType[*net.OpError](proxyErr); ok && opErr.Op == "dial" {
+		return proxyErr // Nothing was sent.
+	}
+	WriteError(w, problem.Errorf(problem.OutcomeUnknown,
+		"the connection to the monitor at %s broke before it answered: %v", address, proxyErr))
 	return nil
 }
 
-// bounded bounds each write to a client that may read nothing any more.
-type bounded struct{ http.ResponseWriter }
+// deadlineWriter gives each write a deadline, because the client may have stopped reading.
+type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].
-func (b bounded) Write(data []byte) (int, error) {
-	return Answer(b.ResponseWriter, -1).Write(data)
+func (d deadlineWriter) Write(data []byte) (int, error) {
+	return Answer(d.ResponseWriter, -1).Write(data)
 }
 
-// Unwrap is for [http.ResponseController].
-func (b bounded) Unwrap() http.ResponseWriter { return b.ResponseWriter }
+// Unwrap lets an [http.ResponseController] reach the wrapped writer.
+func (d deadlineWriter) Unwrap() http.ResponseWriter { return d.ResponseWriter }

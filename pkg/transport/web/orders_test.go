@@ -108,7 +108,7 @@ func TestAnOrderForAnEarlierRunIsVoid(t *testing.T) {
 
 func TestADeadlineThatCannotBeRead(t *testing.T) {
 	r := newReceiver()
-	for _, by := range []string{"x", "5", ".", r.clock.run, r.clock.run + ".x"} {
+	for _, by := range []string{"x", "5", ".", r.clock.runID, r.clock.runID + ".x"} {
 		order := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
 		order.Header.Set(wire.HeaderDeadline, by)
 		code, why := r.give(order)
@@ -142,7 +142,7 @@ func TestAnOrderOnAClosedConnectionIsVoid(t *testing.T) {
 			defer close(handled)
 			body, _ := io.ReadAll(req.Body)
 			req.Body = io.NopCloser(bytes.NewReader(body))
-			for closed && !hasEnded(req.Context()) { // its end is a packet of its own
+			for closed && !senderHasClosed(req.Context()) { // its end is a packet of its own
 				time.Sleep(time.Millisecond)
 			}
 			r.ServeHTTP(w, req.WithContext(context.WithoutCancel(req.Context())))
@@ -169,11 +169,11 @@ type mortal struct {
 	dead *atomic.Bool
 }
 
-func (c mortal) Write(data []byte) (int, error) {
-	if c.dead.Load() {
+func (m mortal) Write(data []byte) (int, error) {
+	if m.dead.Load() {
 		return 0, syscall.EPIPE
 	}
-	return c.Conn.Write(data)
+	return m.Conn.Write(data)
 }
 
 // A process dies between two orders, and the sender still has a connection to it. The second order

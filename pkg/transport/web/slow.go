@@ -11,29 +11,43 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// A client may be gone without closing its connection. So a body that does not come, and an answer
-// that is not read, end after a while.
+// The limits for slow clients.
 //
-// This relies on net/http, which lifts the deadline for reading at the end of the body, and the one
-// for writing at the end of the answer. Connections without deadlines are left as they are.
+// A client may be gone without having closed its connection, or may be slow on purpose. Its request holds a
+// connection, a goroutine and memory meanwhile. One timeout for the whole request does not work: it would be too short
+// for a large value on a slow link and for a watch, or too long to be a protection. So these limits ask for progress:
+//
+//   - A body of up to BodyRate bytes must arrive within the server's ReadTimeout, which is BodyPatience.
+//   - A larger body may pause for BodyPatience. In all it gets BodyPatience, plus the time that its size takes at
+//     BodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [Body].
+//   - An answer of more than AnswerPiece bytes, or of unknown size, is written in pieces. The client has
+//     AnswerPatience for each piece. A smaller answer gets no deadline. See [Answer].
+//   - Memory for a body is reserved as its bytes arrive, not when its length is announced. See [ReadBody].
+//
+// All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
+// no locks and no further goroutines, and small requests cost nothing extra. Connections that do not support deadlines
+// are left as they are.
+//
+// A deadline must not outlive its body or answer, or it would end a request that only waits. Package net/http clears
+// the read deadline at the end of the body, and the write deadline at the end of the answer. So this file sets no read
+// deadline after a body has ended.
 const (
-	// BodyPatience is how long the next bytes of a body may take. Servers have it as their
-	// ReadTimeout, so that small bodies cost nothing more.
+	// BodyPatience is how long the next bytes of a body may take. Servers must use it as their ReadTimeout.
 	BodyPatience = 10 * time.Second
-	// BodyRate is the least speed of a large body besides that, in bytes a second.
+	// BodyRate is the lowest average speed of a large body, in bytes per second.
 	BodyRate = 64 << 10
-	// AnswerPiece is the size of the pieces of an answer, in bytes.
+	// AnswerPiece is the size of the pieces of a large answer, in bytes.
 	AnswerPiece = 64 << 10
 	// AnswerPatience is how long the client may take to read a piece.
 	AnswerPatience = time.Minute
 )
 
-// ReadBody reads the body of r, of at most limit bytes. It calls take for memory as the bytes arrive: a
-// body that was only announced takes none. The error is that of take, or a [problem.Error]. take may
-// be nil.
-func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, take func(bytes int64) error) ([]byte, error) {
-	if take == nil {
-		take = func(int64) error { return nil }
+// ReadBody reads the body of r, which may have at most limit bytes. It grows its buffer as the bytes arrive, and calls
+// reserve with the size of each new buffer. So a client cannot take much memory by only announcing a large body.
+// reserve may be nil. The error is that of reserve, or a [*problem.Error].
+func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(bytes int64) error) ([]byte, error) {
+	if reserve == nil {
+		reserve = func(int64) error { return nil }
 	}
 	size := r.ContentLength
 	switch {
@@ -42,17 +56,17 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, take func(byt
 	case size == 0:
 		return nil, nil
 	case size < 0:
-		size = limit + 1 // it is not known: one byte more shows that it is too long
+		size = limit + 1 // The length is unknown. One byte over the limit shows that the body is too large.
 	}
 	in := Body(w, r, limit)
 	buf := make([]byte, 0, min(size, quota.SmallRequest))
-	if err := take(int64(cap(buf))); err != nil {
+	if err := reserve(int64(cap(buf))); err != nil {
 		return nil, err
 	}
 	for int64(len(buf)) < size {
 		if len(buf) == cap(buf) {
 			grown := min(size, 4*int64(cap(buf)))
-			if err := take(grown); err != nil {
+			if err := reserve(grown); err != nil {
 				return nil, err
 			}
 			buf = append(make([]byte, 0, grown), buf...)
@@ -69,7 +83,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, take func(byt
 	if int64(len(buf)) > limit {
 		return nil, tooLarge(limit)
 	}
-	_ = r.Body.Close() // else net/http looks for more of it before it answers
+	_ = r.Body.Close() // Otherwise net/http tries to read more of the body before it answers.
 	return buf, nil
 }
 
@@ -77,92 +91,98 @@ func tooLarge(limit int64) error {
 	return problem.Errorf(problem.TooLarge, "the body is over %d bytes", limit)
 }
 
-// Body returns the body of r for reading. The caller reads at most limit bytes of it. A read that
-// waits for too long ends with an error.
+// Body returns a reader of r's body that fails if the client sends too slowly. The caller must read at most limit
+// bytes, which the reader does not enforce.
 func Body(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	size := r.ContentLength
-	switch _, here := r.Body.(whole); {
-	case here, size >= 0 && size <= BodyRate:
-		return r.Body // in one second, beside the patience
-	case size < 0 || size > limit:
+	_, buffered := r.Body.(bufferedBody)
+	if buffered || (size >= 0 && size <= BodyRate) {
+		return r.Body // The server's ReadTimeout is enough.
+	}
+	if size < 0 || size > limit {
 		size = limit
 	}
-	a := &arriving{from: r.Body, to: http.NewResponseController(w)}
-	a.last = time.Now().Add(BodyPatience + time.Duration(size)*time.Second/BodyRate)
-	return a
+	return &timedBody{
+		body:     r.Body,
+		control:  http.NewResponseController(w),
+		deadline: time.Now().Add(BodyPatience + time.Duration(size)*time.Second/BodyRate),
+	}
 }
 
-// arriving reads a body that may take a while.
-type arriving struct {
-	from  io.Reader
-	to    *http.ResponseController
-	last  time.Time // by which all of it is to be here
-	ended bool      // from then on the connection is read for another reason
+// timedBody reads a large body, and moves the connection's read deadline before each read.
+type timedBody struct {
+	body     io.Reader
+	control  *http.ResponseController
+	deadline time.Time // when the whole body must have arrived
+	ended    bool      // the body has ended, so a deadline would hit a later read of net/http
 }
 
 // Read implements [io.Reader].
-func (a *arriving) Read(p []byte) (n int, err error) {
-	if !a.ended {
-		by := time.Now().Add(BodyPatience)
-		if a.last.Before(by) {
-			by = a.last
+func (b *timedBody) Read(p []byte) (n int, err error) {
+	if !b.ended {
+		deadline := time.Now().Add(BodyPatience)
+		if b.deadline.Before(deadline) {
+			deadline = b.deadline
 		}
-		_ = a.to.SetReadDeadline(by) // an error shows at the read
+		_ = b.control.SetReadDeadline(deadline) // A broken connection fails the read too.
 	}
-	n, err = a.from.Read(p)
-	a.ended = err != nil
+	n, err = b.body.Read(p)
+	b.ended = err != nil
 	return n, err
 }
 
-// RenewBody starts the time for a small body anew, if the server did not read it at once.
+// RenewBody gives the client BodyPatience from now to send the body. A handler calls it after it has made the request
+// wait, because the server's ReadTimeout has been running meanwhile.
 func RenewBody(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyPatience)) // an error shows at the read
+	// A broken connection fails the next read too.
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyPatience))
 }
 
-// WholeBody returns a body that was read, so that the next handler can read it again.
-func WholeBody(body []byte) io.ReadCloser { return whole{bytes.NewReader(body)} }
+// WholeBody returns a request body for bytes that were already read, so that the next handler can read them again.
+// [Body] sets no deadlines for such a body, and [Forward] can send it more than once.
+func WholeBody(body []byte) io.ReadCloser { return bufferedBody{bytes.NewReader(body)} }
 
-type whole struct{ *bytes.Reader }
+type bufferedBody struct{ *bytes.Reader }
 
 // Close implements [io.Closer].
-func (whole) Close() error { return nil }
+func (bufferedBody) Close() error { return nil }
 
-// again returns what is left of the body, which stays unread.
-func (b whole) again() io.ReadCloser {
+// clone returns an independent reader of the bytes that b has not read yet.
+func (b bufferedBody) clone() io.ReadCloser {
 	left := *b.Reader
-	return whole{&left}
+	return bufferedBody{&left}
 }
 
-// Answer returns where an answer with so many bytes is to be written; a negative size
-// is not known. A write that waits for too long ends with an error.
+// Answer returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
+// large or of unknown size, a write fails when the client reads too slowly.
 func Answer(w http.ResponseWriter, size int) io.Writer {
 	if size >= 0 && size <= AnswerPiece {
 		return w
 	}
-	o := outlet{w, http.NewResponseController(w)}
-	if o.to.SetWriteDeadline(time.Now().Add(AnswerPatience)) != nil {
+	p := pieceWriter{w, http.NewResponseController(w)}
+	if p.control.SetWriteDeadline(time.Now().Add(AnswerPatience)) != nil {
 		return w
 	}
-	return o
+	return p
 }
 
-// outlet sends a long answer, in pieces.
-type outlet struct {
-	w  io.Writer
-	to *http.ResponseController
+// pieceWriter writes a large answer in pieces, each with its own deadline.
+type pieceWriter struct {
+	w       io.Writer
+	control *http.ResponseController
 }
 
 // Write implements [io.Writer].
-func (o outlet) Write(b []byte) (int, error) { return send(o, b) }
+func (p pieceWriter) Write(b []byte) (int, error) { return writePieces(p, b) }
 
 // WriteString implements [io.StringWriter].
-func (o outlet) WriteString(s string) (int, error) { return send(o, s) }
+func (p pieceWriter) WriteString(s string) (int, error) { return writePieces(p, s) }
 
-func send[T string | []byte](o outlet, data T) (sent int, err error) {
+func writePieces[T string | []byte](p pieceWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {
-		_ = o.to.SetWriteDeadline(time.Now().Add(AnswerPatience)) // an error shows at the write
+		_ = p.control.SetWriteDeadline(time.Now().Add(AnswerPatience)) // A broken connection fails the write too.
 		var n int
-		n, err = o.w.Write([]byte(data[sent:min(len(data), sent+AnswerPiece)]))
+		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+AnswerPiece)]))
 		sent += n
 	}
 	return sent, err

@@ -1,13 +1,12 @@
-// Package web has what all processes do alike over HTTP:
+// Package web holds what all processes do alike over HTTP, as clients and as servers. Its files are independent enough
+// to be read in any order:
 //
-//	error.go     errors as application/problem+json (RFC 9457), and the status of each code
-//	call.go      sends a message in JSON, and reads the answer
-//	deadline.go  refuses orders that are read after their sender has given up
-//	forward.go   sends a request on to the process that decides about it
-//	events.go    writes and reads server-sent events
-//	follow.go    follows the events of the monitors
-//	body.go      reads a body for which there is memory
-//	slow.go      ends requests whose client does not send the body, or does not read the answer
+//	web.go     sends a JSON message, and reads the answer: [Call]
+//	error.go   errors as application/problem+json (RFC 9457), and the status of each code
+//	orders.go  refuses orders whose sender has given up ([Clock]), and forwards requests
+//	events.go  writes and reads server-sent events; [EventStream] reads those of the monitors
+//	slow.go    bounds the time and memory that a slow client can take
+//	conn.go    what a request's context says about its connection
 package web
 
 import (
@@ -29,10 +28,10 @@ func WriteJSON(w http.ResponseWriter, status int, text []byte) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(text)))
 	w.WriteHeader(status)
-	_, _ = Answer(w, len(text)).Write(text) // the client may be gone
+	_, _ = Answer(w, len(text)).Write(text) // An error means that the client is gone.
 }
 
-// Call sends a message to the process at an address, as [NewRequest] and [Do] say.
+// Call sends a message to the process at address, and decodes the answer into out. It combines [NewRequest] and [Do].
 func Call(ctx context.Context, client *http.Client, method, address, path string, message, out any) error {
 	req, err := NewRequest(ctx, method, address, path, message)
 	if err != nil {
@@ -41,8 +40,8 @@ func Call(ctx context.Context, client *http.Client, method, address, path string
 	return Do(client, req, out)
 }
 
-// NewRequest returns a request to the process at an address, with a message in JSON. A []byte is JSON
-// already, and nil is no message.
+// NewRequest returns a request to the process at address, with message as its JSON body. A []byte is sent as it is,
+// and nil gives an empty body. The scheme is always http, because the client's dialer does the encryption.
 func NewRequest(ctx context.Context, method, address, path string, message any) (*http.Request, error) {
 	body, encoded := message.([]byte)
 	if !encoded && message != nil {
@@ -59,8 +58,8 @@ func NewRequest(ctx context.Context, method, address, path string, message any) 
 	return req, nil
 }
 
-// Do sends a request, and decodes the answer into out, of at most [wire.MaxMessage] bytes. Without
-// out, only the status is read. If the process refuses, the error is a [problem.Error].
+// Do sends a request, and decodes the JSON answer into out. It reads at most [wire.MaxMessage] bytes. If out is nil,
+// the body of a successful answer is ignored. A status of 400 or more is returned as a [*problem.Error].
 func Do(client *http.Client, req *http.Request, out any) error {
 	res, err := client.Do(req)
 	if err != nil {

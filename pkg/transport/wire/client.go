@@ -8,7 +8,7 @@ import (
 // Request and answer headers of the client API.
 const (
 	HeaderNode        = "Understudy-Node"        // name of the node that answered
-	HeaderRevision    = "Understudy-Revision"    // of the answer; in a request: the least wanted
+	HeaderRevision    = "Understudy-Revision"    // of the answer; in a request, the lowest acceptable one
 	HeaderCopies      = "Understudy-Copies"      // number of replicas that hold the write durably
 	HeaderConsistency = "Understudy-Consistency" // linearizable, session or stale
 	HeaderKey         = "Idempotency-Key"        // of a write: the client's id for it
@@ -23,10 +23,10 @@ const (
 	Stale        = "stale"
 )
 
-// Page is the answer of GET /v1/kv.
+// Page is a part of a list of keys. It is the answer of GET /v1/kv.
 type Page struct {
 	Items []Item `json:"items"`
-	Next  string `json:"next,omitempty"` // pass as after= for the next page; empty: there is none
+	Next  string `json:"next,omitempty"` // pass it as after= to get the next page; empty on the last page
 }
 
 // Item is one key of a page. Exactly one of Value and Base64 is set.
@@ -62,7 +62,7 @@ const (
 // WatchSnapshot is a page of the state at the start of a watch. Pages are in the order of the
 // keys; the last one has the id.
 type WatchSnapshot struct {
-	First bool   `json:"first,omitempty"` // discard earlier pages
+	First bool   `json:"first,omitempty"` // the client must discard all earlier pages
 	Last  bool   `json:"last,omitempty"`
 	Items []Item `json:"items"`
 }
@@ -85,7 +85,7 @@ type KeyChange struct {
 // PathEvents is the path of a monitor's events, as server-sent events.
 const PathEvents = "/v1/events"
 
-// QueryKeepAlive is the parameter for the longest time without data on the stream.
+// QueryKeepAlive is the parameter of PathEvents that sets the longest time without data on the stream.
 const QueryKeepAlive = "keepalive"
 
 // MaxEvent bounds an event, in bytes.
@@ -104,10 +104,10 @@ type PrimaryEvent struct {
 	Cluster string           `json:"cluster"` // empty before the cluster exists
 	Map     protocol.MapID   `json:"map"`
 	MapName string           `json:"map_name"`
-	Name    string           `json:"name"` // empty: there is none
+	Name    string           `json:"name"` // of the primary's node; empty if there is no primary
 	Address string           `json:"address"`
 	Epoch   protocol.Epoch   `json:"epoch"`
-	Version protocol.Version `json:"version"`           // of the map's record
+	Version protocol.Version `json:"version"`           // of the map's configuration
 	Serving bool             `json:"serving"`           // as far as the monitor knows
 	Dropped bool             `json:"dropped,omitempty"` // the map does not exist any more
 }

@@ -2,19 +2,19 @@ package wire
 
 import "understudy.example/pkg/protocol"
 
-// MaxMonitors bounds the monitors of a cluster: nodes send heartbeats to all of them.
+// MaxMonitors bounds the monitors of a cluster, because each node sends heartbeats to all of them.
 const MaxMonitors = 64
 
 // Paths between monitors.
 const (
-	// PathMeet: POST [MonitorSelf] → [MonitorSelf], between any two monitors.
+	// PathMeet is where any two monitors exchange their [MonitorSelf], by POST.
 	PathMeet = "/internal/monitor/meet"
-	// PathJoin: POST [MonitorSelf] at the leader, from a monitor that wants to become a voter
-	// or has moved.
+	// PathJoin is where a monitor posts its [MonitorSelf] to the leader, to become a voter or to announce a new
+	// address.
 	PathJoin = "/internal/monitor/join"
-	// PathRaft: upgrade to the registry's Raft messages.
+	// PathRaft is upgraded to a connection for the registry's Raft messages.
 	PathRaft = "/internal/raft"
-	// PathMonitors: POST adds a monitor; DELETE with a name below it removes one.
+	// PathMonitors is for operators. POST takes a [MonitorOrder], and DELETE with a name below it removes a monitor.
 	PathMonitors = "/v1/monitors"
 )
 
@@ -26,27 +26,27 @@ const HeaderForwarded = "Understudy-Forwarded"
 type MonitorSelf struct {
 	V       int    `json:"v"`
 	Name    string `json:"name"`
-	ID      string `json:"id"` // name and uuid of the data directory: its identity as a voter
+	ID      string `json:"id"` // its id in Raft: the name, and the uuid of its data directory
 	Address string `json:"address"`
-	// Born is true if the monitor has ever belonged to a registry. Until then, Peers are the
-	// monitors that it wants to create one with.
+	// Born is true if the monitor has ever belonged to a registry. Until then, Peers lists the monitors with which it
+	// wants to create one.
 	Born    bool     `json:"born"`
 	Peers   []string `json:"peers,omitempty"`
 	Cluster string   `json:"cluster"`
-	Leader  string   `json:"leader"` // name of the leader as it knows it
-	// Held is how far this monitor's log has come. Known is the same of the other monitors, by
-	// id.
+	Leader  string   `json:"leader"` // the name of the leader, as far as this monitor knows
+	// Held is the progress of this monitor's Raft log. Known is the progress that it has seen of the other monitors,
+	// by id. A monitor that is behind what others know of it has lost a part of its log.
 	Held  Held            `json:"held"`
 	Known map[string]Held `json:"known,omitempty"`
-	// Hears is the age of each node's last heartbeat, in milliseconds.
+	// Hears is the age of each node's last heartbeat at this monitor, in milliseconds.
 	Hears      map[string]int64 `json:"hears,omitempty"`
 	Waits      Waits            `json:"waits,omitzero"`
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
 }
 
-// Held is how far a monitor's registry log has come: its term, and the newest entry that it
-// knows to be committed. Neither decreases, unless the monitor lost a part of its log.
+// Held is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither
+// decreases, unless the monitor has lost a part of its log.
 type Held struct {
 	Term  uint64 `json:"term"`
 	Entry uint64 `json:"entry"`

@@ -12,10 +12,10 @@ const (
 	PathHeartbeat = "/internal/heartbeat" // Upgrade at a monitor: Heartbeat → Assignment, repeatedly
 	PathProbe     = "/heartbeat"          // GET at a node: → Heartbeat; with ?only=default, without the other maps
 	PathAssign    = "/internal/assign"    // POST at a node: Assignment → Heartbeat
-	PathRing      = "/internal/ring"      // POST at a node, without a message: it sends its heartbeats now
+	PathRing      = "/internal/ring"      // POST at a node, without a body: asks for heartbeats at once
 	PathProposal  = "/internal/proposal"  // POST at a monitor: Proposal → ProposalAnswer
-	PathStream    = "/internal/stream"    // Upgrade at a node
-	PathSnapshot  = "/internal/snapshot"  // GET at a node
+	PathStream    = "/internal/stream"    // Upgrade at a node: the stream of records
+	PathSnapshot  = "/internal/snapshot"  // GET at a node: the snapshot of a map
 )
 
 // Heartbeat is a node's report about itself. The node sends it to every monitor in each heartbeat
@@ -24,31 +24,31 @@ type Heartbeat struct {
 	V int `json:"v"`
 	protocol.NodeReport
 
-	// The rest is only for the status.
+	// The failover rules use none of the following fields. They are for the cluster's status.
 
 	Sent     time.Time         `json:"sent"`     // the node's wall clock
-	Requests Latencies         `json:"requests"` // that copies here have answered since the start
+	Requests Latencies         `json:"requests"` // answered by the node's replicas since its start
 	Waits    Waits             `json:"waits,omitzero"`
-	Sees     map[string]string `json:"sees,omitempty"` // by node name: up or down
+	Sees     map[string]string `json:"sees,omitempty"` // SeesUp or SeesDown, by the other node's name
 	// AllowKill is true if operators may kill or freeze the process.
 	AllowKill bool `json:"allow_kill,omitempty"`
-	// Encryption is nil without a secret, as everywhere.
+	// Encryption is nil without a secret.
 	Encryption *Encryption `json:"encryption,omitempty"`
-	// VirtualAddress is also read by the other nodes, before they take it.
+	// VirtualAddress is also read by other nodes, to see whether the address is free before they take it.
 	VirtualAddress VirtualAddress `json:"virtual_address,omitzero"`
 }
 
-// Encryption is how a process with a secret is reached.
+// Encryption describes the encryption of a process that has a secret. Messages of other processes have nil.
 type Encryption struct {
 	Lines []string `json:"lines"`           // ids of the secret's lines, in order
-	Plain []string `json:"plain,omitempty"` // hosts that came without encryption in the last ten minutes
+	Plain []string `json:"plain,omitempty"` // hosts that connected without encryption in the last ten minutes
 }
 
-// VirtualAddress is what a node with -virtual-address says about it.
+// VirtualAddress is the state of the virtual address at a node that runs with -virtual-address.
 type VirtualAddress struct {
 	Address string       `json:"address"` // without a port
 	State   AddressState `json:"state,omitempty"`
-	// Trouble is why the node cannot use the address, in about [protocol.MaxTrouble] bytes at most.
+	// Trouble says why the node cannot use the address. It is cut to about [protocol.MaxTrouble] bytes.
 	Trouble string `json:"trouble,omitempty"`
 }
 
@@ -58,20 +58,19 @@ type AddressState string
 // The states of a virtual address at a node.
 const (
 	AddressAbsent    AddressState = ""
-	AddressAwaited   AddressState = "awaited" // the node is the primary, and waits until no other has it
+	AddressAwaited   AddressState = "awaited" // the node is the primary, and waits until no other node has it
 	AddressHeld      AddressState = "held"
-	AddressReleasing AddressState = "releasing" // open requests finish
+	AddressReleasing AddressState = "releasing" // the node still has it, and drains its connections
 )
 
-// Assignment is the registry's state for the nodes. Monitors send it in answer to heartbeats,
-// and at once when a map record changes.
+// Assignment is the registry's state for the nodes. Monitors send it in answer to heartbeats, and at once when the
+// configuration of a map changes.
 type Assignment struct {
 	V int `json:"v"`
-	// Leads is true if the sender leads. The state of other monitors may be slightly old.
+	// Leads is true if the sender is the leader of the monitors. The state of other monitors may be slightly old.
 	Leads   bool   `json:"leads,omitempty"`
 	Cluster string `json:"cluster"`
-	// Former is an id of the same cluster that a node without data may have. See
-	// [registry.Registry].
+	// Former is an earlier id of the same cluster, which a node without data may still have. See [registry.Registry].
 	Former string `json:"former,omitempty"`
 	// Event is the id of the registry's newest event. It orders two assignments.
 	Event    uint64               `json:"event"`
@@ -82,16 +81,17 @@ type Assignment struct {
 	Settings protocol.Settings    `json:"settings"`
 	Users    protocol.Users       `json:"users,omitzero"`
 	Stamps   registry.Stamps      `json:"stamps,omitzero"`
-	Level    protocol.Level       `json:"level,omitempty"` // features above it are off
+	Level    protocol.Level       `json:"level,omitempty"` // the cluster's feature level; features above it are off
 }
 
 // HasManyMaps reports whether a message with all maps costs more than another round trip.
 func (a *Assignment) HasManyMaps() bool { return len(a.Maps) >= 10 }
 
-// Pause returns the least time between two messages about the maps, in either direction. A failover of
-// hundreds of maps changes the state all the time, and messages without a pause would take the CPU from
-// it. It is 1 ms for each ten maps, or for each forty if the messages have only the changes: both sides
-// still look at all maps for each.
+// Pause returns the minimum time between two messages about the maps, in either direction. A failover of hundreds of
+// maps changes the state all the time, and a message for each change would take the CPU from it.
+//
+// It is 1 ms for each ten maps. If messages carry only changes, it is 1 ms for each forty, because both sides still
+// compare all maps for each message.
 func (a *Assignment) Pause() time.Duration {
 	if a.Level >= protocol.ChangesLevel {
 		return time.Duration(len(a.Maps)/40) * time.Millisecond
@@ -99,7 +99,7 @@ func (a *Assignment) Pause() time.Duration {
 	return time.Duration(len(a.Maps)/10) * time.Millisecond
 }
 
-// NodeInfo is how nodes find each other.
+// NodeInfo identifies a node, and gives the other nodes its address.
 type NodeInfo struct {
 	Name    string        `json:"name"`
 	UUID    protocol.UUID `json:"uuid"`
@@ -115,8 +115,8 @@ type Proposal struct {
 	V       int                   `json:"v"`
 	Cluster string                `json:"cluster"`
 	Change  protocol.ChangeInSync `json:"change"`
-	// More has changes of other maps, up to [MaxChanges] with Change. Each is decided by itself. A node
-	// sets it from [protocol.ChangesLevel] on, because older monitors ignore it.
+	// More has changes of other maps, each of which is decided separately. Together with Change there are at most
+	// [MaxChanges]. A node sets More only from [protocol.ChangesLevel] on, because older monitors ignore it.
 	More []protocol.ChangeInSync `json:"more,omitempty"`
 }
 
@@ -125,11 +125,9 @@ func (p *Proposal) Changes() []protocol.ChangeInSync {
 	return append([]protocol.ChangeInSync{p.Change}, p.More...)
 }
 
-// ProposalAnswer has the map record after the decision. The primary learns the decision from
-// the record alone.
-//
-// It has a record for each accepted change, the first in Record. If all were refused, the answer is
-// the first refusal instead.
+// ProposalAnswer has the new configuration for each accepted change of a [Proposal]: first a single one, then the
+// others in More. The primary learns the decision from the configuration alone. If all changes were refused, the
+// monitor answers with the first refusal instead.
 type ProposalAnswer struct {
 	V      int                  `json:"v"`
 	Record protocol.MapConfig   `json:"record"`
@@ -148,7 +146,7 @@ type SealOrder struct {
 	To      protocol.UUID  `json:"to"`
 }
 
-// SealAnswer has the end of the journal, which the standby holds completely.
+// SealAnswer has the position at which the primary's journal ends. The standby has all records up to it.
 type SealAnswer struct {
 	V        int               `json:"v"`
 	Position protocol.Position `json:"position"`

@@ -10,8 +10,8 @@ import (
 // PathClock is the path of every process's [Clock].
 const PathClock = "/v1/clock"
 
-// Clock is the time since the start of a process. An order has its deadline on this
-// clock, in [HeaderDeadline] as RUN.MS.
+// Clock is the time since the start of a process, in milliseconds. The deadline of an order refers to the clock of its
+// receiver, and is sent in [HeaderDeadline] as RUN.MS. Package web explains why.
 type Clock struct {
 	Run string `json:"run"` // identifies this run of the process
 	MS  int64  `json:"ms"`
@@ -20,7 +20,7 @@ type Clock struct {
 // PathConfig is the path of the cluster's settings: PATCH changes some of them.
 const PathConfig = "/v1/config"
 
-// Configured answers a change of the settings with all of them.
+// Configured answers a change of the settings. It has all settings, not only the changed ones.
 type Configured struct {
 	protocol.Settings
 	Warning string `json:"warning,omitempty"`
@@ -39,7 +39,7 @@ type ChangeOrder struct {
 
 // PrimaryChanged answers a [ChangeOrder] that was carried out.
 type PrimaryChanged struct {
-	Map   string         `json:"map"`  // its name
+	Map   string         `json:"map"`  // the map's name
 	Kind  string         `json:"kind"` // switchover, failover or override
 	From  string         `json:"from"`
 	To    string         `json:"to"`
@@ -71,7 +71,8 @@ const maxFreeze = time.Minute
 // Check refuses a duration that is not positive, or too long.
 func (f Freeze) Check() error {
 	if f.For <= 0 || time.Duration(f.For) > maxFreeze {
-		return problem.Errorf(problem.BadRequest, "a process can be frozen for at most %s, not for %s", maxFreeze, time.Duration(f.For))
+		return problem.Errorf(problem.BadRequest,
+			"a process can be frozen for at most %s, not for %s", maxFreeze, time.Duration(f.For))
 	}
 	return nil
 }
@@ -91,9 +92,9 @@ type MapChanged struct {
 	Map     protocol.MapID `json:"map"`
 	Primary string         `json:"primary,omitempty"` // of a new map
 	Members []string       `json:"members,omitempty"`
-	Serving bool           `json:"serving,omitempty"` // the new map can be used already
-	// Unconfirmed is the primary of a dropped map, if it has not confirmed that yet. It may
-	// still answer clients.
+	Serving bool           `json:"serving,omitempty"` // the new map is ready for requests
+	// Unconfirmed names the primary of a dropped map that has not confirmed the drop yet. That node may still answer
+	// clients.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
@@ -112,7 +113,7 @@ type Moved struct {
 // Removed answers DELETE /v1/nodes/{name} at a monitor.
 type Removed struct {
 	Node string `json:"node"`
-	Why  string `json:"why"` // what happens next
+	Why  string `json:"why"` // a sentence that says what happens next
 }
 
 // MonitorOrder asks for a monitor to be added: the body of POST /v1/monitors.
@@ -121,7 +122,7 @@ type MonitorOrder struct {
 	Address string `json:"address"`
 }
 
-// Monitors answers a change of the monitors with all current ones.
+// Monitors answers an order that adds or removes a monitor. It lists all present monitors.
 type Monitors struct {
 	Monitors []MonitorView `json:"monitors"`
 }
@@ -132,7 +133,7 @@ const PathAdopt = "/v1/adopt"
 
 // AdoptOrder asks for a lost registry to be rebuilt from the nodes.
 type AdoptOrder struct {
-	Node   string `json:"node,omitempty"` // the next primary; empty: for each map the node that has all of it
+	Node   string `json:"node,omitempty"` // the next primary; if empty, for each map a node with all its records
 	Reason string `json:"reason"`
 	Force  bool   `json:"force,omitempty"` // even if acknowledged writes may be lost
 }
@@ -143,17 +144,17 @@ type Adopted struct {
 	Cluster string               `json:"cluster"` // the nodes' cluster, now also the registry's
 	Maps    []protocol.MapConfig `json:"maps"`
 	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty: none are
-	Serving bool                 `json:"serving"`        // the primary serves already
-	Heard   []Witness            `json:"heard"`          // the reports on which it was based
+	Serving bool                 `json:"serving"`        // the new primary already serves requests
+	Heard   []Witness            `json:"heard"`          // the reports from which the registry was rebuilt
 }
 
-// Witnesses has the last report of every node to the leader, including refused ones.
+// Witnesses has the last report that the leader has received from each node, including the nodes that it refuses.
 type Witnesses struct {
 	Cluster string    `json:"cluster"` // of the registry
 	Heard   []Witness `json:"heard"`
 }
 
-// Witness is a node's last report.
+// Witness is a node's last report, as evidence for an adoption.
 type Witness struct {
 	Name    string         `json:"name"`
 	UUID    protocol.UUID  `json:"uuid"`
@@ -167,70 +168,72 @@ type Witness struct {
 	Maps []protocol.MapReport `json:"maps"`
 }
 
-// GET of PathBackup answers with an [Inventory]. POST of PathRestore takes a [BeginRestore] and
-// answers with [MapChanged]. PUT takes an [EndRestore].
 const (
-	PathBackup  = "/v1/backup"
+	// PathBackup answers GET with an [Inventory].
+	PathBackup = "/v1/backup"
+	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
 )
 
-// Inventory is what a backup needs from the monitors. It has the hashes of all passwords.
+// Inventory is what a backup needs from the monitors. It is confidential, because it has the hashes of all passwords.
 type Inventory struct {
 	Saved protocol.Saved `json:"saved"`
-	Maps  []MapSource    `json:"maps"` // by name, without the hidden ones
+	Maps  []MapSource    `json:"maps"` // sorted by name, without hidden maps
 }
 
 // MapSource says where to read a map.
 type MapSource struct {
 	Map      protocol.MapID `json:"map"`
 	Name     string         `json:"name"`
-	Standbys []string       `json:"standbys,omitempty"` // the addresses of those in sync
+	Standbys []string       `json:"standbys,omitempty"` // the addresses of the standbys in sync
 }
 
 // BeginRestore prepares a map for a restore.
 type BeginRestore struct {
 	Name  string         `json:"name"`
-	Epoch protocol.Epoch `json:"epoch"` // the map gets a new one, at least this
-	// Create makes a hidden map. A hidden one of that name is dropped first.
+	Epoch protocol.Epoch `json:"epoch"` // the map gets a new epoch, which is at least this one
+	// Create asks for a new map, which is hidden until the restore ends. An existing hidden map of that name is
+	// dropped first.
 	Create bool `json:"create,omitempty"`
 }
 
-// EndRestore makes hidden maps visible and sets users and settings, or with Abort drops those maps.
+// EndRestore makes the hidden maps visible, and sets the saved users and settings. With Abort it drops those maps
+// instead.
 type EndRestore struct {
 	Maps  []protocol.MapID `json:"maps"`
 	Saved *protocol.Saved  `json:"saved,omitempty"`
 	Abort bool             `json:"abort,omitempty"`
 }
 
-// PathUsers is the path of the users: GET answers with [Users], POST takes a [NewUser]. Below it,
-// DELETE with a name removes a user. With a name and PathPassword, POST takes a [Login] and makes a second password,
-// and DELETE ends the older one.
 const (
-	PathUsers    = "/v1/users"
+	// PathUsers answers GET with [Users], and takes a [NewUser] by POST. DELETE with a name below it removes a user.
+	PathUsers = "/v1/users"
+	// PathPassword follows the name of a user. POST takes a [Login], and adds a second password. DELETE revokes the
+	// older one.
 	PathPassword = "/password"
 )
 
-// UserOrder adds a user, or gives another one other rights.
+// UserOrder adds a user, or changes the rights of an existing one.
 type UserOrder struct {
 	Name string         `json:"name"`
 	Can  protocol.Right `json:"can"`
 	Map  string         `json:"map,omitempty"` // the map's name; empty: all maps
 }
 
-// NewUser is a [UserOrder] with what the user logs in with, if it is a new one.
+// NewUser is a [UserOrder] with a [Login], which is used if the user does not exist yet.
 type NewUser struct {
 	UserOrder
 	Login
 }
 
-// Login is with what a new user logs in, or a user from now on, too.
+// Login asks for a new credential of a user: a certificate's key, or a password.
 type Login struct {
-	// Key is what access.KeyCredential returns for the public key of a certificate. Without one, the
-	// answer has a new password.
+	// Key is what access.KeyCredential returns for the public key of a certificate. If it is empty, the answer has a
+	// new password.
 	Key []byte `json:"key,omitempty"`
 }
 
-// Users are all users, by name.
+// Users lists all users, sorted by name.
 type Users struct {
 	Users []UserView `json:"users"`
 }
@@ -238,15 +241,15 @@ type Users struct {
 // UserView is a user without its passwords.
 type UserView struct {
 	UserOrder
-	Passwords int `json:"passwords"` // how many are valid
+	Passwords int `json:"passwords"` // the number of valid ones
 }
 
 // UserChanged answers a change of a user.
 type UserChanged struct {
 	Name string `json:"name"`
-	// Password is a new one. It is stored nowhere.
+	// Password is the new password, if one was made. The cluster stores only its hash, so it cannot be shown again.
 	Password string `json:"password,omitempty"`
-	// Unconfirmed are the nodes that have not confirmed the change yet. If a monitor reaches
-	// them, they follow within a second.
+	// Unconfirmed lists the nodes that have not confirmed the change yet. They apply it within a second of reaching a
+	// monitor.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }

@@ -12,15 +12,15 @@ import (
 
 // Sentences that the command line and the page show alike.
 const (
-	// NotKnown is true of a monitor that has not caught up since it started.
+	// NotKnown is shown for a monitor that has not caught up since it started.
 	NotKnown = "this monitor does not know the cluster yet: a majority of the monitors must run and reach each other"
-	// NoMap is true before the first node has joined.
+	// NoMap is shown before the first node has joined.
 	NoMap = "there is no map yet: the monitors create it when a node has joined; see client -status for the nodes, and why some are refused"
-	// Paused is true while an operator has paused failover.
+	// Paused is shown while an operator has paused failover.
 	Paused = "automatic failover is paused: client -resume ends that"
 )
 
-// Cluster is the answer of GET /v1/cluster at a monitor.
+// Cluster is the status of the whole cluster, as one monitor sees it. It is the answer of GET /v1/cluster.
 type Cluster struct {
 	Cluster  string        `json:"cluster"`
 	Unknown  string        `json:"unknown,omitempty"` // why this monitor is in no cluster yet
@@ -32,7 +32,7 @@ type Cluster struct {
 	// Refused are the nodes that send heartbeats but do not belong to the cluster.
 	Refused  []Witness         `json:"refused,omitempty"`
 	Settings protocol.Settings `json:"settings"`
-	Level    protocol.Level    `json:"level"` // features above it are off
+	Level    protocol.Level    `json:"level"` // the cluster's feature level; features above it are off
 }
 
 // Programs yields the name and the program of each monitor, then of each node.
@@ -49,7 +49,8 @@ func (c Cluster) Programs(yield func(string, protocol.Program) bool) {
 	}
 }
 
-// FeaturesOff says which processes keep the features of a newer version off; "" if none does.
+// FeaturesOff returns a sentence that names the processes whose older version keeps newer features off. It returns ""
+// if there are none.
 func (c Cluster) FeaturesOff() string {
 	highest := c.Level
 	for _, p := range c.Programs {
@@ -67,8 +68,8 @@ func (c Cluster) FeaturesOff() string {
 	return fmt.Sprintf("the features of level %d are off until all monitors and nodes know them: run the newer version on %s", highest, strings.Join(older, ", "))
 }
 
-// Stray says which nodes list monitors that do not belong to the cluster, and what to do about it; ""
-// if none does.
+// Stray returns a sentence that names the nodes whose flag -monitors lists more monitors than the cluster has. It
+// returns "" if there are none.
 func (c Cluster) Stray() string {
 	var names []string
 	for _, n := range c.Nodes {
@@ -82,7 +83,8 @@ func (c Cluster) Stray() string {
 	return fmt.Sprintf("the -monitors of %s list monitors that do not belong to this cluster: correct them, or add the monitors with client -add-monitor", strings.Join(names, ", "))
 }
 
-// AddressHolders says which node has the virtual address; "" if the cluster has none.
+// AddressHolders returns a sentence that says which nodes have the virtual address. It returns "" if the cluster uses
+// none.
 func (c Cluster) AddressHolders() string {
 	var held []string
 	address := ""
@@ -100,7 +102,8 @@ func (c Cluster) AddressHolders() string {
 	return strings.Join(held, "; ")
 }
 
-// AddressProblems says which nodes could not take the virtual address, and what to do about it.
+// AddressProblems returns a sentence for each node that could not take the virtual address. The address of the first
+// node that has one counts as the cluster's.
 func (c Cluster) AddressProblems() (all []string) {
 	first := slices.IndexFunc(c.Nodes, func(n NodeView) bool { return n.VirtualAddress.Address != "" })
 	if first < 0 {
@@ -119,31 +122,40 @@ func (c Cluster) AddressProblems() (all []string) {
 	return all
 }
 
-// mayLeadDefault returns true if a node is the primary of the default map, or could take over now.
+// mayLeadDefault reports whether a node is the primary of the default map, or could take over now.
 func (c Cluster) mayLeadDefault(n NodeView) bool {
-	return slices.ContainsFunc(c.Maps, func(m MapView) bool { return m.Map == protocol.DefaultMap && slices.Contains(m.InSync, n.Name) })
+	return slices.ContainsFunc(c.Maps, func(m MapView) bool {
+		return m.Map == protocol.DefaultMap && slices.Contains(m.InSync, n.Name)
+	})
 }
 
-// viewsAgree is how long nodes may take to notice that another one is gone, in milliseconds.
-const viewsAgree = 2000
+// noticeDelayMS is how long nodes may take to notice that another one is gone, in milliseconds.
+const noticeDelayMS = 2000
 
-// Differences returns all disagreements between the nodes and the monitor. It ignores nodes
-// that the monitor cannot reach, because their last report is old, and nodes that have just gone.
-// It also ignores views of closed nodes: neither the others nor the monitor can connect to them.
-// Followers are too far away for the nodes' questions; their lag shows whether they are reached.
+// Differences returns all disagreements between a node and the monitor on whether another node is up. It ignores:
+//
+//   - the views of a node that the monitor cannot reach, because its last report is old;
+//   - views of a node that has only just gone, which the others may not have noticed yet;
+//   - views of a closed node, to which no process can connect;
+//   - views by and of followers, which may be too far away for the nodes' probes. Their lag shows whether they are
+//     reached.
 func (c Cluster) Differences() []Difference {
 	up := map[string]bool{}
 	for _, n := range c.Nodes {
 		reached := n.State != protocol.StateUnreachable
-		if n.Closed == "" && !n.Follower && (reached || n.HeartbeatAgeMS < 0 || n.HeartbeatAgeMS >= viewsAgree) {
+		justGone := !reached && n.HeartbeatAgeMS >= 0 && n.HeartbeatAgeMS < noticeDelayMS
+		if n.Closed == "" && !n.Follower && !justGone {
 			up[n.Name] = reached
 		}
 	}
 	var out []Difference
 	for _, n := range c.Nodes {
+		if n.Follower || n.State == protocol.StateUnreachable {
+			continue
+		}
 		for _, of := range slices.Sorted(maps.Keys(n.Sees)) {
-			heard, known := up[of]
-			if known && !n.Follower && n.State != protocol.StateUnreachable && heard != (n.Sees[of] == SeesUp) {
+			upForMonitor, ok := up[of]
+			if ok && upForMonitor != (n.Sees[of] == SeesUp) {
 				out = append(out, Difference{By: n.Name, Of: of, Sees: n.Sees[of]})
 			}
 		}
@@ -153,11 +165,11 @@ func (c Cluster) Differences() []Difference {
 
 // Difference is a disagreement between a node and the monitor on whether another node is up.
 type Difference struct {
-	By, Of string
+	By, Of string // the names of the observing and of the observed node
 	Sees   string // By's view: up or down
 }
 
-// String says who disagrees.
+// String describes the disagreement in a sentence.
 func (d Difference) String() string {
 	if d.Sees == SeesUp {
 		return fmt.Sprintf("%s reaches %s, but the monitor does not", d.By, d.Of)
@@ -165,7 +177,7 @@ func (d Difference) String() string {
 	return fmt.Sprintf("%s does not reach %s, but the monitor does", d.By, d.Of)
 }
 
-// MonitorView is one monitor.
+// MonitorView is the status of one monitor.
 type MonitorView struct {
 	Name      string `json:"name"`
 	Address   string `json:"address"`
@@ -221,22 +233,23 @@ type NodeView struct {
 	Maintenance    bool              `json:"maintenance"`
 	Removed        bool              `json:"removed,omitempty"` // removed by an operator
 	Follower       bool              `json:"follower,omitempty"`
-	NotFollowing   string            `json:"not_following,omitempty"` // a sentence, if a follower cannot be registered as one
-	Closed         string            `json:"closed,omitempty"`        // a sentence, if no process can connect to it
+	NotFollowing   string            `json:"not_following,omitempty"` // why it cannot be registered as a follower
+	Closed         string            `json:"closed,omitempty"`        // set if no process can connect to it
 	Maps           []NodeMapView     `json:"maps"`
 	HeartbeatAgeMS int64             `json:"heartbeat_age_ms"` // -1: none yet
-	Heartbeats     uint64            `json:"heartbeats"`       // that this monitor has received since the node's start
-	Requests       Latencies         `json:"requests"`         // that copies there have answered since the node's start
+	Heartbeats     uint64            `json:"heartbeats"`       // received here since the node's start
+	Requests       Latencies         `json:"requests"`         // answered since the node's start
 	AllowKill      bool              `json:"allow_kill,omitempty"`
 	ClockSkewMS    int64             `json:"clock_skew_ms"`
 	Disk           protocol.Disk     `json:"disk"`
 	Sees           map[string]string `json:"sees"`
-	Monitors       int               `json:"monitors"` // in its flag -monitors
+	Monitors       int               `json:"monitors"` // how many its flag -monitors lists
 	Encryption     *Encryption       `json:"encryption,omitempty"`
 	VirtualAddress VirtualAddress    `json:"virtual_address,omitzero"`
 }
 
-// Describe returns the state of a node, or of one of its copies, with what else is true of the node.
+// Describe returns the state of a node or of one of its replicas as text, followed by the node's special conditions in
+// parentheses.
 func (n NodeView) Describe(state protocol.State) string {
 	text := string(state)
 	if n.Maintenance && state != protocol.StateMaintenance {
@@ -274,16 +287,16 @@ type NodeMapView struct {
 	Position       protocol.Position `json:"position"`
 	LagRecords     int64             `json:"lag_records"`
 	CopiesBehindMS int64             `json:"copies_behind_ms"`    // age of the oldest record that it lacks
-	LagBytes       int64             `json:"lag_bytes,omitempty"` // about, of the records that it lacks
+	LagBytes       int64             `json:"lag_bytes,omitempty"` // approximate size of the records that it lacks
 	// Upstream is the node from which a standby gets its records.
 	Upstream string `json:"upstream,omitempty"`
-	// Trouble is why a standby has no stream of records.
+	// Trouble says why a standby has no stream of records.
 	Trouble string `json:"trouble,omitempty"`
 }
 
-// Behind says how many bytes and seconds a copy is behind.
-func (g NodeMapView) Behind() string {
-	return fmt.Sprintf("%s, %.1f s", protocol.Size(g.LagBytes), float64(g.CopiesBehindMS)/1000)
+// Behind returns as text how many bytes and seconds the replica is behind.
+func (n NodeMapView) Behind() string {
+	return fmt.Sprintf("%s, %.1f s", protocol.Size(n.LagBytes), float64(n.CopiesBehindMS)/1000)
 }
 
 // Values of a node's view of another.
@@ -297,10 +310,10 @@ type Peer struct {
 	Name    string            `json:"name"`
 	UUID    protocol.UUID     `json:"uuid"`
 	Address string            `json:"address"`
-	Sees    string            `json:"sees"`   // up or down
+	Sees    string            `json:"sees"`   // SeesUp or SeesDown
 	AgeMS   int64             `json:"age_ms"` // since its last answer; -1: none yet
 	Why     string            `json:"why,omitempty"`
-	State   protocol.State    `json:"state,omitempty"` // this and the following are from its last answer
+	State   protocol.State    `json:"state,omitempty"` // this and the following fields are from its last answer
 	Role    protocol.Role     `json:"role,omitempty"`
 	Epoch   protocol.Epoch    `json:"epoch"`
 	At      protocol.Position `json:"position"`
@@ -318,8 +331,8 @@ type History struct {
 type Explain struct {
 	Cluster string        `json:"cluster"`
 	Unknown string        `json:"unknown,omitempty"` // why this monitor is in no cluster yet
-	Leads   bool          `json:"leads"`             // this monitor leads
-	Paused  bool          `json:"paused"`            // no automatic failover
+	Leads   bool          `json:"leads"`             // this monitor is the leader
+	Paused  bool          `json:"paused"`            // automatic failover is paused
 	Maps    []Explanation `json:"maps"`
 }
 

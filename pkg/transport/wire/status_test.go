@@ -12,7 +12,7 @@ func TestDifferences(t *testing.T) {
 	c := Cluster{Nodes: []NodeView{
 		{Name: "app1", State: protocol.StatePrimary, Sees: map[string]string{"app2": SeesUp, "app3": SeesDown, "gone": SeesDown}},
 		{Name: "app2", State: protocol.StateStandby, Sees: map[string]string{"app1": SeesDown, "app3": SeesUp}},
-		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: viewsAgree, Sees: map[string]string{"app1": SeesDown, "app2": SeesDown}},
+		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: noticeDelayMS, Sees: map[string]string{"app1": SeesDown, "app2": SeesDown}},
 	}}
 	require.Equal(t, []Difference{
 		{By: "app2", Of: "app1", Sees: SeesDown},

@@ -1,21 +1,28 @@
-// Package wire defines the JSON messages between the processes. Each has the version of its
-// format. Golden files fix the JSON.
+// Package wire defines the JSON messages between the processes, and their HTTP paths. Golden files in testdata fix the
+// JSON, because different releases run in one cluster. CONTRIBUTING.md says which changes are allowed.
 //
-// Binary messages are with their connections: requests in package rpc, the frames of heartbeats in
-// package heartbeat, and the stream of records in appnode/internal/replica/wire.go.
+//	nodes.go     between nodes and monitors; read [Heartbeat] and [Assignment] first
+//	monitors.go  between monitors
+//	orders.go    operators' orders, and their answers
+//	status.go    the status of the cluster, and the sentences that describe it
+//	client.go    the HTTP API for keys, watches and events
+//	requests.go  counts of slow and failed requests
+//
+// Binary messages are defined with their connections: requests in package rpc, the frames of heartbeats in package
+// heartbeat, and the stream of records in appnode/internal/replica/wire.go.
 package wire
 
 import "understudy.example/pkg/problem"
 
-// Format is the version of the messages of this package.
+// Format is the version of this package's messages. Those between monitors and nodes carry it in their field V.
 const Format = 1
 
 // The bounds of a message, in bytes.
 const (
-	// MaxMessage is for all that monitors and nodes send each other. The largest cluster's messages
-	// fit: package largest makes them for tests.
+	// MaxMessage bounds all messages between monitors and nodes. Tests check that those of the largest possible
+	// cluster fit, which package largest builds.
 	MaxMessage = 8 << 20
-	// MaxOrder is for the body of an order, and of any other request to a monitor.
+	// MaxOrder bounds the body of an order, and of any other request to a monitor.
 	MaxOrder = 1 << 20
 )
 

@@ -1,4 +1,5 @@
-// Package accesstest checks which callers can use the paths of a process.
+// Package accesstest tests which callers can use the paths of a process. The tests of monitors and nodes pass all
+// their routes to [Check], so a new path fails until its audience is stated.
 package accesstest
 
 import (
@@ -19,8 +20,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Audience is the group of callers that may use a path. Without encryption, only the paths for
-// members are closed to anybody.
+// Audience is the group of callers that may use a path on an encrypted connection. Without encryption, only the
+// headers Host and Origin are checked.
 type Audience string
 
 // The audiences.
@@ -36,17 +37,15 @@ const (
 	Nodes    Audience = "nodes"    // nodes
 )
 
-// name belongs to the process. rebound belongs to a web page whose name resolves to the
-// process. site is another page's origin.
 const (
-	name    = "db.example.org:8080"
-	rebound = "evil.example:8080"
-	site    = "http://evil.example"
+	name    = "db.example.org:8080" // a host name of the process
+	rebound = "evil.example:8080"   // the name of a web page that resolves to the process
+	site    = "http://evil.example" // the origin of a page of another site
 )
 
-// callers lists the headers of each kind of caller, and which requests are accepted: to open
-// paths, to read, to change something, and to paths for members.
-var callers = []struct {
+// headerCases lists combinations of the headers Host and Origin. The flags say which requests are accepted with them:
+// those to open paths, those that read, those that change something, and those to paths for members.
+var headerCases = []struct {
 	who, host, origin            string
 	open, reads, changes, member bool
 }{
@@ -63,24 +62,24 @@ var callers = []struct {
 	{"a member", access.MemberHost, "", true, true, true, true},
 }
 
-// visitor is who connects with encryption, and which paths are open to them.
-type visitor struct {
+// identity is a caller on an encrypted connection.
+type identity struct {
 	who    string
 	peer   access.Peer
 	header map[string]string
-	in     []Audience
-	code   problem.Code // of a refusal
+	in     []Audience   // the audiences that it belongs to
+	code   problem.Code // the error code with which it is refused elsewhere
 }
 
 var (
-	monitor  = access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
-	node     = access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1"}
-	root     = access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
-	stranger = access.Peer{Encrypted: true}
+	monitor         = access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
+	node            = access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1"}
+	root            = access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
+	unauthenticated = access.Peer{Encrypted: true}
 )
 
-// visitors returns one of each kind, and the list of users that they belong to.
-func visitors() ([]visitor, *access.Users) {
+// identities returns one identity of each kind, and the users that they log in as.
+func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
 	login := func(name string, can protocol.Right, on *protocol.MapID) map[string]string {
 		password, hash := access.NewPassword(name)
@@ -90,25 +89,28 @@ func visitors() ([]visitor, *access.Users) {
 	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
 	reader := []Audience{Open, Users, Callers, Readers, Status}
 	one := []Audience{Open, Users, Callers}
+	dan := login("dan", protocol.MayWrite, new(protocol.MapID(7)))
 	ann := login("ann", protocol.MayAdmin, nil)
 	bearer := map[string]string{"Authorization": "Bearer " + passwordOf(ann)}
 	forged := maps.Clone(ann)
 	forged[access.HeaderUser] = "root"
-	all := []visitor{
+	wrong := map[string]string{"Authorization": access.Authorization("bob", passwordOf(ann))}
+	forUser := func(name string) map[string]string { return map[string]string{access.HeaderUser: name} }
+	all := []identity{
 		{"a monitor", monitor, nil, []Audience{Open, Status, Callers, Members, Monitors}, problem.Forbidden},
 		{"a node", node, nil, []Audience{Open, Status, Callers, Members, Nodes}, problem.Forbidden},
-		{"a monitor for an admin", monitor, map[string]string{access.HeaderUser: "ann"}, admin, problem.Forbidden},
-		{"a node for a reader", node, map[string]string{access.HeaderUser: "eve"}, reader, problem.Forbidden},
-		{"a node for a removed user", node, map[string]string{access.HeaderUser: "carl"}, []Audience{Open}, problem.Forbidden},
+		{"a monitor for an admin", monitor, forUser("ann"), admin, problem.Forbidden},
+		{"a node for a reader", node, forUser("eve"), reader, problem.Forbidden},
+		{"a node for a removed user", node, forUser("carl"), []Audience{Open}, problem.Forbidden},
 		{"who has the secret", root, nil, admin, problem.Forbidden},
-		{"an admin", stranger, ann, admin, problem.Forbidden},
-		{"an admin with the password alone", stranger, bearer, admin, problem.Forbidden},
-		{"an admin who names another user", stranger, forged, []Audience{Open}, problem.Forbidden},
-		{"a writer", stranger, login("bob", protocol.MayWrite, nil), reader, problem.Forbidden},
-		{"a reader", stranger, login("eve", protocol.MayRead, nil), reader, problem.Forbidden},
-		{"a writer of one map", stranger, login("dan", protocol.MayWrite, new(protocol.MapID(7))), one, problem.Forbidden},
-		{"a wrong password", stranger, map[string]string{"Authorization": access.Authorization("bob", passwordOf(ann))}, []Audience{Open}, problem.Unauthenticated},
-		{"a stranger", stranger, nil, []Audience{Open}, problem.Unauthenticated},
+		{"an admin", unauthenticated, ann, admin, problem.Forbidden},
+		{"an admin with the password alone", unauthenticated, bearer, admin, problem.Forbidden},
+		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
+		{"a writer", unauthenticated, login("bob", protocol.MayWrite, nil), reader, problem.Forbidden},
+		{"a reader", unauthenticated, login("eve", protocol.MayRead, nil), reader, problem.Forbidden},
+		{"a writer of one map", unauthenticated, dan, one, problem.Forbidden},
+		{"a wrong password", unauthenticated, wrong, []Audience{Open}, problem.Unauthenticated},
+		{"a stranger", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},
 	}
 	users := new(access.Users)
 	users.Set(list)
@@ -121,12 +123,14 @@ func passwordOf(header map[string]string) string {
 	return password
 }
 
-// concrete replaces what stands for names and keys in a route.
-var concrete = strings.NewReplacer("{map}/*", "orders/kv/a", "*", "a", "{name}", "x")
+// concretePath replaces the placeholders in a route by names and keys.
+var concretePath = strings.NewReplacer("{map}/*", "orders/kv/a", "*", "a", "{name}", "x")
 
-// Check sends a request of each caller to every route, "METHOD /path", without encryption and as
-// each kind of visitor. paths must list all routes by their audience, with a method only where
-// those of a path have different ones.
+// Check sends requests to every route through an [access.Guard], and requires that exactly the route's audience
+// passes. It tries each combination of Host and Origin, without encryption and as each kind of caller.
+//
+// A route has the form "METHOD /path". paths must list the paths of all routes by their audience. An entry needs a
+// method only if the methods of its path have different audiences.
 func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 	t.Helper()
 	audiences := map[string]Audience{}
@@ -136,7 +140,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 		}
 	}
 	passed := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
-	all, users := visitors()
+	all, users := identities()
 	guard := access.NewGuard("127.0.0.1:8080", name)
 	guard.Users = users
 	handler := guard.Handler(passed)
@@ -150,7 +154,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 		audience, ok := audiences[key]
 		require.True(t, ok, "say who may call %s", route)
 		seen[key] = audience
-		for _, c := range callers {
+		for _, c := range headerCases {
 			passes := c.changes
 			switch {
 			case audience == Open:
@@ -160,8 +164,9 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 			case slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, method):
 				passes = c.reads
 			}
-			ask := func(v visitor) (*httptest.ResponseRecorder, string) {
-				r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), v.peer), method, concrete.Replace(path), http.NoBody)
+			send := func(v identity) (*httptest.ResponseRecorder, string) {
+				ctx := access.WithPeer(t.Context(), v.peer)
+				r := httptest.NewRequestWithContext(ctx, method, concretePath.Replace(path), http.NoBody)
 				r.Host = c.host
 				if c.origin != "" {
 					r.Header.Set("Origin", c.origin)
@@ -173,14 +178,14 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 				handler.ServeHTTP(w, r)
 				return w, fmt.Sprintf("%s: %s at %s: %s", c.who, v.who, route, w.Body)
 			}
-			w, what := ask(visitor{})
+			w, what := send(identity{})
 			requireAnswer(t, w, passes, problem.Forbidden, what)
 			for _, v := range all {
 				code := v.code
 				if slices.Contains(v.in, audience) {
-					code = problem.Forbidden
+					code = problem.Forbidden // Only its Host or Origin can be refused.
 				}
-				w, what := ask(v)
+				w, what := send(v)
 				requireAnswer(t, w, passes && slices.Contains(v.in, audience), code, what)
 			}
 		}
@@ -196,7 +201,7 @@ func requireAnswer(t *testing.T, w *httptest.ResponseRecorder, passes bool, code
 		return
 	}
 	require.Equal(t, web.Status(code), w.Code, what)
-	var said web.ErrorBody
-	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &said))
-	require.Equal(t, code, said.Code)
+	var body web.ErrorBody
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
+	require.Equal(t, code, body.Code)
 }
