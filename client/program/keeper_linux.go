@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // lookAgain bounds each wait of the keeper: timers stand still while the machine is suspended.
@@ -156,4 +158,19 @@ func (k *keeper) terminate() {
 func (k *keeper) end() {
 	k.deadline, k.last = min(k.deadline, uptime()+Grace), true
 	k.terminate()
+}
+
+func exitCode(status syscall.WaitStatus) int {
+	if status.Signaled() {
+		return exitSignal + int(status.Signal())
+	}
+	return status.ExitStatus()
+}
+
+// uptime is a clock that caller and keeper share. Unlike that of package time, it goes on while the
+// machine is suspended.
+func uptime() time.Duration {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // every kernel that Go runs on has it
+	return time.Duration(now.Nano())
 }

@@ -23,14 +23,6 @@ const (
 	orderTimeout = time.Second
 )
 
-// uptime is a clock that caller and keeper share. Unlike that of package time, it goes on while the
-// machine is suspended.
-func uptime() time.Duration {
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // every kernel that Go runs on has it
-	return time.Duration(now.Nano())
-}
-
 // uptimeAt reads the uptime first: a pause in between then makes the deadline earlier, not later.
 func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
@@ -129,10 +121,3 @@ func (k *kept) order(word string, number int64) {
 func (k *kept) Terminate()                { k.order(orderTerminate, 0) }
 func (k *kept) KillAt(deadline time.Time) { k.order(orderKillAt, uptimeAt(deadline)) }
 func (k *kept) Done() <-chan int          { return k.done }
-
-func exitCode(status syscall.WaitStatus) int {
-	if status.Signaled() {
-		return exitSignal + int(status.Signal())
-	}
-	return status.ExitStatus()
-}

@@ -56,14 +56,3 @@ func Witnesses(w io.Writer, heard []wire.Witness) error {
 	_, err := fmt.Fprintln(w)
 	return err
 }
-
-// refused prints the nodes that send heartbeats but are refused.
-func refused(w io.Writer, c wire.Cluster) error {
-	if len(c.Refused) == 0 {
-		return nil
-	}
-	if _, err := fmt.Fprintln(w, "REFUSED NODES"); err != nil {
-		return err
-	}
-	return Witnesses(w, c.Refused)
-}

@@ -8,7 +8,9 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
@@ -47,4 +49,48 @@ func steps(ms map[string]float64) string {
 		names[i] = fmt.Sprintf("%s %.0f ms", name, math.Round(ms[name]))
 	}
 	return fmt.Sprintf(" in %d ms (%s)", registry.DurationMS(ms), strings.Join(names, ", "))
+}
+
+// HistoryLine prints one event of the history.
+func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
+	name, epoch := "", ""
+	if e.MapName != "" {
+		name = "map " + e.MapName + ", "
+	}
+	if e.Epoch > 0 {
+		epoch = fmt.Sprintf(" (%sepoch %d)", name, e.Epoch)
+	}
+	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", stamp(e.At), e.Kind, oneLine(e.Detail), epoch, timeline(e))
+	return err
+}
+
+// PrimaryLine prints the current primary of a map. Only the default map is not named.
+func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
+	text := fmt.Sprintf("primary is %s at %s, epoch %d", e.Name, e.Address, e.Epoch)
+	switch {
+	case e.Dropped:
+		text = "it was dropped"
+	case e.Name == "":
+		text = "there is no primary"
+	case !e.Serving:
+		text += ", not serving"
+	}
+	if e.Map != protocol.DefaultMap {
+		text = "map " + e.MapName + ": " + text
+	}
+	_, err := fmt.Fprintf(w, "%s  %s\n", stamp(at), text)
+	return err
+}
+
+// PrimaryChanged prints the result of a change of the primary. Without a kind, none was needed.
+func PrimaryChanged(w io.Writer, c wire.PrimaryChanged) error {
+	if c.Kind == "" {
+		_, err := fmt.Fprintf(w, "%s is the primary already\n", c.To)
+		return err
+	}
+	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n", c.To, c.From, c.Epoch, c.Kind, steps(c.TimelineMS))
+	if err == nil && c.Loss != "" {
+		_, err = fmt.Fprintln(w, "lost: "+c.Loss)
+	}
+	return err
 }

@@ -2,10 +2,13 @@
 package show
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"text/tabwriter"
+	"time"
 )
 
 // table collects rows and writes them in aligned columns.
@@ -28,3 +31,16 @@ func (t table) row(cells ...string) {
 }
 
 func (t table) end() error { return t.w.Flush() }
+
+func num[T ~uint32 | ~uint64](n T) string { return strconv.FormatUint(uint64(n), 10) }
+
+func yesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
+
+func orNone(s string) string { return cmp.Or(s, "(none)") }
+
+func stamp(at time.Time) string { return at.UTC().Format("2006-01-02 15:04:05.000Z") }

@@ -57,3 +57,8 @@ func visible(text string) string {
 func isCode(r rune) bool {
 	return unicode.IsControl(r) && r != '\n' && r != '\t' || r == utf8.RuneError
 }
+
+// oneLine replaces characters that would break the line, and control codes.
+func oneLine(text string) string {
+	return visible(strings.NewReplacer("\t", " ", "\n", " ", "\r", " ").Replace(text))
+}

@@ -1,33 +1,17 @@
 package main
 
 import (
-	"cmp"
-	"errors"
-	"flag"
-	"fmt"
-	"io"
-	"net"
+	"context"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"understudy.example/pkg/kv"
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/client/lock"
+	"understudy.example/client/role"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
-)
-
-const (
-	defaultMonitor = "127.0.0.1:8080"
-	defaultTimeout = 5 * time.Second
-	backupTimeout  = time.Minute // one slow request of thousands would end a backup or a restore
-	defaultFreeze  = 5 * time.Second
-	envMonitor     = "UNDERSTUDY_MONITOR"
-	envSecretFile  = "UNDERSTUDY_SECRET_FILE"
-	envUser        = "UNDERSTUDY_USER"
-	envPassword    = "UNDERSTUDY_PASSWORD_FILE"
-	envCAFile      = "UNDERSTUDY_CA_FILE"
 )
 
 const usage = `client sends one action to a cluster, through its monitors.
@@ -153,6 +137,135 @@ options
 exit codes: 0 done, 1 failed, 2 usage, 3 unavailable, 4 refused
 `
 
+// command describes one thing that the client can do, such as -lock. Messages call it an action.
+type command struct {
+	name    string // of its flag
+	operand string // stands for the flag's value in messages; empty if the flag has none
+	// options names the flags that it takes, separated by spaces. A flag that no command names here,
+	// such as -timeout, is for all commands.
+	options     string
+	runsProgram bool // a program and its arguments follow after "--"
+
+	timeout time.Duration // the default of -timeout; 0: defaultTimeout
+	ttl     time.Duration // the default of -ttl
+
+	// check refuses a wrong operand, or a wrong value of an option. It may be nil. The parser puts the
+	// command's name before its error.
+	check func(*invocation) error
+	// confirm refuses a dangerous command that lacks its -yes or -reason. It may be nil. It is called
+	// after the other checks, so that the user is not asked to confirm a mistake.
+	confirm func(*invocation) error
+	// do carries the command out. It is nil for those that need no cluster: see [Process.runLocal].
+	do func(action, context.Context) error
+}
+
+// commands has a row for each command, in the groups of the help.
+//
+// To add an option to a command, name it in the row. Then give it a field of [invocation], a flag in
+// [parseArgs] and a line in [usage]. These three are in args.go.
+var commands = []*command{
+	// Data.
+	{name: "get", operand: "KEY", options: "map revision", check: checkKey, do: action.get},
+	{name: "put", operand: "KEY=VALUE", options: "map ttl idempotency-key", check: checkPair, do: action.put},
+	{
+		name: "delete", operand: "KEY", options: "map prefix yes idempotency-key",
+		check: checkKey, confirm: confirmDelete, do: action.delete,
+	},
+	{name: "list", options: "map prefix revision", do: action.list},
+	{name: "update", options: "map idempotency-key", check: checkUpdate, do: action.update}, // chooseCommand checks -file
+	{name: "get-state", operand: "primary|standby|NAME", options: "map", check: needsNode, do: action.getState},
+	{name: "watch", options: "map prefix", do: action.watch},
+
+	// Maps.
+	{name: "maps", do: action.maps},
+	{name: "create-map", operand: "NAME", check: checkMapName, do: action.createMap},
+	{
+		name: "drop-map", operand: "NAME", options: "yes primary-is-stopped",
+		check: checkMapName, confirm: confirmDropMap, do: action.dropMap,
+	},
+
+	// Backups.
+	{name: "backup", operand: "FILE", options: "map", timeout: backupTimeout, check: checkBackup, do: action.backup},
+	{
+		name: "restore", operand: "FILE", options: "map from replace",
+		timeout: backupTimeout, check: checkBackup, do: action.restore,
+	},
+
+	// Status and settings.
+	{name: "status", do: printed((*admin.Client).Cluster, show.Status)},
+	{name: "explain", do: printed((*admin.Client).Explain, show.Explain)},
+	{name: "history", do: printed((*admin.Client).History, show.History)},
+	{name: "events", do: action.events},
+	{name: "settings", do: printed((*admin.Client).Settings, show.Settings)},
+	{name: "set", operand: "NAME=VALUE[,...]", options: "force", check: checkSettings, do: action.set},
+
+	// Change of the primary.
+	{name: "switchover", options: "map to reason", do: action.changePrimary},
+	{
+		name: "failover", options: "map to force reason primary-is-stopped",
+		confirm: confirmFailover, do: action.changePrimary,
+	},
+	{name: "pause", do: action.pause},
+	{name: "resume", do: action.pause},
+
+	// The user's programs.
+	{
+		name: "on-role", operand: "NODE", options: "map", runsProgram: true,
+		timeout: role.DefaultLimit, check: checkOnRole, do: action.onRole,
+	},
+	{
+		name: "lock", operand: "NAME", options: "map ttl no-wait hold", runsProgram: true,
+		ttl: lock.DefaultTTL, check: checkLock, do: action.lock,
+	},
+
+	// Nodes and monitors.
+	{name: "maintenance", operand: "NAME=on|off", options: "force", check: checkMaintenance, do: action.maintenance},
+	{name: "moved", operand: "NAME", check: needsNode, do: action.moved},
+	{name: "remove", operand: "NAME", check: needsNode, do: action.remove},
+	{name: "adopt", operand: "NAME", options: "force reason", check: needsNode, confirm: confirmAdopt, do: action.adopt},
+	{name: "adopt-all", options: "force reason", confirm: confirmAdopt, do: action.adopt},
+	{name: "add-monitor", operand: "NAME=ADDRESS", check: checkNewMonitor, do: action.addMonitor},
+	{name: "remove-monitor", operand: "NAME", check: needsMonitor, do: action.removeMonitor},
+
+	// Encryption.
+	{name: "new-secret"},
+	{name: "ca", check: checkCA},
+
+	// Users.
+	{name: "add-user", operand: "NAME", options: "map can cert", check: checkNewUser, do: action.changeUser},
+	{name: "users", do: printed((*admin.Client).Users, show.Users)},
+	{name: "remove-user", operand: "NAME", check: needsUser, do: action.changeUser},
+	{name: "new-password", operand: "NAME", options: "cert", check: needsUser, do: action.changeUser},
+	{name: "drop-old-password", operand: "NAME", check: needsUser, do: action.changeUser},
+
+	// Tests.
+	{name: "kill-primary", options: "map", do: action.killPrimary},
+	{name: "kill", operand: "NAME", check: needsNode, do: action.kill},
+	{name: "freeze", operand: "NAME", options: "for", check: needsNode, do: action.freeze},
+}
+
+// commandNamed returns the command of a flag, or nil. -get_state is another spelling of -get-state.
+func commandNamed(flag string) *command {
+	name := strings.ReplaceAll(flag, "_", "-")
+	for _, c := range commands {
+		if c.name == name {
+			return c
+		}
+	}
+	return nil
+}
+
+// commandsWith returns the names of the commands whose rows name an option.
+func commandsWith(option string) []string {
+	var names []string
+	for _, c := range commands {
+		if slices.Contains(strings.Fields(c.options), option) {
+			names = append(names, c.name)
+		}
+	}
+	return names
+}
+
 // invocation is a parsed command line.
 type invocation struct {
 	command    *command
@@ -186,204 +299,14 @@ type invocation struct {
 	certTo     string // of -add-user and -new-password; empty: they get a password
 }
 
-// parseArgs parses the command line. For -help it writes the usage to help and returns
-// [flag.ErrHelp].
-func parseArgs(args []string, env func(string) string, help io.Writer) (*invocation, error) {
-	var in invocation
-	var monitors, form string
-	fs := flag.NewFlagSet("client", flag.ContinueOnError)
-	fs.SetOutput(help)
-	fs.Usage = func() { fmt.Fprint(help, usage) }
-	for _, c := range commands {
-		if c.operand == "" {
-			fs.Bool(c.name, false, "")
-		} else {
-			fs.String(c.name, "", "`"+c.operand+"`")
-		}
-	}
-	fs.String("get_state", "", "`primary|standby|NAME`") // another spelling of -get-state
-	fs.StringVar(&in.mapName, "map", "", "`NAME`")
-	fs.StringVar(&in.from, "from", "", "`NAME`")
-	fs.BoolVar(&in.replace, "replace", false, "")
-	fs.StringVar(&in.yes, "yes", "", "`NAME`")
-	fs.StringVar(&in.file, "file", "", "`FILE`")
-	fs.StringVar(&in.order.To, "to", "", "`NAME`")
-	fs.BoolVar(&in.order.Force, "force", false, "")
-	fs.StringVar(&in.order.Reason, "reason", "", "`TEXT`")
-	fs.BoolVar(&in.order.PrimaryIsStopped, "primary-is-stopped", false, "")
-	fs.DurationVar(&in.freeze, "for", defaultFreeze, "")
-	fs.StringVar(&in.prefixText, "prefix", "", "`PREFIX`")
-	fs.Uint64Var(&in.revision, "revision", 0, "`N`")
-	fs.DurationVar(&in.ttl, "ttl", 0, "")
-	fs.StringVar(&in.key, "idempotency-key", "", "`KEY`")
-	fs.StringVar(&monitors, "monitor", "", "`host:port[,...]`")
-	fs.StringVar(&in.secretFile, "secret-file", env(envSecretFile), "`FILE`")
-	fs.StringVar(&in.user, "user", env(envUser), "`NAME`")
-	fs.StringVar(&in.passwordIn, "password-file", env(envPassword), "`FILE`")
-	fs.StringVar(&in.caFile, "ca-file", env(envCAFile), "`FILE`")
-	fs.StringVar(&in.certTo, "cert", "", "`DIR`")
-	fs.StringVar((*string)(&in.can), "can", "", "`read|write|admin`")
-	fs.DurationVar(&in.timeout, "timeout", defaultTimeout, "")
-	fs.StringVar(&form, "o", "", "`json|table`")
-	fs.BoolVar(&in.noWait, "no-wait", false, "")
-	fs.DurationVar(&in.hold, "hold", 0, "")
-	args, in.program = splitProgram(fs, asFlags(fs, args))
-	if err := flags.Parse(fs, args, ""); err != nil {
-		return nil, err
-	}
-	if err := in.chooseCommand(fs); err != nil {
-		return nil, err
-	}
-	if err := in.checkCommand(fs); err != nil {
-		return nil, err
-	}
-	in.order.Map = in.mapName
-	if err := in.chooseForm(form); err != nil {
-		return nil, err
-	}
-	if in.timeout <= 0 {
-		return nil, fmt.Errorf("-timeout %s is not positive: use a duration such as 5s", in.timeout)
-	}
-	var err error
-	if in.monitors, err = monitorList(monitors, env(envMonitor)); err == nil {
-		err = in.checkLogin()
-	}
-	return &in, err
-}
-
-// chooseCommand finds the command among the given flags, and sets its operand and its defaults.
-func (in *invocation) chooseCommand(fs *flag.FlagSet) error {
-	var chosen []string
-	given := map[string]bool{}
-	fs.Visit(func(f *flag.Flag) {
-		given[f.Name] = true
-		c := commandNamed(f.Name)
-		if c == nil || (c.operand == "" && f.Value.String() == "false") {
-			return
-		}
-		chosen = append(chosen, c.name)
-		in.command = c
-		if c.operand != "" {
-			in.operand = f.Value.String()
-		}
-	})
-	switch {
-	case len(chosen) == 0 && in.file != "":
-		return errors.New("-file belongs to -update: write -update -file " + in.file)
-	case len(chosen) == 0:
-		return errors.New("an action is missing: for example -status; -help lists all")
-	case len(chosen) > 1:
-		return fmt.Errorf("-%s are several actions: use one at a time", strings.Join(chosen, " and -"))
-	case in.command.name != "update" && in.file != "":
-		return fmt.Errorf("-file belongs to -update, and the action is -%s", in.command.name)
-	}
-	in.byPrefix = given["prefix"]
-	if !given["ttl"] {
-		in.ttl = in.command.ttl
-	}
-	if !given["timeout"] {
-		in.timeout = cmp.Or(in.command.timeout, defaultTimeout)
-	}
-	return nil
-}
-
-// checkCommand checks the command line against the row of its command.
-func (in *invocation) checkCommand(fs *flag.FlagSet) error {
-	c := in.command
-	if c.check != nil {
-		err := c.check(in)
-		if _, ok := errors.AsType[missing](err); ok {
-			return fmt.Errorf("-%s needs %w", c.name, err)
-		}
-		if err != nil {
-			return fmt.Errorf("-%s: %w", c.name, err)
-		}
-	}
-	if err := in.checkOptions(fs); err != nil {
-		return err
-	}
-	if c.confirm != nil {
-		return c.confirm(in)
-	}
-	return nil
-}
-
-// checkOptions refuses an option that the command does not take: it might have been meant to restrict
-// the command. Then it checks the values of options, and parses the prefix.
-func (in *invocation) checkOptions(fs *flag.FlagSet) (err error) {
-	name := in.command.name
-	fs.Visit(func(f *flag.Flag) {
-		if f.Name == "map" && in.mapName == "" && name == "restore" {
-			err = errors.New("-map is empty: name a map, or leave it out to restore the whole cluster")
-		}
-		if of := commandsWith(f.Name); of != nil && !slices.Contains(of, name) {
-			err = fmt.Errorf("-%s belongs to -%s, and the action is -%s", f.Name, strings.Join(of, " and -"), name)
-		}
-	})
-	if err != nil {
-		return err
-	}
-	if err := protocol.CheckReason(in.order.Reason); err != nil {
-		return fmt.Errorf("-reason: %w", err)
-	}
-	if in.freeze <= 0 {
-		return fmt.Errorf("-for %s is not positive: use a duration such as 5s", in.freeze)
-	}
-	if in.prefixText != "" {
-		in.prefix, err = kv.ParseKeyText(in.prefixText)
-		if err != nil {
-			return fmt.Errorf("-prefix: %w", err)
-		}
-	}
-	return nil
-}
-
-// newMonitor parses NAME=host:port.
-func (in *invocation) newMonitor() (name, address string, err error) {
-	name, address, _ = strings.Cut(in.operand, "=")
-	if host, port, split := net.SplitHostPort(address); name == "" || split != nil || host == "" || port == "" {
-		return "", "", fmt.Errorf("%q is not of the form NAME=host:port, for example m4=127.0.0.1:8110", in.operand)
-	}
-	return name, address, nil
-}
-
-// maintenance parses NAME=on or NAME=off.
-func (in *invocation) maintenance() (name string, on bool, err error) {
-	name, state, _ := strings.Cut(in.operand, "=")
-	if name == "" || state != "on" && state != "off" {
-		return "", false, fmt.Errorf("%q is not of the form NAME=on or NAME=off", in.operand)
-	}
-	return name, state == "on", nil
-}
-
-func (in *invocation) chooseForm(form string) error {
-	if !slices.Contains([]string{"", "json", "table"}, form) {
-		return fmt.Errorf("-o %q is not known: use json or table", form)
-	}
-	in.json = form == "json"
-	return nil
-}
-
-// monitorList parses host:port[,...]. The flag takes precedence over the environment.
-func monitorList(fromFlag, fromEnv string) ([]string, error) {
-	list, origin := defaultMonitor, "-monitor"
-	switch {
-	case fromFlag != "":
-		list = fromFlag
-	case fromEnv != "":
-		list, origin = fromEnv, envMonitor
-	}
-	var monitors []string
-	for m := range strings.SplitSeq(list, ",") {
-		m = strings.TrimSpace(m)
-		host, port, err := net.SplitHostPort(m)
-		if _, bad := strconv.ParseUint(port, 10, 16); err != nil || bad != nil || host == "" || strings.Contains(host, "/") {
-			return nil, fmt.Errorf("%s: %q is not of the form host:port, for example %s", origin, m, defaultMonitor)
-		}
-		if err := protocol.CheckAddress(m); err != nil {
-			return nil, fmt.Errorf("%s: %w", origin, err)
-		}
-		monitors = append(monitors, m)
-	}
-	return monitors, nil
-}
+const (
+	defaultMonitor = "127.0.0.1:8080"
+	defaultTimeout = 5 * time.Second
+	backupTimeout  = time.Minute // one slow request of thousands would end a backup or a restore
+	defaultFreeze  = 5 * time.Second
+	envMonitor     = "UNDERSTUDY_MONITOR"
+	envSecretFile  = "UNDERSTUDY_SECRET_FILE"
+	envUser        = "UNDERSTUDY_USER"
+	envPassword    = "UNDERSTUDY_PASSWORD_FILE"
+	envCAFile      = "UNDERSTUDY_CA_FILE"
+)

@@ -6,18 +6,9 @@ import (
 	"io"
 	"os"
 
-	"github.com/rs/zerolog"
-
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
 )
-
-// login returns how to connect to the cluster. Call it only once: its files may be pipes.
-func (in *invocation) login(log zerolog.Logger) (*secure.Login, error) {
-	return secure.NewLogin(secure.Credentials{SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile},
-		dialer.TCP().Dial, log)
-}
 
 func checkCA(in *invocation) error {
 	if in.secretFile == "" {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -10,13 +11,65 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
+
+func checkNewUser(in *invocation) error {
+	if err := protocol.CheckUser(in.operand, in.can, in.mapName != ""); err != nil {
+		return err
+	}
+	return nil
+}
+
+// changeUser changes a user. It prints a new password alone, so that it can be written to a file. The
+// rest are messages.
+func (a action) changeUser(ctx context.Context) error {
+	login, undo, err := a.in.certificate()
+	if err != nil {
+		return err
+	}
+	method, path, did := http.MethodDelete, a.path(wire.PathUsers), "is removed"
+	var message any
+	switch a.in.command.name {
+	case "add-user":
+		method, path, did = http.MethodPost, wire.PathUsers, "has the right "+string(a.in.can)+" now"
+		message = wire.NewUser{UserOrder: wire.UserOrder{Name: a.in.operand, Can: a.in.can, Map: a.in.mapName}, Login: login}
+	case "new-password":
+		method, path, did, message = http.MethodPost, path+wire.PathPassword, "can log in in a second way now", login
+	case "drop-old-password":
+		path, did = path+wire.PathPassword, "can log in only in the newer way now"
+	}
+	changed, err := admin.Order[wire.UserChanged](ctx, a.api, method, path, message)
+	if err != nil {
+		undo()
+		return err
+	}
+	if a.in.json {
+		return show.JSON(a.Stdout, changed)
+	}
+	text := changed.Name + " " + did
+	if changed.Password != "" {
+		text += "; its password is shown only this time"
+	}
+	fmt.Fprintln(a.Stderr, "client: "+text)
+	if len(changed.Unconfirmed) > 0 {
+		fmt.Fprintf(a.Stderr, "client: %s did not confirm that yet, and may go on as before until a monitor is reached\n", strings.Join(changed.Unconfirmed, ", "))
+	}
+	if changed.Password != "" {
+		_, err = fmt.Fprintln(a.Stdout, changed.Password)
+	}
+	return err
+}
 
 // certificate makes a key and a certificate for a user, and writes them to the directory of -cert.
 // The key stays there: the cluster learns only what belongs to the public one. undo removes the files

@@ -9,8 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/lock"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/wire"
 )
 
 func TestTheCommandIsLeftAsItIs(t *testing.T) {
@@ -80,14 +78,4 @@ func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
 		}
 	}
 	require.Empty(t, f.seen)
-}
-
-func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
-	f := newFake(t)
-	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
-	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1", Serving: true})
-	require.Equal(t, result{problem.ExitDone, "app1 is the primary already\n", ""}, f.run(t, "-switchover", "-to", "app1"))
-	require.Equal(t, problem.ExitRefused, f.run(t, "-switchover", "-to", "app2").code)
-	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1"})
-	require.Equal(t, problem.ExitRefused, f.run(t, "-switchover", "-to", "app1").code, "it does not serve")
 }

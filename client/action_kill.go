@@ -141,3 +141,11 @@ func (a action) notTakenOver(ctx context.Context, reason string) error {
 	}
 	return problem.Errorf(problem.NoPrimary, "no failover within %s: see client -status", a.in.timeout)
 }
+
+var errNoMap = errors.New("there is no map yet: no node has joined")
+
+func (a action) freeze(ctx context.Context) error {
+	return give(ctx, a, http.MethodPost, a.path(pathNodes)+"/freeze", wire.Freeze{For: protocol.Duration(a.in.freeze)}, func(f wire.Freeze) string {
+		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.For))
+	})
+}

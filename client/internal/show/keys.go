@@ -99,3 +99,17 @@ func (l *List) flush() error {
 	_, err := l.text.WriteTo(l.w)
 	return err
 }
+
+// ChangeLine prints the change of a key. It prints the length of a value that is not text.
+func ChangeLine(w io.Writer, at, did, key string, value []byte) error {
+	text := ""
+	switch {
+	case value == nil:
+	case utf8.Valid(value):
+		text = " = " + oneLine(string(value))
+	default:
+		text = fmt.Sprintf(" = (%d bytes)", len(value))
+	}
+	_, err := fmt.Fprintf(w, "%-10s %-7s %s%s\n", at, did, oneLine(kv.KeyText(key)), text)
+	return err
+}

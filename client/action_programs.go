@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -17,28 +16,6 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/understudy"
 )
-
-// splitProgram takes the program of -lock and -on-role from the arguments. Without "--" before it there is
-// none: its flags could be taken for those of the client.
-func splitProgram(fs *flag.FlagSet, args []string) (own, rest []string) {
-	runs := false
-	for i := 0; i < len(args); i++ {
-		name, _, valued := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
-		c := commandNamed(name)
-		takesProgram := c != nil && c.runsProgram
-		switch f := fs.Lookup(name); {
-		case runs && args[i] == "--":
-			return args[:i], args[i+1:]
-		case runs && !strings.HasPrefix(args[i], "-"):
-			return args[:i], nil
-		case takesProgram && i+1 < len(args) && args[i+1] == "--": // the name was left out
-		case f != nil && !valued && !isSwitch(f):
-			i++
-		}
-		runs = runs || takesProgram
-	}
-	return args, nil
-}
 
 var errNoProgram = errors.New("the command is missing: write it last, after --")
 

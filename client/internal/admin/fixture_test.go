@@ -3,15 +3,20 @@ package admin
 import (
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // bubble is a place where time passes only while everybody waits, so that nothing
@@ -50,5 +55,44 @@ func (b *bubble) monitor(name string, h http.HandlerFunc) string {
 func (b *bubble) client(timeout time.Duration, monitors ...string) *Client {
 	c := client(b.t, timeout, monitors...)
 	c.http.Transport = access.Transport(&http.Transport{DialContext: b.net.Host("client").Dial})
+	return c
+}
+
+const ample = 10 * time.Second
+
+// monitor runs a fake monitor and returns its host:port.
+func monitor(t *testing.T, h http.HandlerFunc) string {
+	t.Helper()
+	srv := httptest.NewServer(withClock(h))
+	t.Cleanup(srv.Close)
+	return strings.TrimPrefix(srv.URL, "http://")
+}
+
+// withClock answers the question that comes before every order, so that h sees the orders
+// alone.
+func withClock(h http.HandlerFunc) http.Handler {
+	clock := web.NewClock(zerolog.Nop())
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == wire.PathClock {
+			clock.ServeHTTP(w, r)
+			return
+		}
+		h(w, r)
+	})
+}
+
+// nobody returns an address on loopback where nobody listens.
+func nobody(t *testing.T) string {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, ln.Close())
+	return ln.Addr().String()
+}
+
+func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
+	t.Helper()
+	c := New(Options{Monitors: monitors, Timeout: timeout, Dial: new(net.Dialer).DialContext, Notice: func(string) {}})
+	t.Cleanup(c.Close)
 	return c
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,7 +13,87 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 )
+
+func TestUpdate(t *testing.T) {
+	f := newFake(t)
+	file := filepath.Join(t.TempDir(), "changes")
+	require.NoError(t, os.WriteFile(file, []byte("# a person\nname=Ada\ncolor=<red>\n"), 0o600))
+	got := f.run(t, "-update", "-file", file)
+	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+	got = run(t, "id=1\n", "-monitor", f.address, "-update", "-file", "-")
+	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"id\": \"1\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+}
+
+func TestUpdateSendsNothingOfABadFile(t *testing.T) {
+	dir := t.TempDir()
+	tests := map[string]struct{ file, want string }{
+		"no =":        {"name=Ada\nsurname\n", `line 2: "surname" has no "=": write key=value (nothing was sent)`},
+		"a duplicate": {"a=1\na=2\n", `line 2: the key "a" is already on line 1`},
+		"empty":       {"# nothing\n", "has no key=value lines"},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			f := newFake(t)
+			file := filepath.Join(dir, "changes")
+			require.NoError(t, os.WriteFile(file, []byte(tt.file), 0o600))
+			got := f.run(t, "-update", "-file", file)
+			require.Equal(t, problem.ExitFailed, got.code)
+			require.Empty(t, got.out)
+			require.Contains(t, got.errors, tt.want)
+			require.Contains(t, got.errors, file)
+			require.Equal(t, kv.Empty, f.revision(t))
+		})
+	}
+	f := newFake(t)
+	got := f.run(t, "-update", "-file", filepath.Join(dir, "missing"))
+	require.Equal(t, problem.ExitFailed, got.code)
+	require.Contains(t, got.errors, "no such file")
+	require.Equal(t, kv.Empty, f.revision(t))
+}
+
+func TestUpdateFromJSON(t *testing.T) {
+	f := newFake(t)
+	f.put(t, "same", "1", "gone", "2", "other", "3")
+	update := func(file string) result { return run(t, file, "-monitor", f.address, "-update", "-file", "-") }
+	got := update("\ufeff {\n" + `"same": "1", "gone": null, "empty": "", "base64:_w": { "base64" : "/w==" }}`)
+	require.JSONEq(t, `{"same": "1", "other": "3", "empty": "", "base64:_w": {"base64": "/w=="}}`, got.out, got.errors)
+	at := f.revision(t)
+	require.Equal(t, got, update(got.out))
+	require.Equal(t, got, update("{}\n"))
+	for file, want := range map[string]string{
+		`{"a": 1}`:                           `the value of key "a" is a number`,
+		`{"a": "1", "base64:YQ": "2"}`:       `key "a" is given twice`,
+		`{"": "1"}`:                          "the key is empty",
+		`{"a": {"b": "c"}}`:                  `the value of key "a" is an object, but not {"base64"`,
+		`{"a": {"base64": "_w"}}`:            "with bytes in base64",
+		`{"a": {"base64": null}}`:            "with bytes in base64",
+		`{"a": {"base64": "", "b": "/w=="}}`: "with bytes in base64",
+		`{"a": "1",` + "\n":                  "the end stands at byte 11",
+		`{"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}`: "has 1572865 bytes",
+	} {
+		got := update(file)
+		require.Equal(t, problem.ExitFailed, got.code)
+		require.Contains(t, got.errors, want)
+		require.Contains(t, got.errors, "nothing was sent")
+	}
+	require.Equal(t, at, f.revision(t))
+}
+
+func TestTheLimitOfJSON(t *testing.T) {
+	file := func(last int) string {
+		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
+	}
+	most := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // the request itself takes the last 20
+	got, err := readUpdate("-", strings.NewReader(file(most)))
+	require.NoError(t, err)
+	require.NoError(t, got.Check())
+	_, err = readUpdate("-", strings.NewReader(file(most+1)))
+	require.ErrorIs(t, err, errStateTooLarge)
+	_, err = stateTxn(endless{})
+	require.ErrorIs(t, err, errStateTooLarge)
+}
 
 func TestParse(t *testing.T) {
 	tests := map[string]struct {

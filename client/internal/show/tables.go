@@ -1,6 +1,7 @@
 package show
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -26,6 +27,24 @@ func Maps(w io.Writer, before, now []wire.MapView, since time.Duration) error {
 			g.Name += " (restore not finished)"
 		}
 		t.row(g.Name, orNone(g.Primary), strings.Join(g.InSync, ", "), fmt.Sprint(g.Size.Keys), protocol.Size(g.Size.Bytes), fmt.Sprintf("%.0f", rate))
+	}
+	return t.end()
+}
+
+// Settings prints the cluster's settings.
+func Settings(w io.Writer, all []protocol.Setting) error {
+	t := newTable(w, "SETTING", "VALUE", "MEANING")
+	for _, s := range all {
+		t.row(s.Name, s.Value, s.Meaning)
+	}
+	return t.end()
+}
+
+// Users prints the users.
+func Users(w io.Writer, all wire.Users) error {
+	t := newTable(w, "USER", "CAN", "MAP", "PASSWORDS")
+	for _, u := range all.Users {
+		t.row(u.Name, string(u.Can), cmp.Or(u.Map, "all"), fmt.Sprint(u.Passwords))
 	}
 	return t.end()
 }

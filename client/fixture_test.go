@@ -1,0 +1,207 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fake is a monitor whose answers the test chooses by "METHOD /path". It has the default map
+// and the map orders, too: for the library it is the primary.
+type fake struct {
+	address string
+	clock   *web.Clock
+	data    *fakemap.Map
+	orders  *fakemap.Map
+	calls   *rpc.Server
+	shown   func(lines int) // is called with each line that an interrupted command prints
+	mu      sync.Mutex      // guards the fields below
+	answers map[string]http.HandlerFunc
+	seen    []string // method, URI and body of each request
+}
+
+func newFake(t *testing.T) *fake {
+	t.Helper()
+	f := &fake{clock: web.NewClock(zerolog.Nop()), answers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), orders: fakemap.New("app2")}
+	maps := kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
+		if id == ordersID {
+			return f.orders, nil
+		}
+		return f.data, nil
+	})
+	f.calls = rpc.NewServer(rpc.Services{
+		Local: maps, Any: maps, Serves: func(context.Context, protocol.MapID, bool) error { return nil },
+	}, nil, zerolog.Nop())
+	srv := httptest.NewServer(f)
+	t.Cleanup(srv.Close)
+	t.Cleanup(f.calls.Close)
+	f.address = strings.TrimPrefix(srv.URL, "http://")
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ofOrders()))
+	f.on("GET /v1/maps/orders", wire.MapView{Map: ordersID, Name: "orders"})
+	f.on("GET /v1/maps/users", protocol.NoMap("users"))
+	return f
+}
+
+func (f *fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch r.URL.Path {
+	case wire.PathClock:
+		f.clock.ServeHTTP(w, r)
+		return
+	case rpc.Path:
+		f.calls.ServeHTTP(w, r)
+		return
+	}
+	body, _ := io.ReadAll(r.Body)
+	f.mu.Lock()
+	f.seen = append(f.seen, strings.TrimSpace(r.Method+" "+r.RequestURI+" "+string(body)))
+	h := f.answers[r.Method+" "+r.URL.Path]
+	f.mu.Unlock()
+	if h == nil {
+		web.WriteError(w, problem.Errorf(problem.NotFound, "the fake has no %s %s", r.Method, r.URL.Path))
+		return
+	}
+	h(w, r)
+}
+
+func (f *fake) requests() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.seen
+}
+
+// on sets the answer to a call: text, a problem, or JSON of anything else.
+func (f *fake) on(call string, answer any) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers[call] = func(w http.ResponseWriter, _ *http.Request) {
+		switch a := answer.(type) {
+		case string:
+			_, _ = io.WriteString(w, a)
+		case *problem.Error:
+			web.WriteError(w, a)
+		default:
+			_ = json.NewEncoder(w).Encode(a)
+		}
+	}
+}
+
+type result struct {
+	code        int
+	out, errors string
+}
+
+func run(t *testing.T, stdin string, args ...string) result {
+	t.Helper()
+	var out, errs strings.Builder
+	code := Process{
+		Args: args, Env: func(string) string { return "" },
+		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs,
+	}.Run(t.Context())
+	return result{code, out.String(), errs.String()}
+}
+
+func (f *fake) run(t *testing.T, args ...string) result {
+	t.Helper()
+	return run(t, "", append([]string{"-monitor", f.address}, args...)...)
+}
+
+func parsed(line string) (*invocation, error) {
+	return parseArgs(strings.Fields(line), func(string) string { return "" }, io.Discard)
+}
+
+func (f *fake) put(t *testing.T, pairs ...string) {
+	t.Helper()
+	for i := 0; i < len(pairs); i += 2 {
+		f.write(t, kv.Op{Kind: kv.OpPut, Key: pairs[i], Value: pairs[i+1]})
+	}
+}
+
+// write has the fake's map changed once the watch has shown it.
+func (f *fake) write(t *testing.T, ops ...kv.Op) {
+	t.Helper()
+	_, err := f.data.Txn(t.Context(), &kv.Txn{Then: ops})
+	require.NoError(t, err)
+}
+
+// revision returns that of the fake's map.
+func (f *fake) revision(t *testing.T) kv.Revision {
+	t.Helper()
+	res, err := f.data.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(t, err)
+	return res.Revision
+}
+
+const ordersID protocol.MapID = 7
+
+func (f *fake) ofOrders() wire.PrimaryEvent {
+	return wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Name: "app2", Address: f.address, Epoch: 1, Version: 1, Serving: true}
+}
+
+// stream has a path answer with events, and then stay open.
+func (f *fake) stream(path string, events ...[]byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers["GET "+path] = func(w http.ResponseWriter, r *http.Request) {
+		for _, e := range events {
+			_, _ = w.Write(e)
+		}
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	}
+}
+
+func event(t *testing.T, id, name string, v any) []byte {
+	t.Helper()
+	text, err := json.Marshal(v)
+	require.NoError(t, err)
+	return web.AppendEvent(nil, id, name, text)
+}
+
+func (f *fake) primaryEvent(t *testing.T) []byte {
+	t.Helper()
+	return event(t, "7", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 9, Serving: true})
+}
+
+// interrupted runs a command until it has printed n lines, and then presses
+// Ctrl-C.
+func (f *fake) interrupted(t *testing.T, n int, args ...string) (lines []string, code int) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	out, in := io.Pipe()
+	ended := make(chan int, 1)
+	go func() {
+		ended <- Process{
+			Args: append([]string{"-monitor", f.address}, args...), Env: func(string) string { return "" },
+			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard,
+		}.Run(ctx)
+		_ = in.Close()
+	}()
+	scanner := bufio.NewScanner(out)
+	for len(lines) < n && scanner.Scan() {
+		lines = append(lines, scanner.Text())
+		if f.shown != nil {
+			f.shown(len(lines))
+		}
+	}
+	cancel()
+	_, _ = io.Copy(io.Discard, out) // to its end
+	return lines, <-ended
+}
