@@ -16,37 +16,40 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/understudy"
 )
 
-// checkBackup checks the flags of -backup and -restore.
-func checkBackup(in *invocation) error {
-	switch err := protocol.CheckName("map", in.mapName); {
-	case in.operand == "" || in.operand != "-" && in.operand[0] == '-':
+// checkBackup checks the operand and the options of -backup and -restore.
+func checkBackup(args *arguments) error {
+	// An operand such as "-map" is the next flag, and means that the file was left out.
+	if args.operand == "" || (args.operand != "-" && args.operand[0] == '-') {
 		return errors.New("the file is missing: name one, or - for standard input or output")
-	case in.mapName != "" && err != nil:
-		return err
-	case in.from != "" && in.mapName == "":
+	}
+	if args.mapName != "" {
+		if err := protocol.CheckName("map", args.mapName); err != nil {
+			return err
+		}
+	}
+	if args.from != "" && args.mapName == "" {
 		return errors.New("-from needs -map with the name that the map gets in the cluster")
 	}
 	return nil
 }
 
-// withCluster runs a backup or a restore, and prints its result to w.
-func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (backup.Result, error)) error {
-	o := a.library()
-	o.Hold = a.in.timeout
-	c, err := understudy.Open(o)
+// runBackupOrRestore connects package backup to the cluster, calls fn, and prints the result to w. verb is "saved" or
+// "restored".
+func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Cluster) (backup.Result, error)) error {
+	c, err := r.openLibrary()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	progress := show.NewProgress(a.Stderr)
+	progress := show.NewProgress(r.Stderr)
 	result, err := fn(backup.Cluster{
-		Primary: c.Service, Progress: progress.Show,
-		Standby: rpc.ClientOptions{Dial: a.login.Dial, Authorization: a.login.Authorization},
+		Primary:  c.Service,
+		Progress: progress.Show,
+		Standby:  rpc.ClientOptions{Dial: r.login.Dial, Authorization: r.login.Authorization},
 		Order: func(ctx context.Context, method, path string, message, answer any) error {
-			text, err := admin.Order[json.RawMessage](ctx, a.api, method, path, message)
+			text, err := admin.Order[json.RawMessage](ctx, r.monitors, method, path, message)
 			if err != nil {
 				return err
 			}
@@ -58,28 +61,32 @@ func (a action) withCluster(w io.Writer, did string, fn func(backup.Cluster) (ba
 	switch {
 	case err != nil:
 		return err
-	case a.in.json:
+	case r.args.json:
 		return show.JSON(w, result)
 	}
-	return show.Backup(w, did, result)
+	return show.Backup(w, verb, result)
 }
 
-func (a action) backup(ctx context.Context) error {
-	if a.in.operand == "-" {
-		return a.withCluster(a.Stderr, "saved", func(c backup.Cluster) (backup.Result, error) { return c.Save(ctx, a.Stdout, a.in.mapName) })
+// backup writes a backup to the file that the operand names, or to standard output.
+func (r runner) backup(ctx context.Context) error {
+	if r.args.operand == "-" {
+		// The summary goes to standard error, or it would become a part of the backup.
+		return r.runBackupOrRestore(r.Stderr, "saved", func(c backup.Cluster) (backup.Result, error) {
+			return c.Save(ctx, r.Stdout, r.args.mapName)
+		})
 	}
-	return a.withCluster(a.Stdout, "saved", func(c backup.Cluster) (result backup.Result, err error) {
-		err = writeWhole(a.in.operand, func(w io.Writer) error {
-			result, err = c.Save(ctx, w, a.in.mapName)
+	return r.runBackupOrRestore(r.Stdout, "saved", func(c backup.Cluster) (result backup.Result, err error) {
+		err = writeAtomically(r.args.operand, func(w io.Writer) error {
+			result, err = c.Save(ctx, w, r.args.mapName)
 			return err
 		})
 		return result, err
 	})
 }
 
-// writeWhole replaces a file by a complete one that only its owner can read, or leaves it as it is. The
-// temporary name is random: other users may be able to write to the directory.
-func writeWhole(name string, fill func(io.Writer) error) error {
+// writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can
+// read the new file. The temporary file has a random name, because other users may be able to write to the directory.
+func writeAtomically(name string, fill func(io.Writer) error) error {
 	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: name one, or use -backup - for standard output", name)
 	}
@@ -87,10 +94,12 @@ func writeWhole(name string, fill func(io.Writer) error) error {
 	if err != nil {
 		return fmt.Errorf("create the backup: %w", err)
 	}
-	if err = fill(f); err == nil {
+	err = fill(f)
+	if err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
+	err = errors.Join(err, f.Close())
+	if err == nil {
 		err = os.Rename(f.Name(), name)
 	}
 	if err == nil {
@@ -102,58 +111,65 @@ func writeWhole(name string, fill func(io.Writer) error) error {
 	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
 }
 
-func (a action) restore(ctx context.Context) error {
-	from := a.Stdin
-	if a.in.operand != "-" {
-		f, err := os.Open(a.in.operand)
+// restore reads a backup from the file that the operand names, or from standard input.
+func (r runner) restore(ctx context.Context) error {
+	from := r.Stdin
+	if r.args.operand != "-" {
+		f, err := os.Open(r.args.operand)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
-		// A damaged file need not cost the cluster anything. A pipe can be read only once.
+		// Verify the file first, so that a damaged one puts no load on the cluster. A pipe cannot be read twice, so
+		// it is verified only during the restore.
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			if err := checkFile(ctx, f, info.Size()); err != nil {
-				return fmt.Errorf("%s: %w (nothing was restored)", a.in.operand, err)
+			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
+				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
 		}
 		from = f
 	}
-	return a.withCluster(a.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
-		return c.Restore(ctx, &interruptible{ctx: ctx, from: from}, backup.Target{Map: a.in.mapName, From: a.in.from, Replace: a.in.replace})
+	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
+		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
+		return c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
 	})
 }
 
-// checkFile returns an error if a backup is cut off or changed. Only then does it decode the keys, to name
-// the first line that is wrong.
-func checkFile(ctx context.Context, f io.ReaderAt, size int64) error {
-	whole := func() io.Reader { return &interruptible{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
-	if backup.Intact(whole()) {
+// verifyBackupFile returns an error if a backup is cut off or was changed. It tests the checksums first, which is
+// fast. Only if that fails does it decode the keys, to name the first line that is wrong.
+func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
+	fromStart := func() io.Reader { return &interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
+	if backup.Intact(fromStart()) {
 		return nil
 	}
-	return backup.Check(whole())
+	return backup.Check(fromStart())
 }
 
-// interruptible reads until ctx ends. A read of standard input cannot be cancelled, so the last one
-// ends with the process.
-type interruptible struct {
-	ctx  context.Context
-	from io.Reader
-	own  []byte // for the next read; an interrupted one keeps its buffer
+// interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.
+//
+// A read of standard input cannot be cancelled. So each read runs in a goroutine, and an interrupted one is left
+// behind until the process exits. It reads into a buffer of its own, because it must not write to the caller's after
+// Read has returned.
+type interruptibleReader struct {
+	ctx    context.Context
+	from   io.Reader
+	buffer []byte // reused by the next read; nil while a goroutine has it
 }
 
-func (r *interruptible) Read(b []byte) (int, error) {
-	own, done := slices.Grow(r.own[:0], len(b))[:len(b)], make(chan error, 1)
-	r.own = nil
+func (i *interruptibleReader) Read(b []byte) (int, error) {
+	buffer := slices.Grow(i.buffer[:0], len(b))[:len(b)]
+	i.buffer = nil
+	done := make(chan error, 1)
 	go func() {
-		n, err := r.from.Read(own)
-		own = own[:n]
+		n, err := i.from.Read(buffer)
+		buffer = buffer[:n]
 		done <- err
 	}()
 	select {
 	case err := <-done:
-		r.own = own
-		return copy(b, own), err
-	case <-r.ctx.Done():
+		i.buffer = buffer
+		return copy(b, buffer), err
+	case <-i.ctx.Done():
 		return 0, errors.New("interrupted")
 	}
 }

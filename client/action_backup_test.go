@@ -15,7 +15,7 @@ func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "backup")
 	require.NoError(t, os.WriteFile(file, []byte("earlier"), 0o600))
-	err := writeWhole(file, func(w io.Writer) error {
+	err := writeAtomically(file, func(w io.Writer) error {
 		_, _ = io.WriteString(w, "half")
 		return syscall.ENOSPC
 	})
@@ -26,7 +26,7 @@ func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	require.Len(t, left, 1)
-	require.ErrorContains(t, writeWhole(dir, nil), "not a regular file")
+	require.ErrorContains(t, writeAtomically(dir, nil), "not a regular file")
 }
 
 func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
@@ -34,7 +34,7 @@ func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
-	_, err := io.ReadAll(&interruptible{ctx: ctx, from: silent})
+	_, err := io.ReadAll(&interruptibleReader{ctx: ctx, from: silent})
 	require.ErrorContains(t, err, "interrupted")
 }
 

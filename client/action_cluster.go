@@ -19,40 +19,40 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// rateOver is the time between the two readings that give the writes a second.
-const rateOver = 500 * time.Millisecond
+// This file has the actions that manage a cluster: its maps, events, settings, primaries, nodes and monitors.
 
-func (a action) maps(ctx context.Context) error {
-	before, err := a.api.Maps(ctx)
+// rateInterval is the time between the two readings from which -maps computes the writes per second.
+const rateInterval = 500 * time.Millisecond
+
+// listMaps prints all maps. The table has their rates of writes, so it takes two readings. JSON needs only one.
+func (r runner) listMaps(ctx context.Context) error {
+	before, err := r.monitors.Maps(ctx)
 	if err != nil {
 		return err
 	}
-	if a.in.json {
-		return show.JSON(a.Stdout, before)
+	if r.args.json {
+		return show.JSON(r.Stdout, before)
 	}
 	began := time.Now()
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(rateOver):
+	case <-time.After(rateInterval):
 	}
-	now, err := a.api.Maps(ctx)
+	now, err := r.monitors.Maps(ctx)
 	if err != nil {
 		return err
 	}
-	return show.Maps(a.Stdout, before, now, time.Since(began))
+	return show.Maps(r.Stdout, before, now, time.Since(began))
 }
 
-func checkMapName(in *invocation) error {
-	if err := protocol.CheckName("map", in.operand); err != nil {
-		return err
-	}
-	return nil
-}
+func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
 
-func (a action) createMap(ctx context.Context) error {
-	return give(ctx, a, http.MethodPost, wire.PathMaps, wire.MapOrder{Name: a.in.operand}, func(created wire.MapChanged) string {
-		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") + ", with " + created.Primary + " as primary"
+func (r runner) createMap(ctx context.Context) error {
+	order := wire.MapOrder{Name: r.args.operand}
+	return sendOrder(ctx, r, http.MethodPost, wire.PathMaps, order, func(created wire.MapChanged) string {
+		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
+			", with " + created.Primary + " as primary"
 		if !created.Serving {
 			text += "; it does not serve yet: see client -maps"
 		}
@@ -60,19 +60,21 @@ func (a action) createMap(ctx context.Context) error {
 	})
 }
 
-func confirmDropMap(in *invocation) error {
-	if in.yes != in.operand {
-		return fmt.Errorf("-drop-map deletes all data of map %s: repeat its name with -yes %s", in.operand, in.operand)
+func confirmDropMap(args *arguments) error {
+	if args.yes != args.operand {
+		return fmt.Errorf("-drop-map deletes all data of map %s: repeat its name with -yes %s",
+			args.operand, args.operand)
 	}
 	return nil
 }
 
-func (a action) dropMap(ctx context.Context) error {
-	q := url.Values{"yes": {a.in.operand}}
-	if a.in.order.PrimaryIsStopped {
-		q.Set("primary_is_stopped", "true")
+func (r runner) dropMap(ctx context.Context) error {
+	query := url.Values{"yes": {r.args.operand}}
+	if r.args.order.PrimaryIsStopped {
+		query.Set("primary_is_stopped", "true")
 	}
-	return give(ctx, a, http.MethodDelete, a.path(wire.PathMaps)+"?"+q.Encode(), nil, func(dropped wire.MapChanged) string {
+	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
+	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
 		text := "dropped map " + dropped.Name + ", with all its data"
 		if dropped.Unconfirmed != "" {
 			text += "; " + dropped.Unconfirmed + " has not confirmed that yet, and may still answer its clients"
@@ -81,46 +83,46 @@ func (a action) dropMap(ctx context.Context) error {
 	})
 }
 
-// events prints the primary and new events until it is interrupted.
-func (a action) events(ctx context.Context) error {
+// events prints the primary of each map, and then new events, until it is interrupted.
+func (r runner) events(ctx context.Context) error {
 	known := map[protocol.MapID]wire.PrimaryEvent{}
-	err := a.api.Events(ctx, func(e admin.Event) error {
-		if a.in.json {
-			return show.Line(a.Stdout, e)
+	err := r.monitors.Events(ctx, func(e admin.Event) error {
+		if r.args.json {
+			return show.JSONLine(r.Stdout, e)
 		}
 		if e.History != nil {
-			return show.HistoryLine(a.Stdout, *e.History)
+			return show.HistoryLine(r.Stdout, *e.History)
 		}
 		now := *e.Primary
-		now.Version = 0 // it is internal, so do not print its changes
+		now.Version = 0 // The line does not show the version, so a new version alone is no news.
 		if now == known[now.Map] {
 			return nil
 		}
 		known[now.Map] = now
-		return show.PrimaryLine(a.Stdout, time.Now(), now)
+		return show.PrimaryLine(r.Stdout, time.Now(), now)
 	})
 	return untilInterrupted(ctx, err)
 }
 
-func checkSettings(in *invocation) error {
-	_, err := parseSettings(in.operand)
+func checkSettings(args *arguments) error {
+	_, err := parseSettings(args.operand)
 	return err
 }
 
-// set changes settings: all that the command names, or none.
-func (a action) set(ctx context.Context) error {
-	changes, err := parseSettings(a.in.operand)
+// changeSettings carries out -set. The monitors change all settings that the operand names, or none.
+func (r runner) changeSettings(ctx context.Context) error {
+	changes, err := parseSettings(r.args.operand)
 	if err != nil {
 		return err
 	}
 	path := wire.PathConfig
-	if a.in.order.Force {
+	if r.args.order.Force {
 		path += "?force=true"
 	}
-	return give(ctx, a, http.MethodPatch, path, changes, func(now wire.Configured) string {
+	return sendOrder(ctx, r, http.MethodPatch, path, changes, func(now wire.Configured) string {
 		var changed []string
 		for _, s := range now.List() {
-			if _, named := changes[inJSON(s.Name)]; named {
+			if _, named := changes[jsonName(s.Name)]; named {
 				changed = append(changed, s.Name+"="+s.Value)
 			}
 		}
@@ -132,7 +134,7 @@ func (a action) set(ctx context.Context) error {
 	})
 }
 
-// parseSettings reads NAME=VALUE[,...]. The result has the names and values of JSON.
+// parseSettings parses NAME=VALUE[,...]. The result has the names and the types that the settings have in JSON.
 func parseSettings(text string) (map[string]any, error) {
 	changes := map[string]any{}
 	for pair := range strings.SplitSeq(text, ",") {
@@ -141,70 +143,77 @@ func parseSettings(text string) (map[string]any, error) {
 			return nil, fmt.Errorf("%q is not of the form NAME=VALUE, for example want-copies=3", pair)
 		}
 		all := protocol.DefaultSettings().List()
-		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return inJSON(s.Name) == inJSON(name) })
+		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return jsonName(s.Name) == jsonName(name) })
 		if i < 0 {
 			return nil, fmt.Errorf("there is no setting %q: -settings lists all", name)
 		}
-		if _, twice := changes[inJSON(name)]; twice {
+		if _, twice := changes[jsonName(name)]; twice {
 			return nil, fmt.Errorf("%s is given twice", name)
 		}
-		typed, err := like(all[i].Value, value)
+		typed, err := parseLike(all[i].Value, value)
 		if err != nil {
 			return nil, fmt.Errorf("%s is %w", name, err)
 		}
-		changes[inJSON(name)] = typed
+		changes[jsonName(name)] = typed
 	}
 	return changes, nil
 }
 
-// like returns a value for JSON, of the same type as another value of the setting.
-func like(other, value string) (any, error) {
-	if _, err := strconv.Atoi(other); err == nil {
+// parseLike converts value to the type of example, which is the default of the same setting. The type is a whole
+// number, a boolean or a string. The error continues the sentence "NAME is".
+func parseLike(example, value string) (any, error) {
+	if _, err := strconv.Atoi(example); err == nil {
 		n, err := strconv.Atoi(value)
 		if err != nil {
 			return nil, fmt.Errorf("a whole number, and %q is none", value)
 		}
 		return n, nil
 	}
-	if _, err := strconv.ParseBool(other); err == nil {
+	if _, err := strconv.ParseBool(example); err == nil {
 		if value != "true" && value != "false" {
 			return nil, fmt.Errorf("true or false, and not %q", value)
 		}
 		return value == "true", nil
 	}
-	return value, nil // the monitor checks it
+	return value, nil // The monitor checks strings, such as durations.
 }
 
-// inJSON returns the name that a setting has in JSON.
-func inJSON(name string) string { return strings.ReplaceAll(name, "-", "_") }
+// jsonName returns the name that a setting has in JSON.
+func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
-func confirmFailover(in *invocation) error {
-	switch o := in.order; {
+// confirmFailover requires a target and a reason for a failover that may lose writes.
+func confirmFailover(args *arguments) error {
+	switch o := args.order; {
 	case o.Force && (o.To == "" || o.Reason == ""):
-		return errors.New("-failover -force may lose acknowledged writes: it needs -to NAME, and -reason TEXT for the history")
+		return errors.New("-failover -force may lose acknowledged writes: " +
+			"it needs -to NAME, and -reason TEXT for the history")
 	case o.PrimaryIsStopped && !o.Force:
 		return errors.New("-primary-is-stopped needs -failover -to NAME -force -reason TEXT")
 	}
 	return nil
 }
 
-// changePrimary is -switchover and -failover, which have the names of their paths.
-func (a action) changePrimary(ctx context.Context) error {
-	return printed(func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+a.in.command.name, a.in.order)
-		if to := a.in.order.To; a.in.command.name == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
-			// Monitors refuse a switchover to the primary. For a timer that repeats the order, it is the goal.
-			if m, unread := c.Map(ctx, a.in.mapName); unread == nil && m.Primary == to && m.Serving {
+// changePrimary carries out -switchover and -failover. The name of the action is also the end of the order's path.
+func (r runner) changePrimary(ctx context.Context) error {
+	kind, to := r.args.action.name, r.args.order.To
+	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
+		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.order)
+		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
+			// The monitors refuse a switchover to the current primary. Report it as a success, so that a timer can
+			// repeat "-switchover -to NAME" to keep the primary on a preferred node.
+			if m, readErr := c.Map(ctx, r.args.mapName); readErr == nil && m.Primary == to && m.Serving {
 				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
 			}
 		}
 		return changed, err
-	}, show.PrimaryChanged)(a, ctx)
+	}
+	return printAction(send, show.PrimaryChanged)(r, ctx)
 }
 
-// pause is -pause and -resume.
-func (a action) pause(ctx context.Context) error {
-	return give(ctx, a, http.MethodPatch, wire.PathConfig, map[string]any{"paused": a.in.command.name == "pause"}, func(s protocol.Settings) string {
+// pauseOrResume turns automatic failover off for -pause, and on for -resume.
+func (r runner) pauseOrResume(ctx context.Context) error {
+	change := map[string]any{"paused": r.args.action.name == "pause"}
+	return sendOrder(ctx, r, http.MethodPatch, wire.PathConfig, change, func(s protocol.Settings) string {
 		if s.Paused {
 			return "automatic failover is paused: if the primary fails, no node takes over until -resume"
 		}
@@ -212,30 +221,30 @@ func (a action) pause(ctx context.Context) error {
 	})
 }
 
-func checkMaintenance(in *invocation) error {
-	_, _, err := in.maintenance()
+func checkMaintenance(args *arguments) error {
+	_, _, err := args.parseMaintenance()
 	return err
 }
 
-// maintenance parses NAME=on or NAME=off.
-func (in *invocation) maintenance() (name string, on bool, err error) {
-	name, state, _ := strings.Cut(in.operand, "=")
-	if name == "" || state != "on" && state != "off" {
-		return "", false, fmt.Errorf("%q is not of the form NAME=on or NAME=off", in.operand)
+// parseMaintenance parses NAME=on or NAME=off.
+func (a *arguments) parseMaintenance() (name string, on bool, err error) {
+	name, state, _ := strings.Cut(a.operand, "=")
+	if name == "" || (state != "on" && state != "off") {
+		return "", false, fmt.Errorf("%q is not of the form NAME=on or NAME=off", a.operand)
 	}
 	return name, state == "on", nil
 }
 
-func (a action) maintenance(ctx context.Context) error {
-	name, on, err := a.in.maintenance()
+func (r runner) setMaintenance(ctx context.Context) error {
+	name, on, err := r.args.parseMaintenance()
 	if err != nil {
 		return err
 	}
 	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance"
-	if a.in.order.Force {
+	if r.args.order.Force {
 		path += "?force=true"
 	}
-	return give(ctx, a, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
+	return sendOrder(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
 		switch {
 		case set.Needed != "":
 			return set.Node + " is in maintenance, but do not stop it or remove its data yet: " + set.Needed
@@ -246,66 +255,71 @@ func (a action) maintenance(ctx context.Context) error {
 	})
 }
 
-func (a action) moved(ctx context.Context) error {
-	return give(ctx, a, http.MethodPost, a.path(pathNodes)+"/moved", nil, func(m wire.Moved) string {
+// recordMove carries out -moved: it reports that the data directory of a node is on another machine now.
+func (r runner) recordMove(ctx context.Context) error {
+	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
 		return fmt.Sprintf("the in-sync copy of %s is now at %s, and no longer at %s", m.Node, m.Address, m.From)
 	})
 }
 
-func (a action) remove(ctx context.Context) error {
-	return give(ctx, a, http.MethodDelete, a.path(pathNodes), nil, func(r wire.Removed) string { return r.Node + " is removed: " + r.Why })
+func (r runner) removeNode(ctx context.Context) error {
+	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(pathNodes), nil, func(removed wire.Removed) string {
+		return removed.Node + " is removed: " + removed.Why
+	})
 }
 
-func confirmAdopt(in *invocation) error {
-	if in.order.Reason == "" {
-		return fmt.Errorf("-%s needs -reason TEXT, for the history", in.command.name)
+func confirmAdopt(args *arguments) error {
+	if args.order.Reason == "" {
+		return fmt.Errorf("-%s needs -reason TEXT, for the history", args.action.name)
 	}
 	return nil
 }
 
-// adopt rebuilds a lost registry from the nodes. It prints the nodes' reports too, even if the
-// adoption is refused.
-func (a action) adopt(ctx context.Context) error {
-	o := wire.AdoptOrder{Node: a.in.operand, Reason: a.in.order.Reason, Force: a.in.order.Force}
-	adopted, err := admin.Order[wire.Adopted](ctx, a.api, http.MethodPost, wire.PathAdopt, o)
+// adopt rebuilds a lost registry from the nodes, for -adopt and -adopt-all. It prints what the nodes have reported
+// even if the adoption is refused, because the operator needs that to choose another node.
+func (r runner) adopt(ctx context.Context) error {
+	o := wire.AdoptOrder{Node: r.args.operand, Reason: r.args.order.Reason, Force: r.args.order.Force}
+	adopted, err := admin.Order[wire.Adopted](ctx, r.monitors, http.MethodPost, wire.PathAdopt, o)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
-		if heard, unheard := a.api.Witnesses(ctx); unheard == nil {
-			_ = show.Witnesses(a.Stderr, heard.Heard) // the refusal is the result
+		if witnesses, readErr := r.monitors.Witnesses(ctx); readErr == nil {
+			_ = show.Witnesses(r.Stderr, witnesses.Heard) // The refusal is the error to report.
 		}
 		return err
 	case err != nil:
 		return err
-	case a.in.json:
-		return show.JSON(a.Stdout, adopted)
+	case r.args.json:
+		return show.JSON(r.Stdout, adopted)
 	}
-	return show.Adopted(a.Stdout, adopted)
+	return show.Adopted(r.Stdout, adopted)
 }
 
-func checkNewMonitor(in *invocation) error {
-	_, _, err := in.newMonitor()
+func checkNewMonitor(args *arguments) error {
+	_, _, err := args.parseNewMonitor()
 	return err
 }
 
-// newMonitor parses NAME=host:port.
-func (in *invocation) newMonitor() (name, address string, err error) {
-	name, address, _ = strings.Cut(in.operand, "=")
-	if host, port, split := net.SplitHostPort(address); name == "" || split != nil || host == "" || port == "" {
-		return "", "", fmt.Errorf("%q is not of the form NAME=host:port, for example m4=127.0.0.1:8110", in.operand)
+// parseNewMonitor parses NAME=host:port.
+func (a *arguments) parseNewMonitor() (name, address string, err error) {
+	name, address, _ = strings.Cut(a.operand, "=")
+	host, port, err := net.SplitHostPort(address)
+	if name == "" || err != nil || host == "" || port == "" {
+		return "", "", fmt.Errorf("%q is not of the form NAME=host:port, for example m4=127.0.0.1:8110", a.operand)
 	}
 	return name, address, nil
 }
 
-func (a action) addMonitor(ctx context.Context) error {
-	name, address, err := a.in.newMonitor()
+func (r runner) addMonitor(ctx context.Context) error {
+	name, address, err := r.args.parseNewMonitor()
 	if err != nil {
 		return err
 	}
-	return give(ctx, a, http.MethodPost, wire.PathMonitors, wire.MonitorOrder{Name: name, Address: address}, monitorNames)
+	order := wire.MonitorOrder{Name: name, Address: address}
+	return sendOrder(ctx, r, http.MethodPost, wire.PathMonitors, order, monitorNames)
 }
 
-func (a action) removeMonitor(ctx context.Context) error {
-	return give(ctx, a, http.MethodDelete, a.path(wire.PathMonitors), nil, monitorNames)
+func (r runner) removeMonitor(ctx context.Context) error {
+	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
 }
 
 func monitorNames(now wire.Monitors) string {

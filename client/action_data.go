@@ -17,23 +17,25 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// checkKey replaces the operand by the key's bytes, unless -prefix stands for the key.
-func checkKey(in *invocation) (err error) {
-	if !in.byPrefix {
-		in.operand, err = kv.ParseKeyText(in.operand)
+// This file has the actions on keys: -get, -put, -delete, -list and -watch.
+
+// checkKey replaces the operand by the bytes of the key that it stands for. With -prefix there is no key to check.
+func checkKey(args *arguments) (err error) {
+	if !args.hasPrefix {
+		args.operand, err = kv.ParseKeyText(args.operand)
 	}
 	return err
 }
 
 // get prints the value's exact bytes and a newline.
-func (a action) get(ctx context.Context) error {
-	return a.withMap(ctx, func(c *understudy.Client) error {
-		e, err := c.Get(ctx, a.in.operand, understudy.At(kv.Revision(a.in.revision)))
+func (r runner) get(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		e, err := c.Get(ctx, r.args.operand, understudy.At(kv.Revision(r.args.revision)))
 		if err != nil {
 			return err
 		}
-		if !a.in.json {
-			_, err = a.Stdout.Write(append(e.Value, '\n'))
+		if !r.args.json {
+			_, err = r.Stdout.Write(append(e.Value, '\n'))
 			return err
 		}
 		it := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
@@ -42,119 +44,123 @@ func (a action) get(ctx context.Context) error {
 		} else {
 			it.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
 		}
-		return show.JSON(a.Stdout, it)
+		return show.JSON(r.Stdout, it)
 	})
 }
 
-func checkPair(in *invocation) error {
-	_, _, err := splitPair(in.operand)
+func checkPair(args *arguments) error {
+	_, _, err := splitPair(args.operand)
 	return err
 }
 
-func (a action) put(ctx context.Context) error {
-	key, value, err := splitPair(a.in.operand)
+func (r runner) put(ctx context.Context) error {
+	key, value, err := splitPair(r.args.operand)
 	if err != nil {
 		return err
 	}
-	return a.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: key, Value: value, TTL: a.in.ttl})
+	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: key, Value: value, TTL: r.args.ttl})
 }
 
-// confirmDelete requires -yes for a deletion by prefix.
-func confirmDelete(in *invocation) error {
-	text := in.prefixText
-	// An empty prefix is not confirmed by an empty -yes: a variable that a script did not set gives both.
-	name := cmp.Or(in.mapName, protocol.DefaultMapName)
+// confirmDelete requires that -yes repeats the prefix of a deletion by prefix.
+func confirmDelete(args *arguments) error {
+	text := args.prefixText
+	// An empty prefix is confirmed by the name of the map. Otherwise "-prefix $P -yes $P" would delete all keys if a
+	// script had not set P.
+	name := cmp.Or(args.mapName, protocol.DefaultMapName)
 	switch {
-	case !in.byPrefix && in.yes != "":
+	case !args.hasPrefix && args.yes != "":
 		return errors.New("-yes belongs to -delete -prefix: one key is deleted without it")
-	case !in.byPrefix:
-	case in.operand != "":
+	case !args.hasPrefix:
+	case args.operand != "":
 		return errors.New("-delete takes a key or -prefix: leave one of them out")
-	case text == "" && in.yes != name:
-		return fmt.Errorf("-delete with an empty -prefix deletes all keys of map %[1]s: confirm that with -yes %[1]s", name)
-	case text != "" && in.yes != text:
-		return fmt.Errorf("-delete -prefix deletes all keys that begin with %[1]q: repeat the prefix with -yes %[1]q", text)
+	case text == "" && args.yes != name:
+		return fmt.Errorf("-delete with an empty -prefix deletes all keys of map %[1]s: "+
+			"confirm that with -yes %[1]s", name)
+	case text != "" && args.yes != text:
+		return fmt.Errorf("-delete -prefix deletes all keys that begin with %[1]q: "+
+			"repeat the prefix with -yes %[1]q", text)
 	}
 	return nil
 }
 
-func (a action) delete(ctx context.Context) error {
-	if a.in.byPrefix {
-		return a.deletePrefix(ctx)
+func (r runner) delete(ctx context.Context) error {
+	if r.args.hasPrefix {
+		return r.deletePrefix(ctx)
 	}
-	return a.write(ctx, "deleted", kv.Op{Kind: kv.OpDelete, Key: a.in.operand})
+	return r.write(ctx, "deleted", kv.Op{Kind: kv.OpDelete, Key: r.args.operand})
 }
 
-// deletePrefix deletes the keys in one transaction. In several, a read-only key or a failure would
-// leave a part of them.
-func (a action) deletePrefix(ctx context.Context) error {
-	return a.withMap(ctx, func(c *understudy.Client) error {
-		op := kv.Op{Kind: kv.OpDelete, Key: a.in.prefix, End: kv.PrefixEnd(a.in.prefix)}
-		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, a.key())
+// deletePrefix deletes all keys with the prefix in one transaction. With several transactions, a read-only key or a
+// failure could leave some of the keys.
+func (r runner) deletePrefix(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		op := kv.Op{Kind: kv.OpDelete, Key: r.args.prefix, End: kv.PrefixEnd(r.args.prefix)}
+		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
 		if err != nil {
-			return a.withHint(err)
+			return r.withRetryHint(err)
 		}
 		prefix, count := kv.KeyText(op.Key), res.Op(0).Count
-		if a.in.json {
-			return show.JSON(a.Stdout, struct {
+		if r.args.json {
+			return show.JSON(r.Stdout, struct {
 				Prefix   string      `json:"prefix"`
 				Deleted  int         `json:"deleted"`
 				Revision kv.Revision `json:"revision"`
 				Copies   int         `json:"copies"`
 			}{prefix, count, res.Revision, res.Copies})
 		}
-		_, err = fmt.Fprintf(a.Stdout, "deleted the prefix %q at revision %s, keys: %d, copies: %d\n", prefix, res.Revision, count, res.Copies)
+		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, copies: %d\n",
+			prefix, res.Revision, count, res.Copies)
 		return err
 	})
 }
 
-// write runs one operation, and prints its revision and the number of copies.
-func (a action) write(ctx context.Context, did string, op kv.Op) error {
-	return a.withMap(ctx, func(c *understudy.Client) error {
-		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, a.key())
+// write runs one operation, and prints its revision and the number of copies. verb is "set" or "deleted".
+func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
 		switch {
 		case err != nil:
-			return a.withHint(err)
+			return r.withRetryHint(err)
 		case op.Kind == kv.OpDelete && res.Op(0).Count == 0:
 			return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(op.Key))
-		case a.in.json:
-			return show.JSON(a.Stdout, struct {
+		case r.args.json:
+			return show.JSON(r.Stdout, struct {
 				Key      string      `json:"key"`
 				Revision kv.Revision `json:"revision"`
 				Copies   int         `json:"copies"`
 			}{kv.KeyText(op.Key), res.Revision, res.Copies})
 		}
-		_, err = fmt.Fprintf(a.Stdout, "%s %q at revision %s, copies: %d\n", did, op.Key, res.Revision, res.Copies)
+		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, copies: %d\n", verb, op.Key, res.Revision, res.Copies)
 		return err
 	})
 }
 
-// key returns the option for -idempotency-key.
-func (a action) key() understudy.Option {
-	if a.in.key == "" {
+// idempotencyKey returns the library's option for -idempotency-key. Without the flag, the option does nothing.
+func (r runner) idempotencyKey() understudy.Option {
+	if r.args.idempotencyKey == "" {
 		return understudy.Option{}
 	}
-	return understudy.IdempotencyKey(a.in.key)
+	return understudy.IdempotencyKey(r.args.idempotencyKey)
 }
 
-// withHint adds how to repeat a write whose outcome is unknown.
-func (a action) withHint(err error) error {
+// withRetryHint adds to the error of a write with an unknown outcome how the user can repeat that write safely.
+func (r runner) withRetryHint(err error) error {
 	if key := understudy.RetryKey(err); key != "" {
 		return fmt.Errorf("%w: to find out, repeat the command with -idempotency-key %s", err, key)
 	}
 	return err
 }
 
-// list prints the keys with the prefix as they arrive.
-func (a action) list(ctx context.Context) error {
-	return a.withMap(ctx, func(c *understudy.Client) error {
-		out := show.NewList(a.Stdout, a.in.json)
-		for e, err := range c.Scan(ctx, a.in.prefix, understudy.At(kv.Revision(a.in.revision))) {
+// list prints the keys with the prefix while they arrive, so that a large map need not fit into memory.
+func (r runner) list(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		out := show.NewList(r.Stdout, r.args.json)
+		for e, err := range c.Scan(ctx, r.args.prefix, understudy.At(kv.Revision(r.args.revision))) {
 			if err == nil {
 				err = out.Add(e.Key, string(e.Value))
 			}
 			if err != nil {
-				return out.Broken(err)
+				return out.Abort(err)
 			}
 		}
 		return out.End()
@@ -163,73 +169,75 @@ func (a action) list(ctx context.Context) error {
 
 // watch prints all keys, and then every change, until it is interrupted. The timeout applies
 // only to the first answer.
-func (a action) watch(ctx context.Context) error {
-	o := a.library()
-	o.Log = a.warnings() // without it, an outage would look like a map without changes
+func (r runner) watch(ctx context.Context) error {
+	o := r.libraryOptions()
+	o.Log = r.warningLog() // Without warnings, an outage would look like a map without changes.
 	c, err := understudy.Open(o)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	waiting, stop := context.WithCancelCause(ctx)
+	watchCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	alarm := time.AfterFunc(a.in.timeout, func() {
-		stop(problem.Errorf(problem.NoPrimary, "no answer within %s: see client -status", a.in.timeout))
+	firstAnswer := time.AfterFunc(r.args.timeout, func() {
+		stop(problem.Errorf(problem.NoPrimary, "no answer within %s: see client -status", r.args.timeout))
 	})
-	defer alarm.Stop()
-	ended := func(err error) error {
+	defer firstAnswer.Stop()
+	// explain replaces a cancellation by its cause: the timeout, or no error after Ctrl-C.
+	explain := func(err error) error {
 		if errors.Is(err, context.Canceled) {
-			err = context.Cause(waiting)
+			err = context.Cause(watchCtx)
 		}
 		return untilInterrupted(ctx, err)
 	}
-	if a.in.mapName != "" {
-		if c, err = c.Map(waiting, a.in.mapName); err != nil {
-			return ended(err)
+	if r.args.mapName != "" {
+		if c, err = c.Map(watchCtx, r.args.mapName); err != nil {
+			return explain(err)
 		}
 	}
 	begun := false
-	for event, err := range c.Watch(waiting, a.in.prefix) {
+	for event, err := range c.Watch(watchCtx, r.args.prefix) {
 		if err != nil {
-			return ended(err)
+			return explain(err)
 		}
-		alarm.Stop()
+		firstAnswer.Stop()
 		if event.Reset && begun {
-			fmt.Fprintln(a.Stderr, "client: the list of keys was interrupted and starts again")
+			fmt.Fprintln(r.Stderr, "client: the list of keys was interrupted and starts again")
 		}
 		begun = true
-		if err := a.showEvent(event); err != nil {
+		if err := r.printWatchEvent(event); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (a action) showEvent(e understudy.Event) error {
-	at := ""
+// printWatchEvent prints an event as one line of JSON, or as one line of text for each key.
+func (r runner) printWatchEvent(e understudy.Event) error {
+	eventRevision := ""
 	if e.Revision > 0 {
-		at = e.Revision.String()
+		eventRevision = e.Revision.String()
 	}
-	if a.in.json {
-		return show.Line(a.Stdout, watched{e.Snapshot, e.Reset, e.Complete, at, keyChanges(e)})
+	if r.args.json {
+		return show.JSONLine(r.Stdout, watchEvent{e.Snapshot, e.Reset, e.Complete, eventRevision, keyChanges(e)})
 	}
 	for _, c := range e.Changes {
-		did, when := "set", at
+		verb, revision := "set", eventRevision
 		switch {
 		case e.Snapshot:
-			did, when = "is", c.Revision.String()
+			verb, revision = "is", c.Revision.String()
 		case c.Deleted:
-			did = "deleted"
+			verb = "deleted"
 		}
-		if err := show.ChangeLine(a.Stdout, when, did, c.Key, c.Value); err != nil {
+		if err := show.ChangeLine(r.Stdout, revision, verb, c.Key, c.Value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// watched is an event of -watch as JSON.
-type watched struct {
+// watchEvent is the JSON form of an event of -watch.
+type watchEvent struct {
 	Snapshot bool             `json:"snapshot,omitempty"`
 	Reset    bool             `json:"reset,omitempty"`
 	Complete bool             `json:"complete,omitempty"`
@@ -237,6 +245,7 @@ type watched struct {
 	Changes  []wire.KeyChange `json:"changes"`
 }
 
+// keyChanges returns the changes of an event in their JSON form. A value that is not UTF-8 is encoded as base64.
 func keyChanges(e understudy.Event) []wire.KeyChange {
 	out := make([]wire.KeyChange, 0, len(e.Changes))
 	for _, c := range e.Changes {

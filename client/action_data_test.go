@@ -28,7 +28,7 @@ func TestOneKey(t *testing.T) {
 	require.Equal(t, missing, f.run(t, "-delete", "other"))
 }
 
-// A write whose outcome is not known names the key to ask again with, and the same command
+// A write whose outcome is not known names the key to ask again with, and the same action
 // takes it.
 func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
 	f := newFake(t)

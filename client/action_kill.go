@@ -18,39 +18,45 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// This file has the actions with which operators try out a failover: -kill, -kill-primary and -freeze.
+
 const (
-	takeoverPoll = 20 * time.Millisecond
-	historyPoll  = 100 * time.Millisecond
-	// recordedWithin bounds the wait for the history. The monitor writes a takeover to it after the
+	takeoverPollInterval = 20 * time.Millisecond
+	historyPollInterval  = 100 * time.Millisecond
+	// historyTimeout bounds the wait for a takeover to appear in the history. The monitor adds it after the
 	// first answer of the new primary, or after a second.
-	recordedWithin = 5 * time.Second
+	historyTimeout = 5 * time.Second
 )
 
-// kill kills the process of a node. It prints no JSON.
-func (a action) kill(ctx context.Context) error { return a.killNode(ctx, a.in.operand) }
+var errNoMap = errors.New("there is no map yet: no node has joined")
 
-func (a action) killNode(ctx context.Context, name string) error {
-	killed, err := admin.Order[wire.Killed](ctx, a.api, http.MethodPost, pathNodes+"/"+url.PathEscape(name)+"/kill", nil)
+// kill kills the process of the node that the operand names. It ignores -o json.
+func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
+
+func (r runner) killNode(ctx context.Context, name string) error {
+	path := pathNodes + "/" + url.PathEscape(name) + "/kill"
+	killed, err := admin.Order[wire.Killed](ctx, r.monitors, http.MethodPost, path, nil)
 	if err == nil {
-		_, err = fmt.Fprintln(a.Stdout, "killed "+killed.Node)
+		_, err = fmt.Fprintln(r.Stdout, "killed "+killed.Node)
 	}
 	return err
 }
 
 // killPrimary kills the primary of a map, and waits for a new one.
-func (a action) killPrimary(ctx context.Context) error {
-	cluster, err := a.api.Cluster(ctx)
+func (r runner) killPrimary(ctx context.Context) error {
+	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
 		return err
 	}
 	if cluster.Leader == "" {
-		return problem.Errorf(problem.NoPrimary, "the monitors have no leader, so the primary is not certain: try again in a second")
+		return problem.Errorf(problem.NoPrimary,
+			"the monitors have no leader, so the primary is not certain: try again in a second")
 	}
 	if len(cluster.Maps) == 0 {
 		return errNoMap
 	}
-	name := cmp.Or(a.in.mapName, protocol.DefaultMapName)
-	i := slices.IndexFunc(cluster.Maps, func(g wire.MapView) bool { return g.Name == name })
+	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
+	i := slices.IndexFunc(cluster.Maps, func(m wire.MapView) bool { return m.Name == name })
 	if i < 0 {
 		return protocol.NoMap(name)
 	}
@@ -58,94 +64,98 @@ func (a action) killPrimary(ctx context.Context) error {
 	if before.Primary == "" {
 		return problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, before.Failover.Reason)
 	}
-	if err := a.killNode(ctx, before.Primary); err != nil {
+	if err := r.killNode(ctx, before.Primary); err != nil {
 		return err
 	}
-	after, err := a.awaitTakeover(ctx, before)
+	after, err := r.awaitTakeover(ctx, before)
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(a.Stdout, "%s took over in epoch %d%s\n", after.Primary, after.Epoch, a.duration(ctx, after))
+	duration := r.takeoverDuration(ctx, after)
+	_, err = fmt.Fprintf(r.Stdout, "%s took over in epoch %d%s\n", after.Primary, after.Epoch, duration)
 	return err
 }
 
-// duration returns how long the takeover took according to the history, or "" if it is not there. A
-// time measured here would differ from that in the logs and on the page.
-func (a action) duration(ctx context.Context, m wire.MapView) string {
-	ctx, cancel := context.WithTimeout(ctx, min(recordedWithin, a.in.timeout))
+// takeoverDuration returns a text such as " after 12 ms", or "" if the takeover does not appear in the history. It
+// does not measure the time itself, because that would differ from the time in the logs and on the page.
+func (r runner) takeoverDuration(ctx context.Context, m wire.MapView) string {
+	ctx, cancel := context.WithTimeout(ctx, min(historyTimeout, r.args.timeout))
 	defer cancel()
 	for {
-		history, _ := a.api.History(ctx) // the takeover is certain without it
+		history, _ := r.monitors.History(ctx) // An error only costs the duration: the takeover has happened.
 		for _, e := range slices.Backward(history.Events) {
 			if e.Map == m.Map && e.Epoch == m.Epoch && e.TimelineMS != nil {
 				return fmt.Sprintf(" after %d ms", registry.DurationMS(e.TimelineMS))
 			}
 		}
-		if wake.Sleep(ctx, historyPoll) != nil {
+		if wake.Sleep(ctx, historyPollInterval) != nil {
 			return ""
 		}
 	}
 }
 
-// awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout
-// ends. It prints why no failover is possible. That reason becomes the error if it stays; it
-// may end when the killed node starts again.
-func (a action) awaitTakeover(ctx context.Context, before wire.MapView) (wire.MapView, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.in.timeout)
+// awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor
+// reports that no failover is possible, it prints the reason and keeps waiting: the killed node may start again. A
+// reason that still holds at the timeout becomes the error.
+func (r runner) awaitTakeover(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
 	reason := ""
 	for {
-		now, err := a.currentView(ctx, before)
+		now, err := r.currentView(ctx, before)
 		switch {
 		case err == nil && now.Epoch > before.Epoch && now.Serving:
 			return now, nil
-		case err == nil && refuses(now, before) && now.Failover.Reason != reason:
+		case err == nil && failoverImpossible(now, before) && now.Failover.Reason != reason:
 			reason = now.Failover.Reason
-			fmt.Fprintln(a.Stderr, "client: no failover is possible now: "+reason)
-		case err == nil && !refuses(now, before):
+			fmt.Fprintln(r.Stderr, "client: no failover is possible now: "+reason)
+		case err == nil && !failoverImpossible(now, before):
 			reason = ""
 		}
 		select {
 		case <-ctx.Done():
-			return wire.MapView{}, a.notTakenOver(ctx, reason)
-		case <-time.After(takeoverPoll):
+			return wire.MapView{}, r.noTakeoverError(ctx, reason)
+		case <-time.After(takeoverPollInterval):
 		}
 	}
 }
 
-// currentView reads the current status of the same map.
-func (a action) currentView(ctx context.Context, before wire.MapView) (wire.MapView, error) {
-	cluster, err := a.api.Cluster(ctx)
+// currentView reads the current status of the map that before describes.
+func (r runner) currentView(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
 		return wire.MapView{}, err
 	}
-	for _, g := range cluster.Maps {
-		if g.Map == before.Map {
-			return g, nil
+	for _, m := range cluster.Maps {
+		if m.Map == before.Map {
+			return m, nil
 		}
 	}
 	return wire.MapView{}, errNoMap
 }
 
-// refuses returns true if the monitor considers a failover impossible.
-func refuses(now, before wire.MapView) bool {
+// failoverImpossible reports whether the map is still in its old epoch, and the monitor gives a reason why it cannot
+// fail over.
+func failoverImpossible(now, before wire.MapView) bool {
 	return now.Epoch == before.Epoch && !now.Failover.Possible && now.Failover.Reason != ""
 }
 
-func (a action) notTakenOver(ctx context.Context, reason string) error {
+// noTakeoverError returns the error for a wait that ended without a takeover. reason is the monitor's, and may be
+// empty.
+func (r runner) noTakeoverError(ctx context.Context, reason string) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case reason != "":
-		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", a.in.timeout, reason)
+		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", r.args.timeout, reason)
 	}
-	return problem.Errorf(problem.NoPrimary, "no failover within %s: see client -status", a.in.timeout)
+	return problem.Errorf(problem.NoPrimary, "no failover within %s: see client -status", r.args.timeout)
 }
 
-var errNoMap = errors.New("there is no map yet: no node has joined")
-
-func (a action) freeze(ctx context.Context) error {
-	return give(ctx, a, http.MethodPost, a.path(pathNodes)+"/freeze", wire.Freeze{For: protocol.Duration(a.in.freeze)}, func(f wire.Freeze) string {
+// freeze stops the process of a node or a monitor for the duration of -for.
+func (r runner) freeze(ctx context.Context) error {
+	order := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
+	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", order, func(f wire.Freeze) string {
 		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.For))
 	})
 }

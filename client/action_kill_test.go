@@ -21,12 +21,12 @@ func TestKill(t *testing.T) {
 	require.Equal(t, result{problem.ExitRefused, "", "client: app1 runs without -allow-kill\n"}, f.run(t, "-kill", "app1"))
 }
 
-func cluster(g wire.MapView) wire.Cluster {
-	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{g}}
+func cluster(m wire.MapView) wire.Cluster {
+	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}}
 }
 
 // killed makes the fake change to the given view when its primary is killed.
-func (f *fake) killed(before, after wire.MapView) {
+func (f *fakeMonitor) killed(before, after wire.MapView) {
 	f.on("GET /v1/cluster", cluster(before))
 	f.mu.Lock()
 	defer f.mu.Unlock()

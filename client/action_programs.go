@@ -14,71 +14,94 @@ import (
 	"understudy.example/client/program"
 	"understudy.example/client/role"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/understudy"
 )
 
-var errNoProgram = errors.New("the command is missing: write it last, after --")
+// This file connects -lock and -on-role to the cluster and to the process. Packages lock and role have their logic,
+// and flags.go has their options.
 
-func checkLock(in *invocation) error {
-	if len(in.program) == 0 {
-		return errNoProgram
+var errNoCommand = errors.New("the command is missing: write it last, after --")
+
+func checkLock(args *arguments) error {
+	if len(args.command) == 0 {
+		return errNoCommand
 	}
-	return in.lockOptions().Validate()
+	return args.lockOptions().Validate()
 }
 
-func checkOnRole(in *invocation) error {
-	if len(in.program) == 0 {
-		return errNoProgram
+func checkOnRole(args *arguments) error {
+	if len(args.command) == 0 {
+		return errNoCommand
 	}
-	_, _, err := in.watchedNode()
+	_, _, err := args.parseWatchedNode()
 	return err
 }
 
-func (in *invocation) lockOptions() lock.Options {
-	return lock.Options{Name: in.operand, TTL: in.ttl, NoWait: in.noWait, Hold: in.hold}
+// lockOptions returns the part of the lock's options that the command line gives.
+func (a *arguments) lockOptions() lock.Options {
+	o := a.lock
+	o.Name = a.operand
+	o.TTL = a.ttl
+	return o
 }
 
-// watchedNode parses NAME or NAME=host:port.
-func (in *invocation) watchedNode() (name, address string, err error) {
-	name, address, given := strings.Cut(in.operand, "=")
+// parseWatchedNode parses the operand of -on-role: NAME or NAME=host:port.
+func (a *arguments) parseWatchedNode() (name, address string, err error) {
+	name, address, hasAddress := strings.Cut(a.operand, "=")
 	if err := protocol.CheckName("node", name); err != nil {
 		return "", "", err
 	}
-	if host, port, bad := net.SplitHostPort(address); given && (bad != nil || host == "" || port == "" || protocol.CheckAddress(address) != nil) {
-		return "", "", fmt.Errorf("%q is not of the form NAME or NAME=host:port, for example app1=10.0.0.1:8080", in.operand)
+	if !hasAddress {
+		return name, "", nil
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || host == "" || port == "" || protocol.CheckAddress(address) != nil {
+		return "", "", fmt.Errorf("%q is not of the form NAME or NAME=host:port, for example app1=10.0.0.1:8080",
+			a.operand)
 	}
 	return name, address, nil
 }
 
-func (a action) lock(ctx context.Context) error {
-	// Each of these signals ends the wait. Once the command runs, it gets them.
-	forwarded := program.Forwarded()
+// lock runs the command while it holds the lock that the operand names. If the command fails, the error is a
+// [program.ExitError] with its exit code.
+func (r runner) lock(ctx context.Context) error {
+	// Each of these signals ends the wait for the lock. Once the command runs, they are passed on to it.
+	forwarded := program.ForwardedSignals()
 	signals := make(chan os.Signal, len(forwarded))
 	signal.Notify(signals, forwarded...)
 	defer signal.Stop(signals)
 	ctx, stop := signal.NotifyContext(ctx, forwarded...)
 	defer stop()
-	cmd := program.Command{Args: a.in.program, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: signals}
+
+	cmd := program.Command{
+		Args:    r.args.command,
+		Stdin:   os.Stdin,
+		Stdout:  os.Stdout,
+		Stderr:  os.Stderr,
+		Signals: signals,
+	}
 	if err := cmd.Check(); err != nil {
 		return err
 	}
-	view, err := a.api.Map(ctx, a.in.mapName)
+	view, err := r.monitors.Map(ctx, r.args.mapName)
 	if err != nil {
 		return err
 	}
-	options := a.library()
-	options.Hold = a.in.timeout
-	c, err := understudy.Open(options)
+	c, err := r.openLibrary()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	service, end := c.Service(view.Map)
 	defer end()
-	host, _ := os.Hostname() // only for people
-	o := a.in.lockOptions()
-	o.Service, o.Map, o.Dropped = service, view.Map, c.Dropped
-	o.Holder, o.Start, o.Say = fmt.Sprintf("process %d on %s", os.Getpid(), host), cmd.Start, a.say
+
+	host, _ := os.Hostname() // The name only appears in messages, so it may be missing.
+	o := r.args.lockOptions()
+	o.Service = service
+	o.Map = view.Map
+	o.Dropped = c.Dropped
+	o.Holder = fmt.Sprintf("process %d on %s", os.Getpid(), host)
+	o.Start = cmd.Start
+	o.Say = r.notify
 	code, err := lock.Run(ctx, o)
 	if code != 0 {
 		return &program.ExitError{Code: code}
@@ -86,17 +109,24 @@ func (a action) lock(ctx context.Context) error {
 	return err
 }
 
-func (a action) onRole(ctx context.Context) error {
-	cmd := program.Command{Args: a.in.program, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
+// onRole runs the command at each change of the node's role, until it is interrupted.
+func (r runner) onRole(ctx context.Context) error {
+	cmd := program.Command{Args: r.args.command, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
 	if err := cmd.Check(); err != nil {
 		return err
 	}
-	node, address, err := a.in.watchedNode()
+	node, address, err := r.args.parseWatchedNode()
 	if err != nil {
 		return err
 	}
 	return role.Run(ctx, role.Options{
-		Node: node, Address: address, Map: cmp.Or(a.in.mapName, protocol.DefaultMapName), Monitors: a.in.monitors,
-		Limit: a.in.timeout, HTTP: a.api.HTTP(), Start: cmd.Start, Say: a.say,
+		Node:     node,
+		Address:  address,
+		Map:      cmp.Or(r.args.mapName, protocol.DefaultMapName),
+		Monitors: r.args.monitors,
+		Limit:    r.args.timeout,
+		HTTP:     r.monitors.HTTP(),
+		Start:    cmd.Start,
+		Say:      r.notify,
 	})
 }

@@ -13,16 +13,16 @@ import (
 
 func TestTheCommandIsLeftAsItIs(t *testing.T) {
 	for _, line := range []string{"-lock x", "lock x", "--lock=x -no-wait", "-map lock on-role x", "on-role x=a:1 -timeout 1m"} {
-		in, err := parsed(line + " -- status -help -- -lock")
+		args, err := parsed(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
-		require.Equal(t, []string{"status", "-help", "--", "-lock"}, in.program, line)
+		require.Equal(t, []string{"status", "-help", "--", "-lock"}, args.command, line)
 	}
-	in, err := parsed("on-role x -- true")
+	args, err := parsed("on-role x -- true")
 	require.NoError(t, err)
-	require.Equal(t, time.Minute, in.timeout)
-	in, err = parsed("-get lock --")
+	require.Equal(t, time.Minute, args.timeout)
+	args, err = parsed("-get lock --")
 	require.NoError(t, err)
-	require.Equal(t, "lock", in.operand)
+	require.Equal(t, "lock", args.operand)
 }
 
 func TestTheLimitsOfLockAndOnRole(t *testing.T) {

@@ -10,21 +10,29 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-func checkCA(in *invocation) error {
-	if in.secretFile == "" {
-		return missing("the cluster's secret: write -ca -secret-file FILE")
+func checkCA(args *arguments) error {
+	if args.secretFile == "" {
+		return missingError("the cluster's secret: write -ca -secret-file FILE")
 	}
 	return nil
 }
 
-// makesSecret returns true for actions that print a secret, a password or a backup.
-func (in *invocation) makesSecret() bool {
-	return in.command.name == "new-secret" || in.command.name == "backup" && in.operand == "-" || in.certTo == "" && (in.command.name == "add-user" || in.command.name == "new-password")
+// printsSecret reports whether the action prints a secret, a password or a backup to standard output.
+func (a *arguments) printsSecret() bool {
+	switch a.action.name {
+	case "new-secret":
+		return true
+	case "backup":
+		return a.operand == "-"
+	case "add-user", "new-password":
+		return a.certDir == ""
+	}
+	return false
 }
 
-// keepPrivate takes the rights of others away from the file to which stdout goes: the shell has
-// usually created it so that all users of the machine can read it.
-func keepPrivate(stdout io.Writer) error {
+// makePrivate leaves only the owner's permissions on the file to which standard output is redirected, if there is
+// one. A shell usually creates that file readable by all users of the machine.
+func makePrivate(stdout io.Writer) error {
 	f, ok := stdout.(*os.File)
 	if !ok {
 		return nil
@@ -39,26 +47,27 @@ func keepPrivate(stdout io.Writer) error {
 	return nil
 }
 
-func (p Process) runLocal(in *invocation) int {
-	err := p.printSecret(in)
+// runLocal carries out the actions that need no cluster, -new-secret and -ca. It returns the exit code.
+func (p Process) runLocal(args *arguments) int {
+	err := p.printSecret(args)
 	if err != nil {
-		p.complain(err)
+		p.printError(err)
 		return problem.ExitFailed
 	}
 	return problem.ExitDone
 }
 
-// printSecret prints a new line for a secret file, or the certificates of the authorities of an
-// existing one.
-func (p Process) printSecret(in *invocation) error {
-	if in.command.name == "new-secret" {
+// printSecret prints a new line for a secret file. For -ca it prints the certificates of the authorities that belong
+// to an existing secret file instead.
+func (p Process) printSecret(args *arguments) error {
+	if args.action.name == "new-secret" {
 		_, err := fmt.Fprintln(p.Stdout, secure.NewLine())
 		return err
 	}
-	authorities, err := secure.ReadFile(in.secretFile)
+	authorities, err := secure.ReadFile(args.secretFile)
 	for _, a := range authorities {
-		_, failed := p.Stdout.Write(a.PEM())
-		err = errors.Join(err, failed)
+		_, writeErr := p.Stdout.Write(a.PEM())
+		err = errors.Join(err, writeErr)
 	}
 	return err
 }

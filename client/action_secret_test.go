@@ -108,6 +108,6 @@ func TestAFileWithASecretIsPrivate(t *testing.T) {
 	for _, args := range [][]string{{"-add-user=shop", "-can=read"}, {"-new-password=shop"}} {
 		in, err := parseArgs(args, func(string) string { return "" }, io.Discard)
 		require.NoError(t, err)
-		require.True(t, in.makesSecret())
+		require.True(t, in.printsSecret())
 	}
 }

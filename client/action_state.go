@@ -14,27 +14,30 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// compareWithin bounds the wait for the primary before a named node is read. That copy is needed most
-// when there is no primary.
-const compareWithin = 2 * time.Second
+// compareTimeout bounds the wait for the primary's revision before the copy of a named node is read. It is short,
+// because such a copy is needed most when there is no primary.
+const compareTimeout = 2 * time.Second
 
-// getState prints a replica's copy of a map.
+// hintNameANode ends the errors of "-get-state standby" with what the user can do instead.
+const hintNameANode = "-get-state NAME shows a node's copy as it is"
+
+// getState prints one replica's copy of a map: that of the primary, of a standby, or of a named node.
 //
-// The status cannot tell whether a copy has every acknowledged write. A monitor's in-sync set may be old,
-// and a standby in sync applies a write only after it was acknowledged. So the client compares revisions:
-// first a linearizable read gives that of the map, then the copy must have reached it.
-func (a action) getState(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, a.in.timeout)
+// The cluster's status cannot show whether a copy has every acknowledged write. A monitor's in-sync set may be old,
+// and a standby in sync applies a write only after it was acknowledged. So the client compares revisions. A
+// linearizable read first gives the revision of the map, and the copy must have reached it.
+func (r runner) getState(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
 	var answer *admin.Answer
 	var err error
-	switch a.in.operand {
+	switch r.args.operand {
 	case "primary":
-		answer, err = a.readCopy(ctx, "primary", nil)
+		answer, err = r.readCopy(ctx, "primary", nil)
 	case "standby":
-		answer, err = a.readStandby(ctx)
+		answer, err = r.readStandby(ctx)
 	default:
-		answer, err = a.readNode(ctx)
+		answer, err = r.readNode(ctx)
 	}
 	if err != nil {
 		return err
@@ -43,39 +46,39 @@ func (a action) getState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return show.JSON(a.Stdout, state)
+	return show.JSON(r.Stdout, state)
 }
 
 // readStandby waits for a standby that has applied every acknowledged write, and reads its copy.
-func (a action) readStandby(ctx context.Context) (*admin.Answer, error) {
-	newest, err := a.newestRevision(ctx)
+func (r runner) readStandby(ctx context.Context) (*admin.Answer, error) {
+	newest, err := r.newestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
-		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s", err, nameANode)
+		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s",
+			err, hintNameANode)
 	}
 	if err != nil {
 		return nil, err
 	}
-	answer, err := a.readCopy(ctx, "such standby", map[string]string{
+	answer, err := r.readCopy(ctx, "such standby", map[string]string{
 		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: newest.String(),
 	})
 	if problem.CodeOf(err) == problem.NoPrimary {
-		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, nameANode)
+		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, hintNameANode)
 	}
 	return answer, err
 }
 
-const nameANode = "-get-state NAME shows a node's copy as it is"
-
 // readNode reads the copy of a node as it is. It warns if the copy is behind, or may be.
-func (a action) readNode(ctx context.Context) (*admin.Answer, error) {
-	comparing, cancel := context.WithTimeout(ctx, min(compareWithin, a.in.timeout/2))
+func (r runner) readNode(ctx context.Context) (*admin.Answer, error) {
+	compareCtx, cancel := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
 	defer cancel()
-	newest, unconfirmed := a.newestRevision(comparing)
+	newest, primaryErr := r.newestRevision(compareCtx)
 	header := map[string]string{wire.HeaderConsistency: wire.Stale}
-	if unconfirmed == nil {
-		header[wire.HeaderRevision] = newest.String() // the node waits a moment for it, so one in sync is not behind
+	if primaryErr == nil {
+		// The node waits a moment for this revision, so that a standby in sync is not reported as behind.
+		header[wire.HeaderRevision] = newest.String()
 	}
-	answer, err := a.readCopy(ctx, "running node "+a.in.operand, header)
+	answer, err := r.readCopy(ctx, "running node "+r.args.operand, header)
 	if err != nil {
 		return nil, err
 	}
@@ -83,37 +86,39 @@ func (a action) readNode(ctx context.Context) (*admin.Answer, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case unconfirmed != nil:
-		fmt.Fprintf(a.Stderr, "client: the copy of %s may be behind: it is at revision %s, and no primary has answered\n",
-			a.in.operand, shown)
+	case primaryErr != nil:
+		fmt.Fprintf(r.Stderr,
+			"client: the copy of %s may be behind: it is at revision %s, and no primary has answered\n",
+			r.args.operand, shown)
 	case shown < newest:
-		fmt.Fprintf(a.Stderr, "client: the copy of %s is behind: it is at revision %s, and the primary at %s\n",
-			a.in.operand, shown, newest)
+		fmt.Fprintf(r.Stderr, "client: the copy of %s is behind: it is at revision %s, and the primary at %s\n",
+			r.args.operand, shown, newest)
 	}
 	return answer, nil
 }
 
 // newestRevision returns a revision of the map that includes every write acknowledged before the call.
-func (a action) newestRevision(ctx context.Context) (kv.Revision, error) {
-	answer, err := a.api.Do(ctx, admin.Request{Method: http.MethodGet, Path: a.dataPath("/kv?limit=1"), Awaits: "primary"})
+func (r runner) newestRevision(ctx context.Context) (kv.Revision, error) {
+	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), Awaits: "primary"}
+	answer, err := r.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
 	}
 	return revisionOf(answer)
 }
 
-// readCopy reads the whole map from the replica that the command names. awaits is as in a [admin.Request].
-func (a action) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Answer, error) {
-	path := a.dataPath("/state?from=" + url.QueryEscape(a.in.operand))
-	return a.api.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
+// readCopy reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
+func (r runner) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Answer, error) {
+	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
+	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
 }
 
-// dataPath returns a path below that of the command's map.
-func (a action) dataPath(rest string) string {
-	if a.in.mapName == "" {
+// dataPath returns the URL path of the map that -map names, followed by rest.
+func (r runner) dataPath(rest string) string {
+	if r.args.mapName == "" {
 		return "/v1" + rest
 	}
-	return wire.PathMaps + "/" + url.PathEscape(a.in.mapName) + rest
+	return wire.PathMaps + "/" + url.PathEscape(r.args.mapName) + rest
 }
 
 // revisionOf returns the revision of the state that an answer shows.

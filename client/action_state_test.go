@@ -19,14 +19,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// replicas is a monitor of one map with a primary and one other copy.
-type replicas struct {
+// fakeReplicas is a monitor of one map with a primary and one other copy.
+type fakeReplicas struct {
 	primary kv.Revision        // 0: there is none
 	copy    func() kv.Revision // 0: it cannot be reached
 	state   string             // of the copy; "": its revision
 }
 
-func (r replicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	at := r.primary
 	if from := req.URL.Query().Get("from"); from != "" && from != "primary" {
 		at = r.copy()
@@ -50,7 +50,7 @@ func (r replicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 }
 
 // client serves r on a network in memory, so that it works in virtual time, and returns a client of it.
-func (r replicas) client(t *testing.T, timeout time.Duration, notice func(string)) *admin.Client {
+func (r fakeReplicas) client(t *testing.T, timeout time.Duration, notice func(string)) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
 	network := memnet.New(1)
@@ -60,7 +60,7 @@ func (r replicas) client(t *testing.T, timeout time.Duration, notice func(string
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
 	c := admin.New(admin.Options{
-		Monitors: []string{address}, Timeout: timeout, Dial: network.Host("client").Dial, Notice: notice,
+		Monitors: []string{address}, Timeout: timeout, Dial: network.Host("client").Dial, Notify: notice,
 	})
 	t.Cleanup(func() {
 		c.Close()
@@ -74,10 +74,10 @@ func (r replicas) client(t *testing.T, timeout time.Duration, notice func(string
 func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
 
 // copyAt gives the map below a path a primary and another copy, at these revisions.
-func (f *fake) copyAt(path string, primary, other kv.Revision, state string) {
+func (f *fakeMonitor) copyAt(path string, primary, other kv.Revision, state string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	monitor := replicas{primary, fixed(other), state}
+	monitor := fakeReplicas{primary, fixed(other), state}
 	f.answers["GET "+path+"/kv"], f.answers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
 }
 
@@ -97,7 +97,7 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 		from          string
 		primary, copy kv.Revision
 		catchesUp     time.Duration
-		shows, says   string // shows is "" if the command fails
+		shows, says   string // shows is "" if the action fails
 	}{
 		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
 		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby can be reached now; retrying"},
@@ -115,17 +115,17 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 			t.Run(name+"/"+mapName, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					began := time.Now()
-					monitor := replicas{primary: c.primary, copy: func() kv.Revision {
+					monitor := fakeReplicas{primary: c.primary, copy: func() kv.Revision {
 						if time.Since(began) >= c.catchesUp {
 							return c.primary
 						}
 						return c.copy
 					}}
 					var stdout, stderr strings.Builder
-					a := action{
-						Process: Process{Stdout: &stdout, Stderr: &stderr},
-						in:      &invocation{operand: c.from, mapName: mapName, timeout: timeout},
-						api:     monitor.client(t, timeout, func(text string) { stderr.WriteString(text) }),
+					a := runner{
+						Process:  Process{Stdout: &stdout, Stderr: &stderr},
+						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
+						monitors: monitor.client(t, timeout, func(text string) { stderr.WriteString(text) }),
 					}
 					err := a.getState(t.Context())
 					require.LessOrEqual(t, time.Since(began), timeout)

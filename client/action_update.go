@@ -20,22 +20,27 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// maxPairs is the largest file in bytes.
-const maxPairs = 8 << 20
+// This file has -update, and the two formats of its file: key=value lines, and the JSON that -get-state prints.
 
-// maxState is the largest file of JSON in bytes. It holds every object that fits into one request,
-// although JSON takes up to six bytes for one.
-const maxState = 32 << 20
+// maxPairsBytes bounds the size of a file of key=value lines.
+const maxPairsBytes = 8 << 20
 
-// These tell JSON from key=value lines, whose first key may begin with a brace too, or be an object as in
-// {"id":1}=a. No JSON has its first "=" outside of a string. Broken JSON must not be taken for lines:
-// its text would become keys.
+// maxStateBytes bounds the size of a file of JSON. It is enough for every object that fits into one request, although
+// JSON takes up to six bytes for one byte of text.
+const maxStateBytes = 32 << 20
+
+// A file is JSON if its beginning matches beginsAsJSON and does not match objectAsKey.
+//
+// The first brace is not enough to decide, because a key may begin with one, or even be an object, as in {"id":1}=a.
+// But JSON never has its first "=" outside of a string. Nor can the file be tried as JSON first and as lines
+// afterwards: the text of broken JSON would then become keys.
 var (
 	beginsAsJSON = regexp.MustCompile(`^\x{feff}?\s*\{\s*("|\}\s*$|$)`)
 	objectAsKey  = regexp.MustCompile(`^\x{feff}?\s*\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
 )
 
-var errStateTooLarge = errors.New(`-update takes JSON with up to 4 MiB of keys and values, each key counting 80 bytes more: ` +
+var errStateTooLarge = errors.New(`-update takes JSON with up to 4 MiB of keys and values, ` +
+	`each key counting 80 bytes more: ` +
 	`take parts with -list -prefix P -o json, or copy a whole map with -backup and -restore`)
 
 var (
@@ -43,34 +48,35 @@ var (
 	errNoPairs       = errors.New("the file has no key=value lines")
 )
 
-func checkUpdate(in *invocation) error {
-	if in.file == "" {
-		return missing("a file of key=value lines: write -update -file FILE")
+func checkUpdate(args *arguments) error {
+	if args.file == "" {
+		return missingError("a file of key=value lines: write -update -file FILE")
 	}
 	return nil
 }
 
-// update sets the keys of a file. It reads the whole file before it sends anything.
-func (a action) update(ctx context.Context) error {
-	t, err := readUpdate(a.in.file, a.Stdin)
+// update sets the keys of a file in one transaction, and then prints the map. It reads the whole file before it sends
+// anything.
+func (r runner) update(ctx context.Context) error {
+	t, err := readUpdate(r.args.file, r.Stdin)
 	if err != nil {
 		return fmt.Errorf("%w (nothing was sent)", err)
 	}
-	return a.withMap(ctx, func(c *understudy.Client) error {
-		res, err := c.Txn(ctx, t, a.key())
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		res, err := c.Txn(ctx, t, r.idempotencyKey())
 		if err != nil {
-			return a.withHint(err)
+			return r.withRetryHint(err)
 		}
 		state, err := c.State(ctx, understudy.Session(res.Revision))
 		if err != nil {
 			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
 		}
-		return show.JSON(a.Stdout, readable(state))
+		return show.JSON(r.Stdout, stateForJSON(state))
 	})
 }
 
-// readable returns the map for the JSON output.
-func readable(state map[string]string) map[string]any {
+// stateForJSON returns the keys and values of a map in the form that -get-state prints.
+func stateForJSON(state map[string]string) map[string]any {
 	out := make(map[string]any, len(state))
 	for key, value := range state {
 		out[kv.KeyText(key)] = show.Value(value)
@@ -78,15 +84,15 @@ func readable(state map[string]string) map[string]any {
 	return out
 }
 
-// readUpdate returns the transaction for the named file of key=value lines or JSON; "-" is stdin.
-// One mistake makes the whole file invalid.
+// readUpdate returns the transaction for a file of key=value lines or of JSON. If the name is "-", it reads the
+// reader from. One mistake makes the whole file invalid.
 func readUpdate(name string, from io.Reader) (t kv.Txn, err error) {
 	if name == "-" {
 		name = "standard input"
 	} else {
 		f, err := os.Open(name)
 		if err != nil {
-			return t, err // the error has the file's name
+			return t, err // The error already names the file.
 		}
 		defer f.Close()
 		if info, err := f.Stat(); err == nil && info.IsDir() {
@@ -108,16 +114,18 @@ func readUpdate(name string, from io.Reader) (t kv.Txn, err error) {
 	return t, nil
 }
 
-// stateTxn reads what -get-state prints. The transaction writes only values that differ from the map's:
-// a write of the same value would be refused for a read-only key, and would take a key's lease away.
-// The map compares them, so a write in between is not missed, and a repeated command sends the same
-// request, as -idempotency-key needs. For that, each value is sent twice.
+// stateTxn returns the transaction for a JSON object as -get-state prints it. A value of null deletes its key.
+//
+// The transaction writes only values that differ from those in the map. A write of the same value would be refused
+// for a read-only key, and would detach a key from its lease. The comparison is a condition in the transaction, so
+// each value is sent twice. If the client compared instead, it would miss a concurrent write. A repeated -update
+// would also send a different request, which -idempotency-key does not allow.
 func stateTxn(r io.Reader) (t kv.Txn, err error) {
-	text, err := io.ReadAll(io.LimitReader(r, maxState+1))
+	text, err := io.ReadAll(io.LimitReader(r, maxStateBytes+1))
 	switch {
 	case err != nil:
 		return t, err
-	case len(text) > maxState:
+	case len(text) > maxStateBytes:
 		return t, errStateTooLarge
 	}
 	state, err := kv.ParseState(bytes.TrimPrefix(text, []byte("\ufeff")))
@@ -132,7 +140,8 @@ func stateTxn(r io.Reader) (t kv.Txn, err error) {
 				Else: []kv.Op{{Kind: kv.OpPut, Key: key, Value: *value}},
 			}}
 			if len(*value) > kv.MaxValue {
-				return t, problem.Errorf(problem.TooLarge, "the value of %s has %d bytes: the limit is %d (1.5 MiB)", kv.Quote(key), len(*value), kv.MaxValue)
+				return t, problem.Errorf(problem.TooLarge, "the value of %s has %d bytes: the limit is %d (1.5 MiB)",
+					kv.Quote(key), len(*value), kv.MaxValue)
 			}
 		}
 		t.Then = append(t.Then, op)
@@ -143,6 +152,8 @@ func stateTxn(r io.Reader) (t kv.Txn, err error) {
 	return t, nil
 }
 
+// pairsTxn returns the transaction for key=value lines. Its keys are sorted, so that the same file always gives the
+// same request.
 func pairsTxn(r io.Reader) (t kv.Txn, err error) {
 	pairs, err := parsePairs(r)
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
@@ -151,21 +162,21 @@ func pairsTxn(r io.Reader) (t kv.Txn, err error) {
 	return t, err
 }
 
-// parsePairs reads key=value lines. Each line is split at its first "=". Blank lines and lines that
-// begin with # are ignored. Lines may end in CRLF, and the file may begin with a byte order
-// mark. The error for an invalid line is a [lineError]. parsePairs reads at most [maxPairs]+1 bytes.
+// parsePairs reads key=value lines. Each line is split at its first "=". Blank lines and lines that begin with # are
+// ignored. Lines may end in CRLF, and the file may begin with a byte order mark. The error for an invalid line is a
+// [lineError]. parsePairs reads at most [maxPairsBytes]+1 bytes.
 func parsePairs(r io.Reader) (map[string]string, error) {
-	data, err := io.ReadAll(io.LimitReader(r, maxPairs+1))
+	data, err := io.ReadAll(io.LimitReader(r, maxPairsBytes+1))
 	if err != nil {
 		return nil, err
 	}
-	if len(data) > maxPairs {
+	if len(data) > maxPairsBytes {
 		return nil, errPairsTooLarge
 	}
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))
-	p := pairParser{values: map[string]string{}, lines: map[string]int{}}
+	p := pairParser{values: map[string]string{}, lineOfKey: map[string]int{}}
 	for line := range strings.Lines(string(data)) {
-		if err := p.line(line); err != nil {
+		if err := p.parseLine(line); err != nil {
 			return nil, err
 		}
 	}
@@ -175,40 +186,42 @@ func parsePairs(r io.Reader) (map[string]string, error) {
 	return p.values, nil
 }
 
+// pairParser collects the pairs of a file, one line at a time.
 type pairParser struct {
-	number int // of the current line
-	values map[string]string
-	lines  map[string]int // line number of each key
+	lineNumber int
+	values     map[string]string
+	lineOfKey  map[string]int // for the error about a key that appears twice
 }
 
-func (p *pairParser) line(line string) error {
-	p.number++
+func (p *pairParser) parseLine(line string) error {
+	p.lineNumber++
 	line = strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r")
 	if start := strings.TrimSpace(line); start == "" || start[0] == '#' {
 		return nil
 	}
 	key, value, err := splitPair(line)
 	if err != nil {
-		return &lineError{p.number, err.Error()}
+		return &lineError{p.lineNumber, err.Error()}
 	}
 	if key != strings.TrimSpace(key) {
-		return &lineError{p.number, fmt.Sprintf("the key %q begins or ends with a space: remove it", key)}
+		return &lineError{p.lineNumber, fmt.Sprintf("the key %q begins or ends with a space: remove it", key)}
 	}
-	if first, dup := p.lines[key]; dup {
-		return &lineError{p.number, fmt.Sprintf("the key %q is already on line %d: keep one of the two", key, first)}
+	if first, dup := p.lineOfKey[key]; dup {
+		reason := fmt.Sprintf("the key %q is already on line %d: keep one of the two", key, first)
+		return &lineError{p.lineNumber, reason}
 	}
-	p.values[key], p.lines[key] = value, p.number
+	p.values[key], p.lineOfKey[key] = value, p.lineNumber
 	return nil
 }
 
-// lineError is an invalid line.
+// lineError describes an invalid line of a file.
 type lineError struct {
-	Line int // from 1
-	Why  string
+	Line   int // from 1
+	Reason string
 }
 
 // Error implements error.
-func (e *lineError) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Why) }
+func (e *lineError) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
 
 // splitPair splits key=value at the first "=" and checks both parts.
 func splitPair(pair string) (key, value string, err error) {
@@ -223,18 +236,19 @@ func splitPair(pair string) (key, value string, err error) {
 		return "", "", err
 	}
 	if len(value) > kv.MaxValue {
-		return "", "", fmt.Errorf("the value of %s has %d bytes: the limit is %d (1.5 MiB)", kv.Quote(key), len(value), kv.MaxValue)
+		return "", "", fmt.Errorf("the value of %s has %d bytes: the limit is %d (1.5 MiB)",
+			kv.Quote(key), len(value), kv.MaxValue)
 	}
 	return key, value, nil
 }
 
-// shorten truncates a text for an error message.
+// shorten truncates a text for an error message, without splitting a character.
 func shorten(s string) string {
-	const most = 40
-	if len(s) <= most {
+	const maxBytes = 40
+	if len(s) <= maxBytes {
 		return s
 	}
-	cut := most
+	cut := maxBytes
 	for cut > 0 && !utf8.RuneStart(s[cut]) {
 		cut--
 	}

@@ -147,7 +147,7 @@ func TestParseRefusesLines(t *testing.T) {
 			wrong, ok := errors.AsType[*lineError](err)
 			require.True(t, ok, "%v", err)
 			require.Equal(t, tt.line, wrong.Line)
-			require.Contains(t, wrong.Why, tt.why)
+			require.Contains(t, wrong.Reason, tt.why)
 		})
 	}
 }
@@ -195,7 +195,7 @@ func TestReadFile(t *testing.T) {
 func TestALargeFileIsRefused(t *testing.T) {
 	large := filepath.Join(t.TempDir(), "large")
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
-	require.NoError(t, os.Truncate(large, maxPairs+1)) // sparse
+	require.NoError(t, os.Truncate(large, maxPairsBytes+1)) // sparse
 	_, err := readUpdate(large, nil)
 	require.ErrorIs(t, err, errPairsTooLarge)
 	require.ErrorContains(t, err, large)

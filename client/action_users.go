@@ -24,71 +24,75 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func checkNewUser(in *invocation) error {
-	if err := protocol.CheckUser(in.operand, in.can, in.mapName != ""); err != nil {
-		return err
-	}
-	return nil
+func checkNewUser(args *arguments) error {
+	return protocol.CheckUser(args.operand, args.right, args.mapName != "")
 }
 
-// changeUser changes a user. It prints a new password alone, so that it can be written to a file. The
-// rest are messages.
-func (a action) changeUser(ctx context.Context) error {
-	login, undo, err := a.in.certificate()
+// changeUser carries out -add-user, -remove-user, -new-password and -drop-old-password. Standard output gets only a
+// new password, so that it can be redirected to a password file. All other text goes to standard error.
+func (r runner) changeUser(ctx context.Context) error {
+	login, undo, err := r.args.createCertificate()
 	if err != nil {
 		return err
 	}
-	method, path, did := http.MethodDelete, a.path(wire.PathUsers), "is removed"
+	// These values are for -remove-user. The other actions replace them.
+	method, path, outcome := http.MethodDelete, r.operandPath(wire.PathUsers), "is removed"
 	var message any
-	switch a.in.command.name {
+	switch r.args.action.name {
 	case "add-user":
-		method, path, did = http.MethodPost, wire.PathUsers, "has the right "+string(a.in.can)+" now"
-		message = wire.NewUser{UserOrder: wire.UserOrder{Name: a.in.operand, Can: a.in.can, Map: a.in.mapName}, Login: login}
+		method, path, outcome = http.MethodPost, wire.PathUsers, "has the right "+string(r.args.right)+" now"
+		user := wire.UserOrder{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
+		message = wire.NewUser{UserOrder: user, Login: login}
 	case "new-password":
-		method, path, did, message = http.MethodPost, path+wire.PathPassword, "can log in in a second way now", login
+		method, path, outcome = http.MethodPost, path+wire.PathPassword, "can log in in a second way now"
+		message = login
 	case "drop-old-password":
-		path, did = path+wire.PathPassword, "can log in only in the newer way now"
+		path, outcome = path+wire.PathPassword, "can log in only in the newer way now"
 	}
-	changed, err := admin.Order[wire.UserChanged](ctx, a.api, method, path, message)
+	changed, err := admin.Order[wire.UserChanged](ctx, r.monitors, method, path, message)
 	if err != nil {
 		undo()
 		return err
 	}
-	if a.in.json {
-		return show.JSON(a.Stdout, changed)
+	if r.args.json {
+		return show.JSON(r.Stdout, changed)
 	}
-	text := changed.Name + " " + did
+	text := changed.Name + " " + outcome
 	if changed.Password != "" {
 		text += "; its password is shown only this time"
 	}
-	fmt.Fprintln(a.Stderr, "client: "+text)
+	fmt.Fprintln(r.Stderr, "client: "+text)
 	if len(changed.Unconfirmed) > 0 {
-		fmt.Fprintf(a.Stderr, "client: %s did not confirm that yet, and may go on as before until a monitor is reached\n", strings.Join(changed.Unconfirmed, ", "))
+		fmt.Fprintf(r.Stderr, "client: %s did not confirm that yet, and may go on as before until a monitor is reached\n",
+			strings.Join(changed.Unconfirmed, ", "))
 	}
 	if changed.Password != "" {
-		_, err = fmt.Fprintln(a.Stdout, changed.Password)
+		_, err = fmt.Fprintln(r.Stdout, changed.Password)
 	}
 	return err
 }
 
-// certificate makes a key and a certificate for a user, and writes them to the directory of -cert.
-// The key stays there: the cluster learns only what belongs to the public one. undo removes the files
-// again. Without -cert the user gets a password.
-func (in *invocation) certificate() (login wire.Login, undo func(), err error) {
-	if in.certTo == "" {
+// createCertificate makes a key and a certificate for a user, and writes them to the directory of -cert. The private
+// key never leaves this machine: login is derived from the public key. undo removes both files. Without -cert it does
+// nothing and login is empty, so the monitors make a password.
+func (a *arguments) createCertificate() (login wire.Login, undo func(), err error) {
+	if a.certDir == "" {
 		return wire.Login{}, func() {}, nil
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return login, nil, fmt.Errorf("make a key: %w", err)
 	}
-	// The servers verify the key alone. So the certificate is its own authority, and never ends.
-	t := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: in.operand},
-		NotBefore: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	// The servers verify only the public key. So the certificate is self-signed, and never expires.
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{CommonName: a.operand},
+		NotBefore:    time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC),
+		NotAfter:     time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	cert, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
+	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return login, nil, fmt.Errorf("make a certificate: %w", err)
 	}
@@ -100,20 +104,23 @@ func (in *invocation) certificate() (login wire.Login, undo func(), err error) {
 	if err != nil {
 		return login, nil, fmt.Errorf("encode the public key: %w", err)
 	}
-	name := filepath.Join(in.certTo, in.operand)
-	if err := writeNew(name+".key", "PRIVATE KEY", private); err != nil {
+	name := filepath.Join(a.certDir, a.operand)
+	if err := writeNewPEM(name+".key", "PRIVATE KEY", private); err != nil {
 		return login, nil, err
 	}
-	if err := writeNew(name+".crt", "CERTIFICATE", cert); err != nil {
+	if err := writeNewPEM(name+".crt", "CERTIFICATE", cert); err != nil {
 		return login, nil, errors.Join(err, os.Remove(name+".key"))
 	}
-	return wire.Login{Key: access.KeyCredential(public)}, func() {
-		_, _ = os.Remove(name+".key"), os.Remove(name+".crt") // the order has failed, which counts more
-	}, nil
+	undo = func() {
+		// The caller reports the failed order, which matters more than these errors.
+		_ = os.Remove(name + ".key")
+		_ = os.Remove(name + ".crt")
+	}
+	return wire.Login{Key: access.KeyCredential(public)}, undo, nil
 }
 
-// writeNew writes a file that its owner alone can read. It replaces none.
-func writeNew(name, kind string, data []byte) error {
+// writeNewPEM writes one PEM block to a new file that only its owner can read. It fails if the file exists.
+func writeNewPEM(name, kind string, data []byte) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("-cert names an existing directory, without files of the user: %w", err)

@@ -23,23 +23,23 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fake is a monitor whose answers the test chooses by "METHOD /path". It has the default map
+// fakeMonitor is a monitor whose answers the test chooses by "METHOD /path". It has the default map
 // and the map orders, too: for the library it is the primary.
-type fake struct {
+type fakeMonitor struct {
 	address string
 	clock   *web.Clock
 	data    *fakemap.Map
 	orders  *fakemap.Map
 	calls   *rpc.Server
-	shown   func(lines int) // is called with each line that an interrupted command prints
+	shown   func(lines int) // is called with each line that an interrupted action prints
 	mu      sync.Mutex      // guards the fields below
 	answers map[string]http.HandlerFunc
 	seen    []string // method, URI and body of each request
 }
 
-func newFake(t *testing.T) *fake {
+func newFake(t *testing.T) *fakeMonitor {
 	t.Helper()
-	f := &fake{clock: web.NewClock(zerolog.Nop()), answers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), orders: fakemap.New("app2")}
+	f := &fakeMonitor{clock: web.NewClock(zerolog.Nop()), answers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), orders: fakemap.New("app2")}
 	maps := kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
 		if id == ordersID {
 			return f.orders, nil
@@ -59,7 +59,7 @@ func newFake(t *testing.T) *fake {
 	return f
 }
 
-func (f *fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (f *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
 	case wire.PathClock:
 		f.clock.ServeHTTP(w, r)
@@ -80,14 +80,14 @@ func (f *fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h(w, r)
 }
 
-func (f *fake) requests() []string {
+func (f *fakeMonitor) requests() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.seen
 }
 
 // on sets the answer to a call: text, a problem, or JSON of anything else.
-func (f *fake) on(call string, answer any) {
+func (f *fakeMonitor) on(call string, answer any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.answers[call] = func(w http.ResponseWriter, _ *http.Request) {
@@ -117,16 +117,16 @@ func run(t *testing.T, stdin string, args ...string) result {
 	return result{code, out.String(), errs.String()}
 }
 
-func (f *fake) run(t *testing.T, args ...string) result {
+func (f *fakeMonitor) run(t *testing.T, args ...string) result {
 	t.Helper()
 	return run(t, "", append([]string{"-monitor", f.address}, args...)...)
 }
 
-func parsed(line string) (*invocation, error) {
+func parsed(line string) (*arguments, error) {
 	return parseArgs(strings.Fields(line), func(string) string { return "" }, io.Discard)
 }
 
-func (f *fake) put(t *testing.T, pairs ...string) {
+func (f *fakeMonitor) put(t *testing.T, pairs ...string) {
 	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
 		f.write(t, kv.Op{Kind: kv.OpPut, Key: pairs[i], Value: pairs[i+1]})
@@ -134,14 +134,14 @@ func (f *fake) put(t *testing.T, pairs ...string) {
 }
 
 // write has the fake's map changed once the watch has shown it.
-func (f *fake) write(t *testing.T, ops ...kv.Op) {
+func (f *fakeMonitor) write(t *testing.T, ops ...kv.Op) {
 	t.Helper()
 	_, err := f.data.Txn(t.Context(), &kv.Txn{Then: ops})
 	require.NoError(t, err)
 }
 
 // revision returns that of the fake's map.
-func (f *fake) revision(t *testing.T) kv.Revision {
+func (f *fakeMonitor) revision(t *testing.T) kv.Revision {
 	t.Helper()
 	res, err := f.data.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(t, err)
@@ -150,12 +150,12 @@ func (f *fake) revision(t *testing.T) kv.Revision {
 
 const ordersID protocol.MapID = 7
 
-func (f *fake) ofOrders() wire.PrimaryEvent {
+func (f *fakeMonitor) ofOrders() wire.PrimaryEvent {
 	return wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Name: "app2", Address: f.address, Epoch: 1, Version: 1, Serving: true}
 }
 
 // stream has a path answer with events, and then stay open.
-func (f *fake) stream(path string, events ...[]byte) {
+func (f *fakeMonitor) stream(path string, events ...[]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.answers["GET "+path] = func(w http.ResponseWriter, r *http.Request) {
@@ -174,14 +174,14 @@ func event(t *testing.T, id, name string, v any) []byte {
 	return web.AppendEvent(nil, id, name, text)
 }
 
-func (f *fake) primaryEvent(t *testing.T) []byte {
+func (f *fakeMonitor) primaryEvent(t *testing.T) []byte {
 	t.Helper()
 	return event(t, "7", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 9, Serving: true})
 }
 
-// interrupted runs a command until it has printed n lines, and then presses
+// interrupted runs an action until it has printed n lines, and then presses
 // Ctrl-C.
-func (f *fake) interrupted(t *testing.T, n int, args ...string) (lines []string, code int) {
+func (f *fakeMonitor) interrupted(t *testing.T, n int, args ...string) (lines []string, code int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"flag"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,34 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// This file defines the command line. To add an option to an action:
+//
+//  1. Name it in the action's row of [actions].
+//  2. Give it a field in [arguments], and a flag in [arguments.newFlagSet]. An option of -lock gets its field in
+//     [lock.Options] instead, next to the code that uses it.
+//  3. Describe it in [usage].
+//
+// A new action needs a row, a line in usage, and a method of [runner].
+
+const (
+	defaultMonitor        = "127.0.0.1:8080"
+	defaultTimeout        = 5 * time.Second
+	defaultFreezeDuration = 5 * time.Second
+	// backupTimeout is the default of -timeout for backups and restores. They send thousands of requests, and a
+	// single one that times out ends them.
+	backupTimeout = time.Minute
+)
+
+// These environment variables stand in for flags that are not given.
+const (
+	envMonitor      = "UNDERSTUDY_MONITOR"
+	envSecretFile   = "UNDERSTUDY_SECRET_FILE"
+	envUser         = "UNDERSTUDY_USER"
+	envPasswordFile = "UNDERSTUDY_PASSWORD_FILE"
+	envCAFile       = "UNDERSTUDY_CA_FILE"
+)
+
+// usage is the text of -help. The completion of shells offers the flags that it mentions.
 const usage = `client sends one action to a cluster, through its monitors.
 The action needs no dash: client status is client -status.
 
@@ -137,176 +166,224 @@ options
 exit codes: 0 done, 1 failed, 2 usage, 3 unavailable, 4 refused
 `
 
-// command describes one thing that the client can do, such as -lock. Messages call it an action.
-type command struct {
-	name    string // of its flag
-	operand string // stands for the flag's value in messages; empty if the flag has none
-	// options names the flags that it takes, separated by spaces. A flag that no command names here,
-	// such as -timeout, is for all commands.
-	options     string
-	runsProgram bool // a program and its arguments follow after "--"
+// action describes one thing that the client can do, such as -lock.
+type action struct {
+	// name is the action's flag, without the dash.
+	name string
+	// operand is the placeholder for the flag's value in messages. It is empty if the flag takes no value.
+	operand string
+	// options names the flags that the action takes, separated by spaces. A flag that no row names, such as -timeout,
+	// is allowed with every action.
+	options string
+	// runsCommand is set if a command and its arguments follow after "--".
+	runsCommand bool
 
-	timeout time.Duration // the default of -timeout; 0: defaultTimeout
+	timeout time.Duration // the default of -timeout; 0 means defaultTimeout
 	ttl     time.Duration // the default of -ttl
 
-	// check refuses a wrong operand, or a wrong value of an option. It may be nil. The parser puts the
-	// command's name before its error.
-	check func(*invocation) error
-	// confirm refuses a dangerous command that lacks its -yes or -reason. It may be nil. It is called
-	// after the other checks, so that the user is not asked to confirm a mistake.
-	confirm func(*invocation) error
-	// do carries the command out. It is nil for those that need no cluster: see [Process.runLocal].
-	do func(action, context.Context) error
+	// check refuses a wrong operand, or a wrong value of an option. It may be nil. The parser puts the action's name
+	// before its error.
+	check func(*arguments) error
+	// confirm refuses a dangerous action that lacks its -yes or -reason. It may be nil. It is called after check and
+	// after the check of the options, so that the user is not asked to confirm a mistake.
+	confirm func(*arguments) error
+	// run carries the action out. It is nil for actions that need no cluster: see [Process.runLocal].
+	run func(runner, context.Context) error
 }
 
-// commands has a row for each command, in the groups of the help.
-//
-// To add an option to a command, name it in the row. Then give it a field of [invocation], a flag in
-// [parseArgs] and a line in [usage]. These three are in args.go.
-var commands = []*command{
+// actions has a row for each action, in the groups of the help.
+var actions = []*action{
 	// Data.
-	{name: "get", operand: "KEY", options: "map revision", check: checkKey, do: action.get},
-	{name: "put", operand: "KEY=VALUE", options: "map ttl idempotency-key", check: checkPair, do: action.put},
+	{name: "get", operand: "KEY", options: "map revision", check: checkKey, run: runner.get},
+	{name: "put", operand: "KEY=VALUE", options: "map ttl idempotency-key", check: checkPair, run: runner.put},
 	{
 		name: "delete", operand: "KEY", options: "map prefix yes idempotency-key",
-		check: checkKey, confirm: confirmDelete, do: action.delete,
+		check: checkKey, confirm: confirmDelete, run: runner.delete,
 	},
-	{name: "list", options: "map prefix revision", do: action.list},
-	{name: "update", options: "map idempotency-key", check: checkUpdate, do: action.update}, // chooseCommand checks -file
-	{name: "get-state", operand: "primary|standby|NAME", options: "map", check: needsNode, do: action.getState},
-	{name: "watch", options: "map prefix", do: action.watch},
+	{name: "list", options: "map prefix revision", run: runner.list},
+	// -file is an option of -update too, but chooseAction checks it.
+	{name: "update", options: "map idempotency-key", check: checkUpdate, run: runner.update},
+	{name: "get-state", operand: "primary|standby|NAME", options: "map", check: needsNode, run: runner.getState},
+	{name: "watch", options: "map prefix", run: runner.watch},
 
 	// Maps.
-	{name: "maps", do: action.maps},
-	{name: "create-map", operand: "NAME", check: checkMapName, do: action.createMap},
+	{name: "maps", run: runner.listMaps},
+	{name: "create-map", operand: "NAME", check: checkMapName, run: runner.createMap},
 	{
 		name: "drop-map", operand: "NAME", options: "yes primary-is-stopped",
-		check: checkMapName, confirm: confirmDropMap, do: action.dropMap,
+		check: checkMapName, confirm: confirmDropMap, run: runner.dropMap,
 	},
 
 	// Backups.
-	{name: "backup", operand: "FILE", options: "map", timeout: backupTimeout, check: checkBackup, do: action.backup},
+	{name: "backup", operand: "FILE", options: "map", timeout: backupTimeout, check: checkBackup, run: runner.backup},
 	{
 		name: "restore", operand: "FILE", options: "map from replace",
-		timeout: backupTimeout, check: checkBackup, do: action.restore,
+		timeout: backupTimeout, check: checkBackup, run: runner.restore,
 	},
 
 	// Status and settings.
-	{name: "status", do: printed((*admin.Client).Cluster, show.Status)},
-	{name: "explain", do: printed((*admin.Client).Explain, show.Explain)},
-	{name: "history", do: printed((*admin.Client).History, show.History)},
-	{name: "events", do: action.events},
-	{name: "settings", do: printed((*admin.Client).Settings, show.Settings)},
-	{name: "set", operand: "NAME=VALUE[,...]", options: "force", check: checkSettings, do: action.set},
+	{name: "status", run: printAction((*admin.Client).Cluster, show.Status)},
+	{name: "explain", run: printAction((*admin.Client).Explain, show.Explain)},
+	{name: "history", run: printAction((*admin.Client).History, show.History)},
+	{name: "events", run: runner.events},
+	{name: "settings", run: printAction((*admin.Client).Settings, show.Settings)},
+	{name: "set", operand: "NAME=VALUE[,...]", options: "force", check: checkSettings, run: runner.changeSettings},
 
 	// Change of the primary.
-	{name: "switchover", options: "map to reason", do: action.changePrimary},
+	{name: "switchover", options: "map to reason", run: runner.changePrimary},
 	{
 		name: "failover", options: "map to force reason primary-is-stopped",
-		confirm: confirmFailover, do: action.changePrimary,
+		confirm: confirmFailover, run: runner.changePrimary,
 	},
-	{name: "pause", do: action.pause},
-	{name: "resume", do: action.pause},
+	{name: "pause", run: runner.pauseOrResume},
+	{name: "resume", run: runner.pauseOrResume},
 
 	// The user's programs.
 	{
-		name: "on-role", operand: "NODE", options: "map", runsProgram: true,
-		timeout: role.DefaultLimit, check: checkOnRole, do: action.onRole,
+		name: "on-role", operand: "NODE", options: "map", runsCommand: true,
+		timeout: role.DefaultLimit, check: checkOnRole, run: runner.onRole,
 	},
 	{
-		name: "lock", operand: "NAME", options: "map ttl no-wait hold", runsProgram: true,
-		ttl: lock.DefaultTTL, check: checkLock, do: action.lock,
+		name: "lock", operand: "NAME", options: "map ttl no-wait hold", runsCommand: true,
+		ttl: lock.DefaultTTL, check: checkLock, run: runner.lock,
 	},
 
 	// Nodes and monitors.
-	{name: "maintenance", operand: "NAME=on|off", options: "force", check: checkMaintenance, do: action.maintenance},
-	{name: "moved", operand: "NAME", check: needsNode, do: action.moved},
-	{name: "remove", operand: "NAME", check: needsNode, do: action.remove},
-	{name: "adopt", operand: "NAME", options: "force reason", check: needsNode, confirm: confirmAdopt, do: action.adopt},
-	{name: "adopt-all", options: "force reason", confirm: confirmAdopt, do: action.adopt},
-	{name: "add-monitor", operand: "NAME=ADDRESS", check: checkNewMonitor, do: action.addMonitor},
-	{name: "remove-monitor", operand: "NAME", check: needsMonitor, do: action.removeMonitor},
+	{
+		name: "maintenance", operand: "NAME=on|off", options: "force",
+		check: checkMaintenance, run: runner.setMaintenance,
+	},
+	{name: "moved", operand: "NAME", check: needsNode, run: runner.recordMove},
+	{name: "remove", operand: "NAME", check: needsNode, run: runner.removeNode},
+	{
+		name: "adopt", operand: "NAME", options: "force reason",
+		check: needsNode, confirm: confirmAdopt, run: runner.adopt,
+	},
+	{name: "adopt-all", options: "force reason", confirm: confirmAdopt, run: runner.adopt},
+	{name: "add-monitor", operand: "NAME=ADDRESS", check: checkNewMonitor, run: runner.addMonitor},
+	{name: "remove-monitor", operand: "NAME", check: needsMonitor, run: runner.removeMonitor},
 
 	// Encryption.
 	{name: "new-secret"},
 	{name: "ca", check: checkCA},
 
 	// Users.
-	{name: "add-user", operand: "NAME", options: "map can cert", check: checkNewUser, do: action.changeUser},
-	{name: "users", do: printed((*admin.Client).Users, show.Users)},
-	{name: "remove-user", operand: "NAME", check: needsUser, do: action.changeUser},
-	{name: "new-password", operand: "NAME", options: "cert", check: needsUser, do: action.changeUser},
-	{name: "drop-old-password", operand: "NAME", check: needsUser, do: action.changeUser},
+	{name: "add-user", operand: "NAME", options: "map can cert", check: checkNewUser, run: runner.changeUser},
+	{name: "users", run: printAction((*admin.Client).Users, show.Users)},
+	{name: "remove-user", operand: "NAME", check: needsUser, run: runner.changeUser},
+	{name: "new-password", operand: "NAME", options: "cert", check: needsUser, run: runner.changeUser},
+	{name: "drop-old-password", operand: "NAME", check: needsUser, run: runner.changeUser},
 
 	// Tests.
-	{name: "kill-primary", options: "map", do: action.killPrimary},
-	{name: "kill", operand: "NAME", check: needsNode, do: action.kill},
-	{name: "freeze", operand: "NAME", options: "for", check: needsNode, do: action.freeze},
+	{name: "kill-primary", options: "map", run: runner.killPrimary},
+	{name: "kill", operand: "NAME", check: needsNode, run: runner.kill},
+	{name: "freeze", operand: "NAME", options: "for", check: needsNode, run: runner.freeze},
 }
 
-// commandNamed returns the command of a flag, or nil. -get_state is another spelling of -get-state.
-func commandNamed(flag string) *command {
-	name := strings.ReplaceAll(flag, "_", "-")
-	for _, c := range commands {
-		if c.name == name {
-			return c
+// actionNamed returns the action with the given flag, or nil. -get_state is another spelling of -get-state.
+func actionNamed(flagName string) *action {
+	name := strings.ReplaceAll(flagName, "_", "-")
+	for _, act := range actions {
+		if act.name == name {
+			return act
 		}
 	}
 	return nil
 }
 
-// commandsWith returns the names of the commands whose rows name an option.
-func commandsWith(option string) []string {
+// actionsWithOption returns the names of the actions whose rows name the option.
+func actionsWithOption(option string) []string {
 	var names []string
-	for _, c := range commands {
-		if slices.Contains(strings.Fields(c.options), option) {
-			names = append(names, c.name)
+	for _, act := range actions {
+		if slices.Contains(strings.Fields(act.options), option) {
+			names = append(names, act.name)
 		}
 	}
 	return names
 }
 
-// invocation is a parsed command line.
-type invocation struct {
-	command    *command
-	operand    string // the value of the command's flag
-	file       string
-	order      wire.ChangeOrder // of -switchover and -failover
-	freeze     time.Duration    // of -freeze
-	prefix     string           // of -watch, -list and -delete
-	prefixText string           // the prefix as it was typed
-	byPrefix   bool             // -prefix was given, maybe empty
-	mapName    string           // of data and of changes of the primary; empty: the default map
-	yes        string           // of -drop-map and -delete
-	from       string           // of -restore
-	replace    bool             // of -restore
-	key        string           // of writes
-	revision   uint64           // of -get and -list; 0: the present one
-	ttl        time.Duration    // of -put, where 0 is for ever, and of -lock
-	monitors   []string
-	timeout    time.Duration
-	json       bool
+// arguments is a parsed command line.
+type arguments struct {
+	action  *action
+	operand string   // the value of the action's flag
+	command []string // the words after "--", for -lock and -on-role
 
-	program []string      // of -lock and -on-role
-	noWait  bool          // of -lock
-	hold    time.Duration // of -lock
+	// These are options of all actions.
+	monitorsText string   // -monitor as it was typed
+	monitors     []string // host:port of each monitor
+	timeout      time.Duration
+	format       string // -o as it was typed
+	json         bool   // the format is JSON
+	secretFile   string // without it and without a user, connections are not encrypted
+	user         string
+	passwordFile string
+	caFile       string
 
-	can        protocol.Right // of -add-user
-	secretFile string         // empty: connections are not encrypted, unless there is a user
-	user       string
-	passwordIn string // a file
-	caFile     string
-	certTo     string // of -add-user and -new-password; empty: they get a password
+	// These are options of some actions. The table says of which.
+	mapName        string // empty means the default map; for backups and users, all maps
+	prefixText     string // -prefix as it was typed
+	prefix         string // the bytes that prefixText stands for
+	hasPrefix      bool   // -prefix was given, possibly with an empty value
+	revision       uint64 // 0 means the current revision
+	ttl            time.Duration
+	idempotencyKey string
+	file           string
+	yes            string
+	from           string
+	replace        bool
+	order          wire.ChangeOrder // -to, -force, -reason and -primary-is-stopped
+	lock           lock.Options     // the options that only -lock has
+	right          protocol.Right   // -can
+	certDir        string           // without it, a user gets a password instead of a certificate
+	freezeDuration time.Duration    // -for
 }
 
-const (
-	defaultMonitor = "127.0.0.1:8080"
-	defaultTimeout = 5 * time.Second
-	backupTimeout  = time.Minute // one slow request of thousands would end a backup or a restore
-	defaultFreeze  = 5 * time.Second
-	envMonitor     = "UNDERSTUDY_MONITOR"
-	envSecretFile  = "UNDERSTUDY_SECRET_FILE"
-	envUser        = "UNDERSTUDY_USER"
-	envPassword    = "UNDERSTUDY_PASSWORD_FILE"
-	envCAFile      = "UNDERSTUDY_CA_FILE"
-)
+// newFlagSet defines a flag for each action and each option. Options are stored in a when the set is parsed.
+//
+// The help is written by hand, so the description of a flag only has the placeholder of its value, for error
+// messages.
+func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
+	fs := flag.NewFlagSet("client", flag.ContinueOnError)
+	for _, act := range actions {
+		if act.operand == "" {
+			fs.Bool(act.name, false, "")
+		} else {
+			fs.String(act.name, "", "`"+act.operand+"`")
+		}
+	}
+	fs.String("get_state", "", "`primary|standby|NAME`") // This is another spelling of -get-state.
+
+	// All actions.
+	fs.StringVar(&a.monitorsText, "monitor", "", "`host:port[,...]`")
+	fs.DurationVar(&a.timeout, "timeout", defaultTimeout, "")
+	fs.StringVar(&a.format, "o", "", "`json|table`")
+	fs.StringVar(&a.secretFile, "secret-file", env(envSecretFile), "`FILE`")
+	fs.StringVar(&a.user, "user", env(envUser), "`NAME`")
+	fs.StringVar(&a.passwordFile, "password-file", env(envPasswordFile), "`FILE`")
+	fs.StringVar(&a.caFile, "ca-file", env(envCAFile), "`FILE`")
+
+	// Data, maps and backups.
+	fs.StringVar(&a.mapName, "map", "", "`NAME`")
+	fs.StringVar(&a.prefixText, "prefix", "", "`PREFIX`")
+	fs.Uint64Var(&a.revision, "revision", 0, "`N`")
+	fs.DurationVar(&a.ttl, "ttl", 0, "")
+	fs.StringVar(&a.idempotencyKey, "idempotency-key", "", "`KEY`")
+	fs.StringVar(&a.file, "file", "", "`FILE`")
+	fs.StringVar(&a.yes, "yes", "", "`NAME`")
+	fs.StringVar(&a.from, "from", "", "`NAME`")
+	fs.BoolVar(&a.replace, "replace", false, "")
+
+	// Orders to the monitors.
+	fs.StringVar(&a.order.To, "to", "", "`NAME`")
+	fs.BoolVar(&a.order.Force, "force", false, "")
+	fs.StringVar(&a.order.Reason, "reason", "", "`TEXT`")
+	fs.BoolVar(&a.order.PrimaryIsStopped, "primary-is-stopped", false, "")
+	fs.StringVar((*string)(&a.right), "can", "", "`read|write|admin`")
+	fs.StringVar(&a.certDir, "cert", "", "`DIR`")
+	fs.DurationVar(&a.freezeDuration, "for", defaultFreezeDuration, "")
+
+	// -lock, which also takes -map and -ttl.
+	fs.BoolVar(&a.lock.NoWait, "no-wait", false, "")
+	fs.DurationVar(&a.lock.Hold, "hold", 0, "")
+	return fs
+}

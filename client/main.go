@@ -1,5 +1,11 @@
-// Command client reads, writes and controls an Understudy cluster through its monitors. client
-// -help lists its commands. A new command is a row of the table in commands.go, and a function.
+// Command client reads, writes and controls an Understudy cluster through its monitors.
+//
+// Each start of the client carries out one action, such as -get, -switchover or -lock. The value of the action's flag
+// is its operand, and all other flags are options. A command is the user's own program, which -lock and -on-role run.
+//
+// Read flags.go first. It has the table of all actions, their options and the help. parse.go checks a command line
+// against that table. The actions are methods of [runner], in the files action_*.go. They reach the monitors through
+// package admin, reach keys through the Go library, and print with package show.
 package main
 
 import (
@@ -24,8 +30,9 @@ import (
 )
 
 func main() {
+	// -lock and -on-role start this executable a second time, to supervise their command.
 	if program.IsKeeper(os.Args) {
-		os.Exit(program.Keep(os.Args))
+		os.Exit(program.KeeperMain(os.Args))
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := Process{
@@ -36,7 +43,7 @@ func main() {
 	os.Exit(code)
 }
 
-// Process holds the arguments and streams of the client's process.
+// Process holds the arguments, the environment and the streams of the client's process. Tests supply their own.
 type Process struct {
 	Args   []string // without the program's name
 	Env    func(string) string
@@ -45,61 +52,71 @@ type Process struct {
 	Stderr io.Writer // messages and errors
 }
 
-// Run runs the action of the command line and returns the exit code: 0 done, 1 failed, 2 usage,
-// 3 unavailable, 4 refused. -lock returns that of its command.
+// Run carries out the action of the command line and returns the exit code: 0 done, 1 failed, 2 usage, 3 unavailable,
+// 4 refused. For -lock it returns the exit code of the command.
 func (p Process) Run(ctx context.Context) int {
-	file := p.Stdout
+	rawStdout := p.Stdout
 	p.Stdout, p.Stderr = show.Terminal(p.Stdout), show.Terminal(p.Stderr)
-	in, err := parseArgs(p.Args, p.Env, p.Stdout)
+	args, err := parseArgs(p.Args, p.Env, p.Stdout)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		return problem.ExitDone
 	case err != nil:
-		p.complain(err)
+		p.printError(err)
 		return problem.ExitUsage
 	}
-	if in.makesSecret() {
-		if err := keepPrivate(file); err != nil {
-			p.complain(err)
+	if args.printsSecret() {
+		if err := makePrivate(rawStdout); err != nil {
+			p.printError(err)
 			return problem.ExitFailed
 		}
 	}
-	if in.command.do == nil {
-		return p.runLocal(in)
+	if args.action.run == nil {
+		return p.runLocal(args)
 	}
-	login, err := in.login(p.warnings())
+	login, err := args.newLogin(p.warningLog())
 	if err != nil {
-		p.complain(err)
+		p.printError(err)
 		return problem.ExitFailed
 	}
-	var following sync.WaitGroup
-	defer following.Wait()
-	files, stop := context.WithCancel(ctx)
-	defer stop()
-	following.Go(func() { login.Run(files) })
-	c := admin.New(admin.Options{
-		Monitors: in.monitors, Timeout: in.timeout, Dial: login.Dial, Authorization: login.Authorization, Notice: p.say,
+
+	// An action such as -watch can outlast a secret or a password, so the login keeps reloading its files.
+	var reloading sync.WaitGroup
+	defer reloading.Wait()
+	reloadCtx, stopReloading := context.WithCancel(ctx)
+	defer stopReloading()
+	reloading.Go(func() { login.Run(reloadCtx) })
+
+	monitors := admin.New(admin.Options{
+		Monitors:      args.monitors,
+		Timeout:       args.timeout,
+		Dial:          login.Dial,
+		Authorization: login.Authorization,
+		Notify:        p.notify,
 	})
-	defer c.Close()
-	err = in.command.do(action{Process: p, in: in, login: login, api: c}, ctx)
-	if err != nil && err.Error() != "" { // a command that has failed has said why
-		p.complain(err)
+	defer monitors.Close()
+	err = args.action.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)
+	// An error without a text only carries the exit code of the command of -lock.
+	if err != nil && err.Error() != "" {
+		p.printError(err)
 	}
 	return exitCode(err)
 }
 
-func (p Process) say(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) }
+// notify prints a message on standard error, where it does not mix with the result.
+func (p Process) notify(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) }
 
-func (p Process) complain(err error) { p.say(err.Error()) }
+func (p Process) printError(err error) { p.notify(err.Error()) }
 
-// warnings returns a log that prints only warnings and errors, in the form of the client's messages.
-func (p Process) warnings() zerolog.Logger {
+// warningLog returns a log that prints only warnings and errors, in the form of the client's messages.
+func (p Process) warningLog() zerolog.Logger {
 	return zerolog.New(zerolog.ConsoleWriter{
 		Out: p.Stderr, NoColor: true, PartsOrder: []string{zerolog.MessageFieldName},
 		FormatMessage: func(text any) string { return fmt.Sprint("client: ", text) },
 	}).Level(zerolog.WarnLevel)
 }
 
+// exitCode returns the exit code for the result of an action.
 func exitCode(err error) int {
 	if err == nil {
 		return problem.ExitDone
@@ -107,14 +124,19 @@ func exitCode(err error) int {
 	if exit, ok := errors.AsType[*program.ExitError](err); ok {
 		return exit.Code
 	}
-	if _, ok := errors.AsType[*admin.Unreachable](err); ok {
+	if _, ok := errors.AsType[*admin.UnreachableError](err); ok {
 		return problem.ExitUnavailable
 	}
 	return problem.CodeOf(err).Meaning().Exit
 }
 
-// login returns how to connect to the cluster. Call it only once: its files may be pipes.
-func (in *invocation) login(log zerolog.Logger) (*secure.Login, error) {
-	return secure.NewLogin(secure.Credentials{SecretFile: in.secretFile, User: in.user, PasswordFile: in.passwordIn, CAFile: in.caFile},
-		dialer.TCP().Dial, log)
+// newLogin reads the credentials for connections to the cluster. Call it only once, because their files may be pipes.
+func (a *arguments) newLogin(log zerolog.Logger) (*secure.Login, error) {
+	credentials := secure.Credentials{
+		SecretFile:   a.secretFile,
+		User:         a.user,
+		PasswordFile: a.passwordFile,
+		CAFile:       a.caFile,
+	}
+	return secure.NewLogin(credentials, dialer.TCP().Dial, log)
 }

@@ -52,14 +52,14 @@ func TestHelp(t *testing.T) {
 	got := run(t, "", "-help")
 	require.Equal(t, problem.ExitDone, got.code)
 	require.Empty(t, got.errors)
-	for _, c := range commands {
+	for _, c := range actions {
 		require.Contains(t, got.out, "-"+c.name)
 	}
 }
 
 // The completion of shells offers what is in the usage.
 func TestTheUsageHasAllFlags(t *testing.T) {
-	for _, c := range commands {
+	for _, c := range actions {
 		for _, name := range append(strings.Fields(c.options), c.name) {
 			require.Regexp(t, "[ (]-"+name+"[ ,:]", usage)
 		}
@@ -68,17 +68,17 @@ func TestTheUsageHasAllFlags(t *testing.T) {
 
 func TestMonitorsComeFromTheEnvironmentToo(t *testing.T) {
 	env := func(name string) string { return map[string]string{envMonitor: "h1:1, h2:2"}[name] }
-	in, err := parseArgs([]string{"-status"}, env, io.Discard)
+	args, err := parseArgs([]string{"-status"}, env, io.Discard)
 	require.NoError(t, err)
-	require.Equal(t, []string{"h1:1", "h2:2"}, in.monitors)
+	require.Equal(t, []string{"h1:1", "h2:2"}, args.monitors)
 
-	in, err = parseArgs([]string{"-status", "-monitor", "h3:3"}, env, io.Discard)
+	args, err = parseArgs([]string{"-status", "-monitor", "h3:3"}, env, io.Discard)
 	require.NoError(t, err)
-	require.Equal(t, []string{"h3:3"}, in.monitors)
+	require.Equal(t, []string{"h3:3"}, args.monitors)
 
-	in, err = parseArgs([]string{"-status"}, func(string) string { return "" }, io.Discard)
+	args, err = parseArgs([]string{"-status"}, func(string) string { return "" }, io.Discard)
 	require.NoError(t, err)
-	require.Equal(t, []string{defaultMonitor}, in.monitors)
+	require.Equal(t, []string{defaultMonitor}, args.monitors)
 
 	_, err = parseArgs([]string{"-status"}, func(string) string { return "nonsense" }, io.Discard)
 	require.ErrorContains(t, err, `UNDERSTUDY_MONITOR: "nonsense" is not of the form host:port`)
@@ -99,7 +99,7 @@ func TestTheActionNeedsNoDash(t *testing.T) {
 		require.Equal(t, wantErr, err, words)
 		require.Equal(t, want, got, words)
 	}
-	for _, c := range commands {
+	for _, c := range actions {
 		_, got := parsed(c.name)
 		_, want := parsed("-" + c.name)
 		require.Equal(t, want, got, c.name)

@@ -15,72 +15,84 @@ import (
 
 const pathNodes = "/v1/nodes"
 
-// action is an invocation with its dependencies.
-type action struct {
+// runner carries out one action. Each action is one of its methods, in the files action_*.go. This file has what
+// several of them use.
+type runner struct {
 	Process
-	in    *invocation
-	login *secure.Login
-	api   *admin.Client
+	args     *arguments
+	login    *secure.Login
+	monitors *admin.Client
 }
 
-// path returns the path of what the command names, below another one.
-func (a action) path(root string) string { return root + "/" + url.PathEscape(a.in.operand) }
+// operandPath returns the URL path of the node, map, user or monitor that the operand names. root is the path of all
+// of that kind.
+func (r runner) operandPath(root string) string { return root + "/" + url.PathEscape(r.args.operand) }
 
-// printed returns an action that prints what read returns, as text or as JSON.
-func printed[T any](read func(*admin.Client, context.Context) (T, error), text func(io.Writer, T) error) func(action, context.Context) error {
-	return func(a action, ctx context.Context) error {
-		v, err := read(a.api, ctx)
+// printAction returns the function of an action that only reads a value from the monitors and prints it. The value is
+// printed by text, or as JSON.
+func printAction[T any](
+	read func(*admin.Client, context.Context) (T, error),
+	text func(io.Writer, T) error,
+) func(runner, context.Context) error {
+	return func(r runner, ctx context.Context) error {
+		v, err := read(r.monitors, ctx)
 		switch {
 		case err != nil:
 			return err
-		case a.in.json:
-			return show.JSON(a.Stdout, v)
+		case r.args.json:
+			return show.JSON(r.Stdout, v)
 		}
-		return text(a.Stdout, v)
+		return text(r.Stdout, v)
 	}
 }
 
-// give gives an order, and prints its answer: as the sentence that text returns, or as JSON.
-func give[T any](ctx context.Context, a action, method, path string, message any, text func(T) string) error {
-	answer, err := admin.Order[T](ctx, a.api, method, path, message)
+// sendOrder sends an order to the monitors and prints the answer, as JSON or as the sentence that text returns.
+func sendOrder[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
+	answer, err := admin.Order[T](ctx, r.monitors, method, path, message)
 	switch {
 	case err != nil:
 		return err
-	case a.in.json:
-		return show.JSON(a.Stdout, answer)
+	case r.args.json:
+		return show.JSON(r.Stdout, answer)
 	}
-	_, err = fmt.Fprintln(a.Stdout, text(answer))
+	_, err = fmt.Fprintln(r.Stdout, text(answer))
 	return err
 }
 
-// library returns the options of the Go library for this invocation.
-func (a action) library() understudy.Options {
-	return understudy.Options{Monitors: a.in.monitors, Login: a.login}
+// libraryOptions returns the options with which the Go library reaches the cluster.
+func (r runner) libraryOptions() understudy.Options {
+	return understudy.Options{Monitors: r.args.monitors, Login: r.login}
 }
 
-// withMap calls fn with a client of the map. Its requests wait for a primary for the timeout at
-// most.
-func (a action) withMap(ctx context.Context, fn func(*understudy.Client) error) error {
-	o := a.library()
-	o.Hold = a.in.timeout
-	c, err := understudy.Open(o)
+// openLibrary returns a client of the Go library whose requests wait for a primary for at most -timeout. The caller
+// must close it.
+func (r runner) openLibrary() (*understudy.Client, error) {
+	o := r.libraryOptions()
+	o.Hold = r.args.timeout
+	return understudy.Open(o)
+}
+
+// withMap calls fn with a client of the map that -map names, or of the default map.
+func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) error {
+	c, err := r.openLibrary()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if a.in.mapName != "" {
-		c, err = c.Map(ctx, a.in.mapName)
+	if r.args.mapName != "" {
+		c, err = c.Map(ctx, r.args.mapName)
 	}
 	if err == nil {
 		err = fn(c)
 	}
 	if errors.Is(err, understudy.ErrNoMonitor) {
-		return fmt.Errorf("%w: is one running? start one with go run ./deploy/local, or name another with -monitor", err)
+		return fmt.Errorf("%w: is one running? start one with go run ./deploy/local, "+
+			"or name another with -monitor", err)
 	}
 	return err
 }
 
-// untilInterrupted returns nil after Ctrl-C, which is the normal end of these actions.
+// untilInterrupted returns err, or nil after Ctrl-C. That is the normal end of -watch and -events.
 func untilInterrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil

@@ -1,5 +1,9 @@
-// Package backup writes the data of a cluster to a stream, and restores it from there. It runs in the
-// client, and keeps only a few pages of keys in memory. pkg/kv/DESIGN.md says how a map takes a restore.
+// Package backup writes the data of a cluster to a stream, and restores it from there. It runs in the client, and
+// keeps only a few pages of keys in memory.
+//
+// A [Cluster] has the two entry points: Save in backup.go, and Restore in restore.go. [Check] and [Intact] verify a
+// backup without a cluster. Read format.go first, which describes the file. Section 6 of pkg/kv/DESIGN.md describes
+// what a map does during a restore.
 package backup
 
 import (
@@ -19,19 +23,22 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// standbyTimeout is how long a standby may take for a page. Then the primary is asked.
+// standbyTimeout is how long a standby may take for a page. After that, the backup reads from the primary.
 const standbyTimeout = 3 * time.Second
 
-// Cluster is the way to a cluster, with the right admin. All fields are required.
+// Cluster gives backups and restores access to a cluster. Its connections need the right admin. All fields are
+// required.
 type Cluster struct {
-	// Order sends a message to the monitors, and decodes the answer. Its time must be bounded.
+	// Order sends a request to the monitors, and decodes the JSON answer. It must have a timeout of its own, because
+	// a restore also calls it with a context that never ends.
 	Order func(ctx context.Context, method, path string, message, answer any) error
 	// Primary returns a service that follows the primary of a map, until end is called.
 	Primary func(protocol.MapID) (_ kv.Service, end func())
 	// Standby has Dial and Authorization for connections to standbys.
 	Standby rpc.ClientOptions
-	// Progress is called after each key.
-	Progress func(doing, name string, done, of int)
+	// Progress is called for each key, on the goroutine of Save or Restore. verb is "saving", "restoring" or
+	// "checking".
+	Progress func(verb, mapName string, done, total int)
 }
 
 // Map is a map that was saved or restored.
@@ -39,8 +46,8 @@ type Map struct {
 	Name     string      `json:"name"`
 	Keys     int         `json:"keys"`
 	Revision kv.Revision `json:"revision"`
-	Node     string      `json:"node,omitempty"` // of a backup: where the first page was read
-	Kept     string      `json:"kept,omitempty"` // of a restore: the map that has the former keys
+	Node     string      `json:"node,omitempty"` // after a backup: the node from which the first page was read
+	Kept     string      `json:"kept,omitempty"` // after a restore with Replace: the map that has the former keys
 }
 
 // Result is what was saved or restored.
@@ -50,6 +57,7 @@ type Result struct {
 	Users    int   `json:"users"`
 }
 
+// resultOf returns a result without maps. s has the settings and users, and is nil if they were left out.
 func resultOf(s *protocol.Saved) Result {
 	if s == nil {
 		return Result{}
@@ -57,32 +65,38 @@ func resultOf(s *protocol.Saved) Result {
 	return Result{Settings: true, Users: len(s.Users)}
 }
 
-// Save writes a backup of one map, or with an empty name of all maps, users and settings.
+// Save writes a backup of the named map. With an empty name it writes all maps, the users and the settings.
+//
+// Each map is saved as it was at one revision, while clients go on writing. The maps are read one after the other, so
+// they are not from the same moment. After an error the output is incomplete, and a restore refuses it.
 func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
-	var all wire.Inventory
-	if err := c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &all); err != nil {
+	var inventory wire.Inventory
+	if err := c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &inventory); err != nil {
 		return Result{}, err
 	}
-	h := head{Made: time.Now().UTC().Truncate(time.Second), Cluster: &all.Saved}
+	h := header{Made: time.Now().UTC().Truncate(time.Second), Cluster: &inventory.Saved}
 	h.Release, _ = version.Info()
 	if name != "" {
 		h.Cluster = nil
-		if all.Maps = slices.DeleteFunc(all.Maps, func(m wire.MapSource) bool { return m.Name != name }); len(all.Maps) == 0 {
+		inventory.Maps = slices.DeleteFunc(inventory.Maps, func(m wire.MapSource) bool { return m.Name != name })
+		if len(inventory.Maps) == 0 {
 			return Result{}, protocol.NoMap(name)
 		}
 	}
-	for _, m := range all.Maps {
+	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
 	}
 	w, err := newWriter(to, h)
 	if err != nil {
 		return Result{}, err
 	}
-	out, failed := resultOf(h.Cluster), map[string]bool{}
-	for _, m := range all.Maps {
+	out := resultOf(h.Cluster)
+	failed := map[string]bool{}
+	for _, m := range inventory.Maps {
 		saved, err := c.saveMap(ctx, w, m, failed)
 		if problem.CodeOf(err) == problem.Compacted {
-			err = problem.Errorf(problem.Compacted, "its revision %s was compacted while the backup paused or changed to another node: repeat the backup", saved.Revision)
+			err = problem.Errorf(problem.Compacted, "its revision %s was compacted while the backup paused "+
+				"or changed to another node: repeat the backup", saved.Revision)
 		}
 		if err != nil {
 			return Result{}, fmt.Errorf("save map %s: %w", m.Name, err)
@@ -92,8 +106,9 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 	return out, nil
 }
 
-// saveMap writes a map. failed has the addresses of standbys that did not answer: to wait for one
-// again for each of 1,000 maps would take most of an hour.
+// saveMap writes one map. It reads from a standby to spare the primary, and continues at the primary if the standby
+// fails. failed collects the addresses of such standbys, and later maps skip them. To wait for a dead standby again
+// for each of 1,000 maps would take most of an hour.
 func (c Cluster) saveMap(ctx context.Context, w *writer, m wire.MapSource, failed map[string]bool) (Map, error) {
 	primary, end := c.Primary(m.Map)
 	defer end()
@@ -105,9 +120,9 @@ func (c Cluster) saveMap(ctx context.Context, w *writer, m wire.MapSource, faile
 		defer standby.Close()
 		read = func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 			if !failed[o.Address] {
-				soon, cancel := context.WithTimeout(ctx, standbyTimeout)
+				standbyCtx, cancel := context.WithTimeout(ctx, standbyTimeout)
 				defer cancel()
-				if page, err := standby.Range(soon, r); err == nil {
+				if page, err := standby.Range(standbyCtx, r); err == nil {
 					return page, nil
 				}
 				failed[o.Address] = true
@@ -115,29 +130,36 @@ func (c Cluster) saveMap(ctx context.Context, w *writer, m wire.MapSource, faile
 			return primary.Range(ctx, r)
 		}
 	}
-	first, all, err := pages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
+	first, all, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
 		return Map{}, err
 	}
 	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count}
-	return Map{Name: m.Name, Keys: first.Count, Revision: first.Revision, Node: first.Node}, w.writeMap(line, c.shown("saving", line, all))
+	saved := Map{Name: m.Name, Keys: first.Count, Revision: first.Revision, Node: first.Node}
+	return saved, w.writeMap(line, c.withProgress("saving", line, all))
 }
 
-// pages reads the first page of a whole map or stage. all goes on from there, in the same state.
-func pages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, all keys, err error) {
+// readPages starts to read a whole map, or its stage. It returns the first page at once, because the caller needs the
+// revision and the number of keys before the keys. all yields the entries of that page and reads the others.
+//
+// Later pages of a map are read at the revision of the first. A stage has no history, so all fails if the stage
+// changes between two pages.
+func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, all keySource, err error) {
 	r.End = kv.NoEnd
 	next := func() (*kv.RangeResult, error) {
-		page, err := read(ctx, new(r)) // an attempt may still use it after the answer
+		// Pass a copy, because an abandoned attempt may still use the request after read has returned.
+		page, err := read(ctx, new(r))
 		if err != nil {
 			return nil, err
 		}
-		page.Close() // a client does not count its memory
-		if page.Details == nil || page.More && len(page.Entries) == 0 {
+		page.Close() // This only releases a server's memory quota. In a client the entries stay valid.
+		if page.Details == nil || (page.More && len(page.Entries) == 0) {
 			return nil, errors.New("a page of the answer is not complete: do all processes run the same release?")
 		}
 		return page, nil
 	}
-	if first, err = next(); err != nil {
+	first, err = next()
+	if err != nil {
 		return nil, nil, err
 	}
 	if r.Source == kv.ForBackup {
@@ -162,13 +184,13 @@ func pages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.Rang
 	}, nil
 }
 
-// shown reports the progress of all.
-func (c Cluster) shown(doing string, m mapLine, all keys) keys {
+// withProgress returns a source with the entries of all, which calls Progress for each of them.
+func (c Cluster) withProgress(verb string, m mapLine, all keySource) keySource {
 	return func(take func(kv.Saved) error) error {
 		done := 0
 		return all(func(e kv.Saved) error {
 			done++
-			c.Progress(doing, m.Map, done, m.Keys)
+			c.Progress(verb, m.Map, done, m.Keys)
 			return take(e)
 		})
 	}

@@ -14,49 +14,72 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// A backup has one JSON object on each line: the head and a sum, then for each map its own line, a sum,
-// its keys and a sum. The head lists the maps, so a cut is noticed at any place.
+// A backup is a text with one JSON object on each line, so that tools such as jq can read it. These constants are the
+// values of each line's field "type". The lines have this order:
+//
+//	understudy-backup   the [header]: format, names of the maps, settings and users
+//	sum
+//	map                 a [mapLine]: name, revision and number of keys   \
+//	sum                                                                  | for each map
+//	key                 a [keyLine] for each key, in ascending order     | of the header
+//	sum                                                                  /
+//
+// Every cut and every changed byte is detected. A sum line has the SHA-256 of all bytes before it, earlier sum lines
+// included. The header lists the maps, and each map line counts its keys. So the reader always knows which line must
+// come next, and a file that ends after a valid sum is still recognized as cut off.
+//
+// One sum at the end would not be enough. A backup may come from a pipe, so a restore acts on lines before it has
+// seen the end. It raises the epoch of a map according to the revision in the map line, and cannot undo that. So the
+// header and each map line are followed by a sum at once. Keys can wait for theirs, because a restore keeps them
+// invisible until it has read the whole file.
+//
+// Every later release must read this format. testdata/format1.jsonl is an example, and never changes.
+// docs/operations.md lists the fields, under "The file".
 const (
-	typeHead = "understudy-backup"
-	typeMap  = "map"
-	typeKey  = "key"
-	typeSum  = "sum"
+	typeHeader = "understudy-backup"
+	typeMap    = "map"
+	typeKey    = "key"
+	typeSum    = "sum"
 )
 
-// format rises with each change that an earlier release must not ignore. Readers ignore unknown fields.
-const format = 1
+// formatVersion must rise with each change that an earlier release must not ignore. A reader refuses a higher
+// version, but ignores fields that it does not know.
+const formatVersion = 1
 
-// maxLine bounds a line, in bytes. JSON takes up to six for a byte of text.
-const maxLine = 6*(kv.MaxKey+kv.MaxValue) + 1024
+// maxLineBytes bounds a line. It fits the largest key and value, although JSON takes up to six bytes for one byte of
+// text.
+const maxLineBytes = 6*(kv.MaxKey+kv.MaxValue) + 1024
 
-type head struct {
+// header is the first line of a backup.
+type header struct {
 	Type    string          `json:"type"`
 	Format  int             `json:"format"`
 	Release string          `json:"release"`
 	Made    time.Time       `json:"made"`
-	Maps    []string        `json:"maps"`              // by name
-	Cluster *protocol.Saved `json:"cluster,omitempty"` // nil: it is the backup of one map
+	Maps    []string        `json:"maps"`              // the names, in ascending order
+	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in the backup of one map
 }
 
-func (h *head) has(name string) bool { return slices.Contains(h.Maps, name) }
+func (h *header) hasMap(name string) bool { return slices.Contains(h.Maps, name) }
 
-func (h *head) check() error {
+func (h *header) check() error {
 	if len(h.Maps) == 0 || len(h.Maps) > protocol.MaxMaps {
 		return fmt.Errorf("it lists %d maps, and 1 to %d are possible", len(h.Maps), protocol.MaxMaps)
 	}
 	for i, name := range h.Maps {
-		if protocol.CheckName("map", name) != nil || i > 0 && name <= h.Maps[i-1] {
+		if protocol.CheckName("map", name) != nil || (i > 0 && name <= h.Maps[i-1]) {
 			return fmt.Errorf("%.70q cannot be the next in the list of maps", name)
 		}
 	}
 	if h.Cluster != nil {
-		if err := registry.CheckSaved(h.Cluster, h.has); err != nil {
+		if err := registry.CheckSaved(h.Cluster, h.hasMap); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// mapLine begins a map. Keys is the number of key lines that follow.
 type mapLine struct {
 	Type     string      `json:"type"`
 	Map      string      `json:"map"`
@@ -71,28 +94,40 @@ func (m mapLine) check() error {
 	return nil
 }
 
+// keyLine is one entry of a map. Exactly one of Value and Base64 is set. A new field also needs a case in
+// [keyLine.set], or restores become slow.
 type keyLine struct {
 	Type    string      `json:"type"`
 	Map     string      `json:"map"`
 	Key     string      `json:"key"`              // as [kv.KeyText] returns it
-	Value   *string     `json:"value,omitempty"`  // if it is UTF-8
-	Base64  []byte      `json:"base64,omitempty"` // if not
+	Value   *string     `json:"value,omitempty"`  // a value that is UTF-8
+	Base64  []byte      `json:"base64,omitempty"` // any other value
 	Create  kv.Revision `json:"create_revision"`
 	Mod     kv.Revision `json:"mod_revision"`
 	Version uint64      `json:"version"`
 	Lease   kv.LeaseID  `json:"lease,omitempty,string"`
-	TTL     uint64      `json:"ttl,omitempty"` // seconds
+	TTL     uint64      `json:"ttl,omitempty"` // the full time of the lease, in seconds
 }
 
-func lineOf(name string, e *kv.Saved) keyLine {
-	l := keyLine{typeKey, name, kv.KeyText(e.Key), &e.Value, nil, e.Create, e.Mod, e.Version, e.Lease, uint64(e.TTL / time.Second)}
+func newKeyLine(mapName string, e *kv.Saved) keyLine {
+	l := keyLine{
+		Type:    typeKey,
+		Map:     mapName,
+		Key:     kv.KeyText(e.Key),
+		Value:   &e.Value,
+		Create:  e.Create,
+		Mod:     e.Mod,
+		Version: e.Version,
+		Lease:   e.Lease,
+		TTL:     uint64(e.TTL / time.Second),
+	}
 	if !utf8.ValidString(e.Value) {
 		l.Value, l.Base64 = nil, []byte(e.Value)
 	}
 	return l
 }
 
-// entry returns the entry of a line in a map.
+// entry converts the line to an entry. It fails unless the line is a valid key of the map in.
 func (l *keyLine) entry(in mapLine) (e kv.Saved, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != in.Map:
@@ -103,19 +138,22 @@ func (l *keyLine) entry(in mapLine) (e kv.Saved, err error) {
 		return e, fmt.Errorf("no lease lasts %d seconds", l.TTL)
 	}
 	e.Entry = kv.Entry{Value: string(l.Base64), Create: l.Create, Mod: l.Mod, Version: l.Version, Lease: l.Lease}
-	if e.TTL = time.Duration(l.TTL) * time.Second; l.Value != nil {
+	e.TTL = time.Duration(l.TTL) * time.Second
+	if l.Value != nil {
 		e.Value = *l.Value
 	}
-	if e.Key, err = kv.ParseKeyText(l.Key); err != nil {
+	e.Key, err = kv.ParseKeyText(l.Key)
+	if err != nil {
 		return e, err
 	}
 	return e, e.Check(in.Revision)
 }
 
-// sumLine returns the line with the SHA-256 of all bytes before it.
+// sumLine returns the sum line that follows the bytes written to h so far.
 func sumLine(h hash.Hash) string {
 	return `{"type":"` + typeSum + `","sha256":"` + hex.EncodeToString(h.Sum(nil)) + "\"}\n"
 }
 
-// keys calls take with each entry of a map, in the order of the keys, until that returns an error.
-type keys func(take func(kv.Saved) error) error
+// keySource streams the entries of one map, from a backup or from a cluster. It calls take with each entry in the
+// order of the keys, and stops at the first error of take or of its own reading. It can be called only once.
+type keySource func(take func(kv.Saved) error) error

@@ -19,7 +19,7 @@ func saved(key, value string) kv.Saved {
 	return kv.Saved{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}
 }
 
-func write(h head, maps map[string][]kv.Saved) ([]byte, error) {
+func write(h header, maps map[string][]kv.Saved) ([]byte, error) {
 	var out bytes.Buffer
 	w, err := newWriter(&out, h)
 	for _, name := range h.Maps {
@@ -38,18 +38,18 @@ func write(h head, maps map[string][]kv.Saved) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-func read(t *testing.T, text []byte) (head, map[string][]kv.Saved) {
+func read(t *testing.T, text []byte) (header, map[string][]kv.Saved) {
 	t.Helper()
 	r, err := newReader(bytes.NewReader(text))
 	require.NoError(t, err)
 	maps := map[string][]kv.Saved{}
-	require.NoError(t, r.each(func(m mapLine, all keys) error {
+	require.NoError(t, r.forEachMap(func(m mapLine, all keySource) error {
 		return all(func(e kv.Saved) error {
 			maps[m.Map] = append(maps[m.Map], e)
 			return nil
 		})
 	}))
-	return r.head, maps
+	return r.header, maps
 }
 
 // golden returns a backup of release 0.1.0. The file never changes: every later release must read it.
@@ -60,7 +60,7 @@ func golden(t testing.TB) []byte {
 }
 
 func TestTheFormatIsStable(t *testing.T) {
-	h := head{typeHead, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.Saved{
+	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.Saved{
 		Settings: protocol.DefaultSettings(),
 		Users:    []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
 	}}
@@ -95,7 +95,7 @@ func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 func TestADamagedRevisionIsNotUsed(t *testing.T) {
 	r, err := newReader(strings.NewReader(strings.Replace(string(golden(t)), `"revision":"9"`, `"revision":"9999999999999999"`, 1)))
 	require.NoError(t, err)
-	require.ErrorContains(t, r.each(func(m mapLine, _ keys) error { return fmt.Errorf("revision %s is used", m.Revision) }), "the checksum")
+	require.ErrorContains(t, r.forEachMap(func(m mapLine, _ keySource) error { return fmt.Errorf("revision %s is used", m.Revision) }), "the checksum")
 }
 
 func TestBadBackupsAreExplained(t *testing.T) {
@@ -105,14 +105,14 @@ func TestBadBackupsAreExplained(t *testing.T) {
 		`release "3.0.0" or later`: `{"type":"understudy-backup","format":2,"release":"3.0.0","maps":{}}` + "\n",
 		"line 15: the checksum":    strings.Replace(text, `"value":"1"`, `"value":"2"`, 1),
 		"more follows":             text + text,
-		"it has more than":         text[:40] + strings.Repeat("x", maxLine),
+		"it has more than":         text[:40] + strings.Repeat("x", maxLineBytes),
 	} {
 		require.ErrorContains(t, Check(strings.NewReader(bad)), want)
 	}
 }
 
 func TestTheLargestBackupIsRead(t *testing.T) {
-	h := head{Cluster: &protocol.Saved{Settings: protocol.DefaultSettings()}}
+	h := header{Cluster: &protocol.Saved{Settings: protocol.DefaultSettings()}}
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)

@@ -12,39 +12,42 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// keyDecoder decodes the lines of keys. Package json defines what a line means, and explains what is
-// wrong with one. But it would take most of the time of a restore, so lines with the fields that the
-// writer gives them are read as tokens.
+// keyDecoder decodes key lines faster than package json, which would take most of the time of a restore.
+//
+// Package json still defines what a line means. The fast path reads tokens, and handles only lines with the fields
+// and types that the writer produces. It gives up on anything else, and package json then decodes the line or
+// explains what is wrong with it. A fuzz test checks that both give the same results.
 type keyDecoder struct {
 	in     bytes.Reader
 	tokens jsontext.Decoder
 }
 
-var errUnusual = errors.New("the line needs package json")
+var errNeedsSlowPath = errors.New("the line needs package json")
 
 func (k *keyDecoder) decode(line []byte, to *keyLine) error {
-	if k.usual(line, to) == nil {
+	if k.decodeFast(line, to) == nil {
 		return nil
 	}
 	*to = keyLine{}
 	return json.Unmarshal(line, to)
 }
 
-// usual decodes a line exactly as package json does, or returns an error.
-func (k *keyDecoder) usual(line []byte, to *keyLine) error {
+// decodeFast decodes a line exactly as package json does, or returns an error. An error does not mean that the line
+// is invalid.
+func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
 	*to = keyLine{}
 	k.in.Reset(line)
-	k.tokens.Reset(&k.in, jsontext.AllowDuplicateNames(true)) // the last one counts
+	k.tokens.Reset(&k.in, jsontext.AllowDuplicateNames(true)) // As in package json, the last duplicate counts.
 	if first, err := k.tokens.ReadToken(); err != nil || first.Kind() != '{' {
-		return errUnusual
+		return errNeedsSlowPath
 	}
 	for k.tokens.PeekKind() == '"' {
-		name, err := k.next(line)
+		name, err := k.readValue(line)
 		if err != nil {
 			return err
 		}
 		kind := k.tokens.PeekKind()
-		value, err := k.next(line)
+		value, err := k.readValue(line)
 		if err != nil {
 			return err
 		}
@@ -53,14 +56,14 @@ func (k *keyDecoder) usual(line []byte, to *keyLine) error {
 		}
 	}
 	if _, err := k.tokens.ReadToken(); err != nil || string(line[k.tokens.InputOffset():]) != "\n" {
-		return errUnusual
+		return errNeedsSlowPath
 	}
 	return nil
 }
 
-// next returns the text of the next value, and that of a string without quotes and escapes. It takes
-// the text from the line, because the decoder's is valid only until its next call.
-func (k *keyDecoder) next(line []byte) ([]byte, error) {
+// readValue returns the text of the next name or value. A string loses its quotes and escapes. The result points into
+// line where possible, because the decoder's own buffer is valid only until its next call.
+func (k *keyDecoder) readValue(line []byte) ([]byte, error) {
 	raw, err := k.tokens.ReadValue()
 	end := int(k.tokens.InputOffset())
 	switch {
@@ -74,10 +77,12 @@ func (k *keyDecoder) next(line []byte) ([]byte, error) {
 	return jsontext.AppendUnquote(make([]byte, 0, len(raw)), raw)
 }
 
-// set sets the field with this name in JSON.
+// set sets the field that has the given name in JSON.
 func (l *keyLine) set(name []byte, kind jsontext.Kind, value []byte) (err error) {
-	if (kind == '"') == (string(name) == "version" || string(name) == "ttl") {
-		return errUnusual
+	isString := kind == '"'
+	wantsString := string(name) != "version" && string(name) != "ttl"
+	if isString != wantsString {
+		return errNeedsSlowPath
 	}
 	switch string(name) {
 	case "type":
@@ -103,7 +108,7 @@ func (l *keyLine) set(name []byte, kind jsontext.Kind, value []byte) (err error)
 	case "ttl":
 		l.TTL, err = strconv.ParseUint(string(value), 10, 64)
 	default:
-		return errUnusual
+		return errNeedsSlowPath
 	}
 	return err
 }

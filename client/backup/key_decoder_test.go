@@ -40,7 +40,7 @@ func TestTheLinesOfTheWriterAreUsual(t *testing.T) {
 	var k keyDecoder
 	for line := range bytes.Lines(golden(t)) {
 		if bytes.HasPrefix(line, []byte(`{"type":"key"`)) {
-			require.NoError(t, k.usual(line, new(keyLine)), "%s", line)
+			require.NoError(t, k.decodeFast(line, new(keyLine)), "%s", line)
 		}
 	}
 }

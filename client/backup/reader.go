@@ -13,91 +13,101 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// reader reads a backup. It keeps one line in memory.
+// reader reads a backup in the format that format.go describes. It keeps one line in memory.
 type reader struct {
-	head
-	in      *bufio.Reader
-	hash    hash.Hash
-	line    []byte
-	number  int // of the line
-	decoder keyDecoder
+	header
+	in         *bufio.Reader
+	hash       hash.Hash // of all lines so far
+	line       []byte    // the current line, with its newline
+	lineNumber int
+	decoder    keyDecoder
 }
 
-// newReader reads the head.
+// newReader reads and verifies the header.
 func newReader(from io.Reader) (*reader, error) {
 	r := &reader{in: bufio.NewReaderSize(from, kv.PageBytes), hash: sha256.New()}
-	begin := []byte(`{"type":"` + typeHead + `"`)
-	if first, _ := r.in.Peek(len(begin)); !bytes.HasPrefix(begin, first) { // next reports an error
-		return nil, errors.New("this is not a backup: name a file that client -backup has written, and unpack it if it is compressed")
+	begin := []byte(`{"type":"` + typeHeader + `"`)
+	// After a read error, first is shorter. readLine then reports the error or the cut.
+	first, _ := r.in.Peek(len(begin))
+	if !bytes.HasPrefix(begin, first) {
+		return nil, errors.New("this is not a backup: name a file that client -backup has written, " +
+			"and unpack it if it is compressed")
 	}
-	var made struct { // the other fields may be different in a later format
+	// Decode the version first, because the other fields may have other types in a later format.
+	var made struct {
 		Format  int
 		Release string
 	}
-	if err := r.decode(&made); err != nil {
+	if err := r.decodeLine(&made); err != nil {
 		return nil, err
 	}
-	if made.Format > format {
-		return nil, fmt.Errorf("the backup has format %d, and this release reads format %d: restore it with release %.40q or later", made.Format, format, made.Release)
+	if made.Format > formatVersion {
+		return nil, fmt.Errorf("the backup has format %d, and this release reads format %d: "+
+			"restore it with release %.40q or later", made.Format, formatVersion, made.Release)
 	}
-	if err := json.Unmarshal(r.line, &r.head); err != nil {
+	if err := json.Unmarshal(r.line, &r.header); err != nil {
 		return nil, r.damaged(err)
 	}
 	if err := r.check(); err != nil {
 		return nil, r.damaged(err)
 	}
-	return r, r.sum()
+	return r, r.verifySum()
 }
 
-func (r *reader) damaged(why error) error {
-	if why == nil {
+// damaged adds the line number and advice to an error in the backup's content. It returns nil for nil.
+func (r *reader) damaged(err error) error {
+	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("the backup was changed or is damaged (line %d: %w): use another copy or an earlier backup", r.number, why)
+	return fmt.Errorf("the backup was changed or is damaged (line %d: %w): "+
+		"use another copy or an earlier backup", r.lineNumber, err)
 }
 
-// next reads a line with its end.
-func (r *reader) next() error {
+// readLine reads the next line into r.line, and adds it to the hash.
+func (r *reader) readLine() error {
 	r.line = r.line[:0]
-	r.number++
+	r.lineNumber++
 	for {
 		part, err := r.in.ReadSlice('\n')
 		r.line = append(r.line, part...)
 		switch {
-		case len(r.line) > maxLine:
-			return r.damaged(fmt.Errorf("it has more than %d bytes", maxLine))
+		case len(r.line) > maxLineBytes:
+			return r.damaged(fmt.Errorf("it has more than %d bytes", maxLineBytes))
 		case err == nil:
 			r.hash.Write(r.line)
 			return nil
 		case errors.Is(err, io.EOF):
-			return fmt.Errorf("the backup is cut off in line %d: use a complete copy or an earlier backup", r.number)
+			return fmt.Errorf("the backup is cut off in line %d: use a complete copy or an earlier backup", r.lineNumber)
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return fmt.Errorf("read the backup: %w", err)
 		}
 	}
 }
 
-func (r *reader) decode(to any) error {
-	if err := r.next(); err != nil {
+// decodeLine reads the next line and decodes its JSON.
+func (r *reader) decodeLine(to any) error {
+	if err := r.readLine(); err != nil {
 		return err
 	}
 	return r.damaged(json.Unmarshal(r.line, to))
 }
 
-func (r *reader) sum() error {
+// verifySum reads the next line, which must be the sum of all lines before it.
+func (r *reader) verifySum() error {
 	want := sumLine(r.hash)
-	if err := r.next(); err != nil || string(r.line) == want {
+	if err := r.readLine(); err != nil || string(r.line) == want {
 		return err
 	}
 	return r.damaged(errors.New("the checksum does not match the lines before"))
 }
 
-// each calls fn for each map. fn must call all once, or read the same lines. What it has got is sound only
-// if each returns nil.
-func (r *reader) each(fn func(m mapLine, all keys) error) error {
+// forEachMap calls fn for each map, and then checks that the backup ends. fn must call all once, or read the same
+// lines itself. The map line is verified before fn gets it. The entries are not: they can be trusted only after all
+// has returned nil, and the backup is complete only if forEachMap returns nil.
+func (r *reader) forEachMap(fn func(m mapLine, all keySource) error) error {
 	for _, name := range r.Maps {
 		var m mapLine
-		if err := r.decode(&m); err != nil {
+		if err := r.decodeLine(&m); err != nil {
 			return err
 		}
 		if m.Type != typeMap || m.Map != name {
@@ -106,10 +116,11 @@ func (r *reader) each(fn func(m mapLine, all keys) error) error {
 		if err := m.check(); err != nil {
 			return r.damaged(err)
 		}
-		if err := r.sum(); err != nil { // a restore raises an epoch by the revision, and cannot undo that
+		// Verify the line before fn uses it: a restore raises an epoch by its revision, and cannot undo that.
+		if err := r.verifySum(); err != nil {
 			return err
 		}
-		if err := fn(m, func(take func(kv.Saved) error) error { return r.keys(m, take) }); err != nil {
+		if err := fn(m, func(take func(kv.Saved) error) error { return r.readKeys(m, take) }); err != nil {
 			return err
 		}
 	}
@@ -122,11 +133,12 @@ func (r *reader) each(fn func(m mapLine, all keys) error) error {
 	return nil
 }
 
-func (r *reader) keys(m mapLine, take func(kv.Saved) error) error {
+// readKeys calls take with each entry of the map m, and then verifies their sum.
+func (r *reader) readKeys(m mapLine, take func(kv.Saved) error) error {
 	var l keyLine
 	last := ""
 	for range m.Keys {
-		if err := r.next(); err != nil {
+		if err := r.readLine(); err != nil {
 			return err
 		}
 		if err := r.decoder.decode(r.line, &l); err != nil {
@@ -136,25 +148,27 @@ func (r *reader) keys(m mapLine, take func(kv.Saved) error) error {
 		if err == nil && e.Key <= last {
 			err = fmt.Errorf("key %s comes after key %s", kv.Quote(e.Key), kv.Quote(last))
 		}
-		if last = e.Key; err != nil {
+		if err != nil {
 			return r.damaged(err)
 		}
+		last = e.Key
 		if err := take(e); err != nil {
 			return err
 		}
 	}
-	return r.sum()
+	return r.verifySum()
 }
 
-func skip(_ mapLine, all keys) error { return all(func(kv.Saved) error { return nil }) }
+// skipKeys reads and checks the entries of a map, and discards them.
+func skipKeys(_ mapLine, all keySource) error { return all(func(kv.Saved) error { return nil }) }
 
-// Check reads a whole backup, and returns what is wrong with it.
+// Check reads and decodes a whole backup. It returns the first thing that is wrong with it, or nil.
 func Check(from io.Reader) error {
 	r, err := newReader(from)
 	if err != nil {
 		return err
 	}
-	return r.each(skip)
+	return r.forEachMap(skipKeys)
 }
 
 // Intact reports whether a backup is complete and has the right checksums. It does not decode the keys, so
@@ -164,12 +178,12 @@ func Intact(from io.Reader) bool {
 	if err != nil {
 		return false
 	}
-	return r.each(func(m mapLine, _ keys) error {
+	return r.forEachMap(func(m mapLine, _ keySource) error {
 		for range m.Keys {
-			if err := r.next(); err != nil {
+			if err := r.readLine(); err != nil {
 				return err
 			}
 		}
-		return r.sum()
+		return r.verifySum()
 	}) == nil
 }

@@ -18,42 +18,71 @@ import (
 
 // Target says what to restore. The zero value restores everything, into an empty cluster.
 type Target struct {
-	Map  string // only the map of this name in the cluster
-	From string // its name in the backup; empty: the same, or without Replace the only map there
-	// Replace allows that Map exists, or without one that the default map has keys. Those are kept
-	// in a new map.
+	// Map restores only one map, and is the name that it gets in the cluster. Users and settings then stay as they
+	// are.
+	Map string
+	// From is the name of that map in the backup. If it is empty, the name is the same as Map. Without Replace, a
+	// backup that has only one map needs no name.
+	From string
+	// Replace allows a restore over existing keys: those of Map, or those of the default map if Map is empty. The
+	// former keys are kept in a new map.
 	Replace bool
 }
 
-// restore is one restore. At most one of its maps is visible before it ends.
+// restore is the state of one call of [Cluster.Restore].
+//
+// A restore can take long, and can fail at any point: the file may be damaged near its end, a primary may fail, or
+// the client may be killed. Clients must never see a part of a map, and keys that are replaced must not be lost.
+// Plain puts would give neither. So the keys first go to each map's [stage], which clients do not see:
+//
+//  1. open reads the backup's header, and lists the maps of the cluster.
+//  2. finishEarlier deals with former keys that an interrupted restore has left in a stage.
+//  3. prepare streams each map into its stage, and reads it back to compare. A map that does not exist is created
+//     hidden. When the whole file is verified, the hidden maps swap their stages in. Clients still see no change.
+//  4. commit swaps the stage of the existing map in, with one record. Then one order to the monitors reveals the
+//     hidden maps, and sets users and settings.
+//  5. keepFormerKeys copies the keys that the swap has moved to the stage into a new map, NAME-old-N. Only then does
+//     it release the stage.
+//
+// At most one of the restored maps exists before: the one that Target names, or the default map of a new cluster. So
+// the commit has at most two steps, and its error says if only the first was done. After any error, abort drops the
+// hidden maps and a stage that was not swapped. It never discards former keys.
+//
+// The existing map is not replaced by renaming a new one. Processes learn names late, so some would go on writing to
+// the old map. See section 6 of pkg/kv/DESIGN.md.
+//
+// All of this runs on the caller's goroutine, and needs no lock. Only [readAhead] starts another one, which reads the
+// file or the stage while the caller processes earlier keys.
 type restore struct {
 	Cluster
 	Target
-	in    *reader
-	there map[string]protocol.MapID // the visible maps at the start
-	saved *protocol.Saved           // nil: users and settings stay
+	file     *reader
+	existing map[string]protocol.MapID // the maps that were visible at the start
+	saved    *protocol.Saved           // the users and settings to restore; nil leaves them as they are
 
-	hidden  []*stage
-	visible *stage // nil: all maps are new
-	kept    *stage // a hidden map for the former keys of visible; nil: it has none
+	hidden  []*stage // of the maps that this restore creates
+	visible *stage   // of the map that existed before; nil if all maps are new
+	kept    *stage   // of the hidden map that gets the former keys; nil unless a map is replaced
 }
 
-// Restore reads a backup into the cluster. Clients see nothing of it until all is read and checked.
-// An error says what was changed, if anything.
+// Restore reads a backup into the cluster. Clients see nothing of it until the whole backup is read and verified. An
+// error says what was changed, if anything. Once the restore begins to become visible, the end of ctx does not stop
+// that step.
 func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result, error) {
-	r := &restore{Cluster: c, Target: t, there: map[string]protocol.MapID{}}
+	r := &restore{Cluster: c, Target: t, existing: map[string]protocol.MapID{}}
 	if err := r.open(ctx, from); err != nil {
-		return Result{}, unchanged(err)
+		return Result{}, nothingRestored(err)
 	}
 	revision, err := r.finishEarlier(ctx)
 	if err == nil {
-		err = unchanged(r.prepare(ctx, revision))
+		err = nothingRestored(r.prepare(ctx, revision))
 	}
 	if err == nil {
-		err = r.commit(context.WithoutCancel(ctx)) // an interruption must not come between its two steps
+		// An interruption must not come between the two steps of the commit.
+		err = r.commit(context.WithoutCancel(ctx))
 	}
 	if err == nil && r.kept != nil {
-		err = r.keep(ctx, r.visible)
+		err = r.keepFormerKeys(ctx, r.visible)
 	}
 	if err != nil {
 		r.abort(context.WithoutCancel(ctx))
@@ -68,51 +97,59 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 	return out, nil
 }
 
-func unchanged(err error) error {
+// nothingRestored adds to an error that clients see no change. It returns nil for nil.
+func nothingRestored(err error) error {
 	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("%w (nothing was restored)", err)
 }
 
-// open reads what the backup has, and which maps the cluster has.
+// open reads the backup's header, decides what to restore from it, and lists the maps of the cluster.
 func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
-	if r.in, err = newReader(from); err != nil {
+	r.file, err = newReader(from)
+	if err != nil {
 		return err
 	}
-	if r.From == "" && len(r.in.Maps) == 1 && !r.Replace { // the wrong file must not replace a map
-		r.From = r.in.Maps[0]
+	// With Replace the names must match, so that the backup of another map does not replace this one by mistake.
+	if r.From == "" && len(r.file.Maps) == 1 && !r.Replace {
+		r.From = r.file.Maps[0]
 	}
-	switch r.From = cmp.Or(r.From, r.Map); {
-	case r.Map == "" && r.in.Cluster == nil:
-		return fmt.Errorf("this is a backup of the map %[1]s alone: add -map %[1]s, or another name for it", r.in.Maps[0])
+	r.From = cmp.Or(r.From, r.Map)
+	switch {
+	case r.Map == "" && r.file.Cluster == nil:
+		return fmt.Errorf("this is a backup of the map %[1]s alone: add -map %[1]s, or another name for it",
+			r.file.Maps[0])
 	case r.Map == "":
-		r.saved = r.in.Cluster
-	case !r.in.has(r.From):
-		return fmt.Errorf("the backup has no map %s: add -from with one of %.500s", r.From, strings.Join(r.in.Maps, ", "))
+		r.saved = r.file.Cluster
+	case !r.file.hasMap(r.From):
+		return fmt.Errorf("the backup has no map %s: add -from with one of %.500s",
+			r.From, strings.Join(r.file.Maps, ", "))
 	}
-	var all wire.Inventory
-	err = r.Order(ctx, http.MethodGet, wire.PathBackup, nil, &all)
-	for _, m := range all.Maps {
-		r.there[m.Name] = m.Map
+	var inventory wire.Inventory
+	err = r.Order(ctx, http.MethodGet, wire.PathBackup, nil, &inventory)
+	for _, m := range inventory.Maps {
+		r.existing[m.Name] = m.Map
 	}
 	return err
 }
 
-// finishEarlier saves the former keys that an interrupted restore has left in the map, and then
-// returns an error: the map may have new writes, and the operator may not want to replace those.
-// Otherwise it returns the revision of the map, if that exists.
+// finishEarlier returns the revision of the map that is to be restored over, or 0 if there is none.
+//
+// An interrupted restore may have swapped that map, and left the former keys in its stage. With Replace,
+// finishEarlier moves them to a new map, and then returns an error. The map may have had writes since the swap, and
+// the operator must decide whether to replace those.
 func (r *restore) finishEarlier(ctx context.Context) (kv.Revision, error) {
 	name := cmp.Or(r.Map, protocol.DefaultMapName)
-	id, ok := r.there[name]
+	id, ok := r.existing[name]
 	if !ok {
 		return 0, nil
 	}
 	primary, end := r.Primary(id)
 	defer end()
-	page, _, err := pages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.FromStage, Limit: 1})
+	page, _, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.FromStage, Limit: 1})
 	if err != nil {
-		return 0, unchanged(err)
+		return 0, nothingRestored(err)
 	}
 	if !page.Details.Stage.Swapped || !r.Replace {
 		return page.Revision, nil
@@ -120,59 +157,70 @@ func (r *restore) finishEarlier(ctx context.Context) (kv.Revision, error) {
 	if err := r.beginKept(ctx, name, page.Revision); err != nil {
 		return 0, err
 	}
-	if err := r.keep(ctx, &stage{Map: Map{Name: name}, cluster: r.Cluster, of: id, id: page.Details.Stage.ID}); err != nil {
+	earlier := &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: id, restoreID: page.Details.Stage.ID}
+	if err := r.keepFormerKeys(ctx, earlier); err != nil {
 		return 0, err
 	}
-	return 0, problem.Errorf(problem.StaleVersion, "an interrupted restore had already replaced map %s. Its former keys are now in map %s, and nothing else was done: to replace it again, repeat the command", name, r.kept.Name)
+	return 0, problem.Errorf(problem.StaleVersion, "an interrupted restore had already replaced map %s. "+
+		"Its former keys are now in map %s, and nothing else was done: to replace it again, repeat the command",
+		name, r.kept.Name)
 }
 
-// checkTarget refuses a restore for which the cluster is not ready.
+// checkTarget refuses to restore over an existing map without Replace. For the restore of a whole cluster, it also
+// requires that the cluster is empty and has enough nodes for the backup's settings.
 func (r *restore) checkTarget(ctx context.Context) error {
-	if _, ok := r.there[r.Map]; ok && !r.Replace {
-		return problem.Errorf(problem.StaleVersion, "there is a map %s already: choose another name, or add -replace", r.Map)
+	if _, ok := r.existing[r.Map]; ok && !r.Replace {
+		return problem.Errorf(problem.StaleVersion,
+			"there is a map %s already: choose another name, or add -replace", r.Map)
 	}
 	if r.saved == nil {
 		return nil
 	}
 	var users wire.Users
 	var status wire.Cluster
-	if err := cmp.Or(r.Order(ctx, http.MethodGet, wire.PathUsers, nil, &users), r.Order(ctx, http.MethodGet, "/v1/cluster", nil, &status)); err != nil {
+	usersErr := r.Order(ctx, http.MethodGet, wire.PathUsers, nil, &users)
+	statusErr := r.Order(ctx, http.MethodGet, "/v1/cluster", nil, &status)
+	if err := cmp.Or(usersErr, statusErr); err != nil {
 		return err
 	}
 	others := 0
-	for name := range r.there {
+	for name := range r.existing {
 		// An interrupted run of this restore may have left a map with former keys.
-		kept := r.Replace && strings.HasPrefix(name, protocol.DefaultMapName+keptMark) && !r.in.has(name)
+		kept := r.Replace && strings.HasPrefix(name, protocol.DefaultMapName+keptInfix) && !r.file.hasMap(name)
 		if name != protocol.DefaultMapName && !kept {
 			others++
 		}
 	}
 	nodes := slices.DeleteFunc(status.Nodes, func(n wire.NodeView) bool { return n.Follower })
-	switch least := r.saved.Settings.MinCopies; {
+	switch minCopies := r.saved.Settings.MinCopies; {
 	case others > 0 || len(users.Users) > 0:
-		return problem.Errorf(problem.StaleVersion, "the cluster is not empty (maps: %d, users: %d): restore into a new cluster, or single maps with -map NAME", len(r.there), len(users.Users))
-	case len(nodes) < least:
-		return problem.Errorf(problem.TooFewCopies, "the backup has min-copies %d, so all writes would be refused: start that many nodes first", least)
+		return problem.Errorf(problem.StaleVersion, "the cluster is not empty (maps: %d, users: %d): "+
+			"restore into a new cluster, or single maps with -map NAME", len(r.existing), len(users.Users))
+	case len(nodes) < minCopies:
+		return problem.Errorf(problem.TooFewCopies, "the backup has min-copies %d, so all writes would be refused: "+
+			"start that many nodes first", minCopies)
 	}
 	return nil
 }
 
-// prepare does all that clients do not see. revision is that of the visible map.
+// prepare does the part of the restore that clients do not see. revision is that of the existing map, which the
+// restored revisions must exceed.
 func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	if err := r.checkTarget(ctx); err != nil {
 		return err
 	}
-	err := r.in.each(func(m mapLine, all keys) error {
+	err := r.file.forEachMap(func(m mapLine, all keySource) error {
 		if r.Map != "" && m.Map != r.From {
-			return skip(m, all)
+			return skipKeys(m, all)
 		}
 		name := cmp.Or(r.Map, m.Map)
-		s, err := r.begin(ctx, name, max(m.Revision, revision))
+		s, err := r.beginMap(ctx, name, max(m.Revision, revision))
 		if err != nil {
 			return err
 		}
-		if _, ok := r.there[name]; ok {
-			r.visible, s.replace = s, r.Replace
+		if _, ok := r.existing[name]; ok {
+			s.replace = r.Replace
+			r.visible = s
 		} else {
 			r.hidden = append(r.hidden, s)
 		}
@@ -184,7 +232,8 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	if err == nil && r.visible != nil && r.Replace {
 		err = r.beginKept(ctx, r.visible.Name, r.visible.Revision)
 	}
-	for _, s := range r.hidden { // only now: the time of their leases begins with the swap
+	// The hidden maps are swapped last, because the time of their leases begins with the swap.
+	for _, s := range r.hidden {
 		if err == nil {
 			err = s.step(ctx, kv.StepSwap)
 		}
@@ -192,18 +241,20 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	return cmp.Or(err, ctx.Err())
 }
 
-// beginTries is how often a map is prepared if the answer is lost. To do that again is harmless, and
-// the failure of a monitor should not end a long restore.
-const beginTries = 3
+// beginAttempts is how often the order to prepare a map is sent if its answer is lost. Unlike other orders it is
+// harmless to repeat, and the failure of one monitor should not end a long restore.
+const beginAttempts = 3
 
-// begin has the monitors prepare a map for revisions above the given one.
-func (r *restore) begin(ctx context.Context, name string, above kv.Revision) (*stage, error) {
-	_, there := r.there[name]
+// beginMap orders the monitors to give a map an epoch whose revisions exceed above. They create the map, hidden, if
+// it does not exist.
+func (r *restore) beginMap(ctx context.Context, name string, above kv.Revision) (*stage, error) {
+	_, exists := r.existing[name]
+	order := wire.BeginRestore{Name: name, Epoch: kv.EpochAbove(above), Create: !exists}
 	var begun wire.MapChanged
 	var err error
-	for range beginTries {
-		// Without the answer, abort could not drop the map.
-		err = r.Order(context.WithoutCancel(ctx), http.MethodPost, wire.PathRestore, wire.BeginRestore{Name: name, Epoch: kv.EpochAbove(above), Create: !there}, &begun)
+	for range beginAttempts {
+		// Wait for the answer even after an interruption: abort needs the id in it to drop the map.
+		err = r.Order(context.WithoutCancel(ctx), http.MethodPost, wire.PathRestore, order, &begun)
 		if problem.CodeOf(err) != problem.OutcomeUnknown || ctx.Err() != nil {
 			break
 		}
@@ -211,58 +262,65 @@ func (r *restore) begin(ctx context.Context, name string, above kv.Revision) (*s
 	if err != nil {
 		return nil, fmt.Errorf("prepare map %s: %w", name, err)
 	}
-	return &stage{Map: Map{Name: name}, cluster: r.Cluster, of: begun.Map, id: rand.Uint64() | 1}, nil
+	restoreID := rand.Uint64() | 1 // 0 would mean that there is no stage.
+	return &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: begun.Map, restoreID: restoreID}, nil
 }
 
-// keptMark is in the name of a map with former keys, before its number.
-const keptMark = "-old-"
+// keptInfix joins a map's name and a number to the name of the map for its former keys, as in "orders-old-1".
+const keptInfix = "-old-"
 
-// beginKept creates the map for the former keys of another one.
-func (r *restore) beginKept(ctx context.Context, of string, above kv.Revision) (err error) {
+// beginKept creates the hidden map for the former keys of the named map, with the first number that is free.
+func (r *restore) beginKept(ctx context.Context, mapName string, above kv.Revision) (err error) {
 	for n := 1; ; n++ {
-		name := fmt.Sprintf("%.54s%s%d", of, keptMark, n) // at most 63 bytes
-		if _, taken := r.there[name]; !taken && !r.in.has(name) {
-			r.kept, err = r.begin(ctx, name, above)
+		name := fmt.Sprintf("%.54s%s%d", mapName, keptInfix, n) // A name has at most 63 bytes.
+		if _, taken := r.existing[name]; !taken && !r.file.hasMap(name) {
+			r.kept, err = r.beginMap(ctx, name, above)
 			return err
 		}
 	}
 }
 
-// commit makes the restore visible. Users come last: they must not find an empty default map.
+// commit makes the restore visible. The existing map comes first, so that restored users never find an empty default
+// map.
 func (r *restore) commit(ctx context.Context) error {
 	if s := r.visible; s != nil {
 		err := s.step(ctx, kv.StepSwap)
 		if problem.CodeOf(err) == problem.OutcomeUnknown {
-			return problem.Errorf(problem.OutcomeUnknown, "map %s may or may not be restored, because its primary did not answer: see client -status, and repeat the command with -replace", s.Name)
+			return problem.Errorf(problem.OutcomeUnknown, "map %s may or may not be restored, "+
+				"because its primary did not answer: see client -status, and repeat the command with -replace", s.Name)
 		}
 		if err != nil {
-			return unchanged(fmt.Errorf("map %s: %w", s.Name, err))
+			return nothingRestored(fmt.Errorf("map %s: %w", s.Name, err))
 		}
 		if r.saved == nil {
 			return nil
 		}
 	}
-	err := r.end(ctx, wire.EndRestore{Saved: r.saved}, r.hidden...)
+	err := r.endMaps(ctx, wire.EndRestore{Saved: r.saved}, r.hidden...)
 	if err != nil && r.visible != nil {
-		return fmt.Errorf("map %s is restored, but the other maps, users and settings may not be: %w. If they are missing, repeat the command with -replace", r.visible.Name, err)
+		return fmt.Errorf("map %s is restored, but the other maps, users and settings may not be: %w. "+
+			"If they are missing, repeat the command with -replace", r.visible.Name, err)
 	}
 	return err
 }
 
-func (r *restore) end(ctx context.Context, order wire.EndRestore, stages ...*stage) error {
+// endMaps orders the monitors to reveal the hidden maps of the stages, or to drop them if order.Abort is set.
+func (r *restore) endMaps(ctx context.Context, order wire.EndRestore, stages ...*stage) error {
 	for _, s := range stages {
-		order.Maps = append(order.Maps, s.of)
+		order.Maps = append(order.Maps, s.mapID)
 	}
 	return r.Order(ctx, http.MethodPut, wire.PathRestore, order, new(struct{}))
 }
 
-// keep moves the former keys of a map from its stage to the map r.kept.
-func (r *restore) keep(ctx context.Context, s *stage) error {
-	primary, end := r.Primary(s.of)
+// keepFormerKeys copies the former keys from the swapped stage s to the map of r.kept, and reveals that map. It
+// releases s last, so the keys are not lost if a step fails.
+func (r *restore) keepFormerKeys(ctx context.Context, s *stage) error {
+	primary, end := r.Primary(s.mapID)
 	defer end()
-	first, all, err := pages(ctx, primary.Range, kv.RangeRequest{Map: s.of, Source: kv.FromStage})
-	if err == nil && (first.Details.Stage.ID != s.id || !first.Details.Stage.Swapped) {
-		return problem.Errorf(problem.StaleVersion, "another restore or a forced takeover has changed map %s meanwhile: see client -history", s.Name)
+	first, all, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
+	if err == nil && (first.Details.Stage.ID != s.restoreID || !first.Details.Stage.Swapped) {
+		return problem.Errorf(problem.StaleVersion,
+			"another restore or a forced takeover has changed map %s meanwhile: see client -history", s.Name)
 	}
 	if err == nil {
 		err = r.kept.fill(ctx, mapLine{Revision: first.Details.Stage.Revision, Keys: first.Count}, all)
@@ -271,25 +329,27 @@ func (r *restore) keep(ctx context.Context, s *stage) error {
 		err = r.kept.step(ctx, kv.StepSwap)
 	}
 	if err == nil {
-		err = r.end(ctx, wire.EndRestore{}, r.kept)
+		err = r.endMaps(ctx, wire.EndRestore{}, r.kept)
 	}
 	if err == nil {
 		err = s.send(ctx, primary, kv.Restore{Step: kv.StepRelease})
 	}
 	if err != nil {
-		return fmt.Errorf("map %s is restored, but its former keys are not yet moved to map %s: %w. They are not lost: repeat the command to move them", s.Name, r.kept.Name, err)
+		return fmt.Errorf("map %s is restored, but its former keys are not yet moved to map %s: %w. "+
+			"They are not lost: repeat the command to move them", s.Name, r.kept.Name, err)
 	}
 	s.Kept = r.kept.Name
 	return nil
 }
 
-// abort removes what clients do not see. If that fails, the next restore does it.
+// abort drops the hidden maps, and discards the stage of the existing map unless it was swapped. It ignores errors,
+// because the next restore also removes what is left.
 func (r *restore) abort(ctx context.Context) {
 	if r.kept != nil {
 		r.hidden = append(r.hidden, r.kept)
 	}
 	if len(r.hidden) > 0 {
-		_ = r.end(ctx, wire.EndRestore{Abort: true}, r.hidden...)
+		_ = r.endMaps(ctx, wire.EndRestore{Abort: true}, r.hidden...)
 	}
 	if r.visible != nil {
 		_ = r.visible.step(ctx, kv.StepAbort)

@@ -13,49 +13,54 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// stepBytes is about how much one step adds to a stage. The writes of clients wait for each step.
+// stepBytes is about how much one step adds to a stage. It is small, because the writes of clients wait behind each
+// step.
 const stepBytes = 256 << 10
 
-// stage is the restore of one map.
+// stage is the client's handle on the stage of one map. That is the place in the map where a restore collects keys,
+// and which other clients do not see. Each step is a transaction, so it is applied once even across a failover.
 type stage struct {
-	Map
-	cluster Cluster
-	of      protocol.MapID
-	id      uint64
-	replace bool
+	Map       // the result, as far as it is known
+	cluster   Cluster
+	mapID     protocol.MapID
+	restoreID uint64 // random; it tells the steps of this restore from those of another
+	replace   bool   // the map may have keys
 }
 
-func (s *stage) send(ctx context.Context, to kv.Service, r kv.Restore) error {
-	r.ID, r.Replace = s.id, s.replace
-	_, err := to.Txn(ctx, &kv.Txn{Map: s.of, Then: []kv.Op{r.Op()}})
+// send sends one step of the restore to the primary.
+func (s *stage) send(ctx context.Context, primary kv.Service, r kv.Restore) error {
+	r.ID, r.Replace = s.restoreID, s.replace
+	_, err := primary.Txn(ctx, &kv.Txn{Map: s.mapID, Then: []kv.Op{r.Op()}})
 	return err
 }
 
-// step sends a step on connections of its own: those of 1,000 maps must not stay open.
+// step sends a step without data. It connects only for this step, because a restore of 1,000 maps must not keep
+// connections for all of them.
 func (s *stage) step(ctx context.Context, step kv.Step) error {
-	to, end := s.cluster.Primary(s.of)
+	primary, end := s.cluster.Primary(s.mapID)
 	defer end()
-	return s.send(ctx, to, kv.Restore{Step: step})
+	return s.send(ctx, primary, kv.Restore{Step: step})
 }
 
-// fill sends the keys of a map, reads them back, and compares them.
-func (s *stage) fill(ctx context.Context, m mapLine, all keys) error {
-	to, end := s.cluster.Primary(s.of)
+// fill begins an empty stage and sends the entries of all to it. Then it reads them back, and fails if their checksum
+// differs from that of the entries sent.
+func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
+	primary, end := s.cluster.Primary(s.mapID)
 	defer end()
 	m.Map = s.Name
-	if err := s.send(ctx, to, kv.Restore{Step: kv.StepBegin, Revision: m.Revision}); err != nil {
+	if err := s.send(ctx, primary, kv.Restore{Step: kv.StepBegin, Revision: m.Revision}); err != nil {
 		return err
 	}
 	sent, stored := &digest{Hash: sha256.New()}, &digest{Hash: sha256.New()}
-	if err := s.add(ctx, to, s.cluster.shown("restoring", m, ahead(all)), sent); err != nil {
+	if err := s.addKeys(ctx, primary, s.cluster.withProgress("restoring", m, readAhead(all)), sent); err != nil {
 		return err
 	}
-	first, back, err := pages(ctx, to.Range, kv.RangeRequest{Map: s.of, Source: kv.FromStage})
+	first, back, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
 	if err != nil {
 		return err
 	}
 	s.Keys, s.Revision = m.Keys, first.Details.Stage.Revision
-	err = s.cluster.shown("checking", m, ahead(back))(func(e kv.Saved) error {
+	err = s.cluster.withProgress("checking", m, readAhead(back))(func(e kv.Saved) error {
 		stored.add(e)
 		return nil
 	})
@@ -65,26 +70,30 @@ func (s *stage) fill(ctx context.Context, m mapLine, all keys) error {
 	return err
 }
 
-// add sends keys in steps. Each lease gets a new id, so its former holder cannot renew it.
-func (s *stage) add(ctx context.Context, to kv.Service, all keys, sent *digest) error {
+// addKeys sends the entries of all in steps of about stepBytes, and adds them to the digest sent. Each lease gets a
+// new id, so that its former holder cannot renew it.
+func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, sent *digest) error {
 	step, size := kv.Restore{Step: kv.StepAdd}, 0
 	flush := func() error {
-		err := s.send(ctx, to, step)
+		err := s.send(ctx, primary, step)
 		step.Entries, size = step.Entries[:0], 0
 		return err
 	}
-	leases, last := map[kv.LeaseID]kv.Lease{0: {}}, rand.N(kv.MaxLeaseID/2)
+	// leases has the new lease for each id in the backup. The id 0 means no lease, and stays 0.
+	leases := map[kv.LeaseID]kv.Lease{0: {}}
+	lastID := rand.N(kv.MaxLeaseID / 2)
 	err := all(func(e kv.Saved) error {
 		l, ok := leases[e.Lease]
 		if !ok {
-			last++
-			l = kv.Lease{ID: last, TTL: e.TTL}
+			lastID++
+			l = kv.Lease{ID: lastID, TTL: e.TTL}
 			leases[e.Lease] = l
 		}
 		e.Lease, e.TTL = l.ID, l.TTL
 		sent.add(e)
 		step.Entries = append(step.Entries, e)
-		if size += e.Size(); size >= stepBytes {
+		size += e.Size()
+		if size >= stepBytes {
 			return flush()
 		}
 		return nil
@@ -95,11 +104,14 @@ func (s *stage) add(ctx context.Context, to kv.Service, all keys, sent *digest) 
 	return flush()
 }
 
-// ahead runs all in a goroutine, so that the next keys are read while take waits for the cluster. take is
-// still called in order and by the caller: two steps at once could change their order in a failover. At most
-// three batches are in memory. The result returns only after all has, so a failure waits for a read that is
-// under way.
-func ahead(all keys) keys {
+// readAhead returns a source that runs all in a goroutine, so that the next keys are read while take waits for the
+// cluster.
+//
+// take is still called in order, on the caller's goroutine. To send two steps at once would be faster, but a failover
+// could change their order. At most three batches are in memory: one being read, one in the channel, and one being
+// taken. The source returns only after all has returned. So after an error of take, it waits for a read that is under
+// way.
+func readAhead(all keySource) keySource {
 	return func(take func(kv.Saved) error) error {
 		batches, stop := make(chan []kv.Saved, 1), make(chan struct{})
 		var reading sync.WaitGroup
@@ -108,7 +120,7 @@ func ahead(all keys) keys {
 		defer close(stop)
 		reading.Go(func() {
 			defer close(batches)
-			readErr = inBatches(all, batches, stop)
+			readErr = sendBatches(all, batches, stop)
 		})
 		for batch := range batches {
 			for _, e := range batch {
@@ -121,8 +133,8 @@ func ahead(all keys) keys {
 	}
 }
 
-// inBatches sends the keys to a channel in batches of the size of a step, until stop is closed.
-func inBatches(all keys, to chan<- []kv.Saved, stop <-chan struct{}) error {
+// sendBatches sends the entries of all to a channel, in batches of about stepBytes, until stop is closed.
+func sendBatches(all keySource, to chan<- []kv.Saved, stop <-chan struct{}) error {
 	var batch []kv.Saved
 	size := 0
 	err := all(func(e kv.Saved) error {
@@ -152,14 +164,14 @@ func inBatches(all keys, to chan<- []kv.Saved, stop <-chan struct{}) error {
 	return err
 }
 
-// digest is the checksum of entries.
+// digest is the checksum of a sequence of entries.
 type digest struct {
 	hash.Hash
 	buffer []byte
 }
 
 func (d *digest) add(e kv.Saved) {
-	e.Mod = 0 // the map gives it a new one
+	e.Mod = 0 // The map assigns a new revision of the last change, so that cannot be compared.
 	d.buffer = kv.AppendSaved(d.buffer[:0], &e)
 	d.Write(d.buffer)
 }

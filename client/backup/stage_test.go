@@ -34,14 +34,14 @@ func (s *source) all(take func(kv.Saved) error) error {
 func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
 	for n := range 10 {
 		taken := 0
-		require.NoError(t, ahead((&source{n: n}).all)(func(e kv.Saved) error {
+		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.Saved) error {
 			taken++
 			require.Equal(t, strconv.Itoa(taken), e.Key)
 			return nil
 		}))
 		require.Equal(t, n, taken)
 		damaged := &source{n: n, err: errors.New("damaged")}
-		require.Equal(t, damaged.err, skip(mapLine{}, ahead(damaged.all)))
+		require.Equal(t, damaged.err, skipKeys(mapLine{}, readAhead(damaged.all)))
 	}
 }
 
@@ -49,7 +49,7 @@ func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
 	for _, n := range []int{1, 5, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			s, refused := &source{n: n}, errors.New("refused")
-			require.Equal(t, refused, ahead(s.all)(func(kv.Saved) error {
+			require.Equal(t, refused, readAhead(s.all)(func(kv.Saved) error {
 				synctest.Wait()
 				return refused
 			}))

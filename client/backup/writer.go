@@ -12,36 +12,40 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// writer writes a backup, and refuses what a reader would.
+// writer writes a backup in the format that format.go describes. It checks the header, the maps and the entries as a
+// reader does, so that invalid data fails the backup and not the restore.
 type writer struct {
 	out   *bufio.Writer
 	hash  hash.Hash
-	lines *json.Encoder // to both
+	lines *json.Encoder // writes to out and to hash
 }
 
-func newWriter(to io.Writer, h head) (*writer, error) {
+// newWriter writes the header and its sum.
+func newWriter(to io.Writer, h header) (*writer, error) {
 	w := &writer{out: bufio.NewWriterSize(to, kv.PageBytes), hash: sha256.New()}
 	w.lines = json.NewEncoder(io.MultiWriter(w.out, w.hash))
 	w.lines.SetEscapeHTML(false)
-	h.Type, h.Format = typeHead, format
+	h.Type = typeHeader
+	h.Format = formatVersion
 	if err := errors.Join(h.check(), w.lines.Encode(h)); err != nil {
 		return nil, err
 	}
-	return w, w.sum()
+	return w, w.writeSum()
 }
 
-func (w *writer) writeMap(m mapLine, all keys) error {
+// writeMap writes a map line and the entries of all, each followed by a sum.
+func (w *writer) writeMap(m mapLine, all keySource) error {
 	m.Type = typeMap
 	if err := errors.Join(m.check(), w.lines.Encode(m)); err != nil {
 		return err
 	}
-	if err := w.sum(); err != nil {
+	if err := w.writeSum(); err != nil {
 		return err
 	}
 	n := 0
 	err := all(func(e kv.Saved) error {
 		n++
-		return errors.Join(e.Check(m.Revision), w.lines.Encode(lineOf(m.Map, &e)))
+		return errors.Join(e.Check(m.Revision), w.lines.Encode(newKeyLine(m.Map, &e)))
 	})
 	switch {
 	case err != nil:
@@ -49,10 +53,11 @@ func (w *writer) writeMap(m mapLine, all keys) error {
 	case n != m.Keys:
 		return fmt.Errorf("%d keys were read, and the map has %d", n, m.Keys)
 	}
-	return w.sum()
+	return w.writeSum()
 }
 
-func (w *writer) sum() error {
+// writeSum writes a sum line and flushes the output.
+func (w *writer) writeSum() error {
 	if _, err := io.WriteString(io.MultiWriter(w.out, w.hash), sumLine(w.hash)); err != nil {
 		return err
 	}

@@ -12,12 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// killAgain is the pause between two rounds of SIGKILL. A process may have forked during the first.
-const killAgain = 20 * time.Millisecond
+// killInterval is the time between two rounds of SIGKILL. One round is not enough, because a process may fork during
+// it.
+const killInterval = 20 * time.Millisecond
 
-// becomeSubreaper makes this process the parent of descendants whose own parent ends.
+// becomeSubreaper makes this process the new parent of each descendant whose own parent ends. It fails if /proc
+// cannot be used to find the descendants.
 func becomeSubreaper() error {
-	// In a namespace with the /proc of another one, the numbers there are those of other processes.
+	// If /proc belongs to another PID namespace, its process ids would name the wrong processes here.
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
 		return errors.New("/proc does not show this process, so those of the command could not be found: mount it")
 	}
@@ -27,26 +29,29 @@ func becomeSubreaper() error {
 	return nil
 }
 
-// signalAll sends a signal to all descendants of this process, parents first.
-func signalAll(s syscall.Signal) {
+// signalDescendants sends a signal to all descendants of this process, parents first.
+func signalDescendants(s syscall.Signal) {
 	children := map[int][]int{}
-	entries, _ := os.ReadDir("/proc") // with an error, those that were read
+	entries, _ := os.ReadDir("/proc") // After an error, signal at least the processes that were listed.
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
 			parent := parentOf(pid)
 			children[parent] = append(children[parent], pid)
 		}
 	}
-	for next := children[os.Getpid()]; len(next) > 0; next = next[1:] {
-		_ = syscall.Kill(next[0], s) // it may have ended
-		next = append(next, children[next[0]]...)
+	queue := children[os.Getpid()]
+	for len(queue) > 0 {
+		pid := queue[0]
+		_ = syscall.Kill(pid, s) // The process may have ended meanwhile.
+		queue = append(queue[1:], children[pid]...)
 	}
 }
 
-// parentOf returns 0 for a process that has ended.
+// parentOf returns the id of a process's parent, or 0 if the process has ended.
 func parentOf(pid int) int {
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // the name before may have any bytes
+	// The line is "PID (NAME) STATE PARENT ...", and NAME may contain spaces and parentheses.
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 2 {
 		return 0
 	}
@@ -54,8 +59,8 @@ func parentOf(pid int) int {
 	return parent
 }
 
-// reap collects the children that have ended, and reports whether any is left.
-func reap(ended func(pid int, status syscall.WaitStatus)) (left bool) {
+// reapChildren calls ended for each child that has exited, and reports whether any child is left. It does not block.
+func reapChildren(ended func(pid int, status syscall.WaitStatus)) (left bool) {
 	for {
 		var status syscall.WaitStatus
 		switch pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG|syscall.WALL, nil); {
@@ -69,10 +74,10 @@ func reap(ended func(pid int, status syscall.WaitStatus)) (left bool) {
 	}
 }
 
-// killAll kills the descendants of a subreaper, and returns when none is left.
-func killAll() {
-	for reap(func(int, syscall.WaitStatus) {}) {
-		signalAll(syscall.SIGKILL)
-		time.Sleep(killAgain)
+// killDescendants kills the descendants of a subreaper, and returns when none is left.
+func killDescendants() {
+	for reapChildren(func(int, syscall.WaitStatus) {}) {
+		signalDescendants(syscall.SIGKILL)
+		time.Sleep(killInterval)
 	}
 }

@@ -17,101 +17,152 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lookAgain bounds each wait of the keeper: timers stand still while the machine is suspended.
-const lookAgain = 100 * time.Millisecond
+// clockCheckInterval bounds each wait of the keeper. Go's timers stand still while the machine is suspended, so one
+// long timer would miss the deadline.
+const clockCheckInterval = 100 * time.Millisecond
 
-// ordersFile is the descriptor of the socket to the caller.
-const ordersFile = 3
+// ordersFD is the keeper's file descriptor of the socket to the caller.
+const ordersFD = 3
+
+// The caller sends orders through the socket. Each is a line with one of these words and a number.
+const (
+	orderKillAt    = "kill-at"   // Replace the deadline. The number is an [uptime] in nanoseconds.
+	orderTerminate = "terminate" // Send SIGTERM to all processes. The number is ignored.
+	orderSignal    = "signal"    // Send the signal with this number to the command's first process.
+)
 
 type order struct {
 	word   string
 	number int64
 }
 
-// keeper is the state of the process between caller and command.
+// keeper is the state of the process that stands between the caller and the command:
+//
+//	caller (client -lock) ── orders ──▶ keeper ──▶ command's first process ──▶ its descendants
+//
+// The problem: a command that runs under a lock must be gone before the lock's lease ends, or two machines run it at
+// once. That must hold for every process that the command has started, whatever happens to the caller.
+//
+// The invariant: the keeper always has a deadline, at which it sends SIGKILL to all its descendants until none is
+// left. The caller can postpone the deadline, but need not do anything to enforce it. The keeper exits only when it
+// has no descendant left, so its exit proves that the command is gone. The exception is detach, which spares what is
+// left by a command that has ended by itself.
+//
+// The simpler ways fail. A timer in the caller does not fire if the caller is killed or stopped, as by Ctrl-Z.
+// Pdeathsig alone reaches only the first process, and does nothing for a stopped caller. A signal to a process group
+// misses daemons, which call setsid. So the keeper is a process of its own, outside the caller's process group. It is
+// also a subreaper: orphans become its children instead of init's, and it finds them all in /proc.
+//
+// If the first process ends or the caller dies, the remaining processes get SIGTERM, and SIGKILL after at most
+// [GracePeriod]. The keeper notices the caller's death when the socket closes. If the keeper itself dies, Pdeathsig
+// kills the first process. Without detach the caller is a subreaper too, and kills the rest. The keeper cannot end
+// processes of other users, or those that a daemon starts on the command's behalf.
+//
+// There are no locks. The main goroutine owns this struct, and is the only one that reaps children and sends signals.
+// So commandPID cannot be reused for another process while it is set. A second goroutine only reads orders from the
+// socket into a channel.
+//
+// docs/operations.md has the user's view, under "A program on one machine at a time".
 type keeper struct {
-	first    int // the command's first process; 0: it has ended
-	code     int // its exit code
-	deadline time.Duration
-	detach   bool
-	ending   bool // all processes have got SIGTERM
-	last     bool // the deadline can only become earlier
+	commandPID    int           // the command's first process; 0 once it is reaped
+	exitCode      int           // of the first process, once it is reaped
+	deadline      time.Duration // the uptime at which all processes get SIGKILL
+	deadlineFinal bool          // an order can no longer postpone the deadline
+	detach        bool          // exit with the first process, and leave the others running
+	terminated    bool          // SIGTERM has been sent
 }
 
-// Keep is the main function of a keeper. It returns the exit code of the command.
-func Keep(args []string) int {
-	caller := os.NewFile(ordersFile, "orders")
-	code := keep(args, caller)
-	_, _ = caller.Write([]byte{0}) // not deferred: a panic must not send it. The caller may have been killed
+// KeeperMain is the main function of a keeper. It returns the exit code of the command.
+func KeeperMain(args []string) int {
+	caller := os.NewFile(ordersFD, "orders")
+	code := runKeeper(args, caller)
+	// One byte tells the caller that the work is done. The exit code cannot, because the runtime exits with 2 at a
+	// fatal error, and so may a command. The write is not deferred, because a panic must not send the byte. It fails
+	// only if the caller is gone.
+	_, _ = caller.Write([]byte{0})
 	return code
 }
 
-func keep(args []string, caller io.Reader) int {
-	runtime.LockOSThread() // Pdeathsig is sent when the thread ends that started the command
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, syscall.SIGCHLD)
-	signal.Notify(make(chan os.Signal, 1), Forwarded()...) // not Ignore: the command would inherit that
-	k, err := begin(args[1:])
+// runKeeper starts the command, and supervises it until no process is left to wait for. It returns the exit code.
+func runKeeper(args []string, caller io.Reader) int {
+	// The kernel sends Pdeathsig when the thread that started the command ends, so that thread must stay.
+	runtime.LockOSThread()
+	childEnded := make(chan os.Signal, 1)
+	signal.Notify(childEnded, syscall.SIGCHLD)
+	// The keeper must survive these signals. It catches and drops them, because the command would inherit
+	// signal.Ignore.
+	signal.Notify(make(chan os.Signal, 1), ForwardedSignals()...)
+
+	k, err := startCommand(args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "client:", err)
 		return ExitCannotRun
 	}
 	orders := make(chan order)
-	go readOrders(caller, orders) // it ends with the process
+	go readOrders(caller, orders) // This goroutine ends with the process.
 	for k.reap() {
-		wait := min(k.deadline-uptime(), lookAgain)
+		wait := min(k.deadline-uptime(), clockCheckInterval)
 		if wait <= 0 {
-			k.detach, k.last, wait = false, true, killAgain
-			signalAll(syscall.SIGKILL)
+			k.detach = false
+			k.deadlineFinal = true
+			signalDescendants(syscall.SIGKILL)
+			wait = killInterval
 		}
 		select {
-		case <-ended:
+		case <-childEnded:
 		case <-time.After(wait):
 		case o, open := <-orders:
-			if k.obey(o); !open { // the caller was killed
+			if open {
+				k.apply(o)
+			} else { // The caller has died.
 				orders = nil
-				k.end()
+				k.shutDown()
 			}
 		}
 	}
-	return k.code
+	return k.exitCode
 }
 
-// begin starts the command. The arguments are those that [Command.Start] has written.
-func begin(args []string) (*keeper, error) {
+// startCommand starts the command's first process. args are those that [Command.Start] has written: the deadline,
+// "true" or "false" for detach, and then the command.
+func startCommand(args []string) (*keeper, error) {
 	if len(args) < 3 {
 		return nil, errors.New(keeperName + " is started by -lock and -on-role only")
 	}
-	deadline, _ := strconv.ParseInt(args[0], 10, 64) // 0 has passed
+	deadline, _ := strconv.ParseInt(args[0], 10, 64) // A text that is no number gives 0, which has passed.
 	if time.Duration(deadline) <= uptime() {
 		return nil, fmt.Errorf("%s was not started: its time was over before", args[2])
 	}
 	if err := becomeSubreaper(); err != nil {
 		return nil, err
 	}
-	syscall.CloseOnExec(ordersFile)
+	syscall.CloseOnExec(ordersFD)
 	cmd := exec.CommandContext(context.Background(), args[2], args[3:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	// The command is in the caller's process group, so it can use the terminal. The keeper leaves that group:
-	// it must go on when the group is stopped or killed. 0 is a group outside this namespace, with no way back.
+	// The command runs in the caller's process group, so that it can use the terminal. The keeper leaves that group,
+	// because it must go on when the group is stopped or killed. The id 0 stands for a group outside this PID
+	// namespace. The command could not join such a group, so the keeper stays in it.
 	group := syscall.Getpgrp()
 	if group != 0 && syscall.Setpgid(0, 0) == nil {
 		cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pgid = true, group
 	}
 	if err := cmd.Start(); err != nil {
-		_ = syscall.Setpgid(0, group) // to print the error
+		// Rejoin the group, because a terminal may stop a background process that prints the error.
+		_ = syscall.Setpgid(0, group)
 		if errors.Is(err, syscall.ENOEXEC) || errors.Is(err, syscall.ENOENT) {
 			err = fmt.Errorf("%w: a script must begin with #! and the path of its interpreter", err)
 		}
 		return nil, err
 	}
-	return &keeper{first: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
+	return &keeper{commandPID: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
 }
 
+// readOrders passes the caller's orders to the channel, and closes the channel when the socket closes.
 func readOrders(caller io.Reader, orders chan<- order) {
 	defer close(orders)
-	for in := bufio.NewReader(caller); ; {
+	in := bufio.NewReader(caller)
+	for {
 		var o order
 		if _, err := fmt.Fscanln(in, &o.word, &o.number); err != nil {
 			return
@@ -120,46 +171,53 @@ func readOrders(caller io.Reader, orders chan<- order) {
 	}
 }
 
-func (k *keeper) obey(o order) {
+// apply carries out an order of the caller.
+func (k *keeper) apply(o order) {
 	switch at := time.Duration(o.number); {
-	case o.word == orderKillAt && (!k.last || at < k.deadline):
+	case o.word == orderKillAt && (!k.deadlineFinal || at < k.deadline):
 		k.deadline = at
 	case o.word == orderTerminate:
 		k.terminate()
-	case o.word == orderSignal && k.first != 0:
-		_ = syscall.Kill(k.first, syscall.Signal(o.number)) // it is not reaped yet, so the number is still its own
+	case o.word == orderSignal && k.commandPID != 0:
+		// The process is not reaped yet, so its id cannot belong to another one.
+		_ = syscall.Kill(k.commandPID, syscall.Signal(o.number))
 	}
 }
 
-// reap reports whether there are processes to wait for.
+// reap collects the children that have exited, and reports whether the keeper must go on waiting. If the first
+// process has ended by itself and left others, reap begins to end them.
 func (k *keeper) reap() bool {
-	left := reap(func(pid int, status syscall.WaitStatus) {
-		if pid == k.first {
-			k.first, k.code = 0, exitCode(status)
+	left := reapChildren(func(pid int, status syscall.WaitStatus) {
+		if pid == k.commandPID {
+			k.commandPID, k.exitCode = 0, exitCode(status)
 		}
 	})
-	if !left || k.first == 0 && k.detach {
+	if !left || (k.commandPID == 0 && k.detach) {
 		return false
 	}
-	if k.first == 0 && !k.ending {
-		k.end()
+	if k.commandPID == 0 && !k.terminated {
+		k.shutDown()
 	}
 	return true
 }
 
+// terminate sends SIGTERM to all processes, once. From then on the keeper waits for all of them, even with detach.
 func (k *keeper) terminate() {
-	if !k.ending {
-		k.ending, k.detach = true, false
-		signalAll(syscall.SIGTERM)
+	if !k.terminated {
+		k.terminated = true
+		k.detach = false
+		signalDescendants(syscall.SIGTERM)
 	}
 }
 
-// end ends all processes within the grace.
-func (k *keeper) end() {
-	k.deadline, k.last = min(k.deadline, uptime()+Grace), true
+// shutDown terminates all processes, and leaves them at most [GracePeriod] until SIGKILL.
+func (k *keeper) shutDown() {
+	k.deadline = min(k.deadline, uptime()+GracePeriod)
+	k.deadlineFinal = true
 	k.terminate()
 }
 
+// exitCode returns the exit code that a shell would report for a process.
 func exitCode(status syscall.WaitStatus) int {
 	if status.Signaled() {
 		return exitSignal + int(status.Signal())
@@ -167,10 +225,10 @@ func exitCode(status syscall.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// uptime is a clock that caller and keeper share. Unlike that of package time, it goes on while the
-// machine is suspended.
+// uptime reads the clock for deadlines, which the caller and the keeper have in common. Unlike the monotonic clock of
+// package time, it goes on while the machine is suspended, as the lease does on another machine.
 func uptime() time.Duration {
 	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // every kernel that Go runs on has it
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // Every kernel that Go runs on has this clock.
 	return time.Duration(now.Nano())
 }

@@ -1,9 +1,10 @@
-// Package program runs a command whose processes must not outlive a deadline or their caller.
+// Package program runs a command whose processes must not outlive a deadline or their caller. The client uses it for
+// -lock and -on-role. It works only on Linux.
 //
-// A keeper stands between the caller and the command: a second process of the caller's executable.
-// The caller alone would not do: if it is killed or stopped, nothing ends the command. A signal to a
-// process group would not do either: it misses processes that have called setsid. The keeper is a
-// subreaper, so all processes of the command stay its descendants.
+// [Command.Start] starts the command and returns a [Run]. Between the caller and the command stands a keeper, which
+// is a second process of the caller's executable. So the caller's main function must check [IsKeeper] first.
+//
+// Read keeper_linux.go first: it explains why the keeper is needed. start_linux.go is the caller's side.
 package program
 
 import (
@@ -19,11 +20,11 @@ import (
 	"time"
 )
 
-// Grace is the time between SIGTERM and SIGKILL for processes that are left when the command or its
+// GracePeriod is the time between SIGTERM and SIGKILL for processes that are left when the command or its
 // caller has ended.
-const Grace = 2 * time.Second
+const GracePeriod = 2 * time.Second
 
-// Exit codes, as a shell has them.
+// These exit codes have the same meaning as in a shell.
 const (
 	ExitCannotRun = 126
 	ExitNotFound  = 127
@@ -32,48 +33,54 @@ const (
 
 var errUnsupported = errors.New("this needs Linux: elsewhere not all processes of a command can be found and ended")
 
-// Run is a command that was started. Its methods may be called concurrently, also after its end.
+// Run is a command that was started. Its methods may be called concurrently, also after the command has ended.
 type Run interface {
-	// Terminate sends SIGTERM to all its processes.
+	// Terminate sends SIGTERM to all processes of the command. Only the first call has an effect.
 	Terminate()
-	// KillAt replaces the deadline, at which all its processes get SIGKILL.
+	// KillAt replaces the deadline, at which all processes of the command get SIGKILL. Once the keeper has begun to
+	// end the processes on its own, the deadline can only become earlier.
 	KillAt(deadline time.Time)
-	// Done delivers the exit code once, after the end of the processes.
+	// Done delivers the exit code of the command's first process once, after all processes have ended. With
+	// [Command.Detach], processes that are left may still be running.
 	Done() <-chan int
 }
 
-// Start starts a run with a deadline, and with more variables for its environment, each NAME=value.
-// Simulations have their own in place of [Command.Start].
+// Start starts a command whose processes get SIGKILL at the deadline. env has additional environment variables, each
+// as NAME=value. [Command.Start] is the real implementation. Tests in virtual time have their own.
 type Start func(deadline time.Time, env ...string) (Run, error)
 
-// Command is what is run.
+// Command describes a program to run, with its arguments and streams.
 type Command struct {
-	Args                  []string // with the name of the program, which is looked up in PATH
-	Stdin, Stdout, Stderr *os.File // nil: /dev/null
+	Args                  []string // Args[0] is the program, which is looked up in PATH.
+	Stdin, Stdout, Stderr *os.File // nil means /dev/null.
 	// Signals are passed on to the command's first process.
 	Signals <-chan os.Signal
-	// Detach lets processes go on that are left when the command ends by itself, such as a server that
-	// it has started.
+	// Detach spares the processes that are left when the command ends by itself, such as a server that it has
+	// started. Without Detach they are ended.
 	Detach bool
 }
 
-// Forwarded returns the signals that a caller should pass on. Those that it ignores, as under nohup,
-// are left out: the command then ignores them, too.
-func Forwarded() []os.Signal {
-	all := []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
+// ForwardedSignals returns the signals that a caller should pass on to the command. It leaves out those that the
+// caller ignores, as under nohup, so that the command ignores them too.
+func ForwardedSignals() []os.Signal {
+	all := []os.Signal{
+		syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2,
+	}
 	return slices.DeleteFunc(all, signal.Ignored)
 }
 
-// ExitError ends the caller with an exit code.
+// ExitError is an error for which the caller should exit with a certain code.
 type ExitError struct {
 	Code int
-	Why  string // empty: the command has ended with this code, and nothing is to be added
+	// Reason is the message for the user. It is empty if Code is the command's own exit code.
+	Reason string
 }
 
 // Error implements error.
-func (e *ExitError) Error() string { return e.Why }
+func (e *ExitError) Error() string { return e.Reason }
 
-// Check returns an [ExitError] if the command cannot be started.
+// Check returns an [ExitError] if the program is not found or not executable. On systems other than Linux it always
+// returns an error.
 func (c Command) Check() error {
 	if runtime.GOOS != "linux" {
 		return errUnsupported
@@ -83,16 +90,18 @@ func (c Command) Check() error {
 	case err == nil:
 		return nil
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, exec.ErrDot):
-		return &ExitError{ExitNotFound, fmt.Sprintf("there is no command %q in PATH: give its path. For a line of the shell, write -- sh -c 'LINE'", c.Args[0])}
+		return &ExitError{ExitNotFound, fmt.Sprintf("there is no command %q in PATH: give its path. "+
+			"For a line of the shell, write -- sh -c 'LINE'", c.Args[0])}
 	case errors.Is(err, fs.ErrNotExist):
 		return &ExitError{ExitNotFound, fmt.Sprintf("there is no file %q: check the path of the command", c.Args[0])}
 	}
-	return &ExitError{ExitCannotRun, fmt.Sprintf("%q cannot be run (%v): it must be a file that this user may execute", c.Args[0], errors.Unwrap(err))}
+	return &ExitError{ExitCannotRun, fmt.Sprintf("%q cannot be run (%v): "+
+		"it must be a file that this user may execute", c.Args[0], errors.Unwrap(err))}
 }
 
-// keeperName is the first argument of a keeper.
+// keeperName is os.Args[0] of a keeper.
 const keeperName = "understudy-keeper"
 
 // IsKeeper reports whether a process with these arguments was started as a keeper. Its main function
-// must then exit with the result of [Keep].
+// must then exit with the result of [KeeperMain].
 func IsKeeper(args []string) bool { return args[0] == keeperName }

@@ -18,7 +18,7 @@ import (
 // The tests do not run in parallel: after a keeper was killed, all descendants of this process are.
 func TestMain(m *testing.M) {
 	if IsKeeper(os.Args) {
-		os.Exit(Keep(os.Args))
+		os.Exit(KeeperMain(os.Args))
 	}
 	os.Exit(m.Run())
 }

@@ -13,27 +13,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The caller sends orders to the keeper through a socket. Each is a line with a word and a number. The keeper
-// sends one byte when its work is done. Its exit code cannot tell that: the runtime exits with 2 at a fatal error.
-const (
-	orderKillAt    = "kill-at"   // a time of [uptime]
-	orderTerminate = "terminate" // the number does not count
-	orderSignal    = "signal"    // for the first process
-	// orderTimeout bounds the sending. The socket fills only if the keeper is stopped.
-	orderTimeout = time.Second
-)
+// orderTimeout bounds the sending of an order. The socket fills up only if the keeper is stopped.
+const orderTimeout = time.Second
 
-// uptimeAt reads the uptime first: a pause in between then makes the deadline earlier, not later.
+// uptimeAt converts a time to nanoseconds of [uptime]. It reads the uptime before the other clock. If the process is
+// paused between the two readings, the deadline then becomes earlier and not later.
 func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
-// kept is a run with a keeper.
-type kept struct {
+// keeperRun implements [Run]. It is the caller's end of the socket to a [keeper].
+type keeperRun struct {
 	orders *os.File
 	done   chan int
 }
 
-// Start is a [Start]. Without Detach the caller becomes a subreaper: if the keeper fails, the caller
-// kills all its own descendants.
+// Start starts a keeper, which starts the command. See the type [Start] for the parameters. If the keeper cannot
+// start the command, the run ends with [ExitCannotRun].
+//
+// Without Detach, the calling process becomes a subreaper for good. If the keeper dies, the caller kills all its own
+// descendants, including those that do not belong to the command.
 func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if !c.Detach {
 		if err := becomeSubreaper(); err != nil {
@@ -44,12 +41,15 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	in, orders := os.NewFile(uintptr(ends[0]), "orders"), os.NewFile(uintptr(ends[1]), "orders")
-	defer in.Close()
-	// This path is valid even after an upgrade has replaced the file.
+	keeperEnd := os.NewFile(uintptr(ends[0]), "orders")
+	defer keeperEnd.Close()
+	orders := os.NewFile(uintptr(ends[1]), "orders")
+	// This path is valid even after an upgrade has replaced the executable.
 	keeper := exec.CommandContext(context.Background(), "/proc/self/exe")
-	keeper.Args = append([]string{keeperName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}, c.Args...)
-	keeper.Env, keeper.ExtraFiles = append(os.Environ(), env...), []*os.File{in}
+	keeper.Args = []string{keeperName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
+	keeper.Args = append(keeper.Args, c.Args...)
+	keeper.Env = append(os.Environ(), env...)
+	keeper.ExtraFiles = []*os.File{keeperEnd} // The keeper finds it at ordersFD.
 	if c.Stdin != nil {
 		keeper.Stdin = c.Stdin
 	}
@@ -63,31 +63,35 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 		orders.Close()
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	k := &kept{orders: orders, done: make(chan int, 1)}
-	go k.wait(keeper, c) // Done waits for it
+	k := &keeperRun{orders: orders, done: make(chan int, 1)}
+	go k.wait(keeper, c) // Its last step is to deliver the exit code to Done.
 	return k, nil
 }
 
-// wait passes signals on until the keeper has ended.
-func (k *kept) wait(keeper *exec.Cmd, c Command) {
+// wait passes signals on until the keeper has ended, and then delivers the exit code. If the keeper died before its
+// work was done, wait reports the command as killed. Without Detach it first kills the processes that are left.
+func (k *keeperRun) wait(keeper *exec.Cmd, c Command) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = keeper.Wait() // its state tells
+		_ = keeper.Wait() // ProcessState has the outcome.
 	}()
 	for {
 		select {
 		case s := <-c.Signals:
 			if number, ok := s.(syscall.Signal); ok && !fromTerminal(number) {
-				k.order(orderSignal, int64(number))
+				k.send(orderSignal, int64(number))
 			}
 		case <-ended:
 			code := keeper.ProcessState.ExitCode()
-			if n, _ := k.orders.Read(make([]byte, 1)); n == 0 || code < 0 { // the other end is closed, so this does not wait
+			// A keeper that has finished has sent one byte. Its end is closed now, so this read does not block.
+			n, _ := k.orders.Read(make([]byte, 1))
+			if n == 0 || code < 0 {
 				code = exitSignal + int(syscall.SIGKILL)
-				// Not after each run: a shell may have left the caller children, such as the reader of its output.
+				// This is not done after a normal end. The caller may have inherited other children from a shell,
+				// such as the reader of its output.
 				if !c.Detach {
-					killAll()
+					killDescendants()
 				}
 			}
 			k.orders.Close()
@@ -97,8 +101,8 @@ func (k *kept) wait(keeper *exec.Cmd, c Command) {
 	}
 }
 
-// fromTerminal reports whether a signal probably is from a key such as Ctrl-C. The command then has it
-// already, and many programs take a second one as an order to end without cleaning up.
+// fromTerminal reports whether a signal probably comes from a key such as Ctrl-C. The terminal has then sent it to
+// the command too. It must not be passed on, because many programs exit without cleaning up at a second one.
 func fromTerminal(s syscall.Signal) bool {
 	if s != syscall.SIGINT && s != syscall.SIGQUIT {
 		return false
@@ -112,12 +116,13 @@ func fromTerminal(s syscall.Signal) bool {
 	return err == nil && int(foreground) == syscall.Getpgrp()
 }
 
-// order ignores errors: a keeper that gets no order keeps its deadline, or has ended.
-func (k *kept) order(word string, number int64) {
+// send sends an order to the keeper. It ignores errors: a keeper that misses an order has ended, or still enforces
+// its previous deadline.
+func (k *keeperRun) send(word string, number int64) {
 	_ = k.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
 	_, _ = fmt.Fprintln(k.orders, word, number)
 }
 
-func (k *kept) Terminate()                { k.order(orderTerminate, 0) }
-func (k *kept) KillAt(deadline time.Time) { k.order(orderKillAt, uptimeAt(deadline)) }
-func (k *kept) Done() <-chan int          { return k.done }
+func (k *keeperRun) Terminate()                { k.send(orderTerminate, 0) }
+func (k *keeperRun) KillAt(deadline time.Time) { k.send(orderKillAt, uptimeAt(deadline)) }
+func (k *keeperRun) Done() <-chan int          { return k.done }

@@ -4,8 +4,8 @@ package program
 
 import "time"
 
-// Start fails: there is no subreaper here.
+// Start always fails, because only Linux has subreapers.
 func (Command) Start(time.Time, ...string) (Run, error) { return nil, errUnsupported }
 
-// Keep fails: there is no subreaper here.
-func Keep([]string) int { return ExitCannotRun }
+// KeeperMain always fails, because only Linux has subreapers.
+func KeeperMain([]string) int { return ExitCannotRun }

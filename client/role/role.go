@@ -1,7 +1,6 @@
-// Package role runs a command whenever the role of a node changes: client -on-role.
+// Package role runs a command whenever the role of a node changes. It implements client -on-role.
 //
-// It asks the node, not the monitors. A node confirms each answer with the other copies of the map. So the
-// role is right while no monitor runs, and a primary that is cut off loses it without any message.
+// Read [Run] in role.go first: it runs the command. watcher.go finds out the node's role.
 package role
 
 import (
@@ -18,112 +17,147 @@ import (
 )
 
 const (
-	// DefaultLimit is the usual [Options].Limit.
+	// DefaultLimit is the default time for one run of the command.
 	DefaultLimit = time.Minute
-	// outdatedLimit is how long a run may go on after the role has changed again.
-	outdatedLimit = 5 * time.Second
-	// The pause after a failed run doubles from firstPause up to maxPause.
-	firstPause = time.Second
-	maxPause   = 30 * time.Second
+	// outdatedRunTimeout is how long a run may go on after the role has changed again.
+	outdatedRunTimeout = 5 * time.Second
+	// The delay after a failed run doubles from firstRetryDelay up to maxRetryDelay.
+	firstRetryDelay = time.Second
+	maxRetryDelay   = 30 * time.Second
 )
 
-// Options describe a node and its command.
+// Options describes a node and its command. All fields but Address are required.
 type Options struct {
-	Node     string
-	Address  string // of the node; empty: the monitors tell it
-	Map      string // its name
+	// Node is the name of the node to watch.
+	Node string
+	// Address is the node's host:port. If it is empty, the monitors are asked for it.
+	Address string
+	// Map is the name of the map in which the node has the role.
+	Map string
+	// Monitors has the host:port of at least one monitor.
 	Monitors []string
-	Limit    time.Duration // of a run: then it gets SIGTERM
+	// Limit bounds one run of the command. After that time its processes get SIGTERM.
+	Limit time.Duration
 
-	HTTP  *http.Client
+	// HTTP sends the requests to the node and to the monitors.
+	HTTP *http.Client
+	// Start starts the command.
 	Start program.Start
-	Say   func(notice string) // may be called concurrently
+	// Say prints a message for the user. It is called concurrently.
+	Say func(notice string)
 }
 
-// state is a role, and how it came about. It is not modified.
+// state is a role with the texts that the command gets for it. It is never modified. Each change of the role makes a
+// new one, so a different pointer means that the role has changed, even if it has changed back.
 type state struct {
 	role   protocol.Role
-	event  string // start or role-change
-	detail string
+	event  string // "start" or "role-change"
+	detail string // a sentence for the user
 }
 
-// newest passes the role from the goroutine that asks the node to the one that runs the command.
-type newest struct {
+// latestState passes the role from the watcher's goroutine to the one that runs the command. The watcher stores a
+// state, and then rings changed.
+type latestState struct {
 	atomic.Pointer[state]
 	changed wake.Bell
 }
 
-// Run runs the command for the present role and after each change, until ctx ends. It returns an error only
-// before the first run: if the cluster has no such node or map, or refuses this user.
+// Run runs the command for the current role and after each change, until ctx ends. It returns an error only before
+// the first run: if the cluster has no such node or map, or refuses this user.
+//
+// The aim is that the machine ends up set for the node's current role, whatever happened on the way. So:
+//
+//   - Only one run is under way at a time, and the next run is for the newest role. Roles that came and went in
+//     between are skipped. A queue of changes would start services for roles that have long ended.
+//   - A run that fails or takes too long is repeated, with a growing delay, until it succeeds or the role changes.
+//   - A failed run may have done half of its work. So the next role is run even if it equals the last successful one.
+//   - A run whose role is outdated gets a few more seconds. To end it at once could leave a service half started.
+//
+// There are two goroutines and no lock. The [watcher] polls the node, also while a command runs, and publishes each
+// change in a [latestState]. The caller's goroutine runs the command.
+//
+// This is not mutual exclusion. The old primary's machine needs a few seconds to notice a change and to run its
+// command, and the new primary's may be faster. Package lock is for programs that must never run twice.
 func Run(ctx context.Context, o Options) error {
-	w := &watcher{Options: o, address: o.Address, now: &newest{changed: wake.NewBell()}}
-	if err := w.begin(ctx); err != nil {
+	w := &watcher{Options: o, address: o.Address, latest: &latestState{changed: wake.NewBell()}}
+	if err := w.checkNames(ctx); err != nil {
 		return err
 	}
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { w.watch(ctx) })
-	var applied protocol.Role // by the last run; empty: it has failed, or there was none
+
+	var applied protocol.Role // the role of the last run; empty if that run failed or there was none
 	var retry <-chan time.Time
-	for pause := firstPause; ; {
+	retryDelay := firstRetryDelay
+	for {
 		select {
-		case <-w.now.changed:
-			pause = firstPause
+		case <-w.latest.changed:
+			retryDelay = firstRetryDelay
 		case <-retry:
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
-		s := w.now.Load()
+		s := w.latest.Load()
 		if s.role == applied {
 			continue
 		}
-		err := o.run(ctx, s, w.now)
-		applied, retry = s.role, nil
+		err := o.runCommand(ctx, s, w.latest)
+		applied, retry = "", nil
 		switch {
 		case err == nil:
+			applied = s.role
 			o.Say(fmt.Sprintf("the command for the role %s has succeeded", s.role))
-		case ctx.Err() != nil || w.now.Load() != s:
-			applied = ""
+		case ctx.Err() != nil || w.latest.Load() != s:
+			// The process ends, or a newer role is waiting. So this run is not repeated.
 			o.Say(fmt.Sprintf("the command for the role %s has failed: %v", s.role, err))
 		default:
-			o.Say(fmt.Sprintf("the command for the role %s has failed: %v; it runs again in %s", s.role, err, pause))
-			applied, retry, pause = "", time.After(pause), min(2*pause, maxPause)
+			o.Say(fmt.Sprintf("the command for the role %s has failed: %v; it runs again in %s", s.role, err, retryDelay))
+			retry = time.After(retryDelay)
+			retryDelay = min(2*retryDelay, maxRetryDelay)
 		}
-		if w.now.Load() != s { // the run has taken the ring
-			w.now.changed.Ring()
+		// runCommand may have consumed the signal of a change, so repeat it for the select above.
+		if w.latest.Load() != s {
+			w.latest.changed.Ring()
 		}
 	}
 }
 
-// run runs the command once. It does not end a run at once for a newer role: that could leave a
-// service half started.
-func (o Options) run(ctx context.Context, s *state, now *newest) error {
-	end, why := time.Now().Add(o.Limit), fmt.Sprintf("it took more than %s (-timeout)", o.Limit)
-	run, err := o.Start(end.Add(program.Grace), "UNDERSTUDY_ROLE="+string(s.role),
-		"UNDERSTUDY_EVENT="+s.event, "UNDERSTUDY_MAP="+o.Map, "UNDERSTUDY_NODE="+o.Node, "UNDERSTUDY_DETAIL="+s.detail)
+// runCommand runs the command once for the state s, and returns when it has ended. The command is terminated at its
+// time limit, when ctx ends, or outdatedRunTimeout after a newer state has appeared in latest.
+func (o Options) runCommand(ctx context.Context, s *state, latest *latestState) error {
+	deadline := time.Now().Add(o.Limit)
+	reason := fmt.Sprintf("it took more than %s (-timeout)", o.Limit)
+	run, err := o.Start(deadline.Add(program.GracePeriod),
+		"UNDERSTUDY_ROLE="+string(s.role),
+		"UNDERSTUDY_EVENT="+s.event,
+		"UNDERSTUDY_MAP="+o.Map,
+		"UNDERSTUDY_NODE="+o.Node,
+		"UNDERSTUDY_DETAIL="+s.detail,
+	)
 	if err != nil {
 		return err
 	}
-	for time.Now().Before(end) {
+	for time.Now().Before(deadline) {
 		select {
 		case code := <-run.Done():
 			if code != 0 {
 				return fmt.Errorf("exit code %d", code)
 			}
 			return nil
-		case <-time.After(time.Until(end)):
+		case <-time.After(time.Until(deadline)):
 		case <-ctx.Done():
-			end, why = time.Now(), "this process ends"
-		case <-now.changed:
-			if sooner := time.Now().Add(outdatedLimit); now.Load() != s && sooner.Before(end) {
-				end, why = sooner, fmt.Sprintf("the role changed %s ago", outdatedLimit)
+			deadline, reason = time.Now(), "this process ends"
+		case <-latest.changed:
+			if sooner := time.Now().Add(outdatedRunTimeout); latest.Load() != s && sooner.Before(deadline) {
+				deadline, reason = sooner, fmt.Sprintf("the role changed %s ago", outdatedRunTimeout)
 			}
 		}
 	}
 	run.Terminate()
-	run.KillAt(time.Now().Add(program.Grace))
+	run.KillAt(time.Now().Add(program.GracePeriod))
 	<-run.Done()
-	return fmt.Errorf("it was ended, because %s", why)
+	return fmt.Errorf("it was ended, because %s", reason)
 }

@@ -20,62 +20,81 @@ import (
 )
 
 const (
-	askEvery   = 200 * time.Millisecond
-	askTimeout = time.Second // of each request
-	// roleLasts is how long a role counts without being confirmed. The loss of a standby does not take so
-	// long, nor does a failover at default settings. So they cause no run for the role none.
-	roleLasts = 2 * time.Second
-	// findEvery is how often a monitor is asked for the address of a node that does not answer.
-	findEvery = 2 * time.Second
+	pollInterval = 200 * time.Millisecond
+	// requestTimeout bounds one request to a monitor, or one observation of the node.
+	requestTimeout = time.Second
+	// confirmTimeout is how long a role counts without being confirmed. The loss of a standby takes less time, and so
+	// does a failover with the default settings. So neither causes a run for the role none.
+	confirmTimeout = 2 * time.Second
+	// lookupInterval is how often a monitor is asked for the address of a node that does not answer.
+	lookupInterval = 2 * time.Second
 )
 
-// watcher asks a node for its role.
+// watcher polls a node for its role, and publishes each change.
+//
+// It asks the node and not the monitors. A primary that is cut off would never get the monitors' message that it was
+// replaced, and without monitors there would be no role at all. The node instead confirms each answer with the other
+// replicas of the map. So its answer is right while no monitor runs, and a primary that is cut off stops confirming
+// its role. The monitors only check the names at the start, and supply the node's address.
+//
+// A single observation does not change the role:
+//
+//   - A new role must be observed twice in a row. The node or this process may have been stopped during a request, so
+//     one answer can be old or missing.
+//   - The role none also needs confirmTimeout to pass without any role, so that a short disturbance does not stop a
+//     service. A refused connection does not wait for that, because the node's process is gone.
+//
+// After checkNames, only the goroutine of watch uses address and lookupErr.
 type watcher struct {
 	Options
-	now     *newest
-	address string // empty: no monitor has told it yet
-	unknown error  // why the last monitor did not
+	latest    *latestState
+	address   string // of the node; empty until a monitor has supplied it
+	lookupErr error  // why the last lookup of the address failed
 }
 
-// sight is what the node has answered once.
-type sight struct {
-	role   protocol.Role
-	why    string // it is none
-	silent bool   // the node did not answer
-	gone   bool   // nothing listens at its address
+// observation is the result of asking the node once.
+type observation struct {
+	role       protocol.Role
+	reason     string // why the role is none
+	unanswered bool   // the node gave no usable answer
+	refused    bool   // nothing listens at its address
 }
 
-// begin checks the names at the first monitor that knows. If none does, the role is none until one answers.
-func (w *watcher) begin(ctx context.Context) error {
+// checkNames asks the monitors in turn whether the map exists, and for the node's address unless that was given. It
+// returns an error if a monitor does not know a name, or refuses the user. It is no error if no monitor answers,
+// because this machine may start before them.
+func (w *watcher) checkNames(ctx context.Context) error {
 	for _, monitor := range w.Monitors {
 		err := w.get(ctx, monitor, wire.PathMaps+"/"+url.PathEscape(w.Map), &wire.MapView{})
 		if w.Map == protocol.DefaultMapName && problem.CodeOf(err) == problem.NotFound {
-			err = nil // the cluster is not created yet
+			err = nil // The default map appears when the first nodes join.
 		}
 		if err == nil && w.Address == "" {
-			err = w.find(ctx, monitor)
+			err = w.lookUpAddress(ctx, monitor)
 		}
-		if code := problem.CodeOf(err); err == nil || code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated {
+		code := problem.CodeOf(err)
+		if err == nil || code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated {
 			return err
 		}
-		w.unknown = err
+		w.lookupErr = err
 	}
 	return nil
 }
 
 func (w *watcher) get(ctx context.Context, address, path string, answer any) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return web.Call(ctx, w.HTTP, http.MethodGet, address, path, nil, answer)
 }
 
-// find asks a monitor for the address of the node.
-func (w *watcher) find(ctx context.Context, monitor string) error {
+// lookUpAddress asks a monitor for the address of the node, and stores it in w.address.
+func (w *watcher) lookUpAddress(ctx context.Context, monitor string) error {
 	var view wire.Cluster
 	err := w.get(ctx, monitor, "/v1/cluster", &view)
 	switch code := problem.CodeOf(err); {
 	case code == problem.Forbidden:
-		return problem.Errorf(code, "this user may not read the addresses of the nodes: write -on-role %s=host:port", w.Node)
+		return problem.Errorf(code,
+			"this user may not read the addresses of the nodes: write -on-role %s=host:port", w.Node)
 	case code == problem.NotFound:
 		return fmt.Errorf("%s is not a monitor: name one, or write -on-role %s=host:port", monitor, w.Node)
 	case err != nil:
@@ -85,87 +104,111 @@ func (w *watcher) find(ctx context.Context, monitor string) error {
 	}
 	var names []string
 	for _, n := range view.Nodes {
-		if names = append(names, n.Name); n.Name == w.Node {
+		if n.Name == w.Node {
 			w.address = n.Address
 			return nil
 		}
+		names = append(names, n.Name)
 	}
 	return problem.Errorf(problem.NotFound, "no node is named %q: the nodes are %s", w.Node, strings.Join(names, ", "))
 }
 
 // watch publishes each change of the role until ctx ends.
 func (w *watcher) watch(ctx context.Context) {
-	confirmed, searched, searches := time.Now(), time.Now(), 0
-	var role, before protocol.Role // as published, and as last seen
+	var published, previous protocol.Role // previous is the role of the last observation.
+	lastConfirmed, lastLookup := time.Now(), time.Now()
+	lookups := 0
 	for ctx.Err() == nil {
 		asked := time.Now()
-		s, pause := w.look(ctx), askEvery
-		if s.role != protocol.RoleNone {
-			confirmed = asked
+		seen := w.observe(ctx)
+		if seen.role != protocol.RoleNone {
+			lastConfirmed = asked
 		}
+		delay := pollInterval
 		switch {
-		case s.role == role:
-		case s.role != before: // it must be seen twice: the node, or this process, may have been stopped during the request
-			pause = 0
-		case s.role != protocol.RoleNone || s.gone || time.Since(confirmed) >= roleLasts:
-			role = s.role
-			w.publish(s)
+		case seen.role == published:
+		case seen.role != previous:
+			delay = 0 // A new role must be observed twice, so ask again at once.
+		case seen.role != protocol.RoleNone || seen.refused || time.Since(lastConfirmed) >= confirmTimeout:
+			published = seen.role
+			w.publish(seen)
 		}
-		before = s.role
-		// Not before the role is none: a monitor that hangs would delay that.
-		if role == protocol.RoleNone && s.silent && w.Address == "" && time.Since(searched) >= findEvery {
-			w.unknown = w.find(ctx, w.Monitors[searches%len(w.Monitors)])
-			searched, searches = time.Now(), searches+1
+		previous = seen.role
+
+		// A node that does not answer may have moved. Look for it only after the role none is published, because a
+		// monitor that hangs would delay that.
+		mayHaveMoved := published == protocol.RoleNone && seen.unanswered && w.Address == ""
+		if mayHaveMoved && time.Since(lastLookup) >= lookupInterval {
+			w.lookupErr = w.lookUpAddress(ctx, w.Monitors[lookups%len(w.Monitors)])
+			lastLookup = time.Now()
+			lookups++
 		}
-		_ = wake.Sleep(ctx, time.Until(asked.Add(pause))) // the loop ends with ctx
+		_ = wake.Sleep(ctx, time.Until(asked.Add(delay))) // The loop's condition notices the end of ctx.
 	}
 }
 
-func (w *watcher) publish(s sight) {
-	next := &state{role: s.role, event: "start", detail: fmt.Sprintf("the role of %s in map %s is %s", w.Node, w.Map, s.role)}
-	if last := w.now.Load(); last != nil {
+// publish hands a new role to the goroutine that runs the command, and prints it.
+func (w *watcher) publish(seen observation) {
+	next := &state{
+		role:   seen.role,
+		event:  "start",
+		detail: fmt.Sprintf("the role of %s in map %s is %s", w.Node, w.Map, seen.role),
+	}
+	if last := w.latest.Load(); last != nil {
 		next.event = "role-change"
 		next.detail += ", and was " + string(last.role)
 	}
-	if s.why != "" {
-		next.detail += ": " + protocol.Line(s.why, 500)
+	if seen.reason != "" {
+		next.detail += ": " + protocol.Line(seen.reason, 500)
 	}
-	w.now.Store(next)
-	w.now.changed.Ring()
+	w.latest.Store(next)
+	w.latest.changed.Ring()
 	w.Say(next.detail)
 }
 
-// look uses the checks for load balancers. Every version has them, and they need no right.
-func (w *watcher) look(ctx context.Context) sight {
+// observe asks the node whether it is the primary, and if not, whether it is a standby. It uses the health checks for
+// load balancers, because every release has them and they need no right.
+func (w *watcher) observe(ctx context.Context) observation {
 	if w.address == "" {
-		return sight{role: protocol.RoleNone, silent: true, why: fmt.Sprintf("no monitor has told its address: %v", w.unknown)}
-	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	why := "it is neither a primary that serves nor a standby in sync"
-	for _, role := range []protocol.Role{protocol.RolePrimary, protocol.RoleStandby} {
-		has, reason, err := w.check(ctx, role)
-		switch {
-		case err != nil:
-			return sight{protocol.RoleNone, fmt.Sprintf("it confirms no role at %s: %v", w.address, err), true, errors.Is(err, syscall.ECONNREFUSED)}
-		case has:
-			return sight{role: role}
-		case reason != "":
-			why = reason
+		return observation{
+			role:       protocol.RoleNone,
+			reason:     fmt.Sprintf("no monitor has told its address: %v", w.lookupErr),
+			unanswered: true,
 		}
 	}
-	return sight{role: protocol.RoleNone, why: why}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	lastReason := "it is neither a primary that serves nor a standby in sync"
+	for _, role := range []protocol.Role{protocol.RolePrimary, protocol.RoleStandby} {
+		has, reason, err := w.hasRole(ctx, role)
+		switch {
+		case err != nil:
+			return observation{
+				role:       protocol.RoleNone,
+				reason:     fmt.Sprintf("it confirms no role at %s: %v", w.address, err),
+				unanswered: true,
+				refused:    errors.Is(err, syscall.ECONNREFUSED),
+			}
+		case has:
+			return observation{role: role}
+		case reason != "":
+			lastReason = reason
+		}
+	}
+	return observation{role: protocol.RoleNone, reason: lastReason}
 }
 
-// check asks whether the node has a role.
-func (w *watcher) check(ctx context.Context, role protocol.Role) (has bool, reason string, err error) {
-	req, err := web.NewRequest(ctx, http.MethodGet, w.address, "/"+string(role)+"?"+url.Values{"map": {w.Map}}.Encode(), nil)
+// hasRole asks the node whether it has a role. reason is the node's explanation if it has not, and may be empty. It
+// is an error if another process answers at the node's address.
+func (w *watcher) hasRole(ctx context.Context, role protocol.Role) (has bool, reason string, err error) {
+	path := "/" + string(role) + "?" + url.Values{"map": {w.Map}}.Encode()
+	req, err := web.NewRequest(ctx, http.MethodGet, w.address, path, nil)
 	if err != nil {
 		return false, "", err
 	}
 	res, err := w.HTTP.Do(req)
-	if of, ok := errors.AsType[*url.Error](err); ok {
-		err = of.Err // without the address, which the caller has
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err // Drop the URL, because the caller adds the address.
 	}
 	if err != nil {
 		return false, "", err
@@ -178,7 +221,7 @@ func (w *watcher) check(ctx context.Context, role protocol.Role) (has bool, reas
 		return false, "", err
 	case res.StatusCode != http.StatusOK && res.StatusCode != http.StatusServiceUnavailable:
 		return false, "", web.ParseError(res.StatusCode, res.Header, body)
-	case len(body) == 0: // a user who may not read all maps gets only the status
+	case len(body) == 0: // A user who may not read all maps gets only the status.
 	case json.Unmarshal(body, &answer) != nil || answer.Name != w.Node:
 		return false, "", fmt.Errorf("the process there is not %s, but %q", w.Node, answer.Name)
 	}

@@ -15,18 +15,20 @@ import (
 
 const pathCluster = "/v1/cluster"
 
-// Cluster reads the cluster's status. A monitor without a leader may have an old one, because
-// it is isolated or was removed. Then the answer of a monitor with a leader is preferred.
+// Cluster reads the cluster's status. A monitor that knows no leader may be isolated or removed, and its status may
+// be old. In that case Cluster asks each monitor once, and prefers the status of one that knows a leader.
 func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	view, err := read[wire.Cluster](ctx, c, pathCluster)
 	if err != nil || view.Leader != "" {
 		return view, err
 	}
 	for i := range c.monitors {
-		if answer, err := c.once(ctx, i, Request{Method: http.MethodGet, Path: pathCluster}); err == nil {
-			if other, err := Decode[wire.Cluster](answer); err == nil && other.Leader != "" {
-				return other, nil
-			}
+		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: pathCluster})
+		if err != nil {
+			continue
+		}
+		if other, err := Decode[wire.Cluster](answer); err == nil && other.Leader != "" {
+			return other, nil
 		}
 	}
 	return view, nil
@@ -74,12 +76,14 @@ func (c *Client) Witnesses(ctx context.Context) (wire.Witnesses, error) {
 	return read[wire.Witnesses](ctx, c, wire.PathAdopt)
 }
 
-// Order gives an order, and returns its answer. The path is escaped. A nil message is not sent.
+// Order sends an order with message as its JSON body, and decodes the answer. A nil message gives no body. The caller
+// must have escaped the path. [Client.Do] describes the errors.
 func Order[T any](ctx context.Context, c *Client, method, path string, message any) (answer T, err error) {
 	req := Request{Method: method, Path: path}
 	if message != nil {
 		req.Header = map[string]string{"Content-Type": "application/json"}
-		if req.Body, err = json.Marshal(message); err != nil {
+		req.Body, err = json.Marshal(message)
+		if err != nil {
 			return answer, fmt.Errorf("encode the order: %w", err)
 		}
 	}

@@ -1,10 +1,8 @@
-// Package admin is the HTTP client of the monitors. It reads the cluster's status, follows its events,
-// and gives orders, such as a switchover. The client program reads and writes keys with package
-// understudy instead.
+// Package admin is the HTTP client of the monitors. It reads the cluster's status, follows its events, and sends
+// orders, such as a switchover. The client program reads and writes keys with package understudy instead.
 //
-// A [Client] tries the monitors in turn until its timeout ends. It repeats reads freely. It never
-// repeats an order that may have been carried out, because orders have no id by which a monitor could
-// recognize them.
+// A [Client] tries the monitors in turn until its timeout ends. Read [Client.Do] in client.go first: it decides which
+// requests are repeated. calls.go has a function for each kind of request.
 package admin
 
 import (
@@ -27,26 +25,30 @@ import (
 )
 
 const (
+	// The delay between two attempts doubles from firstBackoff up to maxBackoff.
 	firstBackoff = 20 * time.Millisecond
 	maxBackoff   = 200 * time.Millisecond
 	dialTimeout  = time.Second
-	// firstTry bounds the first attempt at each of several monitors, if the request can be
-	// repeated: a monitor that hangs must not use up the time.
-	firstTry = time.Second
-	// maxAnswer bounds an answer in bytes. The client prints whole maps, so this is large.
-	maxAnswer = 1 << 30
-	// noticeAfter is how long the client retries before it prints a notice.
-	noticeAfter = 500 * time.Millisecond
+	// firstAttemptTimeout bounds the first attempt of a read at each of several monitors, so that a monitor that
+	// hangs delays the read only briefly.
+	firstAttemptTimeout = time.Second
+	// maxAnswerBytes bounds the body of an answer. It is large, because the client prints whole maps.
+	maxAnswerBytes = 1 << 30
+	// noticeDelay is how long the client retries before it prints a notice.
+	noticeDelay = 500 * time.Millisecond
 )
+
+// errNoAnswer is the cause of a request that timed out.
+var errNoAnswer = errors.New("no answer came in time")
 
 // Client sends requests to a list of monitors. It repeats a request, at the next monitor, as long as
 // that is safe. It is safe for concurrent use.
 type Client struct {
-	monitors []string
-	timeout  time.Duration
-	notice   func(string)
-	http     *http.Client
-	most     int // bytes of an answer: maxAnswer. Tests use less
+	monitors       []string
+	timeout        time.Duration
+	notify         func(string)
+	http           *http.Client
+	maxAnswerBytes int // Tests lower it.
 }
 
 // Options configures a [Client].
@@ -59,8 +61,8 @@ type Options struct {
 	Dial secure.Dial
 	// Authorization logs a user in, as [access.Authorization] returns it. It may be nil.
 	Authorization func() string
-	// Notice is called at most once for each request, with the reason of its delay. It is required.
-	Notice func(string)
+	// Notify is called at most once for each request, with the reason of its delay. It is required.
+	Notify func(string)
 }
 
 // New returns a client of the monitors. It connects with the first request.
@@ -75,8 +77,11 @@ func New(o Options) *Client {
 		DisableCompression:  true,
 	}, o.Authorization)
 	return &Client{
-		monitors: o.Monitors, timeout: o.Timeout, notice: o.Notice,
-		http: &http.Client{Transport: transport}, most: maxAnswer,
+		monitors:       o.Monitors,
+		timeout:        o.Timeout,
+		notify:         o.Notify,
+		http:           &http.Client{Transport: transport},
+		maxAnswerBytes: maxAnswerBytes,
 	}
 }
 
@@ -92,16 +97,16 @@ type Request struct {
 	Path   string
 	Header map[string]string
 	Body   []byte
-	// Awaits is what a monitor waits for while it holds the request, such as "primary". It is empty if
-	// the monitor answers at once.
+	// Awaits names what a monitor may wait for before it answers, such as "primary". The error after a timeout
+	// then blames that instead of the monitor. It is empty if the monitor answers at once.
 	Awaits string
 }
 
-// changes returns true if the request must not be sent twice.
-func (r Request) changes() bool { return r.Method != http.MethodGet }
+// isOrder reports whether the request changes the cluster, so that it must not be carried out twice.
+func (r Request) isOrder() bool { return r.Method != http.MethodGet }
 
-// held returns true if a monitor may hold the request, so that silence is no fault of the monitor.
-func (r Request) held() bool { return r.Awaits != "" }
+// mayBeHeld reports whether a healthy monitor may delay its answer to the request.
+func (r Request) mayBeHeld() bool { return r.Awaits != "" }
 
 // Answer is a successful answer.
 type Answer struct {
@@ -109,14 +114,14 @@ type Answer struct {
 	Body   []byte
 }
 
-// Unreachable is returned if no monitor answered.
-type Unreachable struct {
+// UnreachableError is returned if no monitor answered.
+type UnreachableError struct {
 	Monitors []string
 	Cause    error
 }
 
 // Error implements error.
-func (u *Unreachable) Error() string {
+func (u *UnreachableError) Error() string {
 	text := fmt.Sprintf("no monitor answered at %s: %v", strings.Join(u.Monitors, ", "), u.Cause)
 	if _, ok := errors.AsType[secure.Mismatch](u.Cause); ok {
 		return text
@@ -125,154 +130,168 @@ func (u *Unreachable) Error() string {
 }
 
 // Unwrap returns the last attempt's error.
-func (u *Unreachable) Unwrap() error { return u.Cause }
+func (u *UnreachableError) Unwrap() error { return u.Cause }
 
-// Do sends the request until it gets a final answer or the timeout ends. It repeats a request
-// after a refused connection, and after an error that asks for it. It repeats reads also after
-// a broken connection. An order that may have arrived is never repeated: its error has the code
-// outcome_unknown. A deadline of parent counts as the timeout, so that several requests can share one.
+// Do sends the request to one monitor after the other, until it gets a final answer or the timeout ends.
+//
+// Orders have no id by which a monitor could recognize a repetition. So what is repeated depends on the request:
+//
+//   - Every request is repeated if it was not sent, or if a monitor refused it with a retryable error.
+//   - A read is also repeated after a broken connection, after silence, and after status 502 or 504.
+//   - An order that was sent and not answered is never repeated. Its error has the code outcome_unknown.
+//
+// At the timeout, the error is the last refusal, or no_primary for a request that a monitor has held. Otherwise it is
+// an [UnreachableError]. A deadline of parent also counts as the timeout, so several requests can share one.
 func (c *Client) Do(parent context.Context, req Request) (*Answer, error) {
 	ctx, cancel := context.WithTimeoutCause(parent, c.timeout, errNoAnswer)
 	defer cancel()
-	backoff, noticed, began := firstBackoff, false, time.Now()
-	var again *tryAgain // the last failure, except a mere timeout
+	began := time.Now()
+	backoff := firstBackoff
+	notified := false
+	var last *retryableError
 	for attempt := 0; ; attempt++ {
-		answer, err := c.once(ctx, attempt, req)
-		why, ok := errors.AsType[*tryAgain](err)
+		answer, err := c.attempt(ctx, attempt, req)
+		retryable, ok := errors.AsType[*retryableError](err)
 		if !ok {
 			return answer, err
 		}
-		if again == nil || ctx.Err() == nil {
-			again = why
+		// An attempt that the overall timeout cut short says less than the failure before it.
+		if last == nil || ctx.Err() == nil {
+			last = retryable
 		}
-		if spent := time.Since(began); !noticed && spent >= noticeAfter && spent < c.timeout && parent.Err() == nil {
-			noticed = true
-			c.notice(fmt.Sprintf("%v; retrying for up to %s", again.error, c.timeout))
+		spent := time.Since(began)
+		if !notified && spent >= noticeDelay && spent < c.timeout && parent.Err() == nil {
+			notified = true
+			c.notify(fmt.Sprintf("%v; retrying for up to %s", last.error, c.timeout))
 		}
 		select {
 		case <-ctx.Done():
 			if errors.Is(parent.Err(), context.Canceled) {
 				return nil, fmt.Errorf("interrupted: %w", parent.Err())
 			}
-			return nil, c.givenUp(again, req)
+			return nil, c.timeoutError(last, req)
 		case <-time.After(backoff):
 		}
 		backoff = min(2*backoff, maxBackoff)
 	}
 }
 
-// tryAgain is an error after which the request may be sent again.
-type tryAgain struct {
+// retryableError is an error after which the request may be sent again.
+type retryableError struct {
 	error
-	arrived bool // the monitor may have carried out the request
+	arrived bool // The request may have reached the monitor.
 }
 
-func (t *tryAgain) Unwrap() error { return t.error }
+func (r *retryableError) Unwrap() error { return r.error }
 
-func (c *Client) givenUp(last *tryAgain, req Request) error {
+// timeoutError returns the error of a request whose time is over. last is its last failure.
+func (c *Client) timeoutError(last *retryableError, req Request) error {
 	if refusal, ok := errors.AsType[*problem.Error](last.error); ok {
 		return problem.Errorf(refusal.Code, "%s (tried for %s)", refusal.Detail, c.timeout)
 	}
-	if last.arrived && req.held() {
+	if last.arrived && req.mayBeHeld() {
 		return problem.Errorf(problem.NoPrimary, "no answer within %s: there is probably no %s; see client -status",
 			c.timeout, req.Awaits)
 	}
-	return &Unreachable{Monitors: c.monitors, Cause: last.error}
+	return &UnreachableError{Monitors: c.monitors, Cause: last.error}
 }
 
-// patience returns how long an attempt may wait without receiving anything. It leaves time to
-// ask the other monitors, unless the request must not be sent twice.
-func (c *Client) patience(attempt int, req Request) time.Duration {
+// idleTimeout returns how long an attempt may wait without receiving anything. A read gets only its share of the
+// timeout, which leaves time for the other monitors. An order gets all of it, because it cannot be sent again.
+func (c *Client) idleTimeout(attempt int, req Request) time.Duration {
 	share := c.timeout / time.Duration(len(c.monitors))
 	switch {
-	case req.changes():
+	case req.isOrder():
 		return c.timeout
 	case attempt < len(c.monitors) && len(c.monitors) > 1:
-		return min(firstTry, share)
+		return min(firstAttemptTimeout, share)
 	}
 	return share
 }
 
-// once makes one attempt, at the next monitor in the list.
-func (c *Client) once(ctx context.Context, attempt int, req Request) (*Answer, error) {
+// attempt sends the request once. n counts the attempts from 0, and selects the monitor. The error is a
+// [retryableError] if the request may be sent again.
+func (c *Client) attempt(ctx context.Context, n int, req Request) (*Answer, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	patience := c.patience(attempt, req)
+	timeout := c.idleTimeout(n, req)
 	silence := web.ErrSilent
-	if req.held() {
+	if req.mayBeHeld() {
 		silence = errNoAnswer
 	}
-	alarm := time.AfterFunc(patience, func() { cancel(silence) })
-	defer alarm.Stop()
-	monitor := c.monitors[attempt%len(c.monitors)]
+	idleTimer := time.AfterFunc(timeout, func() { cancel(silence) })
+	defer idleTimer.Stop()
+	monitor := c.monitors[n%len(c.monitors)]
 	var connected atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
-	hreq, err := http.NewRequestWithContext(ctx, req.Method, "http://"+monitor+req.Path, bytes.NewReader(req.Body))
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	})
+	httpReq, err := http.NewRequestWithContext(ctx, req.Method, "http://"+monitor+req.Path, bytes.NewReader(req.Body))
 	if err != nil {
 		return nil, err
 	}
 	for k, v := range req.Header {
-		hreq.Header.Set(k, v)
+		httpReq.Header.Set(k, v)
 	}
-	if req.changes() {
-		err := c.prepare(ctx, attempt, hreq)
+	if req.isOrder() {
+		err := c.setDeadline(ctx, n, httpReq)
 		if code := problem.CodeOf(err); code == problem.Unauthenticated || code == problem.Forbidden {
 			return nil, err
 		}
 		if err != nil {
-			return nil, broken(req, monitor, err, false)
+			return nil, connectionError(req, monitor, err, false)
 		}
 	}
-	res, err := c.http.Do(hreq)
+	res, err := c.http.Do(httpReq)
 	if err != nil {
-		return nil, broken(req, monitor, cause(ctx, err), connected.Load())
+		return nil, connectionError(req, monitor, rootCause(ctx, err), connected.Load())
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(progress{res.Body, alarm, patience}, int64(c.most)+1))
+	body, err := io.ReadAll(io.LimitReader(idleReader{res.Body, idleTimer, timeout}, int64(c.maxAnswerBytes)+1))
 	switch {
 	case err != nil:
-		return nil, broken(req, monitor, cause(ctx, err), true)
-	case len(body) > c.most:
-		return nil, fmt.Errorf("the answer of %s is larger than %d bytes: read so large a map in pages, with GET /v1/kv", monitor, c.most)
+		return nil, connectionError(req, monitor, rootCause(ctx, err), true)
+	case len(body) > c.maxAnswerBytes:
+		return nil, fmt.Errorf("the answer of %s is larger than %d bytes: "+
+			"read so large a map in pages, with GET /v1/kv", monitor, c.maxAnswerBytes)
 	case res.StatusCode >= 300:
-		return nil, refused(req, res, body)
+		return nil, statusError(req, res, body)
 	}
 	return &Answer{res.Header, body}, nil
 }
 
-// prepare sets the order's deadline on the monitor's clock. A monitor that hangs does not tell
-// its clock, so the order is not sent there, and the next monitor gets it.
-func (c *Client) prepare(ctx context.Context, attempt int, order *http.Request) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.patience(attempt, Request{Method: http.MethodGet}), web.ErrSilent)
+// setDeadline asks the monitor for its clock, and gives the order a deadline on that clock. The question is also a
+// probe: a monitor that hangs does not answer it. The order has not been sent then, and can go to the next monitor.
+func (c *Client) setDeadline(ctx context.Context, attempt int, order *http.Request) error {
+	timeout := c.idleTimeout(attempt, Request{Method: http.MethodGet})
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, web.ErrSilent)
 	defer cancel()
 	if err := web.SetDeadline(ctx, c.http, order); err != nil {
-		return cause(ctx, err)
+		return rootCause(ctx, err)
 	}
 	return nil
 }
 
-// progress reads an answer, and restarts the alarm whenever data arrives.
-type progress struct {
-	from     io.Reader
-	alarm    *time.Timer
-	patience time.Duration
+// idleReader restarts a timer whenever data arrives. So the idle timeout ends an answer that has stopped, but not one
+// that is only slow.
+type idleReader struct {
+	from    io.Reader
+	timer   *time.Timer
+	timeout time.Duration
 }
 
-func (p progress) Read(b []byte) (int, error) {
-	n, err := p.from.Read(b)
+func (i idleReader) Read(b []byte) (int, error) {
+	n, err := i.from.Read(b)
 	if n > 0 {
-		p.alarm.Reset(p.patience)
+		i.timer.Reset(i.timeout)
 	}
 	return n, err
 }
 
-// errNoAnswer is the cause of a request that timed out.
-var errNoAnswer = errors.New("no answer came in time")
-
-// cause returns the shortest reason of a failed request.
-func cause(ctx context.Context, err error) error {
-	if why := context.Cause(ctx); why != nil {
-		return why
+// rootCause returns why a request failed, without the operations and addresses that package net puts around it.
+func rootCause(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause != nil {
+		return cause
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err
@@ -280,23 +299,27 @@ func cause(ctx context.Context, err error) error {
 	return err
 }
 
-// broken returns the error of a failed attempt. Without a connection nothing was sent.
-func broken(req Request, monitor string, err error, connected bool) error {
+// connectionError returns the error of an attempt that got no complete answer. If it had no connection, nothing was
+// sent, and even an order can be repeated.
+func connectionError(req Request, monitor string, err error, connected bool) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		err = op.Err
 	}
-	if !connected || !req.changes() {
-		return &tryAgain{err, connected}
+	if !connected || !req.isOrder() {
+		return &retryableError{err, connected}
 	}
-	return problem.Errorf(problem.OutcomeUnknown, "the connection to %s broke after the request was sent (%v): it may or may not have been carried out; check before you repeat it", monitor, err)
+	return problem.Errorf(problem.OutcomeUnknown, "the connection to %s broke after the request was sent (%v): "+
+		"it may or may not have been carried out; check before you repeat it", monitor, err)
 }
 
-// refused returns the error of an unsuccessful answer.
-func refused(req Request, res *http.Response, body []byte) error {
+// statusError returns the error of an answer whose status is not a success.
+func statusError(req Request, res *http.Response, body []byte) error {
 	err := web.ParseError(res.StatusCode, res.Header, body)
-	transient := res.StatusCode == http.StatusBadGateway || res.StatusCode == http.StatusGatewayTimeout
-	if retryable := err.Code.Meaning().Retryable && res.StatusCode == http.StatusServiceUnavailable; retryable || (transient && !req.changes()) {
-		return &tryAgain{err, transient}
+	retryable := err.Code.Meaning().Retryable && res.StatusCode == http.StatusServiceUnavailable
+	// After a gateway's error the request may have been carried out, so only a read can be repeated.
+	fromGateway := res.StatusCode == http.StatusBadGateway || res.StatusCode == http.StatusGatewayTimeout
+	if retryable || (fromGateway && !req.isOrder()) {
+		return &retryableError{error: err, arrived: fromGateway}
 	}
 	return err
 }

@@ -60,8 +60,8 @@ func TestRefusalsForGoodAreNotAskedAgain(t *testing.T) {
 }
 
 func TestARefusalThatStaysIsReportedWithItsCode(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
-		c := b.client(50*time.Millisecond, b.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		c := f.client(50*time.Millisecond, f.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
 			web.WriteError(w, problem.Errorf(problem.NoPrimary, "map 0 waits for app1"))
 		}))
 		_, err := c.Do(t.Context(), aWrite)
@@ -73,8 +73,8 @@ func TestARefusalThatStaysIsReportedWithItsCode(t *testing.T) {
 func TestTheNextMonitorIsAsked(t *testing.T) {
 	var notices []string
 	live := monitor(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
-	c := client(t, ample, nobody(t), live)
-	c.notice = func(s string) { notices = append(notices, s) }
+	c := client(t, ample, unusedAddress(t), live)
+	c.notify = func(s string) { notices = append(notices, s) }
 	for _, req := range []Request{aRead, aWrite} {
 		_, err := c.Do(t.Context(), req)
 		require.NoError(t, err)
@@ -83,13 +83,13 @@ func TestTheNextMonitorIsAsked(t *testing.T) {
 }
 
 func TestAHangingMonitorLeavesTimeForTheNext(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
-		hangs := b.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
+		hangs := f.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
 		defer close(release)
-		live := b.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
+		live := f.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
 		began := time.Now()
-		_, err := b.client(200*time.Millisecond, hangs, live).Do(t.Context(), aRead)
+		_, err := f.client(200*time.Millisecond, hangs, live).Do(t.Context(), aRead)
 		require.NoError(t, err)
 		require.Less(t, time.Since(began), 200*time.Millisecond)
 	})
@@ -97,24 +97,24 @@ func TestAHangingMonitorLeavesTimeForTheNext(t *testing.T) {
 
 // The first of several monitors stands still: the next is asked within a second.
 func TestAFrozenMonitorCostsASecond(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
-		hangs := b.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
+		hangs := f.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
 		defer close(release)
-		live := b.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
-		c := b.client(30*time.Second, hangs, live)
+		live := f.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
+		c := f.client(30*time.Second, hangs, live)
 		began := time.Now()
 		_, err := c.History(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, firstTry+firstBackoff, time.Since(began))
+		require.Equal(t, firstAttemptTimeout+firstBackoff, time.Since(began))
 	})
 }
 
 // An answer that comes slowly, but comes, is not cut short because others could be asked.
 func TestASlowAnswerIsReadToItsEnd(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		var asked atomic.Int32
-		slow := b.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
+		slow := f.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
 			asked.Add(1)
 			for range 10 {
 				_, _ = io.WriteString(w, "piece")
@@ -122,7 +122,7 @@ func TestASlowAnswerIsReadToItsEnd(t *testing.T) {
 				time.Sleep(50 * time.Millisecond)
 			}
 		})
-		answer, err := b.client(time.Second, slow, slow, slow).Do(t.Context(), aRead)
+		answer, err := f.client(time.Second, slow, slow, slow).Do(t.Context(), aRead)
 		require.NoError(t, err)
 		require.Len(t, answer.Body, 50)
 		require.EqualValues(t, 1, asked.Load())
@@ -132,8 +132,8 @@ func TestASlowAnswerIsReadToItsEnd(t *testing.T) {
 // One that stops in the middle is asked of the next.
 func TestTheSizeOfAnswersIsBounded(t *testing.T) {
 	c := client(t, ample, monitor(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.URL.Path) }))
-	require.Equal(t, 1<<30, c.most)
-	c.most = len("/1234")
+	require.Equal(t, 1<<30, c.maxAnswerBytes)
+	c.maxAnswerBytes = len("/1234")
 	a, err := c.Do(t.Context(), Request{Method: http.MethodGet, Path: "/1234"})
 	require.NoError(t, err)
 	require.Equal(t, "/1234", string(a.Body))
@@ -142,16 +142,16 @@ func TestTheSizeOfAnswersIsBounded(t *testing.T) {
 }
 
 func TestAnAnswerThatStopsIsAskedOfTheNext(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
-		stops := b.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
+		stops := f.monitor("m1", func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, "piece")
 			_ = http.NewResponseController(w).Flush()
 			<-release
 		})
 		defer close(release)
-		live := b.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
-		answer, err := b.client(300*time.Millisecond, stops, live).Do(t.Context(), aRead)
+		live := f.monitor("m2", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
+		answer, err := f.client(300*time.Millisecond, stops, live).Do(t.Context(), aRead)
 		require.NoError(t, err)
 		require.Equal(t, "{}", string(answer.Body))
 	})
@@ -161,7 +161,8 @@ func TestAnAnswerThatStopsIsAskedOfTheNext(t *testing.T) {
 func TestAnOrderWaitsForALeader(t *testing.T) {
 	asked := 0
 	c := client(t, ample, monitor(t, func(w http.ResponseWriter, _ *http.Request) {
-		if asked++; asked < 3 {
+		asked++
+		if asked < 3 {
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor has just started"))
 			return
 		}
@@ -174,13 +175,13 @@ func TestAnOrderWaitsForALeader(t *testing.T) {
 }
 
 func TestNobodyAnswers(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		var notices []string
-		c := b.client(noticeAfter+100*time.Millisecond, "m1:8080")
-		c.notice = func(s string) { notices = append(notices, s) }
+		c := f.client(noticeDelay+100*time.Millisecond, "m1:8080")
+		c.notify = func(s string) { notices = append(notices, s) }
 		began := time.Now()
 		_, err := c.Do(t.Context(), aWrite)
-		require.LessOrEqual(t, time.Since(began), noticeAfter+100*time.Millisecond)
+		require.LessOrEqual(t, time.Since(began), noticeDelay+100*time.Millisecond)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 		require.ErrorContains(t, err, "no monitor answered at m1:8080: ")
 		require.ErrorContains(t, err, "is one running? start one with go run ./deploy/local, or name another with -monitor")
@@ -192,13 +193,13 @@ func TestNobodyAnswers(t *testing.T) {
 // A monitor holds requests while there is no primary, for longer than the client waits:
 // it is not told that no monitor answers, and not at the very end that it is tried again.
 func TestARequestThatIsHeld(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		var notices []string
-		c := b.client(ample, b.monitor("m1", func(_ http.ResponseWriter, r *http.Request) {
+		c := f.client(ample, f.monitor("m1", func(_ http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
 			<-r.Context().Done()
 		}))
-		c.notice = func(s string) { notices = append(notices, s) }
+		c.notify = func(s string) { notices = append(notices, s) }
 		_, err := c.Do(t.Context(), aRead)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "no answer within 10s: there is probably no primary")
@@ -210,15 +211,15 @@ func TestARequestThatIsHeld(t *testing.T) {
 
 // One that was cut off or taken out knows an old cluster.
 func TestTheClusterIsReadFromAMonitorThatHasALeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		says := func(name, body string) string {
-			return b.monitor(name, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) })
+			return f.monitor(name, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) })
 		}
 		old, led := says("m1", `{"cluster":"c","term":2}`), says("m3", `{"cluster":"c","leader":"m3","term":3}`)
-		view, err := b.client(ample, old, "m2:8080", led).Cluster(t.Context())
+		view, err := f.client(ample, old, "m2:8080", led).Cluster(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, "m3", view.Leader)
-		view, err = b.client(ample, old, "m2:8080").Cluster(t.Context())
+		view, err = f.client(ample, old, "m2:8080").Cluster(t.Context())
 		require.NoError(t, err, "where none has, what is known is better than nothing")
 		require.EqualValues(t, 2, view.Term)
 	})
@@ -276,30 +277,30 @@ func TestATransientGatewayErrorIsAskedAgainForReadsAlone(t *testing.T) {
 }
 
 func TestAWriteThatHangsIsOfUnknownOutcome(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
+	inBubble(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
-		address := b.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
+		address := f.monitor("m1", func(http.ResponseWriter, *http.Request) { <-release })
 		defer close(release)
-		_, err := b.client(50*time.Millisecond, address).Do(t.Context(), aWrite)
+		_, err := f.client(50*time.Millisecond, address).Do(t.Context(), aWrite)
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 	})
 }
 
 // A monitor that hangs does not get the order, and the next one is asked in time.
 func TestAnOrderPassesByAMonitorThatHangs(t *testing.T) {
-	inBubble(t, func(t *testing.T, b *bubble) {
-		m1 := b.monitor("m1", func(http.ResponseWriter, *http.Request) { t.Error("the order was sent to m1") })
-		m2 := b.monitor("m2", func(w http.ResponseWriter, r *http.Request) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		m1 := f.monitor("m1", func(http.ResponseWriter, *http.Request) { t.Error("the order was sent to m1") })
+		m2 := f.monitor("m2", func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get(wire.HeaderDeadline) == "" {
 				t.Error("the order has no deadline")
 			}
 			_, _ = io.WriteString(w, "{}")
 		})
-		b.net.Freeze("m1")
-		defer b.net.Unfreeze("m1")
-		_, err := b.client(ample, m1, m2).Do(t.Context(), aWrite)
+		f.net.Freeze("m1")
+		defer f.net.Unfreeze("m1")
+		_, err := f.client(ample, m1, m2).Do(t.Context(), aWrite)
 		require.NoError(t, err)
-		_, err = b.client(ample, m1).Do(t.Context(), aWrite)
+		_, err = f.client(ample, m1).Do(t.Context(), aWrite)
 		require.ErrorContains(t, err, "no monitor answered")
 	})
 }
@@ -307,7 +308,7 @@ func TestAnOrderPassesByAMonitorThatHangs(t *testing.T) {
 func TestInterruptionOfARequest(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := client(t, ample, nobody(t)).Do(ctx, aRead)
+	_, err := client(t, ample, unusedAddress(t)).Do(ctx, aRead)
 	require.EqualError(t, err, "interrupted: context canceled")
 }
 

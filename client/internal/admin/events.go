@@ -20,44 +20,48 @@ type Event struct {
 	History *registry.HistoryEvent `json:"history,omitempty"`
 }
 
-// Events passes the primary, and then all new events, to take, until ctx ends or take returns
-// an error. If a monitor stops sending, it continues at the next monitor. The error is an
-// [Unreachable] if no monitor answers within the timeout.
-func (c *Client) Events(ctx context.Context, take func(Event) error) error {
-	var final error
-	heard, primaries := time.Now(), map[protocol.MapID]wire.PrimaryEvent{}
-	f := web.EventStream{HTTP: c.http, Monitors: c.monitors}
-	f.Take = func(_ string, block web.Event) error {
-		heard = time.Now()
+// Events calls handle with the primary of each map, and then with each new event, until ctx ends or handle returns an
+// error. If a monitor stops sending, it continues at the next monitor. The error is an [UnreachableError] if no
+// monitor answers within the timeout.
+func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
+	// After an error of Take, the stream would go on at the next monitor. Lost returns fatalErr to end it instead.
+	var fatalErr error
+	lastReceived := time.Now()
+	primaries := map[protocol.MapID]wire.PrimaryEvent{}
+	stream := web.EventStream{HTTP: c.http, Monitors: c.monitors}
+	stream.Take = func(_ string, block web.Event) error {
+		lastReceived = time.Now()
 		var e Event
-		if e, final = parse(block); final != nil || e == (Event{}) {
-			return final
+		e, fatalErr = parseEvent(block)
+		if fatalErr != nil || e == (Event{}) {
+			return fatalErr
 		}
 		if p := e.Primary; p != nil {
-			if *p == primaries[p.Map] { // the last monitor has sent it
+			// Each monitor begins with the current primaries, which the previous monitor may have sent already.
+			if *p == primaries[p.Map] {
 				return nil
 			}
 			primaries[p.Map] = *p
 		}
-		final = take(e)
-		return final
+		fatalErr = handle(e)
+		return fatalErr
 	}
-	f.Lost = func(_ string, why error) error {
+	stream.Lost = func(_ string, err error) error {
 		switch {
-		case final != nil:
-			return final
-		case web.StatusOf(why) < http.StatusInternalServerError:
-			return why // every monitor would refuse it
-		case time.Since(heard) >= c.timeout:
-			return &Unreachable{Monitors: c.monitors, Cause: cause(ctx, why)}
+		case fatalErr != nil:
+			return fatalErr
+		case web.StatusOf(err) < http.StatusInternalServerError:
+			return err // Every other monitor would refuse the request too.
+		case time.Since(lastReceived) >= c.timeout:
+			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err)}
 		}
 		return nil
 	}
-	return f.Run(ctx)
+	return stream.Run(ctx)
 }
 
-// parse returns the event in a block of the stream; none if there is none of these kinds.
-func parse(block web.Event) (e Event, err error) {
+// parseEvent returns the event in a block of the stream. For a block of any other kind it returns the zero Event.
+func parseEvent(block web.Event) (e Event, err error) {
 	switch block.Name {
 	case wire.EventPrimary:
 		err = json.Unmarshal(block.Data, &e.Primary)

@@ -19,32 +19,31 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// bubble is a place where time passes only while everybody waits, so that nothing
-// is late because the machine is busy.
-type bubble struct {
+// fixture is a network in memory for a test in virtual time, where nothing is late because the machine is busy.
+type fixture struct {
 	t   *testing.T
 	net *memnet.Net
 }
 
 // inBubble runs a test in a bubble. What hangs in it is to be released by then.
-func inBubble(t *testing.T, test func(t *testing.T, b *bubble)) {
+func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		b := &bubble{t, memnet.New(1)}
-		test(t, b)
+		f := &fixture{t, memnet.New(1)}
+		test(t, f)
 	})
 }
 
 // monitor runs a fake monitor on a host of the name and returns its host:port.
-func (b *bubble) monitor(name string, h http.HandlerFunc) string {
-	b.t.Helper()
+func (f *fixture) monitor(name string, h http.HandlerFunc) string {
+	f.t.Helper()
 	address := net.JoinHostPort(name, "8080")
-	ln, err := b.net.Host(name).Listen(b.t.Context(), address)
-	require.NoError(b.t, err)
+	ln, err := f.net.Host(name).Listen(f.t.Context(), address)
+	require.NoError(f.t, err)
 	srv := &http.Server{Handler: withClock(h), ReadHeaderTimeout: time.Second}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
-	b.t.Cleanup(func() {
+	f.t.Cleanup(func() {
 		_ = srv.Close()
 		serving.Wait()
 		time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
@@ -52,9 +51,9 @@ func (b *bubble) monitor(name string, h http.HandlerFunc) string {
 	return address
 }
 
-func (b *bubble) client(timeout time.Duration, monitors ...string) *Client {
-	c := client(b.t, timeout, monitors...)
-	c.http.Transport = access.Transport(&http.Transport{DialContext: b.net.Host("client").Dial})
+func (f *fixture) client(timeout time.Duration, monitors ...string) *Client {
+	c := client(f.t, timeout, monitors...)
+	c.http.Transport = access.Transport(&http.Transport{DialContext: f.net.Host("client").Dial})
 	return c
 }
 
@@ -81,8 +80,8 @@ func withClock(h http.HandlerFunc) http.Handler {
 	})
 }
 
-// nobody returns an address on loopback where nobody listens.
-func nobody(t *testing.T) string {
+// unusedAddress returns an address on loopback where nobody listens.
+func unusedAddress(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -92,7 +91,7 @@ func nobody(t *testing.T) string {
 
 func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 	t.Helper()
-	c := New(Options{Monitors: monitors, Timeout: timeout, Dial: new(net.Dialer).DialContext, Notice: func(string) {}})
+	c := New(Options{Monitors: monitors, Timeout: timeout, Dial: new(net.Dialer).DialContext, Notify: func(string) {}})
 	t.Cleanup(c.Close)
 	return c
 }

@@ -8,20 +8,21 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Adopted prints the result of an adoption.
+// Adopted prints the result of -adopt: the nodes' reports, the new primaries, and whether writes may be lost.
 func Adopted(w io.Writer, a wire.Adopted) error {
 	if err := Witnesses(w, a.Heard); err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", a.Cluster) // the last write returns the error
-	for _, g := range a.Maps {
+	// Only the last write is checked: a writer that fails here fails there too.
+	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", a.Cluster)
+	for _, m := range a.Maps {
 		primary := a.Node
 		for _, n := range a.Heard {
-			if n.UUID == g.Primary.UUID {
+			if n.UUID == m.Primary.UUID {
 				primary = n.Name
 			}
 		}
-		fmt.Fprintf(w, "%s is the primary of map %s in epoch %d, version %d\n", primary, g.Name, g.Epoch, g.Version)
+		fmt.Fprintf(w, "%s is the primary of map %s in epoch %d, version %d\n", primary, m.Name, m.Epoch, m.Version)
 	}
 	if !a.Serving {
 		fmt.Fprintln(w, "it does not serve yet: see client -status")
@@ -36,7 +37,8 @@ func Adopted(w io.Writer, a wire.Adopted) error {
 
 // Witnesses prints the last report of every node.
 func Witnesses(w io.Writer, heard []wire.Witness) error {
-	t := newTable(w, "HEARD", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING", "HEARD BEFORE", "CLUSTER", "ADDRESS")
+	t := newTable(w, "HEARD", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING",
+		"HEARD BEFORE", "CLUSTER", "ADDRESS")
 	for _, n := range heard {
 		ago := time.Duration(n.AgoMS) * time.Millisecond
 		state := string(n.State)
@@ -46,11 +48,12 @@ func Witnesses(w io.Writer, heard []wire.Witness) error {
 		if len(n.Maps) == 0 {
 			t.row(n.Name, state, "", "", "", "", "", ago.String(), n.Cluster, n.Address)
 		}
-		for _, g := range n.Maps {
-			t.row(n.Name, state, g.Name, num(g.Epoch), num(g.Version), g.Position.String(), yesNo(g.Serving && n.There), ago.String(), n.Cluster, n.Address)
+		for _, m := range n.Maps {
+			t.row(n.Name, state, m.Name, num(m.Epoch), num(m.Version), m.Position.String(), yesNo(m.Serving && n.There),
+				ago.String(), n.Cluster, n.Address)
 		}
 	}
-	if err := t.end(); err != nil {
+	if err := t.flush(); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(w)

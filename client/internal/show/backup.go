@@ -9,11 +9,11 @@ import (
 	"understudy.example/client/backup"
 )
 
-// Backup prints what was saved or restored. did is one of these two words.
-func Backup(w io.Writer, did string, r backup.Result) error {
+// Backup prints the result of a backup or a restore. verb is "saved" or "restored".
+func Backup(w io.Writer, verb string, r backup.Result) error {
 	var text strings.Builder
 	for _, m := range r.Maps {
-		fmt.Fprintf(&text, "%s map %s at revision %s, keys: %d", did, m.Name, m.Revision, m.Keys)
+		fmt.Fprintf(&text, "%s map %s at revision %s, keys: %d", verb, m.Name, m.Revision, m.Keys)
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)
 		}
@@ -23,40 +23,43 @@ func Backup(w io.Writer, did string, r backup.Result) error {
 		text.WriteString("\n")
 	}
 	if r.Settings {
-		fmt.Fprintf(&text, "%s the settings, and users: %d\n", did, r.Users)
+		fmt.Fprintf(&text, "%s the settings, and users: %d\n", verb, r.Users)
 	}
 	_, err := io.WriteString(w, text.String())
 	return err
 }
 
 const (
-	progressEvery = 200 * time.Millisecond
-	clearLine     = "\r\x1b[K"
+	progressInterval = 200 * time.Millisecond
+	// clearLine moves the cursor of a terminal to the start of its line, and erases the line.
+	clearLine = "\r\x1b[K"
 )
 
-// Progress is a line of a terminal that is written again and again.
+// Progress shows the progress of a backup or a restore on one line of a terminal, which it overwrites. It is not safe
+// for concurrent use.
 type Progress struct {
-	to    io.Writer // nil: there is no terminal
-	shown time.Time
+	to        io.Writer // the terminal without its escaping, which would disable clearLine; nil if there is none
+	lastShown time.Time
 }
 
-// NewProgress takes what [Terminal] has returned. Files and pipes get no progress.
+// NewProgress returns a Progress that writes to w, which [Terminal] has returned. If w is a file or a pipe, it writes
+// nothing.
 func NewProgress(w io.Writer) *Progress {
 	t, _ := w.(terminal)
 	return &Progress{to: t.w}
 }
 
-// Show says how many keys of a map are done.
-func (p *Progress) Show(doing, name string, done, of int) {
-	if p.to != nil && time.Since(p.shown) >= progressEvery {
-		p.shown = time.Now()
-		fmt.Fprintf(p.to, "%s%s map %s: %d of %d keys", clearLine, doing, visible(name), done, of)
+// Show shows how many keys of a map are done. It updates the line at most five times a second.
+func (p *Progress) Show(verb, name string, done, total int) {
+	if p.to != nil && time.Since(p.lastShown) >= progressInterval {
+		p.lastShown = time.Now()
+		fmt.Fprintf(p.to, "%s%s map %s: %d of %d keys", clearLine, verb, escapeControls(name), done, total)
 	}
 }
 
 // End removes the line.
 func (p *Progress) End() {
-	if !p.shown.IsZero() {
+	if !p.lastShown.IsZero() {
 		fmt.Fprint(p.to, clearLine)
 	}
 }

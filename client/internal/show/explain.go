@@ -23,30 +23,34 @@ func Explain(w io.Writer, e wire.Explain) error {
 		_, err := fmt.Fprintln(w, wire.NoMap)
 		return err
 	}
-	for _, g := range e.Maps {
-		if err := explanation(w, g); err != nil {
+	for _, m := range e.Maps {
+		if err := explanation(w, m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func explanation(w io.Writer, g wire.Explanation) error {
+// explanation prints the part of [Explain] for one map.
+func explanation(w io.Writer, m wire.Explanation) error {
 	_, err := fmt.Fprintf(w, "map %s: primary %s; rule %s: %s, so: %s\n\nif %s failed now:\n%s\n  lost: %s\n\n",
-		g.Name, orNone(g.Primary), g.Rule, g.When, g.Does, cmp.Or(g.Primary, "the primary"), takeover(g.IfPrimaryDied), g.IfPrimaryDied.Loss)
+		m.Name, orNone(m.Primary), m.Rule, m.When, m.Does,
+		cmp.Or(m.Primary, "the primary"), takeover(m.IfPrimaryDied), m.IfPrimaryDied.Loss)
 	if err != nil {
 		return err
 	}
 	t := newTable(w, "NODE", "IN SYNC", "CAN BE PROMOTED", "WHY NOT")
-	for _, n := range g.Nodes {
+	for _, n := range m.Nodes {
 		t.row(n.Name, yesNo(n.InSync), yesNo(n.CanBePromoted), n.Why)
 	}
-	return t.end()
+	return t.flush()
 }
 
+// takeover returns which node would be promoted and how soon, or why none would.
 func takeover(d wire.IfPrimaryDied) string {
 	if d.Candidate == "" {
 		return "  no node would take over: " + cmp.Or(d.Reason, "no reason given")
 	}
-	return fmt.Sprintf("  %s would be promoted within %d ms after a crash, within %d ms after a hang", d.Candidate, d.CrashedMS, d.SilentMS)
+	return fmt.Sprintf("  %s would be promoted within %d ms after a crash, within %d ms after a hang",
+		d.Candidate, d.CrashedMS, d.SilentMS)
 }

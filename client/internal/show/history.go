@@ -23,12 +23,13 @@ func History(w io.Writer, h wire.History) error {
 		if e.Epoch > 0 {
 			epoch = num(e.Epoch)
 		}
-		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000Z"), e.Kind, e.MapName, epoch, e.Node, e.Detail+timeline(e))
+		t.row(timestamp(e.At), e.Kind, e.MapName, epoch, e.Node, e.Detail+timeline(e))
 	}
-	return t.end()
+	return t.flush()
 }
 
-// timeline returns the steps of a failover in their order.
+// timeline returns the steps of a change of the primary, and how many requests waited for it. It is empty for other
+// events.
 func timeline(e registry.HistoryEvent) string {
 	text := steps(e.TimelineMS)
 	if e.Held > 0 {
@@ -37,7 +38,8 @@ func timeline(e registry.HistoryEvent) string {
 	return text
 }
 
-// steps returns the duration of a change of the primary, and the time of each step.
+// steps returns the duration of a change of the primary, followed by its steps in the order of their times. ms has
+// the time of each step in milliseconds.
 func steps(ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
@@ -60,11 +62,11 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 	if e.Epoch > 0 {
 		epoch = fmt.Sprintf(" (%sepoch %d)", name, e.Epoch)
 	}
-	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", stamp(e.At), e.Kind, oneLine(e.Detail), epoch, timeline(e))
+	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), e.Kind, oneLine(e.Detail), epoch, timeline(e))
 	return err
 }
 
-// PrimaryLine prints the current primary of a map. Only the default map is not named.
+// PrimaryLine prints the current primary of a map, for -events. It names the map, unless that is the default map.
 func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	text := fmt.Sprintf("primary is %s at %s, epoch %d", e.Name, e.Address, e.Epoch)
 	switch {
@@ -78,17 +80,19 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	if e.Map != protocol.DefaultMap {
 		text = "map " + e.MapName + ": " + text
 	}
-	_, err := fmt.Fprintf(w, "%s  %s\n", stamp(at), text)
+	_, err := fmt.Fprintf(w, "%s  %s\n", timestamp(at), text)
 	return err
 }
 
-// PrimaryChanged prints the result of a change of the primary. Without a kind, none was needed.
+// PrimaryChanged prints the result of a switchover or failover. An empty Kind means that the node was the primary
+// already.
 func PrimaryChanged(w io.Writer, c wire.PrimaryChanged) error {
 	if c.Kind == "" {
 		_, err := fmt.Fprintf(w, "%s is the primary already\n", c.To)
 		return err
 	}
-	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n", c.To, c.From, c.Epoch, c.Kind, steps(c.TimelineMS))
+	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n",
+		c.To, c.From, c.Epoch, c.Kind, steps(c.TimelineMS))
 	if err == nil && c.Loss != "" {
 		_, err = fmt.Fprintln(w, "lost: "+c.Loss)
 	}

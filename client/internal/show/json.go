@@ -9,11 +9,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// JSON prints v indented by two spaces, with sorted keys and without escapes for HTML.
+// JSON prints v indented by two spaces, without escapes for HTML. The keys of maps are sorted. Whole numbers above
+// [protocol.MaxExact] are printed as strings.
 func JSON(w io.Writer, v any) error { return encode(w, v, "  ") }
 
-// Line prints v as one line of JSON.
-func Line(w io.Writer, v any) error { return encode(w, v, "") }
+// JSONLine prints v like [JSON], but on one line.
+func JSONLine(w io.Writer, v any) error { return encode(w, v, "") }
 
 func encode(w io.Writer, v any, indent string) error {
 	var text bytes.Buffer
@@ -27,20 +28,23 @@ func encode(w io.Writer, v any, indent string) error {
 	return err
 }
 
-// quoteLarge turns the whole numbers above [protocol.MaxExact] in valid JSON into strings. The types cannot do
-// that themselves: processes send the same ones to each other, and version 0.1.0 reads only numbers.
+// quoteLarge turns the whole numbers above [protocol.MaxExact] into strings, because tools that read numbers as
+// floats would round them. text must be valid JSON.
+//
+// It works on the text because the types cannot encode themselves this way. Processes send the same types to each
+// other, and release 0.1.0 reads only numbers.
 func quoteLarge(text []byte) []byte {
 	var out []byte
-	done := 0 // text before it is in out
+	done := 0 // text[:done] has been copied to out.
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
-		case c == '"':
+		case c == '"': // Skip a string, whose digits are not a number.
 			for i++; text[i] != '"'; i++ {
 				if text[i] == '\\' {
 					i++
 				}
 			}
-		case c == '-' || '0' <= c && c <= '9':
+		case c == '-' || ('0' <= c && c <= '9'):
 			end := len(text) - len(bytes.TrimLeft(text[i:], "+-.eE0123456789"))
 			if n, err := strconv.ParseUint(string(text[i:end]), 10, 64); err == nil && n > protocol.MaxExact {
 				out = strconv.AppendQuote(append(out, text[done:i]...), string(text[i:end]))

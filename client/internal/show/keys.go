@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Value returns a value for JSON. One that is not text becomes {"base64": "…"}.
+// Value returns the JSON form of a key's value: a string, or {"base64": "…"} if the value is not UTF-8.
 func Value(value string) any {
 	if utf8.ValidString(value) {
 		return value
@@ -20,15 +20,18 @@ func Value(value string) any {
 	return map[string]string{"base64": base64.StdEncoding.EncodeToString([]byte(value))}
 }
 
-// List prints entries as they come: each key on a line, or all with their values as one JSON object.
+// List prints the entries of a map while they arrive. It prints each key on a line, or all keys with their values as
+// one JSON object.
 type List struct {
-	w     io.Writer
-	text  bytes.Buffer  // whole entries: a [Terminal] would take a part of a character for a control code
-	json  *json.Encoder // writes to text; nil: keys only
+	w io.Writer
+	// text buffers the output. It is flushed only between entries, because a [Terminal] would escape the parts of a
+	// split character.
+	text  bytes.Buffer
+	json  *json.Encoder // writes to text; nil if only keys are printed
 	count int
 }
 
-// NewList returns a list that prints to w. It needs a call of End or Broken.
+// NewList returns a list that prints to w. The caller must finish it with [List.End] or [List.Abort].
 func NewList(w io.Writer, asJSON bool) *List {
 	l := &List{w: w}
 	if asJSON {
@@ -39,15 +42,16 @@ func NewList(w io.Writer, asJSON bool) *List {
 	return l
 }
 
-// Add prints an entry, now or with later ones.
+// Add adds an entry. The output is buffered, so an error may belong to an earlier entry.
 func (l *List) Add(key, value string) error {
-	switch l.count++; {
+	l.count++
+	switch {
 	case l.json == nil:
 		l.text.WriteString(keyLine(key) + "\n")
 	case l.count == 1:
-		l.member("{", key, value)
+		l.writeMember("{", key, value)
 	default:
-		l.member(",", key, value)
+		l.writeMember(",", key, value)
 	}
 	if l.text.Len() < kv.PageBytes {
 		return nil
@@ -55,17 +59,19 @@ func (l *List) Add(key, value string) error {
 	return l.flush()
 }
 
-func (l *List) member(after, key, value string) {
+// writeMember buffers one member of the JSON object, after the separator.
+func (l *List) writeMember(separator, key, value string) {
 	encode := func(before string, v any) {
 		l.text.WriteString(before)
-		_ = l.json.Encode(v)              // strings can be encoded
-		l.text.Truncate(l.text.Len() - 1) // the encoder's newline
+		_ = l.json.Encode(v)              // Encoding strings into a buffer cannot fail.
+		l.text.Truncate(l.text.Len() - 1) // Remove the newline that the encoder adds.
 	}
-	encode(after+"\n  ", kv.KeyText(key))
+	encode(separator+"\n  ", kv.KeyText(key))
 	encode(": ", Value(value))
 }
 
-// keyLine returns a key as one line that the command line takes for that key.
+// keyLine returns a key as one line, in a form that -get and -delete accept. A key with control codes is encoded as
+// if it were binary.
 func keyLine(key string) string {
 	if text := kv.KeyText(key); oneLine(text) == text {
 		return text
@@ -73,7 +79,7 @@ func keyLine(key string) string {
 	return kv.BinaryKeyText(key)
 }
 
-// End prints the rest.
+// End completes the list and prints what is still buffered.
 func (l *List) End() error {
 	switch {
 	case l.json == nil:
@@ -85,13 +91,13 @@ func (l *List) End() error {
 	return l.flush()
 }
 
-// Broken prints the entries so far, and returns why with their number. JSON stays without its end,
-// so that no program takes it for the whole list.
-func (l *List) Broken(why error) error {
+// Abort prints the entries so far, and returns cause with their number added. It leaves the JSON object open, so that
+// no program takes the output for the whole list.
+func (l *List) Abort(cause error) error {
 	if l.count == 0 {
-		return why
+		return cause
 	}
-	return errors.Join(fmt.Errorf("the list is not complete, it ends after %d keys: %w", l.count, why), l.flush())
+	return errors.Join(fmt.Errorf("the list is not complete, it ends after %d keys: %w", l.count, cause), l.flush())
 }
 
 func (l *List) flush() error {
@@ -100,8 +106,9 @@ func (l *List) flush() error {
 	return err
 }
 
-// ChangeLine prints the change of a key. It prints the length of a value that is not text.
-func ChangeLine(w io.Writer, at, did, key string, value []byte) error {
+// ChangeLine prints one line of -watch. For a value that is not UTF-8 it prints only the length, and for a nil value
+// nothing.
+func ChangeLine(w io.Writer, revision, verb, key string, value []byte) error {
 	text := ""
 	switch {
 	case value == nil:
@@ -110,6 +117,6 @@ func ChangeLine(w io.Writer, at, did, key string, value []byte) error {
 	default:
 		text = fmt.Sprintf(" = (%d bytes)", len(value))
 	}
-	_, err := fmt.Fprintf(w, "%-10s %-7s %s%s\n", at, did, oneLine(kv.KeyText(key)), text)
+	_, err := fmt.Fprintf(w, "%-10s %-7s %s%s\n", revision, verb, oneLine(kv.KeyText(key)), text)
 	return err
 }

@@ -1,4 +1,8 @@
-// Package show prints results: indented JSON with sorted keys, and tables.
+// Package show prints the client's results as tables, sentences or JSON. It only formats, and sends no requests.
+//
+// Most functions are named for the action whose result they print: [Status] in status.go is the largest. Keys, values
+// and many other texts come from other users, so the package keeps their control codes away from the terminal: see
+// [Terminal].
 package show
 
 import (
@@ -20,17 +24,18 @@ func newTable(w io.Writer, columns ...string) table {
 	return t
 }
 
+// row adds a row. An empty cell is shown as "-".
 func (t table) row(cells ...string) {
 	for i, c := range cells {
 		if c == "" {
 			c = "-"
 		}
-		cells[i] = oneLine(c) // a tab or a newline would break the columns
+		cells[i] = oneLine(c) // A tab or a newline would break the columns.
 	}
-	fmt.Fprintln(t.w, strings.Join(cells, "\t")) // tabwriter reports at Flush
+	fmt.Fprintln(t.w, strings.Join(cells, "\t")) // The writer buffers the rows, so flush returns the error.
 }
 
-func (t table) end() error { return t.w.Flush() }
+func (t table) flush() error { return t.w.Flush() }
 
 func num[T ~uint32 | ~uint64](n T) string { return strconv.FormatUint(uint64(n), 10) }
 
@@ -43,4 +48,4 @@ func yesNo(b bool) string {
 
 func orNone(s string) string { return cmp.Or(s, "(none)") }
 
-func stamp(at time.Time) string { return at.UTC().Format("2006-01-02 15:04:05.000Z") }
+func timestamp(at time.Time) string { return at.UTC().Format("2006-01-02 15:04:05.000Z") }

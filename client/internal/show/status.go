@@ -15,18 +15,22 @@ import (
 
 // Status prints the cluster's status.
 func Status(w io.Writer, c wire.Cluster) error {
-	if _, err := fmt.Fprintf(w, "cluster %s, led by %s (term %d)\n", orNone(c.Cluster), orNone(c.Leader), c.Term); err != nil {
+	_, err := fmt.Fprintf(w, "cluster %s, led by %s (term %d)\n", orNone(c.Cluster), orNone(c.Leader), c.Term)
+	if err != nil {
 		return err
 	}
-	for _, part := range []func(io.Writer, wire.Cluster) error{summary, allMaps, virtualAddress, reads, nodes, refused, monitors, versions, encryption} {
-		if err := part(w, c); err != nil {
+	sections := []func(io.Writer, wire.Cluster) error{
+		summary, allMaps, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
+	}
+	for _, section := range sections {
+		if err := section(w, c); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// summary prints what the page says first: the sentence that matters most, and all problems.
+// summary prints the same headline and list of problems as the browser page.
 func summary(w io.Writer, c wire.Cluster) error {
 	v := page.NewView("this monitor", c, page.Everything())
 	lines := []string{v.Summary}
@@ -39,10 +43,11 @@ func summary(w io.Writer, c wire.Cluster) error {
 
 func allMaps(w io.Writer, c wire.Cluster) error {
 	t := newTable(w, "MAP", "EPOCH", "VERSION", "PRIMARY", "SERVING", "IN SYNC", "FAILOVER")
-	for _, g := range c.Maps {
-		t.row(g.Name, num(g.Epoch), num(g.Version), g.Primary, yesNo(g.Serving), strings.Join(g.InSync, ", "), Failover(g.Failover))
+	for _, m := range c.Maps {
+		t.row(m.Name, num(m.Epoch), num(m.Version), m.Primary, yesNo(m.Serving),
+			strings.Join(m.InSync, ", "), Failover(m.Failover))
 	}
-	if err := t.end(); err != nil {
+	if err := t.flush(); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(w)
@@ -58,8 +63,8 @@ func virtualAddress(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// reads prints a line if reads are spread over all replicas.
-func reads(w io.Writer, c wire.Cluster) error {
+// spreadReads prints a line if reads are spread over all replicas.
+func spreadReads(w io.Writer, c wire.Cluster) error {
 	if c.Settings.Reads != protocol.ReadsSpread {
 		return nil
 	}
@@ -67,7 +72,7 @@ func reads(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// Failover returns whether a failover is possible now.
+// Failover returns a text that says to which node a failover is possible now, or why it is not.
 func Failover(f wire.FailoverView) string {
 	if f.Possible {
 		return "possible, to " + orNone(f.Candidate)
@@ -75,28 +80,32 @@ func Failover(f wire.FailoverView) string {
 	return "not possible: " + cmp.Or(f.Reason, "no reason given")
 }
 
+// nodes prints a row for each replica, and one for each node that has no replica.
 func nodes(w io.Writer, c wire.Cluster) error {
 	t := newTable(w, "NODE", "MAP", "ROLE", "STATE", "POSITION", "LAG", "HEARTBEAT", "ADDRESS")
 	for _, n := range c.Nodes {
 		if len(n.Maps) == 0 {
 			t.row(n.Name, "", "", n.Describe(n.State), "", "", heartbeatAge(n.HeartbeatAgeMS), n.Address)
 		}
-		for _, g := range n.Maps {
-			t.row(n.Name, g.Name, string(g.Role), n.Describe(g.State)+chained(c, g), g.Position.String(), lag(g), heartbeatAge(n.HeartbeatAgeMS), n.Address)
+		for _, replica := range n.Maps {
+			state := n.Describe(replica.State) + upstreamNote(c, replica)
+			t.row(n.Name, replica.Name, string(replica.Role), state, replica.Position.String(), lag(replica),
+				heartbeatAge(n.HeartbeatAgeMS), n.Address)
 		}
 	}
-	if err := t.end(); err != nil {
+	if err := t.flush(); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(w)
 	return err
 }
 
-// chained returns from which standby a standby gets its records, or "" if from the primary.
-func chained(c wire.Cluster, g wire.NodeMapView) string {
-	for _, of := range c.Maps {
-		if of.Map == g.Map && g.Upstream != "" && g.Upstream != of.Primary {
-			return " (from " + g.Upstream + ")"
+// upstreamNote names the standby from which a replica in a chain gets its records. It is empty if the replica gets
+// them from the primary.
+func upstreamNote(c wire.Cluster, replica wire.NodeMapView) string {
+	for _, m := range c.Maps {
+		if m.Map == replica.Map && replica.Upstream != "" && replica.Upstream != m.Primary {
+			return " (from " + replica.Upstream + ")"
 		}
 	}
 	return ""
@@ -107,10 +116,10 @@ func monitors(w io.Writer, c wire.Cluster) error {
 	for _, m := range c.Monitors {
 		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), m.Address)
 	}
-	return t.end()
+	return t.flush()
 }
 
-// versions prints a row for each program that runs in the cluster.
+// versions prints a row for each release and feature level that runs in the cluster, with its processes.
 func versions(w io.Writer, c wire.Cluster) error {
 	var order []protocol.Program
 	names := map[protocol.Program][]string{}
@@ -134,17 +143,18 @@ func versions(w io.Writer, c wire.Cluster) error {
 		}
 		t.row(cmp.Or(p.Release, "not known"), level, strings.Join(names[p], ", "))
 	}
-	return t.end()
+	return t.flush()
 }
 
-func lag(g wire.NodeMapView) string {
-	if g.LagRecords == 0 && g.CopiesBehindMS == 0 {
+// lag returns how far a replica is behind its primary.
+func lag(replica wire.NodeMapView) string {
+	if replica.LagRecords == 0 && replica.CopiesBehindMS == 0 {
 		return "0"
 	}
-	if g.CopiesBehindMS < 1000 && g.LagBytes == 0 {
-		return fmt.Sprintf("%d records, %d ms", g.LagRecords, g.CopiesBehindMS)
+	if replica.CopiesBehindMS < 1000 && replica.LagBytes == 0 {
+		return fmt.Sprintf("%d records, %d ms", replica.LagRecords, replica.CopiesBehindMS)
 	}
-	return fmt.Sprintf("%d records, %s", g.LagRecords, g.Behind())
+	return fmt.Sprintf("%d records, %s", replica.LagRecords, replica.Behind())
 }
 
 func heartbeatAge(ms int64) string {
@@ -154,8 +164,8 @@ func heartbeatAge(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-// refused prints the nodes that send heartbeats but are refused.
-func refused(w io.Writer, c wire.Cluster) error {
+// refusedNodes prints the nodes that send heartbeats but are refused.
+func refusedNodes(w io.Writer, c wire.Cluster) error {
 	if len(c.Refused) == 0 {
 		return nil
 	}
@@ -165,18 +175,18 @@ func refused(w io.Writer, c wire.Cluster) error {
 	return Witnesses(w, c.Refused)
 }
 
-// encryption prints which processes have which line of the secret, unless all have the same, and
-// who comes without encryption.
+// encryption prints which processes have which line of the secret file, unless only one line is in use. That shows
+// how far a change of the secret has got. It also prints the hosts that have recently connected without encryption.
 func encryption(w io.Writer, c wire.Cluster) error {
 	var all, lines, plain []string
-	having := map[string][]string{} // processes by line
-	for _, p := range processes(c) {
+	namesByLine := map[string][]string{}
+	for _, p := range runningProcesses(c) {
 		all = append(all, p.name)
 		for _, line := range p.Lines {
-			if having[line] == nil {
+			if namesByLine[line] == nil {
 				lines = append(lines, line)
 			}
-			having[line] = append(having[line], p.name)
+			namesByLine[line] = append(namesByLine[line], p.name)
 		}
 		for _, host := range p.Plain {
 			plain = append(plain, host+" at "+p.name)
@@ -186,13 +196,13 @@ func encryption(w io.Writer, c wire.Cluster) error {
 		fmt.Fprintln(w)
 		t := newTable(w, "SECRET", "PROCESSES")
 		for _, line := range lines {
-			names := strings.Join(having[line], ", ")
-			if slices.Equal(having[line], all) {
+			names := strings.Join(namesByLine[line], ", ")
+			if slices.Equal(namesByLine[line], all) {
 				names = "all"
 			}
 			t.row(line, names)
 		}
-		if err := t.end(); err != nil {
+		if err := t.flush(); err != nil {
 			return err
 		}
 	}
@@ -203,19 +213,20 @@ func encryption(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// secured is a process with its encryption.
-type secured struct {
+// processEncryption is the state of encryption of one monitor or node.
+type processEncryption struct {
 	name string
 	wire.Encryption
 }
 
-// processes returns the running processes. Those without a secret have the line "none".
-func processes(c wire.Cluster) (all []secured) {
+// runningProcesses returns the monitors that are reachable and the nodes that have sent a heartbeat. A process
+// without a secret gets the line "none".
+func runningProcesses(c wire.Cluster) (all []processEncryption) {
 	add := func(name string, e *wire.Encryption) {
 		if e == nil {
 			e = &wire.Encryption{Lines: []string{"none"}}
 		}
-		all = append(all, secured{name, *e})
+		all = append(all, processEncryption{name, *e})
 	}
 	for _, m := range c.Monitors {
 		if m.Reachable {

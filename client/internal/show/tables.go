@@ -11,24 +11,26 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Maps prints the maps. before is an earlier reading, for the writes a second.
-func Maps(w io.Writer, before, now []wire.MapView, since time.Duration) error {
+// Maps prints the maps as they are now. It computes the writes per second from the reading before, which is older by
+// elapsed.
+func Maps(w io.Writer, before, now []wire.MapView, elapsed time.Duration) error {
 	writes := map[protocol.MapID]protocol.Seq{}
-	for _, g := range before {
-		writes[g.Map] = g.Size.Writes
+	for _, m := range before {
+		writes[m.Map] = m.Size.Writes
 	}
 	t := newTable(w, "MAP", "PRIMARY", "IN SYNC", "KEYS", "SIZE", "WRITES/S")
-	for _, g := range now {
+	for _, m := range now {
 		rate := 0.0
-		if was, ok := writes[g.Map]; ok && g.Size.Writes >= was {
-			rate = float64(g.Size.Writes-was) / since.Seconds()
+		if was, ok := writes[m.Map]; ok && m.Size.Writes >= was {
+			rate = float64(m.Size.Writes-was) / elapsed.Seconds()
 		}
-		if g.Hidden {
-			g.Name += " (restore not finished)"
+		if m.Hidden {
+			m.Name += " (restore not finished)"
 		}
-		t.row(g.Name, orNone(g.Primary), strings.Join(g.InSync, ", "), fmt.Sprint(g.Size.Keys), protocol.Size(g.Size.Bytes), fmt.Sprintf("%.0f", rate))
+		t.row(m.Name, orNone(m.Primary), strings.Join(m.InSync, ", "),
+			fmt.Sprint(m.Size.Keys), protocol.Size(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
 	}
-	return t.end()
+	return t.flush()
 }
 
 // Settings prints the cluster's settings.
@@ -37,7 +39,7 @@ func Settings(w io.Writer, all []protocol.Setting) error {
 	for _, s := range all {
 		t.row(s.Name, s.Value, s.Meaning)
 	}
-	return t.end()
+	return t.flush()
 }
 
 // Users prints the users.
@@ -46,5 +48,5 @@ func Users(w io.Writer, all wire.Users) error {
 	for _, u := range all.Users {
 		t.row(u.Name, string(u.Can), cmp.Or(u.Map, "all"), fmt.Sprint(u.Passwords))
 	}
-	return t.end()
+	return t.flush()
 }

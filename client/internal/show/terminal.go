@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// Terminal returns w, or if that is a terminal, a writer to it that shows control codes instead of
-// sending them. Otherwise a value that another user has written could change the window's title,
-// hide text, or type commands. Files and pipes get the exact bytes.
+// Terminal wraps w so that control codes are shown as escapes, if w is a terminal. Otherwise a value that another
+// user has written could change the window's title, hide text, or type commands. Any other writer is returned as it
+// is, so files and pipes get the exact bytes.
 func Terminal(w io.Writer) io.Writer {
 	if f, ok := w.(*os.File); ok {
 		if info, err := f.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
@@ -22,19 +22,20 @@ func Terminal(w io.Writer) io.Writer {
 	return w
 }
 
+// terminal is a writer that escapes control codes. Each Write must consist of whole characters.
 type terminal struct{ w io.Writer }
 
 func (t terminal) Write(b []byte) (int, error) {
-	if _, err := io.WriteString(t.w, visible(string(b))); err != nil {
+	if _, err := io.WriteString(t.w, escapeControls(string(b))); err != nil {
 		return 0, err
 	}
 	return len(b), nil
 }
 
-// visible replaces control codes by their numbers, as JSON writes them. Tabs and newlines stay. Some
-// terminals obey single bytes from 0x80 on, too, so bytes that are not UTF-8 are replaced.
-func visible(text string) string {
-	if !strings.ContainsFunc(text, isCode) {
+// escapeControls replaces control codes by escapes, as JSON writes them. Tabs and newlines stay. It also escapes
+// bytes that are not UTF-8, because some terminals interpret single bytes from 0x80 on.
+func escapeControls(text string) string {
+	if !strings.ContainsFunc(text, isControl) {
 		return text
 	}
 	var b strings.Builder
@@ -43,7 +44,7 @@ func visible(text string) string {
 		switch {
 		case r == utf8.RuneError && n == 1:
 			fmt.Fprintf(&b, `\x%02x`, text[0])
-		case r != utf8.RuneError && isCode(r):
+		case r != utf8.RuneError && isControl(r):
 			fmt.Fprintf(&b, `\u%04x`, r)
 		default:
 			b.WriteString(text[:n])
@@ -53,12 +54,13 @@ func visible(text string) string {
 	return b.String()
 }
 
-// isCode reports whether a terminal may obey r, or the byte that is not UTF-8 and comes as utf8.RuneError.
-func isCode(r rune) bool {
-	return unicode.IsControl(r) && r != '\n' && r != '\t' || r == utf8.RuneError
+// isControl reports whether a terminal may interpret r instead of showing it. That includes utf8.RuneError, which
+// stands for a byte that is not UTF-8.
+func isControl(r rune) bool {
+	return (unicode.IsControl(r) && r != '\n' && r != '\t') || r == utf8.RuneError
 }
 
-// oneLine replaces characters that would break the line, and control codes.
+// oneLine replaces tabs and line breaks by spaces, and escapes the other control codes.
 func oneLine(text string) string {
-	return visible(strings.NewReplacer("\t", " ", "\n", " ", "\r", " ").Replace(text))
+	return escapeControls(strings.NewReplacer("\t", " ", "\n", " ", "\r", " ").Replace(text))
 }

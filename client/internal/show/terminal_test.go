@@ -46,7 +46,7 @@ func TestTablesAndLinesHaveNoControlCodes(t *testing.T) {
 	var b strings.Builder
 	rows := newTable(&b, "A", "B")
 	rows.row("\x1b[2J", "two\nlines")
-	require.NoError(t, rows.end())
+	require.NoError(t, rows.flush())
 	require.NoError(t, ChangeLine(&b, "1", "set", "k\x1b", []byte("v\x1b\r\n")))
 	require.NoError(t, HistoryLine(&b, registry.HistoryEvent{Detail: "\x1b"}))
 	require.NotContains(t, b.String(), "\x1b")
