@@ -264,7 +264,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 func heardNodes() []wire.Witness {
 	return []wire.Witness{
 		{
-			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, There: true,
+			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, Running: true,
 			Maps: []protocol.MapReport{{Name: "default", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
 		},
 		{Name: "app2", UUID: "u2", Address: "127.0.0.1:8082", Cluster: "c-0", State: protocol.StateStandby, AgoMS: 61234},

@@ -101,7 +101,7 @@ func (r runner) lock(ctx context.Context) error {
 	o.Dropped = c.Dropped
 	o.Holder = fmt.Sprintf("process %d on %s", os.Getpid(), host)
 	o.Start = cmd.Start
-	o.Say = r.notify
+	o.Notify = r.notify
 	code, err := lock.Run(ctx, o)
 	if code != 0 {
 		return &program.ExitError{Code: code}
@@ -124,9 +124,9 @@ func (r runner) onRole(ctx context.Context) error {
 		Address:  address,
 		Map:      cmp.Or(r.args.mapName, protocol.DefaultMapName),
 		Monitors: r.args.monitors,
-		Limit:    r.args.timeout,
+		Timeout:  r.args.timeout,
 		HTTP:     r.monitors.HTTP(),
 		Start:    cmd.Start,
-		Say:      r.notify,
+		Notify:   r.notify,
 	})
 }

@@ -241,7 +241,7 @@ var actions = []*action{
 	// The user's programs.
 	{
 		name: "on-role", operand: "NODE", options: "map", runsCommand: true,
-		timeout: role.DefaultLimit, check: checkOnRole, run: runner.onRole,
+		timeout: role.DefaultTimeout, check: checkOnRole, run: runner.onRole,
 	},
 	{
 		name: "lock", operand: "NAME", options: "map ttl no-wait hold", runsCommand: true,

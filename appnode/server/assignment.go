@@ -114,12 +114,12 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.monitors.changed.Ring() // sendHeartbeats saves the users to disk
 		n.heartbeatNow()          // the order that changed a user waits for this heartbeat
 	}
-	if old := *n.stamp.Load(); a.Stamps.After(old) != old {
-		n.stamp.Store(new(a.Stamps.After(old)))
+	if old := *n.stamp.Load(); a.Stamps.StampToStore(old) != old {
+		n.stamp.Store(new(a.Stamps.StampToStore(old)))
 		n.monitors.changed.Ring() // sendHeartbeats saves the stamp to disk
 	}
 	n.port.Maps.SetHold(time.Duration(a.Settings.Hold))
-	n.port.Maps.Keep(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
+	n.port.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
 	if previous == nil || previous.Event != a.Event {
 		for _, r := range n.copies.Replicas() {
@@ -159,7 +159,7 @@ func (n *node) informMembersOnce(ctx context.Context) {
 	}
 	behind := map[protocol.UUID]bool{}
 	for _, r := range n.copies.Replicas() {
-		r.NotFollowing(behind)
+		r.AddDisconnected(behind)
 	}
 	for u := range behind {
 		address, ok := n.registry.addressOf(u)

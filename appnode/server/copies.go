@@ -162,7 +162,7 @@ func (m *copyManager) open(id protocol.MapID, name string, existing bool) (*mapC
 		Existing:     existing,
 		Failed:       failed,
 		Reserve:      o.Dir.Reserve(),
-		OnSync:       o.Replica.Metrics.Sync,
+		OnSync:       o.Replica.Metrics.ObserveSync,
 		Log:          log,
 	})
 	if err != nil {
@@ -242,10 +242,10 @@ func (m *copyManager) MayExit() bool {
 // CheckDataExists returns an error that wraps [disk.ErrGone] if the next start would not find the data directory,
 // or one of the journals.
 func (m *copyManager) CheckDataExists() error {
-	err := m.opts.Dir.CheckPlace()
+	err := m.opts.Dir.CheckPath()
 	for _, r := range m.Replicas() {
 		if err == nil {
-			err = r.CheckPlace()
+			err = r.CheckPath()
 		}
 	}
 	return err
@@ -488,10 +488,10 @@ func (m *copyManager) remove(id protocol.MapID) {
 // passClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, and the
 // registered boot and address of each node.
 func passClusterState(r *replica.Replica, a *wire.Assignment) {
-	registered := make(map[protocol.UUID]protocol.Place, len(a.Nodes))
+	registered := make(map[protocol.UUID]protocol.BootAddress, len(a.Nodes))
 	for _, info := range a.Nodes {
-		registered[info.UUID] = protocol.Place{Boot: info.Boot, Address: info.Address}
+		registered[info.UUID] = protocol.BootAddress{Boot: info.Boot, Address: info.Address}
 	}
-	r.Settings(a.Settings)
-	r.Registered(registered)
+	r.SetSettings(a.Settings)
+	r.SetRegistered(registered)
 }

@@ -107,7 +107,7 @@ func (n *node) handOverRoles(ctx context.Context) {
 // nodes that are restarted at the same moment stop one after the other.
 func (n *node) mayExit(began time.Time) bool {
 	awaitsMember := func(r *replica.Replica) bool {
-		config := r.Record()
+		config := r.MapConfig()
 		isAlone := config.Primary.UUID == n.dir.UUID() && len(config.InSync) == 1
 		return isAlone && n.peers.anyHeardSince(began.Add(-n.opts.HandOff), config.Members)
 	}
@@ -118,7 +118,7 @@ func (n *node) mayExit(began time.Time) bool {
 // cluster that is shut down, a failed hand-over is no reason for a warning.
 func (n *node) hasInSyncPeer() bool {
 	return slices.ContainsFunc(n.copies.Replicas(), func(r *replica.Replica) bool {
-		inSync := r.Record().InSync
+		inSync := r.MapConfig().InSync
 		return len(inSync) > 1 && slices.Contains(inSync, n.dir.UUID())
 	})
 }

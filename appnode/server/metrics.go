@@ -100,7 +100,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 		s.gauge("journal_seq", float64(report.Position.Seq), report.Name)
 		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
 		if local, err := c.n.replicaOf(report.Map); err == nil {
-			s.gauge("in_sync_replicas", float64(local.InSync()), report.Name)
+			s.gauge("in_sync_replicas", float64(local.InSyncCount()), report.Name)
 			s.addReplica(report.Name, report.Role, local.Measures())
 		}
 	}
@@ -139,7 +139,7 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) 
 	case protocol.RolePrimary:
 		s.gauge("view_replicas", float64(m.View), name)
 	case protocol.RoleStandby:
-		s.gauge("upstream_connected", boolValue(m.Streams), name)
+		s.gauge("upstream_connected", boolValue(m.Connected), name)
 		if m.Heard >= 0 {
 			s.gauge("upstream_heard_age_seconds", m.Heard.Seconds(), name)
 		}

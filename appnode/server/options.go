@@ -47,7 +47,7 @@ type Options struct {
 
 	// Tests replace the fields below.
 	Files    Files
-	Protocol replication.Config
+	Protocol replication.Limits
 	Kill     func()  // ends the process at once, as a crash would
 	Machine  Machine // nil means the kernel of this machine
 }
@@ -69,7 +69,7 @@ func DefaultOptions() Options {
 		SnapshotBytes: 64 << 20,
 		HandOff:       5 * time.Second,
 		Files:         disk.OS(),
-		Protocol:      replication.DefaultConfig(),
+		Protocol:      replication.DefaultLimits(),
 		Kill:          func() {},
 	}
 	o.Listen = "127.0.0.1:8081"

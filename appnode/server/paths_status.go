@@ -52,21 +52,21 @@ type statusAPI struct {
 // addStatusPaths adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
 func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
 	a := &statusAPI{Router: r, node: n}
-	r.Hint = fmt.Sprintf(", because %s is a node: name a monitor for orders and the state of the cluster. "+
+	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders and the state of the cluster. "+
 		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
 		"and its own status at /status",
 		r.Process.Name, httpapi.PathState, httpapi.PathKeys, httpapi.PathMaps)
 	r.Get(page.Path, page.Index(users, a.serveStatus))
 	r.Get("/status", a.serveStatus)
 	r.Get(wire.PathProbe, a.serveHeartbeat)
-	r.Check("/primary", a.checkCopy(isPrimary))
-	r.Check("/replica", a.checkCopy(isStandby))
-	r.Check("/standby", a.checkCopy(isStandby))
-	r.Check("/read-only", a.checkCopy(isServing))
-	r.Check("/readyz", a.serveReadyz)
-	r.Check("/livez", a.serveLivez)
+	r.AddCheck("/primary", a.checkCopy(isPrimary))
+	r.AddCheck("/replica", a.checkCopy(isStandby))
+	r.AddCheck("/standby", a.checkCopy(isStandby))
+	r.AddCheck("/read-only", a.checkCopy(isServing))
+	r.AddCheck("/readyz", a.serveReadyz)
+	r.AddCheck("/livez", a.serveLivez)
 	r.Options("/", a.serveLivez)
-	r.Orders(func(m chi.Router) { m.Post("/v1/kill", a.serveKill) })
+	r.AddOrders(func(m chi.Router) { m.Post("/v1/kill", a.serveKill) })
 }
 
 // statusAnswer is the answer of GET /status.

@@ -93,14 +93,14 @@ func TestWhoIsAMember(t *testing.T) {
 	for path, caller := range map[string]access.Caller{
 		wire.PathProbe: access.Member, wire.PathClock: access.Member, wire.PathAssign: access.Member, wire.PathSeal: access.Member, wire.PathStream: access.Member,
 		wire.PathSnapshot: access.Member, wire.PathHeartbeat: access.Member, wire.PathRaft: access.Member,
-		wire.PathWatch: access.Client, rpc.Path: access.Client, "/livez": access.Checker,
+		wire.PathWatch: access.Client, rpc.Path: access.Client, "/livez": access.HealthCheck,
 	} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody)
 		require.NoError(t, err)
 		r.Host = access.MemberHost
 		require.Equal(t, caller, access.CallerOf(r), path)
 		r.Host = "192.0.2.7:80"
-		if caller != access.Checker {
+		if caller != access.HealthCheck {
 			require.Equal(t, access.Outsider, access.CallerOf(r), path)
 		}
 	}

@@ -69,7 +69,7 @@ func (n *node) sendProposals(ctx context.Context) error {
 		}
 		size, pause := 1, time.Duration(0)
 		if a := n.registry.Load(); a != nil && a.Level >= protocol.ChangesLevel {
-			size, pause = wire.MaxChanges, a.Pause()
+			size, pause = wire.MaxChanges, a.MinInterval()
 		}
 		for changes := range slices.Chunk(n.proposals.take(), size) {
 			select {
@@ -92,7 +92,7 @@ func (n *node) propose(ctx context.Context, changes []protocol.ChangeInSync) {
 	changes = slices.DeleteFunc(changes, func(c protocol.ChangeInSync) bool {
 		// A repeated proposal is obsolete if the first attempt was answered meanwhile.
 		r, err := n.replicaOf(c.Map)
-		return err == nil && r.Record().Version > c.Version
+		return err == nil && r.MapConfig().Version > c.Version
 	})
 	if len(changes) == 0 {
 		return
@@ -108,7 +108,7 @@ func (n *node) propose(ctx context.Context, changes []protocol.ChangeInSync) {
 		err := web.Call(attempt, n.client, http.MethodPost, m, wire.PathProposal, proposal, &answer)
 		cancel()
 		if err == nil {
-			for _, config := range append(answer.More, answer.Record) {
+			for _, config := range append(answer.More, answer.Config) {
 				if r, err := n.replicaOf(config.Map); err == nil {
 					r.Assign(config)
 				}

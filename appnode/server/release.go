@@ -136,7 +136,7 @@ func (m *copyManager) isSpare(config protocol.MapConfig, a *wire.Assignment) boo
 func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare {
 	return replication.Spare{
 		UUID:       m.opts.Replica.Me.UUID,
-		Own:        c.Replica.Status(),
+		Report:     c.Replica.Status(),
 		Config:     configOf(a, c.ID),
 		WantCopies: a.Settings.WantCopies,
 	}
@@ -148,10 +148,10 @@ func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare 
 func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary *wire.Heartbeat) error {
 	s := m.spareOf(c, a)
 	confirmation := replication.Confirmation{
-		Asked:  s.Config.Version,
-		By:     protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
-		Disk:   primary.Disk,
-		Report: primary.Map(c.ID),
+		VersionBeforeRead: s.Config.Version,
+		By:                protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
+		Disk:              primary.Disk,
+		Report:            primary.Map(c.ID),
 	}
 	if err := s.CheckRelease(confirmation); err != nil {
 		return err

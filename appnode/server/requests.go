@@ -40,7 +40,7 @@ func (n *node) view(id protocol.MapID) (reroute.View, <-chan struct{}) {
 	config := n.registry.config(id)
 	if c := n.copies.Get(id); c != nil && c.Replica != nil {
 		// The primary's stream may have brought the replica a newer configuration.
-		if local := c.Replica.Record(); local.Version > config.Version {
+		if local := c.Replica.MapConfig(); local.Version > config.Version {
 			config = local
 		}
 	}
@@ -92,7 +92,7 @@ func (n *node) defaultMapSize() int64 {
 	return 0
 }
 
-// localService passes requests for one map to this node's replica, and implements [reroute.Own]. It looks the
+// localService passes requests for one map to this node's replica, and implements [reroute.LocalReplica]. It looks the
 // replica up for each request, because copies are opened and deleted while the node runs.
 type localService struct {
 	node *node
@@ -108,7 +108,7 @@ func (s localService) replica() (*replica.Replica, error) {
 	return r, nil
 }
 
-// Serves implements [reroute.Own].
+// Serves implements [reroute.LocalReplica].
 func (s localService) Serves(ctx context.Context) error {
 	r, err := s.replica()
 	if err != nil {

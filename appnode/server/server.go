@@ -259,15 +259,15 @@ func (n *node) open() error {
 // every process and in every role.
 func (n *node) createPort(metrics *prometheus.Registry) {
 	n.port = endpoint.New(endpoint.Options{
-		Options:  n.opts.Options,
-		Users:    n.users,
-		Metrics:  metrics,
-		Waits:    n.waits,
-		Reach:    n.configureReroute,
-		Own:      func(id protocol.MapID) reroute.Own { return localService{n, id} },
-		MapNamed: n.mapNamed,
-		Size:     n.defaultMapSize,
-		Cluster:  n.dir.Cluster,
+		Options:         n.opts.Options,
+		Users:           n.users,
+		Metrics:         metrics,
+		Waits:           n.waits,
+		ConfigureClient: n.configureReroute,
+		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
+		MapNamed:        n.mapNamed,
+		Size:            n.defaultMapSize,
+		Cluster:         n.dir.Cluster,
 	})
 	addStatusPaths(n.port.Router, n.users, n)
 	nodeAPI{n}.addPaths()
@@ -320,7 +320,7 @@ func (n *node) probeDisk(ctx context.Context) error {
 			}
 		}
 		for _, r := range n.copies.Replicas() {
-			r.CheckRoom()
+			r.CheckDiskSpace()
 		}
 		if err := n.dir.Reserve().Fill(); err != nil && !disk.IsFull(err) {
 			n.log.Warn().Err(err).Msg("cannot keep disk space in reserve")
@@ -342,8 +342,8 @@ func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
 	for {
 		needed := false
 		for _, r := range n.copies.Replicas() {
-			r.Gone()
-			needed = needed || r.Record().IsInSync(n.dir.UUID())
+			r.MarkGone()
+			needed = needed || r.MapConfig().IsInSync(n.dir.UUID())
 		}
 		if !needed {
 			return err

@@ -46,7 +46,7 @@ type vipNode struct{ *node }
 func (v vipNode) Epoch() (protocol.Epoch, <-chan struct{}) {
 	changed := v.viewChanged.Next() // before the state is read, so that no change is missed
 	if c := v.copies.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
-		return c.Replica.OwnEpoch(), changed
+		return c.Replica.PrimaryEpoch(), changed
 	}
 	return 0, changed
 }
@@ -64,8 +64,8 @@ func (v vipNode) Confirm(ctx context.Context) error {
 // It leaves out nodes that were down then, so that a failover does not wait for the node that has failed.
 func (v vipNode) AskPeers(ctx context.Context) vip.Claim {
 	config := v.registry.config(protocol.DefaultMap)
-	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.Record().Version > config.Version {
-		config = r.Record()
+	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.MapConfig().Version > config.Version {
+		config = r.MapConfig()
 	}
 	nodes := v.registry.nodes()
 	answers := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice

@@ -58,8 +58,8 @@ type Options struct {
 	Holder string
 	// Start starts the command.
 	Start program.Start
-	// Say prints a message for the user.
-	Say func(notice string)
+	// Notify prints a message for the user.
+	Notify func(notice string)
 }
 
 // Validate checks the name and the times.

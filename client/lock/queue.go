@@ -113,7 +113,7 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 		default:
 			if !announced {
 				announced = true
-				c.Say(fmt.Sprintf("waiting for the lock %s: %s", kv.Quote(c.Name), describePredecessor(predecessor)))
+				c.Notify(fmt.Sprintf("waiting for the lock %s: %s", kv.Quote(c.Name), describePredecessor(predecessor)))
 			}
 			if c.awaitDeletion(ctx, predecessor.Key, revision, nextRenewal) {
 				continue
@@ -224,7 +224,7 @@ func (c *contender) release(ctx context.Context) {
 	defer cancel()
 	_, err := c.Service.Txn(ctx, &kv.Txn{Map: c.Map, Then: []kv.Op{{Kind: kv.OpRevoke, Lease: c.lease}}})
 	if err != nil && !c.isGone(err) {
-		c.Say(fmt.Sprintf("the release of the lock %s was not confirmed: it ends with its lease of %s",
+		c.Notify(fmt.Sprintf("the release of the lock %s was not confirmed: it ends with its lease of %s",
 			kv.Quote(c.Name), c.TTL))
 	}
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// DefaultLimit is the default time for one run of the command.
-	DefaultLimit = time.Minute
+	// DefaultTimeout is the default time for one run of the command.
+	DefaultTimeout = time.Minute
 	// outdatedRunTimeout is how long a run may go on after the role has changed again.
 	outdatedRunTimeout = 5 * time.Second
 	// The delay after a failed run doubles from firstRetryDelay up to maxRetryDelay.
@@ -36,15 +36,15 @@ type Options struct {
 	Map string
 	// Monitors has the host:port of at least one monitor.
 	Monitors []string
-	// Limit bounds one run of the command. After that time its processes get SIGTERM.
-	Limit time.Duration
+	// Timeout bounds one run of the command. After that time its processes get SIGTERM.
+	Timeout time.Duration
 
 	// HTTP sends the requests to the node and to the monitors.
 	HTTP *http.Client
 	// Start starts the command.
 	Start program.Start
-	// Say prints a message for the user. It is called concurrently.
-	Say func(notice string)
+	// Notify prints a message for the user. It is called concurrently.
+	Notify func(notice string)
 }
 
 // state is a role with the texts that the command gets for it. It is never modified. Each change of the role makes a
@@ -109,12 +109,12 @@ func Run(ctx context.Context, o Options) error {
 		switch {
 		case err == nil:
 			applied = s.role
-			o.Say(fmt.Sprintf("the command for the role %s has succeeded", s.role))
+			o.Notify(fmt.Sprintf("the command for the role %s has succeeded", s.role))
 		case ctx.Err() != nil || w.latest.Load() != s:
 			// The process ends, or a newer role is waiting. So this run is not repeated.
-			o.Say(fmt.Sprintf("the command for the role %s has failed: %v", s.role, err))
+			o.Notify(fmt.Sprintf("the command for the role %s has failed: %v", s.role, err))
 		default:
-			o.Say(fmt.Sprintf("the command for the role %s has failed: %v; it runs again in %s", s.role, err, retryDelay))
+			o.Notify(fmt.Sprintf("the command for the role %s has failed: %v; it runs again in %s", s.role, err, retryDelay))
 			retry = time.After(retryDelay)
 			retryDelay = min(2*retryDelay, maxRetryDelay)
 		}
@@ -128,8 +128,8 @@ func Run(ctx context.Context, o Options) error {
 // runCommand runs the command once for the state s, and returns when it has ended. The command is terminated at its
 // time limit, when ctx ends, or outdatedRunTimeout after a newer state has appeared in latest.
 func (o Options) runCommand(ctx context.Context, s *state, latest *latestState) error {
-	deadline := time.Now().Add(o.Limit)
-	reason := fmt.Sprintf("it took more than %s (-timeout)", o.Limit)
+	deadline := time.Now().Add(o.Timeout)
+	reason := fmt.Sprintf("it took more than %s (-timeout)", o.Timeout)
 	run, err := o.Start(deadline.Add(program.GracePeriod),
 		"UNDERSTUDY_ROLE="+string(s.role),
 		"UNDERSTUDY_EVENT="+s.event,

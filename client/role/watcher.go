@@ -163,7 +163,7 @@ func (w *watcher) publish(seen observation) {
 	}
 	w.latest.Store(next)
 	w.latest.changed.Ring()
-	w.Say(next.detail)
+	w.Notify(next.detail)
 }
 
 // observe asks the node whether it is the primary, and if not, whether it is a standby. It uses the health checks for

@@ -87,7 +87,7 @@ func (d *diskProbe) checkLogFile() error {
 		d.logInfo, _ = os.Stat(d.logFile) // If this fails, the next probe tries again.
 		return nil
 	}
-	return disk.CheckPlace(disk.OS(), "disk probe", d.logFile, d.logInfo)
+	return disk.CheckPath(disk.OS(), "disk probe", d.logFile, d.logInfo)
 }
 
 // Err returns why the disk cannot be written, or nil.

@@ -44,7 +44,7 @@ func (c *fakeCoordinator) ConnClosed(conn any) {
 
 func (c *fakeCoordinator) Propose(_ context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
 	c.proposed = append(c.proposed, p)
-	return wire.ProposalAnswer{V: wire.Format, Record: protocol.MapConfig{Version: 8}}, c.err
+	return wire.ProposalAnswer{V: wire.Format, Config: protocol.MapConfig{Version: 8}}, c.err
 }
 
 func (c *fakeCoordinator) Cluster() wire.Cluster {

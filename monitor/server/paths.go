@@ -84,7 +84,7 @@ type api struct {
 // permission in pkg/transport/access/permissions.go.
 func addPaths(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
-	r.Hint = ": GET / lists all paths"
+	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
 	r.Get("/v1/cluster", serveValue(a, a.coordinator.Cluster))
 	r.Get("/v1/history", serveValue(a, a.coordinator.History))
@@ -103,10 +103,10 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 		r.Get(wire.PathAdopt, serveResult(a, a.coordinator.Witnesses))
 	})
 
-	r.Check("/livez", live)
-	r.Check("/readyz", a.ready)
+	r.AddCheck("/livez", live)
+	r.AddCheck("/readyz", a.ready)
 	for _, path := range []string{"/primary", "/replica", "/standby", "/read-only"} {
-		r.Check(path, a.noCopy)
+		r.AddCheck(path, a.noCopy)
 	}
 	r.Options("/", live)
 	r.Get(page.Path, page.Index(a.users, index(o.Orders)))
@@ -117,7 +117,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := get(w, r)
-		a.Done(w, r, v, err)
+		a.AnswerOrFail(w, r, v, err)
 	}
 }
 
@@ -141,7 +141,7 @@ func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
 // oneMap answers with the status of one map. A user who is limited to a map gets the same refusal for every other
 // name, whether that map exists or not. Otherwise the user could find out the names of other maps.
 func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
-	name, err := endpoint.Name(r)
+	name, err := endpoint.PathName(r)
 	if err != nil {
 		return nil, err
 	}

@@ -99,7 +99,7 @@ func TestProposal(t *testing.T) {
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	var a wire.ProposalAnswer
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &a))
-	require.Equal(t, protocol.Version(8), a.Record.Version)
+	require.Equal(t, protocol.Version(8), a.Config.Version)
 	require.Equal(t, protocol.Version(7), c.proposed[0].Change.Version)
 	require.Equal(t, []protocol.UUID{"u1"}, c.proposed[0].Change.InSync)
 }
@@ -272,7 +272,7 @@ func TestAUserSeesOneMap(t *testing.T) {
 	c := new(fakeCoordinator)
 	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft"), Users: users})
 	get := func(user string) int {
-		ctx, err := access.For(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), user)
+		ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), user)
 		require.NoError(t, err)
 		w := httptest.NewRecorder()
 		api.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", wire.PathMaps+"/orders", http.NoBody))

@@ -20,7 +20,7 @@ type requestTally struct {
 
 func newRequestTally(others func() map[string]wire.Waits) *requestTally {
 	r := &requestTally{hour: tally.NewHour(), local: tally.NewCounter(), others: others}
-	r.hour.Hear("", 0, r.local.Read()) // The first report of a process only sets its baseline.
+	r.hour.AddReport("", 0, r.local.Read()) // The first report of a process only sets its baseline.
 	return r
 }
 
@@ -29,14 +29,14 @@ func newRequestTally(others func() map[string]wire.Waits) *requestTally {
 func (r *requestTally) addHeartbeat(hb *wire.Heartbeat) {
 	w := hb.Waits
 	w.Run = cmp.Or(w.Run, int64(hb.Boot.Count))
-	r.hour.Hear("node "+hb.Name, hb.Requests.Sum(), w)
+	r.hour.AddReport("node "+hb.Name, hb.Requests.Sum(), w)
 }
 
 // gather adds the failed and slow requests of all monitors.
 func (r *requestTally) gather() {
-	r.hour.Hear("", 0, r.local.Read())
+	r.hour.AddReport("", 0, r.local.Read())
 	for name, w := range r.others() {
-		r.hour.Hear("monitor "+name, 0, w)
+		r.hour.AddReport("monitor "+name, 0, w)
 	}
 }
 

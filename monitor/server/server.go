@@ -218,14 +218,14 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 	m.clientMetrics = newClientMetrics(metrics, m.coordinator.Nodes)
 	m.port = endpoint.New(endpoint.Options{
-		Options:  o.Options,
-		Users:    m.users,
-		Metrics:  metrics,
-		Waits:    m.requests.local,
-		Reach:    m.configureReroute,
-		MapNamed: m.coordinator.MapNamed,
-		Observe:  m.clientMetrics.observe,
-		Cluster:  func() string { return m.store.State().Cluster },
+		Options:         o.Options,
+		Users:           m.users,
+		Metrics:         metrics,
+		Waits:           m.requests.local,
+		ConfigureClient: m.configureReroute,
+		MapNamed:        m.coordinator.MapNamed,
+		Observe:         m.clientMetrics.observe,
+		Cluster:         func() string { return m.store.State().Cluster },
 		Size: func() int64 {
 			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // After an error the size is 0.
 			return view.Size.Bytes
@@ -253,7 +253,7 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 // applySettings applies the cluster's settings to the endpoint, and closes the reroute clients of dropped maps. It
 // is called after each change of the registry, with the coordinator's mutex held.
 func (m *monitor) applySettings(s protocol.Settings) {
-	m.port.Maps.Keep(func(id protocol.MapID) bool {
+	m.port.Maps.Retain(func(id protocol.MapID) bool {
 		_, exists := m.coordinator.MapName(id)
 		return exists
 	})
@@ -306,15 +306,15 @@ func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) 
 // process that is missing after a start or a stop, because that is normal for a while. This is the warning if it
 // stays away.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
-	var unwell daemon.Lasting
+	var unwell daemon.FaultLog
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
 		if leader := m.store.LeaderName(); leader != name && leader != "" {
 			unwell.End() // The leader has the better view, and logs it.
 			continue
 		}
-		switch v := page.NewView(name, m.coordinator.Cluster(), page.Everything()); {
+		switch v := page.NewView(name, m.coordinator.Cluster(), page.AllRights()); {
 		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
-		case v.Health != page.Well:
+		case v.Health != page.Healthy:
 			level := zerolog.WarnLevel
 			if v.Health == page.Failure {
 				// This may be the only error in the log. The rules log a refused failover as an info if the primary was

@@ -199,44 +199,44 @@ func (o *Output) run() {
 	}
 }
 
-// Patience is how long a fault must last before [Lasting] logs it as a warning.
-const Patience = 10 * time.Second
+// FaultWarnDelay is how long a fault must last before [FaultLog] logs it as a warning.
+const FaultWarnDelay = 10 * time.Second
 
-// Lasting logs a fault that matters only if it lasts, such as another process that does not answer. Every start and
+// FaultLog logs a fault that matters only if it lasts, such as another process that does not answer. Every start and
 // stop of a cluster has such faults for a moment, and they should not alarm an operator. The zero value means that
 // there is no fault. It is not safe for concurrent use.
-type Lasting struct {
+type FaultLog struct {
 	since      time.Time // when the fault began; zero if there is none
 	lastReason string    // the reason in the last line
 	warned     bool      // whether the last line had the raised level
 }
 
 // Event notes that the fault is present, and returns the log event for the caller to complete. Its level is info at
-// first, and warning after [Patience]. If the same reason was last logged at the same level, the event is nil, which
+// first, and warning after [FaultWarnDelay]. If the same reason was last logged at the same level, the event is nil, which
 // zerolog discards.
-func (l *Lasting) Event(log *zerolog.Logger, reason string) *zerolog.Event {
-	return l.EventAt(log, zerolog.WarnLevel, reason)
+func (f *FaultLog) Event(log *zerolog.Logger, reason string) *zerolog.Event {
+	return f.EventAt(log, zerolog.WarnLevel, reason)
 }
 
-// EventAt is [Lasting.Event] with another level in place of the warning.
-func (l *Lasting) EventAt(log *zerolog.Logger, level zerolog.Level, reason string) *zerolog.Event {
-	if l.since.IsZero() {
-		l.since = time.Now()
+// EventAt is [FaultLog.Event] with another level in place of the warning.
+func (f *FaultLog) EventAt(log *zerolog.Logger, level zerolog.Level, reason string) *zerolog.Event {
+	if f.since.IsZero() {
+		f.since = time.Now()
 	}
-	warn := time.Since(l.since) >= Patience
-	if reason == l.lastReason && warn == l.warned {
+	warn := time.Since(f.since) >= FaultWarnDelay
+	if reason == f.lastReason && warn == f.warned {
 		return nil
 	}
-	l.lastReason, l.warned = reason, warn
+	f.lastReason, f.warned = reason, warn
 	if warn {
-		return log.WithLevel(level).Time("since", l.since.UTC())
+		return log.WithLevel(level).Time("since", f.since.UTC())
 	}
 	return log.Info()
 }
 
 // End notes that the fault is gone, and reports whether there was one.
-func (l *Lasting) End() bool {
-	was := !l.since.IsZero()
-	*l = Lasting{}
+func (f *FaultLog) End() bool {
+	was := !f.since.IsZero()
+	*f = FaultLog{}
 	return was
 }

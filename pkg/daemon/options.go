@@ -156,9 +156,9 @@ func (o *Options) Secure(self access.Peer) (err error) {
 // EncryptionStatus returns which lines of the secret this process uses. It returns nil without a secret.
 func (o Options) EncryptionStatus() *wire.Encryption { return o.keys.Status() }
 
-// FollowSecret applies changes of the secret and certificate files, and maintains the spare connections, until ctx
+// ReloadSecret applies changes of the secret and certificate files, and maintains the spare connections, until ctx
 // ends. Without a secret it returns at once.
-func (o Options) FollowSecret(ctx context.Context) error {
+func (o Options) ReloadSecret(ctx context.Context) error {
 	if o.keys == nil {
 		return nil
 	}

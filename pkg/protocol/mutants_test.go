@@ -88,7 +88,7 @@ func mutants() []mutant.Mutant {
 func copyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
-		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.Found != \"\" && h.Found == required:", "case promotable && !isRegistered:"),
+		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.VerifiedAddress != \"\" && h.VerifiedAddress == required:", "case promotable && !isRegistered:"),
 		{Rule: "a replica is promoted only at its address", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: "case !birth && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},

@@ -181,8 +181,8 @@ type ReplicaBoot struct {
 	Boot Boot `json:"boot"`
 }
 
-// Place is a boot of a replica, and the address at which it runs.
-type Place struct {
+// BootAddress is a boot of a replica, and the address at which it runs.
+type BootAddress struct {
 	Boot    Boot
 	Address string
 }

@@ -209,8 +209,8 @@ const (
 	// simKeys is the number of keys that clients use. With few keys, a slow disk leaves
 	// many concurrent writes of one key, and the linearizability check takes too long.
 	simKeys = 64
-	// judgeLimit bounds the check of one key.
-	judgeLimit = time.Second
+	// checkTimeout bounds the check of one key.
+	checkTimeout = time.Second
 )
 
 // clients records the requests and answers of clients. They are checked for
@@ -282,7 +282,7 @@ func (w *world) judge() {
 	if w.check.broken != "" {
 		return
 	}
-	v := w.check.clients.history.Judge(judgeLimit)
+	v := w.check.clients.history.Check(checkTimeout)
 	w.check.clients.undecided = len(v.Undecided)
 	if len(v.Broken) > 0 {
 		w.check.broken = v.Broken[0]

@@ -183,7 +183,7 @@ func (w *world) freezeMonitor() {
 // operate gives random orders of an operator: maintenance, and changes of the members.
 func (w *world) operate() {
 	if w.rng.IntN(2) == 0 {
-		w.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: w.anyNode().name, On: w.rng.IntN(2) == 0}})
+		w.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: w.anyNode().name, On: w.rng.IntN(2) == 0}})
 		return
 	}
 	rec := w.reg.Maps[0]
@@ -221,7 +221,7 @@ func (w *world) heal() {
 			n.process.frozen = w.now
 		}
 		if _, ok := w.reg.Nodes[n.name]; ok {
-			w.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: n.name}})
+			w.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: n.name}})
 		}
 	}
 }
@@ -422,7 +422,7 @@ func (w *world) confirmMoves() {
 			continue
 		}
 		w.monitor.event(func() {
-			c, err := w.monitor.core.Moved(n.name, "somebody", w.now)
+			c, err := w.monitor.core.ConfirmMove(n.name, "somebody", w.now)
 			if err != nil {
 				w.tell("%s is not taken for moved: %s", n.name, err)
 				return
@@ -488,7 +488,7 @@ func (w *world) ask() {
 			}
 		}
 	}
-	w.after(failover.ReachEvery, w.ask)
+	w.after(failover.ReachInterval, w.ask)
 }
 
 // answers reports whether a node answers on a new connection.
@@ -596,7 +596,7 @@ func (w *world) removeNode() {
 	n := w.anyNode()
 	w.monitor.event(func() {
 		e := w.reg.Nodes[n.name]
-		if err := w.monitor.core.MayRemove(n.name, w.now); err != nil {
+		if err := w.monitor.core.CheckRemove(n.name, w.now); err != nil {
 			w.tell("monitor does not remove %s: %s", n.name, err)
 			return
 		}
@@ -748,7 +748,7 @@ func (w *world) adopt() {
 		if !w.monitor.well() || !w.unadopted() {
 			return
 		}
-		c, err := w.monitor.core.Adoption(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
+		c, err := w.monitor.core.Adopt(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
 		if err != nil {
 			w.tell("%s is not adopted: %s", name, err)
 			return

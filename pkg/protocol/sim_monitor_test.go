@@ -46,7 +46,7 @@ func (w *world) startMonitors() {
 func (w *world) startMonitor(number int) {
 	w.starts++
 	cfg := failover.DefaultConfig()
-	cfg.Stamp, cfg.StampEvery = strconv.Itoa(w.starts), stampEvery
+	cfg.Stamp, cfg.StampInterval = strconv.Itoa(w.starts), stampEvery
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
 		core: failover.New(cfg, w.reg, w.now),
@@ -89,12 +89,12 @@ func (w *world) lead(m *monitorProcess) {
 	if old := w.monitor; old != m {
 		w.tell("%s leads the registry", m.name)
 		w.monitor = m
-		old.event(func() { old.core.Lead(w.monitor == old, w.now) }) // it may lead again by then
+		old.event(func() { old.core.SetLeader(w.monitor == old, w.now) }) // it may lead again by then
 	}
 	m.led = true
 	m.event(func() {
 		m.learn()
-		m.core.Lead(w.monitor == m, w.now)
+		m.core.SetLeader(w.monitor == m, w.now)
 	})
 }
 
@@ -107,7 +107,7 @@ func (w *world) yield() {
 
 func (m *monitorProcess) learn() {
 	m.known = m.w.reg
-	m.core.Registry(m.known, m.w.now)
+	m.core.SetRegistry(m.known, m.w.now)
 }
 
 func (m *monitorProcess) event(do func()) {
@@ -140,7 +140,7 @@ func (m *monitorProcess) carryOut() {
 			m.w.tell("%s: order %d ends: %s", m.name, e.Order, e.Text)
 		case failover.EffectAskPeers:
 			m.askPeers(e.Node)
-		case failover.EffectYield:
+		case failover.EffectTransferLead:
 			m.propose(e.Command)
 			for _, other := range m.w.monitors {
 				if other.name == e.Peer && other.well() && m == m.w.monitor {
@@ -257,10 +257,10 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	return rec, true
 }
 
-func placesOf(reg registry.Registry) map[protocol.UUID]protocol.Place {
-	places := map[protocol.UUID]protocol.Place{}
+func placesOf(reg registry.Registry) map[protocol.UUID]protocol.BootAddress {
+	places := map[protocol.UUID]protocol.BootAddress{}
 	for _, e := range reg.Nodes {
-		places[e.UUID] = protocol.Place{Boot: e.Boot, Address: e.Address}
+		places[e.UUID] = protocol.BootAddress{Boot: e.Boot, Address: e.Address}
 	}
 	return places
 }
@@ -311,14 +311,14 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 	if p.dir.cluster != reg.Cluster {
 		p.dir.stamp = protocol.Stamp{}
 	}
-	p.dir.stamp = reg.Stamps.After(p.dir.stamp)
+	p.dir.stamp = reg.Stamps.StampToStore(p.dir.stamp)
 	p.dir.cluster, p.knows = reg.Cluster, map[string]protocol.UUID{}
 	for name, e := range reg.Nodes {
 		if e.UUID != p.me.UUID {
 			p.knows[name] = e.UUID
 		}
 	}
-	p.core.Registered(placesOf(reg))
+	p.core.SetRegistered(placesOf(reg))
 	p.record(rec)
 }
 
@@ -544,7 +544,7 @@ func (w *world) pause(on bool) {
 	if s := w.reg.Settings; s.Paused != on {
 		s.Paused = on
 		w.tell("failovers paused: %v", on)
-		w.apply(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+		w.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	}
 }
 

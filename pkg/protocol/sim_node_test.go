@@ -89,8 +89,8 @@ func (w *world) startProcess(n *node) {
 	p.event(p.heartbeat)
 }
 
-func simConfig() replication.Config {
-	c := replication.DefaultConfig()
+func simConfig() replication.Limits {
+	c := replication.DefaultLimits()
 	c.MaxBackoff = 4 * time.Second // so that standbys can return before the end of the run
 	c.EnterBytes = 8 * entryBytes
 	return c
@@ -285,7 +285,7 @@ func (p *process) tick() {
 	p.core.Tick(p.w.now)
 	p.w.check.sealedFor(p.w, p)
 	if p.lead != nil && p.core.Primary().ConfirmDue(p.w.now) {
-		p.core.Primary().NextConfirm(p.w.now)
+		p.core.Primary().BeginRound(p.w.now)
 	}
 }
 
@@ -317,7 +317,7 @@ func (p *process) streams() []*stream {
 
 // record handles a configuration from a monitor or another node.
 func (p *process) record(rec protocol.MapConfig) {
-	if p.core.Record(rec, p.w.now) {
+	if p.core.TakeConfig(rec, p.w.now) {
 		p.w.tell("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
 	}
 }
@@ -456,13 +456,13 @@ func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapConfig) 
 // standby answers at an address, that is checked first.
 func (p *process) shakeHands(s *stream, h replication.Hello, id replication.ConnID) {
 	answer := p.core.Primary().Hello(id, h, p.w.now)
-	if answer.Ask != "" && h.Found == "" {
-		p.w.send(p.n.address, answer.Ask, func() {
-			h.Found = "nowhere"
-			if there := p.w.listening(answer.Ask); there != nil && there.me == (protocol.ReplicaBoot{UUID: h.UUID, Boot: h.Boot}) {
-				h.Found = answer.Ask
+	if answer.AddressToVerify != "" && h.VerifiedAddress == "" {
+		p.w.send(p.n.address, answer.AddressToVerify, func() {
+			h.VerifiedAddress = "nowhere"
+			if there := p.w.listening(answer.AddressToVerify); there != nil && there.me == (protocol.ReplicaBoot{UUID: h.UUID, Boot: h.Boot}) {
+				h.VerifiedAddress = answer.AddressToVerify
 			}
-			p.w.send(answer.Ask, p.n.address, func() { p.event(func() { p.shakeHands(s, h, id) }) })
+			p.w.send(answer.AddressToVerify, p.n.address, func() { p.event(func() { p.shakeHands(s, h, id) }) })
 		})
 		return
 	}
@@ -477,15 +477,15 @@ func (p *process) shakeHands(s *stream, h replication.Hello, id replication.Conn
 		})
 		return
 	}
-	s.pid, s.epoch, s.next, s.acked = id, answer.Epoch, answer.Part+1, answer.Part
+	s.pid, s.epoch, s.next, s.acked = id, answer.Epoch, answer.CommonEnd+1, answer.CommonEnd
 	p.peers[s.pid] = s
-	p.w.tell("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, answer.Part, answer.Epoch, s.pid)
+	p.w.tell("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, answer.CommonEnd, answer.Epoch, s.pid)
 	s.put(&s.down, p, s.standby, func() { s.standby.welcomed(s, answer) })
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
 func (p *process) welcomed(s *stream, a replication.HelloAnswer) {
-	err := p.core.Welcomed(s.sid, a.Epoch, a.Part)
+	err := p.core.Welcomed(s.sid, a.Epoch, a.CommonEnd)
 	switch {
 	case errors.Is(err, replication.ErrWouldUndo):
 		p.w.check.fail(p.w, "%s: %v", p.n.name, err)
@@ -497,11 +497,11 @@ func (p *process) welcomed(s *stream, a replication.HelloAnswer) {
 	p.busy = true
 	p.later(p.w.diskDelay(), func() {
 		p.busy = false
-		if int(a.Part) < len(p.dir.records) {
-			p.w.tell("%s cuts %s to %d", p.n.name, p.dir.last(), a.Part)
-			p.dir.records = slices.Clone(p.dir.records[:a.Part])
+		if int(a.CommonEnd) < len(p.dir.records) {
+			p.w.tell("%s cuts %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
+			p.dir.records = slices.Clone(p.dir.records[:a.CommonEnd])
 			p.dir.durable = len(p.dir.records)
-			p.core.CutTo(a.Part)
+			p.core.CutTo(a.CommonEnd)
 		}
 		p.ack(s)
 		p.next()
@@ -541,7 +541,7 @@ func (p *process) feed() {
 			s.committed = c
 			s.put(&s.down, p, s.standby, func() { _ = s.standby.core.LearnCommit(s.sid, s.epoch, c) })
 		}
-		if n := p.core.Primary().ConfirmNumber(); n > s.confirm {
+		if n := p.core.Primary().NewestRound(); n > s.confirm {
 			s.confirm = n
 			s.put(&s.down, p, s.standby, func() { s.standby.confirm(s, n) })
 		}

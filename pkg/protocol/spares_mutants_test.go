@@ -40,8 +40,8 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != entry.UUID && w != nil"),
 		mutant.One("a spare that was a primary does not show as fenced", "replication/replica.go", "case r.deposed && r.isWanted():", "case r.deposed:"),
 		mutant.One("a member keeps its copy", "replication/release.go", "case s.Config.WantsCopy(s.UUID):", "case false:"),
-		mutant.One("a copy with another configuration is kept", "replication/release.go", "case s.Own.Version != version:", "case false:"),
-		mutant.One("the read begins after the node became a spare", "replication/release.go", "case c.Asked != version:", "case false:"),
+		mutant.One("a copy with another configuration is kept", "replication/release.go", "case s.Report.Version != version:", "case false:"),
+		mutant.One("the read begins after the node became a spare", "replication/release.go", "case c.VersionBeforeRead != version:", "case false:"),
 		mutant.One("only the primary's boot confirms copies", "replication/release.go", "c.By != s.Config.Primary || ", ""),
 		mutant.One("only a serving primary confirms copies", "replication/release.go", " || !c.Report.Serving", ""),
 		mutant.One("the primary has the same in-sync set", "replication/release.go", "case c.Report.Version != version:", "case false:"),
@@ -49,8 +49,8 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("a primary without its directory is no copy", "replication/release.go", "if !c.Disk.Gone {", "if true {"),
 		mutant.One("a confirmed copy is in the view", "replication/release.go", "p.InView && ", ""),
 		mutant.One("a confirmed copy is in sync", "replication/release.go", " && s.Config.IsInSync(p.UUID)", ""),
-		mutant.One("a copy from before an override is set aside", "replication/release.go", "s.Config.OverrideEpoch > s.Own.Position.Epoch", "false"),
-		mutant.One("a copy with more than the primary is set aside", "replication/release.go", "s.Own.Commit.Seq > c.Report.Commit.Seq", "false"),
+		mutant.One("a copy from before an override is set aside", "replication/release.go", "s.Config.OverrideEpoch > s.Report.Position.Epoch", "false"),
+		mutant.One("a copy with more than the primary is set aside", "replication/release.go", "s.Report.Commit.Seq > c.Report.Commit.Seq", "false"),
 	}
 }
 

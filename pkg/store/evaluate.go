@@ -9,9 +9,9 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Verdict is the result of evaluating a transaction on the newest state, which may include uncommitted records. The
+// Evaluation is the result of evaluating a transaction on the newest state, which may include uncommitted records. The
 // caller must not answer the client before that state is committed.
-type Verdict struct {
+type Evaluation struct {
 	Outcome  kv.Outcome
 	Err      error       // why the transaction was refused, a [problem.Error]
 	Revision kv.Revision // the map's revision after it
@@ -27,7 +27,7 @@ type Verdict struct {
 
 // Wrote reports whether the transaction has changed the map's keys, leases, history or stage. It also reports true
 // for every repeated transaction that was not refused.
-func (v *Verdict) Wrote() bool {
+func (v *Evaluation) Wrote() bool {
 	return v.Err == nil && (v.Repeated || v.Changed || v.maintenance || len(v.Granted)+len(v.Ended) > 0)
 }
 
@@ -48,7 +48,7 @@ func (v *Verdict) Wrote() bool {
 // Steps 1 to 4 do not change the map, and the operations in step 5 cannot fail. So a transaction is atomic without
 // any rollback. If steps 2 to 4 refuse a transaction that has an id, it still gets a record, without operations, so
 // that a repetition gets the same refusal. See section 2 of pkg/kv/DESIGN.md.
-func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Verdict, []byte, error) {
+func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Evaluation, []byte, error) {
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
@@ -57,7 +57,7 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 			err = m.ids.checkCapacity(t.ID, now)
 		}
 		if err != nil {
-			return Verdict{Err: err, Revision: m.revision}, buf, nil
+			return Evaluation{Err: err, Revision: m.revision}, buf, nil
 		}
 		if found {
 			first.revision = m.translate(first.revision)
@@ -81,7 +81,7 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 		record.txn = &kv.Txn{}
 	}
 
-	v := Verdict{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.modifies(record.txn))}
+	v := Evaluation{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.modifies(record.txn))}
 	if !v.Recorded {
 		v.Outcome = (&executor{state: &m.state}).txn(record.txn)
 		v.Revision = m.revision
@@ -98,13 +98,13 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 
 // repeatAnswer returns the stored answer, if it belongs to the same transaction. Otherwise it
 // refuses the reused id.
-func repeatAnswer(id kv.ID, hash uint64, first answer) Verdict {
+func repeatAnswer(id kv.ID, hash uint64, first answer) Evaluation {
 	if first.hash != hash {
-		return Verdict{Err: problem.Errorf(problem.IDReused,
+		return Evaluation{Err: problem.Errorf(problem.IDReused,
 			"the request id %s was used for another request: an id is for one request and its repetitions",
 			kv.Quote(id.AsKey()))}
 	}
-	v := Verdict{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
+	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
 	if r := refusals[first.refused]; first.refused > 0 {
 		v.Err = problem.Errorf(r.code,
 			"the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied",
@@ -134,7 +134,7 @@ func (m *Map) modifies(t *kv.Txn) bool {
 }
 
 // lockLeases returns the leases of the keys that a transaction with a condition has written. Such a key may be a
-// lock, so its lease must last longer: see [Lasts]. t is the transaction as it was sent, and executed its resolved
+// lock, so its lease must last longer: see [LeaseLifetime]. t is the transaction as it was sent, and executed its resolved
 // form.
 func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 	if s.leases.byID == nil || !t.Conditional() {

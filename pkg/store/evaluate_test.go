@@ -409,7 +409,7 @@ func (m maker) ops(depth int) (ops []kv.Op) {
 func TestTransactionsAgainstAModel(t *testing.T) {
 	type answered struct {
 		txn *kv.Txn
-		v   Verdict
+		v   Evaluation
 	}
 	for seed := range uint64(5) {
 		r, m, other := maker{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()

@@ -28,7 +28,7 @@ func everything(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} 
 func do(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
 
 // execute runs a transaction as the next record. Its time is its seq.
-func execute(t testing.TB, m *Map, txn *kv.Txn) Verdict {
+func execute(t testing.TB, m *Map, txn *kv.Txn) Evaluation {
 	t.Helper()
 	require.NoError(t, txn.Check())
 	pos := at(max(1, m.position.Epoch), m.position.Seq+1)

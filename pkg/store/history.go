@@ -15,9 +15,9 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// KeepHistory is how long a primary keeps changes for reads and watches before it compacts them. It compacts earlier
+// HistoryRetention is how long a primary keeps changes for reads and watches before it compacts them. It compacts earlier
 // if they take too much memory.
-const KeepHistory = 10 * time.Minute
+const HistoryRetention = 10 * time.Minute
 
 // history has the changes since the last compaction, in the order of their revisions.
 //
@@ -308,9 +308,9 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// Excess returns the revision at which a compaction frees at least the given bytes. It counts only whole runs and not
+// RevisionToFree returns the revision at which a compaction frees at least the given bytes. It counts only whole runs and not
 // the tail, so the compaction frees less if the runs are too small.
-func (s *state) Excess(bytes int64) kv.Revision {
+func (s *state) RevisionToFree(bytes int64) kv.Revision {
 	at := s.history.from
 	s.history.scanRuns(func(r *Run) bool {
 		bytes -= r.size.total
@@ -324,9 +324,9 @@ func (s *state) Excess(bytes int64) kv.Revision {
 // that a standby would be removed from the in-sync set.
 const compactionChanges = 10_000
 
-// Step returns the revision for the next of several compactions that together reach revision to. Each drops about
+// NextCompaction returns the revision for the next of several compactions that together reach revision to. Each drops about
 // 10,000 changes, or more if one revision has more.
-func (s *state) Step(to kv.Revision) kv.Revision {
+func (s *state) NextCompaction(to kv.Revision) kv.Revision {
 	at, n := to, 0
 	s.history.scanRuns(func(r *Run) bool {
 		n += len(r.changes)
@@ -463,8 +463,8 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	return more
 }
 
-// MaxDeletions bounds the memory for deletions of all maps of a node, in bytes.
-const MaxDeletions = 16 << 20
+// MaxDeletionBytes bounds the memory for deletions of all maps of a node, in bytes.
+const MaxDeletionBytes = 16 << 20
 
 // deletions remembers when keys were last deleted, for deletions that a compaction has dropped from the history.
 //

@@ -34,7 +34,7 @@ func TestTheHistoryGivesMemoryBack(t *testing.T) {
 	}
 	_, bytes := m.History()
 	require.InDelta(t, 1000*(entryOverhead+20), bytes, 5000)
-	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Excess(bytes / 2)})
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.RevisionToFree(bytes / 2)})
 	_, left := m.History()
 	require.InDelta(t, bytes/2, left, 10_000)
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Revision()})
@@ -50,7 +50,7 @@ func TestTheHistoryOfLargeValuesGivesMemoryBack(t *testing.T) {
 	}
 	_, bytes := m.History()
 	require.Greater(t, bytes, int64(18*kv.MaxValue))
-	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Excess(bytes)})
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.RevisionToFree(bytes)})
 	_, left := m.History()
 	require.Less(t, left, int64(3*kv.MaxValue))
 }

@@ -157,7 +157,7 @@ func TestFullTables(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	txn, now := do(put("a", "2")), int64(2)
-	execute := func(id kv.ID) Verdict {
+	execute := func(id kv.ID) Evaluation {
 		v, _, err := m.Execute(named(id, txn), at(1, m.position.Seq+1), now, nil)
 		require.NoError(t, err)
 		return v
@@ -175,7 +175,7 @@ func TestFullTables(t *testing.T) {
 		return kv.ID{Session: kv.SessionID{2, byte(n >> 8), byte(n)}, Birth: m.position.Seq, Serial: 1}
 	}
 	sessions := func() int {
-		n, _ := m.Remembered()
+		n, _ := m.RequestIDCounts()
 		return n
 	}
 	ids := []kv.ID{serial(MaxSessionAnswers, 1)}
@@ -211,7 +211,7 @@ func TestKeysOfOneClientAreBounded(t *testing.T) {
 	require.Equal(t, idLimits{10_000, 20_000, 1_000_000, 600_000}, m.ids.limits)
 	m.ids.limits.keys, m.ids.limits.keysPerClient = 10, 6
 	now := int64(1)
-	send := func(key, client string) Verdict {
+	send := func(key, client string) Evaluation {
 		v, _, err := m.Execute(named(kv.ID{Key: key}.ChosenBy(client), do(put(key, "v"))), at(1, m.position.Seq+1), now, nil)
 		require.NoError(t, err)
 		return v
@@ -234,7 +234,7 @@ func TestKeysOfOneClientAreBounded(t *testing.T) {
 
 	now += int64(AnswerRetention) + 1
 	require.NoError(t, send("a6", "ann").Err)
-	_, keys := m.Remembered()
+	_, keys := m.RequestIDCounts()
 	require.Equal(t, 1, keys)
 	_, found := m.get("c")
 	require.False(t, found)
@@ -597,7 +597,7 @@ func (f *idFixture) send(txn *kv.Txn) {
 		f.refused(v, problem.IDReused)
 		return
 	case found:
-		require.Equal(f.t, Verdict{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
+		require.Equal(f.t, Evaluation{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
 		require.Equal(f.t, first.refused, refusalOf(v.Err))
 		return
 	case f.model.full(id, f.now, f.limits):
@@ -615,7 +615,7 @@ func (f *idFixture) send(txn *kv.Txn) {
 	f.model.expire(last+1, f.m.time)
 }
 
-func (f *idFixture) refused(v Verdict, code problem.Code) {
+func (f *idFixture) refused(v Evaluation, code problem.Code) {
 	f.t.Helper()
 	require.Equal(f.t, code, problem.CodeOf(v.Err))
 	require.False(f.t, v.Recorded || v.Repeated)

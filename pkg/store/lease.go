@@ -12,10 +12,10 @@ import (
 // MaxLeases bounds the leases of a map.
 const MaxLeases = 200_000
 
-// Lasts returns how long a lease really lasts without a renewal. If one of its keys may be a lock, that is longer
+// LeaseLifetime returns how long a lease really lasts without a renewal. If one of its keys may be a lock, that is longer
 // than the ttl that the holder knows. The holder's clock may be slower, and the holder counts from the answer, which
 // may have taken a second. Also, etcd's Go client checks only once a second whether the time is over.
-func Lasts(ttl time.Duration, lock bool) time.Duration {
+func LeaseLifetime(ttl time.Duration, lock bool) time.Duration {
 	if !lock {
 		return ttl
 	}

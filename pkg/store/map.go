@@ -30,7 +30,7 @@ type Map struct {
 	state
 	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
 	maxBytes         int64 // see [Map.LimitBytes]
-	maxDeletionBytes int   // see [Map.KeepDeletions]
+	maxDeletionBytes int   // see [Map.LimitDeletionBytes]
 }
 
 // state is what a [Map] and a [View] have in common. Its exported methods are methods of both.
@@ -77,9 +77,9 @@ func NewMap() *Map {
 // enlarge it.
 func (m *Map) LimitBytes(n int64) { m.maxBytes = n }
 
-// KeepDeletions sets how many bytes later compactions may use to remember which keys were deleted. n is at most
-// [MaxDeletions]. [Map.Execute] writes n into the record of a compaction, so all replicas keep the same deletions.
-func (m *Map) KeepDeletions(n int) { m.maxDeletionBytes = n }
+// LimitDeletionBytes sets how many bytes later compactions may use to remember which keys were deleted. n is at most
+// [MaxDeletionBytes]. [Map.Execute] writes n into the record of a compaction, so all replicas keep the same deletions.
+func (m *Map) LimitDeletionBytes(n int) { m.maxDeletionBytes = n }
 
 // Len returns the number of keys.
 func (s *state) Len() int { return s.tree.Len() }
@@ -101,9 +101,9 @@ func (s *state) MapTime() int64 { return s.time }
 // Profile returns the profile of the map, or nil.
 func (s *state) Profile() *Profile { return s.profile }
 
-// Remembered returns the number of sessions and of clients' keys for which answers are
+// RequestIDCounts returns the number of sessions and of clients' keys for which answers are
 // stored. The limits are [MaxSessions] and [MaxKeys].
-func (s *state) Remembered() (sessions, keys int) {
+func (s *state) RequestIDCounts() (sessions, keys int) {
 	return s.ids.sessionCount(), s.ids.keys.len()
 }
 

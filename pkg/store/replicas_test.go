@@ -229,7 +229,7 @@ func (f *fixture) request() *kv.Txn {
 	case n < 6:
 		t.Then = []kv.Op{{Kind: kv.OpRevoke, Lease: f.lease()}}
 	case n < 9 || (n < 20 && f.keys == manyKeys):
-		f.m.KeepDeletions([]int{0, 500, 2000, 4000, 8000, MaxDeletions}[f.IntN(6)])
+		f.m.LimitDeletionBytes([]int{0, 500, 2000, 4000, 8000, MaxDeletionBytes}[f.IntN(6)])
 		t.Then = []kv.Op{{Kind: kv.OpCompact, At: f.m.revision + 2 - min(f.m.revision+1, kv.Revision(f.IntN(100))), Auto: f.IntN(4) > 0}}
 	case n < 30 && f.size == kv.MaxValue:
 		t.Then = []kv.Op{{Kind: kv.OpPut, Key: f.key(), Value: f.value()}}
@@ -312,7 +312,7 @@ func (f *fixture) step() {
 }
 
 // travel sees that the answer can be sent, and takes no more than it says.
-func (f *fixture) travel(v *Verdict) {
+func (f *fixture) travel(v *Evaluation) {
 	text := kv.AppendOutcome(nil, &v.Outcome)
 	require.LessOrEqual(f, len(text), v.Outcome.Size())
 	require.Less(f, len(text), 2*MaxRead, "an answer has room for that much")

@@ -149,7 +149,7 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
-	m.KeepDeletions(MaxDeletions)
+	m.LimitDeletionBytes(MaxDeletionBytes)
 	ops := make([]kv.Op, 2000)
 	change := func(part int) {
 		for i := range ops {

@@ -130,7 +130,7 @@ func (c *Client) Close() {
 
 // Revision returns the highest revision in the answers that this client has received, or 0 before the first
 // answer. A read with the option Session(c.Revision()) sees every write that this client has completed.
-func (c *Client) Revision() Revision { return c.rerouter.Newest() }
+func (c *Client) Revision() Revision { return c.rerouter.NewestRevision() }
 
 // Map returns the client of the map with this name, or [ErrNotFound]. Each call asks a monitor, unless the name
 // is "default". Calls for the same map return the same client.

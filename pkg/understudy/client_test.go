@@ -327,7 +327,7 @@ func TestTheContextEndsARequest(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		require.NotEmpty(t, RetryKey(err))
-		require.True(t, f.Client.rerouter.Open(), "it says nothing of the way")
+		require.True(t, f.Client.rerouter.HasRoute(), "it says nothing of the way")
 		close(release)
 		_, err = f.Put(ctx, "k", nil)
 		require.ErrorIs(t, err, context.Canceled)

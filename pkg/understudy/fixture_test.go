@@ -99,7 +99,7 @@ func (f *fixture) end() {
 	if f.t.Failed() {
 		f.t.Log(f.log.String())
 	} else {
-		require.Zero(f.t, f.net.Open(), "connections are left")
+		require.Zero(f.t, f.net.OpenConnections(), "connections are left")
 	}
 	f.net.Close()
 }
@@ -344,8 +344,8 @@ func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = way.Run(ctx) }) // it ends without an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Once(), &f.passed},
-		Serves: func(context.Context, protocol.MapID, bool) error { return way.Reached() },
+		Local: kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
+		Serves: func(context.Context, protocol.MapID, bool) error { return way.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)

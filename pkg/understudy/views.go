@@ -120,7 +120,7 @@ func (v *views) follow(ctx context.Context, client *http.Client, searchDone func
 	// the first event. Keep-alive messages also reach Take, so the timeout needs no timer.
 	var searchStart time.Time
 	stream := web.EventStream{HTTP: client, Monitors: v.monitors}
-	stream.Take = func(monitor string, e web.Event) error {
+	stream.OnEvent = func(monitor string, e web.Event) error {
 		if e.Name == wire.EventPrimary {
 			if err := v.handleEvent(monitor, e.Data); err != nil {
 				return err
@@ -134,7 +134,7 @@ func (v *views) follow(ctx context.Context, client *http.Client, searchDone func
 		}
 		return nil
 	}
-	stream.Lost = func(monitor string, err error) error {
+	stream.OnLost = func(monitor string, err error) error {
 		searchStart = time.Time{}
 		v.monitorLost(fmt.Errorf("%s: %w", monitor, err))
 		v.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")

@@ -271,10 +271,10 @@ func (d *Dir) lockWrites() (unlock func()) {
 // Reserve returns the disk space that is kept for necessary writes on a full disk.
 func (d *Dir) Reserve() *disk.Reserve { return d.reserve }
 
-// CheckPlace returns an error that wraps disk.ErrGone if the directory was deleted, renamed or replaced since Open,
+// CheckPath returns an error that wraps disk.ErrGone if the directory was deleted, renamed or replaced since Open,
 // or if its identity was deleted. The next start would not find the data.
-func (d *Dir) CheckPlace() error {
-	if err := disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo); err != nil {
+func (d *Dir) CheckPath() error {
+	if err := disk.CheckPath(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo); err != nil {
 		return err
 	}
 	name := filepath.Join(d.dir, identityName)

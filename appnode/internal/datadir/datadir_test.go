@@ -84,9 +84,9 @@ func TestADirectoryThatIsGone(t *testing.T) {
 			d, err := datadir.Open(disk.OS(), dir, rand.Reader)
 			require.NoError(t, err)
 			require.NoError(t, d.SetCluster("one"))
-			require.NoError(t, d.CheckPlace(), "its own writes do not count")
+			require.NoError(t, d.CheckPath(), "its own writes do not count")
 			require.NoError(t, change(dir))
-			require.ErrorIs(t, d.CheckPlace(), disk.ErrGone)
+			require.ErrorIs(t, d.CheckPath(), disk.ErrGone)
 			require.NoError(t, d.SetCluster("two"), "the process goes on")
 			require.Equal(t, "two", d.Cluster())
 			require.NoError(t, d.Close())
@@ -380,7 +380,7 @@ func TestAFullDiskKeepsWhatMustNotBeForgotten(t *testing.T) {
 			}
 			d := open(t, fs)
 			require.NoError(t, d.SetAcceptedEpoch(0, 1))
-			fs.SetRoom(fs.Used())
+			fs.SetCapacity(fs.Used())
 			require.NoError(t, d.SetCluster("c1"))
 			require.NoError(t, d.SetMap(0, "default"))
 			for e := protocol.Epoch(2); e < 50; e++ {

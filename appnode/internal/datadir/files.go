@@ -148,9 +148,9 @@ func (d *Dir) writeJSON(name string, v jsonFile) error {
 //
 // If the data directory was deleted or replaced, it writes nothing: no start would read the file, and the path may
 // belong to another directory now. It still returns nil. An error would stop a replica whose data is now only in
-// memory, and that may be the last copy. [Dir.CheckPlace] reports the condition instead.
+// memory, and that may be the last copy. [Dir.CheckPath] reports the condition instead.
 func (d *Dir) writeFile(name string, b []byte) error {
-	if disk.CheckPlace(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo) != nil {
+	if disk.CheckPath(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo) != nil {
 		return nil
 	}
 	return d.reserve.Do(func() error { return disk.WriteFile(d.fs, op, name, b) })

@@ -55,7 +55,7 @@ func writes(epochs ...protocol.Epoch) step {
 		func(j *Journal, e expected) error {
 			batch := batchOf(protocol.Seq(len(e.epochs)+1), epochs...)
 			if epochs[0] < starts {
-				if err := j.Reserve(len(batch) - MarkSize); err != nil {
+				if err := j.EnsureSpace(len(batch) - MarkSize); err != nil {
 					return err
 				}
 			}

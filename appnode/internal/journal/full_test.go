@@ -54,14 +54,14 @@ func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
 	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		synctest.Test(t, func(t *testing.T) {
 			fs := newDisk()
-			fs.SetRoom(2*testSegment + 100)
+			fs.SetCapacity(2*testSegment + 100)
 			j, _, err := Open(options(fs))
 			require.NoError(t, err)
 			defer func() { require.NoError(t, j.Close()) }()
 			n := 0
 			for ; err == nil; n++ {
 				batch := batchOf(j.Last().Seq+1, 1)
-				if err = j.Reserve(len(batch) - MarkSize); err == nil {
+				if err = j.EnsureSpace(len(batch) - MarkSize); err == nil {
 					err = j.Write(batch, nil)
 				}
 			}
@@ -71,10 +71,10 @@ func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
 			require.NoError(t, j.Err(), "a full disk is no failure")
 			require.Len(t, epochs(t, j, 1000), n)
 
-			fs.SetRoom(0)
-			require.True(t, disk.IsFull(j.Reserve(900)), "the disk is not tried again at once")
+			fs.SetCapacity(0)
+			require.True(t, disk.IsFull(j.EnsureSpace(900)), "the disk is not tried again at once")
 			time.Sleep(fullRetryDelay)
-			require.NoError(t, j.Reserve(900))
+			require.NoError(t, j.EnsureSpace(900))
 			write(t, j, 1, 1, 1, 20)
 			require.Len(t, epochs(t, j, 1000), n+22)
 		})
@@ -91,14 +91,14 @@ func TestAFullDiskIsNotTriedWithEachBatch(t *testing.T) {
 		j, _ := reopen(t, faulty)
 		synctest.Wait()
 		write(t, j, 1, 1)
-		fs.SetRoom(1)
+		fs.SetCapacity(1)
 		require.True(t, disk.IsFull(j.Write(batchOf(2, 1), nil)))
 		tried := faulty.Calls("journal segment write")
-		fs.SetRoom(0)
-		require.True(t, disk.IsFull(j.Reserve(10)))
+		fs.SetCapacity(0)
+		require.True(t, disk.IsFull(j.EnsureSpace(10)))
 		require.Equal(t, tried, faulty.Calls("journal segment write"))
 		time.Sleep(fullRetryDelay)
-		require.NoError(t, j.Reserve(10))
+		require.NoError(t, j.EnsureSpace(10))
 		write(t, j, 1, 1)
 	})
 }
@@ -110,10 +110,10 @@ func TestAnEpochBeginsInTheLastSegment(t *testing.T) {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
 		synctest.Wait()
-		fs.SetRoom(fs.Used())
+		fs.SetCapacity(fs.Used())
 		for err := error(nil); err == nil; {
 			batch := batchOf(j.Last().Seq+1, 1)
-			if err = j.Reserve(len(batch) - MarkSize); err == nil {
+			if err = j.EnsureSpace(len(batch) - MarkSize); err == nil {
 				require.NoError(t, j.Write(batch, nil), "what was reserved can be written")
 			}
 		}
@@ -127,15 +127,15 @@ func TestAnEmptyJournalOnAFullDisk(t *testing.T) {
 	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		synctest.Test(t, func(t *testing.T) {
 			fs := newDisk()
-			fs.SetRoom(16<<10 + 100)
+			fs.SetCapacity(16<<10 + 100)
 			j, err := reserved(t, fs)
 			require.NoError(t, err)
 			synctest.Wait()
-			require.True(t, disk.IsFull(j.Reserve(1)))
+			require.True(t, disk.IsFull(j.EnsureSpace(1)))
 			write(t, j, starts, 1)
-			fs.SetRoom(0)
+			fs.SetCapacity(0)
 			time.Sleep(fullRetryDelay)
-			require.NoError(t, j.Reserve(100))
+			require.NoError(t, j.EnsureSpace(100))
 			write(t, j, starts+1, 5)
 			require.NoError(t, j.Close())
 		})
@@ -160,7 +160,7 @@ func TestALargeTornTailOnAFullDisk(t *testing.T) {
 			require.NoError(t, err)
 			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+MarkSize+RecordHeader)
 			require.NoError(t, err)
-			fs.SetRoom(fs.Used())
+			fs.SetCapacity(fs.Used())
 			j, err = reserved(t, fs)
 			require.NoError(t, err)
 			require.EqualValues(t, 3, j.Last().Seq)
@@ -182,15 +182,15 @@ func TestTheReserveComesBeforeClients(t *testing.T) {
 		j, err := reserved(t, fs)
 		require.NoError(t, err)
 		synctest.Wait()
-		fs.SetRoom(fs.Used())
+		fs.SetCapacity(fs.Used())
 		require.NoError(t, j.opts.Reserve.Do(func() error {
 			return disk.WriteFile(fs, "test", "/others", make([]byte, 10<<10))
 		}))
-		fs.SetRoom(fs.Used() + 8*testSegment)
-		require.True(t, disk.IsFull(j.Reserve(testSegment)))
-		fs.SetRoom(fs.Used() + 12*testSegment)
+		fs.SetCapacity(fs.Used() + 8*testSegment)
+		require.True(t, disk.IsFull(j.EnsureSpace(testSegment)))
+		fs.SetCapacity(fs.Used() + 12*testSegment)
 		time.Sleep(fullRetryDelay)
-		require.NoError(t, j.Reserve(testSegment))
+		require.NoError(t, j.EnsureSpace(testSegment))
 		require.NoError(t, j.Close())
 	})
 }
@@ -239,7 +239,7 @@ func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 				starting, going := fs.PowerCut(testRand(uint64(n))), fs.PowerCut(testRand(uint64(n)))
 				_ = j.Close()
 				beginsEpochs(t, starting, state, what)
-				going.SetRoom(0)
+				going.SetCapacity(0)
 				goesOn(t, going, state, steps[at:], what)
 				if at < len(steps) {
 					refused++
@@ -253,7 +253,7 @@ func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 // beginsEpochs repeatedly opens a journal on a full disk and begins an epoch.
 func beginsEpochs(t *testing.T, fs *memdisk.Disk, state expected, what string) {
 	t.Helper()
-	fs.SetRoom(max(1, fs.Used()))
+	fs.SetCapacity(max(1, fs.Used()))
 	for epoch := starts; epoch < starts+5; epoch++ {
 		j, err := reserved(t, fs)
 		require.NoError(t, err, what)
@@ -312,7 +312,7 @@ func TestACrashOnAFullDisk(t *testing.T) {
 					}
 					for range 3 {
 						fs = crash(fs, rng)
-						fs.SetRoom(max(1, fs.Used()))
+						fs.SetCapacity(max(1, fs.Used()))
 						fs.StopAfter(1 + rng.IntN(30))
 						if j, err := reserved(t, fs); err == nil {
 							synctest.Wait()
@@ -322,7 +322,7 @@ func TestACrashOnAFullDisk(t *testing.T) {
 						}
 					}
 					fs = crash(fs, rng)
-					fs.SetRoom(max(1, fs.Used()))
+					fs.SetCapacity(max(1, fs.Used()))
 					j, err = reserved(t, fs)
 					require.NoError(t, err, "operation %d+%d, %s", n, more, steps[at].name)
 					is := check(t, j, state, steps[at].after(state), steps[at].partly)
@@ -345,7 +345,7 @@ func TestRefusedRecordsDoNotReturn(t *testing.T) {
 		synctest.Wait()
 		write(t, j, 1, 1)
 		for room := range int64(12) {
-			fs.SetRoom(fs.Used() + room*100)
+			fs.SetCapacity(fs.Used() + room*100)
 			last := j.Last()
 			batch := batchOf(last.Seq+1, 1, 1, 1, 1, 1, 1, 1)
 			if err := j.Write(batch, nil); err != nil {
@@ -355,7 +355,7 @@ func TestRefusedRecordsDoNotReturn(t *testing.T) {
 			last = j.Last()
 			fs = fs.PowerCut(testRand(uint64(room)))
 			_ = j.Close()
-			fs.SetRoom(0)
+			fs.SetCapacity(0)
 			j, _ = reopen(t, fs)
 			require.Equal(t, last, j.Last())
 			synctest.Wait()

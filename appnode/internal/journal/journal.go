@@ -108,7 +108,7 @@ func (o *Options) validate() error {
 // firstSegmentSize returns the size in bytes of the first segment of a generation.
 func (o *Options) firstSegmentSize() int64 { return min(firstSegmentBytes, o.SegmentBytes) }
 
-// epochStartBytes returns how much space [Journal.Reserve] keeps free for epoch-start records. Without that space,
+// epochStartBytes returns how much space [Journal.EnsureSpace] keeps free for epoch-start records. Without that space,
 // a node with a full disk could not take over as primary.
 func (o *Options) epochStartBytes() int64 { return min(4<<10, o.SegmentBytes/16) }
 
@@ -120,7 +120,7 @@ func (o *Options) epochStartBytes() int64 { return min(4<<10, o.SegmentBytes/16)
 //
 //  1. snapshotLock serializes the calls that replace the snapshot or rely on it: WriteSnapshot, InstallSnapshot and
 //     Trim. It is held for the whole call.
-//  2. writeLock serializes the calls that change records or the list of segments: Write, [Journal.Reserve] and Cut.
+//  2. writeLock serializes the calls that change records or the list of segments: Write, [Journal.EnsureSpace] and Cut.
 //     It is held during their disk operations. The three calls above take it only for one step each, so writes go
 //     on while a snapshot is written.
 //  3. mu guards the description of the journal in memory. It is not held while a file is read, written or synced.
@@ -277,7 +277,7 @@ func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	return n
 }
 
-// Unsynced returns how long the running Write or [Journal.Reserve] has been waiting for the disk, or 0 if none is
+// Unsynced returns how long the running Write or [Journal.EnsureSpace] has been waiting for the disk, or 0 if none is
 // running. It takes no lock, so it can report a disk that hangs.
 func (j *Journal) Unsynced(now time.Time) time.Duration {
 	began := j.writeBegan.Load()
@@ -287,14 +287,14 @@ func (j *Journal) Unsynced(now time.Time) time.Duration {
 	return max(0, now.Sub(j.openedAt)-time.Duration(began-1))
 }
 
-// CheckPlace returns an error that wraps disk.ErrGone if the active segment's file was deleted, renamed or replaced
+// CheckPath returns an error that wraps disk.ErrGone if the active segment's file was deleted, renamed or replaced
 // from outside. Writes would still succeed, but the next start would not find them. It does not wait for running
 // writes.
-func (j *Journal) CheckPlace() error {
+func (j *Journal) CheckPath() error {
 	s := j.loadActive()
 	info, err := s.file.Stat()
 	if err == nil {
-		err = disk.CheckPlace(j.opts.FS, "journal place", j.dir.path(s.header.fileName()), info)
+		err = disk.CheckPath(j.opts.FS, "journal place", j.dir.path(s.header.fileName()), info)
 	}
 	if j.isClosed() || s != j.loadActive() {
 		// The file is no longer in use, so it may have been removed on purpose.

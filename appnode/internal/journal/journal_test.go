@@ -60,7 +60,7 @@ func TestWhatWasWrittenIsReadAfterReopening(t *testing.T) {
 				require.NoError(t, j.Close())
 				require.NoError(t, j.Close(), "once more")
 				require.ErrorIs(t, j.Write(batchOf(j.Last().Seq+1, epoch), nil), ErrClosed)
-				require.ErrorIs(t, j.Reserve(1), ErrClosed)
+				require.ErrorIs(t, j.EnsureSpace(1), ErrClosed)
 			}
 			j, opened, err := Open(o)
 			require.NoError(t, err)
@@ -114,7 +114,7 @@ func TestAFailedWriteOrSyncEndsTheJournalForGood(t *testing.T) {
 			}
 			_, err := j.Cut(0)
 			require.ErrorIs(t, err, syscall.EIO)
-			require.ErrorIs(t, j.Reserve(1), syscall.EIO)
+			require.ErrorIs(t, j.EnsureSpace(1), syscall.EIO)
 			require.ErrorIs(t, j.Trim(1), syscall.EIO)
 			require.ErrorIs(t, j.Err(), syscall.EIO)
 			require.ErrorIs(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())), syscall.EIO)
@@ -153,7 +153,7 @@ func TestAnErrorWhilePreparingASegmentEndsTheJournal(t *testing.T) {
 	}
 	require.ErrorIs(t, err, syscall.EIO)
 	fs.Heal("journal prepare")
-	require.ErrorIs(t, j.Reserve(1), syscall.EIO)
+	require.ErrorIs(t, j.EnsureSpace(1), syscall.EIO)
 }
 
 // The next segment is created long before it is needed. If that failed, the reason may
@@ -172,7 +172,7 @@ func TestABatchLargerThanASegmentGetsOneOfItsOwn(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1, 50, 1, 60, 2)
-	require.NoError(t, j.Reserve(5*testSegment))
+	require.NoError(t, j.EnsureSpace(5*testSegment))
 	j, _ = reopen(t, fs.Kill())
 	require.Len(t, epochs(t, j, 100), 114)
 }
@@ -352,7 +352,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		if left, err := fs.ReadDir("test", filepath.Join(testDir, asideDir)); err == nil {
 			require.Empty(t, left)
 		}
-		fs.SetRoom(0)
+		fs.SetCapacity(0)
 		if crash {
 			j, _ = reopen(t, fs.Kill())
 			require.Equal(t, all, epochs(t, j, 1000))
@@ -380,7 +380,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 				fs := memdisk.New()
 				full(t, fs, fs, crash, func() {
 					synctest.Wait() // the next segment is prepared
-					fs.SetRoom(fs.Used() + room)
+					fs.SetCapacity(fs.Used() + room)
 				})
 			})
 		}
@@ -462,7 +462,7 @@ func TestAJournalWhoseFileIsGone(t *testing.T) {
 				return
 			default:
 			}
-			if err := j.CheckPlace(); err != nil {
+			if err := j.CheckPath(); err != nil {
 				checked <- err
 				return
 			}
@@ -478,7 +478,7 @@ func TestAJournalWhoseFileIsGone(t *testing.T) {
 
 	s := j.loadActive()
 	require.NoError(t, fs.Remove("", filepath.Join(testDir, segmentName(s.header.generation, s.header.index))))
-	require.ErrorIs(t, j.CheckPlace(), disk.ErrGone)
+	require.ErrorIs(t, j.CheckPath(), disk.ErrGone)
 	require.NoError(t, j.Close())
-	require.NoError(t, j.CheckPlace(), "a closed journal may be deleted")
+	require.NoError(t, j.CheckPath(), "a closed journal may be deleted")
 }

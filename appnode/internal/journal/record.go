@@ -184,10 +184,10 @@ func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
 	return nil
 }
 
-// Span returns the first and the last seq of the records in b, or zeros if b is empty. It reads only their headers,
+// SeqRange returns the first and the last seq of the records in b, or zeros if b is empty. It reads only their headers,
 // and checks only the lengths and that the seqs have no gaps. The journal that stores the records checks everything
 // else. The errors are those of ParseRecord.
-func Span(b []byte) (first, last protocol.Seq, err error) {
+func SeqRange(b []byte) (first, last protocol.Seq, err error) {
 	for at := 0; at < len(b); {
 		n, err := PeekRecord(b[at:])
 		if err == nil && len(b)-at < n {

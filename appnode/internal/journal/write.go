@@ -21,14 +21,14 @@ import (
 //
 // A full disk is the one disk error that leaves the journal usable. It can show in two places:
 //
-//   - The next segment cannot be created. [Journal.Reserve] reports that before the caller builds a batch. It also
+//   - The next segment cannot be created. [Journal.EnsureSpace] reports that before the caller builds a batch. It also
 //     keeps a little space for epoch-start records, so that a failover works on a full disk.
 //   - A write into an existing segment fails. That happens on copy-on-write file systems such as btrfs, where
 //     overwriting needs new blocks. See writeAtEnd.
 //
 // Any other error makes the journal unusable, because the state of the file is then unknown.
 //
-// Write and [Journal.Reserve] hold writeLock throughout, and all other methods here run under it. See "Writing a
+// Write and [Journal.EnsureSpace] hold writeLock throughout, and all other methods here run under it. See "Writing a
 // batch" and "A full disk" in DESIGN.md.
 
 // Write appends a batch and makes it durable. The first MarkSize bytes of batch are overwritten with its mark.
@@ -206,12 +206,12 @@ func (j *Journal) syncBatch(checked checkedBatch) error {
 	return nil
 }
 
-// Reserve ensures that there is space for a batch with n bytes of records, and after it for epoch-start records. It
+// EnsureSpace ensures that there is space for a batch with n bytes of records, and after it for epoch-start records. It
 // is cheap if the active segment has that space. On a copy-on-write file system the disk can still be full when the
 // batch is written.
 //
 // If the error satisfies disk.IsFull, the journal remains usable. Any other error makes it unusable.
-func (j *Journal) Reserve(n int) error {
+func (j *Journal) EnsureSpace(n int) error {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {

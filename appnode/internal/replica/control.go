@@ -229,7 +229,7 @@ func (c *control) nextEffects() []replication.Effect {
 	before, taken := core.MapConfig(), false
 	if pending := core.pendingConfig; pending != nil {
 		core.pendingConfig = nil
-		taken = core.Record(*pending, time.Now())
+		taken = core.TakeConfig(*pending, time.Now())
 		if taken {
 			c.primary.publish(core) // A smaller in-sync set may have committed records.
 		}

@@ -134,7 +134,7 @@ func TestAnEpochThatCannotBeKept(t *testing.T) {
 // outOfSync takes b out of the in-sync set. Its stream goes on, and a writes
 // without it.
 func outOfSync(f *fixture, b *member) {
-	f.registry.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: b.name, On: true}})
+	f.registry.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: b.name, On: true}})
 	f.registry.waitInSync("a")
 }
 

@@ -209,7 +209,7 @@ func (m *member) start() {
 	}
 	r, err := New(Options{
 		Name: m.name, Cluster: m.dir.Cluster, Me: m.boot(), Epochs: m.dir, Journal: m.journal, Commit: opened.Commit,
-		Config: replication.DefaultConfig(), Profile: m.fixture.profile, SnapshotBytes: testSnapshot << m.fixture.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
+		Config: replication.DefaultLimits(), Profile: m.fixture.profile, SnapshotBytes: testSnapshot << m.fixture.grow, Siblings: NewSiblings(testSnapshot), Dial: m.dial(host),
 		Address: m.fixture.addressOf, BootAt: m.fixture.bootAt, NameOf: func(u protocol.UUID) string { return m.fixture.registry.state().NameOf(u) },
 		Propose: func(c protocol.ChangeInSync) { m.fixture.registry.propose(m.name, c) },
 		Changed: func() {}, Metrics: metrics, Log: zerolog.New(zerolog.TestWriter{T: t}).Level(logLevel).Hook(stamp(m.name)),
@@ -373,15 +373,15 @@ func (f *fakeRegistry) config() protocol.MapConfig { return f.state().Maps[0] }
 
 // tellAll hands the newest record to every member in reach.
 func (f *fakeRegistry) tellAll() {
-	reg, places := f.state(), map[protocol.UUID]protocol.Place{}
+	reg, places := f.state(), map[protocol.UUID]protocol.BootAddress{}
 	for _, n := range reg.Nodes {
-		places[n.UUID] = protocol.Place{Boot: n.Boot, Address: n.Address}
+		places[n.UUID] = protocol.BootAddress{Boot: n.Boot, Address: n.Address}
 	}
 	rec := reg.Maps[0]
 	for _, m := range f.fixture.members {
 		if replica := f.replicaOf(m); replica != nil && !f.isMuted(m.name) {
-			replica.Settings(f.settings)
-			replica.Registered(places)
+			replica.SetSettings(f.settings)
+			replica.SetRegistered(places)
 			replica.Assign(rec)
 		}
 	}
@@ -501,7 +501,7 @@ func (f *fakeRegistry) waitInSync(names ...string) {
 			return false
 		}
 		p := f.fixture.byUUID(f.config().Primary.UUID)
-		return p != nil && p.replica.Status().Serving && p.replica.Record().Version == f.config().Version
+		return p != nil && p.replica.Status().Serving && p.replica.MapConfig().Version == f.config().Version
 	})
 }
 

@@ -125,8 +125,8 @@ func addCollector[C prometheus.Collector](m *Metrics, c C) C {
 	return c
 }
 
-// Sync measures one sync of the journal, which took d.
-func (m *Metrics) Sync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
+// ObserveSync measures one sync of the journal, which took d.
+func (m *Metrics) ObserveSync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
 
 // observeSnapshotWrite measures a snapshot that was written to this disk, or has failed with err.
 func (m *Metrics) observeSnapshotWrite(began time.Time, err error) {
@@ -209,10 +209,10 @@ func (c countedWriter) Write(b []byte) (int, error) {
 
 // Measures describes the size and the load of a replica at one moment.
 type Measures struct {
-	View    int           // the size of the primary's view; 0 in other roles
-	Lags    []Lag         // one for each standby of a primary
-	Streams bool          // this standby has a stream from its primary
-	Heard   time.Duration // the age of the primary's last frame; -1 if there was none
+	View      int           // the size of the primary's view; 0 in other roles
+	Lags      []Lag         // one for each standby of a primary
+	Connected bool          // this standby has a stream from its primary
+	Heard     time.Duration // the age of the primary's last frame; -1 if there was none
 
 	Watchers               int
 	Keys                   int
@@ -235,11 +235,11 @@ type Lag struct {
 func (r *Replica) Measures() Measures {
 	view := r.published.view.Load()
 	m := Measures{
-		Heard: -1, Streams: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
+		Heard: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
 		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
 		JournalBytes: r.records.writtenBytes.Load(),
 	}
-	m.Sessions, m.RequestKeys = view.Remembered()
+	m.Sessions, m.RequestKeys = view.RequestIDCounts()
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)

@@ -57,7 +57,7 @@ type primaryEpoch struct {
 	lastAppended    *store.View // the state after the last batch in the journal; newest falls back to it
 	lastBatchShared bool        // the last batch had several requests
 	historyMarks    []historyMark
-	compactTo       kv.Revision // the history before this revision is older than store.KeepHistory
+	compactTo       kv.Revision // the history before this revision is older than store.HistoryRetention
 	mapClock        mapClock
 }
 
@@ -112,10 +112,10 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 	}
 	p.current.expireWrites(core, now, p.settings.holdTimeout())
 	p.current.expireRounds(core, now, p.settings.holdTimeout())
-	core.Primary().SetRest(len(p.current.leaseClock.leases) == 0 && p.mayRest(core, now))
+	core.Primary().AllowIdle(len(p.current.leaseClock.leases) == 0 && p.mayRest(core, now))
 	p.current.beginLeaseRound(core)
 	if core.Primary().ConfirmDue(now) {
-		core.Primary().NextConfirm(now)
+		core.Primary().BeginRound(now)
 		p.streams.wakeSenders(core)
 	}
 	p.publish(core)
@@ -333,12 +333,12 @@ func (e *primaryEpoch) joinRound(core *lockedCore) *confirmRound {
 
 // enterRound is joinRound without waking the senders. If begun is true, the caller must have the confirm sent.
 func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool) {
-	now, before := time.Now(), core.Primary().ConfirmNumber()
-	if core.Primary().Rouse(now) {
+	now, before := time.Now(), core.Primary().NewestRound()
+	if core.Primary().MarkActive(now) {
 		e.core.wake.Ring()
 	}
 	n := core.Primary().JoinRound(now)
-	begun = core.Primary().ConfirmNumber() > before
+	begun = core.Primary().NewestRound() > before
 	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
 		e.rounds[k-1].shared = true
 		return e.rounds[k-1], begun
@@ -351,9 +351,9 @@ func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool
 // completeRounds ends the rounds that the whole view has answered, and begins the next one if it has waiters. It must
 // be called after each answer, and after each change of the view.
 func (p *primary) completeRounds(core *lockedCore) {
-	before := core.Primary().ConfirmNumber()
+	before := core.Primary().NewestRound()
 	confirmed := core.Primary().EndRound(time.Now())
-	if core.Primary().ConfirmNumber() > before {
+	if core.Primary().NewestRound() > before {
 		p.streams.wakeSenders(core)
 	}
 	if e := p.current; e != nil && core.Serving() {

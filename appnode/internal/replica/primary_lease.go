@@ -79,7 +79,7 @@ type leaseTimer struct {
 	mayHoldLock bool
 }
 
-func (t leaseTimer) lifetime() time.Duration { return store.Lasts(t.ttl, t.mayHoldLock) }
+func (t leaseTimer) lifetime() time.Duration { return store.LeaseLifetime(t.ttl, t.mayHoldLock) }
 
 // restartAll starts all leases of a map with their full time. A new primary knows neither when they were renewed, nor
 // which of them hold locks.
@@ -366,7 +366,7 @@ type historyMark struct {
 // housekeeping returns the internal writes that are needed now. They end expired leases and abandoned restores, and
 // compact the history. Each is a transaction like those of clients. The writer calls it before each batch.
 //
-// On a full disk it returns none, or the writer would retry them in a busy loop. They resume when [Replica.CheckRoom]
+// On a full disk it returns none, or the writer would retry them in a busy loop. They resume when [Replica.CheckDiskSpace]
 // or a client's write finds space.
 func (e *primaryEpoch) housekeeping() (writes []*write) {
 	if e.space.full.Load() {
@@ -420,19 +420,19 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	if n := len(e.historyMarks); n == 0 || now.Sub(e.historyMarks[n-1].at) >= historyMarkInterval {
 		e.historyMarks = append(e.historyMarks, historyMark{now, e.newest.Revision()})
 	}
-	for now.Sub(e.historyMarks[0].at) > store.KeepHistory {
+	for now.Sub(e.historyMarks[0].at) > store.HistoryRetention {
 		e.compactTo, e.historyMarks = e.historyMarks[0].revision, e.historyMarks[1:]
 	}
 	to := e.compactTo
 	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.
 	publishedFrom, _ := e.published.view.Load().History()
 	if publishedFrom == from && e.opts.Siblings.mustShrinkHistory(bytes) {
-		to = max(to, e.newest.Excess(bytes/4))
+		to = max(to, e.newest.RevisionToFree(bytes/4))
 	}
 	if to <= from {
 		return 0
 	}
-	return e.newest.Step(to)
+	return e.newest.NextCompaction(to)
 }
 
 // mapClock gives the times in the records of an epoch. It continues from the time of the last record with the

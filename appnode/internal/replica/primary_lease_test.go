@@ -326,9 +326,9 @@ func TestTheClockOfLeasesStandsStill(t *testing.T) {
 func TestALeaseOutlivesAFullDisk(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		a.mem.SetRoom(a.mem.Used())
+		a.mem.SetCapacity(a.mem.Used())
 		time.Sleep(2 * ttl)
-		a.mem.SetRoom(0)
+		a.mem.SetCapacity(0)
 		_, there := a.state().Get("k")
 		if !there {
 			return
@@ -485,7 +485,7 @@ func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
 		require.Equal(t, 1, a.state().LeaseCount())
 		a.disk.Heal("journal prepare")
 		time.Sleep(2 * time.Second)
-		a.replica.CheckRoom()
+		a.replica.CheckDiskSpace()
 		time.Sleep(time.Second)
 		require.Zero(t, a.state().LeaseCount())
 		f.sameState(a, b)
@@ -497,13 +497,13 @@ func TestAnIdleMapForgetsItsHistory(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 30<<10)
 		a.fill("k", 30<<10)
-		time.Sleep(store.KeepHistory + 3*historyMarkInterval)
+		time.Sleep(store.HistoryRetention + 3*historyMarkInterval)
 		for _, m := range []*member{a, b} {
 			_, bytes := m.state().History()
 			require.Less(t, bytes, int64(10<<10), m.name)
 		}
 		last := a.seq()
-		time.Sleep(store.KeepHistory)
+		time.Sleep(store.HistoryRetention)
 		require.Equal(t, last, a.seq())
 	})
 }

@@ -131,7 +131,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		c.trailingCommits++
 		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
-	if n := core.Primary().ConfirmNumber(); n > c.sentConfirm {
+	if n := core.Primary().NewestRound(); n > c.sentConfirm {
 		c.sentConfirm, c.trailingCommits = n, 0
 		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
 	}

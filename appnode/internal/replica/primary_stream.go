@@ -233,7 +233,7 @@ func (s *streams) handshake(
 			Msg("standby refused: another copy of its data directory is in sync")
 		return nil, answer
 	}
-	h.Found = ask
+	h.VerifiedAddress = ask
 	c, answer, _ = s.handleHello(conn, id, h, m)
 	return c, answer
 }
@@ -258,20 +258,20 @@ func (s *streams) handleHello(
 		}
 		return nil, encodeJSON(frameRefuse, core.Accepted(), refuseMessage{
 			V: wire.Format, Code: answer.Refused, Detail: text, Config: &config,
-		}), answer.Ask
+		}), answer.AddressToVerify
 	}
 	c = &standbyConn{
 		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
-		wake: wake.NewBell(), done: make(chan struct{}), next: answer.Part + 1, acked: answer.Part,
+		wake: wake.NewBell(), done: make(chan struct{}), next: answer.CommonEnd + 1, acked: answer.CommonEnd,
 		commitTimer: time.NewTimer(commitDelay),
 		sending:     true, // Nothing may be pushed before the welcome is written.
 	}
-	c.needsSnapshot = s.needsSnapshot(core, answer.Part)
+	c.needsSnapshot = s.needsSnapshot(core, answer.CommonEnd)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
 	c.wake.Ring() // The standby needs the commit seq, and the confirm in flight.
 	s.core.wake.Ring()
-	welcome := welcomeMessage{V: wire.Format, CommonEnd: answer.Part, Snapshot: c.needsSnapshot}
+	welcome := welcomeMessage{V: wire.Format, CommonEnd: answer.CommonEnd, Snapshot: c.needsSnapshot}
 	return c, encodeJSON(frameWelcome, answer.Epoch, welcome), ""
 }
 

@@ -112,7 +112,7 @@ func TestHelloBringsANewerRecord(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.mute("a", true)
-		rec := a.replica.Record()
+		rec := a.replica.MapConfig()
 		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.boot()
 		h := helloOf(b)
 		h.Config = &rec

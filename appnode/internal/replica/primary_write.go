@@ -324,7 +324,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
-	e.newest.KeepDeletions(e.opts.Siblings.deletionsShare())
+	e.newest.LimitDeletionBytes(e.opts.Siblings.deletionsShare())
 	var payload []byte
 	now := e.mapClock.now()
 	for i, w := range writes {
@@ -336,7 +336,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		if w.internal && w.txn.Then[0].Kind == kv.OpRevoke && !e.claimExpired(w.txn.Then[0].Lease, next.Seq) {
 			continue // The lease was renewed or has ended since housekeeping chose it.
 		}
-		var v store.Verdict
+		var v store.Evaluation
 		var err error
 		v, payload, err = e.newest.Execute(w.txn, next, now, payload[:0])
 		if err != nil {
@@ -430,7 +430,7 @@ func (e *primaryEpoch) accept(core *lockedCore, b *batch) error {
 	e.writing = nil // records.append adds it to the tail under this lock.
 	e.uncommittedBytes += len(b.chunk.data)
 	now := time.Now()
-	if core.Primary().Rouse(now) {
+	if core.Primary().MarkActive(now) {
 		e.core.wake.Ring()
 	}
 	e.opts.Siblings.changes.Add(1)

@@ -612,7 +612,7 @@ func (d *diskSpace) reserve(n int) error {
 	if d.gone.Load() {
 		return errGone
 	}
-	err := d.opts.Journal.Reserve(n)
+	err := d.opts.Journal.EnsureSpace(n)
 	switch {
 	case err == nil:
 		if !d.smallFileBlocked.Load() && d.full.Swap(false) {

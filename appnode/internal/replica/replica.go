@@ -101,7 +101,7 @@ type Options struct {
 	Journal *journal.Journal
 	// Commit is the highest seq that the disk shows to be committed.
 	Commit protocol.Seq
-	Config replication.Config
+	Config replication.Limits
 	// Profile is the JSON that the first primary of a new map writes to it. It may be nil.
 	Profile []byte
 	// Follower means that the node is a follower. Its link to the primary may be slow.
@@ -236,19 +236,19 @@ func (r *Replica) shutDown() {
 // Assign passes a configuration of the map to the replica. An outdated one is ignored.
 func (r *Replica) Assign(config protocol.MapConfig) { r.core.assign(config) }
 
-// Settings sets the cluster's settings.
-func (r *Replica) Settings(s protocol.Settings) {
+// SetSettings sets the cluster's settings.
+func (r *Replica) SetSettings(s protocol.Settings) {
 	if r.settings.set(s) {
 		r.standby.routeChanged.Ring()
 	}
 }
 
-// Registered sets the boot and the address that the registry has for each replica. The caller must not change places
+// SetRegistered sets the boot and the address that the registry has for each replica. The caller must not change places
 // afterwards.
-func (r *Replica) Registered(places map[protocol.UUID]protocol.Place) {
+func (r *Replica) SetRegistered(places map[protocol.UUID]protocol.BootAddress) {
 	core := r.core.lock()
 	defer core.unlock()
-	core.Registered(places)
+	core.SetRegistered(places)
 }
 
 // Txn implements [kv.Service]. A transaction that writes is evaluated, replicated and committed. Any other is a
@@ -449,8 +449,8 @@ func (r *Replica) Serves(context.Context) error {
 // HasData reports whether any record has been applied.
 func (r *Replica) HasData() bool { return r.published.view.Load().Position().Seq > 0 }
 
-// OwnEpoch returns the epoch of which this replica is the primary, or 0.
-func (r *Replica) OwnEpoch() protocol.Epoch {
+// PrimaryEpoch returns the epoch of which this replica is the primary, or 0.
+func (r *Replica) PrimaryEpoch() protocol.Epoch {
 	core := r.core.lock()
 	defer core.unlock()
 	if core.Role() != protocol.RolePrimary {
@@ -459,19 +459,19 @@ func (r *Replica) OwnEpoch() protocol.Epoch {
 	return core.Accepted()
 }
 
-// Record returns the newest configuration that this replica has accepted.
-func (r *Replica) Record() protocol.MapConfig {
+// MapConfig returns the newest configuration that this replica has accepted.
+func (r *Replica) MapConfig() protocol.MapConfig {
 	core := r.core.lock()
 	defer core.unlock()
 	return core.MapConfig()
 }
 
-// InSync returns the size of the in-sync set in the newest configuration.
-func (r *Replica) InSync() int { return len(r.Record().InSync) }
+// InSyncCount returns the size of the in-sync set in the newest configuration.
+func (r *Replica) InSyncCount() int { return len(r.MapConfig().InSync) }
 
-// NotFollowing adds to out the members that have no stream from this replica. It adds none unless the replica is a
+// AddDisconnected adds to out the members that have no stream from this replica. It adds none unless the replica is a
 // serving primary.
-func (r *Replica) NotFollowing(out map[protocol.UUID]bool) {
+func (r *Replica) AddDisconnected(out map[protocol.UUID]bool) {
 	core := r.core.lock()
 	defer core.unlock()
 	if !core.Serving() {
@@ -499,20 +499,20 @@ func (r *Replica) Full() bool { return r.space.full.Load() }
 // Unsynced returns how long the present write of the journal has been waiting for the disk, or 0.
 func (r *Replica) Unsynced() time.Duration { return r.opts.Journal.Unsynced(time.Now()) }
 
-// CheckRoom tests whether a full disk has space again. Without it, a replica that gets no writes would report a full
+// CheckDiskSpace tests whether a full disk has space again. Without it, a replica that gets no writes would report a full
 // disk forever. It may wait for the disk.
-func (r *Replica) CheckRoom() {
+func (r *Replica) CheckDiskSpace() {
 	if r.space.full.Load() {
 		_ = r.space.reserve(maxBatchBytes) // It updates space.full.
 	}
 }
 
-// CheckPlace returns an error that wraps disk.ErrGone if the next start would not find the journal.
-func (r *Replica) CheckPlace() error { return r.opts.Journal.CheckPlace() }
+// CheckPath returns an error that wraps disk.ErrGone if the next start would not find the journal.
+func (r *Replica) CheckPath() error { return r.opts.Journal.CheckPath() }
 
-// Gone stops all writes for good. It is called when the data directory was deleted, renamed or replaced, so that the
+// MarkGone stops all writes for good. It is called when the data directory was deleted, renamed or replaced, so that the
 // next start would not find them. The replica can still be read, and copied by others.
-func (r *Replica) Gone() {
+func (r *Replica) MarkGone() {
 	r.space.gone.Store(true)
 	if !r.space.full.Swap(true) {
 		r.opts.Changed()
@@ -606,7 +606,9 @@ func (s *Siblings) mustShrinkHistory(bytes int64) bool {
 }
 
 // deletionsShare returns how many bytes each map may use to remember deleted keys.
-func (s *Siblings) deletionsShare() int { return int(store.MaxDeletions / max(1, s.replicas.Load())) }
+func (s *Siblings) deletionsShare() int {
+	return int(store.MaxDeletionBytes / max(1, s.replicas.Load()))
+}
 
 // awaitRedial waits after a failed dial, 1 ms for each other replica of this node. So all replicas together dial
 // about 1,000 times a second at most. Hundreds of standbys that dial a dead primary would otherwise take the CPU that

@@ -140,7 +140,7 @@ func TestAFullDiskKeepsNothingForStandbys(t *testing.T) {
 		time.Sleep(2 * snapshotCheckInterval)
 		require.Greater(t, a.journal.First(), needs)
 		a.disk.Heal("journal prepare")
-		a.replica.CheckRoom()
+		a.replica.CheckDiskSpace()
 		a.write("after", "v")
 	})
 }

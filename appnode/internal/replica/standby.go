@@ -86,7 +86,7 @@ func (s *standby) begin(primary protocol.UUID) (work func(context.Context)) {
 func (s *standby) follow(ctx context.Context, primary protocol.UUID) {
 	defer s.space.smallFileBlocked.Store(false)
 	defer s.trouble.Store(nil)
-	var failures daemon.Lasting
+	var failures daemon.FaultLog
 	refetchDelay := minRefetchDelay
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		lasted, err := s.followOnce(ctx, primary)

@@ -130,7 +130,7 @@ func TestMovingWaitsForASlowDisk(t *testing.T) {
 		time.Sleep(minChainDelay - 20*time.Millisecond)
 		release := stall(t, row[1], "journal sync")
 		done := a.begin(put("k", "v"))
-		time.Sleep(20*time.Millisecond + 3*replication.DefaultConfig().ReturnGrace)
+		time.Sleep(20*time.Millisecond + 3*replication.DefaultLimits().ReconnectTimeout)
 		release()
 		require.NoError(t, (<-done).err)
 		f.waitChained(row...)
@@ -145,7 +145,7 @@ func TestMovingWaitsForAnUpstreamThatIsFarAway(t *testing.T) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c")
 		row, asked := f.row(), len(f.registry.asked)
-		f.net.SetLink(row[1].name, row[0].name, memnet.Link{Delay: 2 * replication.DefaultConfig().ReturnGrace})
+		f.net.SetLink(row[1].name, row[0].name, memnet.Link{Delay: 2 * replication.DefaultLimits().ReconnectTimeout})
 		f.registry.settings.Topology = protocol.Chain
 		f.registry.tellAll()
 		f.waitChained(row...)
@@ -161,7 +161,7 @@ func TestStandbysBehindLearnLaterOfTheStar(t *testing.T) {
 	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
 		star := f.registry.settings
 		star.Topology = protocol.Star
-		row[0].replica.Settings(star)
+		row[0].replica.SetSettings(star)
 		for range 3 {
 			out := <-a.begin(put("k", "v"))
 			require.NoError(t, out.err)
@@ -366,7 +366,7 @@ func TestAnUpstreamThatFailsIsTriedLessAndLess(t *testing.T) {
 func TestStandbysBehindALeavingOneGoToThePrimary(t *testing.T) {
 	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
 		asked := len(f.registry.asked)
-		f.registry.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: row[0].name, On: true}})
+		f.registry.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: row[0].name, On: true}})
 		f.registry.waitInSync("a", row[1].name)
 		f.eventually("the way straight to the primary", func() bool {
 			return row[1].replica.Status().Upstream == a.dir.UUID()
@@ -398,7 +398,7 @@ func (p *fakePeer) until(seq protocol.Seq) protocol.Seq {
 		if h.Type != frameRecords {
 			continue
 		}
-		_, last, err := journal.Span(payload)
+		_, last, err := journal.SeqRange(payload)
 		require.NoError(p.t, err)
 		if last >= seq {
 			return last

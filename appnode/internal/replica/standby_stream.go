@@ -385,7 +385,7 @@ func newInbox(have protocol.Seq) *inbox {
 // Records that are here already are skipped, because two nodes may send the same ones for a moment. They are equal:
 // within an epoch, a primary never sends two different records with one seq.
 func (i *inbox) put(data []byte, keep bool) error {
-	first, last, err := journal.Span(data)
+	first, last, err := journal.SeqRange(data)
 	if err == nil && first == 0 {
 		err = errors.New("there is none")
 	}

@@ -165,7 +165,7 @@ func FuzzSpan(f *testing.F) {
 	f.Add(encoded(1, 3))
 	f.Add(encoded(7, 7)[:journal.MarkSize])
 	f.Fuzz(func(t *testing.T, b []byte) {
-		first, last, err := journal.Span(b)
+		first, last, err := journal.SeqRange(b)
 		if err != nil || first == 0 {
 			require.Error(t, newInbox(0).put(b, true))
 			return

@@ -294,13 +294,13 @@ func TestNoRoomForTheTail(t *testing.T) {
 			dialled := a.dialled.Load()
 			time.Sleep(spaceCheckInterval + 100*time.Millisecond)
 			require.LessOrEqual(t, a.dialled.Load()-dialled, int64(2))
-			a.replica.CheckRoom()
+			a.replica.CheckDiskSpace()
 			require.True(t, a.replica.Full(), "there is room for records only")
 		}
 		a.disk.Heal("journal aside")
 		f.registry.waitInSync("a", "b")
 		f.sameState(a, b)
-		a.replica.CheckRoom()
+		a.replica.CheckDiskSpace()
 		require.False(t, a.replica.Full())
 	})
 }

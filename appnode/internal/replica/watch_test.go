@@ -413,7 +413,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 			a.write("busy", "v")
 			time.Sleep(historyMarkInterval)
 		}
-		time.Sleep(store.KeepHistory)
+		time.Sleep(store.HistoryRetention)
 		a.write("busy", "v")
 		f.sameState(a, b)
 		from, _ := b.state().History()
@@ -447,7 +447,7 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 		time.Sleep(historyMarkInterval)
 		a.write("mark", "")
 		before := a.seq()
-		time.Sleep(2 * store.KeepHistory)
+		time.Sleep(2 * store.HistoryRetention)
 		a.write("later", "")
 		f.eventually("the history is short", func() bool {
 			from, _ := b.state().History()
@@ -488,7 +488,7 @@ func TestSlowWatchersShareTheirEvents(t *testing.T) {
 func TestOneUserLeavesWatchersToOthers(t *testing.T) {
 	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		watch := func(name string) error {
-			ctx, err := access.For(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), name)
+			ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), name)
 			require.NoError(t, err)
 			w, err := a.replica.Watch(ctx, &kv.WatchRequest{Key: "k"})
 			if err == nil {

@@ -29,7 +29,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
 	stream := web.EventStream{HTTP: c.http, Monitors: c.monitors}
-	stream.Take = func(_ string, block web.Event) error {
+	stream.OnEvent = func(_ string, block web.Event) error {
 		lastReceived = time.Now()
 		var e Event
 		e, fatalErr = parseEvent(block)
@@ -46,7 +46,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		fatalErr = handle(e)
 		return fatalErr
 	}
-	stream.Lost = func(_ string, err error) error {
+	stream.OnLost = func(_ string, err error) error {
 		switch {
 		case fatalErr != nil:
 			return fatalErr

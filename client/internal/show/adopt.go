@@ -42,14 +42,14 @@ func Witnesses(w io.Writer, heard []wire.Witness) error {
 	for _, n := range heard {
 		ago := time.Duration(n.AgoMS) * time.Millisecond
 		state := string(n.State)
-		if !n.There {
+		if !n.Running {
 			ago, state = ago.Round(time.Second), "gone"
 		}
 		if len(n.Maps) == 0 {
 			t.row(n.Name, state, "", "", "", "", "", ago.String(), n.Cluster, n.Address)
 		}
 		for _, m := range n.Maps {
-			t.row(n.Name, state, m.Name, num(m.Epoch), num(m.Version), m.Position.String(), yesNo(m.Serving && n.There),
+			t.row(n.Name, state, m.Name, num(m.Epoch), num(m.Version), m.Position.String(), yesNo(m.Serving && n.Running),
 				ago.String(), n.Cluster, n.Address)
 		}
 	}

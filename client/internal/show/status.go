@@ -32,7 +32,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 
 // summary prints the same headline and list of problems as the browser page.
 func summary(w io.Writer, c wire.Cluster) error {
-	v := page.NewView("this monitor", c, page.Everything())
+	v := page.NewView("this monitor", c, page.AllRights())
 	lines := []string{v.Summary}
 	for _, problem := range v.Problems {
 		lines = append(lines, "- "+problem)

@@ -94,9 +94,9 @@ func (h *healthChaos) filter(nodes []string, lasts time.Duration) bool {
 func (h *healthChaos) fill(nodes []string, lasts time.Duration) bool {
 	h.during("full disk", nodes, lasts, func(name string, on bool) {
 		mem := h.nodes[name].mem
-		mem.SetRoom(0)
+		mem.SetCapacity(0)
 		if on {
-			mem.SetRoom(mem.Used())
+			mem.SetCapacity(mem.Used())
 		}
 	})
 	return true

@@ -85,7 +85,7 @@ func (c *cluster) timedPut(path, value string) time.Duration {
 }
 
 func (c *cluster) problems() []string {
-	return page.NewView(monitorName, c.http.cluster(), page.Everything()).Problems
+	return page.NewView(monitorName, c.http.cluster(), page.AllRights()).Problems
 }
 
 func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {

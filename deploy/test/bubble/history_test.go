@@ -51,7 +51,7 @@ func (l *ledger) checkShared(state map[string]string) {
 	for _, key := range l.shared.Keys() {
 		l.shared.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(state[key])
 	}
-	require.Empty(l.t, l.shared.Judge(0).Broken)
+	require.Empty(l.t, l.shared.Check(0).Broken)
 }
 
 // The history that a load records shows a stale read, and a state that lacks a
@@ -66,7 +66,7 @@ func TestHistoriesShowWhatIsWrong(t *testing.T) {
 		c.finish()
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "0"}).Shown("load-0-0")
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "1"}).Shown("")
-		broken := c.ledger.shared.Judge(0).Broken
+		broken := c.ledger.shared.Check(0).Broken
 		require.Len(t, broken, 2)
 		require.Contains(t, broken[0], "nothing fits read load-0-0")
 		require.Contains(t, broken[1], "nothing fits read nothing")

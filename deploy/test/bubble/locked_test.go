@@ -36,7 +36,7 @@ func (c *cluster) lockerAs(as understudy.Options, host string, p *programs, o lo
 	lib, err := understudy.Open(as)
 	require.NoError(c.t, err)
 	l := &locker{said: make(chan string, 2)}
-	o.Name, o.Holder, o.Dropped, o.Start, o.Say = "job", host, lib.Dropped, p.start, func(notice string) { l.said <- notice }
+	o.Name, o.Holder, o.Dropped, o.Start, o.Notify = "job", host, lib.Dropped, p.start, func(notice string) { l.said <- notice }
 	if o.TTL == 0 {
 		o.TTL = lockrun.DefaultTTL
 	}

@@ -69,7 +69,7 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 					if first == "nodes" {
 						slices.Reverse(order)
 					}
-					for _, runs := range []time.Duration{2 * daemon.Patience, time.Second} { // with empty disks, and with data
+					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // with empty disks, and with data
 						c.inTurn(order, c.startMonitorOf, c.start)
 						c.waitCopies()
 						time.Sleep(runs)
@@ -102,9 +102,9 @@ func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 		primary, _ := c.roles()
 		c.stopNode(primary)
 		c.stopMonitorOf(gone)
-		time.Sleep(daemon.Patience - time.Second)
+		time.Sleep(daemon.FaultWarnDelay - time.Second)
 		require.Empty(c.t, logs.matching(warning))
-		time.Sleep(3 * daemon.Patience)
+		time.Sleep(3 * daemon.FaultWarnDelay)
 		warnings := strings.Join(logs.matching(warning), "")
 		require.Regexp(c.t, `WRN the cluster is not well summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
 		require.Regexp(c.t, `WRN heartbeat not answered .*monitor=`+gone, warnings)
@@ -163,7 +163,7 @@ func TestAnOutageThatLastsIsAnError(t *testing.T) {
 		c.crashMonitor()
 		c.crash(primary)
 		c.startMonitor()
-		time.Sleep(2 * daemon.Patience)
+		time.Sleep(2 * daemon.FaultWarnDelay)
 		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it again`, logs.matching(warning))
 	})
 }

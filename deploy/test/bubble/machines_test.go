@@ -103,13 +103,13 @@ func files(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 func (c *cluster) fillDisks() {
 	c.logs.note("all disks are full")
 	for _, n := range c.nodes {
-		n.mem.SetRoom(max(1, n.mem.Used()))
+		n.mem.SetCapacity(max(1, n.mem.Used()))
 	}
 }
 
 func (c *cluster) emptyDisks() {
 	c.logs.note("all disks have room")
 	for _, n := range c.nodes {
-		n.mem.SetRoom(0)
+		n.mem.SetCapacity(0)
 	}
 }

@@ -27,8 +27,8 @@ func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
 	l, err := secure.NewLogin(as, c.net.Host(host).Dial, zerolog.Nop())
 	require.NoError(c.t, err)
 	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
-	o.Map, o.Limit, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Limit, role.DefaultLimit), c.monitorAddresses()
-	o.Start, o.Say = p.start, c.logs.note
+	o.Map, o.Timeout, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Timeout, role.DefaultTimeout), c.monitorAddresses()
+	o.Start, o.Notify = p.start, c.logs.note
 	watching := run(func(ctx context.Context) error {
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)
@@ -144,7 +144,7 @@ func TestACommandThatFailsOrHangs(t *testing.T) {
 		primary, _ := c.roles()
 		c.stopMonitorOf(monitorName) // time passes faster
 		failing, hanging := taking(0, 1), taking(time.Hour, 0)
-		o := role.Options{Node: primary, Address: address(primary), Limit: 10 * time.Second}
+		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
 		stops := []*process{c.onRole(failing, o, nil), c.onRole(hanging, o, nil)}
 		time.Sleep(62 * time.Second)
 		for _, p := range stops {

@@ -118,9 +118,9 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 		return "in sync are " + strings.Join(m.InSync, ", ")
 	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies:
 		return "requests are served"
-	case v.Health != page.Well && health.Diagnose(c, copies) == "" && !needsOperator(c):
+	case v.Health != page.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
 		return "nothing ails the cluster"
-	case v.Health == page.Well && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
+	case v.Health == page.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
 		return "not all is well"
 	}
 	return ""
@@ -128,7 +128,7 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 
 // needsOperator returns true for what only an operator can end, although the cluster is well.
 func needsOperator(c wire.Cluster) bool {
-	return c.Settings.Paused || c.Stray() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full })
+	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full })
 }
 
 // checkPages requires that every process shows that all is well.
@@ -143,7 +143,7 @@ func (c *chaos) checkPages() {
 	}
 	for _, at := range doors {
 		view, ok := c.http.page(at)
-		if !ok || view.Health != page.Well || len(view.Problems) > 0 {
+		if !ok || view.Health != page.Healthy || len(view.Problems) > 0 {
 			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}

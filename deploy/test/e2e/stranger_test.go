@@ -89,10 +89,10 @@ func readDoors() (all []doorPath, err error) {
 	source, err := os.ReadFile(root + "/pkg/transport/access/permissions.go")
 	for _, found := range doorText.FindAllSubmatch(source, -1) {
 		path, users := string(found[1]), string(found[2])
-		if users == ", everybody" || users == ", checkers" {
+		if users == ", public" || users == ", publicCheck" {
 			continue // what is there is meant for strangers
 		}
-		all = append(all, doorPath{strings.ReplaceAll(path, "*", "default"), users == ", anybody" && path != "/"})
+		all = append(all, doorPath{strings.ReplaceAll(path, "*", "default"), users == ", statusPublic" && path != "/"})
 	}
 	return all, err
 }

@@ -48,7 +48,7 @@ func FuzzDecodeCommand(f *testing.F) {
 				continue
 			}
 			next, err := founded.Apply(c)
-			require.True(t, err == nil || next.NextID == founded.NextID, "a refused command changes nothing")
+			require.True(t, err == nil || next.LastEventID == founded.LastEventID, "a refused command changes nothing")
 		}
 	})
 }

@@ -51,7 +51,7 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 				web.WriteError(w, err)
 				return
 			}
-			r.Body = web.WholeBody(body)
+			r.Body = web.BufferedBody(body)
 			if done := m.forward(w, r, through); done {
 				return
 			}

@@ -341,7 +341,7 @@ func (m *Membership) enableVoting() {
 
 // saveProgress stores how far the logs of the answering monitors have come, for their checkRewound.
 func (m *Membership) saveProgress(heard map[string]answer) {
-	held := map[string]wire.Held{}
+	held := map[string]wire.LogProgress{}
 	for _, a := range heard {
 		if a.err == nil {
 			held[a.self.ID] = a.self.Held

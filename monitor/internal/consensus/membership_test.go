@@ -363,7 +363,7 @@ func TestAMonitorThatWentBackTakesNoPart(t *testing.T) {
 
 		// One that is asked ends it at once.
 		require.True(t, m3.takesPart())
-		m3.Meet(wire.MonitorSelf{Name: "m9", Known: map[string]wire.Held{m3.Store.id(): {Term: 300, Entry: 8}}})
+		m3.Meet(wire.MonitorSelf{Name: "m9", Known: map[string]wire.LogProgress{m3.Store.id(): {Term: 300, Entry: 8}}})
 		require.False(t, m3.takesPart())
 		require.ErrorContains(t, m3.wentBack(), "m9 has seen it at entry 8 in term 300")
 	})

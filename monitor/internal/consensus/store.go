@@ -84,8 +84,8 @@ type Store struct {
 
 	leading atomic.Bool // the result of IsLeader
 	// The values behind these two pointers are replaced, never modified.
-	seen         atomic.Pointer[map[string]wire.Held] // the result of seenProgress
-	commandCache atomic.Pointer[commandIndex]         // the last result of lastCommandIndex
+	seen         atomic.Pointer[map[string]wire.LogProgress] // the result of seenProgress
+	commandCache atomic.Pointer[commandIndex]                // the last result of lastCommandIndex
 
 	changed wake.Bell          // wakes announceCommits after the state has changed
 	stop    context.CancelFunc // ends watchLeadership and announceCommits

@@ -201,30 +201,30 @@ func (s *Store) HandOver(ctx context.Context, to string) error {
 
 // progress returns how far this monitor's log has come: its term, and the newest entry that it knows to be
 // committed. The other monitors store it, to detect a rewound log later: see [Membership].
-func (s *Store) progress() wire.Held {
-	return wire.Held{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
+func (s *Store) progress() wire.LogProgress {
+	return wire.LogProgress{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
 }
 
 // hasReached reports whether this monitor's log is at least as far as h, an earlier result of progress. Only an
 // older copy of the log can fall short: a term never decreases, and Raft never removes a committed entry from the
 // end. It compares the last index, because Raft forgets the commit index at a restart.
-func (s *Store) hasReached(h wire.Held) bool {
+func (s *Store) hasReached(h wire.LogProgress) bool {
 	return s.raft.CurrentTerm() >= h.Term && s.raft.LastIndex() >= h.Entry
 }
 
 // seenProgress returns the furthest progress that each other member has reported, by Raft id. The map must not be
 // modified.
-func (s *Store) seenProgress() map[string]wire.Held { return *s.seen.Load() }
+func (s *Store) seenProgress() map[string]wire.LogProgress { return *s.seen.Load() }
 
 // saveProgress stores the progress that other members have reported. It keeps the maximum for each member, and
 // drops former members. It writes only if something has changed. Only one call may run at a time.
-func (s *Store) saveProgress(heard map[string]wire.Held) error {
+func (s *Store) saveProgress(heard map[string]wire.LogProgress) error {
 	before, members := s.seenProgress(), s.members()
-	next := map[string]wire.Held{}
-	for _, all := range []map[string]wire.Held{before, heard} {
+	next := map[string]wire.LogProgress{}
+	for _, all := range []map[string]wire.LogProgress{before, heard} {
 		for id, h := range all {
 			if id != s.id() && slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
-				next[id] = wire.Held{Term: max(next[id].Term, h.Term), Entry: max(next[id].Entry, h.Entry)}
+				next[id] = wire.LogProgress{Term: max(next[id].Term, h.Term), Entry: max(next[id].Entry, h.Entry)}
 			}
 		}
 	}
@@ -248,7 +248,7 @@ func (s *Store) saveProgress(heard map[string]wire.Held) error {
 
 // loadProgress reads what saveProgress has stored in earlier runs.
 func (s *Store) loadProgress() error {
-	known := map[string]wire.Held{}
+	known := map[string]wire.LogProgress{}
 	data, err := s.logs.Get([]byte(keyProgress))
 	if err == nil {
 		err = json.Unmarshal(data, &known)

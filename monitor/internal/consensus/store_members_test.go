@@ -107,8 +107,8 @@ func TestWhatAVoterHolds(t *testing.T) {
 		r = openLeading(t, testOptions(dir))
 		defer func() { require.NoError(t, r.Close()) }()
 		require.True(t, r.hasReached(held), "over a restart")
-		require.False(t, r.hasReached(wire.Held{Term: 1, Entry: 1000}))
-		require.False(t, r.hasReached(wire.Held{Term: 1000, Entry: 1}))
+		require.False(t, r.hasReached(wire.LogProgress{Term: 1, Entry: 1000}))
+		require.False(t, r.hasReached(wire.LogProgress{Term: 1000, Entry: 1}))
 	})
 }
 
@@ -120,14 +120,14 @@ func TestWhatOthersHeld(t *testing.T) {
 		r := several(t, dir)
 		require.NoError(t, r.bootstrap([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
 		require.Empty(t, r.seenProgress())
-		require.NoError(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}}))
-		require.NoError(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 3, Entry: 5}}))
+		require.NoError(t, r.saveProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}}))
+		require.NoError(t, r.saveProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 5}}))
 		require.NoError(t, r.Close())
-		require.ErrorIs(t, r.saveProgress(map[string]wire.Held{"m2-x": {Term: 4}}), ErrClosed)
+		require.ErrorIs(t, r.saveProgress(map[string]wire.LogProgress{"m2-x": {Term: 4}}), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
 		r := several(t, dir)
-		require.Equal(t, map[string]wire.Held{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
+		require.Equal(t, map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
 		require.NoError(t, r.Close())
 	})
 }

@@ -127,7 +127,7 @@ func TestChangesArriveInOrder(t *testing.T) {
 		dir := t.TempDir()
 		var seen []uint64
 		o := testOptions(dir)
-		o.OnChange = func(s registry.Registry) { seen = append(seen, s.NextID) }
+		o.OnChange = func(s registry.Registry) { seen = append(seen, s.LastEventID) }
 		for _, last := range []int{21, 41} { // the second time, the first 21 are replayed from the log in batches
 			seen = nil
 			r := openLeading(t, o)

@@ -201,7 +201,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	defer c.stop()
 	c.start(ctx)
 	defer c.timer.Stop()
-	check := time.NewTimer(wake.Until(failover.ReachEvery))
+	check := time.NewTimer(wake.Until(failover.ReachInterval))
 	defer check.Stop()
 	for {
 		select {
@@ -215,7 +215,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			c.step(c.tick)
 		case <-check.C:
 			c.step(c.checkNodes)
-			check.Reset(wake.Until(failover.ReachEvery))
+			check.Reset(wake.Until(failover.ReachInterval))
 		}
 	}
 }
@@ -358,7 +358,7 @@ func (c *Coordinator) postponeRefresh() bool {
 func (c *Coordinator) refreshIfChanged(now time.Time) {
 	if c.registryDirty.Swap(false) || (c.catchingUp && c.storeIsCurrent()) {
 		c.refresh(now)
-		c.nextRefresh = time.Now().Add(c.assignment.Load().Pause())
+		c.nextRefresh = time.Now().Add(c.assignment.Load().MinInterval())
 	}
 }
 
@@ -381,8 +381,8 @@ func (c *Coordinator) refresh(now time.Time) {
 	relayed.Leads = false
 	c.relayedAssignment.Store(&relayed)
 	c.needsPublish = true
-	c.rules.Registry(c.reg, now)
-	c.rules.Lead(c.leading, now)
+	c.rules.SetRegistry(c.reg, now)
+	c.rules.SetLeader(c.leading, now)
 	push := (c.leading && !wasLeading) ||
 		!slices.Equal(c.reg.Dropped, before.Dropped) ||
 		c.reg.Users.Version != before.Users.Version

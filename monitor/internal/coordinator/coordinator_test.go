@@ -115,7 +115,7 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 		reportAfter(2)
 		reportAfter(3)
 		require.EqualValues(t, 2, seen())
-		time.Sleep(c.assignment.Load().Pause() + maxPause)
+		time.Sleep(c.assignment.Load().MinInterval() + maxPause)
 		require.EqualValues(t, 3, seen(), "without another event")
 		reportAfter(4)
 		require.EqualValues(t, 3, seen())

@@ -60,7 +60,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			c.orderDone(e)
 		case failover.EffectAskPeers:
 			c.workers.Go(func() { c.askPeers(ctx, e.Node) })
-		case failover.EffectYield:
+		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
 		}
 	}
@@ -72,7 +72,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 // because the assignment has many maps and the node is probably dead. If such a node answers and sends this monitor
 // no heartbeats, it gets a push afterwards.
 func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) {
-	ctx, cancel := context.WithTimeout(ctx, e.Within)
+	ctx, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()
 	var hb *wire.Heartbeat
 	var err error

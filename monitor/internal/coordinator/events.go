@@ -133,7 +133,7 @@ func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.Propo
 	if len(accepted) == 0 {
 		return wire.ProposalAnswer{}, errs[0]
 	}
-	return wire.ProposalAnswer{V: wire.Format, Record: accepted[0], More: accepted[1:]}, nil
+	return wire.ProposalAnswer{V: wire.Format, Config: accepted[0], More: accepted[1:]}, nil
 }
 
 // reopening is the first answer that a map's primary gave to this monitor's clients after an interruption.

@@ -51,7 +51,7 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAn
 func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
 	answer, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
 	require.NoError(t, err)
-	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, answer.Record)
+	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, answer.Config)
 	require.Equal(t, []protocol.MapConfig{{Map: 3, Version: 2}}, answer.More)
 
 	_, _, err = proposeVersions(t, []protocol.Version{0, 0})

@@ -173,7 +173,7 @@ func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 		defer c.timer.Stop()
 		c.workers.Wait()
 		paths = nil
-		c.probe(t.Context(), failover.Effect{Node: node.Name, Address: node.Address, Within: time.Second}, true)
+		c.probe(t.Context(), failover.Effect{Node: node.Name, Address: node.Address, Timeout: time.Second}, true)
 		c.workers.Wait()
 		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
 	})

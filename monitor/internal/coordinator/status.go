@@ -25,7 +25,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
 	// After the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
-		c.rules.RegistryStuck(c.whyStuck(leader))
+		c.rules.SetRegistryStuck(c.whyStuck(leader))
 		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
 			leader = ""
 		}
@@ -78,7 +78,7 @@ func witnessesOf(heard []failover.Witness) []wire.Witness {
 	for _, h := range heard {
 		w := wire.Witness{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
-			AgoMS: h.Ago.Milliseconds(), There: h.There, Why: h.Why, Maps: append([]protocol.MapReport{}, h.Maps...),
+			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Refusal, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)
@@ -92,7 +92,7 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.WhyWaiting()}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
-		c.rules.RegistryStuck(c.whyStuck(leader))
+		c.rules.SetRegistryStuck(c.whyStuck(leader))
 		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
@@ -112,7 +112,7 @@ func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanatio
 		Nodes: []wire.NodeProspect{},
 	}
 	for _, n := range x.Nodes {
-		out.Nodes = append(out.Nodes, wire.NodeProspect{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Can, Why: n.Why})
+		out.Nodes = append(out.Nodes, wire.NodeProspect{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Why})
 	}
 	return out
 }
@@ -359,6 +359,6 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 func (s status) refused() []wire.Witness {
 	return witnessesOf(slices.DeleteFunc(s.rules.Witnesses(s.now), func(w failover.Witness) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
-		return (registered && w.Program.Level >= s.reg.Level) || !w.There
+		return (registered && w.Program.Level >= s.reg.Level) || !w.Running
 	}))
 }

@@ -33,8 +33,8 @@ func configure(ctx context.Context, o *order) (any, error) {
 		return nil, err
 	}
 	// With Over, the registry refuses the command if another order has changed the settings meanwhile.
-	set := &registry.SetConfig{Settings: next, Over: &old, Force: o.queryFlag("force")}
-	reg, err := o.apply(ctx, registry.Command{SetConfig: set})
+	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
+	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
 	out := wire.Configured{Settings: next}
 	want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers)
 	if want > have {
@@ -75,7 +75,7 @@ func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		var err error
 		request := failover.AdoptOrder{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
-		cmd, err = m.Adoption(request, now)
+		cmd, err = m.Adopt(request, now)
 		return registry.Command{Adopt: cmd}, err
 	})
 	if err != nil {

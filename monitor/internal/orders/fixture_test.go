@@ -50,7 +50,7 @@ func newFixture(t *testing.T) *fixture {
 	settings.WantCopies = 2
 	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
 	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
-	c.rules.Lead(true, c.now)
+	c.rules.SetLeader(true, c.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
 		boot := protocol.Boot{Count: 1, Nonce: name}
 		c.applies(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1", Priority: 50}, Empty: true}})
@@ -114,7 +114,7 @@ func (f *fixture) settle() (done failover.Effect) {
 				f.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
 			case failover.EffectOrderDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectYield: // no order waits for these
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
 			}
 		}
 		f.rules.Tick(f.now)
@@ -135,7 +135,7 @@ func (f *fixture) Apply(_ context.Context, cmd registry.Command) (registry.Regis
 	}
 	f.reg = next
 	if f.rules != nil {
-		f.rules.Registry(f.reg, f.now)
+		f.rules.SetRegistry(f.reg, f.now)
 		f.follow()
 	}
 	return f.reg, nil

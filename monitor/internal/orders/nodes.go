@@ -22,7 +22,7 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 	if err := checkMinCopies(o.Store.State(), o.name); err != nil && msg.On && !o.queryFlag("force") {
 		return nil, err
 	}
-	cmd := registry.Command{SetMaintained: &registry.SetMaintenance{Node: o.name, On: msg.On}}
+	cmd := registry.Command{SetMaintenance: &registry.SetMaintenance{Node: o.name, On: msg.On}}
 	if _, err := o.apply(ctx, cmd); err != nil {
 		return nil, err
 	}
@@ -30,7 +30,7 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 	if msg.On {
 		o.await(ctx, nodesTimeout, func(m *failover.Monitor, now time.Time) bool {
 			var passing bool
-			set.Needed, passing = m.Needed(o.name, now)
+			set.Needed, passing = m.WhyNeeded(o.name, now)
 			return !passing
 		})
 	}
@@ -62,7 +62,7 @@ func checkMinCopies(reg registry.Registry, node string) error {
 func recordMove(ctx context.Context, o *order) (any, error) {
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		move, err := m.Moved(o.name, o.operator, now)
+		move, err := m.ConfirmMove(o.name, o.operator, now)
 		if err != nil {
 			return registry.Command{}, err
 		}
@@ -96,7 +96,7 @@ func removeNode(ctx context.Context, o *order) (any, error) {
 				}
 			}
 		}
-		return registry.Command{Remove: &registry.Remove{Node: o.name, By: o.operator}}, m.MayRemove(o.name, now)
+		return registry.Command{Remove: &registry.Remove{Node: o.name, By: o.operator}}, m.CheckRemove(o.name, now)
 	})
 	if err != nil {
 		return nil, err

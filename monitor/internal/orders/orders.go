@@ -7,7 +7,7 @@
 // the nodes have acted on it ([order.await]).
 //
 // An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
-// [endpoint.Router.Orders] ensure that, and nothing in this package repeats a command.
+// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats a command.
 package orders
 
 import (
@@ -162,7 +162,7 @@ func Index() string {
 
 // Route adds the paths of all orders to r.
 func Route(r *endpoint.Router, o Options) {
-	r.Orders(func(here chi.Router) {
+	r.AddOrders(func(here chi.Router) {
 		leader := here.With(o.Membership.AtLeader)
 		for _, def := range table {
 			to := here
@@ -179,7 +179,7 @@ func Route(r *endpoint.Router, o Options) {
 func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var answer any
-		name, err := endpoint.Name(r)
+		name, err := endpoint.PathName(r)
 		o := &order{Options: opts, w: w, r: r, name: name, operator: access.Sender(r)}
 		if err == nil {
 			answer, err = def.run(r.Context(), o)
@@ -193,6 +193,6 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 			line, result = line.Str("because", err.Error()), "order not carried out"
 		}
 		line.Msg(result)
-		router.Done(w, r, answer, err)
+		router.AnswerOrFail(w, r, answer, err)
 	}
 }

@@ -161,9 +161,9 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 		{"POST", "/v1/nodes/app2/freeze", `{"for":"long"}`, "300ms"},
 	} {
 		c := newFixture(t)
-		before := c.reg.NextID
+		before := c.reg.LastEventID
 		c.refuses(problem.BadRequest, o.why, o.method, o.path, o.body)
-		require.Equal(t, before, c.reg.NextID)
+		require.Equal(t, before, c.reg.LastEventID)
 		require.Empty(t, c.calls)
 	}
 }

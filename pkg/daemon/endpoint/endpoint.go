@@ -39,11 +39,11 @@ type Options struct {
 	Metrics *prometheus.Registry // for GET /metrics
 	Waits   *tally.Counter       // counts the failures and waits of the clients of this process; may be nil
 
-	// Reach completes the options for the client of a map with what this process knows of that map. It returns an
+	// ConfigureClient completes the options for the client of a map with what this process knows of that map. It returns an
 	// error if the map does not exist.
-	Reach func(*reroute.Options) error
-	// Own returns the replica of a map in this process. It is nil in a process without replicas.
-	Own func(protocol.MapID) reroute.Own
+	ConfigureClient func(*reroute.Options) error
+	// LocalReplica returns the replica of a map in this process. It is nil in a process without replicas.
+	LocalReplica func(protocol.MapID) reroute.LocalReplica
 	// MapNamed returns the id of a map.
 	MapNamed func(name string) (protocol.MapID, error)
 	// Observe is called for each request that package httpapi has answered. It may be nil.
@@ -61,8 +61,8 @@ type Endpoint struct {
 	Maps    *reroute.Maps // has a client for each map
 	Clients *httpapi.API
 	Memory  *quota.Budget // the budget that all requests of the process share
-	// Ending ends when the process begins to stop. Streams must end then. Other requests have two more seconds.
-	Ending context.Context
+	// Stopping ends when the process begins to stop. Streams must end then. Other requests have two more seconds.
+	Stopping context.Context
 
 	opts  Options
 	stop  context.CancelFunc
@@ -73,22 +73,22 @@ type Endpoint struct {
 // New returns the endpoint of a process. It serves nothing until [Endpoint.Start] is called.
 func New(o Options) *Endpoint {
 	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.DefaultBudget, access.ClientOf)}
-	e.Ending, e.stop = context.WithCancel(context.Background())
-	if o.Own == nil {
+	e.Stopping, e.stop = context.WithCancel(context.Background())
+	if o.LocalReplica == nil {
 		err := problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)
 		none := noReplica{kv.Refusing{Why: err}}
-		e.opts.Own = func(protocol.MapID) reroute.Own { return none }
+		e.opts.LocalReplica = func(protocol.MapID) reroute.LocalReplica { return none }
 	}
 	pool := new(rpc.Pool)
 	e.Maps = reroute.NewMaps(func(id protocol.MapID) (*reroute.Client, error) {
 		opts := reroute.Options{
-			Map: id, Dial: o.Network.Dial, OwnAddress: o.Address(), Budget: e.Memory, Pool: pool,
+			Map: id, Dial: o.Network.Dial, LocalAddress: o.Address(), Budget: e.Memory, Pool: pool,
 			Log: o.Log.With().Str("component", "failover").Logger(),
 		}
-		if o.Own != nil {
-			opts.Own = o.Own(id)
+		if o.LocalReplica != nil {
+			opts.Local = o.LocalReplica(id)
 		}
-		if err := o.Reach(&opts); err != nil {
+		if err := o.ConfigureClient(&opts); err != nil {
 			return nil, err
 		}
 		return reroute.New(opts), nil
@@ -120,8 +120,8 @@ func New(o Options) *Endpoint {
 		Size:    o.Size,
 	})
 	e.calls = rpc.NewServer(rpc.Services{
-		Local:  kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return e.opts.Own(id), nil }),
-		Any:    e.Maps.Once(),
+		Local:  kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return e.opts.LocalReplica(id), nil }),
+		Any:    e.Maps.Forwarder(),
 		Users:  o.Users,
 		Serves: e.serves,
 	}, e.Memory, o.Log.With().Str("component", "rpc").Logger())
@@ -138,16 +138,16 @@ func New(o Options) *Endpoint {
 // noReplica takes the place of a replica in a monitor. It refuses every request with the code NotPrimary.
 type noReplica struct{ kv.Refusing }
 
-// Serves implements [reroute.Own].
+// Serves implements [reroute.LocalReplica].
 func (n noReplica) Serves(context.Context) error { return n.Why }
 
 // serves returns nil if this process is the serving primary of a map. With forward, it is enough that this process
 // reaches the primary.
 func (e *Endpoint) serves(ctx context.Context, id protocol.MapID, forward bool) error {
 	if forward {
-		return e.Maps.Reached(ctx, id)
+		return e.Maps.CheckDirectRoute(ctx, id)
 	}
-	return e.opts.Own(id).Serves(ctx)
+	return e.opts.LocalReplica(id).Serves(ctx)
 }
 
 // Start serves requests on ln, in goroutines of g, and returns at once. When g stops, watches end, and no request
@@ -174,7 +174,7 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 	})
 	g.Go("grpc", e.etcd.Run)
 	g.Go("calls", e.shutDownCalls)
-	g.Go("secret", e.opts.FollowSecret)
+	g.Go("secret", e.opts.ReloadSecret)
 	g.Go("supervisor", func(ctx context.Context) error {
 		return e.opts.Supervisor.Run(ctx, e.opts.Network, ln.Addr().String(), e.opts.Log)
 	})

@@ -97,7 +97,7 @@ func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("serializable") != "true" {
 		if err := h.Err(); err != nil {
 			status, out.Health = http.StatusServiceUnavailable, "false"
-			if !access.IsStranger(r.Context()) {
+			if !access.IsUnauthenticated(r.Context()) {
 				out.Reason = err.Error()
 			}
 		}

@@ -35,10 +35,10 @@ type Handlers struct {
 // paths before it serves. Package access has checked the caller before a request arrives here.
 type Router struct {
 	*chi.Mux
-	Process daemon.Options
-	Hint    string // is appended to the error for a path that does not exist
-	clients http.Handler
-	clock   *web.Clock // checks the deadlines of orders
+	Process      daemon.Options
+	NotFoundHint string // is appended to the error for a path that does not exist
+	clients      http.Handler
+	clock        *web.Clock // checks the deadlines of orders
 }
 
 // NewRouter returns a router with the paths that monitors and nodes have in common.
@@ -51,12 +51,12 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 		r.Handle(path, h.Clients)
 	}
 	r.Method(http.MethodGet, rpc.Path, h.Calls)
-	r.Check("/health", h.Health.ServeHTTP)
+	r.AddCheck("/health", h.Health.ServeHTTP)
 	r.Method(http.MethodGet, "/metrics", h.Metrics)
 	r.Get(page.Files, page.ServeFile)
 	r.Method(http.MethodGet, page.PathData, h.Data)
 	r.Method(http.MethodGet, wire.PathClock, r.clock)
-	r.Orders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
+	r.AddOrders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
 	return r
 }
 
@@ -70,14 +70,14 @@ func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	r.Mux.ServeHTTP(w, req)
 }
 
-// Check adds the path of a health check, for GET and for OPTIONS, which some load balancers send.
-func (r *Router) Check(path string, h http.HandlerFunc) {
+// AddCheck adds the path of a health check, for GET and for OPTIONS, which some load balancers send.
+func (r *Router) AddCheck(path string, h http.HandlerFunc) {
 	r.Get(path, h)
 	r.Options(path, h)
 }
 
-// Orders calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
-func (r *Router) Orders(add func(chi.Router)) {
+// AddOrders calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
+func (r *Router) AddOrders(add func(chi.Router)) {
 	r.Group(func(m chi.Router) {
 		m.Use(r.clock.Guard)
 		add(m)
@@ -94,8 +94,8 @@ func (r *Router) Answer(w http.ResponseWriter, req *http.Request, status int, v 
 	web.WriteJSON(w, status, append(text, '\n'))
 }
 
-// Done answers with err if that is not nil, and otherwise with v as JSON.
-func (r *Router) Done(w http.ResponseWriter, req *http.Request, v any, err error) {
+// AnswerOrFail answers with err if that is not nil, and otherwise with v as JSON.
+func (r *Router) AnswerOrFail(w http.ResponseWriter, req *http.Request, v any, err error) {
 	if err != nil {
 		r.Fail(w, req, err)
 		return
@@ -113,7 +113,7 @@ func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
 }
 
 func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
-	r.Fail(w, req, problem.Errorf(problem.NotFound, "there is nothing at %s%s", req.URL.EscapedPath(), r.Hint))
+	r.Fail(w, req, problem.Errorf(problem.NotFound, "there is nothing at %s%s", req.URL.EscapedPath(), r.NotFoundHint))
 }
 
 // methodNotAllowed answers with the methods that the path has. Chi does not pass them to a custom handler, so each
@@ -187,9 +187,9 @@ func (r *Router) MayKill() error {
 	return nil
 }
 
-// Name returns the unescaped value of {name} in the path of a request, or "" if the route has none. Chi matches the
+// PathName returns the unescaped value of {name} in the path of a request, or "" if the route has none. Chi matches the
 // escaped path if the URL has one, and does not unescape the value then.
-func Name(r *http.Request) (string, error) {
+func PathName(r *http.Request) (string, error) {
 	name := chi.URLParam(r, "name")
 	if r.URL.RawPath == "" {
 		return name, nil

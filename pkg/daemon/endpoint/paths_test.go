@@ -64,7 +64,7 @@ func TestPathsOfEveryProcess(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD", "OPTIONS"} { // load balancers send any of them
 		require.Equal(t, "health "+method+" /health", ask(t, r, method, "/health", "").Body.String())
 	}
-	r.Hint = ": look elsewhere"
+	r.NotFoundHint = ": look elsewhere"
 	refused(t, ask(t, r, "GET", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing: look elsewhere")
 	refused(t, ask(t, r, "BREW", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing")
 	for path, allow := range map[string]string{"/health": "GET, OPTIONS", "/v1/freeze": "POST", "/page/a%2Fb": "GET"} {
@@ -106,7 +106,7 @@ func TestErrorsAreAnsweredAndLogged(t *testing.T) {
 	var log strings.Builder
 	r := newRouter(daemon.Options{Name: "app1", Log: zerolog.New(&log)})
 	var err error
-	r.Get("/fails", func(w http.ResponseWriter, req *http.Request) { r.Done(w, req, nil, err) })
+	r.Get("/fails", func(w http.ResponseWriter, req *http.Request) { r.AnswerOrFail(w, req, nil, err) })
 	err = problem.Errorf(problem.NotFound, "no node is named app9")
 	refused(t, ask(t, r, "GET", "/fails", ""), 404, problem.NotFound, "app9")
 	require.Empty(t, log.String())

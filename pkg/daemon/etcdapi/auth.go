@@ -25,9 +25,9 @@ import (
 func (a *API) authenticateCall(ctx context.Context, call *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	info, _ := p.AuthInfo.(peerInfo)
-	ctx = access.WithAddress(access.WithPeer(web.WithLeaving(ctx, info.leaving), info.Peer), p.Addr.String())
+	ctx = access.WithAddress(access.WithPeer(web.WithDrain(ctx, info.leaving), info.Peer), p.Addr.String())
 	switch {
-	case !access.IsStranger(ctx):
+	case !access.IsUnauthenticated(ctx):
 		info.used()
 		return abortable(ctx), nil
 	case call.FullMethodName == pb.Auth_Authenticate_FullMethodName,

@@ -161,7 +161,7 @@ func (a *API) Shutdown(ctx context.Context) {
 // stoppingFor returns the context whose end stops the call of ctx, if that is a watch or another long call. A call
 // to a virtual address stops when this process begins to release the address. All others stop at Shutdown.
 func (a *API) stoppingFor(ctx context.Context) context.Context {
-	if leaving := web.Leaving(ctx); leaving != nil {
+	if leaving := web.DrainContext(ctx); leaving != nil {
 		return leaving
 	}
 	return a.stopping

@@ -124,7 +124,7 @@ func (f *fixture) port() *http.Client {
 	n := memnet.New(1)
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
 	require.NoError(f.t, err)
-	srv := &http.Server{Handler: f.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyPatience}
+	srv := &http.Server{Handler: f.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyTimeout}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
 	to := &http.Transport{DialContext: n.Host("client").Dial}

@@ -59,7 +59,7 @@ type connection struct {
 
 func (a *API) newConnection(ctx context.Context, conn net.Conn, used func()) *connection {
 	c := &connection{Conn: conn, memory: a.opts.Budget.Memory()}
-	c.info = peerInfo{Peer: access.PeerOf(ctx), used: used, conn: c, leaving: web.Leaving(ctx)}
+	c.info = peerInfo{Peer: access.PeerOf(ctx), used: used, conn: c, leaving: web.DrainContext(ctx)}
 	c.scanner.reserve = c.reserve
 	ctx = access.WithAddress(access.WithPeer(context.Background(), c.info.Peer), conn.RemoteAddr().String())
 	c.ctx, c.cancel = context.WithCancel(ctx)
@@ -90,7 +90,7 @@ func (c *connection) Read(p []byte) (n int, err error) {
 	}
 	c.memory.ShrinkTo(c.scanner.held)
 	if c.scanner.held > 0 && c.slowCheck == nil && c.ctx.Err() == nil {
-		c.slowCheck = time.AfterFunc(web.BodyPatience, c.abortSlowCalls)
+		c.slowCheck = time.AfterFunc(web.BodyTimeout, c.abortSlowCalls)
 	}
 	return scanned, err
 }
@@ -117,7 +117,7 @@ func (c *connection) abortSlowCalls() {
 	}
 	c.memory.ShrinkTo(c.scanner.held)
 	if c.scanner.held > 0 {
-		c.slowCheck = time.AfterFunc(web.BodyPatience/10, c.abortSlowCalls)
+		c.slowCheck = time.AfterFunc(web.BodyTimeout/10, c.abortSlowCalls)
 	}
 }
 
@@ -328,7 +328,7 @@ func (m *partialMessage) cost() int64 {
 
 // isOverdue reports whether the message arrives too slowly. It has as much time as the body of an HTTP request.
 func (m *partialMessage) isOverdue() bool {
-	allowed := web.BodyPatience + time.Duration(m.bodyRead)*time.Second/web.BodyRate
+	allowed := web.BodyTimeout + time.Duration(m.bodyRead)*time.Second/web.MinBodyRate
 	return m.cost() > 0 && time.Since(m.began) >= allowed
 }
 

@@ -146,7 +146,7 @@ type peerInfo struct {
 	access.Peer
 	used    func() // the argument of [API.ServeConn]
 	conn    *connection
-	leaving context.Context // from [web.Leaving]; nil unless the connection is to a virtual address
+	leaving context.Context // from [web.DrainContext]; nil unless the connection is to a virtual address
 }
 
 // ConnOf returns the connection that was passed to [API.ServeConn] for the gRPC call of ctx. It returns nil for

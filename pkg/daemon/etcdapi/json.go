@@ -118,13 +118,13 @@ func (a *API) Handler(next http.Handler) http.Handler {
 // nothing was sent yet.
 func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, call *jsonCall) error {
 	limit := int64(maxBody)
-	if access.IsStranger(r.Context()) {
+	if access.IsUnauthenticated(r.Context()) {
 		limit = maxLogin
 	}
 	m := a.opts.Budget.Memory()
 	defer m.Release()
 	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
-		defer web.RenewBody(w) // A wait for memory must not count against the client.
+		defer web.ResetBodyDeadline(w) // A wait for memory must not count against the client.
 		return m.Acquire(r.Context(), bytes)
 	})
 	if err != nil {

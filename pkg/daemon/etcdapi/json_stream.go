@@ -200,7 +200,7 @@ func (t *httpTransport) Read(p []byte) (int, error) {
 	}
 	// After the end of the body, net/http reads the connection itself. A deadline would make it end the request.
 	if !t.bodyDone.Load() {
-		deadline := time.Now().Add(web.BodyPatience)
+		deadline := time.Now().Add(web.BodyTimeout)
 		if t.idle {
 			deadline = time.Time{}
 		}

@@ -320,7 +320,7 @@ func TestAMessageMustArriveInTime(t *testing.T) {
 		for lines.Scan() {
 			require.Contains(t, lines.Text(), `"error"`)
 		}
-		require.InDelta(t, web.BodyPatience, time.Since(began), float64(2*lingerTimeout))
+		require.InDelta(t, web.BodyTimeout, time.Since(began), float64(2*lingerTimeout))
 		require.NoError(t, in.Close())
 	})
 }

@@ -148,7 +148,7 @@ func (e *exchange) acquireMemory(n int64) error {
 	if e.memory.TryAcquire(e.r.Context(), n) {
 		return nil
 	}
-	defer web.RenewBody(e.w)
+	defer web.ResetBodyDeadline(e.w)
 	return e.memory.Acquire(e.r.Context(), n)
 }
 
@@ -194,7 +194,7 @@ func (e *exchange) sendJSON(text []byte) {
 	h := e.w.Header()
 	h["Content-Type"], h["Cache-Control"] = jsonText, noCache
 	h["Content-Length"] = []string{strconv.Itoa(len(text))}
-	_, _ = web.Answer(e.w, len(text)).Write(text) // the client may be gone
+	_, _ = web.AnswerWriter(e.w, len(text)).Write(text) // the client may be gone
 }
 
 func (e *exchange) sendNoContent() {

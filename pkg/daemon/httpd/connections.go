@@ -99,7 +99,7 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) admit(c *connection) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	unauthenticated := secure.IsStranger(c.Conn)
+	unauthenticated := secure.IsUnauthenticated(c.Conn)
 	if unauthenticated && len(l.unauthenticated) >= l.maxUnauthenticated && !l.evictIdle(l.unauthenticated) {
 		return false
 	}
@@ -190,7 +190,7 @@ func (l *listener) server(h http.Handler) *http.Server {
 		ConnState:         trackState,
 		ConnContext:       withConnection,
 		ReadHeaderTimeout: readHeaderTimeout,
-		ReadTimeout:       web.BodyPatience, // [web.Body] extends it for large bodies.
+		ReadTimeout:       web.BodyTimeout, // [web.BodyReader] extends it for large bodies.
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 	}
@@ -241,7 +241,7 @@ func (l *listener) limitRequests(next http.Handler) http.Handler {
 		case access.Client:
 			maxBusy = l.maxOpen * 3 / 4
 		case access.Member:
-		case access.Checker:
+		case access.HealthCheck:
 			c.markIdle()
 			next.ServeHTTP(w, r)
 			return
@@ -286,11 +286,11 @@ func surviveHalfClose(next http.Handler) http.Handler {
 func countUse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(connectionKey{}).(*connection)
-		if !c.used.Load() && access.CallerOf(r) != access.Checker {
+		if !c.used.Load() && access.CallerOf(r) != access.HealthCheck {
 			c.markUsed()
 		}
 		user := access.UserOf(r.Context())
-		if user == protocol.RootUser || access.CallerOf(r) == access.Checker {
+		if user == protocol.RootUser || access.CallerOf(r) == access.HealthCheck {
 			user = "" // The empty name has no limit. Many programs may share root.
 		}
 		if err := c.listener.perUser.Acquire(user); err != nil {

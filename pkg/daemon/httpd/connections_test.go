@@ -163,7 +163,7 @@ func TestOneUserLeavesConnectionsToOthers(t *testing.T) {
 			}
 		}))
 		server := conns.server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			ctx, _ := access.For(access.WithPeer(r.Context(), access.Peer{Encrypted: true, Role: access.RoleNode}), r.Header.Get("User"))
+			ctx, _ := access.WithForwardedUser(access.WithPeer(r.Context(), access.Peer{Encrypted: true, Role: access.RoleNode}), r.Header.Get("User"))
 			used.ServeHTTP(w, r.WithContext(ctx))
 		}))
 		go func() { _ = server.Serve(conns) }()

@@ -179,7 +179,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 		switch inner := conn.(type) {
 		case *virtualConn:
 			inner.served.Store(c)
-			return web.WithLeaving(ctx, inner.drainCtx)
+			return web.WithDrain(ctx, inner.drainCtx)
 		case interface{ NetConn() net.Conn }:
 			conn = inner.NetConn()
 		default:
@@ -191,7 +191,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 // applyDrain applies a drain to the requests on connections to the virtual address.
 func applyDrain(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		drainCtx := web.Leaving(r.Context())
+		drainCtx := web.DrainContext(r.Context())
 		if drainCtx != nil && drainCtx.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}

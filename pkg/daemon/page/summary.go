@@ -56,7 +56,7 @@ func (v *View) healthByProblems() Health {
 	if len(v.Problems) > 0 {
 		return Warning
 	}
-	return Well
+	return Healthy
 }
 
 // servedClause says that all maps are served. The caller has checked that.
@@ -160,7 +160,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, n.Why)
 	}
 	all = append(all, c.AddressProblems()...)
-	all = append(all, c.Stray(), c.FeaturesOff(), sameMachineProblem(c))
+	all = append(all, c.StrayMonitors(), c.FeaturesOff(), sameMachineProblem(c))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 

@@ -17,7 +17,7 @@ type Health string
 
 // These are the values of [Health], the best first.
 const (
-	Well    Health = "well"
+	Healthy Health = "well"
 	Warning Health = "warning" // everything is served, but something is missing
 	Failure Health = "failure" // requests may wait or be refused
 )
@@ -92,8 +92,8 @@ type Rights struct {
 	Map   func(id protocol.MapID) bool // read a map
 }
 
-// Everything returns the rights of an operator.
-func Everything() Rights {
+// AllRights returns the rights of an operator.
+func AllRights() Rights {
 	return Rights{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
 }
 
@@ -138,7 +138,7 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 func newMap(m wire.MapView, s protocol.Settings) Map {
 	out := Map{
 		Name:    m.Name,
-		Health:  Well,
+		Health:  Healthy,
 		Primary: m.Primary,
 		Serving: m.Serving,
 		InSync:  append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
@@ -171,7 +171,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	out := Node{
 		Name:        n.Name,
 		Address:     n.Address,
-		Health:      Well,
+		Health:      Healthy,
 		State:       n.Describe(n.State),
 		Maintenance: n.Maintenance,
 		AgeMS:       n.HeartbeatAgeMS,
@@ -209,7 +209,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	if n.Closed != "" {
 		out.Health = Failure
 	}
-	if out.Health == Well && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {
+	if out.Health == Healthy && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {
 		out.Health = Warning
 	}
 	return out

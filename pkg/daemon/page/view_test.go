@@ -42,15 +42,15 @@ func TestSummary(t *testing.T) {
 		problems []string
 	}{
 		"one map": {
-			maps: 1, health: Well,
+			maps: 1, health: Healthy,
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
 		"several maps": {
-			maps: 3, health: Well,
+			maps: 3, health: Healthy,
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
 		"one copy wanted": {
-			maps: 1, health: Well,
+			maps: 1, health: Healthy,
 			change: func(c *wire.Cluster) {
 				alone(c, 0)
 				c.Settings.WantCopies = 1
@@ -148,7 +148,7 @@ func TestSummary(t *testing.T) {
 			problems: []string{"app2 and m1 are on the same machine: if it fails, no other node takes over. Run monitors on machines of their own"},
 		},
 		"a node and one monitor of three on one machine": {
-			maps: 1, health: Well,
+			maps: 1, health: Healthy,
 			change: func(c *wire.Cluster) {
 				c.Monitors = []wire.MonitorView{
 					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true}, {Name: "m2", Address: "10.0.0.2:8080", Reachable: true}, {Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
@@ -169,7 +169,7 @@ func TestSummary(t *testing.T) {
 			problems: []string{"app1 and m1, m3 are on the same machine: if it fails, no other node takes over. Run monitors on machines of their own"},
 		},
 		"everything on one machine, to try it": {
-			maps: 1, health: Well,
+			maps: 1, health: Healthy,
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].Address, c.Nodes[0].Address = "127.0.0.1:8080", "127.0.0.1:8081"
 			},
@@ -216,7 +216,7 @@ func TestSummary(t *testing.T) {
 			if test.change != nil {
 				test.change(&c)
 			}
-			v := NewView("m1", c, Everything())
+			v := NewView("m1", c, AllRights())
 			require.Equal(t, test.summary, v.Summary)
 			require.Equal(t, test.health, v.Health)
 			require.Equal(t, append([]string{}, test.problems...), v.Problems)
@@ -232,7 +232,7 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 		c := healthy(maps)
 		c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateSpare})
 		change(&c)
-		for _, n := range NewView("m1", c, Everything()).Nodes {
+		for _, n := range NewView("m1", c, AllRights()).Nodes {
 			all = append(all, n.IfFailed)
 		}
 		return all

@@ -57,8 +57,8 @@ type AdoptOrder struct {
 	Force  bool   // accept that acknowledged writes may be lost
 }
 
-// Adoption checks an order for an adoption. It returns the command that rebuilds the registry, or a refusal.
-func (m *Monitor) Adoption(o AdoptOrder, now time.Time) (*registry.Adopt, error) {
+// Adopt checks an order for an adoption. It returns the command that rebuilds the registry, or a refusal.
+func (m *Monitor) Adopt(o AdoptOrder, now time.Time) (*registry.Adopt, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
@@ -93,9 +93,9 @@ func (m *Monitor) Adoption(o AdoptOrder, now time.Time) (*registry.Adopt, error)
 // Witness is a process that this monitor has heard, whether it is registered or refused, with its last report.
 type Witness struct {
 	protocol.NodeReport
-	Ago   time.Duration // the age of the report
-	There bool          // the process counts as running: its report is recent, and it is not down
-	Why   string        // why it is refused; empty if it is not
+	Ago     time.Duration // the age of the report
+	Running bool          // the process counts as running: its report is recent, and it is not down
+	Refusal string        // why it is refused; empty if it is not
 }
 
 // Witnesses returns the processes that this monitor has heard, in the order of their names. Several can have one name.
@@ -168,7 +168,7 @@ type adoption struct {
 func (a *adoption) findCluster(name string, heard []Witness) error {
 	var running, joined []Witness
 	for _, w := range heard {
-		if !w.There || (name != "" && w.Name != name) {
+		if !w.Running || (name != "" && w.Name != name) {
 			continue
 		}
 		running = append(running, w)
@@ -249,7 +249,7 @@ func (a *adoption) choosePrimaries(ordered string) {
 			continue
 		}
 		for _, w := range a.witnesses {
-			if best, ok := a.primaries[id]; w.There && (!ok || w.isBetterThan(best, id, ordered)) {
+			if best, ok := a.primaries[id]; w.Running && (!ok || w.isBetterThan(best, id, ordered)) {
 				a.primaries[id] = w
 			}
 		}
@@ -288,7 +288,7 @@ func (a *adoption) checkNeeded() error {
 func (a *adoption) checkNodes() error {
 	running := map[string]Witness{}
 	for _, w := range a.witnesses {
-		if !w.There {
+		if !w.Running {
 			continue
 		}
 		if other, twice := running[w.Name]; twice {
@@ -296,7 +296,7 @@ func (a *adoption) checkNodes() error {
 		}
 		running[w.Name] = w
 		for _, other := range a.witnesses {
-			if other.There && other.UUID == w.UUID && other.Name != w.Name {
+			if other.Running && other.UUID == w.UUID && other.Name != w.Name {
 				return problem.Errorf(problem.DuplicateNode,
 					"%s and %s have copies of the same data directory: stop the one that has the copy", w.Name, other.Name)
 			}
@@ -317,7 +317,7 @@ func (a *adoption) checkNodes() error {
 // argument at the top of this file.
 func (a *adoption) findRisks() {
 	for _, w := range a.witnesses {
-		if !w.There {
+		if !w.Running {
 			continue
 		}
 		if why := a.whyAhead(w); why != "" { // Steps 2 and 6.
@@ -342,13 +342,13 @@ func (a *adoption) missingNodes() map[string]string {
 	// present has the names that are accounted for, and runningDirs the data directories.
 	present, runningDirs := map[string]bool{}, map[protocol.UUID]bool{}
 	for _, w := range a.witnesses {
-		if w.There {
+		if w.Running {
 			present[w.Name], runningDirs[w.UUID] = true, true
 		}
 	}
 	missing := map[string]string{}
 	for _, w := range a.witnesses {
-		if !w.There {
+		if !w.Running {
 			missing[w.Name] = fmt.Sprintf("%s was last heard %s ago", w.Name, w.Ago.Round(time.Second))
 			if !w.IsEmpty() {
 				delete(present, w.Name) // Another directory under this name does not have its records.
@@ -448,7 +448,7 @@ func (a *adoption) describeWitnesses() string {
 			}
 			parts = append(parts, text)
 		}
-		if !w.There {
+		if !w.Running {
 			parts = append(parts, fmt.Sprintf("(%s ago)", w.Ago.Round(time.Second)))
 		}
 		nodes = append(nodes, strings.Join(parts, " "))
@@ -459,18 +459,18 @@ func (a *adoption) describeWitnesses() string {
 // command returns the command that rebuilds the registry.
 func (a *adoption) command(o AdoptOrder) *registry.Adopt {
 	command := &registry.Adopt{
-		Over:    a.reg.Cluster,
-		Cluster: a.cluster,
-		Dropped: a.dropped,
-		Stamps:  a.reg.Stamps.Newest().Count,
-		Reason:  o.Reason,
-		By:      o.By,
-		Heard:   protocol.Line(a.describeWitnesses(), protocol.MaxDetail/2),
-		Loss:    protocol.Line(strings.Join(a.risks, "; "), protocol.MaxDetail/4),
+		DecidedOn: a.reg.Cluster,
+		Cluster:   a.cluster,
+		Dropped:   a.dropped,
+		Stamps:    a.reg.Stamps.Newest().Count,
+		Reason:    o.Reason,
+		By:        o.By,
+		Heard:     protocol.Line(a.describeWitnesses(), protocol.MaxDetail/2),
+		Loss:      protocol.Line(strings.Join(a.risks, "; "), protocol.MaxDetail/4),
 	}
 	for _, w := range a.witnesses {
 		command.Stamps = max(command.Stamps, w.Stamp.Count)
-		if w.There {
+		if w.Running {
 			command.Nodes = append(command.Nodes, entryOf(w.NodeReport))
 		}
 	}
@@ -487,13 +487,13 @@ func (a *adoption) command(o AdoptOrder) *registry.Adopt {
 func (a *adoption) adoptMap(id protocol.MapID) registry.AdoptMap {
 	old, primary := a.reg.Maps[id], a.primaries[id]
 	adopted := registry.AdoptMap{
-		Map:     id,
-		Name:    old.Name,
-		Over:    old.Version,
-		Primary: protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
-		Epoch:   max(old.Epoch, a.reg.Adopted),
-		Version: old.Version,
-		Members: []protocol.UUID{primary.UUID},
+		Map:       id,
+		Name:      old.Name,
+		DecidedOn: old.Version,
+		Primary:   protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
+		Epoch:     max(old.Epoch, a.reg.Adopted),
+		Version:   old.Version,
+		Members:   []protocol.UUID{primary.UUID},
 	}
 	holdersFirst := slices.Clone(a.witnesses)
 	slices.SortStableFunc(holdersFirst, func(v, w Witness) int { return oneIf(w.Holds(id)) - oneIf(v.Holds(id)) })
@@ -504,7 +504,7 @@ func (a *adoption) adoptMap(id protocol.MapID) registry.AdoptMap {
 		adopted.Version = max(adopted.Version, replica.Version)
 		entry := a.reg.Nodes[w.Name]
 		staysOut := (entry.UUID == w.UUID && entry.Maintenance) || w.Follower
-		if w.There && w.UUID != primary.UUID && !staysOut && len(adopted.Members) < a.reg.Settings.WantCopies {
+		if w.Running && w.UUID != primary.UUID && !staysOut && len(adopted.Members) < a.reg.Settings.WantCopies {
 			adopted.Members = append(adopted.Members, w.UUID)
 		}
 	}

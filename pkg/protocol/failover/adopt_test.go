@@ -46,7 +46,7 @@ func adoptA() AdoptOrder { return AdoptOrder{Node: "A", Reason: "disk lost", By:
 // adopts requires that an order is accepted, carries it out, and returns its command.
 func (f *fixture) adopts(o AdoptOrder) registry.Adopt {
 	f.t.Helper()
-	c, err := f.m.Adoption(o, f.now)
+	c, err := f.m.Adopt(o, f.now)
 	require.NoError(f.t, err, "refused")
 	require.NoError(f.t, f.applies(registry.Command{Adopt: c}))
 	f.carryOut()
@@ -55,7 +55,7 @@ func (f *fixture) adopts(o AdoptOrder) registry.Adopt {
 
 func (f *fixture) refusesAdoption(o AdoptOrder, code problem.Code, why string) string {
 	f.t.Helper()
-	c, err := f.m.Adoption(o, f.now)
+	c, err := f.m.Adopt(o, f.now)
 	require.Error(f.t, err, "not refused")
 	require.Nil(f.t, c)
 	require.Equal(f.t, code, problem.CodeOf(err), err.Error())
@@ -236,7 +236,7 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 		{"no such node", func(*fixture) {}, AdoptOrder{Node: "X", Reason: "r"}, problem.NotFound, "heard were: A, B"},
 		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, adoptA(), problem.NotFound, `no node named "A" is heard at the moment`},
 		{"no reason", func(*fixture) {}, AdoptOrder{Node: "A", Reason: " "}, problem.BadRequest, "needs a reason"},
-		{"a follower", func(f *fixture) { f.m.Lead(false, f.now) }, adoptA(), problem.NoLeader, "ask the leader"},
+		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, adoptA(), problem.NoLeader, "ask the leader"},
 		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, adoptA(), problem.NoLeader, "ask again in a moment"},
 		{"damaged", func(f *fixture) { f.damages("A") }, adoptA(), problem.StaleVersion, "A has a damaged journal"},
 		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, adoptA(), problem.StaleVersion, "A is stopping"},

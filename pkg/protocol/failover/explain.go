@@ -56,9 +56,9 @@ func (m *Monitor) Spares(id protocol.MapID, now time.Time) []string {
 	return names
 }
 
-// RegistryStuck sets why the registry accepts no changes now, or "" if it does. Only [Monitor.Prospect] and
+// SetRegistryStuck sets why the registry accepts no changes now, or "" if it does. Only [Monitor.Prospect] and
 // [Monitor.Explain] depend on it. The rules still propose commands.
-func (m *Monitor) RegistryStuck(why string) { m.registryStuck = why }
+func (m *Monitor) SetRegistryStuck(why string) { m.registryStuck = why }
 
 // Prospect says whether a failover of a map is possible now. Either Candidate or Reason is set.
 type Prospect struct {
@@ -88,10 +88,10 @@ type Explanation struct {
 
 // NodeProspect says whether a node could be promoted now.
 type NodeProspect struct {
-	Name   string
-	Can    bool   // the node could be promoted
-	Why    string // why it could not, and what to do about it
-	InSync bool
+	Name       string
+	Promotable bool   // the node could be promoted
+	Why        string // why it could not, and what to do about it
+	InSync     bool
 }
 
 // Explain returns the [Prospect] of a map, and says for each registered node whether it could be promoted.
@@ -129,7 +129,7 @@ func (f *facts) nodeProspect(w *watchedNode) NodeProspect {
 		p.Why = cmp.Or(w.whyClosed(), "it is the primary")
 	case p.InSync:
 		p.Why = cmp.Or(f.whyNotPromotable(u, w), f.whyCannotDecide())
-		p.Can = p.Why == ""
+		p.Promotable = p.Why == ""
 	case w.isFollower():
 		p.Why = onlyByForce("a follower")
 	case w.entry.Maintenance:

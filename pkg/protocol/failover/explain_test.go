@@ -31,7 +31,7 @@ func TestExplainNamesTheCandidate(t *testing.T) {
 	require.Equal(t, 15*ms, x.Crashed)
 	require.Equal(t, 550*ms, x.Silent)
 	require.Equal(t, NodeProspect{Name: "A", Why: "it is the primary", InSync: true}, nodes["A"])
-	require.Equal(t, NodeProspect{Name: "B", Can: true, InSync: true}, nodes["B"])
+	require.Equal(t, NodeProspect{Name: "B", Promotable: true, InSync: true}, nodes["B"])
 }
 
 func TestExplainSaysWhoIsAwaited(t *testing.T) {
@@ -42,7 +42,7 @@ func TestExplainSaysWhoIsAwaited(t *testing.T) {
 	require.Empty(t, x.Candidate)
 	require.Contains(t, x.Reason, "B is down")
 	require.Contains(t, x.Loss, "A or B returns with its disk")
-	require.False(t, nodes["B"].Can)
+	require.False(t, nodes["B"].Promotable)
 	require.Contains(t, nodes["B"].Why, "start it again")
 }
 
@@ -71,7 +71,7 @@ func TestExplainTellsOfMaintenance(t *testing.T) {
 		Version: config.Version, Epoch: config.Epoch, Primary: config.Primary, InSync: []protocol.UUID{"A", "C"},
 	}}))
 	_, nodes := f.explains()
-	require.False(t, nodes["B"].Can)
+	require.False(t, nodes["B"].Promotable)
 	require.Contains(t, nodes["B"].Why, "-maintenance B=off")
 }
 

@@ -197,9 +197,9 @@ func (f *facts) isOutcomeAwaited() bool {
 // Relief is as safe as any failover, because the standby is one of the candidates. See ../DESIGN.md, section 11.
 
 const (
-	// ReachEvery is the time between two reach checks, and also how long each may take. A node must fail
+	// ReachInterval is the time between two reach checks, and also how long each may take. A node must fail
 	// [protocol.ClosedAfter] of them in a row to count as closed.
-	ReachEvery = time.Second
+	ReachInterval = time.Second
 	// reliefInterval is the least time between two changes of a map's primary because it was closed or full. The load
 	// moves along with the map, and could otherwise drive it back.
 	reliefInterval = 10 * time.Minute
@@ -279,7 +279,7 @@ func (w *watchedNode) fullDiskDelay() time.Duration {
 
 // recoveryDelay returns how long a standby must have been neither closed nor full. One repair often ends the fault at
 // the primary as well, and the monitor learns that up to two reach checks later.
-func (w *watchedNode) recoveryDelay() time.Duration { return 2*ReachEvery + w.fullDiskDelay() }
+func (w *watchedNode) recoveryDelay() time.Duration { return 2*ReachInterval + w.fullDiskDelay() }
 
 // reachChecks is what this monitor's reach checks have shown about a node.
 type reachChecks struct {

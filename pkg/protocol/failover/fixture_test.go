@@ -68,7 +68,7 @@ func newFixture(t *testing.T, reg registry.Registry) *fixture {
 		}
 	}
 	f.m = New(DefaultConfig(), reg, wall)
-	f.m.Lead(true, wall)
+	f.m.SetLeader(true, wall)
 	f.carryOut()
 	return f
 }
@@ -105,7 +105,7 @@ func (f *fixture) carryOut() {
 				f.ended = append(f.ended, e)
 			case EffectAskPeers:
 				f.asked = append(f.asked, e.Node)
-			case EffectYield:
+			case EffectTransferLead:
 				f.yields = append(f.yields, e)
 			}
 		}
@@ -121,7 +121,7 @@ func (f *fixture) applies(c registry.Command) error {
 	next, err := f.reg.Apply(c)
 	if err == nil {
 		f.reg = next
-		f.m.Registry(f.reg, f.now)
+		f.m.SetRegistry(f.reg, f.now)
 	}
 	return err
 }

@@ -117,7 +117,7 @@ func TestMapsOfADeadNodeAreSpread(t *testing.T) {
 	require.Equal(t, map[string]registry.NodeLoad{"b": {Copies: 12, Primaries: 6}, "c": {Copies: 12, Primaries: 6}}, f.spread(), "spares have taken the place of its copies")
 
 	f.returns("a", of("ua", 2))
-	before := f.reg.NextID
+	before := f.reg.LastEventID
 	f.live(5 * time.Second)
 	require.Equal(t, registry.NodeLoad{}, f.spread()["a"], "nothing moves at once")
 	f.live(10 * time.Minute)
@@ -125,11 +125,11 @@ func TestMapsOfADeadNodeAreSpread(t *testing.T) {
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
-	require.Less(t, f.reg.NextID-before, uint64(100), "no map moves back and forth")
+	require.Less(t, f.reg.LastEventID-before, uint64(100), "no map moves back and forth")
 
-	quiet := f.reg.NextID
+	quiet := f.reg.LastEventID
 	f.live(time.Minute)
-	require.Equal(t, quiet, f.reg.NextID, "a balance is the end of it")
+	require.Equal(t, quiet, f.reg.LastEventID, "a balance is the end of it")
 }
 
 func TestAnOperatorsChoiceStays(t *testing.T) {
@@ -373,7 +373,7 @@ func TestNothingMovesWhilePaused(t *testing.T) {
 	f.live(time.Second)
 	settings := f.reg.Settings
 	settings.Paused = true
-	require.NoError(t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: settings}}))
+	require.NoError(t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: settings}}))
 	f.returns("a", of("ua", 2))
 	f.live(time.Minute)
 	require.Zero(t, f.spread()["a"].Primaries)
@@ -425,7 +425,7 @@ func crowded(count int) (registry.Registry, []protocol.NodeReport) {
 // watching returns a monitor that leads and has heard all nodes.
 func watching(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, time.Time) {
 	m, now := New(DefaultConfig(), reg, wall), wall
-	m.Lead(true, now)
+	m.SetLeader(true, now)
 	for range 5 {
 		now = now.Add(100 * ms)
 		m.Awake(now)
@@ -538,7 +538,7 @@ func BenchmarkTakeover(b *testing.B) {
 							reg = next
 							applied++
 							if applied%10 == 0 {
-								m.Registry(reg, now)
+								m.SetRegistry(reg, now)
 								m.Tick(now)
 							}
 						}

@@ -16,7 +16,7 @@ import (
 func wants(reg registry.Registry, n int) registry.Command {
 	s := reg.Settings
 	s.WantCopies = n
-	return registry.Command{SetConfig: &registry.SetConfig{Settings: s}}
+	return registry.Command{SetSettings: &registry.SetSettings{Settings: s}}
 }
 
 func (f *fixture) wants(n int) {
@@ -82,7 +82,7 @@ func TestMissingMemberIsNotReplaced(t *testing.T) {
 		"no member must be replaced": func(f *fixture) {
 			s := f.reg.Settings
 			s.ReplaceAfter = 0
-			require.NoError(f.t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(f.t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -175,7 +175,7 @@ func TestSurplusMembersLeave(t *testing.T) {
 
 func TestRemovedStandbyIsReplacedFirst(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
-	require.NoError(t, f.m.MayRemove("B", f.now))
+	require.NoError(t, f.m.CheckRemove("B", f.now))
 	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	f.carryOut()
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members(), "its copy counts until the spare's does")
@@ -261,12 +261,12 @@ func TestRemovedNodeComesBack(t *testing.T) {
 
 func TestMayRemove(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	require.NoError(t, f.m.MayRemove("B", f.now))
-	require.NoError(t, f.m.MayRemove("C", f.now), "it is not in sync")
-	require.NoError(t, f.m.MayRemove("X", f.now), "the registry refuses it")
+	require.NoError(t, f.m.CheckRemove("B", f.now))
+	require.NoError(t, f.m.CheckRemove("C", f.now), "it is not in sync")
+	require.NoError(t, f.m.CheckRemove("X", f.now), "the registry refuses it")
 	f.crashes("A")
 	f.passes(30 * ms)
-	err := f.m.MayRemove("B", f.now)
+	err := f.m.CheckRemove("B", f.now)
 	require.Error(t, err)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
 	require.ErrorContains(t, err, "B is the only replica of map default in sync that is well")
@@ -390,11 +390,11 @@ func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	heard := f.m.Witnesses(f.now)
 	require.Len(t, heard, 1)
-	require.Contains(t, heard[0].Why, "start all monitors with the same -peers")
+	require.Contains(t, heard[0].Refusal, "start all monitors with the same -peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.passes(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
-	require.Empty(t, f.m.Witnesses(f.now)[0].Why)
+	require.Empty(t, f.m.Witnesses(f.now)[0].Refusal)
 
 	// A registry in use accepts such a node: it cannot form a second cluster.
 	f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B", Boot: boot(1), Address: "B:1", StrayMonitors: 1}

@@ -57,8 +57,8 @@ type Config struct {
 	LeadTransferInterval time.Duration
 	// BalanceDelay is how long all maps must have been unchanged before a copy or a primary is moved for the balance.
 	BalanceDelay time.Duration
-	// StampEvery is the time between two stamps of the registry by the leading monitor.
-	StampEvery time.Duration
+	// StampInterval is the time between two stamps of the registry by the leading monitor.
+	StampInterval time.Duration
 	// Stamp is the random id of this monitor's stamps. Each start needs another one.
 	Stamp string
 }
@@ -78,7 +78,7 @@ func DefaultConfig() Config {
 		OverrideDelay:        time.Minute,
 		LeadTransferInterval: 10 * time.Second,
 		BalanceDelay:         10 * time.Second,
-		StampEvery:           time.Minute,
+		StampInterval:        time.Minute,
 	}
 }
 
@@ -88,7 +88,7 @@ func DefaultConfig() Config {
 //
 // An event becomes effects in four steps:
 //  1. The caller calls [Monitor.Awake], and then the method of the event: [Monitor.Heard] for a heartbeat,
-//     [Monitor.Registry] for a new state of the registry, [Monitor.Tick] for the passing of time, and so on.
+//     [Monitor.SetRegistry] for a new state of the registry, [Monitor.Tick] for the passing of time, and so on.
 //  2. That method updates what the monitor knows about nodes and maps.
 //  3. If the event can change a decision, the monitor computes the facts about each map concerned (facts.go), and
 //     applies the first rule that fits them (rules.go). Most heartbeats bring no news, and skip this step. Some events
@@ -111,7 +111,7 @@ type Monitor struct {
 	// The registry, as the caller last set it.
 	reg           registry.Registry
 	leader        bool   // this monitor leads the registry
-	registryStuck string // see RegistryStuck
+	registryStuck string // see SetRegistryStuck
 	// load counts the copies and primaries of each node in reg. Promotions that were proposed since are added.
 	load map[protocol.UUID]registry.NodeLoad
 
@@ -158,8 +158,8 @@ func New(cfg Config, reg registry.Registry, now time.Time) *Monitor {
 	return m
 }
 
-// Lead sets whether this monitor leads the registry.
-func (m *Monitor) Lead(leader bool, now time.Time) {
+// SetLeader sets whether this monitor leads the registry.
+func (m *Monitor) SetLeader(leader bool, now time.Time) {
 	if leader == m.leader {
 		return
 	}
@@ -173,8 +173,8 @@ func (m *Monitor) Lead(leader bool, now time.Time) {
 	m.decide(now)
 }
 
-// Registry sets the newest state of the registry.
-func (m *Monitor) Registry(reg registry.Registry, now time.Time) {
+// SetRegistry sets the newest state of the registry.
+func (m *Monitor) SetRegistry(reg registry.Registry, now time.Time) {
 	if changed := m.storeRegistry(reg, now); len(changed) > 0 {
 		m.decideMaps(changed, now) // The next tick covers the other maps.
 	} else {
@@ -490,7 +490,7 @@ type Effect struct {
 	Node    string
 	Address string
 	Probe   uint64        // the number to pass to ProbeDone
-	Within  time.Duration // how long to wait for the answer to a probe
+	Timeout time.Duration // how long to wait for the answer to a probe
 	Command registry.Command
 	Level   LogLevel
 	Map     protocol.MapID
@@ -530,8 +530,8 @@ const (
 	// EffectAskPeers asks the other monitors when they last heard Node. The caller passes the answers to
 	// [Monitor.PeerHears].
 	EffectAskPeers
-	// EffectYield proposes Command, which is a note for the history, and transfers the leadership to the monitor Peer.
-	EffectYield
+	// EffectTransferLead proposes Command, which is a note for the history, and transfers the leadership to the monitor Peer.
+	EffectTransferLead
 )
 
 // LogLevel is the level of an [EffectLog].

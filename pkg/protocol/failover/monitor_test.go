@@ -56,7 +56,7 @@ func pairOf(t *testing.T, seed uint64) *pair {
 	}
 	cfg := DefaultConfig()
 	p.often, p.seldom = New(cfg, reg, wall), New(cfg, reg, wall)
-	p.tell(func(m *Monitor) { m.Lead(true, p.now) })
+	p.tell(func(m *Monitor) { m.SetLeader(true, p.now) })
 	p.in(p.upTo(400), p.mishap)
 	return p
 }
@@ -131,7 +131,7 @@ func (p *pair) carryOut() {
 					p.tell(func(m *Monitor) { m.Answered(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
-		case EffectLog, EffectAnswered, EffectOrderDone, EffectYield:
+		case EffectLog, EffectAnswered, EffectOrderDone, EffectTransferLead:
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (p *pair) applies(c registry.Command) {
 	c.At = p.now
 	if next, err := p.reg.Apply(c); err == nil {
 		p.reg = next
-		p.tell(func(m *Monitor) { m.Registry(p.reg, p.now) })
+		p.tell(func(m *Monitor) { m.SetRegistry(p.reg, p.now) })
 	}
 }
 
@@ -226,8 +226,8 @@ func (p *pair) heals(name string) {
 	}
 	p.away[name], p.refuses[name], p.mute[name] = false, false, false
 	n.Disk.OldestUnsyncedMS, n.Disk.Full, n.Stopping, n.State = 0, false, false, protocol.StateStandby
-	p.applies(registry.Command{SetMaintained: &registry.SetMaintenance{Node: name}})
-	p.tell(func(m *Monitor) { m.Lead(true, p.now) })
+	p.applies(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name}})
+	p.tell(func(m *Monitor) { m.SetLeader(true, p.now) })
 }
 
 // mishap causes a fault, or gives an operator's order.
@@ -252,18 +252,18 @@ func (p *pair) mishap() {
 	case 6:
 		n.Stopping = !n.Stopping
 	case 7:
-		p.applies(registry.Command{SetMaintained: &registry.SetMaintenance{Node: name, On: p.rng.IntN(2) == 0}})
+		p.applies(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name, On: p.rng.IntN(2) == 0}})
 	case 8:
 		s := p.reg.Settings
 		s.Paused = !s.Paused
-		p.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s, Over: &p.reg.Settings}})
+		p.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s, DecidedOn: &p.reg.Settings}})
 	case 9:
 		p.tell(func(m *Monitor) { _, _ = m.Switchover(Order{To: name}, p.now) })
 	case 10:
 		p.tell(func(m *Monitor) { _, _ = m.FailOver(Order{}, p.now) })
 	case 11:
 		leads := p.rng.IntN(3) > 0
-		p.tell(func(m *Monitor) { m.Lead(leads, p.now) })
+		p.tell(func(m *Monitor) { m.SetLeader(leads, p.now) })
 	case 12:
 		p.now = p.now.Add(210*ms + p.upTo(400)) // the process is suspended
 	case 13:

@@ -335,7 +335,7 @@ func (w *watchedNode) whyLastChoice(config protocol.MapConfig) string {
 // may run at another address, or have been restored from a backup. See ../DESIGN.md, section 7.
 func (w *watchedNode) whyWrongCopy(config protocol.MapConfig) string {
 	if config.Addresses[w.entry.UUID] != w.entry.Address {
-		return w.entry.Misplaced(config)
+		return w.entry.ExplainMisplaced(config)
 	}
 	committed, end := w.entry.Committed[config.Map], w.report.Map(config.Map).Position
 	// An override may have given up what was committed in earlier epochs.
@@ -360,7 +360,7 @@ const claimTimeout = time.Second
 //  2. The new process answers at the address that it reports.
 //
 // If the old address is silent, the old process may be alive behind a broken network. A claim with the same data
-// directory then needs an operator: see [Monitor.Moved], and ../DESIGN.md, section 7.
+// directory then needs an operator: see [Monitor.ConfirmMove], and ../DESIGN.md, section 7.
 type claim struct {
 	report  protocol.NodeReport
 	heardAt time.Time
@@ -413,7 +413,7 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 		Journal: c.report.JournalEpoch(),
 	}
 	switch {
-	case !w.m.reg.MayBring(directory):
+	case !w.m.reg.AcceptsJournals(directory):
 		err := unknownJournalError(w.name)
 		if c.report.Cluster == "" {
 			return err // It belongs to no cluster, so no adoption needs to know of it.
@@ -516,7 +516,7 @@ func (w *watchedNode) registration(report protocol.NodeReport) *registry.Registe
 		Node:      entry,
 		Epoch:     report.Epoch(),
 		Empty:     report.IsEmpty(),
-		Over:      new(w.boot()),
+		DecidedOn: new(w.boot()),
 		Cluster:   report.Cluster,
 		Journal:   report.JournalEpoch(),
 		Committed: w.m.upkeep.highestCommitted(),

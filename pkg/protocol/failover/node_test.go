@@ -163,7 +163,7 @@ func TestStrangerAtTheAddressDoesNotKeepADeadNodeAlive(t *testing.T) {
 // silent node. When the node is heard again, that is outdated.
 func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	f.silent["A"] = true
 	f.passes(time.Second)
 	require.True(t, f.down("A"))
@@ -175,7 +175,7 @@ func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
 	delete(f.silent, "A")
 	f.passes(time.Second)
 	require.False(t, f.down("A"))
-	f.m.Lead(true, f.now)
+	f.m.SetLeader(true, f.now)
 	f.forget()
 	require.NoError(t, f.m.Heard(n, f.now))
 	f.carryOut()
@@ -234,7 +234,7 @@ func TestAnOlderCopyIsNotPromoted(t *testing.T) {
 
 	// A new leader has not heard any of these reports.
 	f.m = New(DefaultConfig(), f.reg, f.now)
-	f.m.Lead(true, f.now)
+	f.m.SetLeader(true, f.now)
 	f.returns("B", of("B", 2))
 	f.reports("B", protocol.Position{Epoch: 1, Seq: 39}, protocol.Position{Epoch: 1, Seq: 30})
 	f.passes(2 * time.Second)
@@ -297,7 +297,7 @@ func TestAMovedLastCopyNeedsAnOperator(t *testing.T) {
 	f.passes(2 * time.Second)
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
 	require.Contains(t, f.m.Prospect(0, f.now).Reason, "A runs at elsewhere:1, and its copy that was in sync at A:1: start it there; or,")
-	c, err := f.m.Moved("A", "ann", f.now)
+	c, err := f.m.ConfirmMove("A", "ann", f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.applies(registry.Command{Move: c}))
 	f.carryOut()
@@ -329,7 +329,7 @@ func TestANodeLeavesADeadMachineByOrder(t *testing.T) {
 			if test.name == "A" {
 				require.Contains(t, f.m.Prospect(0, f.now).Reason, "client -moved A")
 			}
-			c, err := f.m.Moved(test.name, "ann", f.now)
+			c, err := f.m.ConfirmMove(test.name, "ann", f.now)
 			require.NoError(t, err)
 			require.NoError(t, f.applies(registry.Command{Move: c}))
 			f.carryOut()
@@ -341,7 +341,7 @@ func TestANodeLeavesADeadMachineByOrder(t *testing.T) {
 
 func (f *fixture) mayNotMove(name string) string {
 	f.t.Helper()
-	_, err := f.m.Moved(name, "ann", f.now)
+	_, err := f.m.ConfirmMove(name, "ann", f.now)
 	require.Error(f.t, err)
 	return err.Error()
 }
@@ -464,7 +464,7 @@ func TestAnAdoptionGoesAboveTheHighestNumber(t *testing.T) {
 		n.Maps[0].Epoch, n.Maps[0].Version = protocol.Epoch(top), protocol.Version(top)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(*n, f.now)))
 	}
-	c, err := f.m.Adoption(adoptA(), f.now)
+	c, err := f.m.Adopt(adoptA(), f.now)
 	require.NoError(t, err)
 	err = f.applies(registry.Command{Adopt: c})
 	require.Equal(t, problem.BadRequest, problem.CodeOf(err))

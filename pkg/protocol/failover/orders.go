@@ -249,9 +249,9 @@ func (m *Monitor) checkReady(now time.Time) error {
 	return nil
 }
 
-// Moved checks an operator's statement that the data directory of a replica in sync was moved to the node's present
+// ConfirmMove checks an operator's statement that the data directory of a replica in sync was moved to the node's present
 // address, and that no other machine has it. It returns the command that stores the move.
-func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, error) {
+func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
@@ -287,8 +287,8 @@ func (m *Monitor) Moved(node, by string, now time.Time) (*registry.Move, error) 
 	return &registry.Move{Node: node, UUID: w.entry.UUID, Boot: w.entry.Boot, By: by}, nil
 }
 
-// MayRemove refuses to remove a node if it is in sync in a map that has no other healthy replica in sync.
-func (m *Monitor) MayRemove(name string, now time.Time) error {
+// CheckRemove refuses to remove a node if it is in sync in a map that has no other healthy replica in sync.
+func (m *Monitor) CheckRemove(name string, now time.Time) error {
 	entry, ok := m.reg.Nodes[name]
 	if !ok {
 		return nil // The registry refuses an unknown name.
@@ -306,9 +306,9 @@ func (m *Monitor) MayRemove(name string, now time.Time) error {
 	return nil
 }
 
-// Needed returns why a node in maintenance cannot be switched off yet, and what to do about it. It returns "" if the
+// WhyNeeded returns why a node in maintenance cannot be switched off yet, and what to do about it. It returns "" if the
 // node can be switched off, or is not in maintenance. temporary means that the reason will end by itself in a moment.
-func (m *Monitor) Needed(node string, now time.Time) (why string, temporary bool) {
+func (m *Monitor) WhyNeeded(node string, now time.Time) (why string, temporary bool) {
 	w := m.nodes[node]
 	if w == nil || !w.entry.Maintenance {
 		return "", false

@@ -53,7 +53,7 @@ func TestOrdersWithAnImpossibleReasonChangeNothing(t *testing.T) {
 		f.refusesOrder(problem.BadRequest)(f.m.FailOver(Order{Reason: bad}, f.now))
 		_, _, err := f.m.Override(Order{To: "B", Reason: bad}, true, f.now)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-		_, err = f.m.Adoption(AdoptOrder{Reason: bad, Force: true}, f.now)
+		_, err = f.m.Adopt(AdoptOrder{Reason: bad, Force: true}, f.now)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 	}
 	reason := strings.Repeat("<", protocol.MaxReason)
@@ -67,7 +67,7 @@ func TestOperatorsFailoverToAFullDisk(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	s := protocol.DefaultSettings()
 	s.Paused = true
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	f := at(t, c.Reg)
 	f.nodes["B"].Disk.Full = true
 	f.beats("B")
@@ -149,7 +149,7 @@ func TestOverrideRefuses(t *testing.T) {
 		c := registrytest.Born(t, "A", "B")
 		s := protocol.DefaultSettings()
 		s.Paused = true
-		c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+		c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 		f := at(t, c.Reg)
 		f.crashes("A")
 		f.passes(time.Second)
@@ -172,7 +172,7 @@ func TestOverrideRefuses(t *testing.T) {
 		{"to who is stopping", func() *fixture { f := dead(); f.nodes["C"].Stopping = true; f.beats("C"); return f }, Order{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is stopping"},
 		{"while the primary is heard", func() *fixture { return at(t, registrytest.Born(t, "A").Reg) }, Order{To: "C", Reason: "burnt"}, problem.WouldLoseData, "a switchover loses nothing"},
 		{"while another holds everything", paused, Order{To: "C", Reason: "burnt"}, problem.WouldLoseData, "B holds every acknowledged write"},
-		{"by a follower", func() *fixture { f := dead(); f.m.Lead(false, f.now); return f }, Order{To: "C", Reason: "burnt"}, problem.NoLeader, "ask the leader"},
+		{"by a follower", func() *fixture { f := dead(); f.m.SetLeader(false, f.now); return f }, Order{To: "C", Reason: "burnt"}, problem.NoLeader, "ask the leader"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := c.arrange()
@@ -224,17 +224,17 @@ func TestWhetherANodeInMaintenanceIsNeeded(t *testing.T) {
 		{"a standby without which no write is taken", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			s := f.reg.Settings
 			s.MinCopies = 2
-			require.NoError(f.t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(f.t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 			require.NoError(f.t, f.applies(registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A")))
 		}, "B", "all writes are refused without it, since min_copies is 2", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := at(t, registrytest.Born(t, c.nodes...).Reg)
 			c.arrange(f)
-			why, _ := f.m.Needed(c.node, f.now)
+			why, _ := f.m.WhyNeeded(c.node, f.now)
 			require.Empty(t, why, "it is not in maintenance")
 			require.NoError(t, f.applies(registrytest.Maintenance(c.node, true)))
-			why, passing := f.m.Needed(c.node, f.now)
+			why, passing := f.m.WhyNeeded(c.node, f.now)
 			require.Equal(t, c.passing, passing)
 			if c.why == "" {
 				require.Empty(t, why)

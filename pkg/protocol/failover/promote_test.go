@@ -185,9 +185,9 @@ func TestAFailoverThatCannotHappenIsNotSaidToBePossible(t *testing.T) {
 		{"paused", func(f *fixture) {
 			s := f.reg.Settings
 			s.Paused = true
-			require.NoError(f.t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+			require.NoError(f.t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 		}, "failover is paused: resume it with client -resume"},
-		{"the registry takes no change", func(f *fixture) { f.m.RegistryStuck("m1 knows no leader") }, "m1 knows no leader"},
+		{"the registry takes no change", func(f *fixture) { f.m.SetRegistryStuck("m1 knows no leader") }, "m1 knows no leader"},
 		{"the monitor slept", func(f *fixture) {
 			f.m.Tick(f.now)
 			f.now = f.now.Add(time.Minute)
@@ -205,7 +205,7 @@ func TestAFailoverThatCannotHappenIsNotSaidToBePossible(t *testing.T) {
 			f.refusesBecause(c.why)
 			x, nodes := f.explains()
 			require.Empty(t, x.Candidate)
-			require.Equal(t, c.name == "paused", nodes["B"].Can, "an operator can promote it while failovers are paused")
+			require.Equal(t, c.name == "paused", nodes["B"].Promotable, "an operator can promote it while failovers are paused")
 			require.Contains(t, x.Reason, c.why)
 			require.Contains(t, x.Loss, "reads and writes wait")
 		})
@@ -270,7 +270,7 @@ func TestAnAnswerMayComeBeforeTheNodeSaysThatItServes(t *testing.T) {
 // follows returns a monitor that does not lead. Its leader has decided a failover to B.
 func follows(t *testing.T) *fixture {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	f.crashes("A")
 	f.passes(300 * ms)
 	f.forget()
@@ -284,7 +284,7 @@ func follows(t *testing.T) *fixture {
 // report.
 func TestNextLeaderTellsTheStory(t *testing.T) {
 	f := follows(t)
-	f.m.Lead(true, f.now)
+	f.m.SetLeader(true, f.now)
 	f.passes(100 * ms)
 	require.Empty(t, f.promotions(), "it has been decided")
 	f.serves("B")
@@ -301,7 +301,7 @@ func TestFollowerForgetsTheStory(t *testing.T) {
 	f := follows(t)
 	f.serves("B")
 	f.passes(time.Minute)
-	f.m.Lead(true, f.now)
+	f.m.SetLeader(true, f.now)
 	f.passes(100 * ms)
 	require.Empty(t, f.finished, "it was the former leader's")
 	f.returns("B", of("B", 2))
@@ -323,7 +323,7 @@ func TestFollowerForgetsTheRefusal(t *testing.T) {
 	f.crashes("A")
 	f.passes(time.Second)
 	f.refusesBecause("B is down")
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	delete(f.silent, "B")
 	f.returns("A", of("A", 1))
 	f.passes(time.Second)
@@ -364,7 +364,7 @@ func TestAnotherChangeEndsTheStoryOfAPlan(t *testing.T) {
 			for range 3 {
 				f.reg, _ = f.reg.Apply(registrytest.Promote(f.reg.Maps[0].Version, of("C", 1)))
 			}
-			f.m.Registry(f.reg, f.now)
+			f.m.SetRegistry(f.reg, f.now)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

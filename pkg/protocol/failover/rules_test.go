@@ -117,7 +117,7 @@ func TestANodeThatIsAheadForAMomentIsNoFault(t *testing.T) {
 	f.passes(300 * ms)
 	require.Empty(t, f.promotions())
 	f.reg = next
-	f.m.Registry(f.reg, f.now)
+	f.m.SetRegistry(f.reg, f.now)
 	f.carryOut()
 	f.passes(time.Second)
 	require.Empty(t, f.promotions())
@@ -159,25 +159,25 @@ func TestPausedFailover(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	s := protocol.DefaultSettings()
 	s.Paused = true
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	f := at(t, c.Reg)
 	f.crashes("A")
 	f.passes(time.Second)
 	f.refusesBecause("client -resume")
 	s.Paused = false
-	require.NoError(t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+	require.NoError(t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 	f.carryOut()
 	f.promotes("B", "primary-down")
 }
 
 func TestOnlyTheLeaderDecides(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	f.crashes("A")
 	f.passes(time.Second)
 	require.Empty(t, f.proposed)
 	require.True(t, f.down("A"))
-	f.m.Lead(true, f.now) // it has finished learning, so it judges at once
+	f.m.SetLeader(true, f.now) // it has finished learning, so it judges at once
 	f.carryOut()
 	f.promotes("B", "primary-down")
 }
@@ -256,15 +256,15 @@ func TestEveryRuleIsReached(t *testing.T) {
 	}
 	scenario := func(inSync []protocol.UUID, play func(f *fixture)) {
 		f := newFixture(t, registrytest.Born(t, inSync...).Reg)
-		f.m.Lead(false, f.now)
-		f.m.Lead(true, f.now)
+		f.m.SetLeader(false, f.now)
+		f.m.SetLeader(true, f.now)
 		f.carryOut()
 		f.passes(400 * ms)
 		play(f)
 		f.passes(time.Second)
 		see(f)
 	}
-	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.m.Lead(false, f.now); f.carryOut() })
+	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.m.SetLeader(false, f.now); f.carryOut() })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.crashes("A"); f.passes(100 * ms); f.serves("B") })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.silent["A"] = true; f.passes(400 * ms) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.returns("A", of("A", 2)) })
@@ -280,7 +280,7 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) {
 		s := protocol.DefaultSettings()
 		s.Paused = true
-		require.NoError(t, f.applies(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}))
+		require.NoError(t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 		f.crashes("A")
 	})
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.orders(f.m.Switchover(Order{}, f.now)); f.passes(time.Second); f.answersSeal("") })

@@ -127,9 +127,9 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	}
 }
 
-// Ask returns the next number for a probe. The caller takes one before it sends a request of its own to a node, and
+// NextProbeNumber returns the next number for a probe. The caller takes one before it sends a request of its own to a node, and
 // passes it to [Monitor.HeardAnswer] with the answer.
-func (m *Monitor) Ask() uint64 {
+func (m *Monitor) NextProbeNumber() uint64 {
 	m.lastProbe++
 	return m.lastProbe
 }
@@ -208,8 +208,8 @@ func (w *watchedNode) probeCandidates() {
 
 // probe has the caller send a probe to an address, and returns its number.
 func (w *watchedNode) probe(address string) uint64 {
-	number := w.m.Ask()
-	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Within: w.probeTimeout()})
+	number := w.m.NextProbeNumber()
+	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Timeout: w.probeTimeout()})
 	return number
 }
 
@@ -378,5 +378,5 @@ func (d *decision) transferLead() {
 		"that monitor leads from now on, and there is no failover", name, to)
 	d.log(LogWarn, name, "leadership handed over", why)
 	note := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: why}
-	d.m.emit(Effect{Kind: EffectYield, Map: f.id, Peer: to, Command: registry.Command{Note: note}})
+	d.m.emit(Effect{Kind: EffectTransferLead, Map: f.id, Peer: to, Command: registry.Command{Note: note}})
 }

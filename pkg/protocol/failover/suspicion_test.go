@@ -110,7 +110,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 // comes on another connection, and may arrive last.
 func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	pushed := f.m.Ask()
+	pushed := f.m.NextProbeNumber()
 	f.crashes("A")
 	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.suspects("A"))
@@ -124,7 +124,7 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	f.silent["A"] = true
 	f.m.ConnClosed("A", boot(1), f.now)
 	f.carryOut()
-	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], f.m.Ask(), f.now))
+	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
 	require.False(t, f.suspects("A"))
 	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
 }
@@ -311,7 +311,7 @@ func TestDeafLeaderYields(t *testing.T) {
 	require.Equal(t, "leader-deaf", f.yields[0].Command.Note.Kind)
 	require.Contains(t, f.yields[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
 	require.Empty(t, f.promotions())
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	f.passes(10 * time.Second)
 	require.Empty(t, f.promotions())
 }
@@ -356,7 +356,7 @@ func TestOnlyTheLeaderAsksForThePrimary(t *testing.T) {
 	f.silent["B"] = true
 	f.passes(time.Second)
 	require.Empty(t, f.asked, "B is no primary")
-	f.m.Lead(false, f.now)
+	f.m.SetLeader(false, f.now)
 	f.silent["A"] = true
 	f.passes(time.Second)
 	require.Empty(t, f.asked)

@@ -123,7 +123,7 @@ func TestSwitchoverRefuses(t *testing.T) {
 		{"stopping", func(f *fixture) { f.stops("B") }, "B", problem.StaleVersion, "B is stopping"},
 		{"no node named, none healthy", func(f *fixture) { f.nodes["B"].Disk.Full = true }, "", problem.WouldLoseData, "B has a full disk"},
 		{"no node named, the only one is leaving", func(f *fixture) { require.NoError(f.t, f.applies(registrytest.Maintenance("B", true))) }, "", problem.WouldLoseData, "client -maintenance B=off"},
-		{"not the leader", func(f *fixture) { f.m.Lead(false, f.now) }, "B", problem.NoLeader, "ask the leader"},
+		{"not the leader", func(f *fixture) { f.m.SetLeader(false, f.now) }, "B", problem.NoLeader, "ask the leader"},
 		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, "B", problem.NoLeader, "ask again in a moment"},
 		{"registry behind", func(f *fixture) { f.nodes["C"].Maps[0].Epoch = 9; f.passes(time.Second) }, "B", problem.RegistryBehind, "the registry is older"},
 		{"the primary does not serve", func(f *fixture) { f.nodes["A"].Maps[0].Serving = false }, "B", problem.StaleVersion, "A does not serve at the moment"},
@@ -172,7 +172,7 @@ func TestSwitchoverIsGivenUp(t *testing.T) {
 		}, "B has left the in-sync set"},
 		{"the successor stops", func(f *fixture) { f.nodes["B"].Stopping = true; f.beats("B") }, "B is stopping"},
 		{"the successor is put in maintenance", func(f *fixture) { require.NoError(f.t, f.applies(registrytest.Maintenance("B", true))) }, "B is in maintenance"},
-		{"the leadership is lost", func(f *fixture) { f.m.Lead(false, f.now) }, "does not lead any more"},
+		{"the leadership is lost", func(f *fixture) { f.m.SetLeader(false, f.now) }, "does not lead any more"},
 		{"another is promoted", func(f *fixture) {
 			require.NoError(f.t, f.applies(registrytest.Promote(f.reg.Maps[0].Version, of("C", 1))))
 		}, "C has become the primary of epoch 2"},
@@ -281,7 +281,7 @@ func TestPlannedChangesWorkWhilePaused(t *testing.T) {
 		c := registrytest.Born(t, "A", "B")
 		s := protocol.DefaultSettings()
 		s.Paused = true
-		c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+		c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 		return at(t, c.Reg)
 	}
 	f := paused()

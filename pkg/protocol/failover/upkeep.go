@@ -43,7 +43,7 @@ func (u *upkeep) run(now time.Time) {
 // addDeadlines adds the times at which run may have something to do.
 func (u *upkeep) addDeadlines(d *deadlines) {
 	cfg := &u.m.cfg
-	d.addAfter(u.stampedAt, cfg.StampEvery)
+	d.addAfter(u.stampedAt, cfg.StampInterval)
 	d.addAfter(u.storeProposedAt, cfg.ProposalTimeout)
 	d.addAfter(u.dropProposedAt, cfg.ProposalTimeout)
 	d.addAfter(u.usersProposedAt, cfg.ProposalTimeout)
@@ -81,17 +81,17 @@ func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
 			reported[id] = watched.committed
 		}
 	}
-	return registry.HigherOf(u.m.reg.Committed, reported)
+	return registry.MaxPositions(u.m.reg.Committed, reported)
 }
 
 // storeCommitted proposes to store the committed positions, together with a new stamp. It does so when this monitor
-// begins to lead, when a node stops or is down, and otherwise once per StampEvery.
+// begins to lead, when a node stops or is down, and otherwise once per StampInterval.
 //
 // With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
 // its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
 func (u *upkeep) storeCommitted(now time.Time) {
 	m := u.m
-	needsStamp := m.reg.Stamps.Newest().ID != m.cfg.Stamp || now.Sub(u.stampedAt) >= m.cfg.StampEvery
+	needsStamp := m.reg.Stamps.Newest().ID != m.cfg.Stamp || now.Sub(u.stampedAt) >= m.cfg.StampInterval
 	if (!needsStamp && !u.storeWanted) || now.Sub(u.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}

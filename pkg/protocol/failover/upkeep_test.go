@@ -25,14 +25,14 @@ func (f *fixture) restarts(id string) {
 	cfg := DefaultConfig()
 	cfg.Stamp = id
 	f.m = New(cfg, f.reg, f.now)
-	f.m.Lead(true, f.now)
+	f.m.SetLeader(true, f.now)
 	f.carryOut()
 }
 
 // learns makes a node take the registry's state, as the answer to a heartbeat does.
 func (f *fixture) learns(names ...string) {
 	for _, name := range names {
-		f.nodes[name].Stamp = f.reg.Stamps.After(f.nodes[name].Stamp)
+		f.nodes[name].Stamp = f.reg.Stamps.StampToStore(f.nodes[name].Stamp)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestAnOldCopyIsAdoptedByItsStamps(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this old copy of the registry")
 
-	c, err := f.m.Adoption(AdoptOrder{Reason: "r", Force: true}, f.now)
+	c, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.applies(registry.Command{Adopt: c}))
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
@@ -179,10 +179,10 @@ func TestTheNewestListOfUsersIsTaken(t *testing.T) {
 
 	f.nodes["a"].Users = &protocol.Users{Version: 7, List: []protocol.User{{Name: "bob", Can: protocol.MayRead}}}
 	f.nodes["b"].Users = &protocol.Users{Version: 8}
-	before := f.reg.NextID
+	before := f.reg.LastEventID
 	f.live(3 * time.Second)
 	require.Equal(t, protocol.Users{Version: 8}, f.reg.Users)
-	require.Equal(t, before+1, f.reg.NextID, "it is taken once")
+	require.Equal(t, before+1, f.reg.LastEventID, "it is taken once")
 
 	for _, version := range []protocol.Version{3, 8, 1 << 63} { // after the last one, no list could be newer
 		next, err := f.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})

@@ -19,9 +19,9 @@ import (
 // It is the only command that can change the cluster id, and the only one that skips versions. Epochs and versions
 // do not go back even here, because replicas would ignore such a configuration. See "Adoption" in DESIGN.md.
 type Adopt struct {
-	Over    string      `json:"over"`    // the registry's cluster id when this was decided
-	Cluster string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
-	Nodes   []NodeEntry `json:"nodes"`   // the nodes that were heard
+	DecidedOn string      `json:"over"`    // the registry's cluster id when this was decided
+	Cluster   string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
+	Nodes     []NodeEntry `json:"nodes"`   // the nodes that were heard
 	// Maps has every map of the cluster, ordered by id. Dropped has the maps that were dropped.
 	Maps    []AdoptMap       `json:"maps"`
 	Dropped []protocol.MapID `json:"dropped,omitempty"`
@@ -36,13 +36,13 @@ type Adopt struct {
 
 // AdoptMap is the new configuration of a map in an adoption.
 type AdoptMap struct {
-	Map     protocol.MapID       `json:"map"`
-	Name    string               `json:"name"`
-	Over    protocol.Version     `json:"over"` // the version on which the adoption was decided
-	Epoch   protocol.Epoch       `json:"epoch"`
-	Version protocol.Version     `json:"version"`
-	Primary protocol.ReplicaBoot `json:"primary"`
-	Members []protocol.UUID      `json:"members"`
+	Map       protocol.MapID       `json:"map"`
+	Name      string               `json:"name"`
+	DecidedOn protocol.Version     `json:"over"` // the version on which the adoption was decided
+	Epoch     protocol.Epoch       `json:"epoch"`
+	Version   protocol.Version     `json:"version"`
+	Primary   protocol.ReplicaBoot `json:"primary"`
+	Members   []protocol.UUID      `json:"members"`
 }
 
 func (a Adopt) apply(reg Registry, at time.Time) (Registry, error) {
@@ -81,7 +81,7 @@ func (a Adopt) apply(reg Registry, at time.Time) (Registry, error) {
 	reg.Maps = configs
 	reg.Held = nil
 	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Adopted) // The lost registry may have known of more drops.
-	reg.Stamps = Stamps{Before: max(a.Stamps, reg.Stamps.Newest().Count)}
+	reg.Stamps = Stamps{AcceptedUpTo: max(a.Stamps, reg.Stamps.Newest().Count)}
 	first := a.Maps[0]
 	node, _ := reg.NodeOf(first.Primary.UUID)
 	return reg.withEventIDsFrom(at).withEvent(HistoryEvent{
@@ -104,10 +104,10 @@ func (a Adopt) check(reg Registry, at time.Time) error {
 				m.Map, m.Name)
 		case protocol.CheckName("map", m.Name) != nil:
 			return protocol.CheckName("map", m.Name)
-		case config.Version != m.Over:
+		case config.Version != m.DecidedOn:
 			return problem.Errorf(problem.StaleVersion,
 				"map %s is at version %d, and the adoption was decided on version %d",
-				reg.MapName(m.Map), config.Version, m.Over)
+				reg.MapName(m.Map), config.Version, m.DecidedOn)
 		case a.Cluster != reg.Cluster && config.Epoch > 0:
 			return problem.Errorf(problem.WouldLoseData,
 				"map %s of this registry has a primary: it cannot become the one of another cluster any more",
@@ -136,9 +136,9 @@ func (a Adopt) check(reg Registry, at time.Time) error {
 		}
 	}
 	switch {
-	case a.Over != reg.Cluster:
+	case a.DecidedOn != reg.Cluster:
 		return problem.Errorf(problem.StaleVersion,
-			"the registry is of cluster %s, and the adoption was decided on one of cluster %q", reg.Cluster, a.Over)
+			"the registry is of cluster %s, and the adoption was decided on one of cluster %q", reg.Cluster, a.DecidedOn)
 	case a.Cluster == "" || len(a.Maps) == 0:
 		return problem.Errorf(problem.BadRequest, "an adoption names the nodes' cluster and its maps")
 	case strings.TrimSpace(a.Reason) == "":
@@ -171,7 +171,7 @@ func (r Registry) withAdoptedNodes(nodes []NodeEntry) Registry {
 // lost registry, and clients that resume from an old id miss no event.
 func (r Registry) withEventIDsFrom(at time.Time) Registry {
 	if ms := at.UnixMilli(); ms > 0 {
-		r.NextID = max(r.NextID, uint64(ms))
+		r.LastEventID = max(r.LastEventID, uint64(ms))
 	}
 	return r
 }

@@ -15,7 +15,7 @@ import (
 // anAdoption returns a valid command on a new registry.
 func anAdoption() registry.Adopt {
 	return registry.Adopt{
-		Over: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
+		DecidedOn: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
 		Nodes: []registry.NodeEntry{{Name: "A", UUID: "A", Boot: boot(1), Address: "A:1"}},
 		Maps:  []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: of("A", 1), Members: []protocol.UUID{"A"}}},
 	}
@@ -28,8 +28,8 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 		change func(a *registry.Adopt)
 		code   problem.Code
 	}{
-		"decided on another registry": {func(a *registry.Adopt) { a.Over = "c-9" }, problem.StaleVersion},
-		"decided on another version":  {func(a *registry.Adopt) { a.Maps[0].Over = 1 }, problem.StaleVersion},
+		"decided on another registry": {func(a *registry.Adopt) { a.DecidedOn = "c-9" }, problem.StaleVersion},
+		"decided on another version":  {func(a *registry.Adopt) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
 		"of no cluster":               {func(a *registry.Adopt) { a.Cluster = "" }, problem.BadRequest},
 		"of no map":                   {func(a *registry.Adopt) { a.Maps = nil }, problem.BadRequest},
 		"primary not among the nodes": {func(a *registry.Adopt) { a.Maps[0].Primary = of("A", 2) }, problem.BadRequest},
@@ -65,7 +65,7 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 
 	used := registrytest.Born(t, "A", "B")
 	a = anAdoption()
-	a.Maps[0].Over, a.Maps[0].Version = used.Version(), 99
+	a.Maps[0].DecidedOn, a.Maps[0].Version = used.Version(), 99
 	require.Contains(t, used.Refuses(problem.WouldLoseData, registry.Command{Adopt: &a}), "has a primary")
 	a.Cluster, a.Maps[0].Epoch = "c-1", 1
 	used.Refuses(problem.BadRequest, registry.Command{Adopt: &a})
@@ -83,7 +83,7 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},
 	}}
 	g, err := g.Apply(registry.Command{Adopt: &registry.Adopt{
-		Over: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
+		DecidedOn: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
 		Maps: []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaBoot{UUID: "B"}, Members: []protocol.UUID{"B"}}},
 	}})
 	require.NoError(t, err)

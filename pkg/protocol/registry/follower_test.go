@@ -32,9 +32,9 @@ func readyForFollowers(t *testing.T) *registrytest.Cluster {
 func TestAFollowerNeverGetsInSync(t *testing.T) {
 	c := readyForFollowers(t)
 	c.Does(asFollower("F", 1))
-	require.True(t, c.Record().IsFollower("F"))
+	require.True(t, c.Config().IsFollower("F"))
 	c.Does(registrytest.Members(c.Version(), "A", "B", "F")) // decided before it was known as a follower
-	r := c.Record()
+	r := c.Config()
 	require.False(t, r.IsMember("F"))
 	c.Refuses(problem.BadRequest, registrytest.Change(r.Version, r.Epoch, r.Primary, "A", "B", "F"))
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(r.Version, protocol.ReplicaBoot{UUID: "F", Boot: c.Reg.Nodes["F"].Boot}))
@@ -54,10 +54,10 @@ func TestAMemberThatBecomesAFollowerLeaves(t *testing.T) {
 	c := readyForFollowers(t)
 	c.Does(registrytest.Members(c.Version(), "A", "B"))
 	c.Does(asFollower("B", 2))
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().Members)
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(asFollower("A", 2))
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().Members, "a map keeps its last member")
+	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members, "a map keeps its last member")
 }
 
 func TestFollowersAreLimited(t *testing.T) {
@@ -68,7 +68,7 @@ func TestFollowersAreLimited(t *testing.T) {
 	c.Does(asFollower("F0", 2))
 	c.Refuses(problem.Forbidden, asFollower("G", 1))
 	c.Does(registry.Command{Remove: &registry.Remove{Node: "F0"}})
-	require.False(t, c.Record().IsFollower("F0"))
+	require.False(t, c.Config().IsFollower("F0"))
 	c.Does(asFollower("G", 1))
-	require.Len(t, c.Record().Followers, protocol.MaxFollowers)
+	require.Len(t, c.Config().Followers, protocol.MaxFollowers)
 }

@@ -22,7 +22,7 @@ func TestLateAdditionIsRefused(t *testing.T) {
 	c.Does(add)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Refuses(problem.StaleVersion, add)
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().InSync)
+	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
 // The monitor decides to promote B. Meanwhile A removes B and goes on alone.
@@ -31,7 +31,7 @@ func TestPromotionDecidedOnAnOlderRecordIsRefused(t *testing.T) {
 	order := registrytest.Promote(c.Version(), of("B", 1))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Refuses(problem.StaleVersion, order)
-	require.Equal(t, protocol.Epoch(1), c.Record().Epoch)
+	require.Equal(t, protocol.Epoch(1), c.Config().Epoch)
 }
 
 func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
@@ -60,7 +60,7 @@ func TestUnchangedSetOutdatesWhatIsUnderWay(t *testing.T) {
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Refuses(problem.StaleVersion, add)
-	c.Does(registrytest.Members(c.Version(), c.Record().Members...))
+	c.Does(registrytest.Members(c.Version(), c.Config().Members...))
 	c.Does(registrytest.Promote(c.Version(), of("A", 1)))
 	c.Refuses(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, of("A", 1), "A", "B"))
 }
@@ -71,7 +71,7 @@ func TestOnlyOneOfTwoAdditionsOnAVersionCommits(t *testing.T) {
 	v := c.Version()
 	c.Does(registrytest.Change(v, 1, of("A", 1), "A", "B"))
 	c.Refuses(problem.StaleVersion, registrytest.Change(v, 1, of("A", 1), "A", "C"))
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync)
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
 // B is in sync, loses its disk and returns empty under its name.
@@ -79,8 +79,8 @@ func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	v := c.Version()
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync, "the old directory stays until the primary removes it")
-	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Record().Members, "the new one takes its place as a member")
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "the old directory stays until the primary removes it")
+	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "replaced", c.LastEvent().Kind)
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
@@ -94,12 +94,12 @@ func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
 func TestEpochBelongsToOneBoot(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Register("A", 2))
-	require.Equal(t, of("A", 1), c.Record().Primary)
+	require.Equal(t, of("A", 1), c.Config().Primary)
 	c.Refuses(problem.NotPrimary, registrytest.Change(c.Version(), 1, of("A", 2), "A"))
 	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("A", 1)))
 	c.Does(registrytest.Promote(c.Version(), of("A", 2)))
-	require.Equal(t, protocol.Epoch(2), c.Record().Epoch)
-	require.Equal(t, of("A", 2), c.Record().Primary)
+	require.Equal(t, protocol.Epoch(2), c.Config().Epoch)
+	require.Equal(t, of("A", 2), c.Config().Primary)
 	c.Refuses(problem.NotPrimary, registrytest.Change(c.Version(), 2, of("A", 1), "A"))
 }
 
@@ -148,12 +148,12 @@ func TestFormerMemberIsNotAddedAgain(t *testing.T) {
 func TestPromotionLeavesTheSetAsItIs(t *testing.T) {
 	c := registrytest.Born(t, "A", "B", "C")
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Record().InSync)
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().Down)
-	require.Equal(t, of("B", 1), c.Record().Primary)
+	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Config().InSync)
+	require.Equal(t, []protocol.UUID{"A"}, c.Config().Down)
+	require.Equal(t, of("B", 1), c.Config().Primary)
 	require.Equal(t, "promoted", c.LastEvent().Kind)
 	c.Does(registrytest.Promote(c.Version(), of("A", 1), "B"))
-	require.Equal(t, protocol.Epoch(3), c.Record().Epoch)
+	require.Equal(t, protocol.Epoch(3), c.Config().Epoch)
 }
 
 // The new primary waits for the acknowledgements of the whole set before it serves. So
@@ -162,8 +162,8 @@ func TestNewPrimaryRemovesBeforeItServes(t *testing.T) {
 	c := registrytest.Born(t, "A", "B", "C")
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
 	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
-	require.Equal(t, []protocol.UUID{"B", "C"}, c.Record().InSync)
-	require.Empty(t, c.Record().Down)
+	require.Equal(t, []protocol.UUID{"B", "C"}, c.Config().InSync)
+	require.Empty(t, c.Config().Down)
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
 }
 
@@ -220,7 +220,7 @@ func TestOldDirectoryPutBackIsACandidate(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.RegisterAs("A", "A2", 1))
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync)
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A2", 1)))
 	back := registrytest.Register("B", 2)
 	back.Register.Empty = false
@@ -237,7 +237,7 @@ func TestBirth(t *testing.T) {
 	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: of("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
-	}, c.Record())
+	}, c.Config())
 	require.Equal(t, "born", c.LastEvent().Kind)
 	// Only the first promotion may choose any member. From now on the in-sync set
 	// decides.

@@ -25,23 +25,23 @@ func TestMaintenanceHoldsOut(t *testing.T) {
 	v := c.Version()
 	c.Does(registrytest.Maintenance("B", true))
 	require.True(t, c.Reg.Nodes["B"].Maintenance)
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().HeldOut)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().HeldOut)
 	require.Equal(t, v+1, c.Version())
 	c.Does(registrytest.Maintenance("B", true))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving, "once")
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "once")
 	require.Equal(t, v+1, c.Version(), "nothing has changed")
 	c.Does(registrytest.Members(c.Version(), "A", "B"))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving, "a change of the members keeps the mark")
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a change of the members keeps the mark")
 	c.Does(registrytest.Register("B", 2))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving, "a restart does not end it")
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a restart does not end it")
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().HeldOut)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().HeldOut)
 	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Does(registrytest.Maintenance("B", false))
-	require.Empty(t, c.Record().HeldOut)
-	require.Empty(t, c.Record().Leaving)
+	require.Empty(t, c.Config().HeldOut)
+	require.Empty(t, c.Config().Leaving)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
 }
 
@@ -49,8 +49,8 @@ func TestMaintenanceEndedBeforeTheRemoval(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Maintenance("B", true))
 	c.Does(registrytest.Maintenance("B", false))
-	require.Empty(t, c.Record().Leaving)
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync)
+	require.Empty(t, c.Config().Leaving)
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
 func TestARemovedNodeHasNoMaintenance(t *testing.T) {
@@ -67,7 +67,7 @@ func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
 	c.Does(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	c.Does(registrytest.RegisterAs("C", "C2", 1))
 	require.False(t, c.Reg.Nodes["C"].Maintenance, "it joined as a new node")
-	require.Empty(t, c.Record().HeldOut)
+	require.Empty(t, c.Config().HeldOut)
 }
 
 // A node returns with an empty directory while it is in maintenance. The new directory
@@ -76,9 +76,9 @@ func TestMaintenanceFollowsANewDirectory(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Maintenance("B", true))
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	require.Equal(t, []protocol.UUID{"B2"}, c.Record().HeldOut)
-	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Record().Members)
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"B2"}, c.Config().HeldOut)
+	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
 }
@@ -90,15 +90,15 @@ func TestMembersAndMaintenance(t *testing.T) {
 	c.Does(registrytest.Maintenance("C", true))
 	require.Equal(t, v, c.Version(), "C has nothing to do with the map")
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().HeldOut)
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().HeldOut)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(registrytest.Maintenance("B", true))
-	require.Equal(t, []protocol.UUID{"C", "B"}, c.Record().HeldOut, "in sync, and no member")
+	require.Equal(t, []protocol.UUID{"C", "B"}, c.Config().HeldOut, "in sync, and no member")
 	c.Does(registrytest.Maintenance("B", false))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving, "it goes on leaving")
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "it goes on leaving")
 	c.Does(registrytest.Maintenance("B", true))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().HeldOut, "it is gone")
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().HeldOut, "it is gone")
 }
 
 func TestLeave(t *testing.T) {
@@ -110,13 +110,13 @@ func TestLeave(t *testing.T) {
 	c.Does(leave("C", 1))
 	require.Equal(t, v, c.Version(), "the primary does not leave so, and C is not in sync")
 	c.Does(leave("B", 1))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "leaving", c.LastEvent().Kind)
 	c.Does(leave("B", 1))
 	require.Equal(t, v+1, c.Version(), "asked again it changes nothing")
 	c.Does(registrytest.Register("B", 2))
-	require.Empty(t, c.Record().Leaving)
+	require.Empty(t, c.Config().Leaving)
 	c.Refuses(problem.StaleVersion, leave("B", 1))
 }
 
@@ -126,11 +126,11 @@ func TestSetMembers(t *testing.T) {
 	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
 	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Members)
-	require.Equal(t, []protocol.UUID{"A", "B"}, c.Record().InSync, "only the primary removes")
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Members)
+	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "only the primary removes")
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(registrytest.Members(c.Version(), "A", "B", "C"))
-	require.Empty(t, c.Record().Leaving, "back before it left")
+	require.Empty(t, c.Config().Leaving, "back before it left")
 }
 
 func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
@@ -138,10 +138,10 @@ func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
 	c.Does(leave("B", 1))
 	c.Does(leave("C", 1))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().Leaving)
 	v := c.Version()
 	c.Does(registrytest.Register("C", 2))
-	require.Empty(t, c.Record().Leaving)
+	require.Empty(t, c.Config().Leaving)
 	require.Greater(t, c.Version(), v)
 }
 
@@ -149,17 +149,17 @@ func TestNewBootOfAFormerMemberStaysLeaving(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
 	c.Does(registrytest.Register("B", 2))
-	require.Equal(t, []protocol.UUID{"B"}, c.Record().Leaving)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 }
 
 func TestDownGoesWithTheRemoval(t *testing.T) {
 	c := registrytest.Born(t, "A", "B", "C")
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
-	require.Equal(t, []protocol.UUID{"A", "C"}, c.Record().Down)
+	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Down)
 	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Record().Down)
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().Down)
 	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
-	require.Empty(t, c.Record().Down, "each promotion replaces the marks")
+	require.Empty(t, c.Config().Down, "each promotion replaces the marks")
 }
 
 func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
@@ -170,7 +170,7 @@ func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
 	c.Refuses(problem.StaleVersion, add)
 	add.ChangeInSync.Added = []protocol.ReplicaBoot{of("B", 2)}
 	c.Does(add)
-	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Record().Addresses)
+	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Config().Addresses)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Record().Addresses)
+	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Config().Addresses)
 }

@@ -56,9 +56,9 @@ func (n NodeEntry) RefuseReplaced(b protocol.Boot) error {
 		b, n.Name, n.Boot, n.Address)
 }
 
-// Misplaced explains to an operator why a replica in sync cannot be promoted at its present address, and what to do.
+// ExplainMisplaced explains to an operator why a replica in sync cannot be promoted at its present address, and what to do.
 // See [Move].
-func (n NodeEntry) Misplaced(config protocol.MapConfig) string {
+func (n NodeEntry) ExplainMisplaced(config protocol.MapConfig) string {
 	return fmt.Sprintf("%s runs at %s, and its copy that was in sync at %s: start it there; or, if its data directory was moved and no other machine has it any more, confirm that with client -moved %s",
 		n.Name, n.Address, cmp.Or(config.Addresses[n.UUID], "an unknown address"), n.Name)
 }
@@ -123,10 +123,10 @@ type Register struct {
 	// records.
 	Epoch protocol.Epoch `json:"epoch"`
 	Empty bool           `json:"empty"`
-	// Over is the boot that was registered under this name when the monitor decided. The registry refuses the
+	// DecidedOn is the boot that was registered under this name when the monitor decided. The registry refuses the
 	// command if that has changed. Otherwise a delayed command could replace a running process by a dead one. The
 	// zero value means that the name was free. If it is nil, the command replaces any boot.
-	Over *protocol.ReplicaBoot `json:"over,omitempty"`
+	DecidedOn *protocol.ReplicaBoot `json:"over,omitempty"`
 	// Cluster is the cluster id in the node's directory, empty before the node has joined one. Journal is the
 	// epoch of the newest record in that directory.
 	Cluster string         `json:"cluster,omitempty"`
@@ -152,7 +152,7 @@ func (r Register) apply(reg Registry, at time.Time) (Registry, error) {
 	newUUID := known && old.UUID != n.UUID
 	newBoot := known && old.Boot != n.Boot
 	if newUUID || newBoot || !known {
-		reg.Committed = HigherOf(reg.Committed, r.Committed)
+		reg.Committed = MaxPositions(reg.Committed, r.Committed)
 		n.Committed = reg.Committed
 	}
 	if newUUID || newBoot {
@@ -224,15 +224,15 @@ func (r Register) check(reg Registry, old NodeEntry, known bool) error {
 	if err := reg.RefuseRemoved(n.Name, n.UUID); err != nil {
 		return err
 	}
-	if !reg.MayBring(r) {
+	if !reg.AcceptsJournals(r) {
 		return problem.Errorf(problem.RegistryBehind,
 			"%s has a journal that this registry does not know: it was written under another registry", n.Name)
 	}
 	present := protocol.ReplicaBoot{UUID: old.UUID, Boot: old.Boot}
 	isRepeat := present == protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}
-	if r.Over != nil && *r.Over != present && !isRepeat {
+	if r.DecidedOn != nil && *r.DecidedOn != present && !isRepeat {
 		return problem.Errorf(problem.StaleVersion,
-			"%s is registered with boot %s, and the request was decided on boot %s", n.Name, present.Boot, r.Over.Boot)
+			"%s is registered with boot %s, and the request was decided on boot %s", n.Name, present.Boot, r.DecidedOn.Boot)
 	}
 	if known && old.HasReplaced(n.UUID, n.Boot) {
 		return old.RefuseReplaced(n.Boot)
@@ -240,10 +240,10 @@ func (r Register) check(reg Registry, old NodeEntry, known bool) error {
 	return nil
 }
 
-// MayBring reports whether a data directory may be registered with the journals that it has. It may if they are
+// AcceptsJournals reports whether a data directory may be registered with the journals that it has. It may if they are
 // empty, if the directory is known, or if they were written in this cluster before an adoption that missed the node.
 // So a new registry accepts only empty directories: records show that an earlier registry was lost.
-func (r Registry) MayBring(c Register) bool {
+func (r Registry) AcceptsJournals(c Register) bool {
 	predatesAdoption := c.Cluster == r.Cluster && c.Journal > 0 && c.Journal < r.Adopted
 	return c.Empty || r.Knows(c.Node.UUID) || predatesAdoption
 }

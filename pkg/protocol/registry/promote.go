@@ -50,7 +50,7 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 			"%s is not in the in-sync set of map %s: acknowledged writes may be missing from it",
 			node.Name, reg.MapName(p.Map))
 	case !birth && config.Addresses[p.Primary.UUID] != node.Address:
-		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.Misplaced(config))
+		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.ExplainMisplaced(config))
 	case config.IsLeaving(p.Primary.UUID) && p.HasOther(config):
 		return reg, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync",
 			node.Name, reg.MapName(p.Map))

@@ -13,7 +13,7 @@ import (
 
 func TestAReplicaIsPromotedOnlyAtItsAddress(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "B:1"}, c.Record().Addresses)
+	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "B:1"}, c.Config().Addresses)
 	c.Does(registerAt("B", 2, "elsewhere:1"))
 	text := c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B", 2)))
 	require.Contains(t, text, "elsewhere:1")
@@ -37,7 +37,7 @@ func TestLeavingReplicaIsPromotedOnlyWhereNobodyElseIsLeft(t *testing.T) {
 	unfit := registrytest.Promote(c.Version(), of("B", 1), "A")
 	unfit.Promote.Unfit = []protocol.UUID{"C"}
 	c.Does(unfit)
-	require.Equal(t, []protocol.UUID{"A"}, c.Record().Down, "who is unfit is not down")
+	require.Equal(t, []protocol.UUID{"A"}, c.Config().Down, "who is unfit is not down")
 }
 
 func TestOverride(t *testing.T) {
@@ -50,7 +50,7 @@ func TestOverride(t *testing.T) {
 	c.Refuses(problem.DuplicateNode, override(c.Version(), of("C", 2)))
 	c.Refuses(problem.DuplicateNode, override(c.Version(), of("nobody", 1)))
 	c.Does(override(c.Version(), of("C", 1)))
-	r := c.Record()
+	r := c.Config()
 	require.Equal(t, protocol.Epoch(2), r.Epoch)
 	require.Equal(t, protocol.Epoch(2), r.OverrideEpoch)
 	require.Equal(t, []protocol.UUID{"C"}, r.InSync)
@@ -62,11 +62,11 @@ func TestOverride(t *testing.T) {
 	}
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
 	c.Does(registrytest.Promote(c.Version(), of("C", 1)))
-	require.Equal(t, protocol.Epoch(2), c.Record().OverrideEpoch, "it is remembered")
+	require.Equal(t, protocol.Epoch(2), c.Config().OverrideEpoch, "it is remembered")
 
 	c = registrytest.Born(t, "A")
 	c.Does(registrytest.Members(c.Version(), "A", "B"))
 	c.Does(override(c.Version(), of("C", 1)))
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Record().Members, "it becomes a member")
+	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Config().Members, "it becomes a member")
 	registrytest.Founded(t).Refuses(problem.BadRequest, override(registrytest.Founded(t).Version(), of("C", 1)))
 }

@@ -84,7 +84,7 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 	}
 	s := protocol.DefaultSettings()
 	s.Retries = g.rng.IntN(5)
-	return registry.Command{SetConfig: &registry.SetConfig{Settings: s}}
+	return registry.Command{SetSettings: &registry.SetSettings{Settings: s}}
 }
 
 func (g *generator) register(reg registry.Registry) registry.Command {
@@ -192,9 +192,9 @@ func kindOf(c registry.Command) string {
 		return "change"
 	case c.SetMembers != nil:
 		return "members"
-	case c.SetMaintained != nil:
+	case c.SetMaintenance != nil:
 		return "maintenance"
-	case c.SetConfig != nil:
+	case c.SetSettings != nil:
 		return "config"
 	case c.Remove != nil:
 		return "remove"
@@ -215,7 +215,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	kind := kindOf(c)
 	require.GreaterOrEqual(t, b.Version, a.Version)
 	require.GreaterOrEqual(t, b.Epoch, a.Epoch)
-	require.GreaterOrEqual(t, now.NextID, old.NextID)
+	require.GreaterOrEqual(t, now.LastEventID, old.LastEventID)
 	if kind == "promote" || kind == "change" || kind == "members" || kind == "override" {
 		require.Equal(t, a.Version+1, b.Version)
 	} else if !reflect.DeepEqual(a, b) {

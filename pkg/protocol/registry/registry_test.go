@@ -46,10 +46,10 @@ func TestSetConfig(t *testing.T) {
 	c := registrytest.Founded(t)
 	s := protocol.DefaultSettings()
 	s.Paused = true
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.True(t, c.Reg.Settings.Paused)
 	s.MinCopies = 5
-	why := c.Refuses(problem.BadRequest, registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	why := c.Refuses(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "min-copies")
 }
 
@@ -58,18 +58,18 @@ func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	s := c.Reg.Settings
 	s.WantCopies = 9
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}) // does not change min_copies
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
 	s.MinCopies = 3
-	why := c.Refuses(problem.BadRequest, registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	why := c.Refuses(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with -force (HTTP: ?force=true)")
 	s.MinCopies = 2
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	s.MinCopies = 3
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s, Force: true}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
 	s.Paused, s.MinCopies = true, 3
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}}) // it is not about the copies
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // it is not about the copies
 	s.MinCopies = 1
-	c.Does(registry.Command{SetConfig: &registry.SetConfig{Settings: s}})
+	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
 
 func TestHistory(t *testing.T) {
@@ -77,7 +77,7 @@ func TestHistory(t *testing.T) {
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
 	e := c.LastEvent()
 	require.Equal(t, "added C; removed B; test", e.Detail)
-	require.Equal(t, c.Reg.NextID, e.ID)
+	require.Equal(t, c.Reg.LastEventID, e.ID)
 	require.Equal(t, c.Version(), e.Version)
 	require.Equal(t, wall, e.At)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
@@ -157,11 +157,11 @@ func TestHistoryTellsWhichSettingsChanged(t *testing.T) {
 	before, now := protocol.DefaultSettings(), protocol.DefaultSettings()
 	before.Reads, before.Topology = "", "" // as in older registries
 	reg := registry.Registry{Settings: before}
-	same, err := reg.Apply(registry.Command{SetConfig: &registry.SetConfig{Settings: now}})
+	same, err := reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
 	require.Empty(t, same.History, "nothing is other than before")
 	now.Paused, now.ReplaceAfter = true, 0
-	reg, err = reg.Apply(registry.Command{SetConfig: &registry.SetConfig{Settings: now}})
+	reg, err = reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
 	require.Equal(t, now, reg.Settings)
 	require.Len(t, reg.History, 1)

@@ -16,12 +16,12 @@ func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
 	raise := func() registry.Command {
 		return registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version(), Epoch: 40}}
 	}
-	first, want := raise(), c.Record()
+	first, want := raise(), c.Config()
 	c.Does(first)
 	c.Refuses(problem.NoPrimary, first)
 	c.Does(raise())
 	want.Epoch, want.Version = 41, want.Version+2
-	require.Equal(t, want, c.Record())
+	require.Equal(t, want, c.Config())
 	c.Does(registrytest.Register("A", 2))
 	c.Refuses(problem.NoPrimary, raise())
 }
@@ -29,7 +29,7 @@ func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
 func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
-		c.Does(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaBoot{c.Record().Primary}, Restore: 30}})
+		c.Does(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaBoot{c.Config().Primary}, Restore: 30}})
 	}
 	end := func(users []protocol.SavedUser, ids ...protocol.MapID) registry.Command {
 		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Saved: &protocol.Saved{Settings: c.Reg.Settings, Users: users}}}
@@ -57,7 +57,7 @@ func TestAHigherEpochForgetsWhichReplicasWereDown(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
 	c.Does(registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version()}})
-	require.False(t, c.Record().IsDown("A"))
+	require.False(t, c.Config().IsDown("A"))
 }
 
 func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {

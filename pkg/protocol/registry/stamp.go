@@ -31,9 +31,9 @@ const MaxStamps = 64
 //
 // A value is replaced, never modified, so it needs no lock.
 type Stamps struct {
-	// Before is a count up to which all stamps are accepted. They were dropped from the list, or are from before an
+	// AcceptedUpTo is a count up to which all stamps are accepted. They were dropped from the list, or are from before an
 	// adoption. Otherwise a node that was away for long would stop all failovers.
-	Before uint64 `json:"before,omitempty"`
+	AcceptedUpTo uint64 `json:"before,omitempty"`
 	// List has the last stamp of each run of stamps with the same id, newest last, at most MaxStamps. An element
 	// stands for all counts above that of the element before it.
 	List []protocol.Stamp `json:"list,omitempty"`
@@ -42,14 +42,14 @@ type Stamps struct {
 // Newest returns the newest stamp.
 func (s Stamps) Newest() protocol.Stamp {
 	if len(s.List) == 0 {
-		return protocol.Stamp{Count: s.Before}
+		return protocol.Stamp{Count: s.AcceptedUpTo}
 	}
 	return s.List[len(s.List)-1]
 }
 
 // Knows reports whether the stamp is from this registry's past, or is too old to be checked.
 func (s Stamps) Knows(stamp protocol.Stamp) bool {
-	if stamp.Count <= s.Before {
+	if stamp.Count <= s.AcceptedUpTo {
 		return true
 	}
 	for _, last := range s.List {
@@ -60,9 +60,9 @@ func (s Stamps) Knows(stamp protocol.Stamp) bool {
 	return false
 }
 
-// After returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
+// StampToStore returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
 // the node's stamp is unknown here. Otherwise an old copy of the registry would delete the only trace of the newer one.
-func (s Stamps) After(stored protocol.Stamp) protocol.Stamp {
+func (s Stamps) StampToStore(stored protocol.Stamp) protocol.Stamp {
 	if next := s.Newest(); next.Count > stored.Count && s.Knows(stored) {
 		return next
 	}
@@ -76,7 +76,7 @@ func (s Stamps) withStamp(id string) Stamps {
 		s.List = s.List[:n-1]
 	}
 	if len(s.List) >= MaxStamps {
-		s.Before, s.List = s.List[0].Count, s.List[1:]
+		s.AcceptedUpTo, s.List = s.List[0].Count, s.List[1:]
 	}
 	s.List = append(slices.Clip(s.List), next)
 	return s
@@ -90,13 +90,13 @@ type Observe struct {
 }
 
 func (o Observe) apply(reg Registry) Registry {
-	reg.Committed = HigherOf(reg.Committed, o.Committed)
+	reg.Committed = MaxPositions(reg.Committed, o.Committed)
 	reg.Stamps = reg.Stamps.withStamp(o.Stamp)
 	return reg
 }
 
-// HigherOf returns the higher position of each map in a and b. It modifies neither.
-func HigherOf(a, b map[protocol.MapID]protocol.Position) map[protocol.MapID]protocol.Position {
+// MaxPositions returns the higher position of each map in a and b. It modifies neither.
+func MaxPositions(a, b map[protocol.MapID]protocol.Position) map[protocol.MapID]protocol.Position {
 	out := maps.Clone(a)
 	for id, p := range b {
 		if p.Compare(out[id]) > 0 {

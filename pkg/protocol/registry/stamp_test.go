@@ -35,9 +35,9 @@ func TestARegistryKnowsItsOwnStamps(t *testing.T) {
 	// counts as the lost one had.
 	lost, restored := stamp(old, "a"), stamp(old, "c", "c", "c")
 	require.False(t, restored.Knows(lost.Newest()))
-	require.Equal(t, lost.Newest(), restored.After(lost.Newest()), "a node keeps the trace")
-	require.Equal(t, restored.Newest(), restored.After(old.Newest()))
-	require.Equal(t, restored.Newest(), old.After(restored.Newest()), "a monitor that is behind does not count")
+	require.Equal(t, lost.Newest(), restored.StampToStore(lost.Newest()), "a node keeps the trace")
+	require.Equal(t, restored.Newest(), restored.StampToStore(old.Newest()))
+	require.Equal(t, restored.Newest(), old.StampToStore(restored.Newest()), "a monitor that is behind does not count")
 }
 
 // With one start more than fit, the oldest is dropped. A node that has only stamps of
@@ -48,7 +48,7 @@ func TestTheNumberOfStampsIsBounded(t *testing.T) {
 		l = stamp(l, fmt.Sprint(i))
 	}
 	require.Len(t, l.List, registry.MaxStamps)
-	require.Zero(t, l.Before)
+	require.Zero(t, l.AcceptedUpTo)
 	require.False(t, l.Knows(protocol.Stamp{ID: "x", Count: 1}))
 	before := l
 	l = stamp(l, "next")
@@ -81,13 +81,13 @@ func TestLateStatesAreNoOldCopy(t *testing.T) {
 		for range 500 {
 			now := states[len(states)-1]
 			if draw.IntN(100) == 0 {
-				now = registry.Stamps{Before: now.Newest().Count + 1<<24} // an adoption
+				now = registry.Stamps{AcceptedUpTo: now.Newest().Count + 1<<24} // an adoption
 			} else {
 				now = stamp(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
 			}
 			states = append(states, now)
 			i := draw.IntN(len(nodes))
-			nodes[i] = states[len(states)-1-draw.IntN(min(len(states), 100))].After(nodes[i])
+			nodes[i] = states[len(states)-1-draw.IntN(min(len(states), 100))].StampToStore(nodes[i])
 			for _, s := range nodes {
 				require.True(t, now.Knows(s), "seed %d: %v in %v", seed, s, now)
 			}

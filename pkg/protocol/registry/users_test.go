@@ -65,7 +65,7 @@ func TestAnAdoptionHasTheUsersOfTheNodes(t *testing.T) {
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "new", Settings: protocol.DefaultSettings()}})
 	c.Does(changeUser(registry.UserSet, "ann", protocol.MayRead, nil, "p"))
 	c.Does(registry.Command{Adopt: &registry.Adopt{
-		Over: "new", Cluster: "old", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "a", UUID: "A", Boot: boot(1), Address: "a:1"}},
+		DecidedOn: "new", Cluster: "old", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "a", UUID: "A", Boot: boot(1), Address: "a:1"}},
 		Maps: []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 1001, Version: 1001, Primary: of("A", 1), Members: []protocol.UUID{"A"}}},
 	}})
 	require.Empty(t, c.Reg.Users)

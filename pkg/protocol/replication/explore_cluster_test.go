@@ -206,7 +206,7 @@ func (s *clusterState) applies(c registry.Command) bool {
 		return false
 	}
 	s.reg = reg
-	s.reg.History, s.reg.NextID = nil, 0
+	s.reg.History, s.reg.LastEventID = nil, 0
 	now := s.record()
 	s.ledger.registry(before, now)
 	if c.Register == nil || now.Version != before.Version {
@@ -353,7 +353,7 @@ func (s *clusterState) does(mv move) bool {
 		s.dials(a)
 		s.then(a)
 	case moveRecord:
-		if !s.machine(a).core.Record(s.records[mv.b], wall) {
+		if !s.machine(a).core.TakeConfig(s.records[mv.b], wall) {
 			return false
 		}
 		s.then(a)
@@ -521,12 +521,12 @@ func (s *clusterState) summary() string {
 
 // stillConfig has time limits that never expire, and no pauses. The exploration has no
 // clock. Instead, broken connections and reported trouble are possible at any time.
-func stillConfig() Config {
+func stillConfig() Limits {
 	const never = 10000 * time.Hour
-	c := DefaultConfig()
+	c := DefaultLimits()
 	c.AckTimeout, c.EnterTimeout, c.SlowThreshold, c.BackoffResetDelay = never, never, never, never
 	c.RequestInterval, c.SuspendThreshold, c.ConfirmInterval = never, never, never
-	c.ReturnGrace, c.MinBackoff, c.MaxBackoff = 0, 0, 0
+	c.ReconnectTimeout, c.MinBackoff, c.MaxBackoff = 0, 0, 0
 	c.EnterBytes = 1 << 40
 	return c
 }
@@ -780,7 +780,7 @@ func (s *clusterState) feeds(i int) {
 			w.committed = c
 			w.down = s.puts(w.down, message{epoch: w.epoch, commit: c})
 		}
-		if n := m.core.Primary().ConfirmNumber(); n > w.confirm {
+		if n := m.core.Primary().NewestRound(); n > w.confirm {
 			w = s.wire(k)
 			w.confirm = n
 			w.down = s.puts(w.down, message{epoch: w.epoch, confirm: n})
@@ -836,18 +836,18 @@ func (s *clusterState) handshakes(k int, p message) {
 	// here.
 	places := maps.Clone(m.core.registered)
 	if places == nil {
-		places = map[protocol.UUID]protocol.Place{}
+		places = map[protocol.UUID]protocol.BootAddress{}
 	}
-	places[p.hello.UUID] = protocol.Place{Boot: p.hello.Boot, Address: addressOf(w.from)}
+	places[p.hello.UUID] = protocol.BootAddress{Boot: p.hello.Boot, Address: addressOf(w.from)}
 	m.core.registered = places
 	a := m.core.Primary().Hello(m.conns, *p.hello, wall)
 	if a.Refused != "" {
 		w.broken, w.deaf = true, true
 		return
 	}
-	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.Part+1
+	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.CommonEnd+1
 	if !w.broken {
-		w.down = s.puts(w.down, message{welcome: true, epoch: a.Epoch, part: a.Part})
+		w.down = s.puts(w.down, message{welcome: true, epoch: a.Epoch, part: a.CommonEnd})
 	}
 }
 

@@ -25,7 +25,7 @@ type fixture struct {
 
 // replicaOf starts a replica with the state on its disk.
 func replicaOf(t *testing.T, me protocol.ReplicaBoot, s Saved) *fixture {
-	return &fixture{t: t, r: New(DefaultConfig(), 0, me, s), now: wall, accepted: s.Accepted}
+	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: wall, accepted: s.Accepted}
 }
 
 // configOf returns a configuration of map 0 with the members A, B and C.
@@ -86,14 +86,14 @@ func (f *fixture) then() {
 
 func (f *fixture) takes(rec protocol.MapConfig) {
 	f.t.Helper()
-	require.True(f.t, f.r.Record(rec, f.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
+	require.True(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
 	f.then()
 }
 
 func (f *fixture) ignores(rec protocol.MapConfig) {
 	f.t.Helper()
 	before := f.r.MapConfig()
-	require.False(f.t, f.r.Record(rec, f.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
+	require.False(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
 	require.Equal(f.t, before, f.r.MapConfig())
 	require.False(f.t, f.r.Pending())
 }
@@ -135,10 +135,10 @@ func (f *fixture) says(c ConnID, h Hello) HelloAnswer {
 	f.t.Helper()
 	places := maps.Clone(f.r.registered)
 	if places == nil {
-		places = map[protocol.UUID]protocol.Place{}
+		places = map[protocol.UUID]protocol.BootAddress{}
 	}
-	places[h.UUID] = protocol.Place{Boot: h.Boot, Address: string(h.UUID) + ":1"}
-	f.r.Registered(places)
+	places[h.UUID] = protocol.BootAddress{Boot: h.Boot, Address: string(h.UUID) + ":1"}
+	f.r.SetRegistered(places)
 	a := f.r.Primary().Hello(c, h, f.now)
 	f.then()
 	return a

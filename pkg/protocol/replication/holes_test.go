@@ -20,7 +20,7 @@ import (
 // seq, and without connections.
 func leads(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 	c.T.Helper()
-	rec := c.Record()
+	rec := c.Config()
 	s := replicaOf(c.T, rec.Primary, Saved{})
 	s.takes(rec)
 	s.writes(int(seq))
@@ -33,7 +33,7 @@ func leads(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 func commits(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 	c.T.Helper()
 	c.Does(registry.Command{ChangeInSync: &ch})
-	s.takes(c.Record())
+	s.takes(c.Config())
 }
 
 // A requests the addition of B, then its removal. Both are accepted, and A acknowledges
@@ -106,7 +106,7 @@ func TestHoleAddedBeforeTheEpochStartIsCommitted(t *testing.T) {
 	c.Does(registrytest.Register("A", 2))
 	c.Does(registrytest.Promote(c.Version(), of("A", 2)))
 	a := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	a.takes(c.Record())
+	a.takes(c.Config())
 	require.Zero(t, a.r.Commit())
 	a.writes(1) // 2.6
 	a.connects(2, "C")
@@ -133,7 +133,7 @@ func TestHoleSetByName(t *testing.T) {
 	a.acks(5, 2)
 	require.Zero(t, a.r.Commit(), "B is in the set and has acknowledged nothing")
 	b := replicaOf(t, of("B2", 1), Saved{})
-	b.takes(c.Record())
+	b.takes(c.Config())
 	require.Equal(t, protocol.StateCatchingUp, b.r.State())
 	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
 }
@@ -148,7 +148,7 @@ func TestHoleEpochWithoutBoot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := replicaOf(t, of("A", 2), saved)
-			a.takes(c.Record())
+			a.takes(c.Config())
 			require.Equal(t, protocol.RoleNone, a.r.Role())
 			require.NotContains(t, a.kinds(), EffectBeginPrimary)
 			require.Equal(t, problem.NotPrimary, a.says(1, Hello{UUID: "B", Epoch: 1}).Refused)
@@ -161,7 +161,7 @@ func TestHoleEpochWithoutBoot(t *testing.T) {
 func TestHoleOlderRecord(t *testing.T) {
 	c := registrytest.Born(t, "A")
 	a := leads(c, 1)
-	old := c.Record()
+	old := c.Config()
 	commits(c, a, a.joins("B"))
 	a.writes(1)
 	a.ignores(old)
@@ -177,10 +177,10 @@ func TestHoleDurableOfAnotherHistory(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
 	b := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	b.takes(c.Record())
+	b.takes(c.Config())
 	b.writes(1) // 2.2; A has 1.2
 	answer := b.says(1, Hello{UUID: "A", Boot: boot(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	require.Equal(t, HelloAnswer{Epoch: 2, Part: 1}, answer)
+	require.Equal(t, HelloAnswer{Epoch: 2, CommonEnd: 1}, answer)
 	b.r.Primary().Acked(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement of epoch 1
 	require.Zero(t, b.r.Commit())
 	b.acks(1, 1)
@@ -197,7 +197,7 @@ func TestHoleHandshakeBeforeSync(t *testing.T) {
 	a.appends(1)
 	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
 	a.held = true
-	a.takes(c.Record())
+	a.takes(c.Config())
 	require.Panics(t, func() { a.r.Settled(2, a.now) }, "a role ends with its tail on the disk")
 	a.syncs()
 	a.carryOut()
@@ -238,7 +238,7 @@ func TestHoleTwoAdditionsOnOneVersion(t *testing.T) {
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "B may be in the set by now, without the write")
 	c.Does(registry.Command{ChangeInSync: &addB})
 	c.Refuses(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
-	a.takes(c.Record())
+	a.takes(c.Config())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 }
 
@@ -289,12 +289,12 @@ func TestHoleWriterOutlivesItsLeadership(t *testing.T) {
 // not sent again, reads wait until the healthy standby is removed.
 func TestHoleConfirmLostWithItsConnection(t *testing.T) {
 	s := primary(t, "A", "B")
-	n := s.r.Primary().NextConfirm(s.now)
+	n := s.r.Primary().BeginRound(s.now)
 	s.passes(400 * ms)
 	s.breaks(1)
 	s.passes(20 * ms)
 	s.connects(7, "B")
-	require.Equal(t, n, s.r.Primary().ConfirmNumber(), "it is sent again on the new connection")
+	require.Equal(t, n, s.r.Primary().NewestRound(), "it is sent again on the new connection")
 	s.acks(7, 1)
 	s.passes(490 * ms)
 	s.asksNothing()
@@ -311,11 +311,11 @@ func TestHoleMarksThatNeverEnd(t *testing.T) {
 	a.connects(1, "B")
 	a.acks(1, 1)
 	c.Does(registrytest.Maintenance("B", true))
-	a.takes(c.Record())
+	a.takes(c.Config())
 	commits(c, a, a.asksFor("A"))
-	require.Empty(t, c.Record().Leaving, "the mark goes with the removal")
+	require.Empty(t, c.Config().Leaving, "the mark goes with the removal")
 	c.Does(registrytest.Maintenance("B", false))
-	a.takes(c.Record())
+	a.takes(c.Config())
 	a.answersFor(1, 1100*ms)
 	commits(c, a, a.asksFor("A", "B"))
 
@@ -323,9 +323,9 @@ func TestHoleMarksThatNeverEnd(t *testing.T) {
 	c.Does(registrytest.Register("A", 2))
 	c.Does(registrytest.Promote(c.Version(), of("A", 2), "B"))
 	a = replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	a.takes(c.Record())
+	a.takes(c.Config())
 	commits(c, a, a.asksFor("A"))
-	require.Empty(t, c.Record().Down, "the mark goes with the removal")
+	require.Empty(t, c.Config().Down, "the mark goes with the removal")
 	a.writes(1)
 	a.connects(1, "B")
 	a.answersFor(1, 1100*ms)

@@ -172,7 +172,7 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	case standby.trouble != "":
 		return standby.trouble
 	case standby.conn == 0 && standby.everConnected &&
-		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReturnGrace:
+		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
 		return whyDidNotReturn
 	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
 		return whyAnswerOverdue

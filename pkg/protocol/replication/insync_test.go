@@ -18,7 +18,7 @@ func (f *fixture) answersFor(c ConnID, d time.Duration) {
 	for range d / (10 * ms) {
 		f.passes(10 * ms)
 		f.acks(c, f.r.Last().Seq)
-		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().ConfirmNumber(), f.now)
+		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().NewestRound(), f.now)
 	}
 }
 
@@ -79,14 +79,14 @@ func TestOneThatStandsStillStaysOut(t *testing.T) {
 	s := primary(t, "A")
 	s.joins("B")
 	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
-	s.r.Primary().NextConfirm(s.now)
+	s.r.Primary().BeginRound(s.now)
 	s.passes(500 * ms)
 	require.Equal(t, "its answer is overdue", s.asksFor("A").Reason)
 	s.takes(configOf(3, 1, of("A", 1), "A"))
 	s.passes(2 * time.Second)
 	s.asksNothing()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
-	s.r.Primary().Confirmed(1, 1, s.r.Primary().ConfirmNumber(), s.now)
+	s.r.Primary().Confirmed(1, 1, s.r.Primary().NewestRound(), s.now)
 	s.passes(10 * ms)
 	s.asksFor("A", "B")
 }
@@ -234,19 +234,19 @@ func TestRemoval(t *testing.T) {
 	})
 	t.Run("a confirm is awaited for 500 ms", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.r.Primary().NextConfirm(s.now)
+		s.r.Primary().BeginRound(s.now)
 		s.removedAfter(500*ms, "its answer is overdue", "A")
 	})
 	t.Run("a confirm that was answered is not awaited", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.r.Primary().NextConfirm(s.now)
+		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1, s.now)
 		s.passes(2 * time.Second)
 		s.asksNothing()
 	})
 	t.Run("acknowledgements do not answer for confirms", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.r.Primary().NextConfirm(s.now)
+		s.r.Primary().BeginRound(s.now)
 		s.writes(1)
 		s.acks(1, 2)
 		s.removedAfter(500*ms, "its answer is overdue", "A")
@@ -254,7 +254,7 @@ func TestRemoval(t *testing.T) {
 	t.Run("confirms do not answer for acknowledgements", func(t *testing.T) {
 		s := primary(t, "A", "B")
 		s.writes(1)
-		s.r.Primary().NextConfirm(s.now)
+		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1, s.now)
 		s.removedAfter(500*ms, "its answer is overdue", "A")
 	})
@@ -299,7 +299,7 @@ func TestRemoval(t *testing.T) {
 				s.writes(1)
 				for range 5 {
 					s.passes(50 * ms)
-					s.r.Primary().Confirmed(1, s.r.Accepted(), s.r.Primary().NextConfirm(s.now), s.now) // the disk is busy, not the process
+					s.r.Primary().Confirmed(1, s.r.Accepted(), s.r.Primary().BeginRound(s.now), s.now) // the disk is busy, not the process
 				}
 				s.r.Primary().Acked(1, s.r.Accepted(), Ack{Seq: s.r.Last().Seq, Bytes: bytes}, s.now)
 				s.then()
@@ -318,7 +318,7 @@ func TestRemoval(t *testing.T) {
 	t.Run("late answers in confirm rounds, and much taken in between", func(t *testing.T) {
 		s := primary(t, "A", "B")
 		late := func() {
-			n := s.r.Primary().NextConfirm(s.now)
+			n := s.r.Primary().BeginRound(s.now)
 			s.passes(300 * ms)
 			s.r.Primary().Confirmed(1, s.r.Accepted(), n, s.now)
 			s.writes(1)
@@ -435,7 +435,7 @@ func TestSleptProcessCondemnsNobody(t *testing.T) {
 	s := primary(t, "A", "B", "C")
 	s.passes(100 * ms)
 	s.writes(1)
-	s.r.Primary().NextConfirm(s.now)
+	s.r.Primary().BeginRound(s.now)
 	s.breaks(2)
 	s.jumps(time.Minute)
 	s.asksNothing()
@@ -464,7 +464,7 @@ func TestSleptProcessCondemnsNobodyBeforeItsFirstTick(t *testing.T) {
 			s.connects(3, "D")
 			s.passes(100 * ms)
 			s.writes(1)
-			s.r.Primary().NextConfirm(s.now)
+			s.r.Primary().BeginRound(s.now)
 			s.done = nil
 			s.now = s.now.Add(time.Minute)
 			first(s)
@@ -555,13 +555,13 @@ func TestAdditionSettlesWhenItIsHeldOut(t *testing.T) {
 	add := a.joins("C")
 	c.Does(registrytest.Maintenance("C", true))
 	c.Refuses(problem.StaleVersion, registry.Command{ChangeInSync: &add})
-	a.takes(c.Record())
+	a.takes(c.Config())
 	a.answersFor(2, 5*time.Second)
 	a.asksNothing()
 	a.writes(1)
 	require.Equal(t, a.r.Last().Seq, a.r.Commit())
 	c.Does(registrytest.Maintenance("C", false))
-	a.takes(c.Record())
+	a.takes(c.Config())
 	a.acks(2, a.r.Last().Seq)
 	a.answersFor(2, 100*ms)
 	commits(c, a, a.asksFor("A", "C"))

@@ -38,7 +38,7 @@ import (
 //
 // [Replica.Primary] is nil in every other role. Messages of standbys can arrive after the role has ended, so a nil
 // Primary ignores or refuses them, and has an empty view. Only [Primary.InView], [Primary.JoinRound] and
-// [Primary.NextConfirm] must not be called on nil.
+// [Primary.BeginRound] must not be called on nil.
 type Primary struct {
 	*state
 
@@ -225,7 +225,7 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
 	if standby.lostRecords {
 		p.reviewInSync(now)
 	}
-	return HelloAnswer{Epoch: p.epoch, Part: commonEnd}
+	return HelloAnswer{Epoch: p.epoch, CommonEnd: commonEnd}
 }
 
 // locate returns the address of the process that sent h, or the answer that refuses that process.
@@ -243,7 +243,7 @@ func (p *Primary) locate(h Hello) (address string, refusal *HelloAnswer) {
 	switch {
 	case isRegistered && (!promotable || entry.Address == required):
 		return entry.Address, nil
-	case promotable && h.Found != "" && h.Found == required:
+	case promotable && h.VerifiedAddress != "" && h.VerifiedAddress == required:
 		return required, nil
 	case isRegistered:
 		why := fmt.Sprintf("this process runs at %s, and the copy of its data directory at %s is in sync",
@@ -252,7 +252,7 @@ func (p *Primary) locate(h Hello) (address string, refusal *HelloAnswer) {
 	case promotable:
 		why := fmt.Sprintf("the copy of this data directory that is in sync is at %s, where this process does not answer",
 			required)
-		return "", &HelloAnswer{Refused: problem.DuplicateNode, Ask: required, Why: why}
+		return "", &HelloAnswer{Refused: problem.DuplicateNode, AddressToVerify: required, Why: why}
 	}
 	why := fmt.Sprintf("this process is not registered: boot %s is", entry.Boot)
 	return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: why}
@@ -312,13 +312,13 @@ type rounds struct {
 }
 
 // JoinRound returns the number of the confirm round that a read must wait for, and begins that round if none is
-// running. The read can be answered when [Primary.Confirms] reaches the number.
+// running. The read can be answered when [Primary.AnsweredRound] reaches the number.
 //
 // A read never joins the running round. A standby may have answered that round, become the primary and
 // acknowledged a write before the read arrived.
 func (p *Primary) JoinRound(now time.Time) uint64 {
 	if p.rounds.inFlight == 0 {
-		p.rounds.inFlight = p.NextConfirm(now)
+		p.rounds.inFlight = p.BeginRound(now)
 		return p.rounds.inFlight
 	}
 	p.rounds.nextWanted = true
@@ -326,16 +326,16 @@ func (p *Primary) JoinRound(now time.Time) uint64 {
 }
 
 // EndRound ends the running round if the whole view has answered it, and begins the next one if a read waits for
-// that. It returns the result of [Primary.Confirms].
+// that. It returns the result of [Primary.AnsweredRound].
 func (p *Primary) EndRound(now time.Time) uint64 {
 	if p == nil {
 		return 0
 	}
-	answered := p.Confirms()
+	answered := p.AnsweredRound()
 	if p.rounds.inFlight != 0 && answered >= p.rounds.inFlight {
 		p.rounds.inFlight = 0
 		if p.rounds.nextWanted {
-			p.rounds = rounds{inFlight: p.NextConfirm(now)}
+			p.rounds = rounds{inFlight: p.BeginRound(now)}
 			if len(p.View()) == 1 {
 				return p.EndRound(now) // No standby is left whose answer would end the new round.
 			}
@@ -344,9 +344,9 @@ func (p *Primary) EndRound(now time.Time) uint64 {
 	return answered
 }
 
-// NextConfirm begins a confirm round and returns its number, which the caller must send to the standbys. The
+// BeginRound begins a confirm round and returns its number, which the caller must send to the standbys. The
 // numbers rise during the whole epoch.
-func (p *Primary) NextConfirm(now time.Time) uint64 {
+func (p *Primary) BeginRound(now time.Time) uint64 {
 	p.newestRound++
 	p.roundBeganAt = now
 	for _, standby := range p.peers {
@@ -374,10 +374,10 @@ func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, no
 	}
 }
 
-// Confirms returns the newest confirm round that every standby in the view has answered. Without standbys that is
+// AnsweredRound returns the newest confirm round that every standby in the view has answered. Without standbys that is
 // the newest round. Reads that arrived before it began can be answered: each replica that could have been
 // promoted still followed this epoch.
-func (p *Primary) Confirms() uint64 {
+func (p *Primary) AnsweredRound() uint64 {
 	if p == nil {
 		return 0
 	}
@@ -395,8 +395,8 @@ func (p *Primary) Confirms() uint64 {
 	return lowest
 }
 
-// ConfirmNumber returns the number of the confirm round that began last, or 0 if none has.
-func (p *Primary) ConfirmNumber() uint64 {
+// NewestRound returns the number of the confirm round that began last, or 0 if none has.
+func (p *Primary) NewestRound() uint64 {
 	if p == nil {
 		return 0
 	}
@@ -450,17 +450,17 @@ const (
 	idleInterval = time.Second
 )
 
-// SetRest sets whether the primary may become idle. The caller allows that if the confirms of another map show
+// AllowIdle sets whether the primary may become idle. The caller allows that if the confirms of another map show
 // every standby that this node is up.
-func (p *Primary) SetRest(allowed bool) {
+func (p *Primary) AllowIdle(allowed bool) {
 	if p != nil {
 		p.mayIdle = allowed
 	}
 }
 
-// Rouse notes that a read or write begins, and reports whether the primary was idle. If so, the result of
+// MarkActive notes that a read or write begins, and reports whether the primary was idle. If so, the result of
 // [Replica.NextTick] has changed.
-func (p *Primary) Rouse(now time.Time) bool {
+func (p *Primary) MarkActive(now time.Time) bool {
 	if p == nil {
 		return false
 	}

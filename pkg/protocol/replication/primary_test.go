@@ -140,7 +140,7 @@ func TestHelloIsRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.says(5, c.h).Refused) })
 	}
 	s := leading()
-	require.Equal(t, HelloAnswer{Epoch: 1, Part: 1}, s.says(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
+	require.Equal(t, HelloAnswer{Epoch: 1, CommonEnd: 1}, s.says(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
 }
 
 func TestNewConnectionReplacesTheOld(t *testing.T) {
@@ -169,7 +169,7 @@ func TestPeersForPeople(t *testing.T) {
 func TestConfirmRounds(t *testing.T) {
 	s := primary(t, "A", "B")
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
-	require.Equal(t, uint64(1), s.r.Primary().NextConfirm(s.now))
+	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is not answered")
 	s.r.Primary().Confirmed(1, 2, 1, s.now) // of another epoch
 	s.r.Primary().Confirmed(9, 1, 1, s.now) // of another connection
@@ -178,11 +178,11 @@ func TestConfirmRounds(t *testing.T) {
 	s.r.Primary().Confirmed(1, 1, 1, s.now)
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(89*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(90*time.Millisecond)))
-	require.Equal(t, uint64(2), s.r.Primary().NextConfirm(s.now))
-	require.Equal(t, uint64(2), s.r.Primary().ConfirmNumber())
+	require.Equal(t, uint64(2), s.r.Primary().BeginRound(s.now))
+	require.Equal(t, uint64(2), s.r.Primary().NewestRound())
 
 	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
-	require.Zero(t, s.r.Primary().ConfirmNumber())
+	require.Zero(t, s.r.Primary().NewestRound())
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(time.Hour)))
 }
 
@@ -208,10 +208,10 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 }
 
 // places returns the registered address of each replica, with the given exceptions.
-func places(others map[protocol.UUID]protocol.Place) map[protocol.UUID]protocol.Place {
-	out := map[protocol.UUID]protocol.Place{}
+func places(others map[protocol.UUID]protocol.BootAddress) map[protocol.UUID]protocol.BootAddress {
+	out := map[protocol.UUID]protocol.BootAddress{}
 	for u, at := range homes([]protocol.UUID{"A", "B", "C"}) {
-		out[u] = protocol.Place{Boot: boot(1), Address: at}
+		out[u] = protocol.BootAddress{Boot: boot(1), Address: at}
 	}
 	maps.Copy(out, others)
 	return out
@@ -223,23 +223,23 @@ func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
 	s.acks(1, 2)
 	whole := Hello{UUID: "B", Boot: boot(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}
 
-	s.r.Registered(places(map[protocol.UUID]protocol.Place{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
 	a := s.r.Primary().Hello(7, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Refused)
-	require.Empty(t, a.Ask, "the registry knows where it runs")
+	require.Empty(t, a.AddressToVerify, "the registry knows where it runs")
 	require.Contains(t, a.Why, "elsewhere:1")
 
-	s.r.Registered(places(nil))
+	s.r.SetRegistered(places(nil))
 	a = s.r.Primary().Hello(8, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Refused)
-	require.Equal(t, "B:1", a.Ask, "it may have restarted there, and the registry not know it yet")
+	require.Equal(t, "B:1", a.AddressToVerify, "it may have restarted there, and the registry not know it yet")
 	s.writes(1)
 	s.acks(1, 3)
 	require.Equal(t, protocol.Seq(3), s.r.Commit(), "the standby that counts is still connected")
 
-	whole.Found = "elsewhere:1"
+	whole.VerifiedAddress = "elsewhere:1"
 	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(8, whole, s.now).Refused)
-	whole.Found = "B:1"
+	whole.VerifiedAddress = "B:1"
 	whole.Last = 3
 	require.Empty(t, s.r.Primary().Hello(8, whole, s.now).Refused)
 	s.writes(1)
@@ -251,12 +251,12 @@ func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
 func TestOnlyTheRegisteredProcessIsAdded(t *testing.T) {
 	s := primary(t, "A")
 	hello := Hello{UUID: "B", Boot: boot(2), Epoch: 1}
-	s.r.Registered(places(nil))
+	s.r.SetRegistered(places(nil))
 	a := s.r.Primary().Hello(1, hello, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Refused)
-	require.Empty(t, a.Ask, "its address says nothing")
+	require.Empty(t, a.AddressToVerify, "its address says nothing")
 
-	s.r.Registered(places(map[protocol.UUID]protocol.Place{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
 	require.Empty(t, s.r.Primary().Hello(2, hello, s.now).Refused)
 	s.acks(2, 1)
 	require.Equal(t, []protocol.ReplicaBoot{of("B", 2)}, s.asksFor("A", "B").Added)
@@ -264,7 +264,7 @@ func TestOnlyTheRegisteredProcessIsAdded(t *testing.T) {
 	// Another process of B registers before the request is answered. The primary must
 	// replace the request by one without B, and B counts until a configuration settles
 	// it.
-	s.r.Registered(places(map[protocol.UUID]protocol.Place{"B": {Boot: boot(3), Address: "third:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(3), Address: "third:1"}}))
 	s.passes(100 * ms)
 	s.asksFor("A")
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
@@ -280,12 +280,12 @@ func TestAReplicaThatReturnsWithLessLeavesTheSet(t *testing.T) {
 	s.writes(2)
 	s.acks(1, 3)
 	s.breaks(1)
-	s.r.Registered(places(map[protocol.UUID]protocol.Place{"B": {Boot: boot(2), Address: "B:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "B:1"}}))
 	require.Empty(t, s.says(2, Hello{UUID: "B", Boot: boot(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Refused)
 	require.Equal(t, "it came back with an older copy of its data directory", s.asksFor("A").Reason)
 	s.takes(configOf(2, 1, of("A", 1), "A"))
 	s.acks(2, 3)
-	s.passes(DefaultConfig().MinBackoff)
+	s.passes(DefaultLimits().MinBackoff)
 	require.Equal(t, "it has caught up", s.asksFor("A", "B").Reason)
 }
 
@@ -373,7 +373,7 @@ func leadingAs(t *testing.T, seed uint64, often bool) *scriptedPrimary {
 	t.Helper()
 	p := &scriptedPrimary{fixture: replicaOf(t, of("A", 1), Saved{}), rng: rand.New(rand.NewPCG(seed, 1)), often: often, peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}}}
 	p.held = true
-	p.r.Record(configOf(1, 1, of("A", 1), "A"), p.now)
+	p.r.TakeConfig(configOf(1, 1, of("A", 1), "A"), p.now)
 	p.carriesOut()
 	p.writes(1)
 	p.carriesOut()
@@ -417,7 +417,7 @@ func (p *scriptedPrimary) runs(long time.Duration) {
 		p.ticks++
 		p.r.Tick(p.now)
 		if p.r.Primary().ConfirmDue(p.now) {
-			p.confirms(p.r.Primary().NextConfirm(p.now))
+			p.confirms(p.r.Primary().BeginRound(p.now))
 		}
 		p.carriesOut()
 		p.armed = p.r.NextTick()
@@ -457,7 +457,7 @@ func (p *scriptedPrimary) applies(c protocol.ChangeInSync) {
 	if r := p.r.MapConfig(); c.Version == r.Version {
 		r.Version++
 		r.InSync, r.Addresses = c.InSync, homes(c.InSync)
-		p.r.Record(r, p.now)
+		p.r.TakeConfig(r, p.now)
 	}
 }
 
@@ -477,11 +477,11 @@ func (p *scriptedPrimary) dials(u protocol.UUID) {
 	b := p.peers[u]
 	p.conns++
 	b.conn = p.conns
-	p.r.Registered(map[protocol.UUID]protocol.Place{"B": {Boot: boot(1), Address: "B:1"}, "C": {Boot: boot(1), Address: "C:1"}, "D": {Boot: boot(1), Address: "D:1"}})
+	p.r.SetRegistered(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(1), Address: "B:1"}, "C": {Boot: boot(1), Address: "C:1"}, "D": {Boot: boot(1), Address: "D:1"}})
 	last := p.r.Commit()
 	require.Empty(p.t, p.r.Primary().Hello(b.conn, Hello{UUID: u, Boot: boot(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries()}, p.now).Refused)
 	p.acknowledges(u)
-	p.confirm(u, p.r.Primary().ConfirmNumber())
+	p.confirm(u, p.r.Primary().NewestRound())
 }
 
 func (p *scriptedPrimary) acknowledges(u protocol.UUID) {
@@ -527,7 +527,7 @@ func (p *scriptedPrimary) mishap() func() {
 		}
 	case 3:
 		return func() {
-			p.sealed = p.now.Add(DefaultConfig().SealTimeout + tickSlack)
+			p.sealed = p.now.Add(DefaultLimits().SealTimeout + tickSlack)
 			_ = p.r.Primary().Seal(1, "C", p.now) // a refusal shows in the recorded actions
 		}
 	default:

@@ -13,8 +13,8 @@ import (
 // process that uses the address now. The report alone is not enough either: a primary that was replaced, or whose
 // standbys have just died, still reports that it serves.
 type Confirmation struct {
-	// Asked is the version of the configuration that the spare had before it began the read.
-	Asked protocol.Version
+	// VersionBeforeRead is the version of the configuration that the spare had before it began the read.
+	VersionBeforeRead protocol.Version
 	// By is the process that sent Disk and Report.
 	By     protocol.ReplicaBoot
 	Disk   protocol.Disk
@@ -24,7 +24,7 @@ type Confirmation struct {
 // Spare is a copy of a map that the newest configuration may not need any more.
 type Spare struct {
 	UUID       protocol.UUID
-	Own        protocol.MapReport // the report of this copy
+	Report     protocol.MapReport // the report of this copy
 	Config     protocol.MapConfig // the newest configuration from the registry
 	WantCopies int                // the cluster's setting
 }
@@ -36,9 +36,9 @@ func (s Spare) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
 	case s.Config.WantsCopy(s.UUID):
 		return fmt.Errorf("version %d of the configuration needs this copy", version)
-	case s.Own.Version != version:
-		return fmt.Errorf("the copy has version %d of the configuration, and the registry has %d", s.Own.Version, version)
-	case c.Asked != version:
+	case s.Report.Version != version:
+		return fmt.Errorf("the copy has version %d of the configuration, and the registry has %d", s.Report.Version, version)
+	case c.VersionBeforeRead != version:
 		return fmt.Errorf("the read began before version %d of the configuration arrived", version)
 	case c.By != s.Config.Primary || !c.Report.Serving:
 		return fmt.Errorf("the process at the primary's address does not serve epoch %d", s.Config.Epoch)
@@ -71,9 +71,9 @@ func (s Spare) confirmedCopies(c Confirmation) int {
 // caller must set such a copy aside instead of deleting it.
 func (s Spare) Loss(c Confirmation) string {
 	switch {
-	case s.Config.OverrideEpoch > s.Own.Position.Epoch:
+	case s.Config.OverrideEpoch > s.Report.Position.Epoch:
 		return "the map went on without this copy, after an override"
-	case s.Own.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
+	case s.Report.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
 		return "this copy has committed records that the primary lacks"
 	}
 	return ""

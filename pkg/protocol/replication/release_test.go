@@ -13,10 +13,10 @@ func confirmedSpare() (Spare, Confirmation) {
 	a := protocol.ReplicaBoot{UUID: "A", Boot: protocol.Boot{Count: 1, Nonce: "a"}}
 	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}
 	s := Spare{
-		UUID: "C", WantCopies: 2, Own: protocol.MapReport{Version: 7, Position: at, Commit: at},
+		UUID: "C", WantCopies: 2, Report: protocol.MapReport{Version: 7, Position: at, Commit: at},
 		Config: protocol.MapConfig{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
 	}
-	return s, Confirmation{Asked: 7, By: a, Report: protocol.MapReport{
+	return s, Confirmation{VersionBeforeRead: 7, By: a, Report: protocol.MapReport{
 		Version: 7, Serving: true, Commit: at, Peers: []protocol.PeerReport{{UUID: "B", InView: true}},
 	}}
 }
@@ -27,9 +27,9 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 	require.NoError(t, s.CheckRelease(c))
 	for name, change := range map[string]func(*Spare, *Confirmation){
 		"it is a member":                      func(s *Spare, _ *Confirmation) { s.Config.Members = []protocol.UUID{"A", "C"} },
-		"the copy has a newer configuration":  func(s *Spare, _ *Confirmation) { s.Own.Version++ },
-		"the copy has refused the older one":  func(s *Spare, _ *Confirmation) { s.Own.Version = 0 },
-		"the read began before it was spare":  func(_ *Spare, c *Confirmation) { c.Asked-- },
+		"the copy has a newer configuration":  func(s *Spare, _ *Confirmation) { s.Report.Version++ },
+		"the copy has refused the older one":  func(s *Spare, _ *Confirmation) { s.Report.Version = 0 },
+		"the read began before it was spare":  func(_ *Spare, c *Confirmation) { c.VersionBeforeRead-- },
 		"the primary has restarted":           func(_ *Spare, c *Confirmation) { c.By.Boot.Count++ },
 		"another directory has the address":   func(_ *Spare, c *Confirmation) { c.By.UUID = "D" },
 		"the primary does not serve":          func(_ *Spare, c *Confirmation) { c.Report.Serving = false },
@@ -49,7 +49,7 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 func TestASpareWithWritesThatThePrimaryMayLackIsSetAside(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
-	s.Config.OverrideEpoch = s.Own.Position.Epoch
+	s.Config.OverrideEpoch = s.Report.Position.Epoch
 	require.Empty(t, s.Loss(c), "it has followed since the override")
 	s.Config.OverrideEpoch++
 	require.Contains(t, s.Loss(c), "after an override")

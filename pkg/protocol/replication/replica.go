@@ -23,14 +23,14 @@ import (
 // from 1. Zero means none.
 type ConnID uint64
 
-// Config holds the time limits of a replica. They decide when something happens, never whether it is safe. They are
+// Limits holds the time limits of a replica. They decide when something happens, never whether it is safe. They are
 // constants in production, and only tests change them.
-type Config struct {
+type Limits struct {
 	// AckTimeout is how long a standby may take to acknowledge a record or to answer a confirm. Then the primary
 	// requests its removal from the in-sync set.
 	AckTimeout time.Duration
-	// ReturnGrace is how long a standby may take to reconnect before its removal is requested.
-	ReturnGrace time.Duration
+	// ReconnectTimeout is how long a standby may take to reconnect before its removal is requested.
+	ReconnectTimeout time.Duration
 
 	// EnterBytes is how close to the end of the journal a standby must be to enter the view.
 	EnterBytes int64
@@ -59,11 +59,11 @@ type Config struct {
 	SealTimeout time.Duration
 }
 
-// DefaultConfig returns the limits for which the documented failover times hold.
-func DefaultConfig() Config {
-	return Config{
+// DefaultLimits returns the limits for which the documented failover times hold.
+func DefaultLimits() Limits {
+	return Limits{
 		AckTimeout:        500 * time.Millisecond,
-		ReturnGrace:       50 * time.Millisecond,
+		ReconnectTimeout:  50 * time.Millisecond,
 		EnterBytes:        1 << 20,
 		EnterTimeout:      200 * time.Millisecond,
 		SlowThreshold:     50 * time.Millisecond,
@@ -150,7 +150,7 @@ const (
 // The invariant: a replica acts in one epoch at a time, and never returns to an earlier one, not even after a crash.
 // That is what stops a replaced primary. It needs an answer from its successor for every write and read, and the
 // successor has left its epoch for good. So a role changes in three steps:
-//  1. [Replica.Record] takes a configuration that assigns another role or epoch. The old role ends at once in this
+//  1. [Replica.TakeConfig] takes a configuration that assigns another role or epoch. The old role ends at once in this
 //     state machine, which refuses the messages of all connections from now on.
 //  2. The caller stops the old role's goroutines, syncs the journal, and saves the new epoch on disk.
 //  3. The caller calls [Replica.Settled]. Only now the new role begins, by the configuration that is newest then.
@@ -174,7 +174,7 @@ type Replica struct {
 
 // state is what a replica keeps from one role to the next. A Replica shares it with its Primary.
 type state struct {
-	limits Config
+	limits Limits
 	mapID  protocol.MapID
 	me     protocol.ReplicaBoot
 
@@ -182,7 +182,7 @@ type state struct {
 	config   protocol.MapConfig // the newest configuration that was taken
 	// registered has the registered boot of each replica and its address, as far as this node knows. The map is
 	// replaced, never modified.
-	registered map[protocol.UUID]protocol.Place
+	registered map[protocol.UUID]protocol.BootAddress
 
 	last       protocol.Position   // the end of the journal
 	durable    protocol.Seq        // the journal is on disk up to here
@@ -194,7 +194,7 @@ type state struct {
 }
 
 // New returns the state machine of a replica that has just started. It has no role until it takes a configuration.
-func New(limits Config, mapID protocol.MapID, me protocol.ReplicaBoot, saved Saved) *Replica {
+func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaBoot, saved Saved) *Replica {
 	return &Replica{state: state{
 		limits:     limits,
 		mapID:      mapID,
@@ -207,10 +207,10 @@ func New(limits Config, mapID protocol.MapID, me protocol.ReplicaBoot, saved Sav
 	}}
 }
 
-// Record handles a configuration from a monitor or another node, and reports whether the replica has taken it.
+// TakeConfig handles a configuration from a monitor or another node, and reports whether the replica has taken it.
 // The version must be higher than the last one's, and the epoch must not be below the accepted epoch. So a late
 // copy of an older configuration changes nothing. Impossible epochs and versions are refused too.
-func (r *Replica) Record(config protocol.MapConfig, now time.Time) (taken bool) {
+func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bool) {
 	isOld := config.Version <= r.config.Version || config.Epoch < r.accepted
 	if config.Map != r.mapID || isOld || config.CheckPossible(now) != nil {
 		return false
@@ -277,9 +277,9 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	}
 }
 
-// Registered sets the boot and the address that the registry has for each replica. A primary checks handshakes
+// SetRegistered sets the boot and the address that the registry has for each replica. A primary checks handshakes
 // against them. The caller must not modify the map afterwards.
-func (r *Replica) Registered(boots map[protocol.UUID]protocol.Place) { r.registered = boots }
+func (r *Replica) SetRegistered(boots map[protocol.UUID]protocol.BootAddress) { r.registered = boots }
 
 // Appended reports that the next record was written to the journal, at position p. It need not be on disk yet.
 func (r *Replica) Appended(p protocol.Position, now time.Time) {
@@ -375,7 +375,7 @@ func (s *state) log(u protocol.UUID, text string) {
 }
 
 // Primary returns the role of the primary, or nil in another role. The caller must not keep the result, because
-// [Replica.Record] can end the role.
+// [Replica.TakeConfig] can end the role.
 func (r *Replica) Primary() *Primary { return r.primary }
 
 // Commit returns the commit seq. It never goes back.

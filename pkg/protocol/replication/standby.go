@@ -28,21 +28,21 @@ type Hello struct {
 	Epoch      protocol.Epoch      // the accepted epoch
 	Last       protocol.Seq        // the end of the journal, all of it on disk
 	Boundaries []protocol.Boundary // where each epoch begins in the journal
-	// Found does not come from the standby. The primary's node sets it to the address in [HelloAnswer.Ask], after
+	// VerifiedAddress does not come from the standby. The primary's node sets it to the address in [HelloAnswer.AddressToVerify], after
 	// it has verified that this boot runs there.
-	Found string
+	VerifiedAddress string
 }
 
 // HelloAnswer is the primary's answer to a [Hello].
 type HelloAnswer struct {
 	Refused problem.Code // empty if the primary accepts the standby
 	Why     string       // explains a refusal, if the code is not enough
-	// Ask is an address that may come with a refusal. If the standby's boot runs there, the caller can set
-	// [Hello.Found] and call [Primary.Hello] again.
-	Ask   string
-	Epoch protocol.Epoch // the primary's epoch
-	// Part is the last seq up to which the two journals are equal.
-	Part protocol.Seq
+	// AddressToVerify is an address that may come with a refusal. If the standby's boot runs there, the caller can set
+	// [Hello.VerifiedAddress] and call [Primary.Hello] again.
+	AddressToVerify string
+	Epoch           protocol.Epoch // the primary's epoch
+	// CommonEnd is the last seq up to which the two journals are equal.
+	CommonEnd protocol.Seq
 }
 
 // standbyState is what a standby knows about its one incoming stream. Each new connection resets it.

@@ -64,7 +64,7 @@ type File interface {
 	Sync(op string) error
 	Truncate(size int64) error
 	Size() (int64, error)
-	// Stat describes the file, for [CheckPlace].
+	// Stat describes the file, for [CheckPath].
 	Stat() (fs.FileInfo, error)
 }
 
@@ -175,9 +175,9 @@ func MakeDir(fsys FS, op, name string) error {
 	return nil
 }
 
-// CheckPlace returns an error that wraps ErrGone if the path name no longer leads to the file that info describes.
+// CheckPath returns an error that wraps ErrGone if the path name no longer leads to the file that info describes.
 // It returns nil for other faults of the disk, because writes report those.
-func CheckPlace(fsys FS, op, name string, info fs.FileInfo) error {
+func CheckPath(fsys FS, op, name string, info fs.FileInfo) error {
 	current, err := fsys.Stat(op, name)
 	replaced := err == nil && !sameFile(info, current)
 	missing := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.ESTALE)

@@ -176,13 +176,13 @@ func TestAFileThatHasLostItsName(t *testing.T) {
 			require.NoError(t, err)
 			_, err = f.Write([]byte("more"))
 			require.NoError(t, err)
-			require.NoError(t, disk.CheckPlace(disk.OS(), "", file, info))
+			require.NoError(t, disk.CheckPath(disk.OS(), "", file, info))
 
 			require.NoError(t, change(dir, file))
 			if name == "a file in place of it" {
 				require.NoError(t, os.WriteFile(dir, nil, 0o600))
 			}
-			require.ErrorIs(t, disk.CheckPlace(disk.OS(), "", file, info), disk.ErrGone)
+			require.ErrorIs(t, disk.CheckPath(disk.OS(), "", file, info), disk.ErrGone)
 		})
 	}
 }

@@ -29,7 +29,7 @@ func fullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *disk.Re
 			r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
 			require.NoError(t, err)
 			require.NoError(t, r.Fill())
-			m.SetRoom(m.Used())
+			m.SetCapacity(m.Used())
 			test(t, m, r)
 		})
 	}
@@ -80,7 +80,7 @@ func TestTheReserveGrowsWhenThereIsRoom(t *testing.T) {
 		require.True(t, disk.IsFull(r.Fill()))
 		require.Less(t, sizeOf(t, m, "/reserve"), int64(1024))
 		require.True(t, disk.IsFull(r.Do(func() error { return disk.WriteFile(m, "write", "/more", make([]byte, 2048)) })))
-		m.SetRoom(0)
+		m.SetCapacity(0)
 		require.NoError(t, r.Fill())
 		require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
 	})

@@ -56,7 +56,7 @@ type Map struct {
 // lease has the times of a lease, on the map's clock.
 type lease struct {
 	ttl, began time.Duration
-	lock       bool // it may guard a lock, and so lasts longer: see store.Lasts
+	lock       bool // it may guard a lock, and so lasts longer: see store.LeaseLifetime
 }
 
 // mark records the revision of the map at a time. Marks show which revisions are old enough to be compacted.
@@ -68,7 +68,7 @@ type mark struct {
 // New returns an empty map, whose primary is the node with this name.
 func New(name string) *Map {
 	m := &Map{created: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
-	m.data.KeepDeletions(store.MaxDeletions)
+	m.data.LimitDeletionBytes(store.MaxDeletionBytes)
 	m.TakeOver(name)
 	return m
 }
@@ -172,7 +172,7 @@ func (m *Map) Pass(d time.Duration) {
 	m.now += d
 	var expired []kv.LeaseID
 	for id, l := range m.leases {
-		if m.now-l.began >= store.Lasts(l.ttl, l.lock) {
+		if m.now-l.began >= store.LeaseLifetime(l.ttl, l.lock) {
 			expired = append(expired, id)
 		}
 	}
@@ -188,12 +188,12 @@ func (m *Map) compact() {
 		m.marks = append(m.marks, mark{m.now, m.data.Revision()})
 	}
 	var compactTo kv.Revision
-	for m.now-m.marks[0].at > store.KeepHistory {
+	for m.now-m.marks[0].at > store.HistoryRetention {
 		compactTo, m.marks = m.marks[0].revision, m.marks[1:]
 	}
 	from, bytes := m.data.History()
 	if bytes > maxHistoryBytes {
-		compactTo = max(compactTo, m.data.Excess(bytes/4))
+		compactTo = max(compactTo, m.data.RevisionToFree(bytes/4))
 	}
 	if compactTo > from {
 		m.writeInternal(kv.Op{Kind: kv.OpCompact, At: compactTo, Auto: true})

@@ -10,7 +10,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Verdict is the result of [History.Judge].
+// Verdict is the result of [History.Check].
 type Verdict struct {
 	Keys, Operations int
 	// Broken describes each key whose answers no order of its operations can explain.
@@ -20,9 +20,9 @@ type Verdict struct {
 	Undecided []string
 }
 
-// Judge checks whether the operations on each key are linearizable. limit bounds the time for one key; 0 means
+// Check checks whether the operations on each key are linearizable. limit bounds the time for one key; 0 means
 // no limit. An operation without an answer has an unknown outcome.
-func (h *History) Judge(limit time.Duration) Verdict {
+func (h *History) Check(limit time.Duration) Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	byKey := map[string][]*Call{}

@@ -3,7 +3,7 @@
 // order of the operations explains such answers.
 //
 // A client calls [History.Begin] before it sends a request, and reports the answer to the [Call] that it gets.
-// At the end the test calls [History.Judge], which is in check.go.
+// At the end the test calls [History.Check], which is in check.go.
 //
 // Each operation concerns one key, so keys are checked separately. Calls and returns are ordered by a counter
 // and not by a clock. So an operation that began after another one returned never counts as concurrent with it.

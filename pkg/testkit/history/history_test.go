@@ -79,7 +79,7 @@ func TestHistories(t *testing.T) {
 		"a read that never returns":    {lines: []string{"a writes 1", "a done", "b reads"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := tell(t, test.begin, test.lines...).Judge(0)
+			v := tell(t, test.begin, test.lines...).Check(0)
 			require.Empty(t, v.Undecided)
 			if test.wrong == "" {
 				require.Empty(t, v.Broken)
@@ -98,7 +98,7 @@ func TestKeysAreJudgedApart(t *testing.T) {
 		h.Begin(Operation{Kind: Read, Key: key}).Shown(map[string]string{"b": "1"}[key])
 	}
 	require.ElementsMatch(t, []string{"a", "b", "c"}, h.Keys())
-	v := h.Judge(0)
+	v := h.Check(0)
 	require.Equal(t, 3, v.Keys)
 	require.Equal(t, 6, v.Operations)
 	require.Len(t, v.Broken, 2)
@@ -128,7 +128,7 @@ func TestManyUnknownOutcomes(t *testing.T) {
 			h.Begin(Operation{Kind: Read, Key: "k"}).Shown("1990")
 		}
 		began := time.Now()
-		v := h.Judge(10 * time.Second)
+		v := h.Check(10 * time.Second)
 		require.Empty(t, v.Undecided)
 		require.Equal(t, stale, len(v.Broken) == 1, v.Broken)
 		require.Less(t, time.Since(began), 5*time.Second)
@@ -149,7 +149,7 @@ func TestUndecided(t *testing.T) {
 	for _, c := range calls {
 		c.Done()
 	}
-	v := h.Judge(20 * time.Millisecond)
+	v := h.Check(20 * time.Millisecond)
 	require.Empty(t, v.Broken)
 	require.Equal(t, []string{"k"}, v.Undecided)
 }
@@ -202,7 +202,7 @@ func TestConcurrentCallers(t *testing.T) {
 	}
 	callers.Wait()
 	require.Equal(t, 1600, h.Len())
-	v := h.Judge(20 * time.Second)
+	v := h.Check(20 * time.Second)
 	require.Empty(t, v.Broken)
 	require.Empty(t, v.Undecided)
 	require.Equal(t, 1, v.Keys)

@@ -97,7 +97,7 @@ func Registry(t testing.TB) registry.Registry {
 	for i := range registry.MaxStamps {
 		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: stampID(i)}})
 	}
-	b.reg.Stamps.Before = math.MaxUint64
+	b.reg.Stamps.AcceptedUpTo = math.MaxUint64
 	for i := range registry.MaxUsers {
 		user := registry.ChangeUser{
 			Do: registry.UserSet, Name: Name(i), Can: protocol.MayWrite, Map: new(mapID(0)), Password: make([]byte, 33),
@@ -134,7 +134,7 @@ func (b *builder) fillMap() {
 		Map: mapID(0), Version: config.Version + 1, Primary: nodes[0], Down: all[1:],
 	}})
 	for i := range copies {
-		b.apply(registry.Command{SetMaintained: &registry.SetMaintenance{Node: Name(i), On: true}})
+		b.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: Name(i), On: true}})
 	}
 }
 

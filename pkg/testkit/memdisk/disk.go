@@ -63,9 +63,9 @@ func New() *Disk { return &Disk{state: newState(newDir())} }
 
 func newState(root *node) *state { return &state{root: root, locks: map[string]bool{}} }
 
-// SetRoom limits the bytes of all files together; 0 means no limit. At the limit, growing or creating a file
+// SetCapacity limits the bytes of all files together; 0 means no limit. At the limit, growing or creating a file
 // fails with ENOSPC.
-func (d *Disk) SetRoom(bytes int64) {
+func (d *Disk) SetCapacity(bytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.capacity = bytes

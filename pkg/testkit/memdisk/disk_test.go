@@ -114,7 +114,7 @@ func TestReplaceIsOldOrNewAtEveryStep(t *testing.T) {
 
 func TestRoomRunsOutAndComesBack(t *testing.T) {
 	m := memdisk.New()
-	m.SetRoom(10)
+	m.SetCapacity(10)
 	require.NoError(t, disk.WriteFile(m, "write", "/a", make([]byte, 8)))
 	err := disk.WriteFile(m, "write", "/b", make([]byte, 8))
 	require.ErrorIs(t, err, syscall.ENOSPC)
@@ -128,7 +128,7 @@ func TestRoomRunsOutAndComesBack(t *testing.T) {
 func TestAFullDiskTakesNoNewName(t *testing.T) {
 	m := memdisk.New()
 	require.NoError(t, disk.WriteFile(m, "write", "/a", make([]byte, 8)))
-	m.SetRoom(8)
+	m.SetCapacity(8)
 	_, err := m.OpenFile("make", "/b", os.O_CREATE|os.O_RDWR, 0o600)
 	require.True(t, disk.IsFull(err))
 	require.True(t, disk.IsFull(m.Mkdir("make", "/d", 0o700)))
@@ -144,7 +144,7 @@ func TestADiskThatCopiesOnWrite(t *testing.T) {
 	_, err = f.Write(make([]byte, 8<<10))
 	require.NoError(t, err)
 	require.EqualValues(t, 8<<10, m.Used())
-	m.SetRoom(9 << 10)
+	m.SetCapacity(9 << 10)
 	_, err = f.WriteAt(make([]byte, 1<<10), 0)
 	require.NoError(t, err)
 	require.EqualValues(t, 8<<10, m.Used(), "the old bytes are free again")

@@ -36,7 +36,7 @@ func bubble(t *testing.T, f func(t *testing.T, n *Net)) {
 		n := New(1)
 		f(t, n)
 		n.Close()
-		require.Zero(t, n.Open())
+		require.Zero(t, n.OpenConnections())
 	})
 }
 
@@ -74,7 +74,7 @@ func TestConnCarriesBytesBothWays(t *testing.T) {
 		require.NoError(t, a.Close())
 		require.Equal(t, io.EOF, read(b))
 		require.NoError(t, b.Close())
-		require.Zero(t, n.Open())
+		require.Zero(t, n.OpenConnections())
 	})
 }
 

@@ -245,6 +245,6 @@ func TestCloseEndsEverything(t *testing.T) {
 		for range 4 {
 			require.ErrorIs(t, <-done, net.ErrClosed)
 		}
-		require.Zero(t, n.Open())
+		require.Zero(t, n.OpenConnections())
 	})
 }

@@ -111,7 +111,7 @@ func TestHTTP(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, "/x 0", got)
 		}
-		require.Equal(t, 1, n.Open(), "connections are kept alive")
+		require.Equal(t, 1, n.OpenConnections(), "connections are kept alive")
 
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://b:80/big", strings.NewReader(strings.Repeat("x", 2<<20)))
 		require.NoError(t, err)

@@ -82,7 +82,7 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 		if ctx != r.Context() {
 			r = r.WithContext(ctx)
 		}
-		if IsStranger(ctx) && permissionOf(r.Method, r.URL.Path).users == anybody {
+		if IsUnauthenticated(ctx) && permissionOf(r.Method, r.URL.Path).users == statusPublic {
 			w = &statusOnlyWriter{ResponseWriter: w}
 		}
 		next.ServeHTTP(w, r)
@@ -98,14 +98,14 @@ func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), e
 		return r.Context(), func() {}, nil
 	}
 	ctx = r.Context()
-	if p.IsStranger() {
+	if p.IsUnauthenticated() {
 		ctx, err = g.Users.Login(ctx, authorizationOf(r))
 	}
 	if err == nil {
-		ctx, err = For(ctx, r.Header.Get(HeaderUser))
+		ctx, err = WithForwardedUser(ctx, r.Header.Get(HeaderUser))
 	}
 	row := permissionOf(r.Method, r.URL.Path)
-	if row != nil && (row.users == anybody || row.users == everybody || row.users == checkers) {
+	if row != nil && (row.users == statusPublic || row.users == public || row.users == publicCheck) {
 		// The path needs no login. But a login counts only if its user may read all maps, because the full
 		// answer of a health check describes the cluster.
 		if err != nil || g.Users.MayReadAll(ctx) != nil {

@@ -69,7 +69,7 @@ func TestTransportNamesTheUserWhereOneMayEnter(t *testing.T) {
 	defer s.Close()
 	c := &http.Client{Transport: Transport(&http.Transport{})}
 	defer c.CloseIdleConnections()
-	ctx, err := For(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleMonitor}), "ann")
+	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleMonitor}), "ann")
 	require.NoError(t, err)
 	for path, user := range map[string]string{"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/meet": "", "/internal/seal": "", "/heartbeat": "", pathClock: ""} {
 		r, err := http.NewRequestWithContext(ctx, "GET", s.URL+path, http.NoBody)

@@ -37,9 +37,9 @@ type Peer struct {
 // isMember reports whether the peer is a monitor or a node.
 func (p Peer) isMember() bool { return p.Role == RoleMonitor || p.Role == RoleNode }
 
-// IsStranger reports whether the connection is encrypted, but the peer has shown no certificate of the cluster. Its
+// IsUnauthenticated reports whether the connection is encrypted, but the peer has shown no certificate of the cluster. Its
 // requests may still log in as a user.
-func (p Peer) IsStranger() bool { return p.Encrypted && p.Role == "" }
+func (p Peer) IsUnauthenticated() bool { return p.Encrypted && p.Role == "" }
 
 type peerKey struct{}
 
@@ -79,9 +79,9 @@ func userOf(ctx context.Context) user {
 // client program.
 func UserOf(ctx context.Context) string { return userOf(ctx).name }
 
-// For returns the context for a request that names its user, as members do when they forward a request. It returns an
+// WithForwardedUser returns the context for a request that names its user, as members do when they forward a request. It returns an
 // error if a peer other than a member names a user. Without encryption the name is ignored.
-func For(ctx context.Context, name string) (context.Context, error) {
+func WithForwardedUser(ctx context.Context, name string) (context.Context, error) {
 	switch p := PeerOf(ctx); {
 	case !p.Encrypted:
 	case p.isMember():
@@ -92,9 +92,11 @@ func For(ctx context.Context, name string) (context.Context, error) {
 	return ctx, nil
 }
 
-// IsStranger reports whether the sender of a request on an encrypted connection has neither shown a certificate of the
+// IsUnauthenticated reports whether the sender of a request on an encrypted connection has neither shown a certificate of the
 // cluster nor logged in.
-func IsStranger(ctx context.Context) bool { return PeerOf(ctx).IsStranger() && UserOf(ctx) == "" }
+func IsUnauthenticated(ctx context.Context) bool {
+	return PeerOf(ctx).IsUnauthenticated() && UserOf(ctx) == ""
+}
 
 // Sender describes the sender of a request for logs and the history. It returns the user's name, or the remote address
 // if there is no user or no encryption.
@@ -136,10 +138,10 @@ type Caller uint8
 
 // The kinds of callers.
 const (
-	Outsider Caller = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
-	Client                 // the Go library, the command line, or a monitor that forwards a client's request
-	Member                 // a monitor or a node
-	Checker                // a health check
+	Outsider    Caller = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
+	Client                    // the Go library, the command line, or a monitor that forwards a client's request
+	Member                    // a monitor or a node
+	HealthCheck               // a health check
 )
 
 // CallerOf returns the kind of sender of a request.
@@ -147,8 +149,8 @@ func CallerOf(r *http.Request) Caller {
 	path := r.URL.Path
 	switch {
 	case isHealthCheck(r.Method, path):
-		return Checker
-	case r.Host != MemberHost || PeerOf(r.Context()).IsStranger():
+		return HealthCheck
+	case r.Host != MemberHost || PeerOf(r.Context()).IsUnauthenticated():
 		return Outsider
 	case path == pathProbe, path == pathClock, path != pathRPC && strings.HasPrefix(path, internalPrefix):
 		return Member

@@ -10,7 +10,7 @@ import (
 func TestClientOf(t *testing.T) {
 	from := func(p Peer) context.Context { return WithAddress(WithPeer(t.Context(), p), "192.0.2.1:99") }
 	named := func(p Peer, name string) context.Context {
-		ctx, err := For(from(p), name)
+		ctx, err := WithForwardedUser(from(p), name)
 		require.NoError(t, err)
 		return ctx
 	}

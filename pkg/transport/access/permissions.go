@@ -19,13 +19,13 @@ type permission struct {
 type audience uint8
 
 const (
-	membersOnly audience = iota // no client
-	anybody                     // health checks: no login is needed, but without one the answer has only its status
-	everybody                   // no login is needed for the whole answer
-	checkers                    // health checks that need no login for the whole answer
-	anyUser                     // users with any right; the handler checks the map by [Users.Enter]
-	readers                     // users who may read all maps
-	admins                      // users with the right admin
+	membersOnly  audience = iota // no client
+	statusPublic                 // health checks: no login is needed, but without one the answer has only its status
+	public                       // no login is needed for the whole answer
+	publicCheck                  // health checks that need no login for the whole answer
+	anyUser                      // users with any right; the handler checks the map by [Users.Enter]
+	readers                      // users who may read all maps
+	admins                       // users with the right admin
 )
 
 // The paths that are also used outside of the table.
@@ -57,20 +57,20 @@ var permissions = []permission{
 	{"", pathRPC, anyUser, members},
 
 	// Clients of etcd ask for these before they log in. Package etcdapi allows the same over gRPC.
-	{"", "/v3/auth/authenticate", everybody, nil},
-	{"", "/v3/cluster/member/list", everybody, nil},
-	{"", "/version", everybody, nil},
+	{"", "/v3/auth/authenticate", public, nil},
+	{"", "/v3/cluster/member/list", public, nil},
+	{"", "/version", public, nil},
 	{"", "/v3", anyUser, nil},
 
 	// Load balancers and supervisors.
-	{"OPTIONS", "/", anybody, nil}, // HAProxy's check if it names no path
-	{"", "/livez", anybody, nil},
-	{"", "/readyz", anybody, nil},
-	{"", "/health", checkers, nil}, // its answer reveals no names
-	{"", "/primary", anybody, nil},
-	{"", "/replica", anybody, nil},
-	{"", "/standby", anybody, nil},
-	{"", "/read-only", anybody, nil},
+	{"OPTIONS", "/", statusPublic, nil}, // HAProxy's check if it names no path
+	{"", "/livez", statusPublic, nil},
+	{"", "/readyz", statusPublic, nil},
+	{"", "/health", publicCheck, nil}, // its answer reveals no names
+	{"", "/primary", statusPublic, nil},
+	{"", "/replica", statusPublic, nil},
+	{"", "/standby", statusPublic, nil},
+	{"", "/read-only", statusPublic, nil},
 
 	// The state of the cluster. A user with rights for one map sees only that one.
 	{"GET", "/v1/maps", anyUser, nil},
@@ -133,7 +133,7 @@ func (p *permission) requirement() requirement {
 		return requirement{}
 	case readers:
 		return requirement{right: protocol.MayRead}
-	case anybody, everybody, checkers, admins, membersOnly:
+	case statusPublic, public, publicCheck, admins, membersOnly:
 	}
 	return requirement{right: protocol.MayAdmin}
 }
@@ -155,5 +155,5 @@ func (p *permission) covers(path string) bool {
 // isHealthCheck reports whether a request is a check by a load balancer or a supervisor.
 func isHealthCheck(method, path string) bool {
 	p := permissionOf(method, path)
-	return p != nil && (p.users == anybody || p.users == checkers)
+	return p != nil && (p.users == statusPublic || p.users == publicCheck)
 }

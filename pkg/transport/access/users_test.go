@@ -15,7 +15,7 @@ import (
 // entered returns the context of a request that a member has passed on for a user.
 func entered(t *testing.T, u *Users, name string, id protocol.MapID, write bool) context.Context {
 	t.Helper()
-	ctx, err := For(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleNode}), name)
+	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleNode}), name)
 	require.NoError(t, err)
 	ctx, leave, err := u.Enter(ctx, id, write)
 	require.NoError(t, err)

@@ -49,16 +49,16 @@ type Node interface {
 	Serves(ctx context.Context) error
 }
 
-// Own is the replica in this process. It is called directly, and is never closed. It must bound its waits itself: the
+// LocalReplica is the replica in this process. It is called directly, and is never closed. It must bound its waits itself: the
 // context of a request's first attempt does not have the deadline of the hold.
-type Own interface {
+type LocalReplica interface {
 	kv.Service
 	// Serves returns nil if the replica is the primary, and serves.
 	Serves(ctx context.Context) error
 }
 
 // localNode marks the replica in this process among the nodes. It also hides a method Close that the replica may have.
-type localNode struct{ Own }
+type localNode struct{ LocalReplica }
 
 // Options configure a [Client]. View and Dial are required.
 type Options struct {
@@ -69,10 +69,10 @@ type Options struct {
 	Map  protocol.MapID
 	// Hold bounds a request from its arrival to its answer. 0 means DefaultHold.
 	Hold time.Duration
-	// Own is the replica in this process, or nil if there is none.
-	Own Own
-	// OwnAddress is the address of this process, or empty if it accepts no requests.
-	OwnAddress string
+	// Local is the replica in this process, or nil if there is none.
+	Local LocalReplica
+	// LocalAddress is the address of this process, or empty if it accepts no requests.
+	LocalAddress string
 	// Budget bounds the memory of long answers. nil means no bound.
 	Budget *quota.Budget
 	// Pool has the connections that all clients of this process share. If it is nil, the client shares none.
@@ -188,8 +188,8 @@ func (c *Client) SetHold(d time.Duration) {
 // those that a standby does not. Otherwise no read goes to the standby of another process.
 func (c *Client) SetSpread(on bool) { c.spreader.enabled.Store(on) }
 
-// Open reports whether a primary is known to serve.
-func (c *Client) Open() bool { return c.route.Load() != nil }
+// HasRoute reports whether a primary is known to serve.
+func (c *Client) HasRoute() bool { return c.route.Load() != nil }
 
 // Held returns how many requests wait for a primary.
 func (c *Client) Held() int {
@@ -198,8 +198,8 @@ func (c *Client) Held() int {
 	return c.held.Len()
 }
 
-// Newest returns the highest revision that this client has seen in an answer.
-func (c *Client) Newest() kv.Revision { return kv.Revision(c.newestRevision.Load()) }
+// NewestRevision returns the highest revision that this client has seen in an answer.
+func (c *Client) NewestRevision() kv.Revision { return kv.Revision(c.newestRevision.Load()) }
 
 // noteRevision raises newestRevision to the revision of an answer.
 func (c *Client) noteRevision(revision kv.Revision) {
@@ -328,8 +328,8 @@ func (c *Client) suspectRoute(rt *route) {
 
 // connect returns a connection to the replica at address, which may be the one in this process.
 func (c *Client) connect(address string) Node {
-	if c.options.Own != nil && address == c.options.OwnAddress {
-		return localNode{c.options.Own}
+	if c.options.Local != nil && address == c.options.LocalAddress {
+		return localNode{c.options.Local}
 	}
 	return c.options.Connect(address, false)
 }

@@ -22,7 +22,7 @@ import (
 
 // atNode has the client be at a node.
 func atNode(name string) func(f *fixture, o *Options) {
-	return func(f *fixture, o *Options) { o.Own, o.OwnAddress = f.nodes[name], name }
+	return func(f *fixture, o *Options) { o.Local, o.LocalAddress = f.nodes[name], name }
 }
 
 func TestTheOwnReplica(t *testing.T) {
@@ -40,7 +40,7 @@ func TestTheOwnReplica(t *testing.T) {
 		node, err = f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node)
-		require.EqualValues(t, 2, f.Newest())
+		require.EqualValues(t, 2, f.NewestRevision())
 
 		// What it does not answer, or not in time, the primary does.
 		for _, c := range []struct {

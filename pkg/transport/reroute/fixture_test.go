@@ -38,8 +38,8 @@ type fixture struct {
 	inSync  []string // standbys
 	standby string
 	nodes   map[string]*node
-	passing map[string]Own  // processes that pass requests on
-	cut     map[string]bool // from the client
+	passing map[string]LocalReplica // processes that pass requests on
+	cut     map[string]bool         // from the client
 	opened  []Reopening
 	left    int // connections of which nothing is left
 }
@@ -66,7 +66,7 @@ func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]Own{}, cut: map[string]bool{}}
+	f := &fixture{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]LocalReplica{}, cut: map[string]bool{}}
 	for _, name := range []string{"a", "b", "c"} {
 		f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: answers}
 	}
@@ -323,7 +323,7 @@ func (n *node) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error
 	return watch(ctx, w)
 }
 
-// Serves implements [Own].
+// Serves implements [LocalReplica].
 func (n *node) Serves(ctx context.Context) error {
 	n.fixture.mu.Lock()
 	n.probes++
@@ -334,7 +334,7 @@ func (n *node) Serves(ctx context.Context) error {
 
 // conn is what the client has to a process, until it is closed.
 type conn struct {
-	Own
+	LocalReplica
 	fixture *fixture
 	to      string
 	open    context.Context
@@ -344,11 +344,11 @@ type conn struct {
 func (f *fixture) connect(address string, forward bool) Node {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := &conn{Own: f.nodes[address], fixture: f, to: address}
+	c := &conn{LocalReplica: f.nodes[address], fixture: f, to: address}
 	if forward {
-		c.Own = f.passing[address]
-		if c.Own == nil {
-			c.Own = &node{fixture: f, ready: no} // the nodes reach no other
+		c.LocalReplica = f.passing[address]
+		if c.LocalReplica == nil {
+			c.LocalReplica = &node{fixture: f, ready: no} // the nodes reach no other
 		}
 	}
 	c.open, c.close = context.WithCancel(context.Background())
@@ -389,12 +389,12 @@ func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) err
 }
 
 // Serves implements [Node].
-func (c *conn) Serves(ctx context.Context) error { return c.do(ctx, c.Own.Serves) }
+func (c *conn) Serves(ctx context.Context) error { return c.do(ctx, c.LocalReplica.Serves) }
 
 // Range implements [kv.Service].
 func (c *conn) Range(ctx context.Context, r *kv.RangeRequest) (res *kv.RangeResult, err error) {
 	err = c.do(ctx, func(ctx context.Context) error {
-		res, err = c.Own.Range(ctx, r)
+		res, err = c.LocalReplica.Range(ctx, r)
 		return err
 	})
 	return res, err
@@ -402,7 +402,7 @@ func (c *conn) Range(ctx context.Context, r *kv.RangeRequest) (res *kv.RangeResu
 
 // Watch implements [kv.Service].
 func (c *conn) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	events, err := c.Own.Watch(ctx, w)
+	events, err := c.LocalReplica.Watch(ctx, w)
 	if err != nil {
 		return nil, err
 	}
@@ -427,7 +427,7 @@ func (c *connected) Next(ctx context.Context, quiet time.Duration) (e kv.Event, 
 // Txn implements [kv.Service].
 func (c *conn) Txn(ctx context.Context, t *kv.Txn) (res *kv.TxnResult, err error) {
 	err = c.do(ctx, func(ctx context.Context) error {
-		res, err = c.Own.Txn(ctx, t)
+		res, err = c.LocalReplica.Txn(ctx, t)
 		return err
 	})
 	return res, err

@@ -8,18 +8,18 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// Once returns the service for requests that another process sends here as a detour. The service makes one attempt,
+// Forwarder returns the service for requests that another process sends here as a detour. The service makes one attempt,
 // and only on a direct route, so requests cannot travel in a circle. It neither holds nor repeats a request, because
 // the process that sent it does both.
-func (c *Client) Once() kv.Service { return forwarder{c} }
+func (c *Client) Forwarder() kv.Service { return forwarder{c} }
 
-// Reached returns nil if the service of [Client.Once] has a route to the primary now.
-func (c *Client) Reached() error {
+// CheckDirectRoute returns nil if the service of [Client.Forwarder] has a route to the primary now.
+func (c *Client) CheckDirectRoute() error {
 	_, err := forwarder{c}.directRoute()
 	return err
 }
 
-// forwarder is the service of [Client.Once].
+// forwarder is the service of [Client.Forwarder].
 type forwarder struct{ client *Client }
 
 // Range implements [kv.Service].

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// newClientTimeout is how long [Maps.Reached] waits for a route. A client that was just made for the question has none
+// newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client that was just made for the question has none
 // yet. Without the wait, the process that asks would turn to the next one.
 const newClientTimeout = 100 * time.Millisecond
 
@@ -98,9 +98,9 @@ func (m *Maps) View(id protocol.MapID) *View {
 	return c.View()
 }
 
-// Keep stops the clients of dropped maps, which are those for which exists returns false. Their held requests fail.
+// Retain stops the clients of dropped maps, which are those for which exists returns false. Their held requests fail.
 // exists is called with a lock held, and must not call the Maps.
-func (m *Maps) Keep(exists func(protocol.MapID) bool) {
+func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := maps.Clone(m.All())
@@ -118,7 +118,7 @@ func (m *Maps) Keep(exists func(protocol.MapID) bool) {
 // Closed reports whether a map's client has no route to a serving primary. It is false if the map has no client yet.
 func (m *Maps) Closed(id protocol.MapID) bool {
 	c := m.All()[id]
-	return c != nil && !c.Open()
+	return c != nil && !c.HasRoute()
 }
 
 // SetHold is [Client.SetHold] for all present and future clients.
@@ -156,19 +156,19 @@ func (m *Maps) Service() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return m.Of(id) })
 }
 
-// Once is [Client.Once] for all maps.
-func (m *Maps) Once() kv.Service {
+// Forwarder is [Client.Forwarder] for all maps.
+func (m *Maps) Forwarder() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
 		c, err := m.Of(id)
 		if err != nil {
 			return nil, err
 		}
-		return c.Once(), nil
+		return c.Forwarder(), nil
 	})
 }
 
-// Reached is [Client.Reached] for a map. If the map has no route, it first waits up to 100 ms for one.
-func (m *Maps) Reached(ctx context.Context, id protocol.MapID) error {
+// CheckDirectRoute is [Client.CheckDirectRoute] for a map. If the map has no route, it first waits up to 100 ms for one.
+func (m *Maps) CheckDirectRoute(ctx context.Context, id protocol.MapID) error {
 	c, err := m.Of(id)
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func (m *Maps) Reached(ctx context.Context, id protocol.MapID) error {
 	ctx, cancel := context.WithTimeout(ctx, newClientTimeout)
 	defer cancel()
 	_, _ = c.awaitRoute(ctx, 0) // If this fails, so does the check below.
-	return c.Reached()
+	return c.CheckDirectRoute()
 }
 
 // Range is [Replicas.Range] for the map that r names.

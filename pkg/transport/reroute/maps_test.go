@@ -47,7 +47,7 @@ func (m *mapsFixture) drops(id protocol.MapID) {
 	m.mu.Lock()
 	delete(m.fixtures, id)
 	m.mu.Unlock()
-	m.Keep(func(other protocol.MapID) bool { return other != id })
+	m.Retain(func(other protocol.MapID) bool { return other != id })
 }
 
 func (m *mapsFixture) put(id protocol.MapID, value string) error {
@@ -71,7 +71,7 @@ func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
 		require.Equal(t, 2, m.made, "one client for each map")
 
 		for name, read := range map[string]func(*kv.RangeRequest) (*kv.RangeResult, error){
-			"b": func(r *kv.RangeRequest) (*kv.RangeResult, error) { return m.Once().Range(t.Context(), r) },
+			"b": func(r *kv.RangeRequest) (*kv.RangeResult, error) { return m.Forwarder().Range(t.Context(), r) },
 			"c": func(r *kv.RangeRequest) (*kv.RangeResult, error) { return m.Range(t.Context(), "c", r) },
 		} {
 			res, err := read(&kv.RangeRequest{Map: 7, Key: "k"})
@@ -140,7 +140,7 @@ func TestManyMapsAskForTheirPrimariesLessOften(t *testing.T) {
 		s.change(func() {})
 		synctest.Wait()
 		for id, c := range m.All() {
-			require.True(t, c.Open(), "a new view ends the pause of map %d", id)
+			require.True(t, c.HasRoute(), "a new view ends the pause of map %d", id)
 		}
 	})
 }

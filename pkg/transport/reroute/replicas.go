@@ -69,7 +69,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 		}
 	case req.Level != kv.Session:
 		adjusted.Level = kv.Stale
-		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.Newest()))
+		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.NewestRevision()))
 	default:
 		if err := r.checkRevisionExists(ctx, req); err != nil {
 			return nil, err
@@ -101,7 +101,7 @@ func unknownNodeError(view *View, name string) error {
 // exist yet. Another replica would wait for that revision for the whole hold. If the primary does not answer soon, the
 // check passes.
 func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest) error {
-	if req.Least <= r.client.Newest() {
+	if req.Least <= r.client.NewestRevision() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)

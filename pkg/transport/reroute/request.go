@@ -335,7 +335,7 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 		res.ReadOn(req, c.Range)
 		return res, nil
 	}
-	if c.spreader.enabled.Load() && c.Open() { // A standby needs the primary to confirm a read.
+	if c.spreader.enabled.Load() && c.HasRoute() { // A standby needs the primary to confirm a read.
 		return c.spreader.read(ctx, req)
 	}
 	res, err := c.rangeAtPrimary(ctx, req)
@@ -348,7 +348,7 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 // rangeAtLocalStandby reads from the replica in this process, unless that is the primary. A standby in sync can answer
 // linearizable reads, too. The result is nil if another replica must be asked.
 func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) *kv.RangeResult {
-	if c.options.Own == nil {
+	if c.options.Local == nil {
 		return nil
 	}
 	if rt := c.route.Load(); rt != nil && rt.node.isLocal {
@@ -356,7 +356,7 @@ func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
-	res, err := c.options.Own.Range(ctx, req)
+	res, err := c.options.Local.Range(ctx, req)
 	if err != nil {
 		return nil
 	}

@@ -40,7 +40,7 @@ const (
 //
 // A network fault may cut this process off from a primary that the monitors still reach, so no failover comes. After
 // detourDelay, every second probe therefore asks another process whether it reaches the primary. If it does, the route
-// is a detour through that process (see [Client.Once]), until a direct probe succeeds again.
+// is a detour through that process (see [Client.Forwarder]), until a direct probe succeeds again.
 //
 // The resolver's fields belong to the goroutine of [Client.Run], and need no lock. A probe runs on a goroutine of its
 // own, so that a node that hangs does not delay the reaction to a new view.
@@ -183,7 +183,7 @@ func (r *resolver) nextCandidate() *candidate {
 		return r.direct
 	}
 	others := slices.DeleteFunc(r.client.View().Processes(), func(address string) bool {
-		return address == r.target.Address || address == r.client.options.OwnAddress
+		return address == r.target.Address || address == r.client.options.LocalAddress
 	})
 	if len(others) == 0 {
 		return r.direct

@@ -27,7 +27,7 @@ func (f *fixture) opens(name string) *otherProcess {
 		require.False(f.t, forward, "what was passed on is not passed on further")
 		return localNode{f.nodes[address]}
 	}})}
-	p.Service = p.Once()
+	p.Service = p.Forwarder()
 	p.stop = f.run(p.Run)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -36,8 +36,8 @@ func (f *fixture) opens(name string) *otherProcess {
 	return p
 }
 
-// Serves implements [Own].
-func (o *otherProcess) Serves(context.Context) error { return o.Reached() }
+// Serves implements [LocalReplica].
+func (o *otherProcess) Serves(context.Context) error { return o.CheckDirectRoute() }
 
 // Range implements [kv.Service].
 func (o *otherProcess) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -152,7 +152,7 @@ func TestOnce(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		m := f.opens("m")
 		defer m.stop()
-		o := f.Once()
+		o := f.Forwarder()
 		w := &kv.WatchRequest{End: kv.NoEnd}
 		ask := map[string]func() error{
 			"write": func() error { _, err := put(t.Context(), o, kv.ID{Key: "mine"}, "v"); return err },
@@ -162,19 +162,19 @@ func TestOnce(t *testing.T) {
 		for _, fn := range ask {
 			requireProblem(t, fn(), problem.NoPrimary, "no primary is reached from here")
 		}
-		require.Error(t, f.Reached())
+		require.Error(t, f.CheckDirectRoute())
 		f.cuts("a")
 		f.names("a")
 		_, err := f.get()
 		require.NoError(t, err)
-		require.Error(t, f.Reached(), "it is reached by a detour only")
+		require.Error(t, f.CheckDirectRoute(), "it is reached by a detour only")
 		for _, fn := range ask {
 			requireProblem(t, fn(), problem.NoPrimary, "no primary is reached from here")
 		}
 
 		f.names("b")
 		synctest.Wait()
-		require.NoError(t, f.Reached())
+		require.NoError(t, f.CheckDirectRoute())
 		require.NoError(t, ask["write"]())
 		require.NoError(t, ask["read"]())
 		for _, code := range []problem.Code{problem.NotPrimary, problem.Overloaded, problem.Compacted} {
@@ -188,7 +188,7 @@ func TestOnce(t *testing.T) {
 		defer cancel()
 		_, err = get(ctx, o)
 		require.Error(t, err)
-		require.NoError(t, f.Reached())
+		require.NoError(t, f.CheckDirectRoute())
 
 		f.does("b", refuses)
 		probes := f.probes("b")

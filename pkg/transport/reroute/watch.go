@@ -97,7 +97,7 @@ func (w *watcher) openSource(ctx context.Context) (err error) {
 	r := request{client: w.client, began: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, w.client.Hold())
 	defer cancel()
-	if local := w.client.options.Own; local != nil && w.failures == 0 {
+	if local := w.client.options.Local; local != nil && w.failures == 0 {
 		w.sourceIsLocal = true
 		localCtx, cancel := context.WithTimeout(ctx, localTimeout)
 		defer cancel()

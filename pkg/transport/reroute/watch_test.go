@@ -129,7 +129,7 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				}
 			}
 			require.Equal(t, all, got, "seed %d", seed)
-			require.Equal(t, all[len(all)-1].Revision, f.Newest())
+			require.Equal(t, all[len(all)-1].Revision, f.NewestRevision())
 			w.Close()
 			require.Zero(t, sources, "a source was left open")
 		})

@@ -202,7 +202,7 @@ func TestAnswersInAnyOrder(t *testing.T) {
 			require.Equal(t, key, <-answered)
 		}
 		wait.Wait()
-		require.Equal(t, defaultConns, f.net.Open(), "all on the connections that the client may have")
+		require.Equal(t, defaultConns, f.net.OpenConnections(), "all on the connections that the client may have")
 	})
 }
 
@@ -211,7 +211,7 @@ func TestLoneCallerUsesOneConnection(t *testing.T) {
 		for range 5 {
 			require.NoError(t, f.put(t.Context(), "k", "v"))
 		}
-		require.Equal(t, 1, f.net.Open())
+		require.Equal(t, 1, f.net.OpenConnections())
 	})
 }
 

@@ -97,7 +97,7 @@ func TestNothingIsSaidOnAnIdleConnection(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, heard, f.slots[0].conn.framesRead.Load())
 		require.NoError(t, f.Serves(t.Context()))
-		require.Equal(t, 1, f.net.Open(), "and it is still there")
+		require.Equal(t, 1, f.net.OpenConnections(), "and it is still there")
 	})
 }
 

@@ -139,7 +139,7 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long answer
 			}
 			put := func(user string) problem.Code {
-				ctx, err := access.For(access.WithPeer(t.Context(), node), user)
+				ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), node), user)
 				require.NoError(t, err)
 				_, err = f.Txn(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
 				if problem.CodeOf(err) == "" {

@@ -86,7 +86,7 @@ func (s *serverCall) growBody(size int) bool {
 // against the quota of the user that the head names. That user's rights are checked only later, by authorize.
 func (s *serverCall) budgetContext(size int) context.Context {
 	if size > quota.SmallRequest {
-		if ctx, err := access.For(s.conn.ctx, s.head.user); err == nil {
+		if ctx, err := access.WithForwardedUser(s.conn.ctx, s.head.user); err == nil {
 			return ctx
 		}
 	}
@@ -207,7 +207,7 @@ func (s *serverCall) admit(in *kv.Decoder, id protocol.MapID, write bool) error 
 // authorize checks that the call's user may read or write a map, and counts the call against the user's limit. It
 // replaces s.ctx by a context that has the user, and that ends if the user loses the right.
 func (s *serverCall) authorize(id protocol.MapID, write bool) error {
-	ctx, err := access.For(s.ctx, s.head.user)
+	ctx, err := access.WithForwardedUser(s.ctx, s.head.user)
 	if err != nil {
 		return err
 	}

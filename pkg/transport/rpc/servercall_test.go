@@ -320,7 +320,7 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 				refused = true
 			}
 		}
-		require.Equal(t, web.BodyPatience, time.Since(sent))
+		require.Equal(t, web.BodyTimeout, time.Since(sent))
 		require.Zero(t, f.memory.Used())
 		require.NoError(t, p.conn.Close())
 	})

@@ -214,11 +214,11 @@ func (s *serverConn) appendBody(call *serverCall, data []byte) {
 // forever. The limits are those for the body of an HTTP request. mu must be held.
 func (s *serverConn) resetBodyTimer(call *serverCall) {
 	if call.bodyTimer != nil {
-		call.bodyTimer.Reset(min(web.BodyPatience, time.Until(call.bodyDeadline)))
+		call.bodyTimer.Reset(min(web.BodyTimeout, time.Until(call.bodyDeadline)))
 		return
 	}
-	call.bodyDeadline = time.Now().Add(web.BodyPatience + time.Duration(call.head.length)*time.Second/web.BodyRate)
-	call.bodyTimer = time.AfterFunc(web.BodyPatience, func() {
+	call.bodyDeadline = time.Now().Add(web.BodyTimeout + time.Duration(call.head.length)*time.Second/web.MinBodyRate)
+	call.bodyTimer = time.AfterFunc(web.BodyTimeout, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.dropIncomplete(call, frameRefuse, "the rest of the call did not come in time")

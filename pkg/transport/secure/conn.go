@@ -41,8 +41,8 @@ func PeerOf(c net.Conn) access.Peer {
 	return access.Peer{}
 }
 
-// IsStranger reports whether a connection is encrypted, but its client has shown no certificate of the cluster.
-func IsStranger(c net.Conn) bool { return PeerOf(c).IsStranger() }
+// IsUnauthenticated reports whether a connection is encrypted, but its client has shown no certificate of the cluster.
+func IsUnauthenticated(c net.Conn) bool { return PeerOf(c).IsUnauthenticated() }
 
 // IsEnding reports whether a connection will soon be closed, because its line of the secret was deleted.
 func IsEnding(c net.Conn) bool {

@@ -45,10 +45,10 @@ func NewHour() *Hour { return &Hour{began: time.Now(), reports: map[string]repor
 // now returns the number of the present second.
 func (h *Hour) now() int64 { return int64(time.Since(h.began) / time.Second) }
 
-// Hear adds what is new in the report of a process. answered is how many requests its replicas have answered since its
+// AddReport adds what is new in the report of a process. answered is how many requests its replicas have answered since its
 // start. Reports may be lost, repeated or reordered. The first report of a process adds nothing, because its totals may
 // be older than the hour.
-func (h *Hour) Hear(process string, answered uint64, w wire.Waits) {
+func (h *Hour) AddReport(process string, answered uint64, w wire.Waits) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()

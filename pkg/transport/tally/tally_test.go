@@ -22,7 +22,7 @@ const ms = time.Millisecond
 // process returns an hour, and a counter whose start it has heard.
 func process() (*Hour, *Counter) {
 	h, c := NewHour(), NewCounter()
-	h.Hear("a", 0, c.Read())
+	h.AddReport("a", 0, c.Read())
 	return h, c
 }
 
@@ -63,11 +63,11 @@ func TestAReportCountsOnce(t *testing.T) {
 		time.Sleep(500 * ms) // the seconds of the process are not those of the monitor
 		c := NewCounter()
 		old := c.Read()
-		h.Hear("a", 0, old)
+		h.AddReport("a", 0, old)
 		c.Add(2, 74*ms)
 		for range 30 {
-			h.Hear("a", 10, c.Read())
-			h.Hear("a", 0, old)
+			h.AddReport("a", 10, c.Read())
+			h.AddReport("a", 0, old)
 			time.Sleep(100 * ms)
 		}
 		require.Equal(t, []Count{{12, 2, 74e3}, {}, {}, {}}, h.Summary().Steps)
@@ -79,7 +79,7 @@ func TestALateReportHasTheTimeOfItsWaits(t *testing.T) {
 		h, c := process()
 		c.Add(0, 74*ms)
 		time.Sleep(2 * time.Second)
-		h.Hear("a", 1, c.Read())
+		h.AddReport("a", 1, c.Read())
 		require.Equal(t, []Count{{LongestUS: 74e3}, {}, {Requests: 1}}, h.Summary().Steps)
 	})
 }
@@ -89,13 +89,13 @@ func TestRestarts(t *testing.T) {
 		c := NewCounter()
 		c.Add(7, time.Second)
 		h := NewHour()
-		h.Hear("a", 1000, c.Read())
+		h.AddReport("a", 1000, c.Read())
 		require.Zero(t, h.Summary().Count, "that was before the monitor's start")
-		h.Hear("a", 1010, c.Read())
+		h.AddReport("a", 1010, c.Read())
 		time.Sleep(ms)
 		c = NewCounter()
 		c.Add(1, ms)
-		h.Hear("a", 5, c.Read())
+		h.AddReport("a", 5, c.Read())
 		require.Equal(t, Count{16, 1, 1e3}, h.Summary().Count, "a node's restart loses nothing")
 	})
 }
@@ -106,7 +106,7 @@ func TestTheHourEnds(t *testing.T) {
 		c.Add(1, time.Second)
 		stepsAt := map[int][2]int{0: {1, 1}, 119: {120, 1}, 120: {25, 5}, 600: {41, 15}, 1800: {61, 30}, 3599: {120, 30}, 3600: {120, 30}}
 		for second := range 2*hourSeconds + 30 {
-			h.Hear("a", uint64(second+1), c.Read())
+			h.AddReport("a", uint64(second+1), c.Read())
 			if want, ok := stepsAt[second]; ok {
 				s := h.Summary()
 				require.Equal(t, want, [2]int{len(s.Steps), int(s.StepSeconds)}, second)
@@ -125,7 +125,7 @@ func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHour()
 		for i := range 600 {
-			h.Hear(fmt.Sprint(i), 0, wire.Waits{})
+			h.AddReport(fmt.Sprint(i), 0, wire.Waits{})
 			time.Sleep(time.Minute)
 		}
 		require.Len(t, h.reports, 61)

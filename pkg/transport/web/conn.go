@@ -21,18 +21,18 @@ func ConnOf(ctx context.Context) net.Conn {
 
 type drainKey struct{}
 
-// WithLeaving returns a context for the requests of a connection to a virtual address. drain ends when this process
+// WithDrain returns a context for the requests of a connection to a virtual address. drain ends when this process
 // begins to release the address, or stops. If drain is nil, ctx is returned unchanged.
-func WithLeaving(ctx, drain context.Context) context.Context {
+func WithDrain(ctx, drain context.Context) context.Context {
 	if drain == nil {
 		return ctx
 	}
 	return context.WithValue(ctx, drainKey{}, drain)
 }
 
-// Leaving returns the drain context that [WithLeaving] has added. It returns nil for a connection to any other
+// DrainContext returns the drain context that [WithDrain] has added. It returns nil for a connection to any other
 // address.
-func Leaving(ctx context.Context) context.Context {
+func DrainContext(ctx context.Context) context.Context {
 	drain, _ := ctx.Value(drainKey{}).(context.Context)
 	return drain
 }

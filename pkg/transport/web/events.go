@@ -177,12 +177,12 @@ var errStreamEnded = errors.New("it ended the stream of events")
 type EventStream struct {
 	HTTP     *http.Client
 	Monitors []string // host:port
-	// Take is called for each block, including those without an event. If it returns an error, the stream moves to the
+	// OnEvent is called for each block, including those without an event. If it returns an error, the stream moves to the
 	// next monitor.
-	Take func(monitor string, e Event) error
-	// Lost is called when the stream from a monitor has ended, or could not be opened. If it returns an error, Run
+	OnEvent func(monitor string, e Event) error
+	// OnLost is called when the stream from a monitor has ended, or could not be opened. If it returns an error, Run
 	// returns that error.
-	Lost func(monitor string, why error) error
+	OnLost func(monitor string, why error) error
 
 	lastID string // id of the last event
 }
@@ -196,7 +196,7 @@ func (s *EventStream) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := s.Lost(monitor, err); err != nil {
+		if err := s.OnLost(monitor, err); err != nil {
 			return err
 		}
 		if gotEvent {
@@ -241,7 +241,7 @@ func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bo
 			return gotEvent, endCause(ctx, err)
 		}
 		watchdog.Reset(silenceTimeout)
-		if err := s.Take(monitor, e); err != nil {
+		if err := s.OnEvent(monitor, e); err != nil {
 			return gotEvent, err
 		}
 		gotEvent = gotEvent || e.Name != ""

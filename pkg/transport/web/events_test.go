@@ -135,7 +135,7 @@ func TestFollower(t *testing.T) {
 	m1, m2, m3 := monitor(says("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, refused) }), monitor(says("9", "10"))
 	var taken, left []string
 	f := EventStream{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
-	f.Take = func(monitor string, e Event) error {
+	f.OnEvent = func(monitor string, e Event) error {
 		if e.Name == "" {
 			return nil
 		}
@@ -145,7 +145,7 @@ func TestFollower(t *testing.T) {
 		taken = append(taken, monitor+" "+e.ID)
 		return nil
 	}
-	f.Lost = func(monitor string, why error) error {
+	f.OnLost = func(monitor string, why error) error {
 		left = append(left, monitor+": "+why.Error())
 		if len(left) == 3 {
 			return enough

@@ -76,7 +76,7 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 			WriteError(w, err)
 			return
 		}
-		r.Body = WholeBody(body)
+		r.Body = BufferedBody(body)
 		left, err := c.timeLeft(r.Header.Get(wire.HeaderDeadline))
 		if err == nil && (r.Context().Err() != nil || senderHasClosed(r.Context())) {
 			err = problem.Errorf(problem.TooLate, "the sender has closed the connection: the order is not carried out")
@@ -209,7 +209,7 @@ type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].
 func (d deadlineWriter) Write(data []byte) (int, error) {
-	return Answer(d.ResponseWriter, -1).Write(data)
+	return AnswerWriter(d.ResponseWriter, -1).Write(data)
 }
 
 // Unwrap lets an [http.ResponseController] reach the wrapped writer.

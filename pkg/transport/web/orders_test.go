@@ -195,7 +195,7 @@ func TestAnOrderThatNeverLeftIsSentElsewhere(t *testing.T) {
 	defer client.CloseIdleConnections()
 	order := func() *http.Request {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/order", strings.NewReader("all of it"))
-		r.Body = WholeBody([]byte("all of it"))
+		r.Body = BufferedBody([]byte("all of it"))
 		return r
 	}
 	w := httptest.NewRecorder()

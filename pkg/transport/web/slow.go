@@ -17,11 +17,11 @@ import (
 // connection, a goroutine and memory meanwhile. One timeout for the whole request does not work: it would be too short
 // for a large value on a slow link and for a watch, or too long to be a protection. So these limits ask for progress:
 //
-//   - A body of up to BodyRate bytes must arrive within the server's ReadTimeout, which is BodyPatience.
-//   - A larger body may pause for BodyPatience. In all it gets BodyPatience, plus the time that its size takes at
-//     BodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [Body].
+//   - A body of up to MinBodyRate bytes must arrive within the server's ReadTimeout, which is BodyTimeout.
+//   - A larger body may pause for BodyTimeout. In all it gets BodyTimeout, plus the time that its size takes at
+//     MinBodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [BodyReader].
 //   - An answer of more than AnswerPiece bytes, or of unknown size, is written in pieces. The client has
-//     AnswerPatience for each piece. A smaller answer gets no deadline. See [Answer].
+//     AnswerTimeout for each piece. A smaller answer gets no deadline. See [AnswerWriter].
 //   - Memory for a body is reserved as its bytes arrive, not when its length is announced. See [ReadBody].
 //
 // All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
@@ -32,14 +32,14 @@ import (
 // the read deadline at the end of the body, and the write deadline at the end of the answer. So this file sets no read
 // deadline after a body has ended.
 const (
-	// BodyPatience is how long the next bytes of a body may take. Servers must use it as their ReadTimeout.
-	BodyPatience = 10 * time.Second
-	// BodyRate is the lowest average speed of a large body, in bytes per second.
-	BodyRate = 64 << 10
+	// BodyTimeout is how long the next bytes of a body may take. Servers must use it as their ReadTimeout.
+	BodyTimeout = 10 * time.Second
+	// MinBodyRate is the lowest average speed of a large body, in bytes per second.
+	MinBodyRate = 64 << 10
 	// AnswerPiece is the size of the pieces of a large answer, in bytes.
 	AnswerPiece = 64 << 10
-	// AnswerPatience is how long the client may take to read a piece.
-	AnswerPatience = time.Minute
+	// AnswerTimeout is how long the client may take to read a piece.
+	AnswerTimeout = time.Minute
 )
 
 // ReadBody reads the body of r, which may have at most limit bytes. It grows its buffer as the bytes arrive, and calls
@@ -58,7 +58,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 	case size < 0:
 		size = limit + 1 // The length is unknown. One byte over the limit shows that the body is too large.
 	}
-	in := Body(w, r, limit)
+	in := BodyReader(w, r, limit)
 	buf := make([]byte, 0, min(size, quota.SmallRequest))
 	if err := reserve(int64(cap(buf))); err != nil {
 		return nil, err
@@ -91,12 +91,12 @@ func tooLarge(limit int64) error {
 	return problem.Errorf(problem.TooLarge, "the body is over %d bytes", limit)
 }
 
-// Body returns a reader of r's body that fails if the client sends too slowly. The caller must read at most limit
+// BodyReader returns a reader of r's body that fails if the client sends too slowly. The caller must read at most limit
 // bytes, which the reader does not enforce.
-func Body(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
+func BodyReader(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	size := r.ContentLength
 	_, buffered := r.Body.(bufferedBody)
-	if buffered || (size >= 0 && size <= BodyRate) {
+	if buffered || (size >= 0 && size <= MinBodyRate) {
 		return r.Body // The server's ReadTimeout is enough.
 	}
 	if size < 0 || size > limit {
@@ -105,7 +105,7 @@ func Body(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	return &timedBody{
 		body:     r.Body,
 		control:  http.NewResponseController(w),
-		deadline: time.Now().Add(BodyPatience + time.Duration(size)*time.Second/BodyRate),
+		deadline: time.Now().Add(BodyTimeout + time.Duration(size)*time.Second/MinBodyRate),
 	}
 }
 
@@ -120,7 +120,7 @@ type timedBody struct {
 // Read implements [io.Reader].
 func (b *timedBody) Read(p []byte) (n int, err error) {
 	if !b.ended {
-		deadline := time.Now().Add(BodyPatience)
+		deadline := time.Now().Add(BodyTimeout)
 		if b.deadline.Before(deadline) {
 			deadline = b.deadline
 		}
@@ -131,16 +131,16 @@ func (b *timedBody) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// RenewBody gives the client BodyPatience from now to send the body. A handler calls it after it has made the request
+// ResetBodyDeadline gives the client BodyTimeout from now to send the body. A handler calls it after it has made the request
 // wait, because the server's ReadTimeout has been running meanwhile.
-func RenewBody(w http.ResponseWriter) {
+func ResetBodyDeadline(w http.ResponseWriter) {
 	// A broken connection fails the next read too.
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyPatience))
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyTimeout))
 }
 
-// WholeBody returns a request body for bytes that were already read, so that the next handler can read them again.
-// [Body] sets no deadlines for such a body, and [Forward] can send it more than once.
-func WholeBody(body []byte) io.ReadCloser { return bufferedBody{bytes.NewReader(body)} }
+// BufferedBody returns a request body for bytes that were already read, so that the next handler can read them again.
+// [BodyReader] sets no deadlines for such a body, and [Forward] can send it more than once.
+func BufferedBody(body []byte) io.ReadCloser { return bufferedBody{bytes.NewReader(body)} }
 
 type bufferedBody struct{ *bytes.Reader }
 
@@ -153,14 +153,14 @@ func (b bufferedBody) clone() io.ReadCloser {
 	return bufferedBody{&left}
 }
 
-// Answer returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
+// AnswerWriter returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
 // large or of unknown size, a write fails when the client reads too slowly.
-func Answer(w http.ResponseWriter, size int) io.Writer {
+func AnswerWriter(w http.ResponseWriter, size int) io.Writer {
 	if size >= 0 && size <= AnswerPiece {
 		return w
 	}
 	p := pieceWriter{w, http.NewResponseController(w)}
-	if p.control.SetWriteDeadline(time.Now().Add(AnswerPatience)) != nil {
+	if p.control.SetWriteDeadline(time.Now().Add(AnswerTimeout)) != nil {
 		return w
 	}
 	return p
@@ -180,7 +180,7 @@ func (p pieceWriter) WriteString(s string) (int, error) { return writePieces(p, 
 
 func writePieces[T string | []byte](p pieceWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {
-		_ = p.control.SetWriteDeadline(time.Now().Add(AnswerPatience)) // A broken connection fails the write too.
+		_ = p.control.SetWriteDeadline(time.Now().Add(AnswerTimeout)) // A broken connection fails the write too.
 		var n int
 		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+AnswerPiece)]))
 		sent += n

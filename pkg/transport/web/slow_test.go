@@ -30,7 +30,7 @@ func inServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net
 		ln, err := n.Host("m").Listen(t.Context(), "m:80")
 		require.NoError(t, err)
 		ended := make(chan time.Duration, 2)
-		srv := &http.Server{ReadHeaderTimeout: time.Second, ReadTimeout: BodyPatience, IdleTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		srv := &http.Server{ReadHeaderTimeout: time.Second, ReadTimeout: BodyTimeout, IdleTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			began := time.Now()
 			h(w, r)
 			ended <- time.Since(began)
@@ -55,9 +55,9 @@ func read(t *testing.T, wait time.Duration) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if wait > 0 {
 			time.Sleep(wait)
-			RenewBody(w)
+			ResetBodyDeadline(w)
 		}
-		if _, err := io.Copy(io.Discard, Body(w, r, 4<<20)); err != nil {
+		if _, err := io.Copy(io.Discard, BodyReader(w, r, 4<<20)); err != nil {
 			if !errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Error(err)
 			}
@@ -79,12 +79,12 @@ func TestABodyThatDoesNotCome(t *testing.T) {
 		wait   time.Duration // before it is read
 		took   time.Duration
 	}{
-		"small":           {"Content-Length: 10", 0, 0, BodyPatience},
-		"small, dripping": {"Content-Length: 10", 2 * time.Second, 0, BodyPatience},
-		"small, late":     {"Content-Length: 10", 0, 15 * time.Second, 15*time.Second + BodyPatience},
-		"large":           {"Content-Length: 1048576", 0, 0, BodyPatience},
-		"large, dripping": {"Content-Length: 1048576", BodyPatience - time.Second, 0, BodyPatience + 16*time.Second},
-		"of no size":      {"Transfer-Encoding: chunked", 0, 0, BodyPatience},
+		"small":           {"Content-Length: 10", 0, 0, BodyTimeout},
+		"small, dripping": {"Content-Length: 10", 2 * time.Second, 0, BodyTimeout},
+		"small, late":     {"Content-Length: 10", 0, 15 * time.Second, 15*time.Second + BodyTimeout},
+		"large":           {"Content-Length: 1048576", 0, 0, BodyTimeout},
+		"large, dripping": {"Content-Length: 1048576", BodyTimeout - time.Second, 0, BodyTimeout + 16*time.Second},
+		"of no size":      {"Transfer-Encoding: chunked", 0, 0, BodyTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inServer(t, read(t, c.wait), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
@@ -134,10 +134,10 @@ func TestABodyThatComes(t *testing.T) {
 func TestABodyThatIsHere(t *testing.T) {
 	body := bytes.Repeat([]byte("x"), 1<<20)
 	inServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if _, err := io.Copy(io.Discard, Body(w, r, 4<<20)); err != nil {
+		if _, err := io.Copy(io.Discard, BodyReader(w, r, 4<<20)); err != nil {
 			t.Error(err)
 		}
-		r.Body = WholeBody(body)
+		r.Body = BufferedBody(body)
 		read(t, 0)(w, r)
 	}, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
@@ -150,12 +150,12 @@ func TestABodyThatIsHere(t *testing.T) {
 func TestAnAnswerThatNobodyTakes(t *testing.T) {
 	const size = 1 << 20
 	answer := func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(Answer(w, size), strings.Repeat("x", size))
+		_, _ = io.WriteString(AnswerWriter(w, size), strings.Repeat("x", size))
 	}
 	inServer(t, answer, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
-		require.Equal(t, AnswerPatience, <-ended)
+		require.Equal(t, AnswerTimeout, <-ended)
 	})
 	inServer(t, answer, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
@@ -164,7 +164,7 @@ func TestAnAnswerThatNobodyTakes(t *testing.T) {
 		require.NoError(t, err)
 		got := 0
 		for err == nil {
-			time.Sleep(AnswerPatience - time.Second)
+			time.Sleep(AnswerTimeout - time.Second)
 			var n int
 			n, err = io.ReadFull(res.Body, make([]byte, 2*AnswerPiece))
 			got += n
@@ -178,6 +178,6 @@ func TestAnAnswerThatNobodyTakes(t *testing.T) {
 // What knows no deadlines is written to as it is.
 func TestAnAnswerWithoutDeadlines(t *testing.T) {
 	w := httptest.NewRecorder()
-	require.Equal(t, http.ResponseWriter(w), Answer(w, 10))
-	require.Equal(t, http.ResponseWriter(w), Answer(w, -1))
+	require.Equal(t, http.ResponseWriter(w), AnswerWriter(w, 10))
+	require.Equal(t, http.ResponseWriter(w), AnswerWriter(w, -1))
 }

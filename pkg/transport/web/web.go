@@ -28,7 +28,7 @@ func WriteJSON(w http.ResponseWriter, status int, text []byte) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(text)))
 	w.WriteHeader(status)
-	_, _ = Answer(w, len(text)).Write(text) // An error means that the client is gone.
+	_, _ = AnswerWriter(w, len(text)).Write(text) // An error means that the client is gone.
 }
 
 // Call sends a message to the process at address, and decodes the answer into out. It combines [NewRequest] and [Do].

@@ -59,7 +59,7 @@ var (
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3}},
 	}
 	witness = Witness{
-		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, There: true, Why: "app1 belongs to another cluster",
+		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
 	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Can: protocol.MayWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
@@ -97,13 +97,13 @@ func examples() map[string]any {
 				{Name: "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082"},
 			},
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
-			Settings: settings, Users: users, Stamps: registry.Stamps{Before: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
+			Settings: settings, Users: users, Stamps: registry.Stamps{AcceptedUpTo: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
 		},
 		"new_user":        NewUser{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
 		"users":           Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
 		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
-		"proposal_answer": ProposalAnswer{V: Format, Record: record, More: []protocol.MapConfig{record}},
+		"proposal_answer": ProposalAnswer{V: Format, Config: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
@@ -164,7 +164,7 @@ func examples() map[string]any {
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
-			Program: program, Held: Held{Term: 4, Entry: 210}, Known: map[string]Held{"m1-00ff": {Term: 4, Entry: 211}},
+			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
 		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}}},

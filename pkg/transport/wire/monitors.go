@@ -36,8 +36,8 @@ type MonitorSelf struct {
 	Leader  string   `json:"leader"` // the name of the leader, as far as this monitor knows
 	// Held is the progress of this monitor's Raft log. Known is the progress that it has seen of the other monitors,
 	// by id. A monitor that is behind what others know of it has lost a part of its log.
-	Held  Held            `json:"held"`
-	Known map[string]Held `json:"known,omitempty"`
+	Held  LogProgress            `json:"held"`
+	Known map[string]LogProgress `json:"known,omitempty"`
 	// Hears is the age of each node's last heartbeat at this monitor, in milliseconds.
 	Hears      map[string]int64 `json:"hears,omitempty"`
 	Waits      Waits            `json:"waits,omitzero"`
@@ -45,9 +45,9 @@ type MonitorSelf struct {
 	Program    protocol.Program `json:"program,omitzero"`
 }
 
-// Held is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither
+// LogProgress is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither
 // decreases, unless the monitor has lost a part of its log.
-type Held struct {
+type LogProgress struct {
 	Term  uint64 `json:"term"`
 	Entry uint64 `json:"entry"`
 }

@@ -87,12 +87,12 @@ type Assignment struct {
 // HasManyMaps reports whether a message with all maps costs more than another round trip.
 func (a *Assignment) HasManyMaps() bool { return len(a.Maps) >= 10 }
 
-// Pause returns the minimum time between two messages about the maps, in either direction. A failover of hundreds of
+// MinInterval returns the minimum time between two messages about the maps, in either direction. A failover of hundreds of
 // maps changes the state all the time, and a message for each change would take the CPU from it.
 //
 // It is 1 ms for each ten maps. If messages carry only changes, it is 1 ms for each forty, because both sides still
 // compare all maps for each message.
-func (a *Assignment) Pause() time.Duration {
+func (a *Assignment) MinInterval() time.Duration {
 	if a.Level >= protocol.ChangesLevel {
 		return time.Duration(len(a.Maps)/40) * time.Millisecond
 	}
@@ -130,7 +130,7 @@ func (p *Proposal) Changes() []protocol.ChangeInSync {
 // monitor answers with the first refusal instead.
 type ProposalAnswer struct {
 	V      int                  `json:"v"`
-	Record protocol.MapConfig   `json:"record"`
+	Config protocol.MapConfig   `json:"record"`
 	More   []protocol.MapConfig `json:"more,omitempty"`
 }
 

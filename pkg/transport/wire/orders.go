@@ -162,7 +162,7 @@ type Witness struct {
 	Cluster string         `json:"cluster"`
 	State   protocol.State `json:"state"`
 	AgoMS   int64          `json:"ago_ms"` // age of the report
-	There   bool           `json:"there"`  // the node is still reporting
+	Running bool           `json:"there"`  // the node is still reporting
 	// Why says why the node is refused; "" if it is not.
 	Why  string               `json:"why,omitempty"`
 	Maps []protocol.MapReport `json:"maps"`

@@ -68,9 +68,9 @@ func (c Cluster) FeaturesOff() string {
 	return fmt.Sprintf("the features of level %d are off until all monitors and nodes know them: run the newer version on %s", highest, strings.Join(older, ", "))
 }
 
-// Stray returns a sentence that names the nodes whose flag -monitors lists more monitors than the cluster has. It
+// StrayMonitors returns a sentence that names the nodes whose flag -monitors lists more monitors than the cluster has. It
 // returns "" if there are none.
-func (c Cluster) Stray() string {
+func (c Cluster) StrayMonitors() string {
 	var names []string
 	for _, n := range c.Nodes {
 		if n.Monitors > len(c.Monitors) {

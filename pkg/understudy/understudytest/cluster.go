@@ -99,14 +99,14 @@ func Start(ln net.Listener) *Cluster {
 	o := daemon.DefaultOptions()
 	o.Name, o.Listen = "memory", c.address
 	c.endpoint = endpoint.New(endpoint.Options{
-		Options:  o,
-		Users:    new(access.Users),
-		Metrics:  prometheus.NewRegistry(),
-		Reach:    c.configureRerouter,
-		Own:      c.replica,
-		MapNamed: c.mapID,
-		Size:     c.defaultMapSize,
-		Cluster:  func() string { return c.id },
+		Options:         o,
+		Users:           new(access.Users),
+		Metrics:         prometheus.NewRegistry(),
+		ConfigureClient: c.configureRerouter,
+		LocalReplica:    c.replica,
+		MapNamed:        c.mapID,
+		Size:            c.defaultMapSize,
+		Cluster:         func() string { return c.id },
 	})
 	c.addPaths()
 	c.group = daemon.NewGroup(context.Background(), o.Log)
@@ -218,7 +218,7 @@ func (c *Cluster) DropMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
 		// mu must not be held here. Keep needs a lock under which the endpoint calls configureRerouter, which takes mu.
-		c.endpoint.Maps.Keep(func(other protocol.MapID) bool { return other != id })
+		c.endpoint.Maps.Retain(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
 }

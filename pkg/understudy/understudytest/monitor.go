@@ -24,7 +24,7 @@ const keepAliveInterval = 300 * time.Millisecond
 // addPaths adds the HTTP paths of a monitor that clients need, and the paths that cause faults.
 func (c *Cluster) addPaths() {
 	r := c.endpoint.Router
-	r.Hint = ": a cluster in memory has only the data, the maps, " +
+	r.NotFoundHint = ": a cluster in memory has only the data, the maps, " +
 		"and POST /v1/faults/ with failover, hang, lose-answer, hang-after-write or resume"
 	r.Get(wire.PathEvents, c.serveEvents)
 	r.Get(wire.PathMaps, c.handler(func(http.ResponseWriter, *http.Request) (any, error) { return c.mapViews(), nil }))
@@ -51,7 +51,7 @@ func (c *Cluster) addPaths() {
 func (c *Cluster) handler(fn func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := fn(w, r)
-		c.endpoint.Done(w, r, v, err)
+		c.endpoint.AnswerOrFail(w, r, v, err)
 	}
 }
 
@@ -84,7 +84,7 @@ func (c *Cluster) deleteMap(_ http.ResponseWriter, r *http.Request) (any, error)
 func (c *Cluster) serveEvents(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", web.EventsType)
 	w.Header().Set("Connection", "close") // The write deadline would affect later requests.
-	out := web.Answer(w, -1)
+	out := web.AnswerWriter(w, -1)
 	sent := map[protocol.MapID]wire.PrimaryEvent{}
 	for {
 		changed := c.changed.Next() // Subscribe before reading the state, so that no change is missed.
@@ -98,7 +98,7 @@ func (c *Cluster) serveEvents(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-r.Context().Done():
 			return
-		case <-c.endpoint.Ending.Done():
+		case <-c.endpoint.Stopping.Done():
 			return
 		case <-changed:
 		case <-time.After(keepAliveInterval):

@@ -17,7 +17,7 @@ type replica struct {
 	id protocol.MapID
 }
 
-func (c *Cluster) replica(id protocol.MapID) reroute.Own { return replica{c, id} }
+func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{c, id} }
 
 // servingMapLocked returns the map, or an error if it was dropped or has no primary now. The caller holds mu.
 func (r replica) servingMapLocked() (*namedMap, error) {
@@ -35,7 +35,7 @@ func (r replica) servingMap() (*namedMap, error) {
 	return r.servingMapLocked()
 }
 
-// Serves implements [reroute.Own].
+// Serves implements [reroute.LocalReplica].
 func (r replica) Serves(context.Context) error {
 	_, err := r.servingMap()
 	return err

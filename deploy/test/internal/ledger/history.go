@@ -84,7 +84,7 @@ func (l *Ledger) checkHistory(items []wire.Item) {
 	for _, key := range l.history.Keys() {
 		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(there[key])
 	}
-	v := l.history.Judge(checkTimeout)
+	v := l.history.Check(checkTimeout)
 	for _, finding := range v.Broken {
 		l.violate("%s", finding)
 	}

@@ -56,11 +56,11 @@ func Born(t *testing.T, inSync ...protocol.UUID) *Cluster {
 	return c
 }
 
-// Record returns the configuration of the default map.
-func (c *Cluster) Record() protocol.MapConfig { return c.Reg.Maps[0] }
+// Config returns the configuration of the default map.
+func (c *Cluster) Config() protocol.MapConfig { return c.Reg.Maps[0] }
 
 // Version returns the version of the default map's configuration.
-func (c *Cluster) Version() protocol.Version { return c.Record().Version }
+func (c *Cluster) Version() protocol.Version { return c.Config().Version }
 
 // Does applies a command. It requires that the command is accepted, and that the older registry is not modified.
 func (c *Cluster) Does(cmd registry.Command) {
@@ -132,5 +132,5 @@ func Members(v protocol.Version, set ...protocol.UUID) registry.Command {
 
 // Maintenance returns the command that begins or ends the maintenance of a node.
 func Maintenance(node string, on bool) registry.Command {
-	return registry.Command{SetMaintained: &registry.SetMaintenance{Node: node, On: on}}
+	return registry.Command{SetMaintenance: &registry.SetMaintenance{Node: node, On: on}}
 }
