@@ -70,12 +70,15 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 		return err
 	}
 	defer func() { _ = os.RemoveAll(source) }()
+	// In 0.1.0 the package is pkg/version. The linker ignores a variable that does not exist.
+	ldflags := "-s -w -X understudy.example/pkg/version.release=" + hash +
+		" -X understudy.example/pkg/sys/version.release=" + hash
 	for _, step := range [][]string{
 		{"git", "-C", root, "archive", "-o", filepath.Join(source, "source.tar"), hash},
 		{"tar", "xf", "source.tar"},
 		append([]string{
 			"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
-			"-ldflags", "-s -w -X understudy.example/pkg/sys/version.release=" + hash, "-o", to + string(filepath.Separator),
+			"-ldflags", ldflags, "-o", to + string(filepath.Separator),
 		}, packages...),
 	} {
 		if _, err := output(ctx, source, step...); err != nil {
