@@ -108,7 +108,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	if limit == 0 {
 		limit = 5 * time.Minute
 	}
-	args := []string{"test", "-overlay", overlay, "-count=1", "-vet=off", "-timeout", limit.String()}
+	args := []string{"test", "-overlay", overlay, "-count=1", "-failfast", "-vet=off", "-timeout", limit.String()}
 	if t.Tests != "" {
 		args = append(args, "-run", t.Tests)
 	}
