@@ -27,8 +27,8 @@ type Evaluation struct {
 
 // Wrote reports whether the transaction has changed the map's keys, leases, history or stage. It also reports true
 // for every repeated transaction that was not refused.
-func (v *Evaluation) Wrote() bool {
-	return v.Err == nil && (v.Repeated || v.Changed || v.maintenance || len(v.Granted)+len(v.Ended) > 0)
+func (e *Evaluation) Wrote() bool {
+	return e.Err == nil && (e.Repeated || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
 }
 
 // Execute evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the

@@ -308,8 +308,8 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// RevisionToFree returns the revision at which a compaction frees at least the given bytes. It counts only whole runs and not
-// the tail, so the compaction frees less if the runs are too small.
+// RevisionToFree returns the revision at which a compaction frees at least the given bytes. It counts only whole runs
+// and not the tail, so the compaction frees less if the runs are too small.
 func (s *state) RevisionToFree(bytes int64) kv.Revision {
 	at := s.history.from
 	s.history.scanRuns(func(r *Run) bool {

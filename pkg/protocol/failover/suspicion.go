@@ -127,8 +127,8 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	}
 }
 
-// NextProbeNumber returns the next number for a probe. The caller takes one before it sends a request of its own to a node, and
-// passes it to [Monitor.HeardAnswer] with the answer.
+// NextProbeNumber returns the next number for a probe. The caller takes one before it sends a request of its own to a
+// node, and passes it to [Monitor.HeardAnswer] with the answer.
 func (m *Monitor) NextProbeNumber() uint64 {
 	m.lastProbe++
 	return m.lastProbe

@@ -28,8 +28,8 @@ type Hello struct {
 	Epoch      protocol.Epoch      // the accepted epoch
 	Last       protocol.Seq        // the end of the journal, all of it on disk
 	Boundaries []protocol.Boundary // where each epoch begins in the journal
-	// VerifiedAddress does not come from the standby. The primary's node sets it to the address in [HelloAnswer.AddressToVerify], after
-	// it has verified that this boot runs there.
+	// VerifiedAddress does not come from the standby. The primary's node sets it to the address in
+	// [HelloAnswer.AddressToVerify], after it has verified that this boot runs there.
 	VerifiedAddress string
 }
 

@@ -79,8 +79,8 @@ func userOf(ctx context.Context) user {
 // client program.
 func UserOf(ctx context.Context) string { return userOf(ctx).name }
 
-// WithForwardedUser returns the context for a request that names its user, as members do when they forward a request. It returns an
-// error if a peer other than a member names a user. Without encryption the name is ignored.
+// WithForwardedUser returns the context for a request that names its user, as members do when they forward a request.
+// It returns an error if a peer other than a member names a user. Without encryption the name is ignored.
 func WithForwardedUser(ctx context.Context, name string) (context.Context, error) {
 	switch p := PeerOf(ctx); {
 	case !p.Encrypted:
@@ -92,8 +92,8 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 	return ctx, nil
 }
 
-// IsUnauthenticated reports whether the sender of a request on an encrypted connection has neither shown a certificate of the
-// cluster nor logged in.
+// IsUnauthenticated reports whether the sender of a request on an encrypted connection has neither shown a certificate
+// of the cluster nor logged in.
 func IsUnauthenticated(ctx context.Context) bool {
 	return PeerOf(ctx).IsUnauthenticated() && UserOf(ctx) == ""
 }

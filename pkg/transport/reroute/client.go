@@ -49,8 +49,8 @@ type Node interface {
 	Serves(ctx context.Context) error
 }
 
-// LocalReplica is the replica in this process. It is called directly, and is never closed. It must bound its waits itself: the
-// context of a request's first attempt does not have the deadline of the hold.
+// LocalReplica is the replica in this process. It is called directly, and is never closed. It must bound its waits
+// itself: the context of a request's first attempt does not have the deadline of the hold.
 type LocalReplica interface {
 	kv.Service
 	// Serves returns nil if the replica is the primary, and serves.

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client that was just made for the question has none
-// yet. Without the wait, the process that asks would turn to the next one.
+// newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client that was just made for the question
+// has none yet. Without the wait, the process that asks would turn to the next one.
 const newClientTimeout = 100 * time.Millisecond
 
 // errDropped is the reason given to requests that wait for the primary of a dropped map.
