@@ -12,6 +12,7 @@ linters:
     - exhaustive
     - forbidigo
     - godot
+    - lll
     - misspell
     - modernize
     - noctx
@@ -151,6 +152,11 @@ linters:
         - pattern: ^log\.(Print|Fatal|Panic)(f|ln)?$
           msg: "log: use the zerolog logger that is passed in"
 
+    # Lines are wrapped at about 120 columns.
+    lll:
+      line-length: 125
+      tab-width: 1
+
     exhaustive:
       default-signifies-exhaustive: false
 
@@ -167,7 +173,7 @@ linters:
         - name: indent-error-flow
         - name: package-comments
         - name: range
-        - name: receiver-naming
+        - name: receiver-naming # the same in all methods; deploy/test/style checks the letter
         - name: redefines-builtin-id
         - name: superfluous-else
         - name: time-naming
@@ -195,7 +201,9 @@ linters:
         linters: [forbidigo]
         text: "exit:"
       - path: _test\.go$
-        linters: [unparam, bodyclose, noctx]
+        linters: [unparam, bodyclose, noctx, lll]
+      - source: '["`][^"`]{80,}["`]' # a message stays in one piece, so that grep finds it
+        linters: [lll]
       - path: _test\.go$
         linters: [revive]
         text: unused-parameter
