@@ -45,18 +45,20 @@ type order struct {
 //
 // The invariant: the keeper always has a deadline, at which it sends SIGKILL to all its descendants until none is
 // left. The caller can postpone the deadline, but need not do anything to enforce it. The keeper exits only when it
-// has no descendant left, so its exit proves that the command is gone. The exception is detach, which spares what is
-// left by a command that has ended by itself.
+// has no descendant left, and writes one byte to the caller first. That byte proves that the command is gone. There is
+// one exception: with detach, if the first process ends before any SIGTERM, the keeper exits and leaves the others
+// running.
 //
 // The simpler ways fail. A timer in the caller does not fire if the caller is killed or stopped, as by Ctrl-Z.
 // Pdeathsig alone reaches only the first process, and does nothing for a stopped caller. A signal to a process group
 // misses daemons, which call setsid. So the keeper is a process of its own, outside the caller's process group. It is
 // also a subreaper: orphans become its children instead of init's, and it finds them all in /proc.
 //
-// If the first process ends or the caller dies, the remaining processes get SIGTERM, and SIGKILL after at most
-// [GracePeriod]. The keeper notices the caller's death when the socket closes. If the keeper itself dies, Pdeathsig
-// kills the first process. Without detach the caller is a subreaper too, and kills the rest. The keeper cannot end
-// processes of other users, or those that a daemon starts on the command's behalf.
+// If the first process ends by itself or the caller dies, the remaining processes get SIGTERM, and SIGKILL after at
+// most [GracePeriod]. If the caller has ordered the SIGTERM, only the caller's deadline applies. The keeper notices
+// the caller's death when the socket closes. If the keeper itself dies, Pdeathsig kills the first process. Without
+// detach the caller is a subreaper too, and kills the rest. The keeper cannot end processes of other users, or those
+// that a daemon starts on the command's behalf.
 //
 // There are no locks. The main goroutine owns this struct, and is the only one that reaps children and sends signals.
 // So commandPID cannot be reused for another process while it is set. A second goroutine only reads orders from the
@@ -116,7 +118,7 @@ func runKeeper(args []string, caller io.Reader) int {
 				k.apply(o)
 			} else { // The caller has died.
 				orders = nil
-				k.shutDown()
+				k.beginGracePeriod()
 			}
 		}
 	}
@@ -158,7 +160,8 @@ func startCommand(args []string) (*keeper, error) {
 	return &keeper{commandPID: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
 }
 
-// readOrders passes the caller's orders to the channel, and closes the channel when the socket closes.
+// readOrders passes the caller's orders to the channel, and closes the channel when the socket closes or a line is
+// malformed.
 func readOrders(caller io.Reader, orders chan<- order) {
 	defer close(orders)
 	in := bufio.NewReader(caller)
@@ -196,7 +199,7 @@ func (k *keeper) reap() bool {
 		return false
 	}
 	if k.commandPID == 0 && !k.terminated {
-		k.shutDown()
+		k.beginGracePeriod()
 	}
 	return true
 }
@@ -210,8 +213,8 @@ func (k *keeper) terminate() {
 	}
 }
 
-// shutDown terminates all processes, and leaves them at most [GracePeriod] until SIGKILL.
-func (k *keeper) shutDown() {
+// beginGracePeriod terminates all processes, and leaves them at most [GracePeriod] until SIGKILL.
+func (k *keeper) beginGracePeriod() {
 	k.deadline = min(k.deadline, uptime()+GracePeriod)
 	k.deadlineFinal = true
 	k.terminate()

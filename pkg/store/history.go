@@ -56,7 +56,7 @@ type history struct {
 	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
 	// before it, even if its range has not changed.
 	clientFrom kv.Revision
-	deletions  deletions    // of keys before from
+	deletions  deletions    // the deletions that compactions have dropped from the log
 	base       *baseEntries // a cache for [View.Resume]; replaced whenever from changes
 }
 
@@ -79,13 +79,13 @@ func (c change) unpack() (after, before kv.Entry) {
 	return c.after.unpack(), before
 }
 
-// changesAfter returns the end of changes that has the revisions after at.
+// changesAfter returns the suffix of changes whose revisions are above at.
 func changesAfter(changes []change, at kv.Revision) []change {
 	return changes[sort.Search(len(changes), func(i int) bool { return changes[i].revision() > at }):]
 }
 
-// The tail becomes a run once it has runChanges changes, or takes runBytes of memory. The second bound keeps runs of
-// large values short, because a compaction that frees memory drops whole runs.
+// A tail with runChanges changes, or runBytes of memory, becomes a run when the next revision begins. The second bound
+// keeps runs of large values short, because RevisionToFree counts whole runs.
 const (
 	runChanges = 64
 	runBytes   = 1 << 20
@@ -224,13 +224,13 @@ func (h *history) compact(op *kv.Op) {
 // reset empties the history, so that it begins at revision at. A fork and a restore call it, because they change keys
 // without logging the changes.
 func (h *history) reset(at kv.Revision) {
-	*h = history{from: at, deletions: deletions{since: at}, base: new(baseEntries)}
+	*h = history{from: at, deletions: deletions{completeFrom: at}, base: new(baseEntries)}
 }
 
-// since returns the runs that have changes after revision at, and the changes of the tail after it. The first run may
+// runsAfter returns the runs that have changes after revision at, and the changes of the tail after it. The first run may
 // also have earlier changes. If it reaches limit runs, it stops and returns nothing of the tail. runs reuses the
 // memory of buf.
-func (h *history) since(at kv.Revision, limit int, buf []*Run) (runs []*Run, tail []change) {
+func (h *history) runsAfter(at kv.Revision, limit int, buf []*Run) (runs []*Run, tail []change) {
 	runs = buf[:0]
 	if h.runs != nil {
 		first := at
@@ -253,7 +253,7 @@ func (h *history) since(at kv.Revision, limit int, buf []*Run) (runs []*Run, tai
 
 // ascend calls fn with all changes, the oldest first, until fn returns false.
 func (h *history) ascend(fn func(change) bool) {
-	runs, tail := h.since(0, math.MaxInt, nil)
+	runs, tail := h.runsAfter(0, math.MaxInt, nil)
 	for _, r := range runs {
 		for _, c := range r.changes {
 			if !fn(c) {
@@ -308,8 +308,8 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// RevisionToFree returns the revision at which a compaction frees at least the given bytes. It counts only whole runs
-// and not the tail, so the compaction frees less if the runs are too small.
+// RevisionToFree returns the revision at which a compaction frees the given bytes. It counts only whole runs and not
+// the tail, so the compaction frees less if all runs together have less.
 func (s *state) RevisionToFree(bytes int64) kv.Revision {
 	at := s.history.from
 	s.history.scanRuns(func(r *Run) bool {
@@ -474,9 +474,9 @@ const MaxDeletionBytes = 16 << 20
 // The set has two halves. When the newer half is full, the older one is dropped. That depends only on the records, so
 // all replicas drop the same deletions.
 type deletions struct {
-	since kv.Revision // deletions before this revision may be missing
-	older deletionSet
-	newer deletionSet
+	completeFrom kv.Revision // deletions before this revision may be missing
+	older        deletionSet
+	newer        deletionSet
 }
 
 // deletionSet is one half of [deletions].
@@ -491,11 +491,11 @@ type deletionSet struct {
 // set starts empty at that revision.
 func (d *deletions) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
 	if size > limit/2 || limit == 0 {
-		*d = deletions{since: at}
+		*d = deletions{completeFrom: at}
 		return
 	}
 	if d.newer.bytes+size > limit/2 {
-		d.since = max(d.since, d.older.last+1)
+		d.completeFrom = max(d.completeFrom, d.older.last+1)
 		d.older, d.newer = d.newer, deletionSet{}
 	}
 	if size == 0 {

@@ -18,7 +18,8 @@ import (
 )
 
 // Limits of the stored answers. At the limits for answers and keys, new ids are refused until old answers expire. No
-// answer is dropped early, except with its whole session. Otherwise a repeated write could be applied twice.
+// answer is dropped while its sender may still ask for it, except with its whole session. Otherwise a repeated write
+// could be applied twice.
 const (
 	// AnswerRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
 	// record, and for a session from the session's newest record.
@@ -51,9 +52,9 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerReten
 //
 // A sender that gets no answer cannot know whether its write was applied, so it sends the write again, perhaps to a
 // new primary. The table makes that safe. The invariant is that no id is executed twice: a repeated id gets its first
-// answer, or it is refused. Refusals that depend on the state are stored too, or a late duplicate could succeed after
-// the client saw a failure. The one exception is a client's own key, which counts as new once its answer has been
-// dropped, after [AnswerRetention].
+// answer, or it is refused. A large answer is stored without its entries. A transaction that the map's contents made
+// fail has its answer stored too, or a late duplicate could succeed after the client saw a failure. The one exception
+// is a client's own key, which counts as new once its answer has been dropped, after [AnswerRetention].
 //
 // The obvious way is a cache at the primary, but a failover would lose it just when it is needed. So the table is
 // part of the replicated state. One record carries both the id and the changes, and snapshots include the table. Only
@@ -66,8 +67,8 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerReten
 //     and lower serials are refused from then on.
 //   - A session is dropped when it is idle or evicted. Its id includes its birth, a seq from before it began. The
 //     table keeps the highest birth of all dropped sessions as its horizon, and refuses an unknown session that was
-//     not born after it. So one number stands for all dropped sessions. If it hits a session that is really new, the
-//     sender begins another one with the seq in the error.
+//     not born after it. So one number stands for all dropped sessions. The horizon may also refuse a new session. Its
+//     sender then begins another, born at the seq in the error.
 //   - A client's own key has no birth, so it is never dropped early. While the table is full, new keys are refused.
 //
 // The table has no lock. Only the goroutine that owns the [Map] changes it. Each [View] has a copy, made by
@@ -79,7 +80,7 @@ type idTable struct {
 	horizon  protocol.Seq                 // the highest birth of any dropped session
 	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
 	keys     keyTable
-	bytes    int64 // the size of all answers, at most about MaxAnswers
+	bytes    int64 // the size of all answers, at most about MaxTotalAnswerBytes
 }
 
 func newIDTable() idTable {
@@ -165,7 +166,7 @@ func (t *idTable) checkCapacity(id kv.ID, now int64) error {
 	switch {
 	case !id.OfSession():
 		switch oldest := t.keys.oldest(); {
-		case oldest == nil || expired(oldest.time, now): // applying the record will drop the expired key
+		case oldest == nil || expired(oldest.time, now): // the new key takes the place of an expired one, of any client
 		case t.keys.len() >= t.limits.keys:
 			full = fmt.Sprintf("%d keys of the last %s are kept", t.limits.keys, AnswerRetention)
 		case t.keys.countOf(id.Client) >= t.limits.keysPerClient:
@@ -289,11 +290,12 @@ type answer struct {
 	outcome  *kv.Outcome // shared and immutable
 }
 
-// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. An answer that does not fit is stored
-// without its entries. If it is still too large, it only says whether the conditions held.
+// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. An answer that does not fit, and every
+// answer for a client's own key, is stored without its entries. If it is still too large, it only says whether the
+// conditions held.
 const (
-	maxAnswer  = 1 << 20  // of one answer
-	MaxAnswers = 64 << 20 // of all answers of a map
+	maxAnswerBytes      = 1 << 20  // of one answer
+	MaxTotalAnswerBytes = 64 << 20 // of all answers of a map
 )
 
 // plainSuccess is the outcome of nearly all writes. Their answers share it to save memory.
@@ -305,7 +307,7 @@ func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
 	if outcome.Succeeded && outcome.Ops == nil {
 		return a
 	}
-	capacity := min(maxAnswer, MaxAnswers-m.ids.bytes)
+	capacity := min(maxAnswerBytes, MaxTotalAnswerBytes-m.ids.bytes)
 	out := outcome // a copy, so that the common case above allocates nothing
 	if !record.id.OfSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
@@ -317,7 +319,7 @@ func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
 	return a
 }
 
-// size returns the bytes that the answer counts towards [MaxAnswers].
+// size returns the bytes that the answer counts towards [MaxTotalAnswerBytes].
 func (a *answer) size() int64 {
 	if a.outcome == plainSuccess {
 		return 0
@@ -484,7 +486,7 @@ func sizeOfAnswers(answers []serialAnswer) (bytes int64) {
 	return bytes
 }
 
-// size returns the bytes that the session's answers count towards [MaxAnswers].
+// size returns the bytes that the session's answers count towards [MaxTotalAnswerBytes].
 func (s *session) size() (bytes int64) {
 	for _, c := range s.chunks {
 		bytes += sizeOfAnswers(c.answers)

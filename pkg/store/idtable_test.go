@@ -86,7 +86,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 // The stored answer includes the entries that the transaction read, up to a limit.
 func TestAnswersKeepWhatWasRead(t *testing.T) {
 	m := NewMap()
-	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxAnswer)))
+	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxAnswerBytes)))
 	read := func(key string) *kv.Txn { return do(get(key), put("b", "")) }
 	small := execute(t, m, named(serial(1, 1), read("a")))
 	require.Len(t, small.Outcome.Ops[0].Entries, 1)

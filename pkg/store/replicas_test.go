@@ -455,7 +455,7 @@ func (f *fixture) watch() {
 		return
 	}
 	if err != nil {
-		require.Less(f, w.After+1, f.m.history.deletions.since, "nothing of the range was missed")
+		require.Less(f, w.After+1, f.m.history.deletions.completeFrom, "nothing of the range was missed")
 		return
 	}
 	from := *w

@@ -60,7 +60,7 @@ const (
 	// blockSize is the size at which a block is ended. Its last item may exceed it.
 	blockSize = 64 << 10
 	// maxBlock is the largest block that the decoder accepts. It allows for the largest profile, entry or answer.
-	maxBlock = MaxProfile + 2*blockSize + maxAnswer*2
+	maxBlock = MaxProfile + 2*blockSize + maxAnswerBytes*2
 )
 
 // EncodeTo writes the state in the format that [DecodeMap] reads. The same view always gives the same bytes. The
@@ -119,7 +119,7 @@ func (e *encoder) state(s *state) {
 		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.leap))
 	}
 	h := &s.history
-	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.deletions.since), uint64(s.restored))
+	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.deletions.completeFrom), uint64(s.restored))
 	if s.profile != nil {
 		e.buf = append(e.buf, s.profile.text...)
 	}
@@ -350,7 +350,7 @@ func (d *decoder) state(text string) error {
 	}
 	m.history.from = kv.Revision(in.Number())
 	m.history.clientFrom = kv.Revision(in.Number())
-	m.history.deletions.since = kv.Revision(in.Number())
+	m.history.deletions.completeFrom = kv.Revision(in.Number())
 	m.restored = kv.Revision(in.Number())
 	profile := in.Rest()
 	if err := in.End(); err != nil || profile == "" {

@@ -77,7 +77,7 @@ func (v *View) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen
 	if at+1 < v.history.from { // [View.Resume] may still know a later revision to begin with
 		return nil, at, Compacted(v.history.from)
 	}
-	runs, tail := v.history.since(at, limit, buf)
+	runs, tail := v.history.runsAfter(at, limit, buf)
 	if len(runs) == limit {
 		return runs, runs[limit-1].last(), nil
 	}
@@ -99,7 +99,7 @@ func (v *View) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	switch {
 	case w.Passed > 0, // the rest of a revision is missing
 		!w.Resumed && at+1 < v.history.clientFrom,
-		at+1 < v.history.deletions.since, // a deletion may have been dropped
+		at+1 < v.history.deletions.completeFrom, // a deletion may have been dropped
 		v.history.deletions.anyAfter(w.Key, w.End, at),
 		v.changedBefore(from, w.Key, w.End, at):
 		return at, Compacted(from)
@@ -148,7 +148,7 @@ func (b *baseEntries) forView(v *View) *entries {
 			}
 		}
 	}
-	runs, tail := v.history.since(b.upTo, math.MaxInt, nil)
+	runs, tail := v.history.runsAfter(b.upTo, math.MaxInt, nil)
 	for _, r := range runs {
 		add(r.changes)
 	}

@@ -117,7 +117,7 @@ var errPrimaryNotFound = errors.New("what it says does not lead to the primary")
 // client is still looking for the primary of the default map.
 func (v *views) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
 	// searchStart is when this monitor's first event arrived, or when the primary was last known. It is zero before
-	// the first event. Keep-alive messages also reach Take, so the timeout needs no timer.
+	// the first event. Keep-alive messages also reach OnEvent, so the timeout needs no timer.
 	var searchStart time.Time
 	stream := web.EventStream{HTTP: client, Monitors: v.monitors}
 	stream.OnEvent = func(monitor string, e web.Event) error {
@@ -140,7 +140,7 @@ func (v *views) follow(ctx context.Context, client *http.Client, searchDone func
 		v.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
-	_ = stream.Run(ctx) // Run ends only with ctx, because Lost returns no error.
+	_ = stream.Run(ctx) // Run ends only with ctx, because OnLost returns no error.
 }
 
 // handleEvent decodes and applies an event about a primary. An error makes the client change to the next

@@ -37,7 +37,8 @@ import (
 // The invariant: while "cut" exists, the records count as removed, and no batch is written. After a crash before
 // step 2, all records are still there. After a later crash, Open repeats steps 4 and 5 before it reads any segment;
 // step 4 has the same result however often it runs. Step 5 must be durable before the next batch is written, or the
-// next Open would erase that batch.
+// next Open would erase that batch. If the disk is full in step 2, Cut durably removes "cut" and the copy again, and
+// nothing is cut. If even that fails, the journal ends.
 //
 // Cut holds the Journal's writeLock through all steps, which keeps batches out. It takes mu only for moments, to
 // read the state and for step 3. Readers do not wait: one that overlaps a cut sees that Journal.removals has
@@ -96,7 +97,7 @@ func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
 func (j *Journal) cutAt(after protocol.Seq) (decided bool, err error) {
 	i := slices.IndexFunc(j.segments, func(s *segment) bool { return s.first > 0 && after < s.last })
 	s := j.segments[i]
-	prefix, err := s.batchBefore(after + 1)
+	prefix, err := s.batchPrefixBefore(after + 1)
 	if err != nil {
 		return false, err
 	}
@@ -119,9 +120,9 @@ func (j *Journal) cutAt(after protocol.Seq) (decided bool, err error) {
 	return true, nil
 }
 
-// batchBefore finds the batch that contains the record at seq, and returns the part of it before that record. The
+// batchPrefixBefore finds the batch that contains the record at seq, and returns the part of it before that record. The
 // count of the returned mark is 0 if the record is the first of its batch.
-func (s *segment) batchBefore(seq protocol.Seq) (batch, error) {
+func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 	base := s.seek(seq) // the offset of b in the file
 	b := make([]byte, s.end-base)
 	if _, err := s.file.ReadAt(b, base); err != nil {
@@ -236,8 +237,8 @@ func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
 	return c, nil
 }
 
-// cut performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
-func (d directory) cut(intent cutIntent) error {
+// cutDuringRecovery performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
+func (d directory) cutDuringRecovery(intent cutIntent) error {
 	if err := d.writeCutIntent(intent); err != nil {
 		return err
 	}
@@ -384,7 +385,7 @@ func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Aside, error) {
 }
 
 // writeAside creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
-// size estimates the content's length. The copy stays for good, so it may use only a part of the disk's reserve.
+// size estimates the content's length. The copy stays after the cut, so it may use only a part of the disk's reserve.
 func (d directory) writeAside(a *Aside, name string, size int64, fill func(io.Writer) error) error {
 	return d.Reserve.DoPermanent(size, func() error { return d.createAsideFile(a, name, fill) })
 }

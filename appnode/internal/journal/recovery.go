@@ -439,7 +439,7 @@ func (s *scan) repair() (Aside, *scan, error) {
 	if kept := seg.content.kept; kept.count > 0 {
 		intent.keepPrefix(kept, seg.header.seed(), seg.content.end)
 	}
-	if err := s.dir.cut(intent); err != nil {
+	if err := s.dir.cutDuringRecovery(intent); err != nil {
 		return aside, nil, err
 	}
 	rescan, err := scanDir(s.dir)

@@ -46,7 +46,7 @@ type primaryEpoch struct {
 	writing          *batch        // the batch that is being written and is not in the tail yet, or nil
 	uncommittedBytes int           // the size of the records in the tail
 	seal             *sealRequest  // the request to seal that is not answered yet, or nil
-	unsealed         chan struct{} // closed when the present seal ends; nil if there is none
+	sealLifted       chan struct{} // closed when the present seal ends; nil if there is none
 	// rounds are the confirm rounds that have waiters, in order: the one in flight, and the next one.
 	rounds          []*confirmRound
 	lastRoundShared bool // the last round had several waiters
@@ -224,7 +224,7 @@ func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, hold time.D
 		w.done <- writeResult{err: err}
 	}
 	for _, b := range e.uncommitted(core) {
-		if now.Sub(b.admittedAt) < hold {
+		if now.Sub(b.registeredAt) < hold {
 			return
 		}
 		notApplied := problem.RetryLater(problem.Overloaded,
@@ -250,7 +250,7 @@ func (b *batch) fail(notApplied error) {
 // notApplied. A request whose change may be in the journal, from this attempt or an earlier one, gets outcome_unknown
 // with the reason whyUnknown. This primary or the next one may still commit it.
 func (b *batch) abandon(notApplied error, whyUnknown string) {
-	appended := b.admittedAt != (time.Time{})
+	appended := b.registeredAt != (time.Time{})
 	for _, ew := range b.writes {
 		err := notApplied
 		if ew.wrote && (appended || ew.repeated) {
@@ -470,8 +470,8 @@ func (e *primaryEpoch) trySeal(core *lockedCore) (sealed bool) {
 	req.submitted = true
 	if err := core.Primary().Seal(req.epoch, req.to, time.Now()); err != nil {
 		e.answerSeal(sealResult{err: err})
-	} else if e.unsealed == nil {
-		e.unsealed = make(chan struct{})
+	} else if e.sealLifted == nil {
+		e.sealLifted = make(chan struct{})
 	}
 	e.core.wake.Ring()
 	return core.Primary().Sealed()
@@ -500,9 +500,9 @@ func (p *primary) reopen() {
 // unseal fails a waiting request to seal with why, and releases the requests that the seal has held up.
 func (e *primaryEpoch) unseal(_ *lockedCore, why error) {
 	e.answerSeal(sealResult{err: why})
-	if e.unsealed != nil {
-		close(e.unsealed)
-		e.unsealed = nil
+	if e.sealLifted != nil {
+		close(e.sealLifted)
+		e.sealLifted = nil
 		e.leaseClock.skipTo(time.Now()) // No lease could be renewed under the seal.
 	}
 }
@@ -519,10 +519,10 @@ func (e *primaryEpoch) answerSeal(res sealResult) {
 func (p *primary) lockUnsealed(ctx context.Context) *lockedCore {
 	for {
 		core := p.core.lock()
-		if p.current == nil || p.current.unsealed == nil || ctx.Err() != nil {
+		if p.current == nil || p.current.sealLifted == nil || ctx.Err() != nil {
 			return core
 		}
-		opened := p.current.unsealed
+		opened := p.current.sealLifted
 		core.unlock()
 		select {
 		case <-opened:

@@ -31,13 +31,15 @@ const (
 // of the journal, but renewals are not.
 //
 // The invariant is that a lease never ends early: it lasts at least its TTL from its grant or its last renewal.
-// Otherwise two clients could hold the same lock. And time counts against a lease only if its holder could have
-// renewed it.
+// Otherwise two clients could hold the same lock. And a time in which the primary could answer no renewal counts for
+// 200 ms at most.
 //
-// A timer for each lease would be the obvious way. But it runs on while the primary is frozen, cut off from a
-// standby, sealed, or waiting for a disk. No renewal is answered in such a time, so afterwards all leases would end
-// at once, although their holders are alive. Instead, the clock advances only on proof that the primary works:
-//   - On each tick, the control loop joins a confirm round, and notes the time and the end of the journal.
+// A timer for each lease would be the obvious way. But it runs on while the primary is frozen, cut off from a standby,
+// sealed for a switchover, or waiting for a disk. No renewal is answered in such a time, so afterwards all leases
+// would end at once, although their holders are alive. Instead, the clock advances only on proof that the primary
+// works:
+//   - On each tick, the control loop joins a confirm round, and notes the time and the end of the journal. In such a
+//     round the standbys confirm that this replica is still the primary, as for Raft's ReadIndex.
 //   - When the round is confirmed and that end is committed, the clock advances to the noted time.
 //   - It advances by maxLeaseStep at most, so a long pause counts as one step.
 //   - A round that takes longer than leaseRoundTimeout does not count, nor does the time under a seal.
@@ -58,7 +60,7 @@ type leaseClock struct {
 	rounds       []leaseRound  // the rounds that may still count, in order
 	leases       map[kv.LeaseID]leaseTimer
 	nextExpiry   time.Duration // no lease expires before elapsed has reached it
-	lastEndSeq   protocol.Seq  // no record after it has ended a lease
+	lastEndSeq   protocol.Seq  // the newest record that may have ended a lease; "no such lease" waits for its commit
 }
 
 // leaseRound is a confirm round that can advance the clock.
@@ -71,9 +73,9 @@ type leaseRound struct {
 // leaseTimer is the time of one lease.
 type leaseTimer struct {
 	ttl       time.Duration
-	startedAt time.Duration // the clock's upper bound at the grant or the last renewal
+	startedAt time.Duration // the clock's upper bound when the lease's time last began
 	grantSeq  protocol.Seq  // the record that granted the lease, or a later one
-	final     bool          // the lease is from before an override, and cannot be renewed
+	final     bool          // the lease is from before a forced failover, and cannot be renewed
 	// mayHoldLock is set if a lock can depend on the lease. It then lasts a little longer than its TTL, because the
 	// holder's clock may be slower.
 	mayHoldLock bool
@@ -180,7 +182,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	switch {
 	case len(e.leaseClock.leases) == 0:
 		return
-	case !core.Serving() || e.unsealed != nil:
+	case !core.Serving() || e.sealLifted != nil:
 		e.leaseClock.skipTo(now)
 		return
 	}
@@ -194,7 +196,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 // advanceLeaseClock counts the completed rounds, and wakes the writer if a lease may have expired.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
-	if len(c.rounds) == 0 || e.unsealed != nil {
+	if len(c.rounds) == 0 || e.sealLifted != nil {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
@@ -259,7 +261,8 @@ func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 }
 
 // lease renews or describes one lease, or lists all if r.ID is 0. The clock includes uncommitted grants and ends. So
-// the answer waits until the record on which it depends is committed, and for a confirm round.
+// the answer waits until the record on which it depends is committed, and for a confirm round if there are standbys.
+// Only the refusal to renew a final lease needs neither: such a lease never becomes renewable.
 func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	left, seq, round, err := p.evaluateLease(ctx, r)
 	if err != nil {

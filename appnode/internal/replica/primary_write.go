@@ -20,16 +20,17 @@ import (
 
 // This file has the writer: the one goroutine of a primary that turns requests into records.
 //
-// Callers queue their transactions and wait. The writer takes the waiting ones as a batch, and does this:
-//  1. It reserves space for the batch in the journal.
+// Callers queue their transactions and wait. The writer does this for each batch of them:
+//  1. It reserves space in the journal for the waiting requests, and then takes them from the queue.
 //  2. It evaluates the requests on the newest state, which includes uncommitted records. On the committed state, two
 //     requests could both pass the same condition.
 //  3. It writes the records to the journal's file.
 //  4. It hands them to the standbys' streams, and then syncs the file. So all disks sync at the same time.
 //
 // Then it begins the next batch, without waiting for the standbys. A batch is committed when this disk and all
-// standbys in the view have synced it. The goroutine that brings the last of these events publishes the state and
-// answers (primary.answerBatch). Until then, no reader sees the batch.
+// standbys in the view have synced it. The view is the in-sync set and the standbys that are being added to it. The
+// goroutine that brings the last of these events publishes the state and answers (primary.answerBatch). Until then, no
+// reader sees the batch.
 //
 // Why may a batch be sent before this disk has it? Syncing first is the obvious way, but each write would wait for
 // two syncs in a row. Sending early is safe because the commit still waits for the local sync, and because of this
@@ -58,7 +59,7 @@ const idOverhead = 128
 // errDeposed means that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
 
-// write is a transaction whose caller waits for the result. It is answered exactly once, by the goroutine that
+// write is a transaction whose caller waits for the result. It is answered at most once, by the goroutine that
 // removes it from the queue or from its batch.
 type write struct {
 	txn      *kv.Txn
@@ -168,7 +169,7 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 				// Under load, let callers that are about to queue a request run first. They share this batch.
 				runtime.Gosched()
 			}
-			size := e.nextBatchSize(internal)
+			size := e.planBatch(internal)
 			if size == 0 {
 				break
 			}
@@ -182,12 +183,13 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 	}
 }
 
-// nextBatchSize returns how many bytes to reserve for the next batch, including the internal writes. It returns 0 if
-// the writer has nothing to do, or must pause.
+// planBatch returns how many bytes to reserve for the next batch, including the internal writes. It returns 0 if
+// the writer has nothing to do, or must pause. It also seals the primary if a switchover waits for that, and refuses
+// the whole queue while there are too few copies.
 //
 // The requests stay in the queue until the space is reserved. The disk may take long for that, and only requests in
 // the queue can time out meanwhile.
-func (e *primaryEpoch) nextBatchSize(internal []*write) (size int) {
+func (e *primaryEpoch) planBatch(internal []*write) (size int) {
 	core := e.core.lock()
 	defer core.unlock()
 	switch {
@@ -252,7 +254,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	}
 	state := b.state // From append on, other goroutines may change the batch.
 	err = e.append(b)
-	if e.space.checkFull(err) {
+	if e.space.markIfFull(err) {
 		// The batch was evaluated, but neither stored nor sent. Undo its effects.
 		e.newest = e.lastAppended.Map(e.opts.MaxBytes)
 		core := e.core.lock()
@@ -315,11 +317,12 @@ type evaluatedWrite struct {
 }
 
 // evaluate executes transactions in order on the newest state, and returns their batch. It appends the records to
-// buf, which has journal.MarkSize free bytes. A record can be much larger than its request, so evaluate stops when
-// the batch is full, and returns the remaining writes. An error means that the state is broken.
+// buf, whose first journal.MarkSize bytes are left for the batch's header. A record can be much larger than its
+// request, so evaluate stops when the batch is full, and returns the remaining writes. An error means that the state
+// is broken.
 func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
 	core := e.core.lock()
-	commit := e.records.publishedSeq(core) // Each record carries it, for the standbys and for the next start.
+	commit := e.records.publishedSeq(core) // These records carry it, for the standbys and for the next start.
 	core.unlock()
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
@@ -374,12 +377,12 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 // answered. After any other error the writer must stop.
 func (e *primaryEpoch) append(b *batch) error {
 	empty := len(b.chunk.data) == 0
-	if err := e.admit(b); err != nil || empty {
+	if err := e.registerBatch(b); err != nil || empty {
 		return err
 	}
-	// The journal calls accept and then push between its write and its sync.
-	accept := func(core *lockedCore) error { return e.accept(core, b) }
-	err := e.records.append(b, accept, e.streams.push)
+	// The journal calls release and then push between its write and its sync.
+	release := func(core *lockedCore) error { return e.releaseToStandbys(core, b) }
+	err := e.records.append(b, release, e.streams.push)
 	core := e.core.lock()
 	defer core.unlock()
 	switch {
@@ -388,7 +391,7 @@ func (e *primaryEpoch) append(b *batch) error {
 		return err
 	case err != nil:
 		// The disk is full, or the epoch has ended. In the second case, primary.end has answered the requests.
-		e.writing, b.admittedAt = nil, time.Time{}
+		e.writing, b.registeredAt = nil, time.Time{}
 		b.abandon(e.space.writeError(), "the disk got full before the write was committed")
 		return err
 	}
@@ -401,17 +404,17 @@ func (e *primaryEpoch) append(b *batch) error {
 	return nil
 }
 
-// admit registers a batch as uncommitted, unless the epoch has ended. From then on a timeout or the end of the epoch
-// can answer its requests, even while the writer waits for the disk. A batch without records goes directly to the
-// tail, where it waits for the commit of the batches before it.
-func (e *primaryEpoch) admit(b *batch) error {
+// registerBatch registers a batch as uncommitted, unless the epoch has ended. From then on a timeout or the end of the
+// epoch can answer its requests, even while the writer waits for the disk. A batch without records goes directly to
+// the tail, where it waits for the commit of the batches before it.
+func (e *primaryEpoch) registerBatch(b *batch) error {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
 		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the request was applied", e.opts.Name))
 		return errDeposed
 	}
-	b.admittedAt = time.Now()
+	b.registeredAt = time.Now()
 	if len(b.chunk.data) > 0 {
 		e.writing = b
 		return nil
@@ -421,9 +424,9 @@ func (e *primaryEpoch) admit(b *batch) error {
 	return nil
 }
 
-// accept makes a written batch part of the epoch, unless that has ended. It reports the records to the state machine,
-// and gives them to the streams. They cannot be taken back afterwards.
-func (e *primaryEpoch) accept(core *lockedCore, b *batch) error {
+// releaseToStandbys makes a written batch part of the epoch, unless that has ended. It reports the records to the
+// state machine, and gives them to the streams. They cannot be taken back afterwards.
+func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	if e.hasEnded(core) {
 		return errDeposed
 	}
@@ -470,7 +473,7 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		e.lastAppended = e.newest.View()
 		err := e.append(&batch{state: e.lastAppended, buf: buf, chunk: chunk{first, pos.Seq, buf[journal.MarkSize:]}})
-		if !e.space.checkFull(err) {
+		if !e.space.markIfFull(err) {
 			return err == nil
 		}
 		_ = wake.Sleep(ctx, 100*time.Millisecond)

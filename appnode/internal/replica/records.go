@@ -304,7 +304,7 @@ func (r *records) evaluateTail() (newest *store.Map, err error) {
 		if _, err = b.chunk.apply(newest, last, true); err != nil {
 			return nil, fmt.Errorf("apply the tail of the journal: %w", err)
 		}
-		b.state, b.admittedAt = newest.View(), time.Now()
+		b.state, b.registeredAt = newest.View(), time.Now()
 	}
 	return newest, nil
 }
@@ -329,7 +329,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 		return nil
 	}
 	aside, err := r.opts.Journal.Cut(commonEnd)
-	full := r.space.checkFull(err)
+	full := r.space.markIfFull(err)
 	r.space.smallFileBlocked.Store(full)
 	if full {
 		return err
@@ -408,8 +408,8 @@ type batch struct {
 	buf   []byte // journal.MarkSize free bytes, followed by chunk.data; nil after the write
 
 	// Only a primary sets the fields below.
-	state      *store.View // the state after the batch; nil if it has no records
-	admittedAt time.Time   // when it began to wait for its commit; zero if it never did, or the disk refused it
+	state        *store.View // the state after the batch; nil if it has no records
+	registeredAt time.Time   // when it began to wait for its commit; zero if it never did, or the disk refused it
 	// writes are the requests that are not answered yet. They are answered when all records up to chunk.last are
 	// committed. Refused requests wait too, because they were evaluated on a state with these records.
 	writes  []evaluatedWrite
@@ -626,9 +626,9 @@ func (d *diskSpace) reserve(n int) error {
 	return err
 }
 
-// checkFull reports whether err means that the disk is full and the journal is still usable. If so, it calls
+// markIfFull reports whether err means that the disk is full and the journal is still usable. If so, it calls
 // markFull.
-func (d *diskSpace) checkFull(err error) bool {
+func (d *diskSpace) markIfFull(err error) bool {
 	if !disk.IsFull(err) || d.opts.Journal.Err() != nil {
 		return false
 	}

@@ -339,7 +339,7 @@ func (s *standby) reportTrouble(stream *incomingStream, err error) error {
 	case failed:
 		text = "its disk has failed"
 		defer s.core.fail(err)
-	case !s.space.checkFull(err):
+	case !s.space.markIfFull(err):
 		return nil
 	}
 	return stream.sendFrame(frame.Append(nil, frameTrouble, stream.epoch, []byte(text)))

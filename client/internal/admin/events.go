@@ -24,7 +24,7 @@ type Event struct {
 // error. If a monitor stops sending, it continues at the next monitor. The error is an [UnreachableError] if no
 // monitor answers within the timeout.
 func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
-	// After an error of Take, the stream would go on at the next monitor. Lost returns fatalErr to end it instead.
+	// After an error of OnEvent, the stream would go on at the next monitor. OnLost returns fatalErr to end it instead.
 	var fatalErr error
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}

@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -100,7 +101,7 @@ func TestMinoritySide(t *testing.T) {
 		c.eventually("the third takes over", func() bool { g := c.mapView(); return g.Serving && g.Primary == "app3" })
 		c.mustPut("majority", "v")
 		require.Equal(t, problem.OutcomeUnknown, c.put(address("app1"), "minority", "v"))
-		time.Sleep(time.Minute)
+		time.Sleep(testsize.Choose(time.Minute, 10*time.Minute))
 		require.NotEmpty(t, c.put(address("app1"), "minority-later", "v"))
 		c.mustPut("majority-later", "v")
 		c.net.HealAll()

@@ -32,7 +32,7 @@ func configure(ctx context.Context, o *order) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	// With Over, the registry refuses the command if another order has changed the settings meanwhile.
+	// With DecidedOn, the registry refuses the command if another order has changed the settings meanwhile.
 	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
 	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
 	out := wire.Configured{Settings: next}

@@ -29,8 +29,8 @@ import (
 // help, because package grpc widens a stream's window to the announced size of its message. A read that waits for
 // memory, or a deadline on the connection, would hit all calls of the connection, healthy watches included.
 //
-// The invariant: while the connection is open and mu is free, memory holds exactly scanner.held bytes of the
-// budget. That is the sum of the costs of the partial messages of all tracked calls. If a message grows and the
+// The invariant: while the connection is open and mu is free, the connection has reserved exactly scanner.held bytes
+// of the budget. That is the sum of the costs of the partial messages of all tracked calls. If a message grows and the
 // budget has no room, or if it arrives too slowly, only its call is aborted. Package grpc then drops what it has
 // buffered for that call, so the scanner stops tracking it. The other calls go on.
 //
@@ -39,9 +39,9 @@ import (
 // the end of a frame with header fields. Package grpc handles that frame, and calls beginCall, before it reads
 // again. So in beginCall the scanner's latest frame belongs to the new call, and none of its data has passed yet.
 //
-// Three goroutines use a connection: the reader of package grpc (Read and beginCall), the timer (abortSlowCalls),
-// and the caller of Close. Each takes mu. Read does not hold mu while it waits for the network, and never waits
-// for memory. Only the reader uses pending.
+// Three goroutines use the scanner's state: the reader of package grpc (Read and beginCall), the timer
+// (abortSlowCalls), and the caller of Close. Each takes mu. Read does not hold mu while it waits for the network, and
+// never waits for memory. Only the reader uses pending.
 //
 // docs/from-etcd.md, "What differs", says which errors a client sees.
 type connection struct {
@@ -192,8 +192,8 @@ type trackedCall struct {
 	ctx context.Context // ends with the call
 }
 
-// scan consumes the next bytes of the connection, and returns how many. That is all of b, unless a frame with header
-// fields ends before: scan stops there.
+// scan consumes the next bytes of the connection, and returns how many. It stops after each HEADERS or CONTINUATION
+// frame, and otherwise consumes all of b.
 func (f *frameScanner) scan(b []byte) (read int) {
 	for read < len(b) {
 		n, next := 0, b[read:]

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Two values of [quota.Limit] keep one client from taking all calls or all watches of a process. Each has a total,
-// and a lower bound for one client. [access.ClientOf] says what a client is: a user, or else an address.
+// Two values of [quota.Limit] keep one client from taking all calls or all watches of this API. Each has a total,
+// and a smaller maximum for one client. [access.ClientOf] says what a client is: a user, or else an address.
 //
 //   - API.calls counts the calls that are under way. A watch stream is one call, however many watches it has.
 //   - API.watches counts each watch of each stream: see [watchStream.acquireAndOpen]. It also counts the calls

@@ -8,8 +8,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Three values of [quota.Limit] keep one client from taking all requests or all watches of a process. Each has a
-// total, and a lower bound for one client. [access.ClientOf] says what a client is: a user, or else an address.
+// Three values of [quota.Limit] keep one client from taking all requests or all watches of this API. Each has a
+// total, and a smaller maximum for one client. [access.ClientOf] says what a client is: a user, or else an address.
 //
 //   - API.requests counts the requests to maps that have a primary.
 //   - API.waiting counts the requests to maps that have none. They pile up during an outage, and must not crowd

@@ -198,7 +198,7 @@ func TestOverrideByAMonitorThatKnowsNothing(t *testing.T) {
 	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "never heard by the deciding monitor")
 }
 
-// An operator may delete the data of a node in maintenance. So Needed must say whether
+// An operator may delete the data of a node in maintenance. So WhyNeeded must say whether
 // its copy is still needed.
 func TestWhetherANodeInMaintenanceIsNeeded(t *testing.T) {
 	for _, c := range []struct {

@@ -11,7 +11,8 @@ import (
 // registry checks the request and stores it (registry/insync.go), and the primary learns the outcome from the
 // next configuration.
 //
-// A new or returning standby gets into the in-sync set in four steps:
+// The view is the set of replicas that the primary waits for: the in-sync set, and the standbys that it is adding. A
+// new or returning standby gets into the in-sync set in four steps:
 //  1. It follows outside the view. No write waits for it.
 //  2. It is close to the end of the journal, and enters the view (tryEnter). From now on every commit waits for it.
 //  3. It has all that is committed (isCaughtUp), and the primary requests the set with it (requestSet).

@@ -20,11 +20,13 @@ import (
 // The view is the set of the newest configuration, and every standby that the primary is adding. A standby enters
 // the view before its addition is requested. After that request it leaves only when a newer configuration shows
 // that it is not in the set. Three rules rest on the invariant:
-//   - A record is committed when the whole view has it on disk. So every possible successor has it.
+//   - A record is committed when the whole view has it on disk. So every possible successor has it. A standby whose
+//     disk has lost it since is detected when it connects.
 //   - Nothing is answered until the epoch-start is committed. Before that, the journal may end in records of
 //     earlier epochs, and the primary cannot tell which of them were acknowledged.
 //   - A read waits for a confirm round that began after the read arrived, and that the whole view has answered.
-//     A successor leaves this epoch before it acknowledges a write. So none had done so when the read arrived.
+//     So every possible successor was still in this epoch after the read arrived, and none had acknowledged a write as
+//     primary. A primary that is alone in its view needs no round.
 //
 // The obvious ways fail. If the primary waited only for the set of its configuration, a standby that was just
 // added could be promoted without an acknowledged write. The same happens if the primary stops waiting for a
@@ -442,9 +444,10 @@ func (p *Primary) isRoundAnswered() bool {
 }
 
 // A primary begins about ten confirm rounds a second, even without reads. With many maps that would be most of the
-// work of an unused cluster. It is enough that one map does it for each standby's node. The primaries of the other
-// maps become idle after idleDelay without a read or write, and then begin one round in each idleInterval. A read
-// or write ends that at once, so it waits no longer for a dead standby than otherwise.
+// work of an unused cluster. The rounds of one map are enough to show a standby's node that this node is up. The
+// primaries of the other maps become idle after idleDelay without a read or write, and then begin a round a little
+// more often than once in each idleInterval. A read or write ends that at once, so it waits no longer for a dead
+// standby than otherwise.
 const (
 	idleDelay    = 5 * time.Second
 	idleInterval = time.Second

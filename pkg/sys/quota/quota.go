@@ -1,6 +1,8 @@
 // Package quota bounds what requests take from a process, so that one client cannot exhaust it.
 //
-//   - A [Limit] counts things such as requests or watches, and refuses at once when there are too many.
+//   - A [Limit] counts things such as requests or watches, and refuses at once when there are too many. It has a
+//     total, and a smaller maximum for each client. So one client cannot take all watches. The numbers are in
+//     limits.go of pkg/daemon/httpapi and pkg/daemon/etcdapi.
 //   - A [Budget] counts bytes of memory, and lets a request wait for them.
 //   - [OpenFiles] is the bound of the operating system, from which those of connections are derived.
 //

@@ -81,8 +81,8 @@ type Trial struct {
 
 // Result is the result of a trial.
 type Result struct {
-	// Caught lists the tests that failed, or has the panic that ended them. If it is
-	// empty, the tests did not find the mutant.
+	// Caught lists the tests that failed, or has the panic that ended them. No test begins after the first failure.
+	// If it is empty, the tests did not find the mutant.
 	Caught []string
 	Output string
 	Took   time.Duration // including the build

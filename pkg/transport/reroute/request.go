@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// localTimeout bounds a step that the primary can make up for: mainly a read or the start of a watch at the replica in
-// this process, which may be far behind.
+// localTimeout bounds a call after which the primary can be asked instead: mainly a read or the start of a watch at
+// the replica in this process, which may be far behind.
 const localTimeout = time.Second
 
 // overloadDelay is the mean delay before the next attempt if the primary was overloaded, or if the connection of the
@@ -21,15 +21,16 @@ const localTimeout = time.Second
 const overloadDelay = 250 * time.Millisecond
 
 // attemptDelaysMS has the delay before each attempt, in milliseconds. The last value is repeated. The first retry is
-// immediate, because one broken connection says nothing about the next.
+// usually immediate, because one broken connection says nothing about the next.
 var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
 
 // request is one read, transaction or lease request, through all its attempts. It waits for a route to the primary,
-// sends an attempt, and classifies the result. It repeats that until an answer is final or the hold is over.
+// sends an attempt, and classifies the result. It repeats that until an answer is final or the hold is over. The hold
+// is the setting that says how long a request may wait in all.
 //
 // The problem. Reads can simply be repeated, but writes cannot. When a connection breaks, the primary may have applied
 // the write, and only the answer is lost. Sending it again as a new write could apply it twice. Reporting a failure
-// could deny a write that took effect. So every attempt of a write has the same id: the caller's, or else one from a
+// could deny a write that took effect. So the attempts of a write share an id: the caller's, or else one from a
 // [ticket]. The map replicates the first answer together with the write, and any later primary repeats that answer for
 // the same id. See section 8, "Exactly once", of pkg/protocol/DESIGN.md.
 //
@@ -44,7 +45,8 @@ var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
 //     new id the write could be applied a second time. A write moves to a new session only while maybeApplied is false.
 //   - If the request cannot go on, its error is outcome_unknown. That happens when the hold or the caller's context
 //     ends, when the request may not wait for a route, and when the session, the map or the user's right is gone. The
-//     error has the id as an idempotency key, with which the caller can ask again.
+//     error has the id as an idempotency key, with which the caller can ask again. If the caller does so after the
+//     session is gone, it gets session_expired, which also leaves the outcome open.
 //
 // Goroutines and locks. A request belongs to the goroutine of its caller, and has no lock. It reads the client's route
 // atomically, and takes the client's mutex only to wait for a route or to close one. It never looks for the primary
@@ -136,11 +138,12 @@ func (r *request) run(ctx context.Context) error {
 	}
 }
 
-// retryDelay returns how long to wait before an attempt. The first attempt is number 0.
+// retryDelay returns how long to wait before an attempt. The first attempt is number 0. An earlier one at a primary in
+// this process is not counted.
 //
 // In two cases the delay is random, so that requests which failed together do not return together. After an overload
-// they would cause the next one. After a silent connection they would fill large packets, which may be the very ones
-// that the network drops.
+// they would cause the next one. After a stalled connection was replaced they would fill packets of the full size. A
+// path with a wrong MTU drops exactly those, so the new connection would stall, too.
 func (r *request) retryDelay(attempt int) time.Duration {
 	if r.connReplaced || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
 		return overloadDelay/2 + rand.N(overloadDelay)

@@ -17,8 +17,8 @@ import (
 // The liveness timeouts are counted in ticks, so each can expire up to one tick early or late.
 const (
 	tick        = 500 * time.Millisecond
-	pingTicks   = 2  // A peer is pinged after 1 s of silence, at the latest.
-	silentTicks = 6  // A peer is disconnected after 3 s of silence.
+	pingTicks   = 2  // With calls in flight, a peer is pinged after about 1 s of silence.
+	silentTicks = 6  // With calls in flight, a peer is disconnected after 3 s of silence.
 	stuckTicks  = 10 // A peer is disconnected when one write has been blocked for 5 s.
 )
 
@@ -49,24 +49,26 @@ func (b byeError) Error() string { return "the peer cut the connection: " + stri
 //
 // Goroutines. Three live as long as the connection. The reader (readLoop) passes each frame to the embedding type.
 // The writer (outbox.run) writes the frames that other goroutines have queued in the outbox. The keeper (keepAlive)
-// checks that the peer is alive. Any goroutine may call end, which closes the socket and so stops all three.
+// checks that the peer is alive. Any goroutine may call end, which closes the socket and the outbox, and stops all
+// three.
 //
 // Invariant. While the connection is in use, the reader waits for nothing but the next frame: not for a write, a
 // handler, a caller or memory. If it wrote its own replies, two peers with full sockets would wait for each other
 // forever. If it waited for one slow call, it would hold up all others, and would leave pings unanswered.
 //
-// Flow control. So TCP's back pressure cannot limit the calls. Instead, both ends count the calls in flight and
-// their bytes. A client waits before it exceeds [MaxInFlight] or [MaxBytesInFlight], and a server disconnects a
-// client that does not. The server ends every call with exactly one final frame, and stops counting the call before
-// it sends that. The client counts the call until that frame arrives, even if the caller has cancelled. So the
-// server's count is never above the client's. If a cancellation freed the call at once, a correct client could exceed
-// the limit at the server. A long answer is only announced, and is sent when the client has memory for it.
+// Flow control. Since the reader never stops reading, TCP's back pressure cannot limit the calls. Instead, both ends
+// count the calls in flight and their bytes. A client waits before it exceeds [MaxInFlight] or [MaxBytesInFlight], and
+// a server disconnects a client that exceeds either. The server ends every call with exactly one final frame, and stops
+// counting the call before it sends that. The client counts the call until that frame arrives, even if the caller has
+// cancelled. So the server's count is never above the client's. If a cancellation freed the call at once, a correct
+// client could exceed the limit at the server. A long answer is only announced, and is sent when the client has memory
+// for it.
 //
 // Liveness. A timeout for each call cannot tell a slow handler from a dead peer, and TCP needs minutes to notice a
 // machine without power. So the keeper pings a silent peer, whose reader answers however busy the handlers are. Any
 // frame is a sign of life. The keeper ends the connection after 3 s of silence with calls in flight, or when a write
-// has been blocked for 5 s. An idle connection is not pinged. A client reacts sooner: if its ping stays unanswered
-// for half a tick, it tries a new connection (see [connSet]).
+// has been blocked for 5 s. An idle connection is not pinged. A client reacts sooner: if a call awaits its answer and
+// a ping stays unanswered for half a tick, it tries a new connection (see [connSet]).
 //
 // Locks. conn has no mutex: the keeper reads only atomic counters. The embedding type guards its table with a mutex
 // of its own, and may take the outbox's mutex while it holds that, never the reverse. Neither is held during a read
@@ -81,7 +83,7 @@ type conn struct {
 	onSilence func()
 
 	framesRead atomic.Uint64
-	// silentMark is framesRead + 1 as of the last call of onSilence, and 0 before the first. See isSilent.
+	// silentMark is the number of the frame that was overdue at the last call of onSilence; 0 if none. See isSilent.
 	silentMark atomic.Uint64
 	// inFlight counts the calls that have no final frame yet. A server that shuts down adds one, so that its keeper
 	// checks an idle client, too.
