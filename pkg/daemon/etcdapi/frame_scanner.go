@@ -342,6 +342,9 @@ func (m *partialMessage) consume(b []byte) {
 			if m.prefixRead == len(m.prefix) {
 				*m = partialMessage{bodyLeft: int(binary.BigEndian.Uint32(m.prefix[1:])), began: m.began}
 			}
+			if m.cost() == 0 {
+				*m = partialMessage{} // The message has no body, and is complete.
+			}
 			continue
 		}
 		n := min(len(b), m.bodyLeft)

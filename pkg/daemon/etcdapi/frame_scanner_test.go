@@ -194,6 +194,15 @@ func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
 	require.Eventually(t, func() bool { return s.api.opts.Budget.Used() == 0 }, 10*time.Second, time.Millisecond)
 }
 
+// An empty message has no body whose end would reset the clock. The next message must not inherit its time.
+func TestAnEmptyMessageEndsWithItsPrefix(t *testing.T) {
+	var m partialMessage
+	m.consume([]byte{0, 0})
+	m.began = time.Now()
+	m.consume([]byte{0, 0, 0})
+	require.Zero(t, m)
+}
+
 // A message must come in time, as the body of a request over HTTP. Its call ends otherwise.
 func TestMessagesThatDoNotEndAreRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *fixture) {
