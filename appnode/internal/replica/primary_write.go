@@ -459,7 +459,7 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 		core.unlock()
 	}
 	// The map also counts as new if an earlier primary has written nothing but its epoch-start.
-	if unborn := e.newest.MapTime() == 0 && e.newest.Profile() == nil; unborn && e.opts.Profile != nil {
+	if unborn := e.newest.MapTime() == 0 && e.newest.Profile() == nil; err == nil && unborn && e.opts.Profile != nil {
 		pos.Seq++
 		buf = journal.AppendRecord(buf, &journal.Record{
 			Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Kind: journal.Profile, Payload: e.opts.Profile,
