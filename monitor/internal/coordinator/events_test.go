@@ -17,7 +17,6 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	protocolregistry "understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -84,7 +83,7 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: at(1), leads: true}, Config: failover.DefaultConfig(),
 			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
-			OnRegistry: func(protocolregistry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
 		})
 		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }
 		ctx, cancel := context.WithCancel(t.Context())

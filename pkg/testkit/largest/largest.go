@@ -57,7 +57,7 @@ func (b *builder) apply(cmd registry.Command) {
 	b.t.Helper()
 	cmd.At = time.Date(2026, 12, 22, 13, 14, 15, 123456789, time.UTC)
 	next, refusal := b.reg.Apply(cmd)
-	require.Nil(b.t, refusal)
+	require.NoError(b.t, refusal)
 	// Keep only the last event: each command copies the history, which would take most of the time.
 	next.History = next.History[max(0, len(next.History)-1):]
 	b.reg = next
