@@ -24,6 +24,7 @@ type watchedNode struct {
 	report        protocol.NodeReport
 	heardAt       time.Time
 	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
+	disconnected  bool      // its heartbeat connection has closed, and no heartbeat has come since
 
 	claim         *claim             // another process that reports under this name, or nil
 	proposedEntry registry.NodeEntry // the entry that was last proposed, at proposedAt
@@ -59,7 +60,7 @@ func (m *Monitor) Heard(report protocol.NodeReport, now time.Time) error {
 		if !now.Before(w.cutOffAt()) {
 			m.tickDue = true // The node counted as cut off from this monitor, and no longer does.
 		}
-		w.lastHeartbeat = now
+		w.lastHeartbeat, w.disconnected = now, false
 	}
 	return m.handleReport(report, now)
 }

@@ -71,7 +71,7 @@ func (m *Monitor) ConnClosed(name string, boot protocol.Boot, now time.Time) {
 	if w == nil || w.entry.Boot != boot {
 		return
 	}
-	w.closedAtProbe = m.lastProbe
+	w.closedAtProbe, w.disconnected = m.lastProbe, true
 	if w.heardAt.IsZero() || w.down {
 		return
 	}
@@ -141,7 +141,7 @@ func (m *Monitor) NextProbeNumber() uint64 {
 // short: these messages would make the heartbeats of an overloaded node later still.
 func (m *Monitor) GetsHeartbeats(name string, now time.Time) bool {
 	w := m.nodes[name]
-	return w != nil && w.closedAtProbe == 0 && now.Sub(w.lastHeartbeat) <= 3*w.expiry()
+	return w != nil && !w.disconnected && now.Sub(w.lastHeartbeat) <= 3*w.expiry()
 }
 
 // tick begins a suspicion after an expiry, sends the probe that is due, and declares the node down when enough have

@@ -171,6 +171,18 @@ func TestConnClosedThatSaysNothing(t *testing.T) {
 	require.False(t, f.suspects("A"), "not heard yet")
 }
 
+// A node that cannot connect again needs the push. With many maps it would otherwise learn of its promotion late.
+func TestAnAnswerToAProbeIsNoHeartbeat(t *testing.T) {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	require.True(t, f.m.GetsHeartbeats("B", f.now))
+	f.m.ConnClosed("B", boot(1), f.now)
+	f.carryOut()
+	require.False(t, f.suspects("B"), "it has answered the probe")
+	require.False(t, f.m.GetsHeartbeats("B", f.now))
+	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
+	require.True(t, f.m.GetsHeartbeats("B", f.now))
+}
+
 func TestNotHeardYetIsNotDown(t *testing.T) {
 	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
 	f.silent["A"] = true
