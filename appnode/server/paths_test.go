@@ -2,9 +2,12 @@ package server
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/go-chi/chi/v5"
@@ -159,4 +162,45 @@ func TestRelay(t *testing.T) {
 	require.Equal(t, []string{"/v1/switchover"}, all())
 	require.Equal(t, http.StatusServiceUnavailable, answer("POST", "/v1/switchover", none).Code)
 	require.Equal(t, http.StatusServiceUnavailable, answer("GET", page.PathView).Code)
+}
+
+// With many maps, a poll has only the default map. The other maps of a peer must not look as if they did not serve.
+func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
+	peer := newFakeNode(t)
+	var polls atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		polls.Add(1)
+		_, _ = w.Write(peer.do(r.Method, r.URL.RequestURI(), "").Body.Bytes())
+	}))
+	defer server.Close()
+	primary := wire.NodeInfo{Name: "app2", UUID: "u-app2", Address: server.Listener.Addr().String()}
+	assignment := &wire.Assignment{Nodes: []wire.NodeInfo{primary}}
+	peer.status = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{UUID: primary.UUID}}
+	for id := range protocol.MapID(10) {
+		config := protocol.MapConfig{Map: id, Name: fmt.Sprint("m", id), Primary: protocol.ReplicaBoot{UUID: primary.UUID}}
+		assignment.Maps = append(assignment.Maps, config)
+		peer.status.Maps = append(peer.status.Maps, protocol.MapReport{Map: id, Serving: true, Keys: 3})
+	}
+	n := newTestNode(t)
+	n.registry.Store(assignment)
+	n.peers.client = server.Client()
+	reports := slices.Clone(peer.status.Maps)
+	n.peers.poll(t.Context(), primary)
+	peer.status.Maps = reports // The filter has changed the fake's list.
+
+	router := chi.NewRouter()
+	router.Get("/{map}", nodeAPI{n}.serveMap)
+	w := httptest.NewRecorder()
+	asRoot := access.WithPeer(t.Context(), access.Peer{})
+	router.ServeHTTP(w, httptest.NewRequestWithContext(asRoot, http.MethodGet, "/m7", http.NoBody))
+	require.Equal(t, http.StatusOK, w.Code, w.Body)
+	var view wire.MapView
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &view))
+	require.Equal(t, "m7", view.Name)
+	require.True(t, view.Serving)
+	require.EqualValues(t, 3, view.Size.Keys)
+	for _, m := range (nodeAPI{n}).localClusterStatus(assignment).Maps {
+		require.True(t, m.Serving, "%s on the page", m.Name)
+	}
+	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }

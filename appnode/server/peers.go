@@ -138,13 +138,17 @@ func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
 // fetchHeartbeat requests the present heartbeat of the node at an address. In a cluster with many maps it has only
 // the default map.
 func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire.Heartbeat, error) {
+	path := wire.PathProbe
+	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
+		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
+	}
+	return p.requestHeartbeat(ctx, address, path)
+}
+
+func (p *peerWatcher) requestHeartbeat(ctx context.Context, address, path string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
-	path := wire.PathProbe
-	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
-		path += "?only=default" // the status of a peer shows only one map anyway
-	}
 	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
 		return nil, err
 	}
@@ -159,6 +163,9 @@ func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error
 	s.info = info
 	if err == nil {
 		s.lastHeard, s.heartbeat, s.failure = time.Now(), hb, ""
+		s.wholeHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
+			return p.requestHeartbeat(context.Background(), info.Address, wire.PathProbe) // Several requests share it.
+		})
 	} else {
 		s.failure = err.Error()
 	}
@@ -306,6 +313,9 @@ type peerState struct {
 	lastHeard time.Time       // zero if the node has never answered
 	heartbeat *wire.Heartbeat // its last answer to a poll, or nil
 	failure   string          // why the last poll failed; empty if the node counts as up
+	// wholeHeartbeat fetches a heartbeat with all maps, which a poll lacks if there are many. It sends at most one
+	// request for each poll, and is nil if heartbeat is.
+	wholeHeartbeat func() (*wire.Heartbeat, error)
 }
 
 // reachability returns [wire.SeesUp] or [wire.SeesDown].
