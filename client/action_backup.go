@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// checkBackup checks the operand and the options of -backup and -restore.
+// checkBackup checks the operand and the options of -backup, -restore and -check-backup.
 func checkBackup(args *arguments) error {
 	// An operand such as "-map" is the next flag, and means that the file was left out.
 	if args.operand == "" || (args.operand != "-" && args.operand[0] == '-') {
@@ -142,7 +142,31 @@ func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
 	if backup.Intact(fromStart()) {
 		return nil
 	}
-	return backup.Check(fromStart())
+	_, err := backup.Check(fromStart())
+	return err
+}
+
+// describeBackup carries out -check-backup. It reads the whole backup from the file that the operand names, or from
+// standard input, and prints what it has.
+func (p Process) describeBackup(ctx context.Context, args *arguments) error {
+	from, name := p.Stdin, "standard input"
+	if args.operand != "-" {
+		f, err := os.Open(args.operand)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		from, name = f, args.operand
+	}
+	contents, err := backup.Check(&interruptibleReader{ctx: ctx, from: from})
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
+	if args.json {
+		return show.JSON(p.Stdout, contents)
+	}
+	return show.BackupContents(p.Stdout, contents)
 }
 
 // interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.

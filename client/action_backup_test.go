@@ -50,3 +50,27 @@ func TestFlagsOfBackups(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
+
+// deploy/package/backup.sh reads the lines about maps.
+func TestABackupIsCheckedWithoutACluster(t *testing.T) {
+	const file = "backup/testdata/format1.jsonl"
+	want := result{out: `the backup is intact, made at 2026-03-14T15:09:26Z by release 0.1.0
+found map default at revision 9, keys: 3, with a lease: 1
+found map empty at revision 9, keys: 0
+found map orders at revision 9, keys: 1
+found the settings, and users: 1
+`}
+	require.Equal(t, want, run(t, "", "-check-backup", file))
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Equal(t, want, run(t, string(text), "check-backup", "-"))
+	require.JSONEq(t, `{"made":"2026-03-14T15:09:26Z","release":"0.1.0","settings":true,"users":1,"maps":[
+		{"name":"default","keys":3,"revision":"9","leased":1},
+		{"name":"empty","keys":0,"revision":"9"},
+		{"name":"orders","keys":1,"revision":"9"}]}`, run(t, "", "-check-backup", file, "-o", "json").out)
+
+	cut := run(t, string(text[:len(text)-1]), "-check-backup", "-")
+	require.Equal(t, 1, cut.code)
+	require.Empty(t, cut.out)
+	require.Contains(t, cut.errors, "standard input: the backup is cut off in line 15")
+}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -45,16 +44,6 @@ func makePrivate(stdout io.Writer) error {
 		return fmt.Errorf("others could read the file for the secret, so none was made: %w", err)
 	}
 	return nil
-}
-
-// runLocal carries out the actions that need no cluster, -new-secret and -ca. It returns the exit code.
-func (p Process) runLocal(args *arguments) int {
-	err := p.printSecret(args)
-	if err != nil {
-		p.printError(err)
-		return problem.ExitFailed
-	}
-	return problem.ExitDone
 }
 
 // printSecret prints a new line for a secret file. For -ca it prints the certificates of the authorities that belong

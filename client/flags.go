@@ -77,6 +77,7 @@ backups (F may be -, standard output or input)
   -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
                        if that differs. -replace: in the place of the map N,
                        whose keys are kept in another map
+  -check-backup F      verify F and print what it has; it needs no cluster
 
 status
   -status              show nodes, maps and monitors, and whether a failover is
@@ -220,6 +221,7 @@ var actions = []*action{
 		name: "restore", operand: "FILE", options: "map from replace",
 		timeout: backupTimeout, check: checkBackup, run: runner.restore,
 	},
+	{name: "check-backup", operand: "FILE", check: checkBackup},
 
 	// Status and settings.
 	{name: "status", run: printAction((*admin.Client).Cluster, show.Status)},

@@ -72,7 +72,7 @@ func (p Process) Run(ctx context.Context) int {
 		}
 	}
 	if args.action.run == nil {
-		return p.runLocal(args)
+		return p.runLocal(ctx, args)
 	}
 	login, err := args.newLogin(p.warningLog())
 	if err != nil {
@@ -101,6 +101,21 @@ func (p Process) Run(ctx context.Context) int {
 		p.printError(err)
 	}
 	return exitCode(err)
+}
+
+// runLocal carries out the actions that need no cluster: -check-backup, -new-secret and -ca. It returns the exit code.
+func (p Process) runLocal(ctx context.Context, args *arguments) int {
+	var err error
+	if args.action.name == "check-backup" {
+		err = p.describeBackup(ctx, args)
+	} else {
+		err = p.printSecret(args)
+	}
+	if err != nil {
+		p.printError(err)
+		return problem.ExitFailed
+	}
+	return problem.ExitDone
 }
 
 // notify prints a message on standard error, where it does not mix with the result.

@@ -41,13 +41,14 @@ type Cluster struct {
 	Progress func(verb, mapName string, done, total int)
 }
 
-// Map is a map that was saved or restored.
+// Map is a map that was saved, restored or checked.
 type Map struct {
 	Name     string      `json:"name"`
 	Keys     int         `json:"keys"`
 	Revision kv.Revision `json:"revision"`
-	Node     string      `json:"node,omitempty"` // after a backup: the node from which the first page was read
-	Kept     string      `json:"kept,omitempty"` // after a restore with Replace: the map that has the former keys
+	Node     string      `json:"node,omitempty"`   // after a backup: the node from which the first page was read
+	Kept     string      `json:"kept,omitempty"`   // after a restore with Replace: the map that has the former keys
+	Leased   int         `json:"leased,omitempty"` // after a check: how many of the keys have a lease
 }
 
 // Result is what was saved or restored.

@@ -52,6 +52,11 @@ func read(t *testing.T, text []byte) (header, map[string][]kv.Saved) {
 	return r.header, maps
 }
 
+func check(from io.Reader) error {
+	_, err := Check(from)
+	return err
+}
+
 // golden returns a backup of release 0.1.0. The file never changes: every later release must read it.
 func golden(t testing.TB) []byte {
 	text, err := os.ReadFile("testdata/format1.jsonl")
@@ -81,12 +86,12 @@ func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 	require.False(t, Intact(bytes.NewReader(append(bytes.Clone(text), text...))))
 	for i := range text {
 		require.False(t, Intact(bytes.NewReader(text[:i])), "at %d", i)
-		require.ErrorContains(t, Check(bytes.NewReader(text[:i])), "cut off", "at %d", i)
+		require.ErrorContains(t, check(bytes.NewReader(text[:i])), "cut off", "at %d", i)
 		for _, bit := range []byte{1, 0x20} {
 			changed := bytes.Clone(text)
 			changed[i] ^= bit
 			require.False(t, Intact(bytes.NewReader(changed)), "at %d", i)
-			require.Error(t, Check(bytes.NewReader(changed)), "at %d", i)
+			require.Error(t, check(bytes.NewReader(changed)), "at %d", i)
 		}
 	}
 }
@@ -107,7 +112,7 @@ func TestBadBackupsAreExplained(t *testing.T) {
 		"more follows":             text + text,
 		"it has more than":         text[:40] + strings.Repeat("x", maxLineBytes),
 	} {
-		require.ErrorContains(t, Check(strings.NewReader(bad)), want)
+		require.ErrorContains(t, check(strings.NewReader(bad)), want)
 	}
 }
 
@@ -135,5 +140,5 @@ func TestTheLargestBackupIsRead(t *testing.T) {
 
 func FuzzCheck(f *testing.F) {
 	f.Add(golden(f))
-	f.Fuzz(func(_ *testing.T, text []byte) { _ = Check(bytes.NewReader(text)) })
+	f.Fuzz(func(_ *testing.T, text []byte) { _ = check(bytes.NewReader(text)) })
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"time"
 
 	"understudy.example/pkg/kv"
 )
@@ -162,13 +163,35 @@ func (r *reader) readKeys(m mapLine, take func(kv.Saved) error) error {
 // skipKeys reads and checks the entries of a map, and discards them.
 func skipKeys(_ mapLine, all keySource) error { return all(func(kv.Saved) error { return nil }) }
 
-// Check reads and decodes a whole backup. It returns the first thing that is wrong with it, or nil.
-func Check(from io.Reader) error {
+// Contents is what a backup has.
+type Contents struct {
+	Made    time.Time `json:"made"`
+	Release string    `json:"release"` // of the client that made the backup
+	Result
+}
+
+// Check reads and decodes a whole backup. It returns what the backup has, or the first thing that is wrong with it.
+func Check(from io.Reader) (Contents, error) {
 	r, err := newReader(from)
 	if err != nil {
-		return err
+		return Contents{}, err
 	}
-	return r.forEachMap(skipKeys)
+	out := Contents{Made: r.Made, Release: r.Release, Result: resultOf(r.Cluster)}
+	err = r.forEachMap(func(m mapLine, all keySource) error {
+		found := Map{Name: m.Map, Keys: m.Keys, Revision: m.Revision}
+		err := all(func(e kv.Saved) error {
+			if e.Lease != 0 {
+				found.Leased++
+			}
+			return nil
+		})
+		out.Maps = append(out.Maps, found)
+		return err
+	})
+	if err != nil {
+		return Contents{}, err
+	}
+	return out, nil
 }
 
 // Intact reports whether a backup is complete and has the right checksums. It does not decode the keys, so

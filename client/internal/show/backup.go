@@ -9,11 +9,14 @@ import (
 	"understudy.example/client/backup"
 )
 
-// Backup prints the result of a backup or a restore. verb is "saved" or "restored".
+// Backup prints the result of a backup or a restore. verb is "saved", "restored" or "found".
 func Backup(w io.Writer, verb string, r backup.Result) error {
 	var text strings.Builder
 	for _, m := range r.Maps {
 		fmt.Fprintf(&text, "%s map %s at revision %s, keys: %d", verb, m.Name, m.Revision, m.Keys)
+		if m.Leased > 0 {
+			fmt.Fprintf(&text, ", with a lease: %d", m.Leased)
+		}
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)
 		}
@@ -27,6 +30,15 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	}
 	_, err := io.WriteString(w, text.String())
 	return err
+}
+
+// BackupContents prints what a check has found in a backup.
+func BackupContents(w io.Writer, c backup.Contents) error {
+	made := c.Made.UTC().Format(time.RFC3339)
+	if _, err := fmt.Fprintf(w, "the backup is intact, made at %s by release %s\n", made, oneLine(c.Release)); err != nil {
+		return err
+	}
+	return Backup(w, "found", c.Result)
 }
 
 const (
