@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes a backup into the directory $1, and keeps the newest seven there. If it fails, all earlier ones stay.
+# Writes a backup into the directory $1, and then deletes old ones there. If it fails, all earlier ones stay.
 # The environment has the settings of the monitor on this machine.
 set -eu
 cd "$1"
@@ -8,7 +8,43 @@ case $monitor in
 :* | 0.0.0.0:* | '[::]':*) monitor=127.0.0.1:${monitor##*:} ;;
 esac
 rm -f daily-*.tmp # of a run that was killed
-new=daily-$(date -u +%Y%m%dT%H%M%SZ).jsonl
-understudy -monitor "$monitor" -backup "$new"
-# The new one stays even if the clock went back.
-printf '%s\n' daily-????????T??????Z.jsonl | grep -Fvx "$new" | head -n -6 | xargs -r -d '\n' rm --
+understudy -monitor "$monitor" -backup "daily-$(date -u +%Y%m%dT%H%M%SZ).jsonl"
+
+# A file is deleted when it is older than seven days. These stay all the same:
+#  - The newest seven. Otherwise one run would delete all others after a long pause, or with a clock that is ahead.
+#  - The last file from before a loss: a later file lacks one of its maps, or has less than half of that map's keys.
+#    Keys with a lease do not count, because locks and sessions come and go.
+#  - The first file that shows this loss. Without it, a later run would not see the loss once the map has grown again.
+#  - A file that fails the check. It may be of a newer release, or the check may have run out of memory.
+oldest=daily-$(date -u -d '7 days ago' +%Y%m%dT%H%M%SZ).jsonl
+for file in daily-????????T??????Z.jsonl; do
+  if contents=$(understudy -check-backup "$file"); then
+    printf 'file %s\n%s\n' "$file" "$contents"
+  else
+    echo "keeping $file, which fails the check" >&2
+  fi
+done | awk -v oldest="$oldest" '
+  $1 == "file" { name[++files] = substr($0, 6) }
+  # found map NAME at revision R, keys: N[, with a lease: N]
+  $1 == "found" && $2 == "map" { maps[$3]; keys[files, $3] = $8 - $12 }
+
+  function lost(map, before, after) {
+    return ((before, map) in keys) && (!((after, map) in keys) || 2 * keys[after, map] < keys[before, map])
+  }
+
+  END {
+    for (after = 2; after <= files; after++) {
+      for (map in maps) {
+        before = after - 1
+        while (before > 0 && !lost(map, before, after)) before--
+        if (before > 0 && !(before in lastGood)) {
+          lastGood[before]
+          showsLoss[after]
+          print "keeping " name[before] ": " name[after] " lacks map " map ", or most of its keys" | "cat >&2"
+        }
+      }
+    }
+    for (i = 1; i <= files - 7; i++) {
+      if (name[i] < oldest && !(i in lastGood) && !(i in showsLoss)) print name[i]
+    }
+  }' | xargs -r -d '\n' rm --

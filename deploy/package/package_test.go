@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -211,16 +212,32 @@ func TestTheUnitsOfTheDocumentation(t *testing.T) {
 	require.Empty(t, run(t, dir, "systemd-analyze", args...))
 }
 
+// fakeClient installs a client for backup.sh. Its backups are empty files. Its check prints the file, and fails if
+// that has the word "damaged".
+func fakeClient(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the script needs the tools of GNU")
+	}
+	const script = `#!/bin/sh
+case $1 in
+-check-backup) ! grep -q damaged "$2" && cat "$2" ;;
+*) [ "$2" = 127.0.0.1:9 ] && : > "$4" ;;
+esac`
+	bin := t.TempDir()
+	require.NoError(t, tree(bin).write("understudy", script, 0o700))
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	t.Setenv("UNDERSTUDY_LISTEN", ":9")
+}
+
 func TestTheDailyBackupKeepsSeven(t *testing.T) {
-	bin, dir := t.TempDir(), t.TempDir()
+	dir := t.TempDir()
 	for _, day := range "123456789" {
 		require.NoError(t, tree(dir).write("daily-1999010"+string(day)+"T000000Z.jsonl", "", 0o600))
 	}
 	for _, name := range []string{"daily-19980101T000000Z-keep.jsonl", "daily-mine.jsonl", "mine.jsonl"} { // they stay, and do not count
 		require.NoError(t, tree(dir).write(name, "", 0o600))
 	}
-	require.NoError(t, tree(bin).write("understudy", `[ "$2" = 127.0.0.1:9 ] && : > "$4"`, 0o700))
-	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	fakeClient(t)
 
 	t.Setenv("UNDERSTUDY_LISTEN", ":1")
 	require.Error(t, exec.CommandContext(t.Context(), "sh", "backup.sh", dir).Run())
@@ -229,6 +246,52 @@ func TestTheDailyBackupKeepsSeven(t *testing.T) {
 	t.Setenv("UNDERSTUDY_LISTEN", "[::]:9")
 	run(t, "", "sh", "backup.sh", dir)
 	require.Regexp(t, `^daily-\w+-keep.jsonl\n(daily-1999010[4-9]T000000Z.jsonl\n){6}daily-2\w+.jsonl\ndaily-mine.jsonl\nmine.jsonl\n$`, run(t, dir, "ls"))
+}
+
+func TestTheDailyBackupKeepsYoungFilesAndThoseBeforeALoss(t *testing.T) {
+	testsize.FullOnly(t)
+	fakeClient(t)
+	has := func(keys string) string { return "found map orders at revision 9, keys: " + keys + "\n" }
+	const week = 7 * 24 * time.Hour
+	for name, c := range map[string]struct {
+		age   time.Duration
+		files []string // the oldest first; seven young copies of the last one follow
+		kept  []int
+	}{
+		"young":        {week - time.Hour, []string{has("9"), has("9")}, []int{0, 1}},
+		"old":          {week + time.Hour, []string{has("9"), has("9")}, nil},
+		"emptied":      {2 * week, []string{has("1"), has("1"), has("0"), has("0")}, []int{1, 2}},
+		"dropped":      {2 * week, []string{has("0"), has("0"), "", ""}, []int{1, 2}},
+		"half is left": {2 * week, []string{has("10"), has("5")}, nil},
+		"filled again": {2 * week, []string{has("10"), has("4"), has("4"), has("20")}, []int{0, 1}},
+		"in two steps": {2 * week, []string{has("10"), has("10"), has("6"), has("4")}, []int{1, 3}},
+		"leases end":   {2 * week, []string{has("9, with a lease: 8"), has("1")}, nil},
+		"damaged":      {2 * week, []string{has("9"), has("9"), "damaged", has("0")}, []int{1, 2, 3}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			write := func(at time.Time, text string) string {
+				file := "daily-" + at.UTC().Format("20060102T150405Z") + ".jsonl"
+				require.NoError(t, tree(dir).write(file, text, 0o600))
+				return filepath.Join(dir, file)
+			}
+			now := time.Now()
+			var files []string
+			for i, text := range c.files {
+				files = append(files, write(now.Add(time.Duration(i)*time.Minute-c.age), text))
+			}
+			for i := range 7 {
+				write(now.Add(time.Duration(i)*time.Minute-time.Hour), c.files[len(c.files)-1])
+			}
+			for range 2 { // The second run must see the loss in what the first has left.
+				run(t, "", "sh", "backup.sh", dir)
+			}
+			for i, file := range files {
+				_, err := os.Stat(file)
+				require.Equal(t, slices.Contains(c.kept, i), err == nil, "file %d", i)
+			}
+		})
+	}
 }
 
 func (u unpacked) debian(t *testing.T, file string) {
