@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"understudy.example/client/backup"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
@@ -31,6 +33,21 @@ func checkBackup(args *arguments) error {
 	}
 	if args.from != "" && args.mapName == "" {
 		return errors.New("-from needs -map with the name that the map gets in the cluster")
+	}
+	return nil
+}
+
+// checkBackupOutput refuses to write a backup to a terminal. A terminal changes the line ends and mixes in standard
+// error, so a file that is captured from it cannot be restored.
+func checkBackupOutput(args *arguments, stdout io.Writer) error {
+	f, ok := stdout.(*os.File)
+	if !ok || args.action.name != "backup" || args.operand != "-" {
+		return nil
+	}
+	// Only a terminal has a window size. The file's mode would not tell it from /dev/null.
+	if _, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
+		return errors.New("-backup -: standard output is a terminal, which would damage the backup: " +
+			"name a file, or redirect the output. With ssh, podman or docker, leave out -t")
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -73,4 +74,28 @@ found the settings, and users: 1
 	require.Equal(t, 1, cut.code)
 	require.Empty(t, cut.out)
 	require.Contains(t, cut.errors, "standard input: the backup is cut off in line 15")
+}
+
+func TestABackupIsNotWrittenToATerminal(t *testing.T) {
+	f := newFake(t)
+	backUpTo := func(device string) (code int, message string) {
+		out, err := os.OpenFile(device, os.O_RDWR|syscall.O_NOCTTY, 0)
+		if err != nil {
+			t.Skip(err)
+		}
+		defer out.Close()
+		var stderr strings.Builder
+		code = Process{
+			Args: []string{"-monitor", f.address, "-backup", "-"}, Env: func(string) string { return "" },
+			Stdout: out, Stderr: &stderr,
+		}.Run(t.Context())
+		return code, stderr.String()
+	}
+	code, message := backUpTo("/dev/ptmx")
+	require.Equal(t, 2, code)
+	require.Contains(t, message, "standard output is a terminal")
+	require.Empty(t, f.requests())
+
+	_, message = backUpTo(os.DevNull)
+	require.Contains(t, message, "the fake has no GET", "another device is not refused")
 }

@@ -65,6 +65,10 @@ func (p Process) Run(ctx context.Context) int {
 		p.printError(err)
 		return problem.ExitUsage
 	}
+	if err := checkBackupOutput(args, rawStdout); err != nil {
+		p.printError(err)
+		return problem.ExitUsage
+	}
 	if args.printsSecret() {
 		if err := makePrivate(rawStdout); err != nil {
 			p.printError(err)
