@@ -332,7 +332,7 @@ func (e *executor) removeAll(removed []*packed) {
 	var hint btree.PathHint
 	for _, p := range removed {
 		e.remove(p, &hint)
-		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p})
+		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p, e.leases.ttlOf(p)})
 	}
 }
 

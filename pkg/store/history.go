@@ -64,10 +64,13 @@ type history struct {
 type change struct {
 	after  *packed // for a deletion, an entry with only the key and the revision
 	before *packed // nil if the key did not exist
+	// beforeTTL is the full time of the lease that the entry before had. A backup of an earlier revision needs it, and
+	// the lease may have ended since. It is 0 without a lease, and in a change that was loaded from a snapshot.
+	beforeTTL time.Duration
 }
 
 // changeCost is the memory of a change besides the entries, in bytes.
-const changeCost = 16
+const changeCost = 24
 
 func (c change) revision() kv.Revision { return c.after.mod() }
 
@@ -357,6 +360,8 @@ type undoReader struct {
 	begin  string
 	until  string
 	window int // how many present keys the next window spans
+
+	earlierLeases *leases // the result of leases; nil until its first call
 }
 
 // checkRevision returns an error unless the state at a revision can be read.
@@ -461,6 +466,22 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 		emit(c.before)
 	}
 	return more
+}
+
+// leases returns the leases of the entries at u.at, each with the full time that it had then. That time is 0 if the
+// history does not have it.
+func (u *undoReader) leases() *leases {
+	if u.earlierLeases != nil {
+		return u.earlierLeases
+	}
+	u.earlierLeases = &leases{copyOf(u.view.leases.byID), copyOf(u.view.leases.keys)}
+	// A lease can end only when each of its keys changes. After that, another lease may have got its id.
+	u.view.history.descend(u.at, func(c change) {
+		if _, before := c.unpack(); before.Lease != 0 && before.Mod <= u.at {
+			u.earlierLeases.grant(before.Lease, lease{ttl: c.beforeTTL})
+		}
+	})
+	return u.earlierLeases
 }
 
 // MaxDeletionBytes bounds the memory for deletions of all maps of a node, in bytes.

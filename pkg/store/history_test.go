@@ -33,7 +33,7 @@ func TestTheHistoryGivesMemoryBack(t *testing.T) {
 		write(t, m, put("k", fmt.Sprint(i)))
 	}
 	_, bytes := m.History()
-	require.InDelta(t, 1000*(entryOverhead+20), bytes, 5000)
+	require.InDelta(t, 1000*(entryOverhead+28), bytes, 5000)
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.RevisionToFree(bytes / 2)})
 	_, left := m.History()
 	require.InDelta(t, bytes/2, left, 10_000)

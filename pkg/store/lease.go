@@ -129,14 +129,21 @@ func (l *leases) endRenewals() {
 	}
 }
 
-// ttls returns the full time of the lease of each entry, or 0 for an entry without one. An entry from the history may
-// have a lease that has ended since. It gets [kv.MinTTL].
+// ttlOf returns the full time of the lease of an entry. It returns 0 if p is nil or has no lease.
+func (l *leases) ttlOf(p *packed) time.Duration {
+	if p == nil || l.len() == 0 {
+		return 0
+	}
+	found, _ := l.get(p.unpack().Lease)
+	return found.ttl
+}
+
+// ttls returns the full time of the lease of each entry, or 0 for an entry without one.
 func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
 	all := make([]time.Duration, len(entries))
 	for i, e := range entries {
-		if found, _ := l.get(e.Lease); e.Lease != 0 {
-			all[i] = max(found.ttl, kv.MinTTL)
-		}
+		found, _ := l.get(e.Lease)
+		all[i] = found.ttl
 	}
 	return all
 }

@@ -122,7 +122,7 @@ func (s *state) put(op *kv.Op, at kv.Revision) change {
 	after := pack(&e)
 	s.tree.SetHint(after, &hint)
 	s.bytes += sizeOf(&e)
-	return change{after, before}
+	return change{after, before, s.leases.ttlOf(before)}
 }
 
 // remove deletes an existing entry from the tree. Passing the same hint for neighbouring keys saves searches.

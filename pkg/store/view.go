@@ -150,7 +150,6 @@ func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 			}
 			source = &pageSource{
 				revision:      r.At,
-				leases:        v.leases,
 				exclusive:     true,
 				bytes:         v.bytes + v.history.bytes,
 				replacedBytes: v.replacedBytes,
@@ -161,7 +160,11 @@ func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	}
 	full := fillPage(out, r, source.entries)
 	if r.Source == kv.ForBackup {
-		out.Details = &kv.Details{TTLs: source.leases.ttls(out.Entries)}
+		ttls, err := source.ttls(out.Entries)
+		if err != nil {
+			return nil, err
+		}
+		out.Details = &kv.Details{TTLs: ttls}
 	}
 	if !out.More {
 		out.Count = len(out.Entries)
@@ -218,7 +221,7 @@ const (
 type pageSource struct {
 	revision kv.Revision
 	entries  ascender
-	leases   leases
+	leases   leases // empty in an exclusive source, whose reader has the leases
 
 	// An exclusive source reads from the history with an [undoReader], which has a position. So it serves only the
 	// request for the range from next up to end. Any number of readers can use other sources at the same time.
@@ -229,6 +232,24 @@ type pageSource struct {
 	undoBytes     int64 // the memory of the undoReader, which no other source shares
 	replacedBytes int64 // state.replacedBytes of the view from which the source was made
 	lastUsed      time.Time
+}
+
+// ttls returns the full time of the lease of each entry, or 0 for an entry without one. It fails if a time is not
+// known: with a guessed one, the key would end too early or too late after a restore.
+func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
+	known := &p.leases
+	if u, ok := p.entries.(*undoReader); ok {
+		known = u.leases()
+	}
+	all := known.ttls(entries)
+	for i, e := range entries {
+		if e.Lease != 0 && all[i] == 0 {
+			return nil, problem.Errorf(problem.Compacted,
+				"this replica does not have the time that key %s had at revision %s: repeat the backup",
+				kv.Quote(e.Key), p.revision)
+		}
+	}
+	return all, nil
 }
 
 // pageSources keeps the states from which long answers are being read.

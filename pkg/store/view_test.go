@@ -317,3 +317,36 @@ func TestAnAnswerInPagesIsOfOneState(t *testing.T) {
 	require.Equal(t, protocol.Seq(20), res.Seq)
 	require.Len(t, read(t, res), 20)
 }
+
+// A page of a backup that is read from the history has the times that the leases had at its revision.
+func TestABackupHasTheTimesOfEndedLeases(t *testing.T) {
+	m := NewMap()
+	token := func(ttl time.Duration) kv.Op { return kv.Op{Kind: kv.OpPut, Key: "token", TTL: ttl} }
+	write(t, m, grant(7))
+	write(t, m, grant(8))
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "detached", Lease: 7}, put("plain", ""))
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8}, token(24*time.Hour), putFor("unchanged"))
+	request := &kv.RangeRequest{End: kv.NoEnd, Source: kv.ForBackup, At: m.Revision()}
+	loadedBefore := decoded(t, m)
+	for _, m := range []*Map{m, loadedBefore} {
+		write(t, m, token(time.Hour))
+		write(t, m, token(time.Second))
+		write(t, m, put("detached", ""))
+		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 7})
+		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 8})
+		write(t, m, kv.Op{Kind: kv.OpGrant, Lease: 8, TTL: time.Hour}) // another lease with the same id
+		write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8})
+		page, err := m.View().Range(request)
+		require.NoError(t, err)
+		require.Equal(t, []time.Duration{time.Minute, 0, time.Minute, 24 * time.Hour, time.Minute}, page.Details.TTLs)
+	}
+
+	// A snapshot does not have these times.
+	loadedAfter := decoded(t, m).View()
+	_, err := loadedAfter.Range(request)
+	require.Equal(t, problem.Compacted, problem.CodeOf(err))
+	request.Key = "unchanged"
+	page, err := loadedAfter.Range(request)
+	require.NoError(t, err)
+	require.Equal(t, []time.Duration{time.Minute}, page.Details.TTLs)
+}
