@@ -88,8 +88,24 @@ type mapLine struct {
 }
 
 func (m mapLine) check() error {
-	if m.Keys < 0 || m.Revision < kv.Empty || m.Revision > kv.MaxRestored {
+	if m.Keys < 0 || m.Revision < kv.Empty {
 		return fmt.Errorf("a backup cannot have %d keys at revision %s", m.Keys, m.Revision)
+	}
+	return nil
+}
+
+// maxRevision is the highest revision of a map that a restore takes from a file.
+//
+// A restore raises the map above the file's revision, and with it all maps that are created after that one is dropped.
+// That happens even if the restore fails, and cannot be undone. So the limit is far below [kv.MaxRestored], which
+// leaves a million epochs for further restores. A backup has no limit: it must save whatever a restore has left.
+const maxRevision = kv.MaxRestored / 2
+
+// checkRestorable returns an error if a restore must not take the map.
+func (m mapLine) checkRestorable() error {
+	if m.Revision > maxRevision {
+		return fmt.Errorf("map %s has revision %s, and a restore accepts at most %s: use an earlier backup, "+
+			"or restore the other maps with -map NAME", m.Map, m.Revision, maxRevision)
 	}
 	return nil
 }

@@ -178,6 +178,9 @@ func Check(from io.Reader) (Contents, error) {
 	}
 	out := Contents{Made: r.Made, Release: r.Release, Result: resultOf(r.Cluster)}
 	err = r.forEachMap(func(m mapLine, all keySource) error {
+		if err := m.checkRestorable(); err != nil {
+			return err
+		}
 		found := Map{Name: m.Map, Keys: m.Keys, Revision: m.Revision}
 		err := all(func(e kv.Saved) error {
 			if e.Lease != 0 {

@@ -213,6 +213,9 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		if r.Map != "" && m.Map != r.From {
 			return skipKeys(m, all)
 		}
+		if err := m.checkRestorable(); err != nil {
+			return err
+		}
 		name := cmp.Or(r.Map, m.Map)
 		s, err := r.beginMap(ctx, name, max(m.Revision, revision))
 		if err != nil {

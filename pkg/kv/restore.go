@@ -12,7 +12,7 @@ import (
 // at e × Leap or above, so no revision names two states.
 const Leap Revision = 1 << 40
 
-// MaxRestored is the highest revision that a backup may have. It leaves two million epochs for later leaps.
+// MaxRestored is the highest revision above which a restore can go on. It leaves two million epochs for later leaps.
 const MaxRestored = Leap << 21
 
 // EpochAbove returns the first epoch in which all revisions of a restore are above r.

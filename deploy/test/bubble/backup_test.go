@@ -3,9 +3,11 @@ package bubble
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -310,6 +312,50 @@ func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
 		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.Leap/4)
+	})
+}
+
+// withRevision returns a backup of the map default that has no keys and a made-up revision.
+func withRevision(revision kv.Revision) []byte {
+	var file []byte
+	for _, line := range []string{
+		`{"type":"understudy-backup","format":1,"maps":["default"]}` + "\n",
+		fmt.Sprintf(`{"type":"map","map":"default","revision":"%s","keys":0}`+"\n", revision),
+		"",
+	} {
+		file = append(file, line...)
+		file = fmt.Appendf(file, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(file))
+	}
+	return file
+}
+
+func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
+	t.Parallel()
+	const highest = kv.MaxRestored / 2
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
+			a.refuses(withRevision(revision), backup.Target{Map: "high"}, "a restore accepts at most")
+			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
+			require.ErrorContains(t, err, "a restore accepts at most")
+		}
+		c.createMap("orders")
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
+		_, saved := a.save("orders")
+		require.Less(t, saved.Maps[0].Revision, kv.Leap, "a refused file raises no revision")
+
+		a.restore(withRevision(highest), replaceDefault)
+		file, _ := a.save("")
+		a.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
+		a.has("default", map[string]string{"k": "v"})
+
+		// Older clients, and orders by hand, can raise a map as far as the monitors allow.
+		order := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
+		c.mustOrder(http.MethodPost, wire.PathRestore, order)
+		c.dropMap("high")
+		c.createMap("high")
+		_, saved = a.save("high")
+		require.Greater(t, saved.Maps[0].Revision, kv.MaxRestored)
 	})
 }
 
