@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync"
 
 	"github.com/go-chi/chi/v5"
@@ -144,6 +145,7 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 				reason = err.Error()
 			} else {
 				status = http.StatusOK
+				w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
 			}
 		}
 		a.Answer(w, r, status, copyAnswer{

@@ -47,11 +47,18 @@ type Options struct {
 	Notify func(notice string)
 }
 
+// roleInEpoch is what the command is run for. In this package, a new epoch counts as a change of the role. The primary
+// may have moved away and back unseen, and the command on another machine may have undone the work of this one.
+type roleInEpoch struct {
+	role  protocol.Role
+	epoch protocol.Epoch // 0 for the role none, and if the node runs 0.1.0
+}
+
 // state is a role with the texts that the command gets for it. It is never modified. Each change of the role makes a
 // new one, so a different pointer means that the role has changed, even if it has changed back.
 type state struct {
-	role   protocol.Role
-	event  string // "start" or "role-change"
+	roleInEpoch
+	event  string // "start", "role-change" or "epoch-change"
 	detail string // a sentence for the user
 }
 
@@ -69,6 +76,7 @@ type latestState struct {
 //
 //   - Only one run is under way at a time, and the next run is for the newest role. Roles that came and went in
 //     between are skipped. A queue of changes would start services for roles that have long ended.
+//   - The same role in a new epoch is run again: see [roleInEpoch].
 //   - A run that fails or takes too long is repeated, with a growing delay, until it succeeds or the role changes.
 //   - A failed run may have done half of its work. So the next role is run even if it equals the last successful one.
 //   - A run whose role is outdated gets a few more seconds. To end it at once could leave a service half started.
@@ -87,7 +95,7 @@ func Run(ctx context.Context, o Options) error {
 	defer watching.Wait()
 	watching.Go(func() { w.watch(ctx) })
 
-	var applied protocol.Role // the role of the last run; empty if that run failed or there was none
+	var applied roleInEpoch // the role of the last run; zero if that run failed or there was none
 	var retry <-chan time.Time
 	retryDelay := firstRetryDelay
 	for {
@@ -101,14 +109,14 @@ func Run(ctx context.Context, o Options) error {
 			return nil
 		}
 		s := w.latest.Load()
-		if s.role == applied {
+		if s.roleInEpoch == applied {
 			continue
 		}
 		err := o.runCommand(ctx, s, w.latest)
-		applied, retry = "", nil
+		applied, retry = roleInEpoch{}, nil
 		switch {
 		case err == nil:
-			applied = s.role
+			applied = s.roleInEpoch
 			o.Notify(fmt.Sprintf("the command for the role %s has succeeded", s.role))
 		case ctx.Err() != nil || w.latest.Load() != s:
 			// The process ends, or a newer role is waiting. So this run is not repeated.
@@ -132,6 +140,7 @@ func (o Options) runCommand(ctx context.Context, s *state, latest *latestState) 
 	reason := fmt.Sprintf("it took more than %s (-timeout)", o.Timeout)
 	run, err := o.Start(deadline.Add(program.GracePeriod),
 		"UNDERSTUDY_ROLE="+string(s.role),
+		fmt.Sprintf("UNDERSTUDY_EPOCH=%d", s.epoch),
 		"UNDERSTUDY_EVENT="+s.event,
 		"UNDERSTUDY_MAP="+o.Map,
 		"UNDERSTUDY_NODE="+o.Node,
@@ -152,7 +161,7 @@ func (o Options) runCommand(ctx context.Context, s *state, latest *latestState) 
 			deadline, reason = time.Now(), "this process ends"
 		case <-latest.changed:
 			if sooner := time.Now().Add(outdatedRunTimeout); latest.Load() != s && sooner.Before(deadline) {
-				deadline, reason = sooner, fmt.Sprintf("the role changed %s ago", outdatedRunTimeout)
+				deadline, reason = sooner, fmt.Sprintf("the role or the epoch changed %s ago", outdatedRunTimeout)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -54,7 +55,7 @@ type watcher struct {
 
 // observation is the result of asking the node once.
 type observation struct {
-	role       protocol.Role
+	roleInEpoch
 	reason     string // why the role is none
 	unanswered bool   // the node gave no usable answer
 	refused    bool   // nothing listens at its address
@@ -115,7 +116,7 @@ func (w *watcher) lookUpAddress(ctx context.Context, monitor string) error {
 
 // watch publishes each change of the role until ctx ends.
 func (w *watcher) watch(ctx context.Context) {
-	var published, previous protocol.Role // previous is the role of the last observation.
+	var published, previous roleInEpoch // previous is the role of the last observation.
 	lastConfirmed, lastLookup := time.Now(), time.Now()
 	lookups := 0
 	for ctx.Err() == nil {
@@ -126,18 +127,18 @@ func (w *watcher) watch(ctx context.Context) {
 		}
 		delay := pollInterval
 		switch {
-		case seen.role == published:
-		case seen.role != previous:
+		case seen.roleInEpoch == published:
+		case seen.roleInEpoch != previous:
 			delay = 0 // A new role must be observed twice, so ask again at once.
 		case seen.role != protocol.RoleNone || seen.refused || time.Since(lastConfirmed) >= confirmTimeout:
-			published = seen.role
+			published = seen.roleInEpoch
 			w.publish(seen)
 		}
-		previous = seen.role
+		previous = seen.roleInEpoch
 
 		// A node that does not answer may have moved. Look for it only after the role none is published, because a
 		// monitor that hangs would delay that.
-		mayHaveMoved := published == protocol.RoleNone && seen.unanswered && w.Address == ""
+		mayHaveMoved := published.role == protocol.RoleNone && seen.unanswered && w.Address == ""
 		if mayHaveMoved && time.Since(lastLookup) >= lookupInterval {
 			w.lookupErr = w.lookUpAddress(ctx, w.Monitors[lookups%len(w.Monitors)])
 			lastLookup = time.Now()
@@ -150,11 +151,16 @@ func (w *watcher) watch(ctx context.Context) {
 // publish hands a new role to the goroutine that runs the command, and prints it.
 func (w *watcher) publish(seen observation) {
 	next := &state{
-		role:   seen.role,
-		event:  "start",
-		detail: fmt.Sprintf("the role of %s in map %s is %s", w.Node, w.Map, seen.role),
+		roleInEpoch: seen.roleInEpoch,
+		event:       "start",
+		detail:      fmt.Sprintf("the role of %s in map %s is %s", w.Node, w.Map, seen.role),
 	}
-	if last := w.latest.Load(); last != nil {
+	switch last := w.latest.Load(); {
+	case last == nil:
+	case last.role == seen.role:
+		next.event = "epoch-change"
+		next.detail += fmt.Sprintf(", now in epoch %d", seen.epoch)
+	default:
 		next.event = "role-change"
 		next.detail += ", and was " + string(last.role)
 	}
@@ -169,61 +175,69 @@ func (w *watcher) publish(seen observation) {
 // observe asks the node whether it is the primary, and if not, whether it is a standby. It uses the health checks for
 // load balancers, because every release has them and they need no right.
 func (w *watcher) observe(ctx context.Context) observation {
+	none := roleInEpoch{role: protocol.RoleNone}
 	if w.address == "" {
 		return observation{
-			role:       protocol.RoleNone,
-			reason:     fmt.Sprintf("no monitor has told its address: %v", w.lookupErr),
-			unanswered: true,
+			roleInEpoch: none,
+			reason:      fmt.Sprintf("no monitor has told its address: %v", w.lookupErr),
+			unanswered:  true,
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	lastReason := "it is neither a primary that serves nor a standby in sync"
 	for _, role := range []protocol.Role{protocol.RolePrimary, protocol.RoleStandby} {
-		has, reason, err := w.hasRole(ctx, role)
+		answer, err := w.check(ctx, role)
 		switch {
 		case err != nil:
 			return observation{
-				role:       protocol.RoleNone,
-				reason:     fmt.Sprintf("it confirms no role at %s: %v", w.address, err),
-				unanswered: true,
-				refused:    errors.Is(err, syscall.ECONNREFUSED),
+				roleInEpoch: none,
+				reason:      fmt.Sprintf("it confirms no role at %s: %v", w.address, err),
+				unanswered:  true,
+				refused:     errors.Is(err, syscall.ECONNREFUSED),
 			}
-		case has:
-			return observation{role: role}
-		case reason != "":
-			lastReason = reason
+		case answer.hasRole:
+			return observation{roleInEpoch: roleInEpoch{role, answer.epoch}}
+		case answer.reason != "":
+			lastReason = answer.reason
 		}
 	}
-	return observation{role: protocol.RoleNone, reason: lastReason}
+	return observation{roleInEpoch: none, reason: lastReason}
 }
 
-// hasRole asks the node whether it has a role. reason is the node's explanation if it has not, and may be empty. It
-// is an error if another process answers at the node's address.
-func (w *watcher) hasRole(ctx context.Context, role protocol.Role) (has bool, reason string, err error) {
+// checkAnswer is the node's answer to the check for one role.
+type checkAnswer struct {
+	hasRole bool
+	epoch   protocol.Epoch
+	reason  string // why the node does not have the role; may be empty
+}
+
+// check asks the node whether it has a role. It is an error if another process answers at the node's address.
+func (w *watcher) check(ctx context.Context, role protocol.Role) (checkAnswer, error) {
 	path := "/" + string(role) + "?" + url.Values{"map": {w.Map}}.Encode()
 	req, err := web.NewRequest(ctx, http.MethodGet, w.address, path, nil)
 	if err != nil {
-		return false, "", err
+		return checkAnswer{}, err
 	}
 	res, err := w.HTTP.Do(req)
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		err = urlErr.Err // Drop the URL, because the caller adds the address.
 	}
 	if err != nil {
-		return false, "", err
+		return checkAnswer{}, err
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(res.Body, web.MaxError))
 	var answer struct{ Name, Reason string }
 	switch {
 	case err != nil:
-		return false, "", err
+		return checkAnswer{}, err
 	case res.StatusCode != http.StatusOK && res.StatusCode != http.StatusServiceUnavailable:
-		return false, "", web.ParseError(res.StatusCode, res.Header, body)
-	case len(body) == 0: // A user who may not read all maps gets only the status.
+		return checkAnswer{}, web.ParseError(res.StatusCode, res.Header, body)
+	case len(body) == 0: // A user who may not read all maps gets only the status and the epoch.
 	case json.Unmarshal(body, &answer) != nil || answer.Name != w.Node:
-		return false, "", fmt.Errorf("the process there is not %s, but %q", w.Node, answer.Name)
+		return checkAnswer{}, fmt.Errorf("the process there is not %s, but %q", w.Node, answer.Name)
 	}
-	return res.StatusCode == http.StatusOK, answer.Reason, nil
+	epoch, _ := strconv.ParseUint(res.Header.Get(wire.HeaderEpoch), 10, 64) // A node of 0.1.0 sends none.
+	return checkAnswer{res.StatusCode == http.StatusOK, protocol.Epoch(epoch), answer.Reason}, nil
 }

@@ -63,7 +63,8 @@ func TestCommandsFollowTheRoles(t *testing.T) {
 		}
 		after(100*time.Millisecond, "primary", "standby")
 		require.Equal(t, map[string]string{
-			"ROLE": "primary", "EVENT": "start", "MAP": "default", "NODE": first, "DETAIL": "the role of " + first + " in map default is primary",
+			"ROLE": "primary", "EPOCH": "1", "EVENT": "start", "MAP": "default", "NODE": first,
+			"DETAIL": "the role of " + first + " in map default is primary",
 		}, a.records()[0].env)
 
 		c.switchover()
@@ -135,6 +136,8 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), mistaken.roles()})
 		require.Contains(t, mistaken.records()[0].env["DETAIL"], "the process there is not app3")
+		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a user of one map gets the epoch too")
+		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
 	})
 }
 
@@ -184,5 +187,25 @@ func TestTheNewestRoleWins(t *testing.T) {
 		require.Zero(t, slow.records()[0].terminated)
 		require.WithinDuration(t, changed.Add(5*time.Second), hanging.records()[0].terminated, 500*time.Millisecond)
 		require.False(t, slow.overlap() || hanging.overlap())
+	})
+}
+
+// The primary moves away and back during one run. The other machine has run its command for the role primary
+// meanwhile, and may have taken an address.
+func TestTheSameRoleInANewEpochRunsAgain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, _ := c.roles()
+		slow := taking(4*time.Second, 0)
+		c.onRole(slow, role.Options{Node: primary}, nil)
+		for range 2 {
+			time.Sleep(500 * time.Millisecond)
+			c.waitCopies()
+			c.switchover()
+		}
+		time.Sleep(10 * time.Second)
+		require.Equal(t, "primary primary", slow.roles())
+		runs := slow.records()
+		require.Equal(t, []string{"1", "3"}, []string{runs[0].env["EPOCH"], runs[1].env["EPOCH"]})
 	})
 }

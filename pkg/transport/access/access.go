@@ -29,6 +29,7 @@ package access
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -36,6 +37,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // MemberHost is the Host header of members, without a port. The domain "internal" has no public
@@ -83,7 +85,7 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 			r = r.WithContext(ctx)
 		}
 		if IsUnauthenticated(ctx) && permissionOf(r.Method, r.URL.Path).users == statusPublic {
-			w = &statusOnlyWriter{ResponseWriter: w}
+			w = &statusOnlyWriter{ResponseWriter: w, keepsEpoch: ctx.Value(oneMapUserKey{}) != nil}
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -108,8 +110,11 @@ func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), e
 	if row != nil && (row.users == statusPublic || row.users == public || row.users == publicCheck) {
 		// The path needs no login. But a login counts only if its user may read all maps, because the full
 		// answer of a health check describes the cluster.
-		if err != nil || g.Users.MayReadAll(ctx) != nil {
+		switch {
+		case err != nil:
 			ctx = r.Context()
+		case g.Users.MayReadAll(ctx) != nil:
+			ctx = context.WithValue(r.Context(), oneMapUserKey{}, true)
 		}
 		return ctx, func() {}, nil
 	}
@@ -197,17 +202,22 @@ func hostOf(address string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
+// oneMapUserKey marks the context of a health check whose user has logged in, but may not read all maps.
+type oneMapUserKey struct{}
+
 // statusOnlyWriter sends the status of an answer, and discards its headers and body. Unauthenticated health checks get
 // their answers through it.
 type statusOnlyWriter struct {
 	http.ResponseWriter
-	written bool
+	// keepsEpoch lets the header with the epoch pass. client -on-role needs it, and runs as any user of a map.
+	keepsEpoch bool
+	written    bool
 }
 
 // WriteHeader implements [http.ResponseWriter].
 func (s *statusOnlyWriter) WriteHeader(status int) {
 	s.written = true
-	clear(s.Header())
+	maps.DeleteFunc(s.Header(), func(name string, _ []string) bool { return !s.keepsEpoch || name != wire.HeaderEpoch })
 	s.ResponseWriter.WriteHeader(status)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 // entered returns the context of a request that a member has passed on for a user.
@@ -86,6 +87,7 @@ func TestHealthChecksTellStrangersOnlyTheStatus(t *testing.T) {
 	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
 	h := g.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "4")
+		w.Header().Set(wire.HeaderEpoch, "3")
 		_, _ = w.Write([]byte("text"))
 	}))
 	for authorization, body := range map[string]string{"": "", "Basic x": "", Authorization("ann", password): "text"} {
@@ -96,6 +98,7 @@ func TestHealthChecksTellStrangersOnlyTheStatus(t *testing.T) {
 		require.Equal(t, http.StatusOK, w.Code)
 		require.Equal(t, body, w.Body.String())
 		require.Equal(t, body == "", w.Header().Get("Content-Length") == "")
+		require.Equal(t, body == "", w.Header().Get(wire.HeaderEpoch) == "")
 	}
 }
 

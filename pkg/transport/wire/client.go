@@ -11,6 +11,7 @@ const (
 	HeaderRevision    = "Understudy-Revision"    // of the answer; in a request, the lowest acceptable one
 	HeaderCopies      = "Understudy-Copies"      // number of replicas that hold the write durably
 	HeaderConsistency = "Understudy-Consistency" // linearizable, session or stale
+	HeaderEpoch       = "Understudy-Epoch"       // of a check such as /primary: the epoch of the copy
 	HeaderKey         = "Idempotency-Key"        // of a write: the client's id for it
 	HeaderDeadline    = "Understudy-Deadline"    // of an order: when it expires, on its receiver's clock
 	HeaderRepeated    = "Understudy-Repeated"    // "true" if the write was applied by an earlier request
