@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/spool"
 )
 
 func main() {
@@ -21,7 +22,7 @@ func main() {
 }
 
 // parseOptions returns the options from the command line and the environment.
-func parseOptions(args []string, stderr *daemon.Output) (server.Options, error) {
+func parseOptions(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
 	fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
 	monitors := fs.String("monitors", strings.Join(o.Monitors, ","),

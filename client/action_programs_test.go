@@ -1,15 +1,30 @@
 package main
 
 import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/lock"
+	"understudy.example/client/program"
 )
+
+// TestMain lets the test's executable be the keeper of a command.
+func TestMain(m *testing.M) {
+	if program.IsKeeper(os.Args) {
+		os.Exit(program.KeeperMain(os.Args))
+	}
+	m.Run()
+}
 
 func TestTheCommandIsLeftAsItIs(t *testing.T) {
 	for _, line := range []string{"-lock x", "lock x", "--lock=x -no-wait", "-map lock on-role x", "on-role x=a:1 -timeout 1m"} {
@@ -78,4 +93,30 @@ func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
 		}
 	}
 	require.Empty(t, f.seen)
+}
+
+// A client that waits for its own messages would run no command at the next failover.
+func TestOnRoleDoesNotWaitForItsMessages(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("commands are run on Linux only")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var checks atomic.Int32
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/primary" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		} else if checks.Add(1) == 3 { // The first message is printed after the second check.
+			cancel()
+		}
+	}))
+	defer node.Close()
+	unread, stderr := io.Pipe()
+	context.AfterFunc(ctx, func() { _ = unread.Close() })
+	address := node.Listener.Addr().String()
+	Process{
+		Args: []string{"-monitor", address, "-on-role", "app1=" + address, "--", "true"},
+		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: stderr,
+	}.Run(ctx)
+	require.ErrorIs(t, ctx.Err(), context.Canceled)
 }

@@ -25,6 +25,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/client/program"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
 )
@@ -68,6 +69,15 @@ func (p Process) Run(ctx context.Context) int {
 	if err := checkBackupOutput(args, rawStdout); err != nil {
 		p.printError(err)
 		return problem.ExitUsage
+	}
+	if args.action.runsCommand {
+		// The command must be started and ended in time, also if the reader of stderr has stopped or ended.
+		broken := make(chan os.Signal, 1) // The channel is never read. The command would inherit signal.Ignore.
+		signal.Notify(broken, syscall.SIGPIPE)
+		defer signal.Stop(broken)
+		messages := spool.New(p.Stderr)
+		defer messages.Close()
+		p.Stderr = messages
 	}
 	if args.printsSecret() {
 		if err := makePrivate(rawStdout); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/spool"
 )
 
 func main() {
@@ -21,7 +22,7 @@ func main() {
 }
 
 // options parses the command line and the environment.
-func options(args []string, stderr *daemon.Output) (server.Options, error) {
+func options(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
 	s := &o.Settings
 	fs := flag.NewFlagSet("monitor", flag.ContinueOnError)

@@ -1,8 +1,8 @@
 // Package daemon is what monitors and nodes have in common as processes: options, log, network access, start and stop.
 //
 // Read daemon.go first: [Main] is the body of both programs' main functions. [Options] holds their common flags.
-// [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, [Output] keeps
-// the log from blocking them, and [Supervisor] reports to systemd.
+// [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, and
+// [Supervisor] reports to systemd.
 //
 // The HTTP server is package httpd. The paths that both programs serve are in package endpoint.
 package daemon
@@ -21,14 +21,15 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/spool"
 )
 
 // Main runs a daemon, and returns the exit code. It calls options to parse args, which do not include the program's
 // name. It validates the result, and calls run with a context that ends at SIGINT or SIGTERM.
 //
-// Errors and the log go to stderr through an [Output]. So the daemon keeps running if stderr is slow or closed.
+// Errors and the log go to stderr through a [spool.Writer]. So the daemon keeps running if stderr is slow or closed.
 func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name string,
-	options func(args []string, stderr *Output) (O, error), run func(context.Context, O) error,
+	options func(args []string, stderr *spool.Writer) (O, error), run func(context.Context, O) error,
 ) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
@@ -36,7 +37,7 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 	defer stopPacing()
 	stopCatching := catchSIGPIPE()
 	defer stopCatching()
-	out := NewOutput(stderr)
+	out := spool.New(stderr)
 	defer out.Close()
 	restoreLogs := redirectLogs(out)
 	defer restoreLogs()
@@ -69,7 +70,7 @@ func catchSIGPIPE() (stop func()) {
 
 // redirectLogs sends the output of the standard logger and of gRPC to out. Both would otherwise write to stderr
 // directly, and could block there. stop restores the standard logger.
-func redirectLogs(out *Output) (stop func()) {
+func redirectLogs(out *spool.Writer) (stop func()) {
 	previous := stdlog.Writer()
 	stdlog.SetOutput(out)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, out))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/spool"
 )
 
 type fakeOptions struct{ wrong error }
@@ -35,7 +36,7 @@ func TestMainReturnsItsExitCode(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var said strings.Builder
 			code := Main([]string{"-a"}, &said, "role",
-				func(args []string, _ *Output) (fakeOptions, error) {
+				func(args []string, _ *spool.Writer) (fakeOptions, error) {
 					require.Equal(t, []string{"-a"}, args)
 					return c.options, c.parse
 				},

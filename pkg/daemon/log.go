@@ -1,30 +1,28 @@
 package daemon
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 	"regexp"
-	"sync"
 	"time"
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/sys/spool"
 )
 
 // logTimeFormat is the format of a log line's time: UTC, with milliseconds.
 const logTimeFormat = "2006-01-02T15:04:05.000Z"
 
 // NewLogger returns a logger that writes to w. The format is console (for people) or json (one object per line). The
-// level is trace, debug, info, warn or error. w must be safe for concurrent use, like an [os.File]. If w is an
-// [Output], the logger also reports how many lines it has dropped.
+// level is trace, debug, info, warn or error. w must be safe for concurrent use, like an [os.File]. If w is a
+// [spool.Writer], the logger also reports how many lines it has dropped.
 func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	lvl, err := parseLevel(level)
 	if err != nil {
 		return zerolog.Nop(), err
 	}
-	out, _ := w.(*Output)
+	out, _ := w.(*spool.Writer)
 	switch format {
 	case "json":
 	case "console":
@@ -34,7 +32,7 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	}
 	log := zerolog.New(idShortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
 	if out != nil {
-		out.onDropped(func(lines int) {
+		out.OnDropped(func(lines int) {
 			log.Warn().Int("lines", lines).Msg("lines of the log are missing, because it was not read")
 		})
 	}
@@ -96,107 +94,6 @@ func mayHaveID(line []byte) bool {
 		}
 	}
 	return false
-}
-
-const (
-	// maxPending bounds the bytes that an [Output] buffers. It is enough for thousands of lines.
-	maxPending = 1 << 20
-	// closeTimeout bounds how long [Output.Close] waits for the last lines to be written.
-	closeTimeout = time.Second
-)
-
-// Output is a writer for a log that never blocks. Its methods may be called concurrently.
-//
-// Writing to stderr directly is dangerous: if the reader of the pipe stalls, each goroutine stops at its next log
-// line. Heartbeats log nothing, so the process would look healthy while it does no work.
-//
-// So Write only appends to a bounded buffer, and one goroutine writes that buffer out, without holding the mutex. When
-// the buffer is full, new lines are dropped and counted.
-type Output struct {
-	w    io.Writer     // used only by run
-	wake wake.Bell     // wakes run
-	done chan struct{} // closed when run has returned
-
-	mu            sync.Mutex // guards the fields below
-	pending       []byte     // lines that run has not taken yet
-	closed        bool
-	dropped       int             // the number of lines that were dropped
-	reportDropped func(lines int) // set by onDropped; may be nil
-}
-
-// NewOutput returns an Output that writes to w. The caller must close it.
-func NewOutput(w io.Writer) *Output {
-	o := &Output{w: w, wake: wake.NewBell(), done: make(chan struct{})}
-	go o.run() // It ends after Close, or with the process if w blocks for ever.
-	return o
-}
-
-// Write buffers whole lines, or drops them if the buffer is full. It never fails.
-func (o *Output) Write(lines []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.closed || len(o.pending)+len(lines) > maxPending {
-		o.dropped += bytes.Count(lines, []byte("\n"))
-		return len(lines), nil
-	}
-	o.pending = append(o.pending, lines...)
-	o.wake.Ring()
-	return len(lines), nil
-}
-
-// onDropped sets a function that receives the number of newly dropped lines. It is called after the next successful
-// write, so it may log.
-func (o *Output) onDropped(report func(lines int)) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.reportDropped = report
-}
-
-// Dropped returns how many lines were not written.
-func (o *Output) Dropped() int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.dropped
-}
-
-// Close waits until all lines are written, but for a second at most. Later lines are dropped.
-func (o *Output) Close() {
-	o.mu.Lock()
-	o.closed = true
-	o.wake.Ring()
-	o.mu.Unlock()
-	select {
-	case <-o.done:
-	case <-time.After(closeTimeout):
-	}
-}
-
-// run writes the buffered lines to w until the Output is closed. It swaps two buffers, so that Write can fill one
-// while the other is being written.
-func (o *Output) run() {
-	defer close(o.done)
-	var lines []byte
-	reported := 0
-	for range o.wake {
-		o.mu.Lock()
-		lines, o.pending = o.pending, lines[:0]
-		closed := o.closed
-		o.mu.Unlock()
-		_, err := o.w.Write(lines)
-		o.mu.Lock()
-		if err != nil { // The log's reader has exited, or its disk is full.
-			o.dropped += bytes.Count(lines, []byte("\n"))
-		}
-		dropped, report := o.dropped, o.reportDropped
-		o.mu.Unlock()
-		if closed {
-			return
-		}
-		if err == nil && report != nil && dropped > reported {
-			report(dropped - reported)
-			reported = dropped
-		}
-	}
 }
 
 // FaultWarnDelay is how long a fault must last before [FaultLog] logs it as a warning.

@@ -4,19 +4,18 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
-	"io"
 	stdlog "log"
 	"os"
 	"os/exec"
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/spool"
 )
 
 func TestLoggerJSON(t *testing.T) {
@@ -74,32 +73,28 @@ func TestBuildInfo(t *testing.T) {
 	require.ErrorContains(t, registerBuildInfo(reg, "monitor"), "register understudy_build_info")
 }
 
-// reader is a log whose reader can stop or end.
+// reader is a log whose reader can stop.
 type reader struct {
 	pause sync.Mutex // held: nothing is read
 	text  strings.Builder
-	err   error
 }
 
 func (r *reader) Write(b []byte) (int, error) {
 	r.pause.Lock()
 	defer r.pause.Unlock()
-	if r.err != nil {
-		return 0, r.err
-	}
 	return r.text.Write(b)
 }
 
 func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 	var r reader
-	o := NewOutput(&r)
+	o := spool.New(&r)
 	defer o.Close()
 	reg := prometheus.NewRegistry()
 	require.NoError(t, registerOutput(reg, o))
 	log, err := NewLogger(o, "console", "info")
 	require.NoError(t, err)
 	r.pause.Lock()
-	line := strings.Repeat("x", maxPending/100)
+	line := strings.Repeat("x", spool.MaxPending/100)
 	for range 250 {
 		log.Info().Msg(line)
 	}
@@ -122,47 +117,12 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 	require.Equal(t, dropped, o.Dropped())
 }
 
-// The bound is exact: a line that fits is kept, one byte more is dropped.
-func TestOutputAtItsLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		read, write := io.Pipe()
-		o := NewOutput(write)
-		send := func(n int) {
-			_, err := o.Write([]byte(strings.Repeat("x", n-1) + "\n"))
-			require.NoError(t, err)
-		}
-		send(10)
-		synctest.Wait() // it is being written
-		send(maxPending - 2)
-		send(2)
-		require.Zero(t, o.Dropped())
-		send(1)
-		require.Equal(t, 1, o.Dropped())
-
-		began := time.Now()
-		o.Close()
-		require.Equal(t, closeTimeout, time.Since(began), "the end does not wait for long")
-		require.NoError(t, read.Close())
-		synctest.Wait()
-	})
-}
-
-func TestALogWhoseReaderHasEnded(t *testing.T) {
-	r := reader{err: errors.New("broken pipe")}
-	o := NewOutput(&r)
-	_, err := o.Write([]byte("one\ntwo\n"))
-	require.NoError(t, err)
-	o.Close()
-	require.Equal(t, 2, o.Dropped())
-	o.Close()
-}
-
 // A daemon outlives the reader of its log, and does not wait for one that has stopped. This test runs
 // itself as that daemon, because Go ends a process only for a broken pipe at stdout or stderr.
 func TestADaemonDoesNotNeedTheReaderOfItsLog(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_LOG"
 	if os.Getenv(child) != "" {
-		os.Exit(Main(nil, os.Stderr, "role", func([]string, *Output) (fakeOptions, error) { return fakeOptions{}, nil },
+		os.Exit(Main(nil, os.Stderr, "role", func([]string, *spool.Writer) (fakeOptions, error) { return fakeOptions{}, nil },
 			func(context.Context, fakeOptions) error {
 				_, _ = os.Stdin.Read(make([]byte, 1)) // until the reader is gone
 				for range 100 {

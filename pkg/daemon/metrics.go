@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/secure"
 )
@@ -48,7 +49,7 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 }
 
 // registerOutput registers the counter of dropped log lines. It does nothing if o is nil.
-func registerOutput(reg prometheus.Registerer, o *Output) error {
+func registerOutput(reg prometheus.Registerer, o *spool.Writer) error {
 	if o == nil {
 		return nil
 	}

@@ -19,6 +19,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -47,7 +48,7 @@ type Options struct {
 	Freeze     func(time.Duration) error
 	Supervisor Supervisor
 	Log        zerolog.Logger
-	Output     *Output // the writer behind Log, for its metric; may be nil
+	Output     *spool.Writer // the writer behind Log, for its metric; may be nil
 
 	keys *secure.Keys // nil without a secret; set by Secure
 }
@@ -64,7 +65,7 @@ func DefaultOptions() Options {
 
 // Parse defines the common flags in fs, which may have the program's own flags already. It then parses the command
 // line and the environment, and sets up o.Log to write to stderr. kind is "monitor" or "node".
-func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *Output) error {
+func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *spool.Writer) error {
 	required := ""
 	if o.Name == "" {
 		required = " (required)"

@@ -21,6 +21,7 @@ import (
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -28,7 +29,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	self, err := os.Executable()
 	if err == nil {
-		out := daemon.NewOutput(os.Stdout) // a suspended terminal must not block the cluster
+		out := spool.New(os.Stdout) // a suspended terminal must not block the cluster
 		var w io.Writer = out
 		if isTerminal(os.Stdout) {
 			w = &footer{w: out}
