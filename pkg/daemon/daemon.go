@@ -35,7 +35,7 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 	defer stop()
 	stopPacing := paceHeap()
 	defer stopPacing()
-	stopCatching := catchSIGPIPE()
+	stopCatching := catchSignals()
 	defer stopCatching()
 	out := spool.New(stderr)
 	defer out.Close()
@@ -60,12 +60,15 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 	return problem.ExitDone
 }
 
-// catchSIGPIPE keeps a broken pipe at stdout or stderr from ending the process, until stop is called. It does not
-// ignore the signal, because the commands of hooks would inherit that setting.
-func catchSIGPIPE() (stop func()) {
-	broken := make(chan os.Signal, 1) // The channel is never read.
-	signal.Notify(broken, syscall.SIGPIPE)
-	return func() { signal.Stop(broken) }
+// catchSignals keeps two signals from ending the process, until stop is called. SIGPIPE comes from a broken pipe at
+// stdout or stderr. SIGHUP comes from scripts that have renewed a certificate, often on all machines at once. It needs
+// no action, because the files are watched anyway.
+//
+// The signals are not ignored, because the commands of hooks would inherit that setting.
+func catchSignals() (stop func()) {
+	caught := make(chan os.Signal, 1) // The channel is never read.
+	signal.Notify(caught, syscall.SIGPIPE, syscall.SIGHUP)
+	return func() { signal.Stop(caught) }
 }
 
 // redirectLogs sends the output of the standard logger and of gRPC to out. Both would otherwise write to stderr

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -48,4 +50,16 @@ func TestMainReturnsItsExitCode(t *testing.T) {
 			require.Equal(t, c.said, said.String())
 		})
 	}
+}
+
+// If SIGHUP is not caught, it ends the process of this test.
+func TestSIGHUPDoesNotEndADaemon(t *testing.T) {
+	parse := func([]string, *spool.Writer) (fakeOptions, error) { return fakeOptions{}, nil }
+	Main(nil, os.Stderr, "role", parse, func(ctx context.Context, _ fakeOptions) error {
+		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))
+		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGTERM))
+		<-ctx.Done()
+		require.ErrorContains(t, context.Cause(ctx), syscall.SIGTERM.String())
+		return nil
+	})
 }
