@@ -198,6 +198,11 @@ func (u unpacked) units(t *testing.T) {
 	require.Empty(t, run(t, dir, "systemd-analyze", "verify", "./"+timer))
 }
 
+func TestOnlyTheNodeGetsItsSetting(t *testing.T) {
+	require.Contains(t, daemonUnit("node"), "\nEnvironment=UNDERSTUDY_HAND_OFF=1m\n")
+	require.NotContains(t, daemonUnit("monitor"), "UNDERSTUDY_")
+}
+
 // The documentation has units for the user's own programs. Each begins with its path.
 func TestTheUnitsOfTheDocumentation(t *testing.T) {
 	needs(t, "systemd-analyze", "systemd")

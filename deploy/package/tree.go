@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"understudy.example/deploy/internal/build"
@@ -31,6 +32,18 @@ func source(name string) string {
 // share.
 func unit(name string) string {
 	return strings.Replace(source(name), "HARDENING\n", source("hardening.conf"), 1)
+}
+
+// handOffSetting matches the lines of daemon.service that set -hand-off, with their comment.
+var handOffSetting = regexp.MustCompile(`(?m)^#.*\nEnvironment=UNDERSTUDY_HAND_OFF=.*\n`)
+
+// daemonUnit returns the service file of the "monitor" or the "node".
+func daemonUnit(kind string) string {
+	text := strings.ReplaceAll(unit("daemon.service"), "KIND", kind)
+	if kind == "monitor" {
+		return handOffSetting.ReplaceAllString(text, "") // A monitor has no such flag, and would log a warning.
+	}
+	return text
 }
 
 // programs maps the name of each installed program to its Go package.
@@ -79,9 +92,8 @@ func (o options) fillTree(ctx context.Context, t tree, arch string) error {
 		if err != nil {
 			return fmt.Errorf("read the flags of %s: %w", program, err)
 		}
-		service := strings.ReplaceAll(unit("daemon.service"), "KIND", kind)
 		err = errors.Join(
-			t.write("usr/lib/systemd/system/understudy-"+kind+".service", service, 0o644),
+			t.write("usr/lib/systemd/system/understudy-"+kind+".service", daemonUnit(kind), 0o644),
 			// Other users must not read the settings: the URL of a webhook may be a secret.
 			t.write("etc/understudy/"+kind+".env", settingsFile(kind, string(help)), 0o640),
 		)

@@ -95,8 +95,11 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	o.Output = stderr
 	o.Supervisor = supervisorFromEnv(os.Getenv)
 	var err error
-	o.Log, err = NewLogger(stderr, *format, *level)
-	return err
+	if o.Log, err = NewLogger(stderr, *format, *level); err != nil {
+		return err
+	}
+	warnOfIgnoredVariables(o.Log, fs, args, os.Environ())
+	return nil
 }
 
 // ParseFlags parses a daemon's command line and environment into fs. The variable

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 
 	"github.com/stretchr/testify/require"
 )
@@ -29,7 +30,9 @@ func (f *fixture) client(args ...string) outcome {
 func (f *fixture) run(program string, args ...string) outcome {
 	f.t.Helper()
 	cmd := exec.CommandContext(f.t.Context(), program, args...)
-	cmd.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+f.SecretFile())
+	// A daemon would warn of the tests' own variables, such as UNDERSTUDY_ALL.
+	env := slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "UNDERSTUDY_") })
+	cmd.Env = slices.Concat(env, []string{"UNDERSTUDY_SECRET_FILE=" + f.SecretFile()})
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()

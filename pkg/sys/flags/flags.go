@@ -66,6 +66,48 @@ func parseQuietly(fs *flag.FlagSet, args []string, envPrefix string) error {
 	return ff.Parse(fs, args, ff.WithEnvVarPrefix(envPrefix))
 }
 
+// WhyIgnored returns why [Parse] makes no use of an environment variable, or "" if it does. It also returns "" for a
+// variable that is empty, or does not have the prefix.
+func WhyIgnored(fs *flag.FlagSet, args []string, envPrefix, variable, value string) string {
+	rest, hasPrefix := strings.CutPrefix(variable, envPrefix+"_")
+	if !hasPrefix || value == "" {
+		return ""
+	}
+	variableOf := func(name string) string { return envPrefix + "_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_")) }
+	name := normalize(rest)
+	if fs.Lookup(name) == nil || variableOf(name) != variable {
+		advice := "-help lists all flags"
+		if similar := similarFlags(fs, name); len(similar) > 0 {
+			advice = "did you mean " + variableOf(similar[0]) + "?"
+		}
+		return fs.Name() + " has no such setting: " + advice
+	}
+	if given, ok := commandLineValues(fs, args)[name]; ok && given != value {
+		return "the command line has another value for -" + name + ", and that counts"
+	}
+	return ""
+}
+
+// commandLineValues returns the flags of fs that args sets, with their texts. It parses args again, because fs does
+// not record whether a value is from the command line or from the environment.
+func commandLineValues(fs *flag.FlagSet, args []string) map[string]string {
+	values := map[string]string{}
+	recorder := flag.NewFlagSet(fs.Name(), flag.ContinueOnError)
+	recorder.SetOutput(io.Discard)
+	for f := range allFlags(fs) {
+		define := recorder.Func
+		if b, ok := f.Value.(interface{ IsBoolFlag() bool }); ok && b.IsBoolFlag() {
+			define = recorder.BoolFunc
+		}
+		define(f.Name, "", func(text string) error {
+			values[f.Name] = text
+			return nil
+		})
+	}
+	_ = recorder.Parse(args) // Parse has reported any error.
+	return values
+}
+
 // printUsage prints what package flag would print for -help.
 func printUsage(fs *flag.FlagSet) {
 	if fs.Usage != nil {

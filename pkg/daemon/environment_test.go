@@ -1,0 +1,43 @@
+package daemon
+
+import (
+	"flag"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+)
+
+func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
+	const args = "-follower -data /a -monitors m1:1"
+	for _, c := range []struct{ args, entry, says string }{
+		{"", "UNDERSTUDY_DATA=/hidden", ""},
+		{args, "UNDERSTUDY_DATA=/a", ""},
+		{args, "UNDERSTUDY_DATA=", ""},
+		{args, "UNDERSTUDY_FOLLOWER=true", ""},
+		{args, "UNDERSTUDY_DATA=/hidden", "the command line has another value for -data"},
+		{args, "UNDERSTUDY_FOLOWER=hidden", "did you mean UNDERSTUDY_FOLLOWER?"},
+		{args, "UNDERSTUDY_follower=true", "did you mean UNDERSTUDY_FOLLOWER?"},
+		{args, "UNDERSTUDY_MIN_COPIES=2", "appnode has no such setting: -help lists all flags"},
+		{args, "UNDERSTUDY_PORT=8080", "no such setting"},
+		{"", "UNDERSTUDY_MONITOR=m1:1", "did you mean UNDERSTUDY_MONITORS?"},
+		{args, "UNDERSTUDY_MONITOR=m1:1", ""},
+		{args, "UNDERSTUDY_PASSWORD_FILE=/p", ""},
+		{args, "UNDERSTUDY_PORT=tcp://10.43.0.7:8080", ""},
+		{args, "UNDERSTUDY_M1_SERVICE_HOST=10.43.0.7", ""},
+		{args, "UNDERSTUDY_PORT_8080_TCP_PROTO=tcp", ""},
+		{args, "HOME=/root", ""},
+	} {
+		fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
+		fs.Bool("follower", false, "")
+		fs.String("data", "", "")
+		fs.String("monitors", "", "")
+		require.NoError(t, fs.Parse(strings.Fields(c.args)))
+		var log strings.Builder
+		warnOfIgnoredVariables(zerolog.New(&log), fs, strings.Fields(c.args), []string{c.entry})
+		require.Equal(t, c.says == "", log.Len() == 0, "%s: %s", c.entry, log.String())
+		require.Contains(t, log.String(), c.says)
+		require.NotContains(t, log.String(), "hidden", "a value may be a secret")
+	}
+}
