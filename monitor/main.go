@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"time"
 
@@ -24,6 +25,7 @@ func main() {
 // options parses the command line and the environment.
 func options(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
+	o.Hook.Proxy = http.ProxyFromEnvironment
 	s := &o.Settings
 	fs := flag.NewFlagSet("monitor", flag.ContinueOnError)
 	fs.Func("peers",

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -42,6 +43,8 @@ type Hook struct {
 	Command string // run by the shell; gets the event as JSON on its standard input
 	URL     string // called with the event as JSON
 	Secret  []byte // signs the webhook's body
+	// Proxy returns the proxy for a request to the webhook, as in [http.Transport]. It may be nil.
+	Proxy func(*http.Request) (*url.URL, error)
 }
 
 // ParsePeers parses a list of the form m1=host:port,m2=host:port.

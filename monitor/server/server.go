@@ -264,7 +264,7 @@ func (m *monitor) applySettings(s protocol.Settings) {
 // newHook returns the hook that reports the coordinator's events.
 func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook.Hook {
 	return hook.New(hook.Options{
-		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret,
+		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret, Proxy: o.Hook.Proxy,
 		Latest: func() (string, []registry.HistoryEvent, <-chan struct{}) {
 			_, history, changed := m.coordinator.Latest()
 			return m.store.State().Cluster, history, changed

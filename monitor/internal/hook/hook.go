@@ -62,6 +62,8 @@ type Options struct {
 	Command string // a command for /bin/sh, or empty
 	URL     string // the webhook's URL, or empty
 	Secret  []byte // the key that signs the webhook's body; without one it is not signed
+	// Proxy returns the proxy for a request to the webhook, as in [http.Transport]. It may be nil.
+	Proxy func(*http.Request) (*url.URL, error)
 	// Latest returns the cluster's id, the history, and a channel that is closed at the next
 	// change. The channel is nil after the monitor has stopped.
 	Latest func() (cluster string, history []registry.HistoryEvent, changed <-chan struct{})
@@ -80,7 +82,8 @@ type Hook struct {
 
 // New returns a hook. [Hook.Run] starts it.
 func New(o Options) *Hook {
-	return &Hook{opts: o, client: &http.Client{Transport: &http.Transport{DialContext: o.Dial, DisableKeepAlives: true}}}
+	transport := &http.Transport{Proxy: o.Proxy, DialContext: o.Dial, DisableKeepAlives: true}
+	return &Hook{opts: o, client: &http.Client{Transport: transport}}
 }
 
 // Run reports events in order, one at a time, until ctx ends or the monitor stops. It must be called once, and

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -135,6 +136,17 @@ func TestTheURLIsNotLogged(t *testing.T) {
 	err := New(o).callWebhook(t.Context(), nil)
 	require.Error(t, err)
 	require.NotContains(t, err.Error(), "token")
+}
+
+func TestTheWebhookIsCalledThroughAProxy(t *testing.T) {
+	asked := make(chan string, 1)
+	proxy := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r.RequestURI }))
+	defer proxy.Close()
+	o := options(t, newFakeHistory())
+	o.URL = "http://127.0.0.1:1/alerts"
+	o.Proxy = http.ProxyURL(&url.URL{Scheme: "http", Host: proxy.Listener.Addr().String()})
+	require.NoError(t, New(o).callWebhook(t.Context(), nil))
+	require.Equal(t, o.URL, <-asked)
 }
 
 func TestSignature(t *testing.T) {
