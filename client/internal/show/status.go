@@ -42,6 +42,9 @@ func summary(w io.Writer, c wire.Cluster) error {
 }
 
 func allMaps(w io.Writer, c wire.Cluster) error {
+	if len(c.NodesToAdopt()) > 0 {
+		return nil // The real maps are in the table of refused nodes. This one would only repeat the headline.
+	}
 	t := newTable(w, "MAP", "EPOCH", "VERSION", "PRIMARY", "SERVING", "IN SYNC", "FAILOVER")
 	for _, m := range c.Maps {
 		t.row(m.Name, num(m.Epoch), num(m.Version), m.Primary, yesNo(m.Serving),

@@ -75,6 +75,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		require.NotEqual(t, cluster, now.Cluster)
 		require.Empty(t, now.Nodes, "an empty registry takes no journals")
 		require.Len(t, now.Refused, 2)
+		require.ElementsMatch(t, c.names(), now.NodesToAdopt())
 		require.NotZero(t, c.logs.count("client -adopt"), "the log says what to do")
 		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`) // which raises UnderstudyNoPrimary
 		c.exports(address(primary), `understudy_monitors_answering 0`)       // UnderstudyHearsNoMonitor

@@ -34,6 +34,10 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 		return Warning, "There is no map that you may see."
 	case all == 0:
 		return Warning, sentence(wire.NoMap)
+	case len(c.NodesToAdopt()) > 0 && may.All:
+		return Failure, "This monitor is new, and does not know the cluster whose data is on " +
+			strings.Join(c.NodesToAdopt(), ", ") + ". If it replaces a lost monitor, start all nodes and run: " +
+			"client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes."
 	case len(c.Nodes) == 0 && may.All:
 		return Failure, "No node has joined yet: start some, with the addresses of the monitors in -monitors."
 	case unserved > 0:
@@ -156,8 +160,11 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	for _, d := range c.Differences() {
 		all = append(all, d.String())
 	}
+	inHeadline := c.NodesToAdopt()
 	for _, n := range c.Refused {
-		all = append(all, n.Why)
+		if !slices.Contains(inHeadline, n.Name) {
+			all = append(all, n.Why)
+		}
 	}
 	all = append(all, c.AddressProblems()...)
 	all = append(all, c.StrayMonitors(), c.FeaturesOff(), sameMachineProblem(c))

@@ -121,7 +121,9 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		}
 		v.Maps = append(v.Maps, newMap(m, c.Settings))
 	}
-	v.Problems = append(v.Problems, mapProblems(v.Maps)...)
+	if len(c.NodesToAdopt()) == 0 || !may.All { // Otherwise the headline says why the maps have no primary.
+		v.Problems = append(v.Problems, mapProblems(v.Maps)...)
+	}
 	if may.All {
 		for _, n := range c.Nodes {
 			v.Nodes = append(v.Nodes, newNode(n, c, v.Maps))

@@ -128,6 +128,30 @@ func TestSummary(t *testing.T) {
 			summary:  "No node has joined yet: start some, with the addresses of the monitors in -monitors.",
 			problems: []string{"map default: no primary is known to serve: the map has no primary yet"},
 		},
+		"a new monitor in place of a lost one": {
+			maps: 1, health: Failure,
+			change: func(c *wire.Cluster) {
+				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "app1 is foreign"}}
+				data := []protocol.MapReport{{Epoch: 3}}
+				c.Refused = []wire.Witness{
+					{Name: "app1", Cluster: "lost", Maps: data, Why: "app1 is foreign"},
+					{Name: "app2", Cluster: "lost", Maps: data, Why: "app2 is foreign"},
+					{Name: "app3", Why: "app3 is too old"},
+				}
+			},
+			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2. If it replaces a lost monitor, " +
+				"start all nodes and run: client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes.",
+			problems: []string{"app3 is too old"},
+		},
+		"a node of another cluster beside a map in use": {
+			maps: 1, health: Warning,
+			change: func(c *wire.Cluster) {
+				c.Maps[0].Epoch = 1
+				c.Refused = []wire.Witness{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Why: "app9 is foreign"}}
+			},
+			summary:  "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+			problems: []string{"app9 is foreign"},
+		},
 		"before the first map": {health: Warning, summary: "There is no map yet: the monitors create it when a node has joined; see client -status for the nodes, and why some are refused."},
 		"before the first leader": {
 			health: Failure, change: func(c *wire.Cluster) { c.Cluster = "" },

@@ -573,7 +573,7 @@ func (m *Monitor) foreignNodeError(report protocol.NodeReport) error {
 	advice := "point it at its own monitors, or give it an empty data directory"
 	if !m.reg.InUse() {
 		advice = "if this registry is new because the old one was lost, " +
-			"have it rebuilt from the nodes with client -adopt; else " + advice
+			"have it rebuilt from the nodes with client -adopt-all -reason TEXT; else " + advice
 	}
 	return problem.Errorf(problem.WrongCluster,
 		"%s belongs to cluster %s and this monitor to %s: %s", report.Name, report.Cluster, m.reg.Cluster, advice)

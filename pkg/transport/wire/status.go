@@ -49,6 +49,21 @@ func (c Cluster) Programs(yield func(string, protocol.Program) bool) {
 	}
 }
 
+// NodesToAdopt returns the names of the refused nodes that have the data of another cluster, unless this one has ever
+// had a primary. If there are any, the monitors have probably replaced lost ones.
+func (c Cluster) NodesToAdopt() (names []string) {
+	if len(c.Maps) == 0 || slices.ContainsFunc(c.Maps, func(m MapView) bool { return m.Epoch > 0 }) {
+		return nil
+	}
+	for _, n := range c.Refused {
+		hasData := slices.ContainsFunc(n.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
+		if hasData && n.Cluster != c.Cluster {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
 // FeaturesOff returns a sentence that names the processes whose older version keeps newer features off. It returns ""
 // if there are none.
 func (c Cluster) FeaturesOff() string {
