@@ -326,9 +326,9 @@ func (p peerState) reachability() string {
 	return wire.SeesDown
 }
 
-// toWire returns the state as GET /status shows it. The lag is counted from the position newest. If the peer has
-// reported several maps, the last one is shown.
-func (p peerState) toWire(newest protocol.Position) wire.Peer {
+// toWire returns the state as GET /status shows it. The lag in each map is counted from its position in newest. Of the
+// maps that the peer has reported, the first one with the largest lag is shown.
+func (p peerState) toWire(newest map[protocol.MapID]protocol.Position) wire.Peer {
 	out := wire.Peer{
 		Name:    p.info.Name,
 		UUID:    p.info.UUID,
@@ -344,22 +344,20 @@ func (p peerState) toWire(newest protocol.Position) wire.Peer {
 		return out
 	}
 	out.State = p.heartbeat.State
-	for _, report := range p.heartbeat.Maps {
-		out.Role, out.Epoch, out.At = report.Role, report.Epoch, report.Position
-		out.LagRecords = max(0, int64(newest.Seq)-int64(report.Position.Seq))
+	for i, report := range p.heartbeat.Maps {
+		lag := max(0, int64(newest[report.Map].Seq)-int64(report.Position.Seq))
+		if i == 0 || lag > out.LagRecords {
+			out.MapName, out.Role, out.Epoch = report.Name, report.Role, report.Epoch
+			out.At, out.LagRecords = report.Position, lag
+		}
 	}
 	return out
 }
 
 // Peers implements [statusSource].
 func (n *node) Peers() []wire.Peer {
-	newest := newestPosition(n.Status())
 	seen := n.peers.snapshot(n.copies.Replicas())
-	for _, s := range seen {
-		if s.heartbeat != nil && newestPosition(*s.heartbeat).Compare(newest) > 0 {
-			newest = newestPosition(*s.heartbeat)
-		}
-	}
+	newest := newestPositions(n.Status().Maps, seen)
 	out := make([]wire.Peer, 0, len(seen))
 	for _, s := range seen {
 		out = append(out, s.toWire(newest))
@@ -367,12 +365,20 @@ func (n *node) Peers() []wire.Peer {
 	return out
 }
 
-// newestPosition returns the highest position among the maps of a heartbeat.
-func newestPosition(hb wire.Heartbeat) (at protocol.Position) {
-	for _, report := range hb.Maps {
-		if report.Position.Compare(at) > 0 {
-			at = report.Position
+// newestPositions returns the highest position of each map, among this node's own reports and those of its peers.
+// Positions of different maps cannot be compared, because each map has its own journal.
+func newestPositions(own []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
+	reports := slices.Clone(own)
+	for _, s := range peers {
+		if s.heartbeat != nil {
+			reports = append(reports, s.heartbeat.Maps...)
 		}
 	}
-	return at
+	newest := map[protocol.MapID]protocol.Position{}
+	for _, report := range reports {
+		if report.Position.Compare(newest[report.Map]) > 0 {
+			newest[report.Map] = report.Position
+		}
+	}
+	return newest
 }

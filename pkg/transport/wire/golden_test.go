@@ -157,7 +157,7 @@ func examples() map[string]any {
 		"removed":     Removed{Node: "app2", Why: "it is forgotten when it is stopped"},
 		"peer": Peer{
 			Name: "app2", UUID: uuid2, Address: "127.0.0.1:8082", Sees: SeesDown, AgeMS: 1400, Why: "connection refused",
-			State: protocol.StateStandby, Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
+			State: protocol.StateStandby, MapName: "orders", Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
 		},
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{

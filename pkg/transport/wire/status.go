@@ -322,17 +322,19 @@ const (
 
 // Peer is a node's view of another one: part of GET /status at a node.
 type Peer struct {
-	Name    string            `json:"name"`
-	UUID    protocol.UUID     `json:"uuid"`
-	Address string            `json:"address"`
-	Sees    string            `json:"sees"`   // SeesUp or SeesDown
-	AgeMS   int64             `json:"age_ms"` // since its last answer; -1: none yet
-	Why     string            `json:"why,omitempty"`
-	State   protocol.State    `json:"state,omitempty"` // this and the following fields are from its last answer
+	Name    string         `json:"name"`
+	UUID    protocol.UUID  `json:"uuid"`
+	Address string         `json:"address"`
+	Sees    string         `json:"sees"`   // SeesUp or SeesDown
+	AgeMS   int64          `json:"age_ms"` // since its last answer; -1: none yet
+	Why     string         `json:"why,omitempty"`
+	State   protocol.State `json:"state,omitempty"` // this and the following fields are from its last answer
+	// MapName is the map that the following fields are about: the one in which the peer is furthest behind.
+	MapName string            `json:"map_name,omitempty"`
 	Role    protocol.Role     `json:"role,omitempty"`
 	Epoch   protocol.Epoch    `json:"epoch"`
 	At      protocol.Position `json:"position"`
-	// LagRecords is the number of records behind the newest known position.
+	// LagRecords is the number of records behind the newest known position of that map.
 	LagRecords int64 `json:"lag_records"`
 }
 
