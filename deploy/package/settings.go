@@ -45,6 +45,9 @@ func settingsFile(kind, help string) string {
 		if valueName == "" {
 			value = "true"
 		}
+		if name == "hook-command" {
+			usage += "\n# It has the limits of the unit: no sudo, no setgid, a read-only disk. See Hooks in docs/settings.md."
+		}
 		variable := "UNDERSTUDY_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 		if _, rest, set := strings.Cut(source("daemon.service"), "\nEnvironment="+variable+"="); set {
 			value, _, _ = strings.Cut(rest, "\n") // the systemd unit overrides the flag's default
