@@ -234,6 +234,21 @@ groups:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
           description: It does not count as a copy and is not replaced. When the work on it is done, say `client -maintenance {{ $labels.node }}=off`.
           runbook: README.md#maintenance-forgotten
+      - alert: UnderstudyCertificateExpiring
+        expr: (understudy_certificate_expiry_timestamp_seconds > time()) - time() <= 14 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: The -tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
+          description: Then every client without the secret refuses this process. Renew the file; the process reads it again by itself.
+          runbook: README.md#certificate-expiry
+      - alert: UnderstudyCertificateExpired
+        # Prometheus refuses the certificate too. So the last value counts while the target is down.
+        expr: (last_over_time(understudy_certificate_expiry_timestamp_seconds[1d]) > 0) <= time() and on (cluster, instance) up
+        labels: {severity: page}
+        annotations:
+          summary: The -tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
+          description: Every client without the secret refuses this process. Renew the file; the process reads it again by itself.
+          runbook: README.md#certificate-expiry
       - alert: UnderstudyVersionsMixed
         expr: count by (cluster) (count by (cluster, version, revision) (understudy_build_info)) > 1
         for: 1h

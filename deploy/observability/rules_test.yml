@@ -82,6 +82,26 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverPaused",alertstate="firing",cluster="main",severity="ticket"}'}
+  - name: certificates end; that of m1 in 14 days and an hour, that of app1 in an hour, and app2 has none
+    interval: 1m
+    input_series:
+      - {series: 'understudy_certificate_expiry_timestamp_seconds{cluster="main",instance="m1"}', values: '1213200x310'}
+      # app1 gets an old file. From its end on, Prometheus gets no answer.
+      - {series: 'understudy_certificate_expiry_timestamp_seconds{cluster="main",instance="app1"}', values: '9999999x10 3600x49 stale'}
+      - {series: 'understudy_certificate_expiry_timestamp_seconds{cluster="main",instance="app2"}', values: '0x310'}
+      - {series: 'up{cluster="main",job="understudy-nodes",instance="app1"}', values: '1x60 0x250'}
+      - {series: 'up{cluster="main",job="understudy-nodes",instance="app2"}', values: '1x310'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - eval_time: 55m
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyCertificateExpiring",alertstate="firing",cluster="main",instance="app1",severity="ticket"}'}
+      - eval_time: 2h
+        expr: ALERTS{alertname=~"UnderstudyCertificate.*"}
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyCertificateExpiring",alertstate="firing",cluster="main",instance="m1",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyCertificateExpired",alertstate="firing",cluster="main",instance="app1",severity="page"}'}
   - name: no monitor leads
     interval: 1m
     input_series:

@@ -29,9 +29,16 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 	return nil
 }
 
-// registerEncryption registers the counters of connections that were refused before their encryption was set up. It
-// does nothing if keys is nil.
+// registerEncryption registers the end of the operator's certificate. Unless keys is nil, it also registers the
+// counters of connections that were refused before their encryption was set up.
 func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
+	expiry := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "understudy_certificate_expiry_timestamp_seconds",
+		Help: "When the certificate of -tls-cert expires, or an earlier one of its chain. 0 without that flag.",
+	}, func() float64 { return float64(max(0, keys.Expires().Unix())) })
+	if err := reg.Register(expiry); err != nil {
+		return fmt.Errorf("register understudy_certificate_expiry_timestamp_seconds: %w", err)
+	}
 	if keys == nil {
 		return nil
 	}

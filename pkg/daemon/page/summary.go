@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -156,6 +157,9 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		if !m.Reachable {
 			all = append(all, notReached(by, m.Name))
 		}
+	}
+	for name, e := range c.Encryptions {
+		all = append(all, e.CertificateProblem(name, time.Now()))
 	}
 	for _, d := range c.Differences() {
 		all = append(all, d.String())

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,6 +29,22 @@ func healthy(maps int) wire.Cluster {
 	}
 	c.Nodes[0].State = protocol.StatePrimary
 	return c
+}
+
+func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := healthy(1)
+		problems := func() []string { return NewView("m1", c, AllRights()).Problems }
+		c.Monitors[0].Encryption = &wire.Encryption{Expires: time.Now().Add(14*24*time.Hour + time.Second)}
+		c.Nodes[0].Encryption = &wire.Encryption{}
+		require.Empty(t, problems())
+		time.Sleep(time.Second)
+		c.Nodes[1].Encryption = &wire.Encryption{Expires: time.Now().Add(-time.Second)}
+		require.Equal(t, []string{
+			"the -tls-cert of m1 expires on 2000-01-15 00:00 UTC: renew the file",
+			"the -tls-cert of app2 expired on 2000-01-01 00:00 UTC, so clients without the secret refuse it: renew the file",
+		}, problems())
+	})
 }
 
 func TestSummary(t *testing.T) {

@@ -150,6 +150,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Run: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64,
 			LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6)),
 		},
+		Encryption: &wire.Encryption{Expires: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)},
 		VirtualAddress: wire.VirtualAddress{
 			Address: strings.Repeat("ffff:", 7) + "ffff",
 			State:   wire.AddressReleasing,

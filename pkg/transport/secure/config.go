@@ -25,9 +25,10 @@ type tlsConfigs struct {
 	authorities []*Authority
 	dial        *tls.Config
 	listen      *tls.Config
+	expires     time.Time // the end of the operator's certificate; zero if there is none
 }
 
-// configure returns the settings for the lines of the secret. operatorCert may be nil.
+// configure returns the settings for the lines of the secret. operatorCert may be zero.
 //
 // One port serves members, which must show a certificate, and browsers, which must not be asked for one: they would
 // show their user a dialog. So one configuration with an optional client certificate does not work. Also, while a
@@ -51,8 +52,8 @@ type tlsConfigs struct {
 //
 // Handshakes run concurrently, and share the result without a lock. When a file changes, Keys replaces the whole
 // result.
-func (k *Keys) configure(authorities []*Authority, operatorCert *tls.Certificate) *tlsConfigs {
-	c := &tlsConfigs{authorities: authorities, dial: baseConfig(), listen: baseConfig()}
+func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertificate) *tlsConfigs {
+	c := &tlsConfigs{authorities: authorities, dial: baseConfig(), listen: baseConfig(), expires: operatorCert.expires}
 	c.dial.Time = fixedTime
 	c.dial.ServerName = memberName
 	c.dial.RootCAs = x509.NewCertPool()
@@ -76,7 +77,9 @@ func (k *Keys) configure(authorities []*Authority, operatorCert *tls.Certificate
 		return nil, errNoLine
 	}
 
-	serverCerts := &serverCertificates{authority: authorities[0], key: k.key, hosts: k.opts.Hosts, operatorCert: operatorCert}
+	serverCerts := &serverCertificates{
+		authority: authorities[0], key: k.key, hosts: k.opts.Hosts, operatorCert: operatorCert.pair,
+	}
 	c.listen.NextProtos = []string{http1, http2} // in order of preference
 	c.listen.GetCertificate = serverCerts.get
 	// Clients of etcd may log in with a certificate. Only its key counts, so its issuer is not verified.

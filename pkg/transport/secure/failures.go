@@ -25,7 +25,7 @@ const (
 // Failures returns all kinds of failures.
 func Failures() []Failure { return []Failure{FailedSecret, FailedPlain, FailedBusy, FailedOther} }
 
-// Mismatch is the error of two processes that do not have the same secret.
+// Mismatch is the error of two processes whose secrets or certificates do not fit. Only an operator can end it.
 type Mismatch string
 
 // Error implements error.

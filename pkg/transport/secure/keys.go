@@ -6,6 +6,7 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"os"
 	"slices"
@@ -50,10 +51,10 @@ type Options struct {
 // So a handshake that overlaps with the deletion is either refused, or found and closed.
 type Keys struct {
 	opts         Options
-	key          *ecdsa.PrivateKey            // the key of all certificates that this process derives; never stored
-	secret       fileSource[[]*Authority]     // after Open, used only by reread
-	operatorCert fileSource[*tls.Certificate] // after Open, used only by reread
-	current      atomic.Pointer[tlsConfigs]   // replaced when a file has changed
+	key          *ecdsa.PrivateKey               // the key of all certificates that this process derives; never stored
+	secret       fileSource[[]*Authority]        // after Open, used only by reread
+	operatorCert fileSource[operatorCertificate] // after Open, used only by reread
+	current      atomic.Pointer[tlsConfigs]      // replaced when a file has changed
 	failures     failures
 	plain        plainHosts
 	spares       spares
@@ -92,20 +93,37 @@ func Open(o Options) (*Keys, error) {
 }
 
 // Run applies changes of the files, and maintains the spare connections, until ctx ends. A file that cannot be used is
-// logged, and changes nothing. Run always returns nil.
+// logged, and changes nothing. So is an operator's certificate that has expired, or will soon. Run always returns nil.
 func (k *Keys) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	if k.opts.Spares {
 		wg.Go(func() { k.spares.run(ctx) })
 	}
 	defer wg.Wait()
+	logged := k.logExpiry("")
 	poll(ctx, func() {
 		k.reread()
+		logged = k.logExpiry(logged)
 		if lines := k.Lines(); len(lines) > 1 {
 			k.spares.migrate(lines[len(lines)-1])
 		}
 	})
 	return nil
+}
+
+// logExpiry returns the present problem of the operator's certificate, and logs it unless it is the same as last.
+// An expired certificate does not stop the process: members and clients with the secret never see it.
+func (k *Keys) logExpiry(last string) string {
+	e, now := &wire.Encryption{Expires: k.Expires()}, time.Now()
+	text := e.CertificateProblem(k.opts.Self.Name, now)
+	switch {
+	case text == "" || text == last:
+	case e.HasExpired(now):
+		k.opts.Log.Error().Msg(text)
+	default:
+		k.opts.Log.Warn().Msg(text)
+	}
+	return text
 }
 
 // reread applies changes of the files. It must not be called concurrently.
@@ -160,12 +178,20 @@ func (k *Keys) Lines() []string {
 	return ids
 }
 
+// Expires returns when the operator's certificate expires. It returns the zero time if there is none, or k is nil.
+func (k *Keys) Expires() time.Time {
+	if k == nil {
+		return time.Time{}
+	}
+	return k.current.Load().expires
+}
+
 // Status describes the encryption for the cluster's status. It returns nil if k is nil.
 func (k *Keys) Status() *wire.Encryption {
 	if k == nil {
 		return nil
 	}
-	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts()}
+	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts(), Expires: k.Expires()}
 }
 
 // Failed returns how many incoming connections were refused with a kind of failure.
@@ -186,18 +212,37 @@ func secretFile(name string) fileSource[[]*Authority] {
 	}
 }
 
-// certificateFiles returns the source of an operator's certificate. Its value is nil if cert is empty.
-func certificateFiles(cert, key string) fileSource[*tls.Certificate] {
-	s := constantSource[*tls.Certificate](nil)
-	if cert != "" {
-		s.files = []string{cert, key}
-		s.parse = func(texts [][]byte) (*tls.Certificate, error) {
+// operatorCertificate is the content of -tls-cert and -tls-key. It is zero without these flags.
+type operatorCertificate struct {
+	pair *tls.Certificate
+	// expires is the earliest end in the chain, because clients also refuse an expired intermediate certificate.
+	expires time.Time
+}
+
+// certificateFiles returns the source of an operator's certificate. cert and key may be empty.
+func certificateFiles(cert, key string) fileSource[operatorCertificate] {
+	if cert == "" {
+		return constantSource(operatorCertificate{})
+	}
+	return fileSource[operatorCertificate]{
+		files: []string{cert, key},
+		parse: func(texts [][]byte) (operatorCertificate, error) {
 			pair, err := tls.X509KeyPair(texts[0], texts[1])
 			if err != nil {
-				return nil, fmt.Errorf("%s and %s are no certificate with its key: %w", cert, key, err)
+				return operatorCertificate{}, fmt.Errorf("%s and %s are no certificate with its key: %w", cert, key, err)
 			}
-			return &pair, nil
+			return operatorCertificate{&pair, earliestExpiry(pair.Certificate)}, nil
+		},
+	}
+}
+
+// earliestExpiry returns when the first certificate of a chain expires. It skips those that package x509 cannot parse:
+// the libraries of clients may accept them.
+func earliestExpiry(chain [][]byte) (earliest time.Time) {
+	for _, raw := range chain {
+		if cert, err := x509.ParseCertificate(raw); err == nil && (earliest.IsZero() || cert.NotAfter.Before(earliest)) {
+			earliest = cert.NotAfter
 		}
 	}
-	return s
+	return earliest
 }

@@ -73,7 +73,7 @@ func TestAnOperatorsCertificateIsForStrangers(t *testing.T) {
 		dir := f.TempDir()
 		cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 		install := func(name string) {
-			pair := selfSigned(name)
+			pair := selfSigned(name, time.Now().AddDate(1, 0, 0))
 			require.NoError(f, os.WriteFile(cert, pair[0], 0o600))
 			require.NoError(f, os.WriteFile(key, pair[1], 0o600))
 		}
@@ -101,16 +101,48 @@ func TestAnOperatorsCertificateIsForStrangers(t *testing.T) {
 	})
 }
 
+func TestAnOperatorsCertificateExpires(t *testing.T) {
+	play(t, func(f *fixture) {
+		dir := f.TempDir()
+		cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+		install := func(expires time.Time, chain ...byte) {
+			pair := selfSigned("m1", expires)
+			require.NoError(f, os.WriteFile(cert, append(pair[0], chain...), 0o600))
+			require.NoError(f, os.WriteFile(key, pair[1], 0o600))
+		}
+		end := time.Now().Add(time.Minute).UTC()
+		install(end)
+		secret := []string{NewLine()}
+		p := f.process("m1", secret, func(o *Options) { o.CertFile, o.KeyFile = cert, key })
+		p.serves("m1")
+		require.Equal(f, end, p.Status().Expires)
+		f.wait(2 * time.Minute)
+		require.Regexp(f, `^.*"warn".*m1 expires on 2000-01-01 00:01 UTC.*\n.*"error".*m1 expired on .*\n$`, p.log.String())
+
+		user, err := NewLogin(Credentials{User: "ann", CAFile: cert}, f.net.Host("laptop").Dial, zerolog.Nop())
+		require.NoError(f, err)
+		_, err = user.Dial(f.Context(), "tcp", "m1:80")
+		require.ErrorContains(f, err, "its certificate has expired")
+		_, err = f.process("app1", secret).reaches("m1")
+		require.NoError(f, err, "members never see it")
+
+		install(end.AddDate(2, 0, 0), selfSigned("intermediate", end.AddDate(1, 0, 0))[0]...)
+		f.wait(pollInterval)
+		require.Equal(f, end.AddDate(1, 0, 0), p.Status().Expires, "the earliest of the new chain")
+	})
+}
+
 // selfSigned returns a certificate for a name, and its key.
-func selfSigned(name string) [2][]byte {
+func selfSigned(name string, expires time.Time) [2][]byte {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(err)
-	t := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}}
-	cert := sign(rand.Reader, t, t, key, key)
+	t := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotAfter: expires}
+	cert, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
+	must(err)
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
 	must(err)
 	return [2][]byte{
-		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}),
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}),
 	}
 }

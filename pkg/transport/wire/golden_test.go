@@ -48,7 +48,7 @@ var (
 		s.Paused = true
 		return s
 	}()
-	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}}
+	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
 	disk       = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true}

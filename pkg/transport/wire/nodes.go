@@ -42,6 +42,30 @@ type Heartbeat struct {
 type Encryption struct {
 	Lines []string `json:"lines"`           // ids of the secret's lines, in order
 	Plain []string `json:"plain,omitempty"` // hosts that connected without encryption in the last ten minutes
+	// Expires is when the certificate of -tls-cert expires, or an earlier one of its chain. It is zero without that flag.
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+// expiryNotice is how long before its end a certificate counts as a problem. The alert in deploy/observability has
+// the same time.
+const expiryNotice = 14 * 24 * time.Hour
+
+// HasExpired reports whether clients refuse the certificate of -tls-cert because of its age. e may be nil.
+func (e *Encryption) HasExpired(now time.Time) bool {
+	return e != nil && !e.Expires.IsZero() && now.After(e.Expires)
+}
+
+// CertificateProblem returns a sentence if the certificate of -tls-cert has expired, or will soon. Otherwise it
+// returns "". name is that of the process. e may be nil.
+func (e *Encryption) CertificateProblem(name string, now time.Time) string {
+	if e == nil || e.Expires.IsZero() || e.Expires.Sub(now) > expiryNotice {
+		return ""
+	}
+	date := e.Expires.UTC().Format("2006-01-02 15:04 MST")
+	if e.HasExpired(now) {
+		return "the -tls-cert of " + name + " expired on " + date + ", so clients without the secret refuse it: renew the file"
+	}
+	return "the -tls-cert of " + name + " expires on " + date + ": renew the file"
 }
 
 // VirtualAddress is the state of the virtual address at a node that runs with -virtual-address.

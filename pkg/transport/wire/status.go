@@ -64,6 +64,21 @@ func (c Cluster) NodesToAdopt() (names []string) {
 	return names
 }
 
+// Encryptions yields the name and the encryption of each monitor and node that is reachable and not removed. The
+// encryption of a process without a secret is nil.
+func (c Cluster) Encryptions(yield func(string, *Encryption) bool) {
+	for _, m := range c.Monitors {
+		if m.Reachable && !yield(m.Name, m.Encryption) {
+			return
+		}
+	}
+	for _, n := range c.Nodes {
+		if n.State != protocol.StateUnreachable && !n.Removed && !yield(n.Name, n.Encryption) {
+			return
+		}
+	}
+}
+
 // FeaturesOff returns a sentence that names the processes whose older version keeps newer features off. It returns ""
 // if there are none.
 func (c Cluster) FeaturesOff() string {
