@@ -81,7 +81,7 @@ backups (F may be -, standard output or input)
 
 status
   -status              show nodes, maps and monitors, and whether a failover is
-                       possible now
+                       possible now. -monitor may name a node, too
   -explain             show for each node whether it can be promoted now, and why
                        not; and what would happen if the primary failed
   -history             show past events of the cluster

@@ -53,7 +53,7 @@ type statusAPI struct {
 // addStatusPaths adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
 func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
 	a := &statusAPI{Router: r, node: n}
-	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders and the state of the cluster. "+
+	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders, the history and explanations. "+
 		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
 		"and its own status at /status",
 		r.Process.Name, httpapi.PathState, httpapi.PathKeys, httpapi.PathMaps)

@@ -70,7 +70,7 @@ func TestAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
 		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
-		accesstest.Readers:  {"/metrics"},
+		accesstest.Readers:  {"/metrics", "/v1/cluster"},
 		accesstest.Status:   {"/status", "/heartbeat"},
 		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
@@ -143,6 +143,7 @@ func TestRelay(t *testing.T) {
 	answer := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
 		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
+		n.monitorsAnswering.Add(1)
 		r := httptest.NewRequestWithContext(t.Context(), method, path, http.NoBody)
 		if method == http.MethodPost {
 			r = httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader("{}"))
@@ -199,8 +200,8 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	require.Equal(t, "m7", view.Name)
 	require.True(t, view.Serving)
 	require.EqualValues(t, 3, view.Size.Keys)
-	for _, m := range (nodeAPI{n}).localClusterStatus(assignment).Maps {
-		require.True(t, m.Serving, "%s on the page", m.Name)
+	for _, config := range assignment.Maps {
+		require.True(t, n.mapView(config, n.primaryHeartbeat(config)).Serving, config.Name)
 	}
 	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }

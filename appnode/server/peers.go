@@ -142,10 +142,36 @@ func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire
 	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
 		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
 	}
-	return p.requestHeartbeat(ctx, address, path)
+	return p.fetch(ctx, address, path)
 }
 
-func (p *peerWatcher) requestHeartbeat(ctx context.Context, address, path string) (*wire.Heartbeat, error) {
+// fetchAll requests the present heartbeats of the given nodes, with all maps. It leaves out this node, and those that
+// do not answer within peerTimeout.
+func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
+	answers := make([]*wire.Heartbeat, len(nodes))
+	var requests sync.WaitGroup
+	for i, info := range nodes {
+		if info.UUID == p.registry.self.UUID {
+			continue
+		}
+		requests.Go(func() {
+			if hb, err := p.fetch(ctx, info.Address, wire.PathProbe); err == nil && hb.UUID == info.UUID {
+				answers[i] = hb
+			}
+		})
+	}
+	requests.Wait()
+	all := map[protocol.UUID]wire.Heartbeat{}
+	for _, hb := range answers {
+		if hb != nil {
+			all[hb.UUID] = *hb
+		}
+	}
+	return all
+}
+
+// fetch requests a heartbeat at a path of the node at an address.
+func (p *peerWatcher) fetch(ctx context.Context, address, path string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
@@ -164,7 +190,7 @@ func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error
 	if err == nil {
 		s.lastHeard, s.heartbeat, s.failure = time.Now(), hb, ""
 		s.wholeHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
-			return p.requestHeartbeat(context.Background(), info.Address, wire.PathProbe) // Several requests share it.
+			return p.fetch(context.Background(), info.Address, wire.PathProbe) // Several requests share it.
 		})
 	} else {
 		s.failure = err.Error()

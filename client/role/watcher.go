@@ -91,7 +91,7 @@ func (w *watcher) get(ctx context.Context, address, path string, answer any) err
 // lookUpAddress asks a monitor for the address of the node, and stores it in w.address.
 func (w *watcher) lookUpAddress(ctx context.Context, monitor string) error {
 	var view wire.Cluster
-	err := w.get(ctx, monitor, "/v1/cluster", &view)
+	err := w.get(ctx, monitor, wire.PathCluster, &view)
 	switch code := problem.CodeOf(err); {
 	case code == problem.Forbidden:
 		return problem.Errorf(code,

@@ -86,7 +86,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
-	r.Get("/v1/cluster", serveValue(a, a.coordinator.Cluster))
+	r.Get(wire.PathCluster, serveValue(a, a.coordinator.Cluster))
 	r.Get("/v1/history", serveValue(a, a.coordinator.History))
 	r.Get(wire.PathMaps, a.reply(a.maps))
 	r.Get(wire.PathMaps+"/{name}", a.reply(a.oneMap))
@@ -224,7 +224,7 @@ func indexEntries() []indexEntry {
 		{"GET", wire.PathMaps, "the status of all maps"},
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
 		{"GET PUT PATCH DELETE", wire.PathMaps + "/{map}/*", "state, kv and watch of a map, as /v1/state, /v1/kv and /v1/watch are those of the default map"},
-		{"GET", "/v1/cluster", "nodes, maps, monitors and settings now"},
+		{"GET", wire.PathCluster, "nodes, maps, monitors and settings now"},
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},
 		{"GET", "/v1/explain", "which nodes could take over, and why others could not"},

@@ -13,17 +13,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const pathCluster = "/v1/cluster"
-
 // Cluster reads the cluster's status. A monitor that knows no leader may be isolated or removed, and its status may
-// be old. In that case Cluster asks each monitor once, and prefers the status of one that knows a leader.
+// be old. So may that of a node that reaches no monitor. In these cases Cluster asks each address once, and prefers a
+// status that names a leader.
 func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
-	view, err := read[wire.Cluster](ctx, c, pathCluster)
+	view, err := read[wire.Cluster](ctx, c, wire.PathCluster)
 	if err != nil || view.Leader != "" {
 		return view, err
 	}
 	for i := range c.monitors {
-		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: pathCluster})
+		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathCluster})
 		if err != nil {
 			continue
 		}

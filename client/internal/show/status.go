@@ -15,8 +15,11 @@ import (
 
 // Status prints the cluster's status.
 func Status(w io.Writer, c wire.Cluster) error {
-	_, err := fmt.Fprintf(w, "cluster %s, led by %s (term %d)\n", orNone(c.Cluster), orNone(c.Leader), c.Term)
-	if err != nil {
+	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
+	if c.ByNode != "" {
+		source = "as " + c.ByNode + " sees it without a monitor"
+	}
+	if _, err := fmt.Fprintf(w, "cluster %s, %s\n", orNone(c.Cluster), source); err != nil {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
@@ -32,7 +35,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 
 // summary prints the same headline and list of problems as the browser page.
 func summary(w io.Writer, c wire.Cluster) error {
-	v := page.NewView("this monitor", c, page.AllRights())
+	v := page.NewView(cmp.Or(c.ByNode, "this monitor"), c, page.AllRights())
 	lines := []string{v.Summary}
 	for _, problem := range v.Problems {
 		lines = append(lines, "- "+problem)

@@ -253,6 +253,7 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
 		require.NoError(t, err)
 		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+page.PathView, "").body), "primary, has "+virtualIP)
+		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+wire.PathCluster, "").body), `"leader":"m1"`)
 	})
 }
 

@@ -45,6 +45,9 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 		return Failure, v.subjectPhrase(unserved, "has", "have") + " no primary that is known to serve."
 	case refusing > 0:
 		return Failure, v.subjectPhrase(refusing, "refuses", "refuse") + " writes."
+	case c.ByNode != "":
+		return Warning, "No monitor answers " + c.ByNode +
+			", so it does not know whether a failover is possible. The rest is what it has heard itself."
 	case noFailover > 0 && c.Settings.WantCopies > 1:
 		return Warning, v.servedClause() + ", but no failover is possible for " + v.objectPhrase(noFailover, "any") + " now."
 	case tooFewCopies > 0:

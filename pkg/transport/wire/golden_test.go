@@ -105,6 +105,7 @@ func examples() map[string]any {
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
 		"proposal_answer": ProposalAnswer{V: Format, Config: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
+			ByNode:  "app1",
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
 			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}},

@@ -20,8 +20,15 @@ const (
 	Paused = "automatic failover is paused: client -resume ends that"
 )
 
+// PathCluster is the path of a [Cluster], for GET at a monitor or a node.
+const PathCluster = "/v1/cluster"
+
 // Cluster is the status of the whole cluster, as one monitor sees it. It is the answer of GET /v1/cluster.
 type Cluster struct {
+	// ByNode names the node that has put this status together, because no monitor answered it. It is empty in the
+	// status of a monitor.
+	ByNode string `json:"by_node,omitempty"`
+
 	Cluster  string        `json:"cluster"`
 	Unknown  string        `json:"unknown,omitempty"` // why this monitor is in no cluster yet
 	Leader   string        `json:"leader"`
@@ -80,8 +87,11 @@ func (c Cluster) Encryptions(yield func(string, *Encryption) bool) {
 }
 
 // FeaturesOff returns a sentence that names the processes whose older version keeps newer features off. It returns ""
-// if there are none.
+// if there are none, or if the status is that of a node, which does not know the versions of the monitors.
 func (c Cluster) FeaturesOff() string {
+	if c.ByNode != "" {
+		return ""
+	}
 	highest := c.Level
 	for _, p := range c.Programs {
 		highest = max(highest, p.Level)

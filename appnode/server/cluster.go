@@ -1,0 +1,122 @@
+package server
+
+import (
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has what a node can say about the cluster without a monitor.
+
+// statusWithoutMonitor puts a status of the cluster together from the last assignment and the nodes' heartbeats.
+//
+// It asks the nodes now. The polls of [peerWatcher] can be a second old, and in a cluster with many maps they have
+// only the default map. The requests are this node's own, because a user of the page may not read heartbeats.
+func (n *node) statusWithoutMonitor() wire.Cluster {
+	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapView{}}
+	addresses, _ := n.monitors.all()
+	own := n.Status()
+	assignment := n.registry.Load()
+	if assignment == nil {
+		status.Unknown = "no monitor has answered " + n.opts.Name + " since it started, so it does not know the cluster"
+		assignment = &wire.Assignment{
+			Monitors: addresses,
+			Nodes:    []wire.NodeInfo{{Name: own.Name, UUID: own.UUID, Boot: own.Boot, Address: own.Address}},
+		}
+	}
+	status.Cluster, status.Settings, status.Level = assignment.Cluster, assignment.Settings, assignment.Level
+	for _, address := range assignment.Monitors {
+		status.Monitors = append(status.Monitors, wire.MonitorView{Name: "the monitor at " + address, Address: address})
+	}
+
+	heartbeats := n.peers.fetchAll(n.port.Stopping, assignment.Nodes)
+	heartbeats[own.UUID] = own
+	isSilent := func(u protocol.UUID) bool {
+		_, heard := heartbeats[u]
+		return !heard
+	}
+	ends := map[protocol.MapID]protocol.Seq{}
+	for _, config := range assignment.Maps {
+		m := n.mapView(config, heartbeats[config.Primary.UUID])
+		// Only a monitor can remove a standby that is gone. Until then the primary commits no write.
+		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isSilent)
+		m.Failover.Reason = "it needs a monitor, and none answers " + n.opts.Name
+		status.Maps = append(status.Maps, m)
+		ends[m.Map] = m.Size.Writes
+	}
+	protocol.SortMaps(status.Maps, func(m wire.MapView) string { return m.Name })
+
+	for _, info := range assignment.Nodes {
+		v := wire.NodeView{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
+		if !isSilent(info.UUID) {
+			v = nodeView(heartbeats[info.UUID], ends)
+		}
+		v.Name, v.UUID, v.Boot, v.Address = info.Name, info.UUID, info.Boot, info.Address
+		status.Nodes = append(status.Nodes, v)
+	}
+	slices.SortFunc(status.Nodes, func(x, y wire.NodeView) int { return strings.Compare(x.Name, y.Name) })
+	return status
+}
+
+// nodeView returns what a new heartbeat says about its node. ends has the last record of each map's primary.
+func nodeView(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.NodeView {
+	v := wire.NodeView{
+		Program:        hb.Program,
+		State:          hb.State,
+		Follower:       hb.Follower,
+		Requests:       hb.Requests,
+		Disk:           hb.Disk,
+		Encryption:     hb.Encryption,
+		VirtualAddress: hb.VirtualAddress,
+	}
+	for _, m := range hb.Maps {
+		v.Maps = append(v.Maps, wire.NodeMapView{
+			Map: m.Map, Name: m.Name, Role: m.Role, State: m.State, Position: m.Position, Trouble: m.Trouble,
+			LagRecords: max(0, int64(ends[m.Map])-int64(m.Position.Seq)),
+		})
+	}
+	protocol.SortMaps(v.Maps, func(m wire.NodeMapView) string { return m.Name })
+	return v
+}
+
+// mapView returns the status of a map. primary is the heartbeat of its primary, or zero if there is none.
+func (n *node) mapView(config protocol.MapConfig, primary wire.Heartbeat) wire.MapView {
+	report := primary.Map(config.Map)
+	m := wire.MapView{
+		Map:     config.Map,
+		Name:    config.Name,
+		Epoch:   config.Epoch,
+		Version: config.Version,
+		Primary: n.registry.nameOf(config.Primary.UUID),
+		Serving: report.Serving,
+		Size:    wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq},
+	}
+	for _, u := range config.InSync {
+		m.InSync = append(m.InSync, n.registry.nameOf(u))
+	}
+	slices.Sort(m.InSync)
+	return m
+}
+
+// primaryHeartbeat returns the heartbeat of a map's primary from the last poll, or zero if that has failed. With many
+// maps a poll has only the default map, so for another one it may have to ask the primary.
+func (n *node) primaryHeartbeat(config protocol.MapConfig) wire.Heartbeat {
+	u := config.Primary.UUID
+	if u == n.dir.UUID() {
+		return n.Status()
+	}
+	for _, peer := range n.peers.snapshot(n.copies.Replicas()) {
+		if peer.info.UUID != u || peer.heartbeat == nil || peer.failure != "" {
+			continue
+		}
+		if config.Map == protocol.DefaultMap || !n.registry.Load().HasManyMaps() {
+			return *peer.heartbeat
+		}
+		if hb, err := peer.wholeHeartbeat(); err == nil && hb.UUID == u {
+			return *hb
+		}
+	}
+	return wire.Heartbeat{}
+}
