@@ -131,7 +131,7 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 					require.LessOrEqual(t, time.Since(began), timeout)
 					if c.shows == "" {
 						require.ErrorContains(t, err, c.says)
-						require.Equal(t, problem.ExitUnavailable, exitCode(err))
+						require.Equal(t, problem.ExitUnavailable, actionNamed("get-state").exitCode(err))
 						require.Empty(t, stdout.String())
 						return
 					}

@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/client/lock"
 	"understudy.example/client/role"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -82,6 +83,9 @@ backups (F may be -, standard output or input)
 status
   -status              show nodes, maps and monitors, and whether a failover is
                        possible now. -monitor may name a node, too
+  -health              exit with 0 if all maps are served and a failover is
+                       possible, with 1 if they are only served, else with 3.
+                       If -monitor names a node, 0 needs that node to be well
   -explain             show for each node whether it can be promoted now, and why
                        not; and what would happen if the primary failed
   -history             show past events of the cluster
@@ -181,6 +185,9 @@ type action struct {
 
 	timeout time.Duration // the default of -timeout; 0 means defaultTimeout
 	ttl     time.Duration // the default of -ttl
+	// failure is the exit code of errors that have no other one. 0 means [problem.ExitFailed]. An action sets it if
+	// that code is one of its results.
+	failure int
 
 	// check refuses a wrong operand, or a wrong value of an option. It may be nil. The parser puts the action's name
 	// before its error.
@@ -225,6 +232,7 @@ var actions = []*action{
 
 	// Status and settings.
 	{name: "status", run: printAction((*admin.Client).Cluster, show.Status)},
+	{name: "health", failure: problem.ExitUnavailable, run: runner.health},
 	{name: "explain", run: printAction((*admin.Client).Explain, show.Explain)},
 	{name: "history", run: printAction((*admin.Client).History, show.History)},
 	{name: "events", run: runner.events},

@@ -9,6 +9,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -54,7 +55,7 @@ type Process struct {
 }
 
 // Run carries out the action of the command line and returns the exit code: 0 done, 1 failed, 2 usage, 3 unavailable,
-// 4 refused. For -lock it returns the exit code of the command.
+// 4 refused. For -lock it returns the exit code of the command, and for -health see [runner.health].
 func (p Process) Run(ctx context.Context) int {
 	rawStdout := p.Stdout
 	p.Stdout, p.Stderr = show.Terminal(p.Stdout), show.Terminal(p.Stderr)
@@ -91,7 +92,7 @@ func (p Process) Run(ctx context.Context) int {
 	login, err := args.newLogin(p.warningLog())
 	if err != nil {
 		p.printError(err)
-		return problem.ExitFailed
+		return args.action.exitCode(err)
 	}
 
 	// An action such as -watch can outlast a secret or a password, so the login keeps reloading its files.
@@ -110,11 +111,11 @@ func (p Process) Run(ctx context.Context) int {
 	})
 	defer monitors.Close()
 	err = args.action.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)
-	// An error without a text only carries the exit code of the command of -lock.
+	// An error without a text only carries an exit code: the result of -health, or of the command of -lock.
 	if err != nil && err.Error() != "" {
 		p.printError(err)
 	}
-	return exitCode(err)
+	return args.action.exitCode(err)
 }
 
 // runLocal carries out the actions that need no cluster: -check-backup, -new-secret and -ca. It returns the exit code.
@@ -145,8 +146,8 @@ func (p Process) warningLog() zerolog.Logger {
 	}).Level(zerolog.WarnLevel)
 }
 
-// exitCode returns the exit code for the result of an action.
-func exitCode(err error) int {
+// exitCode returns the exit code for the result of the action.
+func (a *action) exitCode(err error) int {
 	if err == nil {
 		return problem.ExitDone
 	}
@@ -156,7 +157,10 @@ func exitCode(err error) int {
 	if _, ok := errors.AsType[*admin.UnreachableError](err); ok {
 		return problem.ExitUnavailable
 	}
-	return problem.CodeOf(err).Meaning().Exit
+	if code := problem.CodeOf(err).Meaning().Exit; code != problem.ExitFailed {
+		return code
+	}
+	return cmp.Or(a.failure, problem.ExitFailed)
 }
 
 // newLogin reads the credentials for connections to the cluster. Call it only once, because their files may be pipes.

@@ -1,5 +1,9 @@
 # Two nodes and a monitor, with encryption. It needs the file secrets/secret: see docs/containers.md.
 # Each process advertises its name, because a new container may get another IP address.
+#
+# Each container has the health check of the image: understudy -health. A test given here would fail with
+# podman-compose 1.0, which runs it in a shell that the image does not have. Do not add depends_on with
+# service_healthy between these three: none is healthy before the others run.
 
 x-process: &process
   image: ${UNDERSTUDY_IMAGE:-localhost/understudy:0.1.0}

@@ -33,6 +33,42 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	return view, nil
 }
 
+// CheckRead returns nil if a read of the default map succeeds now through one of the addresses. It asks each once.
+func (c *Client) CheckRead(ctx context.Context) (err error) {
+	for i, address := range c.monitors {
+		var answer *Answer
+		var check struct{ Health, Reason string }
+		answer, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsCheck: true})
+		if err == nil {
+			err = json.Unmarshal(answer.Body, &check)
+		}
+		switch {
+		case err != nil:
+			err = fmt.Errorf("a read through %s has failed: %w", address, err)
+		case check.Health != "true":
+			err = fmt.Errorf("a read through %s has failed: %s", address, check.Reason)
+		default:
+			return nil
+		}
+	}
+	return err
+}
+
+// Readiness is what a node says about itself.
+type Readiness struct {
+	Name   string // empty for a monitor
+	Reason string // why the node is not ready, or why the monitors refuse it; empty if neither is so
+}
+
+// Readiness asks the first process that answers whether it is ready.
+func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
+	answer, err := c.Do(ctx, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
+	if err != nil || !json.Valid(answer.Body) { // A monitor answers with plain text.
+		return Readiness{}, err
+	}
+	return Decode[Readiness](answer)
+}
+
 // Maps reads the status of all maps that the user may read.
 func (c *Client) Maps(ctx context.Context) ([]wire.MapView, error) {
 	return read[[]wire.MapView](ctx, c, wire.PathMaps)

@@ -100,6 +100,8 @@ type Request struct {
 	// Awaits names what a monitor may wait for before it answers, such as "primary". The error after a timeout
 	// then blames that instead of the monitor. It is empty if the monitor answers at once.
 	Awaits string
+	// IsCheck is set for a health check, such as /readyz. Its status 503 is an answer, and no error.
+	IsCheck bool
 }
 
 // isOrder reports whether the request changes the cluster, so that it must not be carried out twice.
@@ -254,6 +256,7 @@ func (c *Client) attempt(ctx context.Context, n int, req Request) (*Answer, erro
 	case len(body) > c.maxAnswerBytes:
 		return nil, fmt.Errorf("the answer of %s is larger than %d bytes: "+
 			"read so large a map in pages, with GET /v1/kv", monitor, c.maxAnswerBytes)
+	case req.IsCheck && res.StatusCode == http.StatusServiceUnavailable:
 	case res.StatusCode >= 300:
 		return nil, statusError(req, res, body)
 	}

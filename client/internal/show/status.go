@@ -36,11 +36,16 @@ func Status(w io.Writer, c wire.Cluster) error {
 // summary prints the same headline and list of problems as the browser page.
 func summary(w io.Writer, c wire.Cluster) error {
 	v := page.NewView(cmp.Or(c.ByNode, "this monitor"), c, page.AllRights())
-	lines := []string{v.Summary}
-	for _, problem := range v.Problems {
-		lines = append(lines, "- "+problem)
+	if err := Summary(w, v.Summary, v.Problems); err != nil {
+		return err
 	}
-	_, err := fmt.Fprint(w, strings.Join(lines, "\n")+"\n\n")
+	_, err := fmt.Fprintln(w)
+	return err
+}
+
+// Summary prints a headline, and below it a list of problems.
+func Summary(w io.Writer, headline string, problems []string) error {
+	_, err := fmt.Fprintln(w, strings.Join(append([]string{headline}, problems...), "\n- "))
 	return err
 }
 

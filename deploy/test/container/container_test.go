@@ -33,6 +33,7 @@ func TestContainers(t *testing.T) {
 	root.follow("Start")
 	h := host{t, filepath.Join(root.dir, "deploy/container")}
 	c := connect(h, "127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082")
+	c.awaitHealthy()
 	c.use()
 	c.isSecure()
 	c.recreate(c.primary())
@@ -65,6 +66,13 @@ func (c *composed) use() {
 	entry, err := client.Get(c.t.Context(), "name")
 	require.NoError(c.t, err)
 	require.Equal(c.t, "Ada", string(entry.Value))
+}
+
+// awaitHealthy runs the health check of each container until it passes. Without systemd, Podman does not run it.
+func (c *composed) awaitHealthy() {
+	for service := range c.published {
+		c.sh("timeout 60 sh -c 'until podman healthcheck run " + container(service) + "; do sleep 1; done'")
+	}
 }
 
 func (c *composed) isSecure() {
@@ -144,5 +152,6 @@ func (c *composed) upgrade() {
 		runs(service, oldVersion)
 		c.underLoad("upgrade "+service, besides(service), func(func()) { c.follow("Upgrade", "app1", service) })
 		runs(service, newVersion)
+		c.awaitHealthy()
 	}
 }
