@@ -70,7 +70,10 @@ func assessHealth(c wire.Cluster, self admin.Readiness, readErr error) healthRep
 		return healthReport{code, heading + ": " + reason, v.Problems}
 	}
 	isUnserved := func(m wire.MapView) bool {
-		return len(m.InSync) < c.Settings.MinCopies || (!m.Serving && (m.Map != protocol.DefaultMap || readErr != nil))
+		// A monitor that replaces a lost one has a default map without a primary. Its copies are not the real ones.
+		refusesWrites := m.Primary != "" && len(m.InSync) < c.Settings.MinCopies
+		refusesReads := !m.Serving && (m.Map != protocol.DefaultMap || readErr != nil)
+		return !m.Hidden && (refusesWrites || refusesReads)
 	}
 	lacksFailover := func(m wire.MapView) bool { return !m.Failover.Possible }
 	own := slices.IndexFunc(v.Nodes, func(n page.Node) bool { return n.Name == self.Name })

@@ -50,6 +50,10 @@ func TestHealth(t *testing.T) {
 	atApp3 := func(f *fakeMonitor) { f.on("GET /readyz", `{"name":"app3"}`) }
 	fullDisk := func(c *wire.Cluster) { c.Nodes[2].Disk.Full = true }
 	noRegistry := func(c *wire.Cluster) { c.Maps, c.Nodes = nil, nil }
+	newMonitor := func(c *wire.Cluster) { // Its default map has never had a primary.
+		c.Maps, c.Nodes = []wire.MapView{{Name: "default"}}, nil
+		c.Refused = []wire.Witness{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
+	}
 	for name, test := range map[string]struct {
 		status func(*wire.Cluster)
 		checks func(*fakeMonitor)
@@ -72,12 +76,18 @@ func TestHealth(t *testing.T) {
 				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverView{}, wire.FailoverView{}
 			}, atApp3, 1, "at risk: No monitor answers app3",
 		},
-		"the registry is lost":   {noRegistry, nil, 1, "a read has succeeded, but"},
-		"no node has joined":     {noRegistry, noRead, 3, "not served: There is no map yet"},
-		"the primary is unheard": {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
-		"one map is not served":  {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
-		"writes are refused":     {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
-		"reads fail":             {nil, noRead, 3, "has failed: no route"},
+		"a restore has just created a map": {
+			func(c *wire.Cluster) { c.Maps[1] = wire.MapView{Map: 1, Name: "orders", Hidden: true} },
+			nil, 1, "a read has succeeded, but",
+		},
+		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read has succeeded, but the status says: This monitor is new"},
+		"a new monitor, at itself": {newMonitor, noRead, 3, "not served: This monitor is new"},
+		"the registry is lost":     {noRegistry, nil, 1, "a read has succeeded, but"},
+		"no node has joined":       {noRegistry, noRead, 3, "not served: There is no map yet"},
+		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
+		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
+		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
+		"reads fail":               {nil, noRead, 3, "has failed: no route"},
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
 		},

@@ -87,6 +87,7 @@ func (n *node) mapView(config protocol.MapConfig, primary wire.Heartbeat) wire.M
 	m := wire.MapView{
 		Map:     config.Map,
 		Name:    config.Name,
+		Hidden:  config.Hidden,
 		Epoch:   config.Epoch,
 		Version: config.Version,
 		Primary: n.registry.nameOf(config.Primary.UUID),
