@@ -92,7 +92,7 @@ func assessHealth(c wire.Cluster, self admin.Readiness, readErr error) healthRep
 	case expired > 0:
 		return report(exitAtRisk, fmt.Sprintf("the -tls-cert of %d of %d processes has expired", expired, running))
 	case self.Reason != "":
-		return report(exitAtRisk, "the cluster is served, but "+self.Name+" is not well: "+self.Reason)
+		return report(exitAtRisk, "the cluster is served, but "+cmp.Or(self.Name, "the monitor")+" is not well: "+self.Reason)
 	case own >= 0 && v.Nodes[own].Health != page.Healthy:
 		return report(exitAtRisk, "the cluster is served, but "+self.Name+" is not well: its state is "+v.Nodes[own].State)
 	}

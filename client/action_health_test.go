@@ -68,6 +68,10 @@ func TestHealth(t *testing.T) {
 			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", `{"name":"app3","reason":"it copies"}`) },
 			1, "app3 is not well: it copies",
 		},
+		"this monitor is not ready": {
+			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", "not ready: it has no vote yet\n") },
+			1, "the monitor is not well: it has no vote yet\n",
+		},
 		"no failover of one map": {
 			func(c *wire.Cluster) { c.Maps[1].Failover = wire.FailoverView{} }, nil, 1, "no failover is possible for 1",
 		},

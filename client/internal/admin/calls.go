@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -54,19 +55,28 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 	return err
 }
 
-// Readiness is what a node says about itself.
+// Readiness is what a node or a monitor says about itself.
 type Readiness struct {
 	Name   string // empty for a monitor
-	Reason string // why the node is not ready, or why the monitors refuse it; empty if neither is so
+	Reason string // why it is not ready, or why the monitors refuse it; empty if neither is so
 }
 
 // Readiness asks the first process that answers whether it is ready.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	answer, err := c.Do(ctx, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
-	if err != nil || !json.Valid(answer.Body) { // A monitor answers with plain text.
+	if err != nil {
 		return Readiness{}, err
 	}
-	return Decode[Readiness](answer)
+	return decodeReadiness(answer)
+}
+
+// decodeReadiness decodes the answer of /readyz. A node answers with JSON, and a monitor with plain text.
+func decodeReadiness(answer *Answer) (Readiness, error) {
+	if json.Valid(answer.Body) {
+		return Decode[Readiness](answer)
+	}
+	_, reason, _ := strings.Cut(string(answer.Body), "not ready: ")
+	return Readiness{Reason: strings.TrimSpace(reason)}, nil
 }
 
 // Maps reads the status of all maps that the user may read.
