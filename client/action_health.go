@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"understudy.example/client/internal/admin"
@@ -37,15 +38,19 @@ func (r runner) health(ctx context.Context) error {
 	// All requests share the timeout, so that a supervisor knows how long the check can take.
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
+	// They run at the same time, because each waits a second for each silent address. One after the other, they would
+	// use up the timeout while the cluster is served.
+	var self admin.Readiness
+	var selfErr, readErr error
+	var checks sync.WaitGroup
+	checks.Go(func() { self, selfErr = r.monitors.Readiness(ctx) })
+	checks.Go(func() { readErr = r.monitors.CheckRead(ctx) })
 	status, err := r.monitors.Cluster(ctx)
-	if err != nil {
-		return err
+	checks.Wait()
+	if err != nil || selfErr != nil {
+		return cmp.Or(err, selfErr)
 	}
-	self, err := r.monitors.Readiness(ctx)
-	if err != nil {
-		return err
-	}
-	report := assessHealth(status, self, r.monitors.CheckRead(ctx))
+	report := assessHealth(status, self, readErr)
 	if r.args.json {
 		err = show.JSON(r.Stdout, report)
 	} else {

@@ -4,7 +4,9 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -129,4 +131,24 @@ func TestNoErrorOfHealthLooksLikeAServedCluster(t *testing.T) {
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "-health").code)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "-health", "-secret-file", filepath.Join(t.TempDir(), "none")).code)
 	require.Equal(t, problem.ExitFailed, f.run(t, "-status").code)
+}
+
+// Each request waits a second for each machine that is off. These waits must not add up to the timeout.
+func TestHealthWithAddressesThatAreSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, c := &fakeMonitor{answers: map[string]http.HandlerFunc{}}, wellCluster()
+		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverView{}, wire.FailoverView{}
+		f.on("GET /v1/cluster", c)
+		f.on("GET /health", `{"health":"true"}`)
+		f.on("GET /readyz", "ready")
+		var stdout strings.Builder
+		r := runner{
+			Process:  Process{Stdout: &stdout},
+			args:     &arguments{timeout: defaultTimeout},
+			monitors: clientOf(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+		}
+		err := r.health(t.Context())
+		require.Equal(t, exitAtRisk, actionNamed("health").exitCode(err), err)
+		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
+	})
 }

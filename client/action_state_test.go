@@ -1,7 +1,9 @@
 package main
 
 import (
+	"context"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -49,19 +51,25 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// client serves r on a network in memory, so that it works in virtual time, and returns a client of it.
-func (r fakeReplicas) client(t *testing.T, timeout time.Duration, notice func(string)) *admin.Client {
+// clientOf serves h on a network in memory, so that it works in virtual time, and returns a client of it. The client
+// first tries the addresses in silent, at which nothing answers.
+func clientOf(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
 	network := memnet.New(1)
 	ln, err := network.Host("m1").Listen(t.Context(), address)
 	require.NoError(t, err)
-	srv := &http.Server{Handler: r, ReadHeaderTimeout: time.Second}
+	srv := &http.Server{Handler: h, ReadHeaderTimeout: time.Second}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
-	c := admin.New(admin.Options{
-		Monitors: []string{address}, Timeout: timeout, Dial: network.Host("client").Dial, Notify: notice,
-	})
+	dial := func(ctx context.Context, kind, to string) (net.Conn, error) {
+		if to != address {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		return network.Host("client").Dial(ctx, kind, to)
+	}
+	c := admin.New(admin.Options{Monitors: append(silent, address), Timeout: timeout, Dial: dial, Notify: notice})
 	t.Cleanup(func() {
 		c.Close()
 		_ = srv.Close()
@@ -125,7 +133,7 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 					a := runner{
 						Process:  Process{Stdout: &stdout, Stderr: &stderr},
 						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
-						monitors: monitor.client(t, timeout, func(text string) { stderr.WriteString(text) }),
+						monitors: clientOf(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
 					err := a.getState(t.Context())
 					require.LessOrEqual(t, time.Since(began), timeout)

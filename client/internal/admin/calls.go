@@ -61,13 +61,17 @@ type Readiness struct {
 	Reason string // why it is not ready, or why the monitors refuse it; empty if neither is so
 }
 
-// Readiness asks the first process that answers whether it is ready.
+// Readiness asks the first process that answers whether it is ready. It asks each address once.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
-	answer, err := c.Do(ctx, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
-	if err != nil {
-		return Readiness{}, err
+	var last error
+	for i := range c.monitors {
+		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
+		if err == nil {
+			return decodeReadiness(answer)
+		}
+		last = err
 	}
-	return decodeReadiness(answer)
+	return Readiness{}, &UnreachableError{Monitors: c.monitors, Cause: last}
 }
 
 // decodeReadiness decodes the answer of /readyz. A node answers with JSON, and a monitor with plain text.
