@@ -205,3 +205,21 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	}
 	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }
+
+// By mistake, -monitors may name this node, or another one that names this one.
+func TestARequestIsNotForwardedInCircles(t *testing.T) {
+	n := newTestNode(t)
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if requests.Add(1) < 10 {
+			n.port.ServeHTTP(w, r)
+		}
+	}))
+	defer server.Close()
+	n.monitors = newMonitorList([]string{server.Listener.Addr().String()}, nil)
+	n.client = &http.Client{Transport: access.Transport(new(http.Transport))}
+	w := httptest.NewRecorder()
+	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
+	require.EqualValues(t, 1, requests.Load())
+	require.Contains(t, w.Body.String(), "its -monitors names a node")
+}
