@@ -31,7 +31,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		status.Monitors = append(status.Monitors, wire.MonitorView{Name: "the monitor at " + address, Address: address})
 	}
 
-	heartbeats := n.peers.fetchAll(n.port.Stopping, assignment.Nodes)
+	heartbeats := n.peers.recentHeartbeats(n.port.Stopping, assignment.Nodes)
 	heartbeats[own.UUID] = own
 	isSilent := func(u protocol.UUID) bool {
 		_, heard := heartbeats[u]

@@ -23,6 +23,8 @@ const (
 	peerInterval = time.Second
 	// peerTimeout bounds the request for a node's heartbeat. A node that takes longer counts as down.
 	peerTimeout = 500 * time.Millisecond
+	// fetchAllInterval is the shortest pause between two rounds of [peerWatcher.recentHeartbeats].
+	fetchAllInterval = 100 * time.Millisecond
 	// maxStreamSilence is how long a primary counts as up after the last message of its replication stream. A
 	// primary sends a message at least every 100 ms.
 	maxStreamSilence = 300 * time.Millisecond
@@ -53,6 +55,8 @@ type peerWatcher struct {
 	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
+	// lastFetch holds one value, which [peerWatcher.recentHeartbeats] takes out and puts back. So it is also a lock.
+	lastFetch chan fetchedHeartbeats
 
 	mu     sync.Mutex // guards the fields below
 	states map[protocol.UUID]peerState
@@ -60,14 +64,23 @@ type peerWatcher struct {
 	dialFailures map[protocol.UUID]int
 }
 
+// fetchedHeartbeats is a result of [peerWatcher.fetchAll].
+type fetchedHeartbeats struct {
+	byNode map[protocol.UUID]wire.Heartbeat
+	ended  time.Time
+}
+
 func newPeerWatcher(
 	registry *registryCache, monitors *monitorList, network daemon.Network, client *http.Client,
 ) *peerWatcher {
+	lastFetch := make(chan fetchedHeartbeats, 1)
+	lastFetch <- fetchedHeartbeats{}
 	return &peerWatcher{
 		registry:     registry,
 		monitors:     monitors,
 		network:      network,
 		client:       client,
+		lastFetch:    lastFetch,
 		states:       map[protocol.UUID]peerState{},
 		dialFailures: map[protocol.UUID]int{},
 	}
@@ -143,6 +156,19 @@ func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire
 		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
 	}
 	return p.fetch(ctx, address, path)
+}
+
+// recentHeartbeats returns a result of [peerWatcher.fetchAll], and waits for peerTimeout at most. Callers share a round
+// that is under way or has just ended. Otherwise each request for the page, by any user, would make every node encode
+// its reports of all maps.
+func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
+	last := <-p.lastFetch
+	if time.Since(last.ended) >= fetchAllInterval {
+		last.byNode = p.fetchAll(ctx, nodes)
+		last.ended = time.Now()
+	}
+	p.lastFetch <- last
+	return maps.Clone(last.byNode)
 }
 
 // fetchAll requests the present heartbeats of the given nodes, with all maps. It leaves out this node, and those that

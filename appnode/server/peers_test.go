@@ -1,7 +1,12 @@
 package server
 
 import (
+	"context"
 	"errors"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -99,5 +104,31 @@ func TestAStreamSaysMoreThanAQuestion(t *testing.T) {
 		require.Equal(t, began.Add(time.Millisecond), old[0].lastHeard)
 		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "also before it was asked")
 		require.Empty(t, withStream(nil, "u-app9", time.Now(), known))
+	})
+}
+
+// Every user can ask for the page. The number of such requests must not decide the load on the other nodes.
+func TestRequestsForTheStatusShareTheHeartbeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t)
+		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{info("app2")}})
+		var requests atomic.Int32
+		n.peers.client = &http.Client{Transport: &http.Transport{
+			DialContext: func(context.Context, string, string) (net.Conn, error) {
+				requests.Add(1)
+				time.Sleep(peerTimeout / 2)
+				return nil, errors.New("no route to host")
+			},
+		}}
+		var callers sync.WaitGroup
+		for range 50 {
+			callers.Go(func() { n.statusWithoutMonitor() })
+		}
+		callers.Wait()
+		n.statusWithoutMonitor()
+		require.EqualValues(t, 1, requests.Load())
+		time.Sleep(peerInterval)
+		n.statusWithoutMonitor()
+		require.EqualValues(t, 2, requests.Load())
 	})
 }
