@@ -111,6 +111,9 @@ func (w *watcher) lookUpAddress(ctx context.Context, monitor string) error {
 		}
 		names = append(names, n.Name)
 	}
+	if view.ByNode != "" { // Its list may be old, so the name may still be right.
+		return fmt.Errorf("%s reaches no monitor, and knows no node %q", view.ByNode, w.Node)
+	}
 	return problem.Errorf(problem.NotFound, "no node is named %q: the nodes are %s", w.Node, strings.Join(names, ", "))
 }
 
