@@ -58,7 +58,7 @@ type roleInEpoch struct {
 // new one, so a different pointer means that the role has changed, even if it has changed back.
 type state struct {
 	roleInEpoch
-	event  string // "start", "role-change" or "epoch-change"
+	event  string // "start" or "role-change"; Run may replace it by "epoch-change"
 	detail string // a sentence for the user
 }
 
@@ -112,7 +112,12 @@ func Run(ctx context.Context, o Options) error {
 		if s.roleInEpoch == applied {
 			continue
 		}
-		err := o.runCommand(ctx, s, w.latest)
+		// The watcher cannot decide this: the command may have skipped or failed the role that it published before.
+		event := s.event
+		if s.role == applied.role {
+			event = "epoch-change"
+		}
+		err := o.runCommand(ctx, s, event, w.latest)
 		applied, retry = roleInEpoch{}, nil
 		switch {
 		case err == nil:
@@ -135,13 +140,13 @@ func Run(ctx context.Context, o Options) error {
 
 // runCommand runs the command once for the state s, and returns when it has ended. The command is terminated at its
 // time limit, when ctx ends, or outdatedRunTimeout after a newer state has appeared in latest.
-func (o Options) runCommand(ctx context.Context, s *state, latest *latestState) error {
+func (o Options) runCommand(ctx context.Context, s *state, event string, latest *latestState) error {
 	deadline := time.Now().Add(o.Timeout)
 	reason := fmt.Sprintf("it took more than %s (-timeout)", o.Timeout)
 	run, err := o.Start(deadline.Add(program.GracePeriod),
 		"UNDERSTUDY_ROLE="+string(s.role),
 		fmt.Sprintf("UNDERSTUDY_EPOCH=%d", s.epoch),
-		"UNDERSTUDY_EVENT="+s.event,
+		"UNDERSTUDY_EVENT="+event,
 		"UNDERSTUDY_MAP="+o.Map,
 		"UNDERSTUDY_NODE="+o.Node,
 		"UNDERSTUDY_DETAIL="+s.detail,

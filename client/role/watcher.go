@@ -158,14 +158,13 @@ func (w *watcher) publish(seen observation) {
 		event:       "start",
 		detail:      fmt.Sprintf("the role of %s in map %s is %s", w.Node, w.Map, seen.role),
 	}
-	switch last := w.latest.Load(); {
-	case last == nil:
-	case last.role == seen.role:
-		next.event = "epoch-change"
-		next.detail += fmt.Sprintf(", now in epoch %d", seen.epoch)
-	default:
+	if last := w.latest.Load(); last != nil {
 		next.event = "role-change"
-		next.detail += ", and was " + string(last.role)
+		if last.role == seen.role {
+			next.detail += fmt.Sprintf(", now in epoch %d", seen.epoch)
+		} else {
+			next.detail += ", and was " + string(last.role)
+		}
 	}
 	if seen.reason != "" {
 		next.detail += ": " + protocol.Line(seen.reason, 500)

@@ -1,0 +1,82 @@
+package role
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/program"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fakeNode answers the checks. It holds its role and the epoch of its header, such as "primary 2".
+type fakeNode struct{ atomic.Pointer[string] }
+
+func (f *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
+	role, epoch, _ := strings.Cut(*f.Load(), " ")
+	w := httptest.NewRecorder()
+	if r.URL.Path == "/"+role {
+		w.Header().Set(wire.HeaderEpoch, epoch)
+	} else {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}
+	return w.Result(), nil
+}
+
+// fakeRun is a command that ends by itself.
+type fakeRun chan int
+
+func (fakeRun) Terminate()         {}
+func (fakeRun) KillAt(time.Time)   {}
+func (f fakeRun) Done() <-chan int { return f }
+
+// runsFor lets a node give each of the answers for a second, and returns the role, epoch and event of each run. The
+// first run ends with firstCode. All runs take the given time.
+func runsFor(t *testing.T, takes time.Duration, firstCode int, answers ...string) (runs []string) {
+	synctest.Test(t, func(t *testing.T) {
+		var node fakeNode
+		node.Store(&answers[0])
+		code := firstCode
+		o := Options{
+			Node: "app1", Address: "app1:1", Map: "default", Timeout: DefaultTimeout,
+			HTTP: &http.Client{Transport: &node}, Notify: func(string) {},
+			Start: func(_ time.Time, env ...string) (program.Run, error) {
+				runs = append(runs, strings.ReplaceAll(strings.Join(env[:3], " "), "UNDERSTUDY_", ""))
+				run, result := make(fakeRun, 1), code
+				code = 0
+				time.AfterFunc(takes, func() { run <- result })
+				return run, nil
+			},
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var changing sync.WaitGroup
+		defer changing.Wait()
+		changing.Go(func() {
+			for i := range answers {
+				node.Store(&answers[i])
+				time.Sleep(time.Second)
+			}
+		})
+		require.NoError(t, Run(ctx, o))
+	})
+	return runs
+}
+
+// A command may do less for a new epoch than for a new role.
+func TestAnEpochChangeFollowsOnlyASuccessInTheSameRole(t *testing.T) {
+	require.Equal(t, []string{"ROLE=standby EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=role-change"},
+		runsFor(t, 4*time.Second, 0, "standby 1", "primary 2", "primary 3"))
+	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=2 EVENT=role-change"},
+		runsFor(t, 4*time.Second, 1, "primary 1", "primary 2"))
+	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=epoch-change"},
+		runsFor(t, 4*time.Second, 0, "primary 1", "standby 2", "primary 3"))
+}
