@@ -80,3 +80,10 @@ func TestAnEpochChangeFollowsOnlyASuccessInTheSameRole(t *testing.T) {
 	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=epoch-change"},
 		runsFor(t, 4*time.Second, 0, "primary 1", "standby 2", "primary 3"))
 }
+
+// A node leaves out the epoch while it does not accept the client's password.
+func TestAMissingEpochIsNoChange(t *testing.T) {
+	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start"}, runsFor(t, 0, 0, "primary 2", "primary", "primary 2"))
+	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start", "ROLE=standby EPOCH=0 EVENT=role-change"},
+		runsFor(t, 0, 0, "primary 2", "standby"))
+}

@@ -128,6 +128,10 @@ func (w *watcher) watch(ctx context.Context) {
 		if seen.role != protocol.RoleNone {
 			lastConfirmed = asked
 		}
+		// A node leaves out the epoch while it does not accept this user's password. That is no new epoch.
+		if seen.role == published.role && seen.epoch == 0 {
+			seen.epoch = published.epoch
+		}
 		delay := pollInterval
 		switch {
 		case seen.roleInEpoch == published:
