@@ -361,7 +361,9 @@ type undoReader struct {
 	until  string
 	window int // how many present keys the next window spans
 
-	earlierLeases *leases // the result of leases; nil until its first call
+	// earlierTTLs has the full times that leases had at revision at, if one of their keys has changed since. It is nil
+	// until the first call of ttl.
+	earlierTTLs map[kv.LeaseID]time.Duration
 }
 
 // checkRevision returns an error unless the state at a revision can be read.
@@ -468,20 +470,31 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	return more
 }
 
-// leases returns the leases of the entries at u.at, each with the full time that it had then. That time is 0 if the
-// history does not have it.
-func (u *undoReader) leases() *leases {
-	if u.earlierLeases != nil {
-		return u.earlierLeases
+// ttl returns the full time of the lease of an entry at u.at. It returns 0 if the history does not have that time.
+//
+// A lease can end only when each of its keys changes. After that, another lease may have got its id. So the present
+// lease counts only if the history has no such change.
+func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
+	if u.earlierTTLs == nil {
+		u.earlierTTLs = map[kv.LeaseID]time.Duration{}
+		u.view.history.descend(u.at, func(c change) {
+			if _, before := c.unpack(); before.Lease != 0 && before.Mod <= u.at {
+				u.earlierTTLs[before.Lease] = c.beforeTTL
+			}
+		})
 	}
-	u.earlierLeases = &leases{copyOf(u.view.leases.byID), copyOf(u.view.leases.keys)}
-	// A lease can end only when each of its keys changes. After that, another lease may have got its id.
-	u.view.history.descend(u.at, func(c change) {
-		if _, before := c.unpack(); before.Lease != 0 && before.Mod <= u.at {
-			u.earlierLeases.grant(before.Lease, lease{ttl: c.beforeTTL})
-		}
-	})
-	return u.earlierLeases
+	if ttl, ok := u.earlierTTLs[id]; ok {
+		return ttl
+	}
+	return u.view.leases.ttl(id)
+}
+
+// earlierTTLCost is about the memory of one item of [undoReader.earlierTTLs], in bytes.
+const earlierTTLCost = 32
+
+// bytes returns the memory that the reader does not share with its view.
+func (u *undoReader) bytes() int64 {
+	return changeCost*int64(cap(u.undo)) + earlierTTLCost*int64(len(u.earlierTTLs))
 }
 
 // MaxDeletionBytes bounds the memory for deletions of all maps of a node, in bytes.

@@ -129,21 +129,25 @@ func (l *leases) endRenewals() {
 	}
 }
 
+// ttl returns the full time of a lease, or 0 if it does not exist.
+func (l *leases) ttl(id kv.LeaseID) time.Duration {
+	found, _ := l.get(id)
+	return found.ttl
+}
+
 // ttlOf returns the full time of the lease of an entry. It returns 0 if p is nil or has no lease.
 func (l *leases) ttlOf(p *packed) time.Duration {
 	if p == nil || l.len() == 0 {
 		return 0
 	}
-	found, _ := l.get(p.unpack().Lease)
-	return found.ttl
+	return l.ttl(p.unpack().Lease)
 }
 
 // ttls returns the full time of the lease of each entry, or 0 for an entry without one.
 func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
 	all := make([]time.Duration, len(entries))
 	for i, e := range entries {
-		found, _ := l.get(e.Lease)
-		all[i] = found.ttl
+		all[i] = l.ttl(e.Lease)
 	}
 	return all
 }

@@ -237,13 +237,17 @@ type pageSource struct {
 // ttls returns the full time of the lease of each entry, or 0 for an entry without one. It fails if a time is not
 // known: with a guessed one, the key would end too early or too late after a restore.
 func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
-	known := &p.leases
+	ttl := p.leases.ttl
 	if u, ok := p.entries.(*undoReader); ok {
-		known = u.leases()
+		ttl = u.ttl
 	}
-	all := known.ttls(entries)
+	all := make([]time.Duration, len(entries))
 	for i, e := range entries {
-		if e.Lease != 0 && all[i] == 0 {
+		if e.Lease == 0 {
+			continue
+		}
+		all[i] = ttl(e.Lease)
+		if all[i] == 0 {
 			return nil, problem.Errorf(problem.Compacted,
 				"this replica does not have the time that key %s had at revision %s: repeat the backup",
 				kv.Quote(e.Key), p.revision)
@@ -298,8 +302,8 @@ func (p *pageSources) keep(source *pageSource, next, end string) {
 	}
 	p.list = slices.Insert(p.list, at, source)
 	source.next, source.end, source.lastUsed = next, end, time.Now()
-	if e, ok := source.entries.(*undoReader); ok {
-		source.undoBytes = changeCost * int64(cap(e.undo))
+	if u, ok := source.entries.(*undoReader); ok {
+		source.undoBytes = u.bytes()
 	}
 	p.trim()
 	if p.timer == nil {

@@ -307,6 +307,30 @@ func TestManyReadersOfAnEarlierRevision(t *testing.T) {
 	})
 }
 
+// A backup of an earlier revision also keeps the times of all leases whose keys have changed, however small its range.
+func TestManyBackupsOfAnEarlierRevision(t *testing.T) {
+	testsize.FullOnly(t)
+	synctest.Test(t, func(t *testing.T) {
+		m := NewMap()
+		ops := make([]kv.Op, 10_000)
+		for i := range ops {
+			ops[i] = putFor(fmt.Sprintf("k%05d", i))
+		}
+		write(t, m, putFor("a"), put("b", strings.Repeat("v", kv.PageBytes)))
+		write(t, m, ops...)
+		at := m.Revision()
+		write(t, m, ops...)
+		v := m.View()
+		const leastBytes = 16 // an id and a time
+		for range 120 {
+			_, err := v.Range(&kv.RangeRequest{End: "c", At: at, Source: kv.ForBackup})
+			require.NoError(t, err)
+		}
+		require.NotEmpty(t, v.sources.list)
+		require.LessOrEqual(t, len(v.sources.list)*len(ops)*leastBytes, minSourceBytes)
+	})
+}
+
 func TestAnAnswerInPagesIsOfOneState(t *testing.T) {
 	m := NewMap()
 	rewrite(t, m)
