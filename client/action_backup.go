@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
 	"understudy.example/client/backup"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
@@ -40,12 +38,7 @@ func checkBackup(args *arguments) error {
 // checkBackupOutput refuses to write a backup to a terminal. A terminal changes the line ends and mixes in standard
 // error, so a file that is captured from it cannot be restored.
 func checkBackupOutput(args *arguments, stdout io.Writer) error {
-	f, ok := stdout.(*os.File)
-	if !ok || args.action.name != "backup" || args.operand != "-" {
-		return nil
-	}
-	// Only a terminal has a window size. The file's mode would not tell it from /dev/null.
-	if _, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
+	if args.action.name == "backup" && args.operand == "-" && show.IsTerminal(stdout) {
 		return errors.New("-backup -: standard output is a terminal, which would damage the backup: " +
 			"name a file, or redirect the output. With ssh, podman or docker, leave out -t")
 	}

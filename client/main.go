@@ -67,7 +67,7 @@ func (p Process) Run(ctx context.Context) int {
 		p.printError(err)
 		return problem.ExitUsage
 	}
-	if err := checkBackupOutput(args, rawStdout); err != nil {
+	if err := checkBackupOutput(args, p.Stdout); err != nil {
 		p.printError(err)
 		return problem.ExitUsage
 	}

@@ -3,23 +3,31 @@ package show
 import (
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/sys/unix"
 )
 
 // Terminal wraps w so that control codes are shown as escapes, if w is a terminal. Otherwise a value that another
 // user has written could change the window's title, hide text, or type commands. Any other writer is returned as it
-// is, so files and pipes get the exact bytes.
+// is, so files, pipes and other devices get the exact bytes.
 func Terminal(w io.Writer) io.Writer {
 	if f, ok := w.(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
+		// Only a terminal has a window size. The file's mode would not tell it from a tape.
+		if _, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
 			return terminal{w}
 		}
 	}
 	return w
+}
+
+// IsTerminal reports whether w, which [Terminal] has returned, writes to a terminal.
+func IsTerminal(w io.Writer) bool {
+	_, ok := w.(terminal)
+	return ok
 }
 
 // terminal is a writer that escapes control codes. Each Write must consist of whole characters.

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -29,16 +31,26 @@ func TestControlCodesAreShown(t *testing.T) {
 }
 
 func TestOnlyATerminalGetsOtherBytes(t *testing.T) {
-	device, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // like a terminal, a character device
+	device, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // a character device, as a tape with a backup is
 	require.NoError(t, err)
 	defer func() { require.NoError(t, device.Close()) }()
-	require.Equal(t, terminal{device}, Terminal(device))
+	require.Equal(t, device, Terminal(device))
 	file, err := os.Create(filepath.Join(t.TempDir(), "file"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, file.Close()) }()
 	require.Equal(t, file, Terminal(file))
 	var b bytes.Buffer
 	require.Equal(t, &b, Terminal(&b))
+
+	if runtime.GOOS != "linux" {
+		t.Skip("elsewhere /dev/ptmx alone may not be a terminal")
+	}
+	tty, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		t.Skip(err)
+	}
+	defer func() { require.NoError(t, tty.Close()) }()
+	require.Equal(t, terminal{tty}, Terminal(tty))
 }
 
 // What people read has no control codes, wherever it goes: they may send it on to a terminal.
