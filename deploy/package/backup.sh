@@ -16,6 +16,10 @@ understudy -monitor "$monitor" -backup "daily-$(date -u +%Y%m%dT%H%M%SZ).jsonl"
 #    Keys with a lease do not count, because locks and sessions come and go.
 #  - The first file that shows this loss. Without it, a later run would not see the loss once the map has grown again.
 #  - A file that fails the check. It may be of a newer release, or the check may have run out of memory.
+#
+# The disk is that of the monitor, and must not fill up. So the old files of at most ten losses stay. A loss weighs as
+# much as its share of all losses of its map, in keys, and the lightest go first. The newest ten would be simpler, but a
+# queue that is emptied each night would soon displace the only loss of another map.
 oldest=daily-$(date -u -d '7 days ago' +%Y%m%dT%H%M%SZ).jsonl
 for file in daily-????????T??????Z.jsonl; do
   if contents=$(understudy -check-backup "$file"); then
@@ -32,19 +36,46 @@ done | awk -v oldest="$oldest" '
     return ((before, map) in keys) && (!((after, map) in keys) || 2 * keys[after, map] < keys[before, map])
   }
 
-  END {
+  function isOld(file) { return file <= files - 7 && name[file] < oldest }
+
+  # A loss is known by the number of the last file before it. shownBy has the first file that shows it.
+  function findLosses(map,    before, after, size, total) {
     for (after = 2; after <= files; after++) {
-      for (map in maps) {
-        before = after - 1
-        while (before > 0 && !lost(map, before, after)) before--
-        if (before > 0 && !(before in lastGood)) {
-          lastGood[before]
-          showsLoss[after]
-          print "keeping " name[before] ": " name[after] " lacks map " map ", or most of its keys" | "cat >&2"
-        }
+      before = after - 1
+      while (before > 0 && !lost(map, before, after)) before--
+      if (before == 0 || (before in size)) continue
+      size[before] = keys[before, map] + 1 # An empty map can vanish, too.
+      total += size[before]
+      if (!(before in shownBy) || after < shownBy[before]) {
+        shownBy[before] = after
+        lostMap[before] = map
       }
     }
-    for (i = 1; i <= files - 7; i++) {
-      if (name[i] < oldest && !(i in lastGood) && !(i in showsLoss)) print name[i]
+    for (before in size) weight[before] += size[before] / total
+  }
+
+  # Of two equal losses, the newer one counts as heavier.
+  function heavierLosses(loss,    other, n) {
+    for (other = 1; other <= files; other++) {
+      if (!(other in weight) || !isOld(other)) continue
+      if (weight[other] > weight[loss] || (weight[other] == weight[loss] && other > loss)) n++
+    }
+    return n + 0
+  }
+
+  END {
+    for (map in maps) findLosses(map)
+    for (i = 1; i <= files; i++) {
+      if (!(i in shownBy)) continue
+      why = name[shownBy[i]] " lacks map " lostMap[i] ", or most of its keys"
+      if (isOld(i) && heavierLosses(i) >= 10) {
+        print "more than ten losses: giving up the one after " name[i] ", although " why | "cat >&2"
+      } else {
+        kept[i] = kept[shownBy[i]] = 1
+        print "keeping " name[i] ": " why | "cat >&2"
+      }
+    }
+    for (i = 1; i <= files; i++) {
+      if (isOld(i) && !(i in kept)) print name[i]
     }
   }' | xargs -r -d '\n' rm --

@@ -257,6 +257,17 @@ func TestTheDailyBackupKeepsYoungFilesAndThoseBeforeALoss(t *testing.T) {
 	testsize.FullOnly(t)
 	fakeClient(t)
 	has := func(keys string) string { return "found map orders at revision 9, keys: " + keys + "\n" }
+	// queue returns the files of a map "queue" that is filled and emptied ten times. Each also has the text others.
+	queue := func(others string) []string {
+		const line = "found map queue at revision 9, keys: "
+		return slices.Repeat([]string{others + line + "5000\n", others + line + "0\n"}, 10)
+	}
+	upTo := func(first, last int) (all []int) {
+		for i := first; i <= last; i++ {
+			all = append(all, i)
+		}
+		return all
+	}
 	const week = 7 * 24 * time.Hour
 	for name, c := range map[string]struct {
 		age   time.Duration
@@ -272,6 +283,14 @@ func TestTheDailyBackupKeepsYoungFilesAndThoseBeforeALoss(t *testing.T) {
 		"in two steps": {2 * week, []string{has("10"), has("10"), has("6"), has("4")}, []int{1, 3}},
 		"leases end":   {2 * week, []string{has("9, with a lease: 8"), has("1")}, nil},
 		"damaged":      {2 * week, []string{has("9"), has("9"), "damaged", has("0")}, []int{1, 2, 3}},
+		// Of eleven losses, the oldest of the frequent or small ones goes.
+		"beside a queue": {
+			2 * week, append([]string{has("3"), has("0")}, queue(has("0"))...), append(upTo(0, 1), upTo(4, 21)...),
+		},
+		"small ones follow": {
+			2 * week, append([]string{has("900"), has("0")}, slices.Repeat([]string{has("2"), has("0")}, 10)...),
+			append(upTo(0, 1), upTo(4, 21)...),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
