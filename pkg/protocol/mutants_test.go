@@ -21,6 +21,12 @@ func mutants() []mutant.Mutant {
 	const versionOfChange = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
 	const versionOfPromote = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
 	const outside = "case !birth && !config.IsInSync(p.Primary.UUID):"
+	// Only replicas in sync have an address, so the check of the address would refuse the others, too.
+	anyAddress := mutant.Edit{
+		File: "registry/promote.go",
+		Old:  "case !birth && config.Addresses[",
+		New:  "case config.IsInSync(p.Primary.UUID) && config.Addresses[",
+	}
 	return []mutant.Mutant{
 		mutant.One("a removed standby counts until a configuration removes it", "replication/primary.go",
 			"if p.config.IsInSync(u) {\n\t\treturn true\n\t}",
@@ -35,11 +41,13 @@ func mutants() []mutant.Mutant {
 			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
 		{Rule: "Promote takes only a replica of the in-sync set", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: outside, New: "case !birth && !config.IsMember(p.Primary.UUID):"},
+			anyAddress,
 			{File: "failover/promote.go", Old: "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded", New: "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded"},
 		}},
 		{Rule: "Promote is judged on the set that it is applied to", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
 			{File: "registry/promote.go", Old: outside, New: "case false:"},
+			anyAddress,
 		}},
 		mutant.One("Promote leaves the in-sync set as it is", "registry/promote.go",
 			"\tconfig.Primary = p.Primary\n\tconfig.Down", "\tconfig.InSync = slices.DeleteFunc(config.InSync, func(u protocol.UUID) bool { return u == config.Primary.UUID && u != p.Primary.UUID })\n\tconfig.Primary = p.Primary\n\tconfig.Down"),

@@ -5,6 +5,7 @@ import (
 
 	"understudy.example/pkg/testkit/mutant"
 	"understudy.example/pkg/testkit/mutant/mutanttest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // orderMutants lists the rules for switchovers, maintenance, overrides and stopping
@@ -52,5 +53,7 @@ func orderMutants() []mutant.Mutant {
 
 // TestOrderMutants requires that the ordinary tests of this package find every mutant.
 func TestOrderMutants(t *testing.T) {
-	mutanttest.Run(t, orderMutants(), mutant.Trial{Package: "./..."}, nil)
+	// The searches of the full size would go on for a minute after another package has found the mutant.
+	trial := mutant.Trial{Package: "./...", Env: []string{testsize.Variable + "="}}
+	mutanttest.Run(t, orderMutants(), trial, nil)
 }

@@ -75,7 +75,7 @@ func (m Mutant) editedFiles() (map[string]string, error) {
 type Trial struct {
 	Package string        // an import path, or "." for the directory of the test
 	Tests   string        // a pattern as of go test -run; "" for all
-	Env     []string      // additional environment variables, as NAME=value
+	Env     []string      // additional environment variables, as NAME=value; they may select the short size
 	Limit   time.Duration // time limit for the tests; 0 means 5 minutes
 }
 
@@ -115,7 +115,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
 	// Env is cleared, or the tests would try their own mutants in turn.
-	cmd.Env = append(os.Environ(), append(slices.Clone(t.Env), Env+"=", testsize.Variable+"=1")...)
+	cmd.Env = slices.Concat(os.Environ(), []string{testsize.Variable + "=1"}, t.Env, []string{Env + "="})
 	out, err := cmd.CombinedOutput()
 	r := Result{Output: string(out), Took: time.Since(began)}
 	if err == nil {
