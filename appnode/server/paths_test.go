@@ -199,7 +199,7 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &view))
 	require.Equal(t, "m7", view.Name)
 	require.True(t, view.Serving)
-	require.EqualValues(t, 3, view.Size.Keys)
+	require.Equal(t, 3, view.Size.Keys)
 	for _, config := range assignment.Maps {
 		require.True(t, n.mapView(config, n.primaryHeartbeat(config)).Serving, config.Name)
 	}
