@@ -10,8 +10,8 @@ import (
 )
 
 // links stand on every way between the monitor and the nodes, and between the
-// nodes, and are cut as a network is: whatever is under way is held, and nobody
-// is told.
+// nodes, and are cut as a network is: whatever is under way is held, and neither
+// end gets an error.
 type links struct {
 	ctx context.Context
 

@@ -150,7 +150,7 @@ func newFilled(ctx context.Context, dir string, nodes int) (f filled, end func()
 	}
 	f.Cluster, err = cluster.Start(ctx, cluster.Options{
 		Binaries: binaries, Nodes: nodes, Monitors: 1, Dir: dir, Log: zerolog.Nop(),
-		// Nobody is to take the place of the node that is away.
+		// No spare may take the place of the node that is away.
 		MonitorFlags: []string{"-replace-after", "0"},
 	})
 	if err != nil {

@@ -44,7 +44,7 @@ func tempDir() (dir string, remove func(), err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("make a temporary directory: %w", err)
 	}
-	return dir, func() { _ = os.RemoveAll(dir) }, nil // it is temporary, and nobody could do more about it
+	return dir, func() { _ = os.RemoveAll(dir) }, nil // a temporary directory that stays does no harm
 }
 
 // size is what cluster to start.

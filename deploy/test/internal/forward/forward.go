@@ -47,7 +47,7 @@ type Forwarder struct {
 type pair struct {
 	in, out net.Conn // out is nil before it is dialled
 	kind    string   // "" before the first line is read
-	// abandoned: it carries nothing any more, and nobody is told.
+	// abandoned: it carries nothing any more, and neither end gets an error.
 	abandoned bool
 	broken    bool // it is at its end
 }
@@ -80,7 +80,7 @@ func (f *Forwarder) Set(kind string, c Cut) {
 	f.tell()
 }
 
-// tell wakes whoever waits for a change. mu is held.
+// tell wakes the goroutines that wait for a change. mu is held.
 func (f *Forwarder) tell() {
 	close(f.changed)
 	f.changed = make(chan struct{})

@@ -28,7 +28,7 @@ type verdict uint8
 const (
 	done    verdict = iota // applied, or read
 	refused                // certainly not applied: it may be sent again
-	unsure                 // nobody knows
+	unsure                 // the outcome is unknown
 	failed                 // a condition does not hold, or there is no such key
 	strange                // an answer that should not be
 )

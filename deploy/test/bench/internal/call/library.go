@@ -71,7 +71,7 @@ func options(req Request) (all []understudy.Option) {
 }
 
 // failure tells an error as the answer that it stands for. One without a code is
-// an attempt that nobody knows anything of.
+// an attempt whose outcome is unknown.
 func failure(err error) Answer {
 	code := problem.CodeOf(err)
 	if code == "" {

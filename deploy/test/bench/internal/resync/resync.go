@@ -42,7 +42,7 @@ type Options struct {
 	Readers int
 	For     time.Duration  // of the phases before and after
 	Limit   time.Duration  // for the node to be in sync
-	Second  func(s Second) // is told of each second
+	Second  func(s Second) // is called after each second
 }
 
 // Second is one second of the measurement.

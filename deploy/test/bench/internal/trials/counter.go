@@ -10,7 +10,7 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// counter increments a key by compare-and-set; nobody else writes it. So a
+// counter increments a key by compare-and-set; no other client writes it. So a
 // condition that does not hold is a write that was lost or applied twice.
 type counter struct {
 	*worker

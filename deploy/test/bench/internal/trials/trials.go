@@ -19,7 +19,7 @@ type Cluster interface {
 	Primary(ctx context.Context) (name, address string, err error)
 	// WaitReady waits until all wanted copies are in sync.
 	WaitReady(ctx context.Context) error
-	// Items returns all keys that begin with the prefix, once nobody writes any
+	// Items returns all keys that begin with the prefix, once no client writes any
 	// more, and fails if the copies differ.
 	Items(ctx context.Context, prefix string) ([]wire.Item, error)
 	// Remove deletes keys.
