@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -114,6 +115,7 @@ var (
 // TestMutants requires that the simulation finds every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
+	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which take minutes on a busy machine.
 	mutanttest.Run(t, slices.Concat(mutants(), copyMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := caughtBy.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant ended otherwise than by a finding:\n%s", r.Tail())
