@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -41,6 +42,9 @@ type ClientOptions struct {
 type Client struct {
 	*connSet             // the private connections
 	member   *poolMember // nil if there is no pool
+
+	// refusedSince is since when the server has refused each call of Serves; nil if it has not refused the last one.
+	refusedSince atomic.Pointer[time.Time]
 }
 
 // callSpec describes a call that is to be sent.
@@ -113,7 +117,25 @@ func (c *Client) Serves(ctx context.Context) error {
 		appendBody: func(b []byte) []byte { return binary.AppendUvarint(b, uint64(c.options.Map)) },
 	}
 	_, err := callAndDecode(ctx, c, spec, func(*kv.Decoder) struct{} { return struct{}{} })
+	c.noteServes(err)
 	return err
+}
+
+// noteServes takes the result of [Client.Serves]. A server that keeps refusing may not be the process that is meant.
+func (c *Client) noteServes(err error) {
+	if problem.CodeOf(err) == "" { // The server serves, or has not answered.
+		c.refusedSince.Store(nil)
+		return
+	}
+	c.refusedSince.CompareAndSwap(nil, new(time.Now()))
+	if since := c.refusedSince.Load(); since == nil || time.Since(*since) < recheckInterval {
+		return
+	}
+	if c.member != nil {
+		c.member.set.recheckAddress()
+	} else {
+		c.recheckAddress()
+	}
 }
 
 // Range implements [kv.Service]. A large page stays charged to the budget until the caller closes it or reads on.

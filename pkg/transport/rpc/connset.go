@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -26,6 +27,9 @@ const (
 	replaceInterval = time.Second
 	// needlessReplaceInterval is used instead after an attempt which showed that the peer was only slow.
 	needlessReplaceInterval = 10 * time.Second
+	// recheckInterval is how long a server must refuse to serve before its address is dialed again, and the least time
+	// between two such dials.
+	recheckInterval = time.Second
 	// separationPeriod is how long large and small calls use different connections after one was replaced.
 	separationPeriod = time.Minute
 	// maxSmallCall is the size in bytes up to which a call is small. With all headers it fits into one packet on any
@@ -60,6 +64,7 @@ type connSet struct {
 	slots            []slot
 	closed           bool
 	replaceNotBefore time.Time // the earliest time for the next attempt to replace a silent connection
+	recheckNotBefore time.Time // the earliest time for the next dial of recheckAddress
 	separateUntil    time.Time // the end of the separation of large and small calls; zero if there never was one
 }
 
@@ -289,6 +294,44 @@ func (c *connSet) replaceSilent(silent *clientConn) {
 	}
 	c.replaceNotBefore = time.Now().Add(replaceInterval)
 	c.startDial(silentSlot)
+}
+
+// recheckAddress dials once more, and drains the connections that lead to another IP address than the new one.
+//
+// A name can move to another machine, as when containers swap their addresses. A connection that was dialed with the
+// old answer of the resolver then leads to the wrong process. That process answers, so nothing else would end the
+// connection.
+func (c *connSet) recheckAddress() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed || time.Now().Before(c.recheckNotBefore) {
+		return
+	}
+	c.recheckNotBefore = time.Now().Add(recheckInterval)
+	c.goroutines.Go(func() {
+		ctx, cancel := context.WithTimeout(c.ctx, c.options.DialTimeout)
+		defer cancel()
+		socket, err := c.options.Dial(ctx, "tcp", c.options.Address)
+		if err != nil {
+			return
+		}
+		defer socket.Close()
+		for _, conn := range c.connsNotTo(socket.RemoteAddr()) {
+			conn.drain()
+		}
+	})
+}
+
+// connsNotTo returns the connections in slots whose other end is not at an address.
+func (c *connSet) connsNotTo(remote net.Addr) (conns []*clientConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, s := range c.slots {
+		if s.conn != nil && s.conn.socket.RemoteAddr().String() != remote.String() {
+			conns = append(conns, s.conn)
+		}
+	}
+	return conns
 }
 
 // vacate removes a connection from its slot, if it is still in one.

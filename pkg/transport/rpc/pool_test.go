@@ -3,15 +3,18 @@ package rpc
 import (
 	"context"
 	"net"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 )
@@ -43,6 +46,50 @@ func (s *service) stick() *atomic.Int32 {
 		return &kv.TxnResult{}, ctx.Err()
 	}
 	return stuck
+}
+
+// Two containers have swapped their addresses, and the name of one still led to the other when it was dialed.
+func TestAConnectionToTheWrongProcessIsReplaced(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		const wrongAddress = "c:80"
+		refuse := func(context.Context, protocol.MapID, bool) error {
+			return problem.Errorf(problem.NotPrimary, "this is another node")
+		}
+		wrong := NewServer(Services{Serves: refuse}, f.memory, zerolog.Nop())
+		listener, err := f.net.Host("c").Listen(t.Context(), wrongAddress)
+		require.NoError(t, err)
+		server := &http.Server{Handler: wrong, ReadHeaderTimeout: time.Second}
+		var serving sync.WaitGroup
+		serving.Go(func() { _ = server.Serve(listener) })
+		defer serving.Wait()
+		defer server.Close()
+		defer wrong.Close()
+
+		var resolved atomic.Value
+		var dials atomic.Int32
+		resolved.Store(wrongAddress)
+		dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
+			dials.Add(1)
+			return f.net.Host("a").Dial(ctx, network, resolved.Load().(string))
+		}
+		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error { return nil }
+		c := NewClient(ClientOptions{Dial: dial, Address: address, Pool: new(Pool)})
+		defer c.Close()
+		probeFor := func(d time.Duration) (err error) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+				err = c.Serves(t.Context())
+			}
+			return err
+		}
+
+		require.Error(t, probeFor(recheckInterval))
+		require.EqualValues(t, 1, dials.Load(), "a short refusal is part of every failover")
+		require.Error(t, probeFor(3*recheckInterval))
+		require.EqualValues(t, 4, dials.Load(), "one more in each interval")
+		resolved.Store(address)
+		require.NoError(t, probeFor(2*recheckInterval))
+		require.EqualValues(t, 6, dials.Load(), "the last check, and the new connection")
+	})
 }
 
 func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
