@@ -171,6 +171,20 @@ func TestFullPrimaryThatCannotBeginGivesWayAtOnce(t *testing.T) {
 	f.promotes("A", "primary-full")
 }
 
+// The standby could not begin either, so the two would take turns without end.
+func TestFullPrimaryThatCannotBeginStaysIfTheStandbyIsFull(t *testing.T) {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.nodes["A"].Disk.Full = true
+	f.passes(time.Second)
+	f.promotes("B", "primary-full")
+	f.nodes["B"].Disk.Full = true
+	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 2, Position: protocol.Position{Epoch: 2, Seq: 10}}}
+	f.passes(time.Second)
+	f.forget()
+	f.passes(2 * time.Second)
+	require.Empty(t, f.promotions())
+}
+
 func TestStandbyMustBeReachedToRelieve(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	f.m.Reached("B", false, f.now)
