@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/k3s-io/kine/pkg/client"
-	"github.com/k3s-io/kine/pkg/daemon/endpoint"
+	"github.com/k3s-io/kine/pkg/endpoint"
 )
 
 // timeout is the time that k3s gives its datastore for a request.
