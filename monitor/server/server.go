@@ -162,6 +162,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Address:       o.Address(),
 		Dir:           o.Data,
 		Reserve:       reserve,
+		BeforeWrite:   o.BeforeLogWrite,
 		Peers:         o.Peers,
 		Settings:      o.Settings,
 		Program:       o.Program,

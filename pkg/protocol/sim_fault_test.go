@@ -31,7 +31,7 @@ func (w *world) drawFaults() faultMix {
 		(*world).crash, (*world).loseDisk, (*world).freeze, (*world).cutLink, (*world).isolate,
 		(*world).breakStream, (*world).killMonitor, (*world).freezeMonitor, (*world).yield, (*world).operate, (*world).powerCut,
 		(*world).switchOver, (*world).failOver, (*world).pauseAwhile, (*world).handOff, (*world).removeNode,
-		(*world).copyDirectory, (*world).moveNode, (*world).restoreBackup,
+		(*world).copyDirectory, (*world).moveNode, (*world).restoreBackup, (*world).hangMonitorDisks,
 	} {
 		if some() {
 			f.kinds = append(f.kinds, kind)
@@ -204,7 +204,7 @@ func (w *world) heal() {
 	w.calm = true
 	w.cuts = map[[2]string]time.Time{}
 	for i, m := range w.monitors {
-		m.frozen = w.now
+		m.frozen, m.disk = w.now, monitorDisk{}
 		if m.dead {
 			w.startMonitor(i)
 		}

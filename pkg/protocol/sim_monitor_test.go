@@ -22,6 +22,7 @@ type monitorProcess struct {
 	known  registry.Registry // what it has applied; a follower may be behind
 	dead   bool
 	frozen time.Time
+	disk   monitorDisk
 	led    bool // since it started
 }
 
@@ -34,6 +35,7 @@ func (w *world) startMonitors() {
 	w.monitor = w.monitors[0]
 	w.after(w.upTo(300*time.Millisecond), w.elect)
 	w.every(50*time.Millisecond, func() bool {
+		w.watchLeaderDisk()
 		if !w.monitor.well() {
 			w.after(w.upTo(400*time.Millisecond), w.elect)
 		} else if f := w.monitor.frozen; !w.monitor.led && !f.IsZero() && w.now.Sub(f) > 400*time.Millisecond {
@@ -65,7 +67,9 @@ func (w *world) startMonitor(number int) {
 }
 
 // well reports whether a monitor takes part in the registry.
-func (m *monitorProcess) well() bool { return !m.dead && !m.w.now.Before(m.frozen) }
+func (m *monitorProcess) well() bool {
+	return !m.dead && !m.w.now.Before(m.frozen) && (!m.disk.silent || !m.hangs())
+}
 
 // elect makes a healthy monitor the leader: the present one if possible.
 func (w *world) elect() {
@@ -73,13 +77,7 @@ func (w *world) elect() {
 		w.lead(w.monitor)
 		return
 	}
-	var able []*monitorProcess
-	for _, m := range w.monitors {
-		if m.well() {
-			able = append(able, m)
-		}
-	}
-	if len(able)*2 > len(w.monitors) {
+	if able := w.electable(); len(able)*2 > len(w.monitors) {
 		w.lead(able[w.rng.IntN(len(able))])
 	}
 }
@@ -155,6 +153,10 @@ func (m *monitorProcess) carryOut() {
 // may be applied late, when another monitor leads.
 func (m *monitorProcess) propose(c registry.Command) {
 	if m != m.w.monitor || (m.w.faults.lossy && m.w.chance(20)) {
+		return
+	}
+	if m.hangs() {
+		m.w.after(100*time.Millisecond, func() { m.event(func() { m.propose(c) }) })
 		return
 	}
 	registry := m.w.loss.lives

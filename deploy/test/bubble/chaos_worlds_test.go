@@ -36,6 +36,7 @@ var worlds = []world{
 	{"forgetful", (*chaos).forgetRegistry},
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
+	{"hung", (*chaos).hangLeaderDisk},
 	{"names", (*chaos).harmNames},
 	{"late", (*chaos).orderLate},
 }

@@ -47,6 +47,8 @@ type cluster struct {
 	strangers map[string]*stranger
 	http      *client
 	ledger    *ledger
+
+	logDisks map[string]*logDisk // of the monitors' present processes
 }
 
 type clusterOptions struct {
@@ -102,6 +104,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 		nodes: map[string]*node{}, strangers: map[string]*stranger{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
+	c.logDisks = map[string]*logDisk{}
 	c.http = newClient(c.clientDial(clientHost))
 	for _, name := range c.monitorNames() {
 		c.http.monitors = append(c.http.monitors, monitorAt(name))

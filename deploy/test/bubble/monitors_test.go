@@ -57,7 +57,12 @@ func (c *cluster) startMonitorOf(name string) {
 	if c.opts.monitor != nil {
 		c.opts.monitor(&o)
 	}
-	c.monitors[name] = run(func(ctx context.Context) error { return monitor.Run(ctx, o) })
+	disk := new(logDisk)
+	c.logDisks[name] = disk
+	c.monitors[name] = run(func(ctx context.Context) error {
+		o.BeforeLogWrite = func() { disk.write(ctx) }
+		return monitor.Run(ctx, o)
+	})
 }
 
 // stopMonitorOf has a monitor end by itself, as SIGTERM does.

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -35,6 +36,9 @@ const (
 // errLinkDisabled is the error of Dial while the link is disabled.
 var errLinkDisabled = errors.New("this monitor does not vote yet: it first checks its log with the other monitors")
 
+// errLinkSilent is the error of Dial while the link is silent.
+var errLinkSilent = errors.New("this monitor lets the others elect a leader, because its disk hangs")
+
 // link carries Raft's messages between monitors over their HTTP port, so that Raft needs no port, encryption or
 // login of its own. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade, and
 // [raft.StreamLayer] for Raft's network transport.
@@ -47,6 +51,9 @@ var errLinkDisabled = errors.New("this monitor does not vote yet: it first check
 //   - A monitor on an old copy of its directory has the right id, but has forgotten votes too. Raft cannot be
 //     paused, so the link is the switch: while it is disabled, it has no connections in either direction. It starts
 //     disabled, and [Membership] enables it after it has checked the log.
+//
+// A silent link has no connections either. That is a second switch, for a leader whose disk hangs: see
+// [Membership.watchStalls].
 //
 // Raft can record a new address only through a leader, and cannot elect one if all monitors have moved. So Dial
 // prefers the addresses that Membership has found (setMoved) to those in Raft's configuration.
@@ -61,6 +68,7 @@ type link struct {
 	incoming chan net.Conn
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
+	silent   atomic.Bool // changes only under mu; readers need no lock
 
 	mu      sync.Mutex // guards the fields below
 	enabled bool
@@ -93,6 +101,17 @@ func (l *link) setEnabled(enabled bool) {
 	}
 }
 
+// setSilent begins or ends a silence, and reports whether that is a change. Its beginning closes all connections.
+func (l *link) setSilent(silent bool) (changed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	changed = l.silent.Swap(silent) != silent
+	if silent {
+		l.closeAll()
+	}
+	return changed
+}
+
 // setMoved sets the current host:port, by id, of voters that have moved. The map must not be
 // modified afterwards.
 func (l *link) setMoved(moved map[raft.ServerID]string) {
@@ -113,6 +132,9 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 	if !enabled {
 		return nil, errLinkDisabled
 	}
+	if l.silent.Load() {
+		return nil, errLinkSilent
+	}
 	ctx, cancel := context.WithTimeout(l.ctx, timeout)
 	defer cancel()
 	path := wire.PathRaft + "?" + queryTo + "=" + id
@@ -131,6 +153,9 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch to := r.URL.Query().Get(queryTo); {
 	case !enabled || l.ctx.Err() != nil:
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is just starting or stopping"))
+		return
+	case l.silent.Load():
+		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkSilent))
 		return
 	case to != string(l.self):
 		web.WriteError(w, problem.Errorf(problem.WrongCluster,
@@ -162,12 +187,12 @@ func (l *link) Accept() (net.Conn, error) {
 	}
 }
 
-// track registers an open connection, so that closeAll finds it. If the link was disabled or closed meanwhile, it
-// closes the connection instead.
+// track registers an open connection, so that closeAll finds it. If the link was disabled, silenced or closed
+// meanwhile, it closes the connection instead.
 func (l *link) track(c *conn) (*conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ctx.Err() != nil || !l.enabled {
+	if l.ctx.Err() != nil || !l.enabled || l.silent.Load() {
 		return nil, errors.Join(net.ErrClosed, c.Conn.Close())
 	}
 	c.link = l

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -16,7 +18,9 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 )
 
 // LogFile is the name of Raft's log in the data directory.
@@ -40,7 +44,12 @@ const lockTimeout = time.Second
 // standby could be promoted while the monitors' disks are full.
 type logStore struct {
 	*raftboltdb.BoltStore
-	reserve *disk.Reserve
+	reserve       *disk.Reserve
+	beforeWrite   func()    // may be nil
+	writesChanged wake.Bell // rings when a write begins or ends
+
+	mu     sync.Mutex  // guards writes
+	writes []time.Time // when each unfinished write began, the oldest first
 
 	// Only Raft's main goroutine uses the fields below.
 	pause     func() time.Duration // returns the least time between two writes of entries; may be nil
@@ -83,7 +92,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	}
 	options := &bbolt.Options{Timeout: lockWait(ctx), FreelistType: bbolt.FreelistMapType}
 	path := filepath.Join(dir, LogFile)
-	store := &logStore{reserve: o.Reserve}
+	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, writesChanged: wake.NewBell()}
 	err := catchDamage(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
 			return err
@@ -306,6 +315,44 @@ func readUint64(store *logStore, key string) (uint64, error) {
 	return n, err
 }
 
+// write runs one write to the file, and counts it as unfinished meanwhile.
+func (s *logStore) write(do func() error) error {
+	s.mu.Lock()
+	began := time.Now()
+	s.writes = append(s.writes, began)
+	s.mu.Unlock()
+	s.writesChanged.Ring()
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		i := slices.Index(s.writes, began)
+		s.writes = slices.Delete(s.writes, i, i+1)
+		s.writesChanged.Ring()
+	}()
+	if s.beforeWrite != nil {
+		s.beforeWrite()
+	}
+	return s.reserve.Do(do)
+}
+
+// waited returns how long the oldest unfinished write has waited, or 0 if there is none.
+func (s *logStore) waited() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.writes) == 0 {
+		return 0
+	}
+	return max(time.Since(s.writes[0]), time.Nanosecond)
+}
+
+// stalledMS returns the result of waited in milliseconds, or 0 if the disk does not count as stalled.
+func (s *logStore) stalledMS() int64 {
+	if waited := s.waited(); waited >= failover.LogStallTimeout {
+		return waited.Milliseconds()
+	}
+	return 0
+}
+
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
@@ -316,20 +363,20 @@ func (s *logStore) StoreLogs(entries []*raft.Log) error {
 		time.Sleep(time.Until(s.lastWrite.Add(s.pause())))
 	}
 	defer func() { s.lastWrite = time.Now() }()
-	return s.reserve.Do(func() error { return s.BoltStore.StoreLogs(entries) })
+	return s.write(func() error { return s.BoltStore.StoreLogs(entries) })
 }
 
 // DeleteRange implements [raft.LogStore].
 func (s *logStore) DeleteRange(first, last uint64) error {
-	return s.reserve.Do(func() error { return s.BoltStore.DeleteRange(first, last) })
+	return s.write(func() error { return s.BoltStore.DeleteRange(first, last) })
 }
 
 // Set implements [raft.StableStore].
 func (s *logStore) Set(key, value []byte) error {
-	return s.reserve.Do(func() error { return s.BoltStore.Set(key, value) })
+	return s.write(func() error { return s.BoltStore.Set(key, value) })
 }
 
 // SetUint64 implements [raft.StableStore].
 func (s *logStore) SetUint64(key []byte, value uint64) error {
-	return s.reserve.Do(func() error { return s.BoltStore.SetUint64(key, value) })
+	return s.write(func() error { return s.BoltStore.SetUint64(key, value) })
 }

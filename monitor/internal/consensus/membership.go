@@ -65,7 +65,8 @@ var ErrLogRewound = errors.New("this monitor's registry log is older than before
 //   - A new address. A round tries the address in Raft's configuration and that of -peers, and gives the link the
 //     one that works. So monitors that have all moved can elect a leader, which then records the new addresses.
 //
-// Run has one goroutine. The other exported methods run in their callers' goroutines, mostly HTTP handlers.
+// Run makes the rounds, and starts two more goroutines, which are in stall.go: writeLog and watchStalls. The other
+// exported methods run in their callers' goroutines, mostly HTTP handlers.
 // changeLock is held for a whole change of the voters or of the feature level, including its network calls. mu is
 // held only briefly, and is taken before the link's mutex.
 //
@@ -78,6 +79,9 @@ type Membership struct {
 	// changeLock is a mutex for which a caller can wait with a context: see lockChange.
 	changeLock chan struct{}
 	rewound    chan struct{} // closed after rewoundErr has been set
+
+	roundEnded wake.Bell         // asks writeLog to store the progress of the others
+	testWrites chan chan<- error // asks writeLog for a test write and its result
 
 	mu         sync.Mutex        // guards the fields below
 	lastRound  map[string]answer // by monitor name; replaced, never modified
@@ -101,6 +105,8 @@ func NewMembership(s *Store) *Membership {
 		client:     &http.Client{Transport: transport},
 		changeLock: make(chan struct{}, 1),
 		rewound:    make(chan struct{}),
+		roundEnded: wake.NewBell(),
+		testWrites: make(chan chan<- error),
 		lastRound:  map[string]answer{},
 	}
 }
@@ -108,6 +114,12 @@ func NewMembership(s *Store) *Membership {
 // Run keeps this monitor in the registry until ctx ends. Its only error wraps [ErrLogRewound].
 func (m *Membership) Run(ctx context.Context) error {
 	defer m.client.CloseIdleConnections()
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	helpers.Go(func() { m.writeLog(ctx) })
+	helpers.Go(func() { m.watchStalls(ctx) })
 	lastJoin := time.Time{}
 	for {
 		m.runRound(ctx)
@@ -185,8 +197,8 @@ func (a answer) isFrom(id string) bool {
 	return a.err == nil && a.self.ID != "" && (id == "" || a.self.ID == id)
 }
 
-// runRound exchanges descriptions with all other monitors at the same time. It keeps their answers, stores the
-// progress of their logs, and gives the link the addresses of voters that have moved.
+// runRound exchanges descriptions with all other monitors at the same time. It keeps their answers, has the
+// progress of their logs stored, and gives the link the addresses of voters that have moved.
 func (m *Membership) runRound(ctx context.Context) {
 	others := m.others()
 	heard := make(map[string]answer, len(others))
@@ -209,7 +221,7 @@ func (m *Membership) runRound(ctx context.Context) {
 	m.mu.Lock()
 	m.lastRound = heard
 	m.mu.Unlock()
-	m.saveProgress(heard)
+	m.roundEnded.Ring()
 }
 
 // locate asks a monitor at all its possible addresses at the same time, and returns the best answer. That is the
@@ -270,10 +282,17 @@ func (m *Membership) answers() map[string]answer {
 	return m.lastRound
 }
 
-// Meet is the receiving side of meet: it checks another monitor's description, and returns this one's.
+// Meet is the receiving side of meet: it checks another monitor's description, and returns this one's. For a
+// leader whose disk is stalled, it first tests its own disk.
 func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
-	return m.Self()
+	if !isStalledLeader(who) {
+		return m.Self()
+	}
+	fast := m.isDiskFast()
+	self := m.Self()
+	self.FastDisk, self.Reaches = fast, m.reached()
+	return self
 }
 
 // Self describes this monitor.
@@ -297,6 +316,7 @@ func (m *Membership) introduction() wire.MonitorSelf {
 		Leader:     m.Store.LeaderName(),
 		Held:       m.Store.progress(),
 		Known:      m.Store.seenProgress(),
+		StalledMS:  m.Store.logs.stalledMS(),
 		Encryption: m.Encryption(),
 	}
 }
@@ -489,6 +509,7 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 		Address:    m.Address,
 		Leader:     leader == m.Name,
 		Reachable:  true,
+		StalledMS:  m.Store.logs.stalledMS(),
 		Program:    m.Program,
 		Encryption: m.Encryption(),
 	}}
@@ -497,6 +518,7 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
 		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
+			v.StalledMS = a.self.StalledMS
 		}
 		out = append(out, v)
 	}

@@ -87,6 +87,8 @@ type Store struct {
 	seen         atomic.Pointer[map[string]wire.LogProgress] // the result of seenProgress
 	commandCache atomic.Pointer[commandIndex]                // the last result of lastCommandIndex
 
+	silenceChanged wake.Bell // wakes watchLeadership when a silence begins or ends
+
 	changed wake.Bell          // wakes announceCommits after the state has changed
 	stop    context.CancelFunc // ends watchLeadership and announceCommits
 	loops   sync.WaitGroup     // waits for these two
@@ -111,7 +113,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
-	s := &Store{opts: o, logs: logs, changed: wake.NewBell()}
+	s := &Store{opts: o, logs: logs, changed: wake.NewBell(), silenceChanged: wake.NewBell()}
 	s.fsm = newFSM(o.Program, func(state registry.Registry) {
 		s.changed.Ring()
 		o.OnChange(state)
@@ -218,19 +220,46 @@ func (s *Store) Link() http.Handler { return s.link }
 // Cluster is empty until the registry has been created.
 func (s *Store) State() registry.Registry { return *s.fsm.state.Load() }
 
-// IsLeader reports whether this monitor leads and has applied the commands of all earlier leaders.
+// IsLeader reports whether this monitor leads and has applied the commands of all earlier leaders. It is false
+// while this monitor is silent.
 func (s *Store) IsLeader() bool { return s.leading.Load() }
 
-// LeaderName returns the name of the monitor that leads, or "" while none is known.
+// LeaderName returns the name of the monitor that leads, or "" while none is known. A follower whose disk is
+// stalled applies no commands. It names no leader, so that clients ask another monitor for the status.
 func (s *Store) LeaderName() string {
-	_, id := s.raft.LeaderWithID()
+	_, id := s.leader()
+	if id != s.identity.raftID() && s.logs.stalledMS() > 0 {
+		return ""
+	}
 	return monitorName(id)
 }
 
 // leaderAddress returns the leader's host:port, or "" while no leader is known.
 func (s *Store) leaderAddress() string {
-	address, _ := s.raft.LeaderWithID()
+	address, _ := s.leader()
 	return hostPort(address)
+}
+
+// leader returns the leader that Raft knows, or none while this monitor is silent. Raft's main goroutine may then be
+// waiting for the disk, and does not notice that it has lost the other voters.
+func (s *Store) leader() (raft.ServerAddress, raft.ServerID) {
+	if s.link.silent.Load() {
+		return "", ""
+	}
+	return s.raft.LeaderWithID()
+}
+
+// setSilent begins or ends this monitor's silence towards the other voters: see [Membership.watchStalls].
+func (s *Store) setSilent(silent bool) {
+	if !s.link.setSilent(silent) {
+		return
+	}
+	s.silenceChanged.Ring()
+	if silent {
+		s.opts.Log.Warn().Msg("the disk hangs: this monitor falls silent, so that the others elect a leader")
+	} else {
+		s.opts.Log.Info().Msg("the disk writes again: this monitor ends its silence")
+	}
 }
 
 // Term returns Raft's current term.
@@ -386,6 +415,10 @@ func (s *Store) watchLeadership(ctx context.Context) {
 			// again, and another leader may have added commands in between.
 			s.setLeading(false)
 			s.setLeading(leads && s.takeOver(ctx))
+		case <-s.silenceChanged:
+			// After a silence, only a new barrier shows whether this monitor still leads.
+			s.setLeading(false)
+			s.setLeading(s.takeOver(ctx))
 		}
 	}
 }
@@ -398,10 +431,10 @@ func (s *Store) setLeading(leads bool) {
 	}
 }
 
-// takeOver repeats prepareToLead until it succeeds. It returns false if this monitor loses the leadership first, or
-// stops.
+// takeOver repeats prepareToLead until it succeeds. It returns false if this monitor loses the leadership first,
+// falls silent, or stops.
 func (s *Store) takeOver(ctx context.Context) bool {
-	for s.raft.State() == raft.Leader && ctx.Err() == nil && s.fsm.err() == nil {
+	for s.raft.State() == raft.Leader && !s.link.silent.Load() && ctx.Err() == nil && s.fsm.err() == nil {
 		err := s.prepareToLead(ctx)
 		if err == nil {
 			return true

@@ -246,6 +246,15 @@ func (s *Store) saveProgress(heard map[string]wire.LogProgress) error {
 	return nil
 }
 
+// testWrite makes a small write to the log's file, which changes nothing that is ever read.
+func (s *Store) testWrite() error {
+	if !s.addPending() {
+		return ErrClosed
+	}
+	defer s.pending.Done()
+	return s.logs.SetUint64([]byte(keyTest), 1)
+}
+
 // loadProgress reads what saveProgress has stored in earlier runs.
 func (s *Store) loadProgress() error {
 	known := map[string]wire.LogProgress{}

@@ -73,6 +73,8 @@ type Membership interface {
 	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
 	// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
 	WhyWaiting() string
+	// WhyStalled returns which stalled disk of a monitor keeps the registry from changing, or "".
+	WhyStalled(leader string) string
 	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
 	IsVoter() bool
 }

@@ -73,6 +73,8 @@ func (fakeMembership) IsVoter() bool { return true }
 
 func (fakeMembership) WhyWaiting() string { return "" }
 
+func (fakeMembership) WhyStalled(string) string { return "" }
+
 func (fakeMembership) AskHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 
 func at(epoch protocol.Epoch) registry.Registry {

@@ -159,6 +159,9 @@ func (c *Coordinator) whyStuck(leader string) string {
 	if why := c.opts.Membership.WhyWaiting(); why != "" {
 		return why
 	}
+	if why := c.opts.Membership.WhyStalled(leader); why != "" {
+		return why
+	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
 	}

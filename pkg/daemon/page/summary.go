@@ -160,6 +160,10 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		if !m.Reachable {
 			all = append(all, notReached(by, m.Name))
 		}
+		if m.StalledMS > 0 {
+			all = append(all, fmt.Sprintf("the disk of monitor %s hangs, or is very slow: a write has waited for %d s",
+				m.Name, m.StalledMS/1000))
+		}
 	}
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))

@@ -108,7 +108,7 @@ func examples() map[string]any {
 			ByNode:  "app1",
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
-			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}},
+			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, Program: program, Encryption: encryption}},
 			Maps: []MapView{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
@@ -166,9 +166,10 @@ func examples() map[string]any {
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
 			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
+			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}}},
+		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, Program: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

@@ -43,6 +43,13 @@ type MonitorSelf struct {
 	Waits      Waits            `json:"waits,omitzero"`
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
+
+	// StalledMS is how long a write to this monitor's log has waited, in milliseconds. It is 0 below one second.
+	StalledMS int64 `json:"stalled_ms,omitzero"`
+	// FastDisk and Reaches are set only in an answer to a leader whose disk is stalled. FastDisk is true if a test
+	// write was fast enough for an election. Reaches has the names of the monitors that answer this one.
+	FastDisk bool     `json:"fast_disk,omitzero"`
+	Reaches  []string `json:"reaches,omitempty"`
 }
 
 // LogProgress is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither

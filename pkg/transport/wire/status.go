@@ -223,6 +223,8 @@ type MonitorView struct {
 	Address   string `json:"address"`
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
+	// StalledMS is how long a write to its log has waited, in milliseconds. It is 0 below one second.
+	StalledMS int64 `json:"stalled_ms,omitzero"`
 
 	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
 	Encryption *Encryption      `json:"encryption,omitempty"`

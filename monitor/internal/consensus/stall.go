@@ -1,0 +1,137 @@
+package consensus
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// testWriteInterval is the time between two test writes to the log. An idle registry writes once a minute, and the
+	// status would not show a disk that hangs until then.
+	testWriteInterval = 10 * time.Second
+	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, and that must stay.
+	stallRoundInterval = 500 * time.Millisecond
+	// minSilence is the least time of a silence. It is long enough for the leadership to end. Otherwise a disk that
+	// needs just over a second for each write would interrupt its leader at each write, and never have it replaced.
+	minSilence = time.Second
+	// keyTest is the key in Raft's stable store that a test write sets. Nothing reads it.
+	keyTest = "Test"
+)
+
+// watchStalls makes this monitor fall silent while it leads and its disk hangs, until ctx ends.
+//
+// Raft writes the log in its main goroutine, and sends heartbeats from others. So a leader whose disk hangs commits
+// nothing, and still prevents every election. It cannot transfer the leadership or step down, because both need the
+// main goroutine. Holding back the heartbeats is not enough either: the pipeline to each follower carries empty
+// messages, which count as contact. So the link closes all connections, and the others elect as after a crash. To Raft
+// this is a network fault, so it is always safe.
+//
+// It is not always useful. A leader on a slow disk still commits, but voters on slow disks never finish an election.
+// Earlier writes do not show the others' speed: all may use one storage that has just stalled, and they receive an
+// entry only after the leader has written it. So each monitor makes a test write when a stalled leader meets it, and
+// [failover.Voters.FallsSilent] decides on these answers.
+//
+// The silence lasts until no write is stalled any more, whatever the others answer meanwhile. Otherwise a heartbeat
+// could interrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
+func (m *Membership) watchStalls(ctx context.Context) {
+	logs := m.Store.logs
+	for {
+		var again <-chan time.Time
+		switch waited := logs.waited(); {
+		case waited < failover.LogStallTimeout:
+			m.Store.setSilent(false)
+			if waited > 0 {
+				again = time.After(failover.LogStallTimeout - waited)
+			}
+		case m.Store.LeaderName() == m.Name:
+			m.runRound(ctx)
+			if m.describeVoters().FallsSilent(m.Name) {
+				m.Store.setSilent(true)
+				_ = wake.Sleep(ctx, minSilence) // The select below notices the end of ctx.
+			}
+			again = time.After(stallRoundInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-logs.writesChanged:
+		case <-again:
+		}
+	}
+}
+
+// writeLog makes the membership's writes to the log, one at a time, until ctx ends. Rounds and handlers leave them to
+// this goroutine, because they must go on while the disk hangs.
+func (m *Membership) writeLog(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.roundEnded:
+			m.saveProgress(m.answers())
+		case result := <-m.testWrites:
+			result <- m.Store.testWrite()
+		case <-time.After(wake.Until(testWriteInterval)):
+			_ = m.Store.testWrite() // Only its time matters. The probe of the disk reports errors.
+		}
+	}
+}
+
+// isDiskFast makes a test write, and reports whether it succeeds within [failover.FastLogWrite].
+func (m *Membership) isDiskFast() bool {
+	timeout := time.NewTimer(failover.FastLogWrite)
+	defer timeout.Stop()
+	result := make(chan error, 1)
+	select {
+	case m.testWrites <- result:
+	case <-timeout.C:
+		return false
+	}
+	select {
+	case err := <-result:
+		return err == nil
+	case <-timeout.C:
+		return false
+	}
+}
+
+// isStalledLeader reports whether a description is that of a leader whose disk is stalled.
+func isStalledLeader(who wire.MonitorSelf) bool { return who.StalledMS > 0 && who.Leader == who.Name }
+
+// reached returns the names of the other monitors that have answered in the last round.
+func (m *Membership) reached() (names []string) {
+	heard := m.answers()
+	for _, o := range m.others() {
+		if heard[o.name].isFrom(o.id) {
+			names = append(names, o.name)
+		}
+	}
+	return names
+}
+
+// describeVoters describes the voters by their answers in the last round, and this monitor as it is now.
+func (m *Membership) describeVoters() failover.Voters {
+	heard := m.answers()
+	var out failover.Voters
+	for _, member := range slices.DeleteFunc(m.Store.members(), func(o Member) bool { return !o.Voter }) {
+		v := failover.Voter{Name: member.Name}
+		switch a := heard[member.Name]; {
+		case member.ID == m.Store.id():
+			v.Answers, v.Waited = true, m.Store.logs.waited()
+		case a.isFrom(member.ID):
+			v.Answers, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
+			v.Fast, v.Reaches = a.self.FastDisk, a.self.Reaches
+		}
+		out = append(out, v)
+	}
+	return out
+}
+
+// WhyStalled returns which stalled disk keeps the registry from changing, or "". leader is the name of the leading
+// monitor.
+func (m *Membership) WhyStalled(leader string) string { return m.describeVoters().WhyStalled(leader) }

@@ -1,0 +1,61 @@
+package consensus
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
+)
+
+// stall begins a write to a monitor's log that takes the given time. Raft's own writes go on.
+func (p *process) stall(d time.Duration) {
+	go func() { _ = p.Store.logs.write(func() error { time.Sleep(d); return nil }) }()
+}
+
+func TestALeaderFallsSilentAfterASecond(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m1, m2, _ := three(s)
+		m1.stall(5 * time.Second)
+		time.Sleep(failover.LogStallTimeout - time.Millisecond)
+		require.True(t, m1.Store.IsLeader())
+		time.Sleep(2 * time.Millisecond)
+		require.False(t, m1.Store.IsLeader())
+		require.Empty(t, m1.Store.LeaderName())
+		m1.Store.link.mu.Lock()
+		open := len(m1.Store.link.conns)
+		m1.Store.link.mu.Unlock()
+		require.Zero(t, open)
+		time.Sleep(10 * time.Second)
+		require.Regexp(t, "m[23]", m2.Store.LeaderName())
+		require.Equal(t, m2.Store.LeaderName(), m1.Store.LeaderName())
+	})
+}
+
+// A monitor of 0.1.0 answers, and says nothing about its disk.
+func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m1, _, m3 := three(s)
+		m3.stop() // Without Run it makes no test write.
+		require.NoError(t, <-m3.ended)
+		m1.stall(3 * time.Second)
+		time.Sleep(2500 * time.Millisecond)
+		require.True(t, m1.Store.IsLeader())
+		require.Contains(t, m1.WhyStalled("m1"), "monitor m1 leads, and its disk has not completed a write for 2s")
+		time.Sleep(time.Second)
+		require.Empty(t, m1.WhyStalled("m1"))
+	})
+}
+
+func TestOnlyAStalledLeaderGetsATestWrite(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, m2, _ := three(s)
+		require.False(t, m2.Meet(wire.MonitorSelf{Name: "m1", Leader: "m1"}).FastDisk)
+		require.False(t, m2.Meet(wire.MonitorSelf{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
+		self := m2.Meet(wire.MonitorSelf{Name: "m1", Leader: "m1", StalledMS: 1000})
+		require.True(t, self.FastDisk)
+		require.Equal(t, []string{"m1", "m3"}, self.Reaches)
+	})
+}

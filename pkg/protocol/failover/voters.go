@@ -1,0 +1,84 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	// LogStallTimeout is how long a write to a monitor's log may wait before that monitor's disk counts as stalled.
+	LogStallTimeout = time.Second
+	// FastLogWrite is the longest write with which a monitor can still take part in an election. An election takes at
+	// least four writes in a row, and Raft gives it up after 300 to 600 ms.
+	FastLogWrite = 100 * time.Millisecond
+)
+
+// Voter is what one monitor knows about a monitor that has a vote in Raft. A monitor of 0.1.0 says nothing about its
+// disk, so it is neither stalled nor fast.
+type Voter struct {
+	Name    string
+	Answers bool          // it has answered the last question
+	Waited  time.Duration // how long its oldest unfinished write to its log has waited
+	// Fast is true if it has just completed a test write within [FastLogWrite]. Reaches then has the names of the
+	// monitors that answer it.
+	Fast    bool
+	Reaches []string
+}
+
+func (v Voter) isStalled() bool { return v.Waited >= LogStallTimeout }
+
+// Voters are all monitors that have a vote. See ../DESIGN.md, "A monitor whose disk hangs".
+type Voters []Voter
+
+// FallsSilent reports whether the leader must stop talking to the other voters, so that they elect another one. That
+// is so if its disk is stalled, and a majority of all voters has fast disks and can vote for one of them.
+func (v Voters) FallsSilent(leader string) bool {
+	if !v.named(leader).isStalled() {
+		return false
+	}
+	fast := slices.DeleteFunc(slices.Clone(v), func(o Voter) bool { return o.Name == leader || !o.Fast })
+	for _, candidate := range fast {
+		votes := 1
+		for _, o := range fast {
+			if slices.Contains(candidate.Reaches, o.Name) && slices.Contains(o.Reaches, candidate.Name) {
+				votes++
+			}
+		}
+		if v.isMajority(votes) {
+			return true
+		}
+	}
+	return false
+}
+
+// WhyStalled returns which stalled disk keeps the registry from changing, or "" if none does. Each change needs the
+// leader's disk, and those of a majority.
+func (v Voters) WhyStalled(leader string) string {
+	if l := v.named(leader); l.isStalled() {
+		return fmt.Sprintf("monitor %s leads, and its disk has not completed a write for %s: repair the disk, "+
+			"or run a majority of the monitors on fast disks", l.Name, l.Waited.Truncate(time.Second))
+	}
+	writing := 0
+	for _, o := range v {
+		if o.Answers && !o.isStalled() {
+			writing++
+		}
+	}
+	i := slices.IndexFunc(v, Voter.isStalled)
+	if i < 0 || v.isMajority(writing) {
+		return ""
+	}
+	return fmt.Sprintf("the disk of monitor %s has not completed a write for %s, and the monitors that can write "+
+		"are no majority: repair the disk", v[i].Name, v[i].Waited.Truncate(time.Second))
+}
+
+func (v Voters) isMajority(n int) bool { return n > len(v)/2 }
+
+// named returns the voter of that name, or the zero value.
+func (v Voters) named(name string) Voter {
+	if i := slices.IndexFunc(v, func(o Voter) bool { return o.Name == name }); i >= 0 {
+		return v[i]
+	}
+	return Voter{}
+}

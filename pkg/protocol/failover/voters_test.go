@@ -1,0 +1,65 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// votersOf returns the voters m1, m2 and so on, one for each letter: f is fast, h hangs, d is down, and s is slow or
+// says nothing about its disk. All reach each other.
+func votersOf(letters string) (all Voters) {
+	for i, letter := range letters {
+		v := Voter{Name: fmt.Sprint("m", i+1), Answers: letter != 'd', Fast: letter == 'f'}
+		if letter == 'h' {
+			v.Waited = LogStallTimeout
+		}
+		for j := range letters {
+			if j != i {
+				v.Reaches = append(v.Reaches, fmt.Sprint("m", j+1))
+			}
+		}
+		all = append(all, v)
+	}
+	return all
+}
+
+func TestVotersThatLetTheLeaderFallSilent(t *testing.T) {
+	for letters, want := range map[string]bool{
+		"h": false, "hf": false,
+		"hff": true, "fff": false, "sff": false, "hfd": false, "hfs": false, "hfh": false, "hss": false,
+		"hfff": true, "hffd": false,
+		"hffff": true, "hfffd": true, "hsfff": true, "hffdd": false, "hffsh": false,
+	} {
+		require.Equal(t, want, votersOf(letters).FallsSilent("m1"), letters)
+	}
+	for waited, want := range map[time.Duration]bool{LogStallTimeout - 1: false, LogStallTimeout + 1: true} {
+		v := votersOf("hff")
+		v[0].Waited = waited
+		require.Equal(t, want, v.FallsSilent("m1"), waited)
+	}
+	require.False(t, votersOf("hff").FallsSilent(""))
+
+	v := votersOf("hfd")
+	v[0].Fast = true
+	require.False(t, v.FallsSilent("m1"), "the leader's own vote does not count")
+	v = votersOf("hff")
+	v[1].Reaches = slices.DeleteFunc(v[1].Reaches, func(name string) bool { return name == "m3" })
+	require.False(t, v.FallsSilent("m1"), "m2 does not reach m3")
+}
+
+func TestVotersThatStallTheRegistry(t *testing.T) {
+	const leader = "monitor m1 leads, and its disk has not completed a write for 1s"
+	const second = "the disk of monitor m2 has not completed a write for 1s, and the monitors that can write are no"
+	for letters, want := range map[string]string{
+		"h": leader, "hff": leader, "hhh": leader, "sh": second, "shd": second, "shh": second, "shhds": second,
+	} {
+		require.Contains(t, votersOf(letters).WhyStalled("m1"), want, letters)
+	}
+	for _, letters := range []string{"", "s", "shs", "ssd", "sdd", "shdss"} {
+		require.Empty(t, votersOf(letters).WhyStalled("m1"), letters)
+	}
+}

@@ -1,0 +1,27 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// votersMutants lists the rules about monitors whose disks hang.
+func votersMutants() []mutant.Mutant {
+	const file = "failover/voters.go"
+	return []mutant.Mutant{
+		mutant.One("only a stalled leader falls silent", file, "if !v.named(leader).isStalled() {", "if false {"),
+		mutant.One("only fast disks can elect", file, " || !o.Fast", ""),
+		mutant.One("the others elect without the leader", file, "o.Name == leader || ", ""),
+		mutant.One("voters must reach each other", file, " && slices.Contains(o.Reaches, candidate.Name)", ""),
+		mutant.One("half of the voters are no majority", file, "n > len(v)/2", "n >= len(v)/2"),
+		mutant.One("a stalled leader blocks the registry", file, "; l.isStalled() {", "; false {"),
+		mutant.One("a voter that is down does not write", file, "o.Answers && ", ""),
+	}
+}
+
+// TestVotersMutants requires that the tests of the voters find every mutant.
+func TestVotersMutants(t *testing.T) {
+	mutanttest.Run(t, votersMutants(), mutant.Trial{Package: "./failover", Tests: "Voters"}, nil)
+}
