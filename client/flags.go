@@ -128,7 +128,8 @@ nodes and monitors
                        more, unless -force is given: then those writes are lost
   -adopt-all -reason T the same, and each map gets the node that has all of it
   -add-monitor N=A     add the monitor N at host:port A; start it before, with
-                       -peers that lists the present monitors and itself
+                       -peers that lists the present monitors and itself;
+                       all monitors must answer, so remove a dead one first
   -remove-monitor N    remove the monitor N; then stop it
 
 encryption

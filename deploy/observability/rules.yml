@@ -266,7 +266,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The leading monitor of {{ $labels.cluster }} does not reach {{ $labels.monitor }}.
-          description: While a majority is left, failover works. Start it again, or replace it with `client -remove-monitor` and `client -add-monitor`.
+          description: While a majority is left, failover works. Start it again, or replace it with `client -remove-monitor` and then `client -add-monitor`.
           runbook: README.md#monitor-unreachable
       - alert: UnderstudyElectionChurn
         expr: max by (cluster) (changes(understudy_registry_term[15m])) > 3

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// votersMutants lists the rules about monitors whose disks hang.
+// votersMutants lists the rules about monitors whose disks hang, and about adding a monitor.
 func votersMutants() []mutant.Mutant {
 	const file = "failover/voters.go"
 	return []mutant.Mutant{
@@ -18,6 +18,8 @@ func votersMutants() []mutant.Mutant {
 		mutant.One("half of the voters are no majority", file, "n > len(v)/2", "n >= len(v)/2"),
 		mutant.One("a stalled leader blocks the registry", file, "; l.isStalled() {", "; false {"),
 		mutant.One("a voter that is down does not write", file, "o.Answers && ", ""),
+		mutant.One("an addition needs an answer of every voter", file, "case !o.Answers:", "case false:"),
+		mutant.One("an addition needs the last change at every voter", file, "case o.Entry < entry:", "case false:"),
 	}
 }
 

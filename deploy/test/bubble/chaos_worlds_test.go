@@ -37,6 +37,7 @@ var worlds = []world{
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
 	{"hung", (*chaos).hangLeaderDisk},
+	{"added", (*chaos).addWhileOneIsDown},
 	{"names", (*chaos).harmNames},
 	{"late", (*chaos).orderLate},
 }

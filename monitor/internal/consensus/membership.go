@@ -36,6 +36,9 @@ const (
 	meetTimeout = 300 * time.Millisecond
 	// joinTimeout bounds a request to join, for which the leader commits several entries.
 	joinTimeout = 5 * time.Second
+	// catchUpTimeout bounds the wait until all voters have the last change, before a monitor is added. A voter learns of
+	// a commit within twice commitTimeout.
+	catchUpTimeout = 2 * time.Second
 )
 
 // ErrLogRewound is returned by [Membership.Run] if another monitor has seen this one's log further ahead. This

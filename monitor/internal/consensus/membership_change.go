@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -129,6 +130,7 @@ func (m *Membership) Add(ctx context.Context, o wire.MonitorOrder) error {
 //   - It answers at its address. Otherwise it would raise the majority without ever voting.
 //   - It belongs to no other cluster, and knows this cluster's feature level.
 //   - The member of that name which it would replace is not running.
+//   - If its name is new, every voter answers and has the last change.
 func (m *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 	if err := checkMonitor(who.Name, who.Address); err != nil {
 		return err
@@ -166,7 +168,32 @@ func (m *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 				member.Name, member.Address)
 		}
 	}
+	if err := m.checkAddition(ctx, who.Name); err != nil {
+		return err
+	}
 	return asNoLeader(m.Store.addVoter(ctx, Member{Name: who.Name, ID: who.ID, Address: who.Address}))
+}
+
+// checkAddition refuses a new name unless every voter answers and has the last change. A monitor that returns under
+// its name is not checked: it restores a vote that the others may need.
+//
+// It commits an empty entry, and waits until all voters have that. So a voter fails the check also if it answers but
+// cannot write, or if Raft's messages do not reach it.
+func (m *Membership) checkAddition(ctx context.Context, name string) error {
+	if slices.ContainsFunc(m.Store.members(), func(member Member) bool { return member.Name == name }) {
+		return nil
+	}
+	entry, err := m.Store.commitEmptyEntry(ctx)
+	if err != nil {
+		return asNoLeader(err)
+	}
+	for began := time.Now(); ; {
+		m.runRound(ctx)
+		wait, err := m.describeVoters().CheckAddition(name, entry)
+		if !wait || time.Since(began) >= catchUpTimeout || wake.Sleep(ctx, heartbeatInterval) != nil {
+			return err
+		}
+	}
 }
 
 // checkMonitor refuses a name or an address that no monitor can have.

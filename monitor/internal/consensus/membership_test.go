@@ -404,3 +404,37 @@ func TestARemovedMonitorIsNotTakenInAgain(t *testing.T) {
 		require.False(t, m3.Store.hasRaftState())
 	})
 }
+
+// A voter that missed an addition would refuse its vote to the new monitor.
+func TestANewNameNeedsEveryVoter(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m := s.several("m1", "m2", "m3", "m4")
+		m1, order := m["m1"], wire.MonitorOrder{Name: "m5", Address: "m5:80"}
+		s.start("m5", "m1", "m5")
+		m["m4"].stop()
+		m["m4"].Store.link.setEnabled(false)
+		require.ErrorContains(t, m1.Add(t.Context(), order), "the registry's last change, and it has not reached m4")
+		s.end("m4")
+		err := m1.Add(t.Context(), order)
+		require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
+		require.ErrorContains(t, err, "remove a dead monitor first with client -remove-monitor m4")
+		require.Len(t, m1.Store.members(), 4)
+
+		require.NoError(t, m1.Add(t.Context(), wire.MonitorOrder{Name: "m2", Address: "m2:80"}), "its name is not new")
+		require.NoError(t, m1.Remove(t.Context(), "m4"))
+		require.NoError(t, m1.Add(t.Context(), order))
+	})
+}
+
+func TestAnEmptyDiskReturnsWhileAnotherVoterIsDown(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		names := []string{"m1", "m2", "m3", "m4", "m5"}
+		s.several(names...)
+		s.end("m5")
+		s.end("m4")
+		s.wipe("m4")
+		m4 := s.start("m4", names...)
+		time.Sleep(2 * roundInterval)
+		require.True(t, m4.IsVoter())
+	})
+}

@@ -123,9 +123,10 @@ func (m *Membership) describeVoters() failover.Voters {
 		switch a := heard[member.Name]; {
 		case member.ID == m.Store.id():
 			v.Answers, v.Waited = true, m.Store.logs.waited()
+			v.Entry = m.Store.progress().Entry
 		case a.isFrom(member.ID):
 			v.Answers, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
-			v.Fast, v.Reaches = a.self.FastDisk, a.self.Reaches
+			v.Entry, v.Fast, v.Reaches = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
 		}
 		out = append(out, v)
 	}

@@ -166,6 +166,15 @@ func (s *Store) changeMembers(ctx context.Context, what string, submit func(time
 	return nil
 }
 
+// commitEmptyEntry commits an entry that changes nothing, and returns an index that is committed and not below that
+// entry's. Only the leader can call it.
+func (s *Store) commitEmptyEntry(ctx context.Context) (index uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
+	defer cancel()
+	err = s.await(ctx, s.raft.Barrier, func(raft.Future) {})
+	return s.raft.CommitIndex(), err
+}
+
 // addHistory adds an event to the cluster's history.
 func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
 	_, err := s.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})

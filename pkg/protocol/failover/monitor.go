@@ -14,7 +14,7 @@
 //   - orders.go: the checks of operators' orders.
 //   - adopt.go: rebuilding a lost registry from the nodes.
 //   - upkeep.go: what the leader does for the registry as a whole.
-//   - voters.go: when a leader whose disk hangs makes way for another monitor.
+//   - voters.go: when a leader whose disk hangs makes way for another monitor, and when a monitor may be added.
 //   - explain.go: the state that operators see.
 package failover
 

@@ -3,7 +3,10 @@ package failover
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"understudy.example/pkg/problem"
 )
 
 const (
@@ -19,6 +22,7 @@ const (
 type Voter struct {
 	Name    string
 	Answers bool          // it has answered the last question
+	Entry   uint64        // the newest entry of its log that it knows to be committed
 	Waited  time.Duration // how long its oldest unfinished write to its log has waited
 	// Fast is true if it has just completed a test write within [FastLogWrite]. Reaches then has the names of the
 	// monitors that answer it.
@@ -71,6 +75,34 @@ func (v Voters) WhyStalled(leader string) string {
 	}
 	return fmt.Sprintf("the disk of monitor %s has not completed a write for %s, and the monitors that can write "+
 		"are no majority: repair the disk", v[i].Name, v[i].Waited.Truncate(time.Second))
+}
+
+// CheckAddition refuses a monitor with a new name, unless every voter answers and has the given entry of the log. It
+// also reports whether waiting can help. A voter refuses its vote to a monitor that is not in its own log. So if it
+// misses changes of the voters, a majority can run and still elect no leader. See ../DESIGN.md, "Adding a monitor".
+func (v Voters) CheckAddition(name string, entry uint64) (wait bool, err error) {
+	var down, behind []string
+	for _, o := range v {
+		switch {
+		case !o.Answers:
+			down = append(down, o.Name)
+		case o.Entry < entry:
+			behind = append(behind, o.Name)
+		}
+	}
+	switch {
+	case len(down) > 0:
+		return false, problem.Errorf(problem.StaleVersion,
+			"%s can be added only while every monitor answers, and there is no answer from %s: "+
+				"start what is down, or remove a dead monitor first with client -remove-monitor %s",
+			name, strings.Join(down, ", "), down[0])
+	case len(behind) > 0:
+		return true, problem.Errorf(problem.StaleVersion,
+			"%s can be added only while every monitor has the registry's last change, and it has not reached %s: "+
+				"repeat the order in a moment, or remove a broken monitor first with client -remove-monitor %s",
+			name, strings.Join(behind, ", "), behind[0])
+	}
+	return false, nil
 }
 
 func (v Voters) isMajority(n int) bool { return n > len(v)/2 }

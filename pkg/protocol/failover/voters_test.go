@@ -63,3 +63,26 @@ func TestVotersThatStallTheRegistry(t *testing.T) {
 		require.Empty(t, votersOf(letters).WhyStalled("m1"), letters)
 	}
 }
+
+func TestVotersThatAllowAnAddition(t *testing.T) {
+	check := func(letters string, entry uint64) (bool, error) {
+		v := votersOf(letters)
+		for i := range v {
+			v[i].Entry = 8
+		}
+		v[len(v)-1].Entry = 7
+		return v.CheckAddition("new", entry)
+	}
+	for _, entry := range []uint64{6, 7} {
+		wait, err := check("sss", entry)
+		require.NoError(t, err)
+		require.False(t, wait)
+	}
+	wait, err := check("sss", 8)
+	require.ErrorContains(t, err, "the registry's last change, and it has not reached m3")
+	require.True(t, wait)
+	wait, err = check("sdsds", 8)
+	require.ErrorContains(t, err, "no answer from m2, m4: start what is down, or remove a dead monitor first")
+	require.ErrorContains(t, err, "client -remove-monitor m2")
+	require.False(t, wait)
+}
