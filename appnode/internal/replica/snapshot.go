@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
 	"net/url"
 	"strconv"
 	"time"
@@ -38,6 +40,9 @@ import (
 // A transfer can resume after a break, which matters on a slow link. The primary keeps the state with which it began,
 // and a state always encodes to the same bytes. So the primary encodes it again, and skips what has arrived. That
 // needs no file and no buffer. The checksum at the end covers all parts.
+//
+// Skipping gigabytes can take longer than a standby waits for an answer. So the primary sends the status
+// 102 Processing meanwhile, and the standby begins its wait anew with each one.
 
 const (
 	// snapshotCheckInterval is how often the growth of the journal is checked.
@@ -211,8 +216,11 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	w.Header().Set("Connection", "close") // The write deadline must not affect a later request.
 	w.Header().Set(headerTransfer, r.id)
 	done := s.opts.Metrics.beginSend()
-	encode := func(w io.Writer) error { return state.EncodeTo(contextWriter{req.Context(), w}) }
-	out := countedWriter{deadlineWriter{w}, s.opts.Metrics.sentBytes}
+	answer := &snapshotAnswer{w: w}
+	encode := func(w io.Writer) error {
+		return state.EncodeTo(contextWriter{req.Context(), progressWriter{w, answer}})
+	}
+	out := countedWriter{answer, s.opts.Metrics.sentBytes}
 	err = s.opts.Journal.StreamSnapshot(out, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
@@ -241,14 +249,50 @@ func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.Vi
 	return r, state, offset, nil
 }
 
-// deadlineWriter is an HTTP answer on which each write may take snapshotStallTimeout.
-type deadlineWriter struct{ http.ResponseWriter }
+// progressInterval is the time between two signs of progress while a primary skips the start of a snapshot. A standby
+// that does not know these signs takes the first for the start of the answer, and then waits only silenceTimeout.
+const progressInterval = silenceTimeout / 4
+
+// snapshotAnswer is an HTTP answer on which each write may take snapshotStallTimeout.
+type snapshotAnswer struct {
+	w            http.ResponseWriter
+	begun        bool // the first byte of the body is written
+	lastProgress time.Time
+}
 
 // Write implements [io.Writer].
-func (w deadlineWriter) Write(b []byte) (int, error) {
+func (a *snapshotAnswer) Write(b []byte) (int, error) {
+	a.begun = true
+	a.extendDeadline()
+	return a.w.Write(b)
+}
+
+// showProgress sends an interim status, unless the answer has begun or the last one is recent.
+func (a *snapshotAnswer) showProgress() {
+	if a.begun || time.Since(a.lastProgress) < progressInterval {
+		return
+	}
+	a.lastProgress = time.Now()
+	a.extendDeadline()
+	a.w.WriteHeader(http.StatusProcessing)
+}
+
+func (a *snapshotAnswer) extendDeadline() {
 	// The error is ignored: a ResponseWriter without deadlines has no connection, and does not block.
-	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
-	return w.ResponseWriter.Write(b)
+	_ = http.NewResponseController(a.w).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
+}
+
+// progressWriter takes the encoded state before its start is skipped, and shows progress on the answer. A timer
+// would also show progress if the encoder hung.
+type progressWriter struct {
+	w      io.Writer
+	answer *snapshotAnswer
+}
+
+// Write implements [io.Writer].
+func (p progressWriter) Write(b []byte) (int, error) {
+	p.answer.showProgress()
+	return p.w.Write(b)
 }
 
 // errSnapshotFailed means that the primary's snapshot could not be fetched or installed.
@@ -310,7 +354,7 @@ func (d *download) open() error {
 		query.Set(paramOffset, strconv.FormatInt(d.offset, 10))
 	}
 	target := "http://" + d.address + wire.PathSnapshot + "?" + query.Encode()
-	req, err := http.NewRequestWithContext(d.ctx, http.MethodGet, target, nil)
+	req, err := http.NewRequestWithContext(d.awaitingProgress(), http.MethodGet, target, nil)
 	if err != nil {
 		return err
 	}
@@ -330,6 +374,22 @@ func (d *download) open() error {
 	}
 	_ = res.Body.Close()
 	return err
+}
+
+// awaitingProgress returns the context for one request. After each sign of progress, the request waits for the answer
+// as long as at first. The transport reports such a sign on the goroutine that reads the connection.
+func (d *download) awaitingProgress() context.Context {
+	var conn *deadlineConn
+	trouble := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
+		protocol.Size(d.offset))
+	return httptrace.WithClientTrace(d.ctx, &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) { conn, _ = info.Conn.(*deadlineConn) },
+		Got1xxResponse: func(int, textproto.MIMEHeader) error {
+			conn.begun = false
+			d.standby.trouble.Store(&trouble)
+			return nil
+		},
+	})
 }
 
 // Read implements [io.Reader]. A snapshot marks its own end, and its reader stops there. So even io.EOF is a break.
@@ -393,7 +453,7 @@ func (s *standby) dialSnapshot(ctx context.Context, network, address string) (ne
 type deadlineConn struct {
 	net.Conn
 	timeout time.Duration
-	begun   bool // the first byte has arrived
+	begun   bool // the first byte of the final answer has arrived
 }
 
 // Read implements [net.Conn].
