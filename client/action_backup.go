@@ -79,19 +79,33 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 
 // backup writes a backup to the file that the operand names, or to standard output.
 func (r runner) backup(ctx context.Context) error {
+	summary := r.Stdout
 	if r.args.operand == "-" {
-		// The summary goes to standard error, or it would become a part of the backup.
-		return r.runBackupOrRestore(r.Stderr, "saved", func(c backup.Cluster) (backup.Result, error) {
-			return c.Save(ctx, r.Stdout, r.args.mapName)
-		})
+		summary = r.Stderr // Otherwise it would become a part of the backup.
 	}
-	return r.runBackupOrRestore(r.Stdout, "saved", func(c backup.Cluster) (result backup.Result, err error) {
-		err = writeAtomically(r.args.operand, func(w io.Writer) error {
-			result, err = c.Save(ctx, w, r.args.mapName)
-			return err
-		})
-		return result, err
+	return r.runBackupOrRestore(summary, "saved", func(c backup.Cluster) (backup.Result, error) {
+		result, err := r.save(ctx, c)
+		if err != nil {
+			return result, err
+		}
+		// The backup is good in any case. If its record fails again and again, the status lists a problem.
+		if err := c.Record(ctx, result); err != nil {
+			r.notify("the backup is complete, but the status may not show it: " + err.Error())
+		}
+		return result, nil
 	})
+}
+
+// save writes the backup. A file is on the disk when save returns.
+func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Result, err error) {
+	if r.args.operand == "-" {
+		return c.Save(ctx, r.Stdout, r.args.mapName)
+	}
+	err = writeAtomically(r.args.operand, func(w io.Writer) error {
+		result, err = c.Save(ctx, w, r.args.mapName)
+		return err
+	})
+	return result, err
 }
 
 // writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can

@@ -56,6 +56,8 @@ type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
+
+	record *wire.BackupMade // after a backup: the order for [Cluster.Record]; nil if there is nothing to record
 }
 
 // resultOf returns a result without maps. s has the settings and users, and is nil if they were left out.
@@ -104,7 +106,19 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 		}
 		out.Maps = append(out.Maps, saved)
 	}
+	if name == "" {
+		out.record = inventory.Record
+	}
 	return out, nil
+}
+
+// Record reports a result of [Cluster.Save] to the monitors, if it is a complete backup of a cluster that records
+// those. Call it only when the output is stored.
+func (c Cluster) Record(ctx context.Context, saved Result) error {
+	if saved.record == nil {
+		return nil
+	}
+	return c.Order(ctx, http.MethodPut, wire.PathBackup, saved.record, new(struct{}))
 }
 
 // saveMap writes one map. It reads from a standby to spare the primary, and continues at the primary if the standby

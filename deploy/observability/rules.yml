@@ -234,6 +234,26 @@ groups:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
           description: It does not count as a copy and is not replaced. When the work on it is done, say `client -maintenance {{ $labels.node }}=off`.
           runbook: README.md#maintenance-forgotten
+      - alert: UnderstudyBackupOld
+        expr: time() - (max by (cluster) (understudy_last_backup_timestamp_seconds) > 0) > 2 * 86400
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The last complete backup of {{ $labels.cluster }} is {{ $value | humanizeDuration }} old.
+          description: The job has stopped, fails, or cannot save some map. See `journalctl -u understudy-backup`.
+          runbook: README.md#no-recent-backup
+
+      - alert: UnderstudyBackupMissing
+        # A new cluster gets two days for its first backup. Below feature level 1 there is no such series.
+        expr: >-
+          max by (cluster) (understudy_last_backup_timestamp_seconds) == 0
+          and max by (cluster) (max_over_time(understudy_last_backup_timestamp_seconds[6h] offset 2d)) == 0
+        labels: {severity: ticket}
+        annotations:
+          summary: No complete backup of {{ $labels.cluster }} is recorded.
+          description: Turn on the daily one with `systemctl enable --now understudy-backup.timer`.
+          runbook: README.md#no-recent-backup
+
       - alert: UnderstudyCertificateExpiring
         expr: (understudy_certificate_expiry_timestamp_seconds > time()) - time() <= 14 * 86400
         labels: {severity: ticket}

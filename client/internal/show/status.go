@@ -23,7 +23,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, allMaps, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
+		summary, allMaps, lastBackup, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
@@ -62,6 +62,15 @@ func allMaps(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	_, err := fmt.Fprintln(w)
+	return err
+}
+
+// lastBackup prints a line if the cluster records backups.
+func lastBackup(w io.Writer, c wire.Cluster) error {
+	if !c.KnowsBackups() {
+		return nil
+	}
+	_, err := fmt.Fprint(w, c.BackupAge(time.Now())+"\n\n")
 	return err
 }
 

@@ -42,7 +42,7 @@ func TestObservability(t *testing.T) {
 // chapter in the runbook.
 func TestRules(t *testing.T) {
 	t.Parallel()
-	rules, tests, runbook := read(t, "rules.yml"), read(t, "rules_test.yml"), read(t, "README.md")
+	rules, tests, runbook := read(t, "rules.yml"), readRuleTests(t), read(t, "README.md")
 	_, runbook, _ = strings.Cut(runbook, "\n# Runbook\n")
 	chapters := map[string]bool{} // whether an alert links to it
 	for _, m := range regexp.MustCompile(`(?m)^## (.+)$`).FindAllStringSubmatch(runbook, -1) {
@@ -68,6 +68,11 @@ func TestRules(t *testing.T) {
 	}
 	promtool(t, "check", "config", filepath.Join(observability, "prometheus.yml"))
 	promtool(t, "test", "rules", filepath.Join(observability, "rules_test.yml"))
+	promtool(t, "test", "rules", filepath.Join(observability, "rules_days_test.yml"))
+}
+
+func readRuleTests(t *testing.T) string {
+	return read(t, "rules_test.yml") + read(t, "rules_days_test.yml")
 }
 
 func read(t *testing.T, name string) string {
@@ -162,7 +167,7 @@ func realSeries(t *testing.T, recorded map[string][]string) {
 		name, rest, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
 		return name, strings.Split(rest, ",")
 	}
-	for _, m := range regexp.MustCompile(`series: '(.+?)'`).FindAllStringSubmatch(read(t, "rules_test.yml"), -1) {
+	for _, m := range regexp.MustCompile(`series: '(.+?)'`).FindAllStringSubmatch(readRuleTests(t), -1) {
 		name, labels := split(m[1])
 		found := false
 		for series := range recorded {
@@ -210,6 +215,7 @@ var still = []string{
 	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_closed",
 	"understudy_stream_relayed_bytes_total", "understudy_differing_views", "understudy_spares", "understudy_failover_paused",
 	"understudy_connections_refused_total",
+	"understudy_last_backup_timestamp_seconds",
 	"understudy_proxy_reads_resent_total", "understudy_member_replacements_total",
 }
 

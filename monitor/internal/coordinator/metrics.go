@@ -84,6 +84,7 @@ var statusMetrics = []struct {
 	{"wanted_copies", "The wanted number of members of a map.", nil},
 	{"min_copies", "In-sync replicas that a write needs.", nil},
 	{"differing_views", "Pairs of nodes that disagree with this monitor on whether a node is up.", nil},
+	{"last_backup_timestamp_seconds", "When the last complete backup ended; 0 if none is recorded.", nil},
 
 	{"has_primary", "1 while the map has a primary that serves.", []string{"map"}},
 	{"failover_possible", "1 while another replica would take over if the primary failed.", []string{"map"}},
@@ -141,6 +142,9 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	sc.gauge("wanted_copies", float64(view.Settings.WantCopies))
 	sc.gauge("min_copies", float64(view.Settings.MinCopies))
 	sc.gauge("differing_views", float64(len(view.Differences())))
+	if view.KnowsBackups() {
+		sc.gauge("last_backup_timestamp_seconds", float64(max(0, view.LastBackup.Unix())))
+	}
 	if len(view.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)

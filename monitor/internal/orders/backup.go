@@ -27,6 +27,9 @@ func inventory(_ context.Context, o *order) (any, error) {
 	}
 	reg := o.Store.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
+	if reg.Level >= registry.BackupLevel {
+		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
+	}
 	for id, cfg := range reg.Maps {
 		source := wire.MapSource{Map: id, Name: cfg.Name}
 		for _, u := range cfg.InSync {
@@ -40,6 +43,16 @@ func inventory(_ context.Context, o *order) (any, error) {
 	}
 	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
+}
+
+// recordBackup stores the time of a complete backup, for the status.
+func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, error) {
+	record := registry.RecordBackup{Cluster: msg.Cluster}
+	if err := record.Check(o.Store.State()); err != nil {
+		return nil, err
+	}
+	_, err := o.apply(ctx, registry.Command{RecordBackup: &record})
+	return struct{}{}, err
 }
 
 // beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an

@@ -118,6 +118,7 @@ var table = []definition{
 		"GET", wire.PathBackup, atLeader, inventory,
 		"for client -backup: maps, settings, and users with the hashes of their passwords",
 	},
+	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for client -backup: record a complete backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for client -restore: prepare a map"},
 	{
 		"PUT", wire.PathRestore, atLeader, withMessage(endRestore),

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
@@ -33,6 +34,8 @@ type View struct {
 	// Takeover is how soon a node is promoted after the primary of a map has failed; "" if no map
 	// has a candidate.
 	Takeover string `json:"takeover"`
+	// Backup says when the last complete backup was made; "" if that is not known, or the user may not read all maps.
+	Backup string `json:"backup,omitempty"`
 	// IntervalMS is the time between two heartbeats of a node.
 	IntervalMS int64     `json:"interval_ms"`
 	Maps       []Map     `json:"maps"`
@@ -132,6 +135,7 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable})
 		}
 		v.Problems = append(v.Problems, clusterProblems(by, c)...)
+		v.Backup = sentence(c.BackupAge(time.Now()))
 	}
 	v.Health, v.Summary = v.summary(c, may)
 	return v

@@ -98,6 +98,7 @@ func Registry(t testing.TB) registry.Registry {
 		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: stampID(i)}})
 	}
 	b.reg.Stamps.AcceptedUpTo = math.MaxUint64
+	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	for i := range registry.MaxUsers {
 		user := registry.ChangeUser{
 			Do: registry.UserSet, Name: Name(i), Can: protocol.MayWrite, Map: new(mapID(0)), Password: make([]byte, 33),

@@ -77,7 +77,10 @@ func examples() map[string]any {
 		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
-		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}},
+		"inventory": Inventory{
+			Saved: saved, Record: &BackupMade{Cluster: "c1"},
+			Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}},
+		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},
 		"heartbeat": Heartbeat{
@@ -107,7 +110,7 @@ func examples() map[string]any {
 		"cluster": Cluster{
 			ByNode:  "app1",
 			Level:   1,
-			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
+			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
 			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, Program: program, Encryption: encryption}},
 			Maps: []MapView{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,

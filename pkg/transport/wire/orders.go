@@ -169,7 +169,7 @@ type Witness struct {
 }
 
 const (
-	// PathBackup answers GET with an [Inventory].
+	// PathBackup answers GET with an [Inventory]. It takes a [BackupMade] by PUT.
 	PathBackup = "/v1/backup"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
@@ -179,6 +179,8 @@ const (
 type Inventory struct {
 	Saved protocol.Saved `json:"saved"`
 	Maps  []MapSource    `json:"maps"` // sorted by name, without hidden maps
+	// Record is the order to send after a complete backup. It is nil if the cluster does not record backups.
+	Record *BackupMade `json:"record,omitempty"`
 }
 
 // MapSource says where to read a map.

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -36,6 +37,8 @@ type Cluster struct {
 	Monitors []MonitorView `json:"monitors"`
 	Maps     []MapView     `json:"maps"`
 	Nodes    []NodeView    `json:"nodes"`
+	// LastBackup is when the last complete backup ended. It is zero if none is recorded.
+	LastBackup time.Time `json:"last_backup,omitzero"`
 	// Refused are the nodes that send heartbeats but do not belong to the cluster.
 	Refused  []Witness         `json:"refused,omitempty"`
 	Settings protocol.Settings `json:"settings"`

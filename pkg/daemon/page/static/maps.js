@@ -29,6 +29,7 @@ export class Maps {
     this.#more.hidden = found.length <= few;
     text(this.#more, this.#all ? "Show fewer maps" : `Show all ${found.length} maps`);
     text(document.getElementById("takeover"), view.takeover && `A takeover begins ${view.takeover} of the primary.`);
+    text(document.getElementById("backup"), view.backup ?? "");
   }
 
   #row(mayOrder, meter) {

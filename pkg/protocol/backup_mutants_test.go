@@ -1,0 +1,21 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// backupMutants lists the rules for the record of backups.
+func backupMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("the record needs its level", "registry/backup.go", "reg.Level < BackupLevel", "false"),
+		mutant.One("the backup is of this cluster", "registry/backup.go", "r.Cluster != reg.Cluster", "false"),
+	}
+}
+
+// TestBackupMutants requires that the tests of the record find every mutant.
+func TestBackupMutants(t *testing.T) {
+	mutanttest.Run(t, backupMutants(), mutant.Trial{Package: "./registry", Tests: "Backup"}, nil)
+}

@@ -1,0 +1,41 @@
+package registry
+
+import (
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+)
+
+// BackupLevel is the feature level from which the registry records backups.
+const BackupLevel protocol.Level = 1
+
+// RecordBackup records that a complete backup of the cluster has just ended. It adds no event to the history, because
+// frequent backups would displace the failovers there.
+type RecordBackup struct {
+	Cluster string `json:"cluster"` // the id of the cluster that was saved
+}
+
+// Check returns why the registry refuses the command, or nil. The proposer must call it first: a monitor of a lower
+// level stops at this command in its log, even if the registry has refused it.
+func (r RecordBackup) Check(reg Registry) error {
+	switch {
+	case reg.Level < BackupLevel:
+		return problem.Errorf(problem.UnsupportedVersion,
+			"backups are recorded from feature level %d on: upgrade all processes, and run client -finish-upgrade",
+			BackupLevel)
+	case r.Cluster != reg.Cluster:
+		return problem.Errorf(problem.WrongCluster,
+			"this is cluster %s, and the backup is of cluster %.70q: make one with client -backup", reg.Cluster, r.Cluster)
+	}
+	return nil
+}
+
+func (r RecordBackup) apply(reg Registry, at time.Time) (Registry, error) {
+	if err := r.Check(reg); err != nil {
+		return reg, err
+	}
+	// The time may go back. Otherwise one record by a clock that was ahead would hide all later failures.
+	reg.LastBackup = at.UTC().Truncate(time.Second)
+	return reg, nil
+}

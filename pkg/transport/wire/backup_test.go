@@ -1,0 +1,28 @@
+package wire
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestTheStatusOfBackups(t *testing.T) {
+	at := time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+	require.Empty(t, Cluster{}.BackupAge(at))
+	require.Empty(t, Cluster{Level: 1, ByNode: "app1"}.BackupAge(at))
+	require.Contains(t, Cluster{Level: 1}.BackupAge(at), "no complete backup is recorded")
+	require.Empty(t, Cluster{Level: 1}.BackupProblem(at))
+
+	c := Cluster{Level: 1, LastBackup: at}
+	for age, ago := range map[time.Duration]string{
+		-time.Hour:       "0 min",
+		2*time.Hour - 1:  "119 min",
+		maxBackupAge - 1: "47 hours",
+		maxBackupAge:     "2 days",
+		maxBackupAge + 1: "2 days",
+	} {
+		require.Equal(t, "the last complete backup was made at 2026-03-14T15:09:26Z, "+ago+" ago", c.BackupAge(at.Add(age)))
+		require.Equal(t, age > maxBackupAge, c.BackupProblem(at.Add(age)) != "")
+	}
+}
