@@ -46,7 +46,7 @@ func checkBackupOutput(args *arguments, stdout io.Writer) error {
 }
 
 // runBackupOrRestore connects package backup to the cluster, calls fn, and prints the result to w. verb is "saved" or
-// "restored".
+// "restored". An incomplete backup has both a result and an error.
 func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Cluster) (backup.Result, error)) error {
 	c, err := r.openLibrary()
 	if err != nil {
@@ -69,12 +69,12 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 	progress.End()
 	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })
 	switch {
-	case err != nil:
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
 		return err
 	case r.args.json:
-		return show.JSON(w, result)
+		return errors.Join(err, show.JSON(w, result))
 	}
-	return show.Backup(w, verb, result)
+	return errors.Join(err, show.Backup(w, verb, result))
 }
 
 // backup writes a backup to the file that the operand names, or to standard output.
@@ -110,8 +110,12 @@ func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Resul
 
 // writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can
 // read the new file. The temporary file has a random name, because other users may be able to write to the directory.
+//
+// An incomplete backup is kept, but replaces no earlier one. It gets the name with ".incomplete" in that case.
 func writeAtomically(name string, fill func(io.Writer) error) error {
-	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
+	earlier, err := os.Lstat(name)
+	exists := err == nil
+	if exists && !earlier.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: name one, or use -backup - for standard output", name)
 	}
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
@@ -119,6 +123,13 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		return fmt.Errorf("create the backup: %w", err)
 	}
 	err = fill(f)
+	var incomplete error
+	if errors.Is(err, backup.ErrIncomplete) {
+		if exists && earlier.Size() > 0 {
+			name += ".incomplete"
+		}
+		incomplete, err = fmt.Errorf("%w (the rest is in %s)", err, name), nil
+	}
 	if err == nil {
 		err = f.Sync()
 	}
@@ -127,7 +138,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		err = os.Rename(f.Name(), name)
 	}
 	if err == nil {
-		return disk.OS().SyncDir("sync the backup", filepath.Dir(name))
+		return errors.Join(incomplete, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
 	}
 	if disk.IsFull(err) {
 		err = fmt.Errorf("%w: make room, or use another disk", err)
@@ -184,13 +195,16 @@ func (p Process) describeBackup(ctx context.Context, args *arguments) error {
 	}
 	contents, err := backup.Check(&interruptibleReader{ctx: ctx, from: from})
 	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+		err = fmt.Errorf("%s: %w", name, err)
 	}
 	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
-	if args.json {
-		return show.JSON(p.Stdout, contents)
+	switch {
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
+		return err
+	case args.json:
+		return errors.Join(err, show.JSON(p.Stdout, contents))
 	}
-	return show.BackupContents(p.Stdout, contents)
+	return errors.Join(err, show.BackupContents(p.Stdout, contents))
 }
 
 // interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.

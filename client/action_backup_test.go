@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
 )
 
 func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
@@ -28,6 +32,37 @@ func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, left, 1)
 	require.ErrorContains(t, writeAtomically(dir, nil), "not a regular file")
+}
+
+func TestAnIncompleteBackupReplacesNoEarlierOne(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "backup")
+	for _, c := range []struct{ text, in string }{{"first", file}, {"second", file + ".incomplete"}} {
+		err := writeAtomically(file, func(w io.Writer) error {
+			_, _ = io.WriteString(w, c.text)
+			return backup.ErrIncomplete
+		})
+		require.ErrorContains(t, err, "the rest is in "+c.in+")")
+		for name, want := range map[string]string{file: "first", c.in: c.text} {
+			text, err := os.ReadFile(name)
+			require.NoError(t, err)
+			require.Equal(t, want, string(text))
+		}
+	}
+}
+
+func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
+	var file []byte
+	for _, line := range []string{
+		`{"type":"understudy-backup","format":1,"maps":["orders"]}`,
+		`{"type":"missing","map":"orders","reason":"no\nprimary"}`,
+	} {
+		file = append(file, line+"\n"...)
+		file = fmt.Appendf(file, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(file))
+	}
+	got := run(t, string(file), "-check-backup", "-")
+	require.Equal(t, 1, got.code)
+	require.Contains(t, got.out, "\nthe backup lacks map orders: no primary\n")
+	require.Contains(t, got.errors, "the backup is incomplete")
 }
 
 func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {

@@ -56,6 +56,7 @@ type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
+	Gaps
 
 	record *wire.BackupMade // after a backup: the order for [Cluster.Record]; nil if there is nothing to record
 }
@@ -71,7 +72,10 @@ func resultOf(s *protocol.Saved) Result {
 // Save writes a backup of the named map. With an empty name it writes all maps, the users and the settings.
 //
 // Each map is saved as it was at one revision, while clients go on writing. The maps are read one after the other, so
-// they are not from the same moment. After an error the output is incomplete, and a restore refuses it.
+// they are not from the same moment.
+//
+// If one of all maps cannot be read, Save notes that in the output and goes on. It then returns the result together
+// with [ErrIncomplete]. After any other error the output is cut off, and a restore refuses it.
 func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
 	var inventory wire.Inventory
 	if err := c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &inventory); err != nil {
@@ -101,15 +105,23 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 			err = problem.Errorf(problem.Compacted, "its revision %s was compacted while the backup paused "+
 				"or changed to another node: repeat the backup", saved.Revision)
 		}
+		if err == nil {
+			out.Maps = append(out.Maps, saved)
+			continue
+		}
+		if name == "" && ctx.Err() == nil {
+			missing := newMissing(m.Name, err.Error())
+			out.Missing = append(out.Missing, missing)
+			err = w.writeMissing(missing)
+		}
 		if err != nil {
 			return Result{}, fmt.Errorf("save map %s: %w", m.Name, err)
 		}
-		out.Maps = append(out.Maps, saved)
 	}
-	if name == "" {
+	if name == "" && out.check() == nil {
 		out.record = inventory.Record
 	}
-	return out, nil
+	return out, out.check()
 }
 
 // Record reports a result of [Cluster.Save] to the monitors, if it is a complete backup of a cluster that records

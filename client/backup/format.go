@@ -24,6 +24,10 @@ import (
 //	key                 a [keyLine] for each key, in ascending order     | of the header
 //	sum                                                                  /
 //
+// A [missingLine] may stand for a map line, or for the rest of a map's keys. A sum follows it, and then the next map.
+// It is not in the header, because a map can fail after a part of it has gone into a pipe. Release 0.1.0 does not
+// know this line, and refuses such a file as damaged.
+//
 // Every cut and every changed byte is detected. A sum line has the SHA-256 of all bytes before it, earlier sum lines
 // included. The header lists the maps, and each map line counts its keys. So the reader always knows which line must
 // come next, and a file that ends after a valid sum is still recognized as cut off.
@@ -36,10 +40,11 @@ import (
 // Every later release must read this format. testdata/format1.jsonl is an example, and never changes.
 // docs/operations.md lists the fields, under "The file".
 const (
-	typeHeader = "understudy-backup"
-	typeMap    = "map"
-	typeKey    = "key"
-	typeSum    = "sum"
+	typeHeader  = "understudy-backup"
+	typeMap     = "map"
+	typeKey     = "key"
+	typeMissing = "missing"
+	typeSum     = "sum"
 )
 
 // formatVersion must rise with each change that an earlier release must not ignore. A reader refuses a higher
@@ -108,6 +113,13 @@ func (m mapLine) checkRestorable() error {
 			"or restore the other maps with -map NAME", m.Map, m.Revision, maxRevision)
 	}
 	return nil
+}
+
+// missingLine says that a map could not be saved. The keys of that map before it must not be used.
+type missingLine struct {
+	Type   string `json:"type"`
+	Map    string `json:"map"`
+	Reason string `json:"reason"`
 }
 
 // keyLine is one entry of a map. Exactly one of Value and Base64 is set. A new field also needs a case in

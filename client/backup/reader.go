@@ -22,6 +22,7 @@ type reader struct {
 	line       []byte    // the current line, with its newline
 	lineNumber int
 	decoder    keyDecoder
+	gaps       Gaps // as far as the backup is read
 }
 
 // newReader reads and verifies the header.
@@ -104,9 +105,18 @@ func (r *reader) verifySum() error {
 
 // forEachMap calls fn for each map, and then checks that the backup ends. fn must call all once, or read the same
 // lines itself. The map line is verified before fn gets it. The entries are not: they can be trusted only after all
-// has returned nil, and the backup is complete only if forEachMap returns nil.
+// has returned nil, and the backup is intact only if forEachMap returns nil.
+//
+// fn is not called for a map that is missing from its start. If a map breaks off later, all returns errMissing. To go
+// on, fn must then discard the entries and return nil.
 func (r *reader) forEachMap(fn func(m mapLine, all keySource) error) error {
 	for _, name := range r.Maps {
+		switch err := r.readMissing(name); {
+		case errors.Is(err, errMissing):
+			continue
+		case err != nil:
+			return err
+		}
 		var m mapLine
 		if err := r.decodeLine(&m); err != nil {
 			return err
@@ -134,12 +144,60 @@ func (r *reader) forEachMap(fn func(m mapLine, all keySource) error) error {
 	return nil
 }
 
+// errMissing means that the backup is intact so far, but lacks the present map.
+var errMissing = errors.New("the map is missing")
+
+// readMissing returns nil and reads nothing, unless a [missingLine] is next. It then reads that line and its sum,
+// notes the gap, and returns errMissing.
+func (r *reader) readMissing(name string) error {
+	const begin = `{"type":"` + typeMissing + `"`
+	if next, _ := r.in.Peek(len(begin)); string(next) != begin {
+		return nil // After an error, the next read fails too.
+	}
+	var l missingLine
+	if err := r.decodeLine(&l); err != nil {
+		return err
+	}
+	if l.Map != name {
+		return r.damaged(fmt.Errorf("a line of map %s belongs here", name))
+	}
+	if err := r.verifySum(); err != nil {
+		return err
+	}
+	r.gaps.Missing = append(r.gaps.Missing, newMissing(name, l.Reason))
+	return errMissing
+}
+
+// readKeyLine is readLine for a key of the map m.
+func (r *reader) readKeyLine(m mapLine) error {
+	if err := r.readMissing(m.Map); err != nil {
+		return err
+	}
+	return r.readLine()
+}
+
+// verifyKeys is verifySum after the keys of the map m.
+func (r *reader) verifyKeys(m mapLine) error {
+	if err := r.readMissing(m.Map); err != nil {
+		return err
+	}
+	return r.verifySum()
+}
+
+// unlessMissing returns err, or nil for errMissing.
+func unlessMissing(err error) error {
+	if errors.Is(err, errMissing) {
+		return nil
+	}
+	return err
+}
+
 // readKeys calls take with each entry of the map m, and then verifies their sum.
 func (r *reader) readKeys(m mapLine, take func(kv.Saved) error) error {
 	var l keyLine
 	last := ""
 	for range m.Keys {
-		if err := r.readLine(); err != nil {
+		if err := r.readKeyLine(m); err != nil {
 			return err
 		}
 		if err := r.decoder.decode(r.line, &l); err != nil {
@@ -157,11 +215,13 @@ func (r *reader) readKeys(m mapLine, take func(kv.Saved) error) error {
 			return err
 		}
 	}
-	return r.verifySum()
+	return r.verifyKeys(m)
 }
 
 // skipKeys reads and checks the entries of a map, and discards them.
-func skipKeys(_ mapLine, all keySource) error { return all(func(kv.Saved) error { return nil }) }
+func skipKeys(_ mapLine, all keySource) error {
+	return unlessMissing(all(func(kv.Saved) error { return nil }))
+}
 
 // Contents is what a backup has.
 type Contents struct {
@@ -171,6 +231,7 @@ type Contents struct {
 }
 
 // Check reads and decodes a whole backup. It returns what the backup has, or the first thing that is wrong with it.
+// With [ErrIncomplete] it returns both.
 func Check(from io.Reader) (Contents, error) {
 	r, err := newReader(from)
 	if err != nil {
@@ -188,16 +249,19 @@ func Check(from io.Reader) (Contents, error) {
 			}
 			return nil
 		})
-		out.Maps = append(out.Maps, found)
-		return err
+		if err == nil {
+			out.Maps = append(out.Maps, found)
+		}
+		return unlessMissing(err)
 	})
 	if err != nil {
 		return Contents{}, err
 	}
-	return out, nil
+	out.Gaps = r.gaps
+	return out, out.check()
 }
 
-// Intact reports whether a backup is complete and has the right checksums. It does not decode the keys, so
+// Intact reports whether a backup is not cut off and has the right checksums. It does not decode the keys, so
 // it is several times faster than [Check]. A restore checks the keys in any case.
 func Intact(from io.Reader) bool {
 	r, err := newReader(from)
@@ -206,10 +270,10 @@ func Intact(from io.Reader) bool {
 	}
 	return r.forEachMap(func(m mapLine, _ keySource) error {
 		for range m.Keys {
-			if err := r.readLine(); err != nil {
-				return err
+			if err := r.readKeyLine(m); err != nil {
+				return unlessMissing(err)
 			}
 		}
-		return r.verifySum()
+		return unlessMissing(r.verifyKeys(m))
 	}) == nil
 }

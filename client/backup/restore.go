@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -89,6 +90,7 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 		return Result{}, err
 	}
 	out := resultOf(r.saved)
+	out.Gaps = r.file.gaps
 	for _, s := range append([]*stage{r.visible}, r.hidden...) {
 		if s != nil {
 			out.Maps = append(out.Maps, s.Map)
@@ -228,10 +230,16 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 			r.hidden = append(r.hidden, s)
 		}
 		if err := s.fill(ctx, m, all); err != nil {
+			if errors.Is(err, errMissing) {
+				return r.discard(ctx, s)
+			}
 			return fmt.Errorf("map %s: %w", name, err)
 		}
 		return nil
 	})
+	if err == nil {
+		err = r.acceptGaps()
+	}
 	if err == nil && r.visible != nil && r.Replace {
 		err = r.beginKept(ctx, r.visible.Name, r.visible.Revision)
 	}

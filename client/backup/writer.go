@@ -33,10 +33,14 @@ func newWriter(to io.Writer, h header) (*writer, error) {
 	return w, w.writeSum()
 }
 
-// writeMap writes a map line and the entries of all, each followed by a sum.
+// writeMap writes a map line and the entries of all, each followed by a sum. It writes no line that is invalid, so
+// writeMissing can follow any error but one of the output.
 func (w *writer) writeMap(m mapLine, all keySource) error {
 	m.Type = typeMap
-	if err := errors.Join(m.check(), w.lines.Encode(m)); err != nil {
+	if err := m.check(); err != nil {
+		return err
+	}
+	if err := w.lines.Encode(m); err != nil {
 		return err
 	}
 	if err := w.writeSum(); err != nil {
@@ -45,13 +49,27 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 	n := 0
 	err := all(func(e kv.Saved) error {
 		n++
-		return errors.Join(e.Check(m.Revision), w.lines.Encode(newKeyLine(m.Map, &e)))
+		if n > m.Keys {
+			return nil // This is reported below.
+		}
+		if err := e.Check(m.Revision); err != nil {
+			return err
+		}
+		return w.lines.Encode(newKeyLine(m.Map, &e))
 	})
 	switch {
 	case err != nil:
 		return err
 	case n != m.Keys:
 		return fmt.Errorf("%d keys were read, and the map has %d", n, m.Keys)
+	}
+	return w.writeSum()
+}
+
+// writeMissing ends a map that could not be saved. If the output has failed before, it returns that error again.
+func (w *writer) writeMissing(m Missing) error {
+	if err := w.lines.Encode(missingLine{Type: typeMissing, Map: m.Map, Reason: m.Reason}); err != nil {
+		return err
 	}
 	return w.writeSum()
 }

@@ -217,8 +217,8 @@ func TestTheUnitsOfTheDocumentation(t *testing.T) {
 	require.Empty(t, run(t, dir, "systemd-analyze", args...))
 }
 
-// fakeClient installs a client for backup.sh. Its backups are empty files. Its check prints the file, and fails if
-// that has the word "damaged".
+// fakeClient installs a client for backup.sh. Its backups are empty files, unless clientWrites is called. Its check
+// prints the file, and fails if that has the word "damaged".
 func fakeClient(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the script needs the tools of GNU")
@@ -226,7 +226,7 @@ func fakeClient(t *testing.T) {
 	const script = `#!/bin/sh
 case $1 in
 -check-backup) ! grep -q damaged "$2" && cat "$2" ;;
-*) [ "$2" = 127.0.0.1:9 ] && : > "$4" ;;
+*) [ "$2" = 127.0.0.1:9 ] && printf %s "$FAKE_TEXT" > "$4" && exit "${FAKE_CODE:-0}" ;;
 esac`
 	bin := t.TempDir()
 	require.NoError(t, tree(bin).write("understudy", script, 0o700))

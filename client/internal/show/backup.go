@@ -28,6 +28,12 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	if r.Settings {
 		fmt.Fprintf(&text, "%s the settings, and users: %d\n", verb, r.Users)
 	}
+	for _, m := range r.Missing {
+		fmt.Fprintf(&text, "the backup lacks map %s: %s\n", m.Map, oneLine(m.Reason))
+		if len(m.Users) > 0 {
+			fmt.Fprintf(&text, "the users of map %s were not restored: %s\n", m.Map, strings.Join(m.Users, ", "))
+		}
+	}
 	_, err := io.WriteString(w, text.String())
 	return err
 }

@@ -1,0 +1,67 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+)
+
+// withGap returns a backup of the maps a and b. Map a announces two keys, and is given up after it has yielded these.
+// With nil it is given up before it begins.
+func withGap(t *testing.T, keys []kv.Saved) []byte {
+	var out bytes.Buffer
+	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})
+	require.NoError(t, err)
+	if keys != nil {
+		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(take func(kv.Saved) error) error {
+			for _, e := range keys {
+				if err := take(e); err != nil {
+					return err
+				}
+			}
+			return errors.New("gone")
+		}))
+	}
+	require.NoError(t, w.writeMissing(newMissing("a", "no primary")))
+	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(take func(kv.Saved) error) error {
+		return take(saved("k", "v"))
+	}))
+	return out.Bytes()
+}
+
+func TestAMapCanBreakOffAnywhere(t *testing.T) {
+	three := []kv.Saved{saved("1", ""), saved("2", ""), saved("3", "")}
+	for i, keys := range [][]kv.Saved{nil, {}, three[:1], three[:2], three, {saved("", "invalid")}} {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			text := withGap(t, keys)
+			require.True(t, Intact(bytes.NewReader(text)))
+			found, err := Check(bytes.NewReader(text))
+			require.ErrorIs(t, err, ErrIncomplete)
+			require.Equal(t, []Map{{Name: "b", Keys: 1, Revision: 9}}, found.Maps)
+			require.Equal(t, []Missing{{Map: "a", Reason: "no primary"}}, found.Missing)
+		})
+	}
+}
+
+func TestDamageIsNotTakenForAGap(t *testing.T) {
+	text := withGap(t, []kv.Saved{saved("1", "")})
+	for i := range text {
+		changed := bytes.Clone(text)
+		changed[i] ^= 1
+		for _, bad := range [][]byte{text[:i], changed} {
+			err := check(bytes.NewReader(bad))
+			require.Error(t, err, "at %d", i)
+			require.NotErrorIs(t, err, ErrIncomplete, "at %d", i)
+		}
+	}
+}
+
+func TestAReasonIsBounded(t *testing.T) {
+	require.LessOrEqual(t, len(newMissing("a", strings.Repeat("x", maxLineBytes)).Reason), maxReasonBytes+len("…"))
+}
