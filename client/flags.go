@@ -74,6 +74,7 @@ maps
 
 backups (F may be -, standard output or input)
   -backup F            write all maps, users and settings to F; -map NAME: one map
+                       (while no monitor runs, name a node with -monitor)
   -restore F           fill an empty cluster from F, with users and settings
   -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
                        if that differs. -replace: in the place of the map N,

@@ -132,6 +132,10 @@ func (s localService) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeR
 		return nil, problem.Errorf(problem.NotPrimary, "%s has no valid copy of the data: it is not a member of the map",
 			s.node.opts.Name)
 	}
+	if q.Source == kv.ForBackup && q.Level == kv.Stale && !r.HasData() {
+		// The backup would have an empty map in the place of one that this copy has not loaded yet.
+		return nil, problem.Errorf(problem.NotPrimary, "%s has no data of the map yet", s.node.opts.Name)
+	}
 	began := time.Now()
 	result, err := r.Range(ctx, q)
 	// Further pages of a read, and reads with [kv.Uncounted], do not count as requests.

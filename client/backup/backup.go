@@ -2,8 +2,8 @@
 // keeps only a few pages of keys in memory.
 //
 // A [Cluster] has the two entry points: Save in backup.go, and Restore in restore.go. [Check] and [Intact] verify a
-// backup without a cluster. Read format.go first, which describes the file. Section 6 of pkg/kv/DESIGN.md describes
-// what a map does during a restore.
+// backup without a cluster. Read format.go first, which describes the file. sources.go chooses the copy from which a
+// map is saved. Section 6 of pkg/kv/DESIGN.md describes what a map does during a restore.
 package backup
 
 import (
@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
+	"net/url"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -23,18 +23,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// standbyTimeout is how long a standby may take for a page. After that, the backup reads from the primary.
-const standbyTimeout = 3 * time.Second
-
-// Cluster gives backups and restores access to a cluster. Its connections need the right admin. All fields are
-// required.
+// Cluster gives backups and restores access to a cluster. Its connections need the right admin, or the right read to
+// save one map. All fields are required.
 type Cluster struct {
 	// Order sends a request to the monitors, and decodes the JSON answer. It must have a timeout of its own, because
 	// a restore also calls it with a context that never ends.
 	Order func(ctx context.Context, method, path string, message, answer any) error
 	// Primary returns a service that follows the primary of a map, until end is called.
 	Primary func(protocol.MapID) (_ kv.Service, end func())
-	// Standby has Dial and Authorization for connections to standbys.
+	// Standby has Dial and Authorization for connections to standbys and other copies.
 	Standby rpc.ClientOptions
 	// Progress is called for each key, on the goroutine of Save or Restore. verb is "saving", "restoring" or
 	// "checking".
@@ -77,18 +74,14 @@ func resultOf(s *protocol.Saved) Result {
 // If one of all maps cannot be read, Save notes that in the output and goes on. It then returns the result together
 // with [ErrIncomplete]. After any other error the output is cut off, and a restore refuses it.
 func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
-	var inventory wire.Inventory
-	if err := c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &inventory); err != nil {
+	inventory, err := c.inventory(ctx, name)
+	if err != nil {
 		return Result{}, err
 	}
-	h := header{Made: time.Now().UTC().Truncate(time.Second), Cluster: &inventory.Saved}
+	h := header{Made: time.Now().UTC().Truncate(time.Second), ByNode: inventory.ByNode, Restarted: inventory.Restarted}
 	h.Release, _ = version.Info()
-	if name != "" {
-		h.Cluster = nil
-		inventory.Maps = slices.DeleteFunc(inventory.Maps, func(m wire.MapSource) bool { return m.Name != name })
-		if len(inventory.Maps) == 0 {
-			return Result{}, protocol.NoMap(name)
-		}
+	if name == "" {
+		h.Cluster = &inventory.Saved
 	}
 	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
@@ -98,9 +91,13 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 		return Result{}, err
 	}
 	out := resultOf(h.Cluster)
-	failed := map[string]bool{}
+	out.ByNode, out.Restarted = h.ByNode, h.Restarted
+	from := newSources(c, inventory)
 	for _, m := range inventory.Maps {
-		saved, err := c.saveMap(ctx, w, m, failed)
+		saved, mayBeOld, err := c.saveMap(ctx, w, m, from)
+		if mayBeOld {
+			out.MayBeOld = append(out.MayBeOld, m.Name)
+		}
 		if problem.CodeOf(err) == problem.Compacted {
 			err = problem.Errorf(problem.Compacted, "its revision %s was compacted while the backup paused "+
 				"or changed to another node: repeat the backup", saved.Revision)
@@ -118,10 +115,26 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 			return Result{}, fmt.Errorf("save map %s: %w", m.Name, err)
 		}
 	}
-	if name == "" && out.check() == nil {
+	if out.check() == nil {
 		out.record = inventory.Record
 	}
 	return out, out.check()
+}
+
+// inventory asks what belongs into a backup of the named map, or of the cluster. It first asks for the whole
+// inventory in both cases, because monitors of release 0.1.0 have no other.
+func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
+	err = c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &out)
+	if problem.CodeOf(err) == problem.Forbidden {
+		if name == "" {
+			return out, fmt.Errorf("%w: with the right read, save one map with -map NAME", err)
+		}
+		err = c.Order(ctx, http.MethodGet, wire.PathBackupOfMap+"/"+url.PathEscape(name), nil, &out)
+	}
+	if err != nil || name == "" {
+		return out, err
+	}
+	return out.Only(name, func(protocol.MapID) error { return nil })
 }
 
 // Record reports a result of [Cluster.Save] to the monitors, if it is a complete backup of a cluster that records
@@ -133,37 +146,29 @@ func (c Cluster) Record(ctx context.Context, saved Result) error {
 	return c.Order(ctx, http.MethodPut, wire.PathBackup, saved.record, new(struct{}))
 }
 
-// saveMap writes one map. It reads from a standby to spare the primary, and continues at the primary if the standby
-// fails. failed collects the addresses of such standbys, and later maps skip them. To wait for a dead standby again
-// for each of 1,000 maps would take most of an hour.
-func (c Cluster) saveMap(ctx context.Context, w *writer, m wire.MapSource, failed map[string]bool) (Map, error) {
-	primary, end := c.Primary(m.Map)
+// saveMap writes one map. If its newest state cannot be read, it writes the newest copy that answers.
+func (c Cluster) saveMap(
+	ctx context.Context, w *writer, m wire.MapSource, from *sources,
+) (_ Map, mayBeOld bool, _ error) {
+	read, end := from.confirmed(m)
 	defer end()
-	read := primary.Range
-	if i := slices.IndexFunc(m.Standbys, func(a string) bool { return !failed[a] }); i >= 0 {
-		o := c.Standby
-		o.Address, o.Map = m.Standbys[i], m.Map
-		standby := rpc.NewClient(o)
-		defer standby.Close()
-		read = func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-			if !failed[o.Address] {
-				standbyCtx, cancel := context.WithTimeout(ctx, standbyTimeout)
-				defer cancel()
-				if page, err := standby.Range(standbyCtx, r); err == nil {
-					return page, nil
-				}
-				failed[o.Address] = true
-			}
-			return primary.Range(ctx, r)
-		}
-	}
 	first, all, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
-		return Map{}, err
+		node := from.newestCopy(ctx, m)
+		if node == "" {
+			return Map{}, false, err
+		}
+		read, end := from.copyAt(node, m.Map, copyTimeout)
+		defer end()
+		first, all, err = readPages(ctx, read, staleRead(node, m.Map))
+		if err != nil {
+			return Map{}, false, err
+		}
+		mayBeOld = true
 	}
-	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count}
+	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count, MayBeOld: mayBeOld}
 	saved := Map{Name: m.Name, Keys: first.Count, Revision: first.Revision, Node: first.Node}
-	return saved, w.writeMap(line, c.withProgress("saving", line, all))
+	return saved, mayBeOld, w.writeMap(line, c.withProgress("saving", line, all))
 }
 
 // readPages starts to read a whole map, or its stage. It returns the first page at once, because the caller needs the

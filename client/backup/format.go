@@ -63,6 +63,9 @@ type header struct {
 	Made    time.Time       `json:"made"`
 	Maps    []string        `json:"maps"`              // the names, in ascending order
 	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in the backup of one map
+	// These two are as in [Gaps].
+	ByNode    string `json:"by_node,omitempty"`
+	Restarted bool   `json:"restarted,omitempty"`
 }
 
 func (h *header) hasMap(name string) bool { return slices.Contains(h.Maps, name) }
@@ -90,6 +93,7 @@ type mapLine struct {
 	Map      string      `json:"map"`
 	Revision kv.Revision `json:"revision"`
 	Keys     int         `json:"keys"`
+	MayBeOld bool        `json:"may_be_old,omitempty"` // no primary has confirmed that this was the newest state
 }
 
 func (m mapLine) check() error {

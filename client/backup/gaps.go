@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -15,9 +16,15 @@ import (
 // ErrIncomplete marks the error for a backup that is intact and can be restored, but has [Gaps].
 var ErrIncomplete = errors.New("the backup is incomplete")
 
-// Gaps is what a backup lacks.
+// Gaps is what a backup lacks, or may lack.
 type Gaps struct {
 	Missing []Missing `json:"missing,omitempty"`
+	// MayBeOld names the maps that were read from a copy which no primary has confirmed.
+	MayBeOld []string `json:"may_be_old,omitempty"`
+	// ByNode names the node that has listed the maps, users and settings, because no monitor did.
+	ByNode string `json:"by_node,omitempty"`
+	// Restarted means that this node knew only its own copies and the users. The settings are the defaults.
+	Restarted bool `json:"restarted,omitempty"`
 }
 
 // Missing is a map that could not be saved.
@@ -34,13 +41,16 @@ func newMissing(name, reason string) Missing {
 	return Missing{Map: name, Reason: protocol.Line(reason, maxReasonBytes)}
 }
 
-// check returns an error with [ErrIncomplete] if the backup is incomplete.
+// check returns an error with [ErrIncomplete] if the backup is incomplete. Without a monitor an old copy is no error:
+// no primary can take over then, so that copy is the best that the backup can get.
 func (g Gaps) check() error {
 	switch n := len(g.Missing); {
 	case n == 1:
 		return fmt.Errorf("%w: it lacks map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:
 		return fmt.Errorf("%w: it lacks map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
+	case len(g.MayBeOld) > 0 && g.ByNode == "":
+		return fmt.Errorf("%w: it may lack the newest writes of map %.500s", ErrIncomplete, strings.Join(g.MayBeOld, ", "))
 	}
 	return nil
 }

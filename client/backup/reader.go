@@ -53,6 +53,7 @@ func newReader(from io.Reader) (*reader, error) {
 	if err := r.check(); err != nil {
 		return nil, r.damaged(err)
 	}
+	r.gaps = Gaps{ByNode: r.ByNode, Restarted: r.Restarted}
 	return r, r.verifySum()
 }
 
@@ -130,6 +131,9 @@ func (r *reader) forEachMap(fn func(m mapLine, all keySource) error) error {
 		// Verify the line before fn uses it: a restore raises an epoch by its revision, and cannot undo that.
 		if err := r.verifySum(); err != nil {
 			return err
+		}
+		if m.MayBeOld {
+			r.gaps.MayBeOld = append(r.gaps.MayBeOld, name)
 		}
 		if err := fn(m, func(take func(kv.Saved) error) error { return r.readKeys(m, take) }); err != nil {
 			return err

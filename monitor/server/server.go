@@ -207,7 +207,9 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Requests:    m.requests,
 		Orders:      orders.Index(),
 	})
-	orders.Route(m.port.Router, orders.Options{Store: m.store, Coordinator: m.coordinator, Membership: m.membership})
+	orders.Route(m.port.Router, orders.Options{
+		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,
+	})
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {
 		return nil, errors.Join(fmt.Errorf("register metrics: %w", err), m.store.Close())
 	}

@@ -28,14 +28,31 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	if r.Settings {
 		fmt.Fprintf(&text, "%s the settings, and users: %d\n", verb, r.Users)
 	}
-	for _, m := range r.Missing {
-		fmt.Fprintf(&text, "the backup lacks map %s: %s\n", m.Map, oneLine(m.Reason))
-		if len(m.Users) > 0 {
-			fmt.Fprintf(&text, "the users of map %s were not restored: %s\n", m.Map, strings.Join(m.Users, ", "))
-		}
-	}
+	writeGaps(&text, r)
 	_, err := io.WriteString(w, text.String())
 	return err
+}
+
+// writeGaps says what a backup lacks, or may lack.
+func writeGaps(text *strings.Builder, r backup.Result) {
+	switch node := oneLine(r.ByNode); {
+	case node == "" || !r.Settings:
+	case r.Restarted:
+		fmt.Fprintf(text, "the backup was made without a monitor, after a restart of %s: it has only the maps of that "+
+			"node, users that may be old, and the default settings\n", node)
+	default:
+		fmt.Fprintf(text, "the backup was made without a monitor: the list of maps, the users and the settings are "+
+			"those that %s knew, and may be old\n", node)
+	}
+	for _, name := range r.MayBeOld {
+		fmt.Fprintf(text, "map %s may be old: no primary has confirmed the copy that was read\n", name)
+	}
+	for _, m := range r.Missing {
+		fmt.Fprintf(text, "the backup lacks map %s: %s\n", m.Map, oneLine(m.Reason))
+		if len(m.Users) > 0 {
+			fmt.Fprintf(text, "the users of map %s were not restored: %s\n", m.Map, strings.Join(m.Users, ", "))
+		}
+	}
 }
 
 // BackupContents prints what a check has found in a backup.

@@ -3,7 +3,6 @@ package orders
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -14,8 +13,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// inventory lists what belongs into a backup. It changes nothing. It is an order all the same, so that the log
-// shows which operator has read the hashes of the passwords.
+// inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
+// It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
 	var refusal error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) })
@@ -26,22 +25,13 @@ func inventory(_ context.Context, o *order) (any, error) {
 		return nil, refusal
 	}
 	reg := o.Store.State()
-	out := wire.Inventory{Saved: registry.SavedOf(reg)}
+	out := wire.InventoryOf(reg)
+	if o.r.URL.Path != wire.PathBackup {
+		return out.Only(o.name, func(id protocol.MapID) error { return o.Users.MayRead(o.r.Context(), id) })
+	}
 	if reg.Level >= registry.BackupLevel {
 		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
 	}
-	for id, cfg := range reg.Maps {
-		source := wire.MapSource{Map: id, Name: cfg.Name}
-		for _, u := range cfg.InSync {
-			if u != cfg.Primary.UUID {
-				source.Standbys = append(source.Standbys, cfg.Addresses[u])
-			}
-		}
-		if !cfg.Hidden {
-			out.Maps = append(out.Maps, source)
-		}
-	}
-	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
 }
 

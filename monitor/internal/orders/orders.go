@@ -68,6 +68,7 @@ type Options struct {
 	Store       Store
 	Coordinator Coordinator
 	Membership  Membership
+	Users       *access.Users // decides which maps a user may save; nil allows all
 }
 
 // definition is a row of the table: the path of an order, and how it is carried out.
@@ -118,6 +119,7 @@ var table = []definition{
 		"GET", wire.PathBackup, atLeader, inventory,
 		"for client -backup: maps, settings, and users with the hashes of their passwords",
 	},
+	{"GET", wire.PathBackupOfMap + "/{name}", atLeader, inventory, "for client -backup -map: where the copies are"},
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for client -backup: record a complete backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for client -restore: prepare a map"},
 	{

@@ -74,6 +74,7 @@ var permissions = []permission{
 
 	// The state of the cluster. A user with rights for one map sees only that one.
 	{"GET", "/v1/maps", anyUser, nil},
+	{"GET", "/v1/backup/maps", anyUser, nil},
 	{"GET", "/v1/events", anyUser, nil},
 	{"", "/v1/waited", anyUser, nil},
 	{"", pathClock, anyUser, members},

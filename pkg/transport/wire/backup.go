@@ -1,11 +1,64 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
+
+// InventoryOf lists what belongs into a backup. It reads only the settings, users, nodes and maps of reg.
+func InventoryOf(reg registry.Registry) Inventory {
+	out := Inventory{Saved: registry.SavedOf(reg), Addresses: map[string]string{}}
+	nodes := map[protocol.UUID]registry.NodeEntry{}
+	for _, n := range reg.Nodes {
+		nodes[n.UUID] = n
+	}
+	for id, config := range reg.Maps {
+		if config.Hidden {
+			continue
+		}
+		source := MapSource{Map: id, Name: config.Name, Primary: nodes[config.Primary.UUID].Name}
+		for _, u := range config.InSync {
+			if u != config.Primary.UUID {
+				source.Standbys = append(source.Standbys, config.Addresses[u])
+			}
+		}
+		for u, n := range nodes {
+			if config.WantsCopy(u) {
+				source.Copies = append(source.Copies, n.Name)
+				out.Addresses[n.Name] = n.Address
+			}
+		}
+		slices.Sort(source.Copies)
+		out.Maps = append(out.Maps, source)
+	}
+	slices.SortFunc(out.Maps, func(a, b MapSource) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
+
+// Only returns the part of the inventory that a reader of the named map may see. It has no users, settings or other
+// maps. mayRead checks the right. It is also asked if there is no such map, so that a user of one map cannot find
+// out the names of others.
+func (i Inventory) Only(name string, mayRead func(protocol.MapID) error) (Inventory, error) {
+	at := slices.IndexFunc(i.Maps, func(m MapSource) bool { return m.Name == name })
+	if at < 0 {
+		return Inventory{}, cmp.Or[error](mayRead(protocol.NoMapID), protocol.NoMap(name))
+	}
+	m := i.Maps[at]
+	if err := mayRead(m.Map); err != nil {
+		return Inventory{}, err
+	}
+	out := Inventory{Maps: []MapSource{m}, Addresses: map[string]string{}, ByNode: i.ByNode, Restarted: i.Restarted}
+	for _, node := range m.Copies {
+		out.Addresses[node] = i.Addresses[node]
+	}
+	return out, nil
+}
 
 // BackupMade reports a complete backup of a cluster to the monitors.
 type BackupMade struct {

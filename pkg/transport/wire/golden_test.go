@@ -79,7 +79,10 @@ func examples() map[string]any {
 	return map[string]any{
 		"inventory": Inventory{
 			Saved: saved, Record: &BackupMade{Cluster: "c1"},
-			Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}},
+			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true,
+			Maps: []MapSource{
+				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Copies: []string{"app1"}},
+			},
 		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},

@@ -171,16 +171,25 @@ type Witness struct {
 const (
 	// PathBackup answers GET with an [Inventory]. It takes a [BackupMade] by PUT.
 	PathBackup = "/v1/backup"
+	// PathBackupOfMap, with a slash and the name of a map, answers GET with [Inventory.Only] that map.
+	PathBackupOfMap = PathBackup + "/maps"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
 )
 
-// Inventory is what a backup needs from the monitors. It is confidential, because it has the hashes of all passwords.
+// Inventory is what a backup needs besides the keys. It is confidential, because it has the hashes of all passwords.
 type Inventory struct {
-	Saved protocol.Saved `json:"saved"`
+	Saved protocol.Saved `json:"saved,omitzero"`
 	Maps  []MapSource    `json:"maps"` // sorted by name, without hidden maps
 	// Record is the order to send after a complete backup. It is nil if the cluster does not record backups.
 	Record *BackupMade `json:"record,omitempty"`
+	// Addresses has the address of each node in [MapSource.Copies].
+	Addresses map[string]string `json:"addresses,omitempty"`
+	// ByNode names the node that has made the inventory from what it knew, because no monitor gave one.
+	ByNode string `json:"by_node,omitempty"`
+	// Restarted means that no monitor has answered that node since its start. It knows only its own copies and the
+	// users. The settings are the defaults.
+	Restarted bool `json:"restarted,omitempty"`
 }
 
 // MapSource says where to read a map.
@@ -188,6 +197,8 @@ type MapSource struct {
 	Map      protocol.MapID `json:"map"`
 	Name     string         `json:"name"`
 	Standbys []string       `json:"standbys,omitempty"` // the addresses of the standbys in sync
+	Primary  string         `json:"primary,omitempty"`  // the name of the primary's node
+	Copies   []string       `json:"copies,omitempty"`   // the names of all nodes that should have a copy
 }
 
 // BeginRestore prepares a map for a restore.

@@ -6,7 +6,7 @@
 //	orders.go    operators' orders, and their answers
 //	status.go    the status of the cluster, and the sentences that describe it
 //	client.go    the HTTP API for keys, watches and events
-//	backup.go    the last backup in the status
+//	backup.go    the inventory for a backup, and the last backup in the status
 //	requests.go  counts of slow and failed requests
 //
 // Binary messages are defined with their connections: requests in package rpc, the frames of heartbeats in package

@@ -1,0 +1,89 @@
+package server
+
+import (
+	"context"
+	"net/http"
+	"slices"
+
+	"github.com/go-chi/chi/v5"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// serveInventory says what belongs into a backup of the cluster, or of the map that the path names.
+//
+// It prefers the inventory of the monitors. It does not simply forward the request, because a monitor may answer and
+// have none: it has lost its majority, or is new. A backup matters most before such a fault is repaired.
+func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
+	out, err := a.monitorsInventory(r)
+	code := problem.CodeOf(err)
+	refused := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
+	if err == nil || refused {
+		a.port.AnswerOrFail(w, r, out, err)
+		return
+	}
+	out, err = a.ownInventory()
+	if err == nil && r.URL.Path != wire.PathBackup {
+		out, err = out.Only(chi.URLParam(r, "name"), func(id protocol.MapID) error {
+			return a.users.MayRead(r.Context(), id)
+		})
+	}
+	if err == nil {
+		a.log.Warn().Str("path", r.URL.Path).Str("by", access.Sender(r)).Msg("a backup begins without a monitor")
+	}
+	a.port.AnswerOrFail(w, r, out, err)
+}
+
+// monitorsInventory repeats a request at one monitor that answers heartbeats. That one passes it on to the leader.
+func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error) {
+	monitors := n.monitors.byPreference()
+	if n.monitorsAnswering.Load() == 0 || len(monitors) == 0 {
+		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor", n.opts.Name)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), allStatusTimeout)
+	defer cancel()
+	err = web.Call(ctx, n.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
+	return out, err
+}
+
+// ownInventory makes an inventory from the last assignment. Without one, it lists the copies of this node.
+func (n *node) ownInventory() (wire.Inventory, error) {
+	reg := registry.Registry{
+		Settings: protocol.DefaultSettings(),
+		Users:    n.users.List(),
+		Nodes:    map[string]registry.NodeEntry{},
+		Maps:     map[protocol.MapID]protocol.MapConfig{},
+	}
+	assignment := n.registry.Load()
+	if assignment != nil {
+		reg.Settings = assignment.Settings
+		for _, config := range assignment.Maps {
+			reg.Maps[config.Map] = config
+		}
+		for _, i := range assignment.Nodes {
+			reg.Nodes[i.Name] = registry.NodeEntry{Name: i.Name, UUID: i.UUID, Address: i.Address}
+		}
+	} else {
+		for _, c := range n.copies.All() {
+			reg.Maps[c.ID] = protocol.MapConfig{Name: c.Name}
+		}
+	}
+	out := wire.InventoryOf(reg)
+	if len(out.Maps) == 0 {
+		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor, and knows no map: ask another node", n.opts.Name)
+	}
+	out.ByNode, out.Restarted = n.opts.Name, assignment == nil
+	out.Addresses[n.opts.Name] = n.registry.self.Address
+	for i, m := range out.Maps {
+		// A spare may have the last copy of a map.
+		if n.copies.Get(m.Map) != nil && !slices.Contains(m.Copies, n.opts.Name) {
+			out.Maps[i].Copies = append(out.Maps[i].Copies, n.opts.Name)
+		}
+	}
+	return out, nil
+}
