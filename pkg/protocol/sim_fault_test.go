@@ -435,13 +435,14 @@ func (w *world) confirmMoves() {
 // ailment is what keeps a node from serving others while it runs and sends heartbeats.
 type ailment struct {
 	closed bool      // it answers no new connections, and keeps those that it has
+	drops  bool      // it is closed, and loses the connections to its port as well
 	full   bool      // its disk has no room
 	slow   time.Time // since when its disk has not completed a write; zero: it does
 }
 
-// drawAilment returns one of the three kinds.
+// drawAilment returns one of the four kinds.
 func (w *world) drawAilment(rng *rand.Rand) ailment {
-	return []ailment{{closed: true}, {full: true}, {slow: w.now}}[rng.IntN(3)]
+	return []ailment{{closed: true}, {full: true}, {slow: w.now}, {closed: true, drops: true}}[rng.IntN(4)]
 }
 
 // planAilments has nodes ail now and then, in one of three simulated clusters. It has its
@@ -546,6 +547,9 @@ func (w *world) ail() {
 	}
 	if changed := w.reg.Maps[0].Epoch != before.Epoch; changed != better {
 		w.check.fail(w, "the primary ails (%+v, all nodes: %v), and a change of the primary is %v: %+v", kind, all, changed, w.monitor.core.Prospect(0, w.now))
+	}
+	if inSync := w.reg.Maps[0].InSync; kind.drops && !better && len(inSync) > 1 {
+		w.check.fail(w, "no standby takes over, and the primary still waits for those of %v", inSync)
 	}
 	w.handBack(kind, better)
 	for _, n := range w.nodes {

@@ -138,6 +138,8 @@ func (m *monitorProcess) carryOut() {
 			m.w.tell("%s: order %d ends: %s", m.name, e.Order, e.Text)
 		case failover.EffectAskPeers:
 			m.askPeers(e.Node)
+		case failover.EffectReach:
+			m.reach(e)
 		case failover.EffectTransferLead:
 			m.propose(e.Command)
 			for _, other := range m.w.monitors {
@@ -213,6 +215,17 @@ func (m *monitorProcess) probe(e failover.Effect) {
 			r := p.report()
 			m.w.send(e.Address, m.name, func() { done(failover.ProbeAnswered, r) })
 		})
+	})
+}
+
+// reach makes a reach check. Only an answer is reported.
+func (m *monitorProcess) reach(e failover.Effect) {
+	m.w.send(m.name, e.Address, func() {
+		if p, silent := m.w.open(e.Address); p != nil && !silent {
+			p.event(func() {
+				m.w.send(e.Address, m.name, func() { m.event(func() { m.core.Reached(e.Node, true, m.w.now) }) })
+			})
+		}
 	})
 }
 
@@ -349,6 +362,10 @@ func (p *process) propose(c protocol.ChangeInSync) {
 func (p *process) judged(m *monitorProcess, c protocol.ChangeInSync) {
 	w := p.w
 	if m != w.monitor {
+		return
+	}
+	if _, err := m.core.ReviewChange(c, w.now); err != nil {
+		w.tell("%s does not propose it: %s", m.name, err)
 		return
 	}
 	if rec, ok := w.apply(registry.Command{ChangeInSync: &c}); ok {

@@ -354,7 +354,7 @@ func (s *stream) put(dir *pipe, from, to *process, arrive func()) {
 	if dir.shut {
 		return
 	}
-	if s.w.isCut(from.n.address, to.n.address) {
+	if s.w.isCut(from.n.address, to.n.address) || s.primary.n.ails.drops {
 		s.broken()
 		return
 	}

@@ -31,6 +31,7 @@ var worlds = []world{
 	{"moved", (*chaos).moveNode},
 	{"restored", (*chaos).restoreBackup},
 	{"incomplete", (*chaos).loseFile},
+	{"port", (*chaos).closePrimaryPort},
 	{"eio", (*chaos).failOnce},
 	{"full", (*chaos).fillOrEmptyDisks},
 	{"forgetful", (*chaos).forgetRegistry},

@@ -87,7 +87,7 @@ func lasting(c wire.Cluster) wire.Cluster {
 		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
 	}
 	for i, n := range c.Nodes {
-		c.Nodes[i] = wire.NodeView{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees}
+		c.Nodes[i] = wire.NodeView{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
 	}
 	for i := range c.Refused {
 		c.Refused[i].AgoMS = 0
@@ -128,7 +128,7 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 
 // needsOperator returns true for what only an operator can end, although the cluster is well.
 func needsOperator(c wire.Cluster) bool {
-	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full })
+	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" })
 }
 
 // checkPages requires that every process shows that all is well.

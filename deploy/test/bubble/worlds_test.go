@@ -72,6 +72,25 @@ func TestMovedDirectoryAndOldHostReturns(t *testing.T) {
 	})
 }
 
+// A firewall drops everything to the primary's port, under load. Then the primary dies.
+func TestClosedPort(t *testing.T) {
+	t.Parallel()
+	inBubble(t, three(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, _ := c.roles()
+		c.pace = 100 * time.Millisecond
+		l := c.startLoad("load", 2)
+		open := c.closePort(primary)
+		c.eventually("a standby serves", func() bool { m := c.mapView(); return m.Primary != primary && m.Serving })
+		c.crash(primary)
+		c.mustPut("after", "v")
+		l.stop()
+		open()
+		c.revive(primary)
+		c.finish()
+	})
+}
+
 // The last copy is moved to another host. Only an operator knows whether the old host has
 // it, too: the takeover waits for an order, or for the old host.
 func TestLastCopyMoves(t *testing.T) {

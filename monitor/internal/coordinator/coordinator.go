@@ -3,6 +3,7 @@
 //
 // Read coordinator.go first: it has [Coordinator], and the step in which every event runs. The other files have:
 //   - events.go: what arrives from nodes and operators.
+//   - review.go: how a primary's request waits for a reach check.
 //   - effects.go: what the rules ask for, such as probes and commands to the registry.
 //   - push.go: how a new configuration reaches the nodes.
 //   - published.go: the state that client requests read without a lock.
@@ -137,6 +138,8 @@ type Coordinator struct {
 	// workers counts the short goroutines of probes, pushes and the like. They are started only with mu held and
 	// stopped false, so Run can wait for all of them.
 	workers sync.WaitGroup
+	// reachAnswered wakes [Coordinator.review] after a node has answered a reach check.
+	reachAnswered wake.Signal
 
 	// These three fields take news from callers that must not wait for mu. The next step picks it up.
 	registryDirty atomic.Bool    // the registry or its leader has changed since the last refresh

@@ -62,6 +62,10 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			c.workers.Go(func() { c.askPeers(ctx, e.Node) })
 		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
+		case failover.EffectReach:
+			// Failures count once a second. In a large cluster, checkNodes alone would need longer than a hold lasts.
+			countFailure := len(c.reg.Nodes) > maxChecksPerRound
+			c.workers.Go(func() { c.reach(ctx, e.Node, e.Address, countFailure) })
 		}
 	}
 }
@@ -169,10 +173,7 @@ func (c *Coordinator) checkNodes(time.Time) {
 	for range min(maxChecksPerRound, len(names)) {
 		name := names[next%len(names)]
 		address := c.reg.Nodes[name].Address
-		c.workers.Go(func() {
-			answered := c.opts.Reaches(c.ctx, address)
-			c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, answered, now) })
-		})
+		c.workers.Go(func() { c.reach(c.ctx, name, address, true) })
 		next++
 	}
 	c.nextChecked = names[next%len(names)]

@@ -99,9 +99,9 @@ func (c *Coordinator) ConnClosed(conn any) {
 	})
 }
 
-// Propose applies the changes of in-sync sets that a node proposes as the primary of its maps. The registry decides
-// each change by itself, without the rules. The answer has the new configuration for each accepted change. If none
-// is accepted, Propose returns the error of the first.
+// Propose applies the changes of in-sync sets that a node proposes as the primary of its maps. The rules may hold a
+// change back. The registry decides each of the others by itself. The answer has the new configuration for each
+// accepted change. If none is accepted, Propose returns the error of the first.
 func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
 	if err := wire.CheckFormat(p.V); err != nil {
 		return wire.ProposalAnswer{}, err
@@ -117,12 +117,16 @@ func (c *Coordinator) Propose(ctx context.Context, p *wire.Proposal) (wire.Propo
 	}
 	configs, errs := make([]protocol.MapConfig, len(changes)), make([]error, len(changes))
 	var applying sync.WaitGroup
-	for i := range changes {
+	c.review(ctx, changes, func(i int, refusal error) {
+		if refusal != nil {
+			errs[i] = refusal
+			return
+		}
 		applying.Go(func() { // Commands that wait together share a write to the log.
 			reg, err := c.opts.Store.Apply(ctx, registry.Command{ChangeInSync: &changes[i]})
 			configs[i], errs[i] = reg.Maps[changes[i].Map], err
 		})
-	}
+	})
 	applying.Wait()
 	accepted := configs[:0]
 	for i, err := range errs {

@@ -42,7 +42,10 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAn
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
 	}
 	reg := &versionOne{fakeStore: fakeStore{state: at(1)}}
-	answer, err := New(Options{Store: reg}).Propose(t.Context(),
+	c := New(Options{Store: reg, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
+	c.start(t.Context())
+	defer c.timer.Stop()
+	answer, err := c.Propose(t.Context(),
 		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
 	return answer, int(reg.applied.Load()), err
 }

@@ -295,6 +295,9 @@ func (m *Monitor) Reached(name string, answered bool, now time.Time) {
 	if w == nil {
 		return
 	}
+	if answered {
+		w.holdChecks = holdChecks{answers: w.holdChecks.answers + 1}
+	}
 	before := w.reach
 	switch {
 	case answered || w.down || w.suspicion != nil || w.heardAt.IsZero():

@@ -41,6 +41,8 @@ type fixture struct {
 	asked    []string // nodes about which the other monitors were asked
 	yields   []Effect
 	rules    map[string]bool
+
+	reachChecks []string // nodes that were asked because of a hold
 }
 
 type probed struct {
@@ -107,6 +109,8 @@ func (f *fixture) carryOut() {
 				f.asked = append(f.asked, e.Node)
 			case EffectTransferLead:
 				f.yields = append(f.yields, e)
+			case EffectReach:
+				f.reachChecks = append(f.reachChecks, e.Node)
 			}
 		}
 	}

@@ -7,6 +7,7 @@
 //   - node.go: heartbeats, and which process is registered under a node's name.
 //   - suspicion.go: when a silent node counts as down.
 //   - facts.go: whether the primary of a map must be replaced.
+//   - removal.go: when the removal of a standby waits, because the primary may be at fault.
 //   - rules.go: the table that chooses an action by the facts.
 //   - promote.go: which replica takes over, and the report of a failover.
 //   - switchover.go: planned changes of the primary.
@@ -441,6 +442,7 @@ type watchedMap struct {
 
 	plan    *plan // the planned change of the primary that is under way, or nil
 	backoff backoff
+	removal removalHold
 
 	// report describes the change of the primary that is under way, planned or not. When the new primary serves, it
 	// moves to finished, and waits there until it is written to the history.
@@ -533,6 +535,8 @@ const (
 	EffectAskPeers
 	// EffectTransferLead proposes Command, which is a note for the history, and transfers the leadership to the monitor Peer.
 	EffectTransferLead
+	// EffectReach makes a reach check of Node at Address. The caller passes an answer to [Monitor.Reached].
+	EffectReach
 )
 
 // LogLevel is the level of an [EffectLog].

@@ -47,6 +47,7 @@ type watchedNode struct {
 	forgetProposedAt time.Time // when the deletion of its entry was last proposed
 
 	reach      reachChecks // of the registered boot
+	holdChecks holdChecks
 	busy       busyWindow
 	stalledAt  time.Time // when it last reported a write that took StallTimeout or longer
 	fullSince  time.Time // since when it has reported a full disk; zero if the disk has room

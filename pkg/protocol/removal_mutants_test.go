@@ -1,0 +1,26 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// removalMutants lists the rules about holding the removal of a standby.
+func removalMutants() []mutant.Mutant {
+	const file = "failover/removal.go"
+	return []mutant.Mutant{
+		mutant.One("only an answer after the request ends a hold", file, "answers > hold.answers", "answers > 0"),
+		mutant.One("a hold is bounded", file, " || now.Sub(hold.since) >= holdTimeout", ""),
+		mutant.One("a hold outlasts lost requests", file, "r.version == change.Version || ", ""),
+		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < holdGap", ""),
+		mutant.One("a hold outlasts a suspicion", file, "(w.suspicion == nil || isRepeat)", "w.suspicion == nil"),
+		mutant.One("no hold follows a crash", file, " && (w.suspicion == nil || isRepeat)", ""),
+	}
+}
+
+// TestRemovalMutants requires that the tests of holds find every mutant.
+func TestRemovalMutants(t *testing.T) {
+	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./failover", Tests: "Hold"}, nil)
+}
