@@ -810,3 +810,14 @@ func (w *world) recognizable(copied registry.Registry) bool {
 // outdated reports whether the registry is an old copy, so that it does not say which
 // replicas are in sync.
 func (w *world) outdated() bool { return w.loss.old && w.unadopted() }
+
+// mark checks that only an old copy of the registry is marked as one, and that only an adoption ends that.
+func (c *checker) mark(w *world, command registry.Command, next registry.Registry) {
+	was, is := w.reg.Stamps.Mark() != "", next.Stamps.Mark() != ""
+	if is && !w.outdated() {
+		c.fail(w, "the registry is marked as an old copy, and is none")
+	}
+	if was && is == (command.Adopt != nil) {
+		c.fail(w, "the registry was marked as an old copy, and after %+v that is %v", command, is)
+	}
+}

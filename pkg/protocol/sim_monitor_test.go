@@ -245,6 +245,7 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if s := c.SetMembers; s != nil && s.Kind == registry.KindReplaced {
 		w.check.replaced(w, before, rec)
 	}
+	w.check.mark(w, c, next)
 	w.reg = next
 	for _, u := range without(rec.InSync, before.InSync) {
 		if p := w.running(u); p != nil {

@@ -150,8 +150,8 @@ func (c *chaos) run() {
 			c.changeUnderReads()
 		}
 		c.calm()
-		if c.rng.IntN(8) == 0 {
-			c.loseRegistry()
+		if loss := c.rng.IntN(8); loss < 2 {
+			[]func(){c.loseRegistry, c.returnToOldRegistry}[loss]()
 			c.adoptWhoServes()
 			c.calm()
 		}

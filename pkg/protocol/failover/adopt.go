@@ -269,6 +269,9 @@ func (a *adoption) checkNeeded() error {
 		}
 		return nil
 	}
+	if a.reg.Stamps.Mark() != "" {
+		return nil
+	}
 	for _, w := range a.witnesses {
 		if !a.reg.Stamps.Knows(w.Stamp) {
 			return nil
@@ -400,7 +403,7 @@ func (a *adoption) whyAhead(w Witness) string {
 // an old copy. More nodes may have joined since. A primary that serves, or has a newer configuration, has its knowledge
 // from the newer registry.
 func (a *adoption) knowsOnlyOldCopy(w Witness) bool {
-	if a.cluster != a.reg.Cluster || a.reg.Stamps.Knows(w.Stamp) {
+	if a.cluster != a.reg.Cluster || (a.reg.Stamps.Knows(w.Stamp) && a.reg.Stamps.Mark() == "") {
 		return false
 	}
 	for id, next := range a.primaries {

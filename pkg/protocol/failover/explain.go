@@ -163,7 +163,12 @@ func (f *facts) whyNoFailover() string {
 }
 
 // whyCannotDecide returns why this monitor cannot promote a replica of any map now, or "".
-func (f *facts) whyCannotDecide() string { return cmp.Or(f.m.registryStuck, f.m.WhyLearning(f.now)) }
+func (f *facts) whyCannotDecide() string {
+	if f.m.mark != "" {
+		return cmp.Or(f.m.registryStuck, f.whyRegistryBehind())
+	}
+	return cmp.Or(f.m.registryStuck, f.m.WhyLearning(f.now))
+}
 
 // describePlan describes the planned change that is under way or waiting, or returns "".
 func (f *facts) describePlan() string {

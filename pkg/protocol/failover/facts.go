@@ -152,6 +152,9 @@ func (f *facts) findNodeAhead() (first *watchedNode) {
 // ahead for ProposalTimeout: it may get a new configuration from another monitor before this one has applied it.
 func (f *facts) whyRegistryBehind() string {
 	if f.ahead == nil || f.now.Sub(f.behindSince) < f.m.cfg.ProposalTimeout {
+		if f.m.mark != "" {
+			return whyMarked
+		}
 		return ""
 	}
 	name, replica := f.ahead.name, f.ahead.report.Map(f.id)

@@ -13,6 +13,7 @@
 //   - switchover.go: planned changes of the primary.
 //   - members.go: which nodes have a copy of a map.
 //   - orders.go: the checks of operators' orders.
+//   - oldcopy.go: how an old copy of the registry is marked as one.
 //   - adopt.go: rebuilding a lost registry from the nodes.
 //   - upkeep.go: what the leader does for the registry as a whole.
 //   - voters.go: when a leader whose disk hangs makes way for another monitor, and when a monitor may be added.
@@ -114,6 +115,7 @@ type Monitor struct {
 	reg           registry.Registry
 	leader        bool   // this monitor leads the registry
 	registryStuck string // see SetRegistryStuck
+	mark          string // reg.Stamps.Mark(), which the rules need for each map
 	// load counts the copies and primaries of each node in reg. Promotions that were proposed since are added.
 	load map[protocol.UUID]registry.NodeLoad
 
@@ -187,7 +189,7 @@ func (m *Monitor) SetRegistry(reg registry.Registry, now time.Time) {
 // storeRegistry replaces m.reg, and updates the watched maps and nodes to match. It returns the maps that have a new
 // version, in order.
 func (m *Monitor) storeRegistry(reg registry.Registry, now time.Time) (changed []protocol.MapID) {
-	m.load = reg.Load()
+	m.load, m.mark = reg.Load(), reg.Stamps.Mark()
 	if reg.Stamps.Newest() != m.reg.Stamps.Newest() {
 		m.upkeep.stampedAt = now
 	}

@@ -61,6 +61,9 @@ type holdChecks struct {
 // request to the registry. Otherwise the caller refuses it. But until retryUntil, which may be in the past, it first
 // waits for an answered reach check, and then calls ReviewChange again.
 func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
+	if m.mark != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
+		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%s", whyMarked)
+	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
 	// The registry refuses an old request. A follower never counts as closed, so a hold would gain nothing.
 	if change.Version < config.Version || config.Primary != change.Primary || primary == nil || primary.isFollower() {

@@ -93,10 +93,10 @@ func Rules() []Rule {
 		{
 			Name: "registry-behind",
 			When: "a node reports a higher epoch or version than the registry's, " +
-				"or a stamp that the registry does not know",
-			Do:        "promote no replica until the registry is restored or adopted",
+				"or a stamp that the registry does not know; or the registry is marked as an old copy",
+			Do:        "mark it, and promote no replica until the registry is restored or adopted",
 			condition: func(f *facts) bool { return f.whyRegistryBehind() != "" },
-			action:    func(d *decision) { d.refuse(LogError, d.facts.whyRegistryBehind()) },
+			action:    (*decision).refuseOldCopy,
 		},
 		{
 			Name:      ruleAwaited,

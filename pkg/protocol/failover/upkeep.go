@@ -21,10 +21,11 @@ type upkeep struct {
 
 	stampedAt   time.Time // when the registry's newest stamp last changed
 	storeWanted bool      // a node is stopping or down, so the committed positions must be stored soon
+	wantedMark  string    // the mark to stamp the registry with: see oldcopy.go
 	lostMaps    map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
-	storeProposedAt, dropProposedAt, usersProposedAt time.Time
+	storeProposedAt, dropProposedAt, usersProposedAt, noteProposedAt time.Time
 }
 
 // run proposes what is needed now. It follows each application of the rules.
@@ -47,6 +48,7 @@ func (u *upkeep) addDeadlines(d *deadlines) {
 	d.addAfter(u.storeProposedAt, cfg.ProposalTimeout)
 	d.addAfter(u.dropProposedAt, cfg.ProposalTimeout)
 	d.addAfter(u.usersProposedAt, cfg.ProposalTimeout)
+	d.addAfter(u.noteProposedAt, cfg.ProposalTimeout)
 	for _, lost := range u.lostMaps {
 		d.addAfter(lost.since, cfg.ProposalTimeout)
 	}
@@ -91,7 +93,7 @@ func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
 // its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
 func (u *upkeep) storeCommitted(now time.Time) {
 	m := u.m
-	needsStamp := m.reg.Stamps.Newest().ID != m.cfg.Stamp || now.Sub(u.stampedAt) >= m.cfg.StampInterval
+	needsStamp := m.reg.Stamps.Newest().ID != u.stampID() || now.Sub(u.stampedAt) >= m.cfg.StampInterval
 	if (!needsStamp && !u.storeWanted) || now.Sub(u.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
@@ -103,7 +105,7 @@ func (u *upkeep) storeCommitted(now time.Time) {
 		}
 	}
 	u.storeProposedAt = now
-	u.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: m.cfg.Stamp}})
+	u.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: u.stampID()}})
 }
 
 // forgetRemoved proposes to delete the entries of removed nodes that are down and in no map.

@@ -3,6 +3,8 @@ package registry
 import (
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 
 	"understudy.example/pkg/protocol"
 )
@@ -69,6 +71,39 @@ func (s Stamps) StampToStore(stored protocol.Stamp) protocol.Stamp {
 	return stored
 }
 
+// markPrefix begins the id of a mark. No random id begins with it.
+const markPrefix = "old:"
+
+// Mark returns the id that marks the registry as an old copy, or "".
+//
+// The mark is the id of a stamp, so it needs no feature level: an older monitor stores it like any other. Every leader
+// stamps with the mark in place of its own id. So the list no longer grows, and neither the mark nor another stamp is
+// dropped from it. An adoption empties the list.
+func (s Stamps) Mark() string {
+	for _, last := range slices.Backward(s.List) {
+		if s.IsMark(last.ID) {
+			return last.ID
+		}
+	}
+	return ""
+}
+
+// NewMark returns a mark that holds until the registry accepts all stamps up to lead counts after its newest. An
+// adoption must skip more than that. Otherwise a command that is applied late could mark the rebuilt registry.
+func (s Stamps) NewMark(lead uint64) string {
+	return markPrefix + strconv.FormatUint(s.Newest().Count+lead, 10)
+}
+
+// IsMark reports whether id is a mark that no adoption has ended.
+func (s Stamps) IsMark(id string) bool {
+	count, ok := strings.CutPrefix(id, markPrefix)
+	if !ok {
+		return false
+	}
+	until, err := strconv.ParseUint(count, 10, 64)
+	return err == nil && until > s.AcceptedUpTo
+}
+
 // withStamp returns the history with one more stamp, which has this id and the next count.
 func (s Stamps) withStamp(id string) Stamps {
 	next := protocol.Stamp{ID: id, Count: s.Newest().Count + 1}
@@ -86,7 +121,7 @@ func (s Stamps) withStamp(id string) Stamps {
 // change the version of any map, so it makes no other command stale.
 type Observe struct {
 	Committed map[protocol.MapID]protocol.Position `json:"committed"`
-	Stamp     string                               `json:"stamp"` // the id of the proposing monitor's process
+	Stamp     string                               `json:"stamp"` // the id of the proposing monitor's process, or a mark
 }
 
 func (o Observe) apply(reg Registry) Registry {

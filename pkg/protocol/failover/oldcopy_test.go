@@ -1,0 +1,90 @@
+package failover
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+func TestAnOldCopyStaysOldThroughRestarts(t *testing.T) {
+	f := fromAnOldCopy(t)
+	f.passes(2 * time.Second)
+	before := f.reg.Stamps.Newest().Count
+	for i := range 2 * registry.MaxStamps {
+		f.refusing["B"] = i < registry.MaxStamps+1 // At first no node shows it.
+		f.restarts(fmt.Sprint("start", i))
+		f.passes(time.Second)
+		f.learns("B")
+		f.refusesBecause("old copy", "client -adopt-all")
+	}
+	require.Empty(t, f.promotions())
+	require.False(t, f.reg.Stamps.Knows(f.nodes["B"].Stamp))
+	f.passes(3 * time.Minute)
+	require.Equal(t, before+3, f.reg.Stamps.Newest().Count, "the minutes are still counted")
+}
+
+// markedByVersion returns an old copy that only A's version has shown. Since then A is lost, and the monitor has
+// restarted.
+func markedByVersion(t *testing.T) *fixture {
+	t.Helper()
+	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f.nodes["A"].Maps[0].Version = f.reg.Maps[0].Version + 1
+	f.passes(2 * time.Second)
+	f.refusing["A"] = true
+	f.restarts("m2")
+	f.passes(2 * time.Second)
+	return f
+}
+
+func TestAnOldCopyStaysOldWithoutTheNodeThatShowedIt(t *testing.T) {
+	f := markedByVersion(t)
+	require.Empty(t, f.promotions())
+	f.refusesBecause("old copy", "client -adopt-all")
+	require.False(t, f.m.Explain(0, f.now).Nodes[1].Promotable)
+	_, err := f.m.ReviewChange(*registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A", "B").ChangeInSync, f.now)
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	f.m.SetLeader(false, f.now)
+	f.refusesBecause("old copy", "client -adopt-all")
+}
+
+func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
+	f := markedByVersion(t)
+	mark := f.reg.Stamps.Mark()
+	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
+	f.passes(time.Second)
+	f.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
+	c, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
+	require.NoError(t, err)
+	require.NoError(t, f.applies(registry.Command{Adopt: c}))
+	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Stamp: mark}}), "a late command")
+	f.follow()
+	f.passes(time.Second)
+	require.Empty(t, f.reg.Stamps.Mark())
+	require.Equal(t, "m2", f.reg.Stamps.Newest().ID)
+}
+
+// The leader applies its log late, and a node has the newer state from another monitor.
+func TestALateLeaderIsNoOldCopy(t *testing.T) {
+	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f.passes(time.Second)
+	f.forget()
+	f.keep = true
+	f.nodes["A"].Stamp = protocol.Stamp{ID: "m2", Count: 2}
+	f.passes(5 * time.Second)
+	f.keep = false
+	late := f.proposed
+	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Stamp: "m2"}}))
+	for _, c := range late {
+		require.NoError(t, f.applies(c))
+	}
+	f.passes(time.Second)
+	require.Empty(t, f.reg.Stamps.Mark())
+	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+}

@@ -1,0 +1,26 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// oldCopyMutants lists the rules about the mark of an old copy of the registry.
+func oldCopyMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return whyMarked", `return ""`),
+		mutant.One("a marked registry changes no in-sync set", "failover/removal.go", `if m.mark != "" {`, "if false {"),
+		mutant.One("each leader stamps with the mark", "failover/oldcopy.go", "return u.m.mark", `return u.m.cfg.Stamp + "x"`),
+		mutant.One("a late leader sets no mark", "failover/oldcopy.go", "return e.Map == f.id && e.Detail == detail", "return true"),
+		mutant.One("an adoption ends the mark", "registry/stamp.go", "until > s.AcceptedUpTo", "until > 0"),
+		mutant.One("the mark allows an adoption", "failover/adopt.go", `if a.reg.Stamps.Mark() != "" {`, "if false {"),
+		mutant.One("the mark counts against a node's knowledge", "failover/adopt.go", ` && a.reg.Stamps.Mark() == ""`, ""),
+	}
+}
+
+// TestOldCopyMutants requires that the tests of old copies find every mutant.
+func TestOldCopyMutants(t *testing.T) {
+	mutanttest.Run(t, oldCopyMutants(), mutant.Trial{Package: "./failover", Tests: "OldCopy"}, nil)
+}
