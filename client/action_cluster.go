@@ -189,6 +189,19 @@ func confirmFailover(args *arguments) error {
 			"it needs -to NAME, and -reason TEXT for the history")
 	case o.PrimaryIsStopped && !o.Force:
 		return errors.New("-primary-is-stopped needs -failover -to NAME -force -reason TEXT")
+	case len(o.Discard) > 0 && !o.Force:
+		return errors.New("-discard needs -failover -to NAME -force -reason TEXT")
+	}
+	return nil
+}
+
+// addDiscarded parses a value of -discard: names of nodes, separated by commas.
+func (a *arguments) addDiscarded(text string) error {
+	for name := range strings.SplitSeq(text, ",") {
+		if err := protocol.CheckName("node", name); err != nil {
+			return err
+		}
+		a.order.Discard = append(a.order.Discard, name)
 	}
 	return nil
 }

@@ -102,7 +102,8 @@ change of the primary (-map NAME: of another map than "default")
   -failover            replace a primary that does not respond; -to NAME chooses
                        the new one, which must hold every acknowledged write.
                        -to NAME -force -reason TEXT: a node that may lack some;
-                       those are lost (-primary-is-stopped: you made sure)
+                       those are lost (-primary-is-stopped: you made sure;
+                       -discard N,N: also what these running nodes have)
   -pause, -resume      stop automatic failover, and start it again
 
 your programs (-map NAME: of another map than "default")
@@ -242,7 +243,7 @@ var actions = []*action{
 	// Change of the primary.
 	{name: "switchover", options: "map to reason", run: runner.changePrimary},
 	{
-		name: "failover", options: "map to force reason primary-is-stopped",
+		name: "failover", options: "map to force reason primary-is-stopped discard",
 		confirm: confirmFailover, run: runner.changePrimary,
 	},
 	{name: "pause", run: runner.pauseOrResume},
@@ -341,7 +342,7 @@ type arguments struct {
 	yes            string
 	from           string
 	replace        bool
-	order          wire.ChangeOrder // -to, -force, -reason and -primary-is-stopped
+	order          wire.ChangeOrder // -to, -force, -reason, -primary-is-stopped and -discard
 	lock           lock.Options     // the options that only -lock has
 	right          protocol.Right   // -can
 	certDir        string           // without it, a user gets a password instead of a certificate
@@ -388,6 +389,7 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.BoolVar(&a.order.Force, "force", false, "")
 	fs.StringVar(&a.order.Reason, "reason", "", "`TEXT`")
 	fs.BoolVar(&a.order.PrimaryIsStopped, "primary-is-stopped", false, "")
+	fs.Func("discard", "`NAME[,...]`", a.addDiscarded)
 	fs.StringVar((*string)(&a.right), "can", "", "`read|write|admin`")
 	fs.StringVar(&a.certDir, "cert", "", "`DIR`")
 	fs.DurationVar(&a.freezeDuration, "for", defaultFreezeDuration, "")

@@ -46,6 +46,9 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("an override leaves one copy that counts", "registry/promote.go", "config.InSync = []protocol.UUID{u}", "config.InSync = append(config.InSync, u)"),
 		mutant.One("an override waits until the old primary is silent", "failover/orders.go", "(known && ago >= f.m.cfg.OverrideDelay)", "true"),
 		mutant.One("an override requires that no replica in sync can take over", "failover/orders.go", "case f.candidate != nil:", "case false:"),
+		mutant.One("an override passes no running node that has more", "failover/orders.go", "len(longer) > 0 {", "len(longer) > 9 {"),
+		mutant.One("an unregistered process can have more", "failover/discard.go", "longer = append(longer, c.report)", "_ = c"),
+		mutant.One("an override waits until each node is heard or down", "failover/discard.go", "w.heardAt.IsZero() && !w.down", "false"),
 		mutant.One("history is given up only after an override", "replication/standby.go", "r.config.OverrideEpoch > r.last.Epoch && ", ""),
 		mutant.One("records that an override gave up are not cut off silently", "replication/standby.go", "if commonEnd < r.commit && r.mayBeOverridden() {", "if commonEnd < r.commit && r.mayBeOverridden() {\n\t\tr.commit = commonEnd\n\t}\n\tif false {"),
 	}

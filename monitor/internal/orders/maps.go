@@ -15,7 +15,7 @@ import (
 
 // switchover changes the primary with the cooperation of the old one.
 func switchover(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) {
-	if msg.Force || msg.PrimaryIsStopped {
+	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
 			"a switchover needs the primary, so it cannot be forced: use /v1/failover")
 	}
@@ -31,6 +31,8 @@ func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) 
 			"a forced failover needs the node in to, and a reason for the history")
 	case msg.PrimaryIsStopped && !msg.Force:
 		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped needs force")
+	case len(msg.Discard) > 0 && !msg.Force:
+		return nil, problem.Errorf(problem.BadRequest, "discard needs force")
 	case !msg.Force:
 		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
 	}
@@ -53,7 +55,8 @@ func (o *order) changePrimary(
 		if err != nil {
 			return 0, err
 		}
-		return begin(m, failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator}, now)
+		change := failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
+		return begin(m, change, now)
 	})
 	if err != nil {
 		return wire.PrimaryChanged{}, err

@@ -105,7 +105,7 @@ var table = []definition{
 	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary while it cooperates: {to}"},
 	{
 		"POST", "/v1/failover", atLeader, withMessage(failOver),
-		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}",
+		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped, discard}",
 	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
 	{

@@ -23,6 +23,8 @@ type Order struct {
 	To     string // the name of the next primary; empty means the best candidate
 	Reason string // for the history
 	By     string // the operator's name, for the history
+	// Discard names the running nodes whose records an override may give up, although the next primary lacks them.
+	Discard []string
 }
 
 // Switchover orders a change of the primary with its help, so the primary must serve. It returns the number under
@@ -85,7 +87,8 @@ func (m *Monitor) FailOver(o Order, now time.Time) (uint64, error) {
 
 // Override orders the promotion of a replica that may lack acknowledged writes. It returns the number of the order, and
 // a sentence about the expected loss. It is refused while a replica in sync can take over. It is also refused while
-// the old primary may still be running, unless the operator states that it is stopped.
+// the old primary may still be running, unless the operator states that it is stopped. And it is refused while a running
+// node has more records, unless the order names that node.
 func (m *Monitor) Override(o Order, stopped bool, now time.Time) (order uint64, loss string, err error) {
 	f := m.facts(o.Map, now)
 	if err := f.checkOrder(o); err != nil {
@@ -177,6 +180,18 @@ func (f *facts) checkOverride(o Order, to *watchedNode, stopped bool) error {
 		return problem.Errorf(problem.WouldLoseData,
 			"%s holds every acknowledged write and can take over: a failover to it loses nothing", f.candidate.name)
 	}
+	if err := f.m.checkDiscard(o.Discard); err != nil {
+		return err
+	}
+	end := to.report.Map(f.id).Position
+	if longer := f.longerCopies(end, o.Discard); len(longer) > 0 {
+		best := longer[0]
+		return problem.Errorf(problem.WouldLoseData,
+			"%s runs, and has more of map %s: its journal ends at %s, and that of %s at %s. Use -to %s; "+
+				"or, to lose those writes too, add %s",
+			f.m.describeProcess(best), f.config.Name, best.Map(f.id).Position, to.name, end, best.Name,
+			discardFlag(o.Discard, longer))
+	}
 	if why := f.whyOldPrimaryMayAnswer(stopped); why != "" {
 		return problem.Errorf(problem.WouldLoseData, "%s", why)
 	}
@@ -193,6 +208,8 @@ func (f *facts) whyOldPrimaryMayAnswer(stopped bool) string {
 	switch {
 	case stopped || f.cause == causeRestarted || (known && ago >= f.m.cfg.OverrideDelay):
 		return ""
+	case f.cause == causeReplaced:
+		return f.primaryName() + " may still run on another machine, " + advice
 	case !known:
 		return f.primaryName() + " has not been heard since this monitor started, " + advice
 	}
@@ -217,14 +234,20 @@ func (f *facts) describeOverrideLoss(to *watchedNode) string {
 			lost = max(lost, at.Seq-end.Seq)
 		}
 	}
-	for _, u := range f.config.Followers {
-		w := f.m.byUUID[u]
-		if w == nil || f.config.IsInSync(u) {
+	for _, w := range f.m.registered {
+		at := w.report.Map(f.id).Position
+		if f.config.IsInSync(w.entry.UUID) || at.Compare(end) <= 0 {
 			continue
 		}
-		if at := w.report.Map(f.id).Position; at.Compare(end) > 0 {
-			positions = append(positions, fmt.Sprintf("the follower %s has more, up to %s, and will give it up", w.name, at))
+		positions = append(positions,
+			fmt.Sprintf("%s has more, up to %s, and will give it up", f.m.describeProcess(w.report), at))
+		if at.Seq > end.Seq {
+			lost = max(lost, at.Seq-end.Seq)
 		}
+	}
+	// The reports of a replaced data directory are forgotten, but not what it had committed.
+	if at := f.m.upkeep.highestCommitted()[f.id]; at.Compare(end) > 0 && at.Seq > end.Seq {
+		lost = max(lost, at.Seq-end.Seq)
 	}
 	text := strings.Join(positions, ", ")
 	if len(unheard) > 0 {

@@ -144,7 +144,7 @@ func examples() map[string]any {
 		"seal_order":  SealOrder{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
 		"seal_answer": SealAnswer{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
 		"change_order": ChangeOrder{
-			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true,
+			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true, Discard: []string{"far"},
 		},
 		"primary_changed": PrimaryChanged{
 			Map: "orders", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",

@@ -35,6 +35,8 @@ type ChangeOrder struct {
 	// acknowledged writes.
 	Force            bool `json:"force,omitempty"`
 	PrimaryIsStopped bool `json:"primary_is_stopped,omitempty"`
+	// Discard needs Force. It names the running nodes whose writes may be lost too.
+	Discard []string `json:"discard,omitempty"`
 }
 
 // PrimaryChanged answers a [ChangeOrder] that was carried out.

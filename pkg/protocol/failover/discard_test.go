@@ -1,0 +1,89 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+// withoutPrimary returns a cluster whose only replica in sync, A, has died. The journals of B and C end as given.
+func withoutPrimary(t *testing.T, b, c protocol.Position) *fixture {
+	t.Helper()
+	f := at(t, registrytest.Born(t, "A").Reg)
+	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 1, Position: b}}
+	f.nodes["C"].Maps = []protocol.MapReport{{Epoch: 1, Position: c}}
+	f.crashes("A")
+	f.passes(time.Second)
+	return f
+}
+
+func (f *fixture) refusesOverride(o Order, code problem.Code) string {
+	f.t.Helper()
+	n, _, err := f.m.Override(o, true, f.now)
+	return f.refusesOrder(code)(n, err)
+}
+
+func inEpoch1(seq protocol.Seq) protocol.Position { return protocol.Position{Epoch: 1, Seq: seq} }
+
+func TestOverridePastARunningNodeThatHasMore(t *testing.T) {
+	toC := Order{To: "C", Reason: "burnt"}
+	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).overrides(toC, true)
+	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).overrides(toC, true)
+
+	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
+	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "B runs, and has more of map default: "+
+		"its journal ends at 1.8, and that of C at 1.7. Use -to B; or, to lose those writes too, add -discard B")
+	toC.Discard = []string{"A"}
+	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "add -discard A,B")
+	toC.Discard = []string{"B", "X"}
+	require.Contains(t, f.refusesOverride(toC, problem.NotFound), `no node is named "X"`)
+	require.Zero(t, f.reg.Maps[0].OverrideEpoch)
+	toC.Discard = []string{"B"}
+	_, loss := f.overrides(toC, true)
+	require.Contains(t, loss, "B has more, up to 1.8, and will give it up")
+}
+
+func TestOverridePastANodeThatIsDown(t *testing.T) {
+	f := withoutPrimary(t, inEpoch1(12), protocol.Position{})
+	f.crashes("B")
+	f.passes(time.Second)
+	_, loss := f.overrides(Order{To: "C", Reason: "burnt"}, true)
+	require.Contains(t, loss, "at least 12 records are lost")
+}
+
+// A new node has taken the name of the primary. Then the old data directory starts again elsewhere.
+func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
+	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
+	old := *f.nodes["A"]
+	f.returns("A", of("A2", 1))
+	f.passes(2 * time.Second)
+	toC := Order{To: "C", Reason: "burnt"}
+	_, _, err := f.m.Override(toC, false, f.now)
+	require.ErrorContains(t, err, "A (a replaced data directory) may still run on another machine")
+
+	old.Boot, old.Address = boot(2), "elsewhere:1"
+	_ = f.m.Heard(old, f.now) // It is refused, at the latest after a probe.
+	f.carryOut()
+	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 runs")
+	f.passes(protocol.FollowerSilence + 10*ms)
+	f.overrides(toC, true)
+}
+
+func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
+	reg := registrytest.Born(t, "A").Reg
+	follower := reg.Nodes["B"]
+	follower.Follower = true
+	reg.Nodes["B"] = follower
+	f := newFixture(t, reg)
+	f.refusing["A"], f.silent["B"] = true, true
+	f.passes(2 * time.Second)
+	toC := Order{To: "C", Reason: "burnt"}
+	require.Contains(t, f.refusesOverride(toC, problem.StaleVersion), "B has not been heard yet")
+	f.passes(2 * protocol.FollowerSilence)
+	f.overrides(toC, true)
+}
