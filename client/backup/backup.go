@@ -56,6 +56,8 @@ type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
+	// Notes has a sentence for each other thing that a restore has done, or has left to the operator.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // resultOf returns a result without maps. s has the settings and users, and is nil if they were left out.

@@ -58,11 +58,14 @@ type restore struct {
 	Target
 	file     *reader
 	existing map[string]protocol.MapID // the maps that were visible at the start
+	state    wire.RestoreState         // of the cluster, at the start
 	saved    *protocol.Saved           // the users and settings to restore; nil leaves them as they are
 
 	hidden  []*stage // of the maps that this restore creates
 	visible *stage   // of the map that existed before; nil if all maps are new
 	kept    *stage   // of the hidden map that gets the former keys; nil unless a map is replaced
+
+	notes []string // for [Result.Notes]
 }
 
 // Restore reads a backup into the cluster. Clients see nothing of it until the whole backup is read and verified. An
@@ -89,6 +92,7 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 		return Result{}, err
 	}
 	out := resultOf(r.saved)
+	out.Notes = r.notes
 	for _, s := range append([]*stage{r.visible}, r.hidden...) {
 		if s != nil {
 			out.Maps = append(out.Maps, s.Map)
@@ -127,7 +131,8 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 			r.From, strings.Join(r.file.Maps, ", "))
 	}
 	var inventory wire.Inventory
-	err = r.Order(ctx, http.MethodGet, wire.PathBackup, nil, &inventory)
+	err = r.Order(ctx, http.MethodGet, wire.PathBackup+"?restore=true", nil, &inventory)
+	r.state = inventory.Restore
 	for _, m := range inventory.Maps {
 		r.existing[m.Name] = m.Map
 	}
@@ -296,10 +301,10 @@ func (r *restore) commit(ctx context.Context) error {
 			return nothingRestored(fmt.Errorf("map %s: %w", s.Name, err))
 		}
 		if r.saved == nil {
-			return nil
+			return r.passRights(ctx, s)
 		}
 	}
-	err := r.endMaps(ctx, wire.EndRestore{Saved: r.saved}, r.hidden...)
+	err := r.endMaps(ctx, wire.EndRestore{Saved: r.saved, Rights: r.rightsFor(r.hidden...)}, r.hidden...)
 	if err != nil && r.visible != nil {
 		return fmt.Errorf("map %s is restored, but the other maps, users and settings may not be: %w. "+
 			"If they are missing, repeat the command with -replace", r.visible.Name, err)

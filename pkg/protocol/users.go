@@ -29,7 +29,7 @@ type User struct {
 	Name string `json:"name"`
 	Can  Right  `json:"can"`
 	// Map is the only map that the user may use, or nil for all maps. It is an id and not a name, so that the right
-	// does not pass to a new map with the name of a dropped one.
+	// does not pass to a new map with the name of a dropped one. Only a restore passes it on.
 	Map *MapID `json:"map,omitempty"`
 	// Passwords has the SHA-256 of each valid password, newest last. Passwords are random, so they cannot be
 	// guessed from a fast hash.

@@ -28,6 +28,9 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	if r.Settings {
 		fmt.Fprintf(&text, "%s the settings, and users: %d\n", verb, r.Users)
 	}
+	for _, note := range r.Notes {
+		text.WriteString(note + "\n")
+	}
 	_, err := io.WriteString(w, text.String())
 	return err
 }

@@ -2,6 +2,8 @@ package orders
 
 import (
 	"context"
+	"crypto/sha256"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -27,6 +29,9 @@ func inventory(_ context.Context, o *order) (any, error) {
 	}
 	reg := o.Store.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
+	if o.queryFlag("restore") {
+		out.Restore.Orphans = reg.Orphans()
+	}
 	for id, cfg := range reg.Maps {
 		source := wire.MapSource{Map: id, Name: cfg.Name}
 		for _, u := range cfg.InSync {
@@ -86,6 +91,10 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 		return nil, problem.Errorf(problem.BadRequest,
 			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
+	// The rights come first. If the order fails after them, the next restore still finds these users as orphans.
+	if err := o.passRights(ctx, msg.Rights); err != nil {
+		return nil, err
+	}
 	end := &registry.EndRestore{Maps: msg.Maps, Saved: msg.Saved, Abort: msg.Abort, By: o.operator}
 	reg, err := o.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {
@@ -101,4 +110,25 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 		return known && !slices.ContainsFunc(m.Nodes(), behind)
 	})
 	return struct{}{}, nil
+}
+
+// passRights moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
+// has got another map, since the restore began.
+func (o *order) passRights(ctx context.Context, rights map[string]protocol.MapID) error {
+	for _, name := range slices.Sorted(maps.Keys(rights)) {
+		reg := o.Store.State()
+		if _, ok := reg.Orphans()[name]; !ok {
+			continue
+		}
+		i, _ := reg.Users.Find(name)
+		// The command would add a user that is removed at this very moment. No password has this hash.
+		change := &registry.ChangeUser{
+			Do: registry.UserSet, Name: name, By: o.operator,
+			Can: reg.Users.List[i].Can, Map: new(rights[name]), Password: make([]byte, sha256.Size),
+		}
+		if _, err := o.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

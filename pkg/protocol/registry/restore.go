@@ -112,6 +112,28 @@ func SavedOf(reg Registry) protocol.Saved {
 	return s
 }
 
+// Orphans returns the users whose right is for a dropped or hidden map, with the name of that map. Only the history has
+// the name of a dropped map. It is empty once the event has left the history.
+func (r Registry) Orphans() map[string]string {
+	names := map[protocol.MapID]string{}
+	for _, event := range r.History {
+		names[event.Map] = event.MapName
+	}
+	orphans := map[string]string{}
+	for _, u := range r.Users.List {
+		if u.Map == nil {
+			continue
+		}
+		switch config, ok := r.Maps[*u.Map]; {
+		case !ok:
+			orphans[u.Name] = names[*u.Map]
+		case config.Hidden:
+			orphans[u.Name] = config.Name
+		}
+	}
+	return orphans
+}
+
 // CheckSaved refuses users and settings from a backup that no registry can have. The function isMap reports whether a
 // map of that name exists after the restore.
 func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {

@@ -69,3 +69,22 @@ func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {
 		require.Equal(t, paused, c.Reg.Settings.Paused)
 	}
 }
+
+func TestUsersOfDroppedMapsAreKnownWithItsName(t *testing.T) {
+	c := registrytest.Born(t, "A", "B")
+	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
+		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaBoot{c.Config().Primary}}
+		if name == "hidden" {
+			create.Restore = 1
+		}
+		c.Does(registry.Command{CreateMap: create})
+		c.Does(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "of-" + name, Can: protocol.MayRead, Map: &id}})
+	}
+	c.Does(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "dropped"}})
+	for range registry.MaxHistory - 1 {
+		c.Reg, _ = c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{}})
+	}
+	require.Equal(t, map[string]string{"of-dropped": "dropped", "of-hidden": "hidden"}, c.Reg.Orphans())
+	c.Does(registry.Command{Note: &registry.HistoryEvent{}})
+	require.Equal(t, map[string]string{"of-dropped": "", "of-hidden": "hidden"}, c.Reg.Orphans())
+}

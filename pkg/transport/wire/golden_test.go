@@ -77,9 +77,9 @@ func examples() map[string]any {
 		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
-		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}},
+		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}, Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}}},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
-		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},
+		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"},

@@ -171,7 +171,7 @@ type Witness struct {
 }
 
 const (
-	// PathBackup answers GET with an [Inventory].
+	// PathBackup answers GET with an [Inventory]. A restore adds ?restore=true.
 	PathBackup = "/v1/backup"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
@@ -181,6 +181,15 @@ const (
 type Inventory struct {
 	Saved protocol.Saved `json:"saved"`
 	Maps  []MapSource    `json:"maps"` // sorted by name, without hidden maps
+	// Restore is set only for ?restore=true, and never by a monitor of 0.1.0.
+	Restore RestoreState `json:"restore,omitzero"`
+}
+
+// RestoreState is what a restore needs to know of the cluster besides its maps.
+type RestoreState struct {
+	// Orphans has the users whose right is for a dropped or hidden map, with the name of that map. The name is empty
+	// if the monitors no longer know it.
+	Orphans map[string]string `json:"orphans,omitempty"`
 }
 
 // MapSource says where to read a map.
@@ -205,6 +214,8 @@ type EndRestore struct {
 	Maps  []protocol.MapID `json:"maps"`
 	Saved *protocol.Saved  `json:"saved,omitempty"`
 	Abort bool             `json:"abort,omitempty"`
+	// Rights gives a map to each of these users of [RestoreState.Orphans].
+	Rights map[string]protocol.MapID `json:"rights,omitempty"`
 }
 
 const (
