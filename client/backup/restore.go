@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -45,8 +46,8 @@ type Target struct {
 //     it release the stage.
 //
 // At most one of the restored maps exists before: the one that Target names, or the default map of a new cluster. So
-// the commit has at most two steps, and its error says if only the first was done. After any error, abort drops the
-// hidden maps and a stage that was not swapped. It never discards former keys.
+// the commit has at most two steps. If only the first is done, [progress] lets the status say so, and the next run go
+// on. After any error, abort discards what clients do not see. It never discards former keys.
 //
 // The existing map is not replaced by renaming a new one. Processes learn names late, so some would go on writing to
 // the old map. See section 6 of pkg/kv/DESIGN.md.
@@ -65,7 +66,9 @@ type restore struct {
 	visible *stage   // of the map that existed before; nil if all maps are new
 	kept    *stage   // of the hidden map that gets the former keys; nil unless a map is replaced
 
-	notes []string // for [Result.Notes]
+	users    []protocol.SavedUser // of the cluster, at the start
+	progress progress
+	notes    []string // for [Result.Notes]
 }
 
 // Restore reads a backup into the cluster. Clients see nothing of it until the whole backup is read and verified. An
@@ -76,6 +79,25 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 	if err := r.open(ctx, from); err != nil {
 		return Result{}, nothingRestored(err)
 	}
+	if err := r.run(ctx); err != nil {
+		r.abort(context.WithoutCancel(ctx))
+		return Result{}, err
+	}
+	if err := r.endProgress(context.WithoutCancel(ctx)); err != nil {
+		return Result{}, fmt.Errorf("all is restored, but the status may not say so: %w. If not, repeat the command", err)
+	}
+	out := resultOf(r.saved)
+	out.Notes = r.notes
+	for _, s := range append([]*stage{r.visible}, r.hidden...) {
+		if s != nil {
+			out.Maps = append(out.Maps, s.Map)
+		}
+	}
+	return out, nil
+}
+
+// run carries out the steps after open.
+func (r *restore) run(ctx context.Context) error {
 	revision, err := r.finishEarlier(ctx)
 	if err == nil {
 		err = nothingRestored(r.prepare(ctx, revision))
@@ -87,18 +109,7 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 	if err == nil && r.kept != nil {
 		err = r.keepFormerKeys(ctx, r.visible)
 	}
-	if err != nil {
-		r.abort(context.WithoutCancel(ctx))
-		return Result{}, err
-	}
-	out := resultOf(r.saved)
-	out.Notes = r.notes
-	for _, s := range append([]*stage{r.visible}, r.hidden...) {
-		if s != nil {
-			out.Maps = append(out.Maps, s.Map)
-		}
-	}
-	return out, nil
+	return err
 }
 
 // nothingRestored adds to an error that clients see no change. It returns nil for nil.
@@ -132,11 +143,14 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 	}
 	var inventory wire.Inventory
 	err = r.Order(ctx, http.MethodGet, wire.PathBackup+"?restore=true", nil, &inventory)
-	r.state = inventory.Restore
+	r.state, r.users = inventory.Restore, inventory.Saved.Users
 	for _, m := range inventory.Maps {
 		r.existing[m.Name] = m.Map
 	}
-	return err
+	if err != nil || r.Map != "" {
+		return err
+	}
+	return r.readProgress(ctx)
 }
 
 // finishEarlier returns the revision of the map that is to be restored over, or 0 if there is none.
@@ -146,29 +160,42 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 // the operator must decide whether to replace those.
 func (r *restore) finishEarlier(ctx context.Context) (kv.Revision, error) {
 	name := cmp.Or(r.Map, protocol.DefaultMapName)
-	id, ok := r.existing[name]
-	if !ok {
+	if _, ok := r.existing[name]; !ok {
 		return 0, nil
 	}
-	primary, end := r.Primary(id)
-	defer end()
-	page, _, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.FromStage, Limit: 1})
+	page, err := r.readStage(ctx, name)
 	if err != nil {
 		return 0, nothingRestored(err)
 	}
-	if !page.Details.Stage.Swapped || !r.Replace {
+	if !page.Details.Stage.Swapped || !r.Replace || r.wasRestored(name, page.Revision) {
 		return page.Revision, nil
 	}
-	if err := r.beginKept(ctx, name, page.Revision); err != nil {
-		return 0, err
-	}
-	earlier := &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: id, restoreID: page.Details.Stage.ID}
-	if err := r.keepFormerKeys(ctx, earlier); err != nil {
+	kept, err := r.keepEarlierKeys(ctx, name, page)
+	if err != nil {
 		return 0, err
 	}
 	return 0, problem.Errorf(problem.StaleVersion, "an interrupted restore had already replaced map %s. "+
 		"Its former keys are now in map %s, and nothing else was done: to replace it again, repeat the command",
-		name, r.kept.Name)
+		name, kept)
+}
+
+// readStage returns a page that has the revision of an existing map, and describes its stage.
+func (r *restore) readStage(ctx context.Context, name string) (*kv.RangeResult, error) {
+	id := r.existing[name]
+	primary, end := r.Primary(id)
+	defer end()
+	page, _, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.FromStage, Limit: 1})
+	return page, err
+}
+
+// keepEarlierKeys moves the former keys in the swapped stage that page describes to a new map, and returns its name.
+func (r *restore) keepEarlierKeys(ctx context.Context, name string, page *kv.RangeResult) (string, error) {
+	if err := r.beginKept(ctx, name, page.Revision); err != nil {
+		return "", err
+	}
+	earlier := &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: r.existing[name], restoreID: page.Details.Stage.ID}
+	err := r.keepFormerKeys(ctx, earlier)
+	return earlier.Kept, err
 }
 
 // checkTarget refuses to restore over an existing map without Replace. For the restore of a whole cluster, it also
@@ -191,13 +218,19 @@ func (r *restore) checkTarget(ctx context.Context) error {
 	others := 0
 	for name := range r.existing {
 		// An interrupted run of this restore may have left a map with former keys.
-		kept := r.Replace && strings.HasPrefix(name, protocol.DefaultMapName+keptInfix) && !r.file.hasMap(name)
-		if name != protocol.DefaultMapName && !kept {
+		kept := (r.Replace || r.progress.resumed) &&
+			strings.HasPrefix(name, protocol.DefaultMapName+keptInfix) && !r.file.hasMap(name)
+		if name != protocol.DefaultMapName && !kept && !r.wasStaged(name) {
 			others++
 		}
 	}
 	nodes := slices.DeleteFunc(status.Nodes, func(n wire.NodeView) bool { return n.Follower })
 	switch minCopies := r.saved.Settings.MinCopies; {
+	case others == 0 && r.progress.resumed && len(r.users) > 0 && reflect.DeepEqual(r.users, r.saved.Users):
+		r.saved = nil // An earlier run has restored the users and the settings.
+	case others == 0 && r.progress.resumed && len(users.Users) > 0:
+		return problem.Errorf(problem.StaleVersion,
+			"the cluster has other users than the backup: remove them with client -remove-user, and repeat the command")
 	case others > 0 || len(users.Users) > 0:
 		return problem.Errorf(problem.StaleVersion, "the cluster is not empty (maps: %d, users: %d): "+
 			"restore into a new cluster, or single maps with -map NAME", len(r.existing), len(users.Users))
@@ -214,14 +247,12 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	if err := r.checkTarget(ctx); err != nil {
 		return err
 	}
-	err := r.file.forEachMap(func(m mapLine, all keySource) error {
-		if r.Map != "" && m.Map != r.From {
-			return skipKeys(m, all)
-		}
-		if err := m.checkRestorable(); err != nil {
+	if r.Map == "" {
+		if err := r.beginProgress(ctx); err != nil {
 			return err
 		}
-		name := cmp.Or(r.Map, m.Map)
+	}
+	err := r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
 		s, err := r.beginMap(ctx, name, max(m.Revision, revision))
 		if err != nil {
 			return err
@@ -235,7 +266,7 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		if err := s.fill(ctx, m, all); err != nil {
 			return fmt.Errorf("map %s: %w", name, err)
 		}
-		return nil
+		return r.noteProgress(ctx, name, progressEntry{Map: s.mapID, Revision: s.Revision})
 	})
 	if err == nil && r.visible != nil && r.Replace {
 		err = r.beginKept(ctx, r.visible.Name, r.visible.Revision)
@@ -247,6 +278,27 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		}
 	}
 	return cmp.Or(err, ctx.Err())
+}
+
+// forEachPendingMap calls fn for each map of the backup that is to be restored, unless an earlier run has done that.
+// name is the map's name in the cluster.
+func (r *restore) forEachPendingMap(ctx context.Context, fn func(name string, m mapLine, all keySource) error) error {
+	return r.file.forEachMap(func(m mapLine, all keySource) error {
+		if r.Map != "" && m.Map != r.From {
+			return skipKeys(m, all)
+		}
+		if err := m.checkRestorable(); err != nil {
+			return err
+		}
+		name := cmp.Or(r.Map, m.Map)
+		switch restored, err := r.finishMap(ctx, name); {
+		case err != nil:
+			return fmt.Errorf("map %s: %w", name, err)
+		case restored:
+			return skipKeys(m, all)
+		}
+		return fn(name, m, all)
+	})
 }
 
 // beginAttempts is how often the order to prepare a map is sent if its answer is lost. Unlike other orders it is
@@ -293,23 +345,32 @@ func (r *restore) beginKept(ctx context.Context, mapName string, above kv.Revisi
 func (r *restore) commit(ctx context.Context) error {
 	if s := r.visible; s != nil {
 		err := s.step(ctx, kv.StepSwap)
+		r.progress.changed = err == nil || problem.CodeOf(err) == problem.OutcomeUnknown
 		if problem.CodeOf(err) == problem.OutcomeUnknown {
 			return problem.Errorf(problem.OutcomeUnknown, "map %s may or may not be restored, "+
-				"because its primary did not answer: see client -status, and repeat the command with -replace", s.Name)
+				"because its primary did not answer: see client -status, and %s", s.Name, r.howToRepeat())
 		}
 		if err != nil {
 			return nothingRestored(fmt.Errorf("map %s: %w", s.Name, err))
 		}
-		if r.saved == nil {
+		if r.Map != "" {
 			return r.passRights(ctx, s)
 		}
 	}
 	err := r.endMaps(ctx, wire.EndRestore{Saved: r.saved, Rights: r.rightsFor(r.hidden...)}, r.hidden...)
 	if err != nil && r.visible != nil {
 		return fmt.Errorf("map %s is restored, but the other maps, users and settings may not be: %w. "+
-			"If they are missing, repeat the command with -replace", r.visible.Name, err)
+			"To finish the restore, %s", r.visible.Name, err, r.howToRepeat())
 	}
 	return err
+}
+
+// howToRepeat says how to go on after the existing map may have been swapped.
+func (r *restore) howToRepeat() string {
+	if r.progress.mapID == 0 {
+		return "repeat the command with -replace"
+	}
+	return "repeat the command"
 }
 
 // endMaps orders the monitors to reveal the hidden maps of the stages, or to drop them if order.Abort is set.
@@ -346,13 +407,20 @@ func (r *restore) keepFormerKeys(ctx context.Context, s *stage) error {
 		return fmt.Errorf("map %s is restored, but its former keys are not yet moved to map %s: %w. "+
 			"They are not lost: repeat the command to move them", s.Name, r.kept.Name, err)
 	}
-	s.Kept = r.kept.Name
+	s.Kept, r.existing[r.kept.Name] = r.kept.Name, r.kept.mapID
+	r.kept = nil
 	return nil
 }
 
 // abort drops the hidden maps, and discards the stage of the existing map unless it was swapped. It ignores errors,
-// because the next restore also removes what is left.
+// because the next restore also removes what is left. If clients may see a part of the restore, the hidden maps of the
+// backup and the progress map stay, so that the status shows what is missing.
 func (r *restore) abort(ctx context.Context) {
+	if r.progress.changed || r.progress.resumed {
+		r.hidden = nil
+	} else if r.progress.mapID != 0 {
+		r.hidden = append(r.hidden, &stage{mapID: r.progress.mapID})
+	}
 	if r.kept != nil {
 		r.hidden = append(r.hidden, r.kept)
 	}

@@ -32,8 +32,7 @@ func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
 			return a.Order(ctx, method, path, message, answer)
 		}
 		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
-		require.ErrorContains(t, err, "repeat the command with -replace")
-		a.refuses(file, all, "repeat the command")
+		require.ErrorContains(t, err, "To finish the restore, repeat the command")
 		a.restore(file, all)
 		require.Equal(t, "saved", c.read("orders", "k"))
 		require.Equal(t, "former", c.read("default-old-1", "k"))

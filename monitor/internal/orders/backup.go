@@ -30,7 +30,10 @@ func inventory(_ context.Context, o *order) (any, error) {
 	reg := o.Store.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
 	if o.queryFlag("restore") {
-		out.Restore.Orphans = reg.Orphans()
+		out.Restore = restoreState(reg)
+	} else if progress, _ := reg.MapNamed(wire.ProgressMap); progress.Hidden {
+		// The backup would pass for a complete one, and displace the file that is being restored.
+		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
 	for id, cfg := range reg.Maps {
 		source := wire.MapSource{Map: id, Name: cfg.Name}
@@ -45,6 +48,15 @@ func inventory(_ context.Context, o *order) (any, error) {
 	}
 	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
+}
+
+// restoreState returns what a restore needs to know besides the maps.
+func restoreState(reg registry.Registry) wire.RestoreState {
+	state := wire.RestoreState{Orphans: reg.Orphans()}
+	if progress, _ := reg.MapNamed(wire.ProgressMap); progress.Hidden {
+		state.Progress = progress.Map
+	}
+	return state
 }
 
 // beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an

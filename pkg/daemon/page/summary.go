@@ -24,7 +24,7 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			refusing++
 		case m.Next == "":
 			noFailover++
-		case m.Health == Warning:
+		case m.Health == Warning && !m.hidden:
 			tooFewCopies++
 		}
 	}
@@ -41,6 +41,8 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			"client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes."
 	case len(c.Nodes) == 0 && may.All:
 		return Failure, "No node has joined yet: start some, with the addresses of the monitors in -monitors."
+	case slices.ContainsFunc(c.Maps, isProgressMap):
+		return Failure, sentence(wire.RestoreUnfinished)
 	case unserved > 0:
 		return Failure, v.subjectPhrase(unserved, "has", "have") + " no primary that is known to serve."
 	case refusing > 0:

@@ -55,6 +55,7 @@ type Map struct {
 	Loss    string       `json:"loss"` // what a failure of the primary would lose now; "" if unknown
 	Size    wire.MapSize `json:"size"`
 
+	hidden  bool   // a restore has created the map, and has not ended
 	problem string // what is wrong, without the name of the map; "" if nothing is
 }
 
@@ -148,13 +149,19 @@ func newMap(m wire.MapView, s protocol.Settings) Map {
 		Why:     m.Failover.Reason,
 		Loss:    strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
 		Size:    m.Size,
+		hidden:  m.Hidden,
 	}
 	switch {
+	case isProgressMap(m):
+		out.Health, out.problem = Warning, "it exists until the restore of the cluster is finished"
 	case !m.Serving:
 		out.Health, out.problem = Failure, "no primary is known to serve"
 		if out.Next == "" && out.Why != "" {
 			out.problem += ": " + out.Why
 		}
+	case m.Hidden:
+		out.Health = Warning
+		out.problem = "not visible until its restore is finished: if that was interrupted, repeat it, or drop the map"
 	case len(m.InSync) < s.MinCopies:
 		out.Health = Failure
 		out.problem = fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d",
@@ -168,6 +175,9 @@ func newMap(m wire.MapView, s protocol.Settings) Map {
 	}
 	return out
 }
+
+// isProgressMap reports whether a map shows that the restore of the cluster is not finished.
+func isProgressMap(m wire.MapView) bool { return m.Hidden && m.Name == wire.ProgressMap }
 
 func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	out := Node{

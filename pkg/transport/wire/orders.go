@@ -190,7 +190,17 @@ type RestoreState struct {
 	// Orphans has the users whose right is for a dropped or hidden map, with the name of that map. The name is empty
 	// if the monitors no longer know it.
 	Orphans map[string]string `json:"orphans,omitempty"`
+	// Progress is the id of the map [ProgressMap], or 0 if there is none.
+	Progress protocol.MapID `json:"progress,omitempty"`
 }
+
+// ProgressMap is the name of a hidden map that exists from the beginning of the restore of a cluster to its end. The
+// client notes its steps there.
+const ProgressMap = "restore-progress"
+
+// RestoreUnfinished is shown while there is a hidden [ProgressMap].
+const RestoreUnfinished = "the restore of the cluster is not finished, so keys, maps or users may be missing: " +
+	"if it was interrupted, repeat its command. To give it up, run client -drop-map " + ProgressMap + " -yes " + ProgressMap
 
 // MapSource says where to read a map.
 type MapSource struct {

@@ -1,0 +1,35 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestTheProgressMapTakesNoPlaceThatTheRestoreNeeds(t *testing.T) {
+	for _, c := range []struct {
+		maps            int
+		replace, begins bool
+	}{
+		{protocol.MaxMaps - 2, true, true},
+		{protocol.MaxMaps - 1, true, false},
+		{protocol.MaxMaps - 1, false, true},
+		{protocol.MaxMaps, false, false},
+	} {
+		r := &restore{Target: Target{Replace: c.replace}, file: new(reader), existing: map[string]protocol.MapID{"m0": 1}}
+		for i := range c.maps {
+			r.file.Maps = append(r.file.Maps, fmt.Sprint("m", i))
+		}
+		r.Order = func(_ context.Context, _, _ string, _, answer any) error {
+			*answer.(*wire.MapChanged) = wire.MapChanged{Map: 7}
+			return nil
+		}
+		require.NoError(t, r.beginProgress(t.Context()))
+		require.Equal(t, c.begins, r.progress.mapID == 7, "%+v", c)
+	}
+}
