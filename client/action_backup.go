@@ -121,6 +121,17 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
 }
 
+// confirmRestore requires a reason for a restore that gives up lost maps.
+func confirmRestore(args *arguments) error {
+	switch o := args.order; {
+	case o.Force && o.Reason == "":
+		return errors.New("-restore -force loses all writes since the backup: it needs -reason TEXT, for the history")
+	case !o.Force && (o.Reason != "" || o.PrimaryIsStopped || len(o.Discard) > 0):
+		return errors.New("with -restore, -reason, -primary-is-stopped and -discard need -force")
+	}
+	return nil
+}
+
 // restore reads a backup from the file that the operand names, or from standard input.
 func (r runner) restore(ctx context.Context) error {
 	from := r.Stdin
@@ -141,6 +152,9 @@ func (r runner) restore(ctx context.Context) error {
 	}
 	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
 		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
+		if o := r.args.order; o.Force {
+			target.Force = &backup.Force{Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard}
+		}
 		return c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
 	})
 }

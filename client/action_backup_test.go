@@ -43,6 +43,8 @@ func TestFlagsOfBackups(t *testing.T) {
 	for want, args := range map[string][]string{
 		"the file is missing": {"-backup", ""},
 		"belongs to -restore": {"-backup", "f", "-replace"},
+		"needs -reason TEXT":  {"-restore", "f", "-force"},
+		"need -force":         {"-restore", "f", "-primary-is-stopped"},
 		"-from needs -map":    {"-restore", "f", "-from", "a"},
 		"no name for a map":   {"-restore", "f", "-map", "a/b"},
 		"-map is empty":       {"-restore", "f", "-map", "", "-replace"},

@@ -232,7 +232,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		why  string
 	}{
 		{[]string{"-status", "-to", "app2"}, "-to belongs to -switchover and -failover"},
-		{[]string{"-switchover", "-force"}, "-force belongs to -set and -failover and -maintenance"},
+		{[]string{"-switchover", "-force"}, "-force belongs to -restore and -set and -failover and -maintenance"},
 		{[]string{"-failover", "-force", "-to", "app2"}, "-reason TEXT"},
 		{[]string{"-switchover", "-reason", strings.Repeat("a", 1001)}, "-reason: the reason has 1001 bytes, and at most 1000 are possible"},
 		{[]string{"-switchover", "-reason", "a\nb"}, "one line of text"},

@@ -78,6 +78,10 @@ backups (F may be -, standard output or input)
   -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
                        if that differs. -replace: in the place of the map N,
                        whose keys are kept in another map
+  -restore F -force -reason TEXT
+                       restore the maps whose copies are all lost onto new nodes;
+                       users and settings stay. It takes -map, and like -failover
+                       also -primary-is-stopped and -discard
   -check-backup F      verify F and print what it has; it needs no cluster
 
 status
@@ -226,8 +230,8 @@ var actions = []*action{
 	// Backups.
 	{name: "backup", operand: "FILE", options: "map", timeout: backupTimeout, check: checkBackup, run: runner.backup},
 	{
-		name: "restore", operand: "FILE", options: "map from replace",
-		timeout: backupTimeout, check: checkBackup, run: runner.restore,
+		name: "restore", operand: "FILE", options: "map from replace force reason primary-is-stopped discard",
+		timeout: backupTimeout, check: checkBackup, confirm: confirmRestore, run: runner.restore,
 	},
 	{name: "check-backup", operand: "FILE", check: checkBackup},
 

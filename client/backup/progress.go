@@ -23,8 +23,8 @@ import (
 // would leave a gap. So the note comes before the swap, and has the revision that the swap will give the map. The map
 // is restored if it has reached that revision.
 //
-// The zero value has no map, and notes nothing. That is so for the restore of one map, and in a cluster that has no
-// room for one more map.
+// The zero value has no map, and notes nothing. That is so for the restore of one map without Force, and in a cluster
+// that has no room for one more map.
 type progress struct {
 	mapID   protocol.MapID
 	entries map[string]progressEntry // by the name of the map; only those of earlier runs
@@ -36,7 +36,23 @@ type progress struct {
 type progressEntry struct {
 	Map      protocol.MapID `json:"map"`
 	Made     time.Time      `json:"made"`     // of the backup
-	Revision kv.Revision    `json:"revision"` // of the map after the swap
+	Revision kv.Revision    `json:"revision"` // of the map after the swap; 0 until the stage is full
+	// Forced means that the restore has Force. Overridden is the epoch of the map's last override before the restore.
+	Forced     bool           `json:"forced,omitempty"`
+	Overridden protocol.Epoch `json:"overridden,omitempty"`
+}
+
+// isEmpty reports whether an earlier run has created the progress map, and has changed nothing else.
+func (p progress) isEmpty() bool { return p.resumed && len(p.entries) == 0 }
+
+// wasForced reports whether an earlier run had Force.
+func (p progress) wasForced() bool {
+	for _, entry := range p.entries {
+		if entry.Forced {
+			return true
+		}
+	}
+	return false
 }
 
 // readProgress reads the entries of earlier runs, if there were any.
@@ -67,11 +83,11 @@ func (r *restore) readProgress(ctx context.Context) error {
 func (r *restore) beginProgress(ctx context.Context) error {
 	needed := len(r.existing)
 	for _, name := range r.file.Maps {
-		if _, ok := r.existing[name]; !ok {
+		if _, ok := r.existing[name]; !ok && r.Map == "" {
 			needed++
 		}
 	}
-	if r.Replace {
+	if r.Replace || r.Force != nil {
 		needed++ // This is the map for the former keys.
 	}
 	_, taken := r.existing[wire.ProgressMap]
@@ -87,7 +103,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 
 // noteProgress stores the entry of a map.
 func (r *restore) noteProgress(ctx context.Context, name string, entry progressEntry) error {
-	entry.Made = r.file.Made
+	entry.Made, entry.Forced = r.file.Made, r.Force != nil
 	value, err := json.Marshal(entry)
 	if err != nil {
 		return err
@@ -108,9 +124,10 @@ func (r *restore) writeProgress(ctx context.Context, op kv.Op) error {
 	return nil
 }
 
-// endProgress drops the progress map.
+// endProgress drops the progress map. The restore of one map leaves it if earlier runs have begun with other maps.
 func (r *restore) endProgress(ctx context.Context) error {
-	if r.progress.mapID == 0 {
+	delete(r.progress.entries, r.Map)
+	if r.progress.mapID == 0 || (r.Map != "" && len(r.progress.entries) > 0) {
 		return nil
 	}
 	return r.endMaps(ctx, wire.EndRestore{Abort: true}, &stage{mapID: r.progress.mapID})
@@ -120,7 +137,7 @@ func (r *restore) endProgress(ctx context.Context) error {
 func (r *restore) wasStaged(name string) bool {
 	entry := r.progress.entries[name]
 	id, ok := r.existing[name]
-	return ok && entry.Revision > 0 && entry.Map == id && entry.Made.Equal(r.file.Made)
+	return ok && !r.isLost(name) && entry.Revision > 0 && entry.Map == id && entry.Made.Equal(r.file.Made)
 }
 
 // wasRestored reports whether an earlier run has restored a map that now has the given revision.

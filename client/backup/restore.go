@@ -28,6 +28,9 @@ type Target struct {
 	// Replace allows a restore over existing keys: those of Map, or those of the default map if Map is empty. The
 	// former keys are kept in a new map.
 	Replace bool
+	// Force, unless it is nil, restores the maps whose copies are all lost, and those that the cluster lacks. Other
+	// maps stay as they are, unless Replace is set. Users and settings stay.
+	Force *Force
 }
 
 // restore is the state of one call of [Cluster.Restore].
@@ -49,6 +52,8 @@ type Target struct {
 // the commit has at most two steps. If only the first is done, [progress] lets the status say so, and the next run go
 // on. After any error, abort discards what clients do not see. It never discards former keys.
 //
+// With Force, several maps exist before, and the steps after open are those of lost.go.
+//
 // The existing map is not replaced by renaming a new one. Processes learn names late, so some would go on writing to
 // the old map. See section 6 of pkg/kv/DESIGN.md.
 //
@@ -66,6 +71,8 @@ type restore struct {
 	visible *stage   // of the map that existed before; nil if all maps are new
 	kept    *stage   // of the hidden map that gets the former keys; nil unless a map is replaced
 
+	done []*stage // of the maps that a restore with Force has made visible
+
 	users    []protocol.SavedUser // of the cluster, at the start
 	progress progress
 	notes    []string // for [Result.Notes]
@@ -73,7 +80,7 @@ type restore struct {
 
 // Restore reads a backup into the cluster. Clients see nothing of it until the whole backup is read and verified. An
 // error says what was changed, if anything. Once the restore begins to become visible, the end of ctx does not stop
-// that step.
+// that step. With [Target.Force], each map becomes visible as soon as its own keys are verified.
 func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result, error) {
 	r := &restore{Cluster: c, Target: t, existing: map[string]protocol.MapID{}}
 	if err := r.open(ctx, from); err != nil {
@@ -88,7 +95,7 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 	}
 	out := resultOf(r.saved)
 	out.Notes = r.notes
-	for _, s := range append([]*stage{r.visible}, r.hidden...) {
+	for _, s := range slices.Concat([]*stage{r.visible}, r.hidden, r.done) {
 		if s != nil {
 			out.Maps = append(out.Maps, s.Map)
 		}
@@ -98,6 +105,9 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 
 // run carries out the steps after open.
 func (r *restore) run(ctx context.Context) error {
+	if r.Force != nil {
+		return r.restoreLost(ctx)
+	}
 	revision, err := r.finishEarlier(ctx)
 	if err == nil {
 		err = nothingRestored(r.prepare(ctx, revision))
@@ -126,8 +136,8 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 	if err != nil {
 		return err
 	}
-	// With Replace the names must match, so that the backup of another map does not replace this one by mistake.
-	if r.From == "" && len(r.file.Maps) == 1 && !r.Replace {
+	// With Replace or Force the names must match, so that the backup of another map does not replace this one.
+	if r.From == "" && len(r.file.Maps) == 1 && !r.Replace && r.Force == nil {
 		r.From = r.file.Maps[0]
 	}
 	r.From = cmp.Or(r.From, r.Map)
@@ -141,16 +151,24 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 		return fmt.Errorf("the backup has no map %s: add -from with one of %.500s",
 			r.From, strings.Join(r.file.Maps, ", "))
 	}
+	path := wire.PathBackup + "?restore=true"
+	if r.Force != nil {
+		path += "&force=true"
+		r.saved = nil
+	}
 	var inventory wire.Inventory
-	err = r.Order(ctx, http.MethodGet, wire.PathBackup+"?restore=true", nil, &inventory)
+	err = r.Order(ctx, http.MethodGet, path, nil, &inventory)
 	r.state, r.users = inventory.Restore, inventory.Saved.Users
 	for _, m := range inventory.Maps {
 		r.existing[m.Name] = m.Map
 	}
-	if err != nil || r.Map != "" {
+	if err == nil && (r.Map == "" || r.Force != nil) {
+		err = r.readProgress(ctx)
+	}
+	if err != nil {
 		return err
 	}
-	return r.readProgress(ctx)
+	return r.checkForce()
 }
 
 // finishEarlier returns the revision of the map that is to be restored over, or 0 if there is none.
@@ -253,20 +271,10 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		}
 	}
 	err := r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
-		s, err := r.beginMap(ctx, name, max(m.Revision, revision))
-		if err != nil {
-			return err
-		}
-		if _, ok := r.existing[name]; ok {
-			s.replace = r.Replace
-			r.visible = s
-		} else {
-			r.hidden = append(r.hidden, s)
-		}
-		if err := s.fill(ctx, m, all); err != nil {
+		if _, err := r.stageMap(ctx, name, max(m.Revision, revision), m, all); err != nil {
 			return fmt.Errorf("map %s: %w", name, err)
 		}
-		return r.noteProgress(ctx, name, progressEntry{Map: s.mapID, Revision: s.Revision})
+		return nil
 	})
 	if err == nil && r.visible != nil && r.Replace {
 		err = r.beginKept(ctx, r.visible.Name, r.visible.Revision)
@@ -278,6 +286,26 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		}
 	}
 	return cmp.Or(err, ctx.Err())
+}
+
+// stageMap fills the stage of a map with the keys of all, at revisions that exceed above.
+func (r *restore) stageMap(
+	ctx context.Context, name string, above kv.Revision, m mapLine, all keySource,
+) (*stage, error) {
+	s, err := r.beginMap(ctx, name, above)
+	if err != nil {
+		return nil, err
+	}
+	if _, ok := r.existing[name]; ok {
+		s.replace = r.Replace || r.Force != nil
+		r.visible = s
+	} else {
+		r.hidden = append(r.hidden, s)
+	}
+	if err := s.fill(ctx, m, all); err != nil {
+		return nil, err
+	}
+	return s, r.noteProgress(ctx, name, progressEntry{Map: s.mapID, Revision: s.Revision})
 }
 
 // forEachPendingMap calls fn for each map of the backup that is to be restored, unless an earlier run has done that.

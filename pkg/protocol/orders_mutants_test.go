@@ -49,6 +49,9 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("an override passes no running node that has more", "failover/orders.go", "len(longer) > 0 {", "len(longer) > 9 {"),
 		mutant.One("an unregistered process can have more", "failover/discard.go", "longer = append(longer, c.report)", "_ = c"),
 		mutant.One("an override waits until each node is heard or down", "failover/discard.go", "w.heardAt.IsZero() && !w.down", "false"),
+		mutant.One("a restore gives up no copy that is not named", "failover/lost.go", "if first != nil {", "if false {"),
+		mutant.One("a map with a candidate is not lost", "failover/lost.go", " && f.candidate == nil", ""),
+		mutant.One("a restore waits until each map is lost or served", "failover/lost.go", " && !f.isSettled()", " && false"),
 		mutant.One("history is given up only after an override", "replication/standby.go", "r.config.OverrideEpoch > r.last.Epoch && ", ""),
 		mutant.One("records that an override gave up are not cut off silently", "replication/standby.go", "if commonEnd < r.commit && r.mayBeOverridden() {", "if commonEnd < r.commit && r.mayBeOverridden() {\n\t\tr.commit = commonEnd\n\t}\n\tif false {"),
 	}

@@ -107,4 +107,3 @@ func TestAnUnfinishedRestoreStaysInTheStatus(t *testing.T) {
 		require.False(t, a.isRestoring())
 	})
 }
-

@@ -1,6 +1,7 @@
 package orders
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"maps"
@@ -30,7 +31,10 @@ func inventory(_ context.Context, o *order) (any, error) {
 	reg := o.Store.State()
 	out := wire.Inventory{Saved: registry.SavedOf(reg)}
 	if o.queryFlag("restore") {
-		out.Restore = restoreState(reg)
+		out.Restore, err = o.restoreState(reg)
+		if err != nil {
+			return nil, err
+		}
 	} else if progress, _ := reg.MapNamed(wire.ProgressMap); progress.Hidden {
 		// The backup would pass for a complete one, and displace the file that is being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
@@ -50,13 +54,73 @@ func inventory(_ context.Context, o *order) (any, error) {
 	return out, nil
 }
 
-// restoreState returns what a restore needs to know besides the maps.
-func restoreState(reg registry.Registry) wire.RestoreState {
-	state := wire.RestoreState{Orphans: reg.Orphans()}
-	if progress, _ := reg.MapNamed(wire.ProgressMap); progress.Hidden {
-		state.Progress = progress.Map
+// restoreState returns what a restore needs to know besides the maps of reg.
+func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
+	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
+	var refusal error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
+		if o.queryFlag("force") {
+			refusal = m.CheckLostOrServed(now)
+		}
+		for id, cfg := range reg.Maps {
+			switch lost := m.IsLost(id, now); {
+			case lost && !cfg.Hidden:
+				state.Lost = append(state.Lost, cfg.Name)
+			case !lost && cfg.Hidden && cfg.Name == wire.ProgressMap:
+				state.Progress = id
+			}
+			if cfg.OverrideEpoch > 0 {
+				state.Overridden[cfg.Name] = cfg.OverrideEpoch
+			}
+		}
+	})
+	slices.Sort(state.Lost)
+	return state, cmp.Or(err, refusal)
+}
+
+// overrideLost gives a lost map a primary for its restore, or only checks that for several maps.
+func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, error) {
+	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
+		return nil, problem.Errorf(problem.BadRequest,
+			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
-	return state
+	change := failover.Order{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
+	if msg.Check {
+		var refusal error
+		err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
+			refusal = m.CheckOverrideLost(msg.Maps, change, msg.PrimaryIsStopped, now)
+		})
+		return struct{}{}, cmp.Or(err, refusal)
+	}
+	change.Map = msg.Maps[0]
+	_, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		return m.OverrideLost(change, msg.PrimaryIsStopped, now)
+	})
+	if err == nil {
+		o.replaceLostMembers(ctx, change.Map)
+	}
+	return struct{}{}, err
+}
+
+// memberAttempts is how often the change of a map's members is proposed, if other changes come in between.
+const memberAttempts = 3
+
+// replaceLostMembers gives a map its new members after an override, and waits briefly until they are in sync. It
+// ignores errors, because the rules do the same after Settings.ReplaceAfter.
+func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
+	for range memberAttempts {
+		var change *registry.SetMembers
+		_ = o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
+		if change == nil {
+			break
+		}
+		_, _ = o.apply(ctx, registry.Command{SetMembers: change})
+	}
+	o.await(ctx, nodesTimeout, func(m *failover.Monitor, now time.Time) bool {
+		reg := o.Store.State()
+		cfg := reg.Maps[id]
+		return len(cfg.InSync) >= min(reg.Settings.WantCopies, len(cfg.Members)+len(m.Spares(id, now)))
+	})
 }
 
 // beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an

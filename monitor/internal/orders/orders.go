@@ -120,6 +120,10 @@ var table = []definition{
 	},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for client -restore: prepare a map"},
 	{
+		"POST", wire.PathOverrideLost, atLeader, withMessage(overrideLost),
+		"for client -restore -force: give a lost map a primary",
+	},
+	{
 		"PUT", wire.PathRestore, atLeader, withMessage(endRestore),
 		"for client -restore: make maps visible, set users and settings",
 	},

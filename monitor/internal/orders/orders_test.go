@@ -152,6 +152,8 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 		{"POST", "/v1/switchover", `{"to":"app2"} x`, "not valid"},
 		{"POST", "/v1/switchover", `{"force":true}`, "cannot be forced"},
 		{"POST", "/v1/switchover", `{"discard":["app2"]}`, "cannot be forced"},
+		{"POST", wire.PathOverrideLost, `{"maps":[0,1],"reason":"r"}`, "name one"},
+		{"POST", wire.PathOverrideLost, `{"reason":"r"}`, "name one"},
 		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard needs force"},
 		{"POST", "/v1/failover", `{"force":true,"to":"app2"}`, "a reason"},
 		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "needs the node"},

@@ -77,7 +77,8 @@ func examples() map[string]any {
 		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
-		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}, Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7}},
+		"inventory":     Inventory{Saved: saved, Maps: []MapSource{{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}}}, Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, Overridden: map[string]protocol.Epoch{"default": 3}}},
+		"override-lost": OverrideLost{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", PrimaryIsStopped: true, Discard: []string{"far"}},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{

@@ -171,10 +171,12 @@ type Witness struct {
 }
 
 const (
-	// PathBackup answers GET with an [Inventory]. A restore adds ?restore=true.
+	// PathBackup answers GET with an [Inventory]. A restore adds ?restore=true, and with -force also &force=true.
 	PathBackup = "/v1/backup"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
+	// PathOverrideLost takes an [OverrideLost] by POST.
+	PathOverrideLost = PathRestore + "/override"
 )
 
 // Inventory is what a backup needs from the monitors. It is confidential, because it has the hashes of all passwords.
@@ -190,8 +192,23 @@ type RestoreState struct {
 	// Orphans has the users whose right is for a dropped or hidden map, with the name of that map. The name is empty
 	// if the monitors no longer know it.
 	Orphans map[string]string `json:"orphans,omitempty"`
-	// Progress is the id of the map [ProgressMap], or 0 if there is none.
+	// Progress is the id of the map [ProgressMap], or 0 if there is none, or if it is lost.
 	Progress protocol.MapID `json:"progress,omitempty"`
+	// Lost has the sorted names of the visible maps that have no primary, and no replica that can take over.
+	Lost []string `json:"lost,omitempty"`
+	// Overridden has the epoch of the last override of each map that had one, by the map's name.
+	Overridden map[string]protocol.Epoch `json:"overridden,omitempty"`
+}
+
+// OverrideLost gives lost maps a primary, so that they can be restored. All their writes are given up.
+type OverrideLost struct {
+	Maps []protocol.MapID `json:"maps"` // exactly one, unless Check is set
+	// Check asks only whether the order would be refused for any of the maps.
+	Check bool `json:"check,omitempty"`
+	// These are the fields of a forced [ChangeOrder].
+	Reason           string   `json:"reason"`
+	PrimaryIsStopped bool     `json:"primary_is_stopped,omitempty"`
+	Discard          []string `json:"discard,omitempty"`
 }
 
 // ProgressMap is the name of a hidden map that exists from the beginning of the restore of a cluster to its end. The

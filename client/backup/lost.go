@@ -1,0 +1,232 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file restores a cluster whose registry has survived, while all copies of some maps are lost.
+//
+// A lost map has no primary that could take the keys. So the monitors first override it to a new node, and then the
+// restore replaces its keys. To drop the map and create a hidden one would keep clients from seeing it empty. But the
+// default map cannot be dropped, and a lost node that returns would delete its copy, which is newer than the backup.
+// After an override it sets that copy aside.
+//
+// Between the override and the swap a map is served without its keys. To keep that short, the maps are restored one
+// after the other, and each is visible before the next begins. What clients write meanwhile is kept as former keys.
+// [progress] has an entry from before the override, so that a later run does not take the empty map for a survivor.
+
+// Force has the operator's statements for a restore that gives up lost maps. They are those of a forced failover.
+type Force struct {
+	Reason           string   // for the history
+	PrimaryIsStopped bool     // the old primaries do not run
+	Discard          []string // the running nodes whose copies of lost maps may be given up
+}
+
+// maxNamedMaps is how many maps a refusal names.
+const maxNamedMaps = 5
+
+func (r *restore) isLost(name string) bool { return slices.Contains(r.state.Lost, name) }
+
+// lostTargets returns the names of the lost maps that this restore has keys for.
+func (r *restore) lostTargets() []string {
+	return slices.DeleteFunc(slices.Clone(r.state.Lost), func(name string) bool {
+		return name != r.Map && (r.Map != "" || !r.file.hasMap(name))
+	})
+}
+
+// checkForce refuses a restore that needs Force and lacks it, or has it and does not need it.
+func (r *restore) checkForce() error {
+	lost, resumed := r.lostTargets(), r.progress.wasForced()
+	switch {
+	case r.Force == nil && len(lost) > 0:
+		names := strings.Join(lost[:min(len(lost), maxNamedMaps)], ", ")
+		if len(lost) > maxNamedMaps {
+			names += fmt.Sprintf(" and %d more", len(lost)-maxNamedMaps)
+		}
+		return problem.Errorf(problem.WouldLoseData, "no running node has every acknowledged write of these maps: %s. "+
+			"If their nodes can return, start them. If they are lost for good, start new nodes and add "+
+			"-force -reason TEXT: all writes since the backup are then lost", names)
+	case r.Force == nil && resumed:
+		return problem.Errorf(problem.StaleVersion, "a restore of lost maps is not finished: add -force -reason TEXT")
+	case r.Force != nil && len(lost) == 0 && !resumed && !r.progress.isEmpty():
+		return problem.Errorf(problem.StaleVersion, "-force is for maps whose copies are all lost, "+
+			"and this restore has none: leave it out, or see client -status")
+	}
+	return nil
+}
+
+// restoreLost carries out the steps after open, for a restore with Force.
+func (r *restore) restoreLost(ctx context.Context) error {
+	err := r.orderOverride(ctx, true, r.lostTargets()...)
+	if err == nil {
+		err = r.beginProgress(ctx)
+	}
+	if err == nil {
+		err = r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
+			if _, exists := r.existing[name]; exists && !r.isLost(name) && !r.wasGivenUp(name) && !r.Replace {
+				r.notes = append(r.notes, "map "+name+" is not lost, and stays as it is")
+				return skipKeys(m, all)
+			}
+			if err := r.restoreMap(ctx, name, m, all); err != nil {
+				return fmt.Errorf("map %s: %w", name, err)
+			}
+			return nil
+		})
+	}
+	switch {
+	case err == nil:
+		r.noteLeftovers()
+		return nil
+	case !r.progress.changed && !r.progress.resumed:
+		return nothingRestored(err)
+	case r.progress.mapID == 0:
+		return fmt.Errorf("%w. The restore is not finished: restore that map with -map NAME -replace, "+
+			"and repeat the command for the others", err)
+	}
+	return fmt.Errorf("%w. The restore is not finished: repeat the command", err)
+}
+
+// orderOverride orders the override of a lost map. With check, it only asks whether any of the maps would be refused.
+func (r *restore) orderOverride(ctx context.Context, check bool, names ...string) error {
+	order := wire.OverrideLost{
+		Check: check, Reason: r.Force.Reason, PrimaryIsStopped: r.Force.PrimaryIsStopped, Discard: r.Force.Discard,
+	}
+	for _, name := range names {
+		order.Maps = append(order.Maps, r.existing[name])
+	}
+	return r.Order(ctx, http.MethodPost, wire.PathOverrideLost, order, new(struct{}))
+}
+
+// giveUp notes a lost map in the progress map, and then has it overridden.
+func (r *restore) giveUp(ctx context.Context, name string) error {
+	entry := progressEntry{Map: r.existing[name], Overridden: r.state.Overridden[name]}
+	again := r.wasGivenUp(name)
+	if again {
+		entry.Overridden = r.progress.entries[name].Overridden
+	}
+	if err := r.noteProgress(ctx, name, entry); err != nil {
+		return err
+	}
+	err := r.orderOverride(ctx, false, name)
+	if problem.CodeOf(err) != problem.WouldLoseData {
+		r.progress.changed = true
+	} else if !again {
+		// A node has returned. The operator may promote its copy by force, and the next run must not replace that.
+		return cmp.Or(r.writeProgress(ctx, kv.Op{Kind: kv.OpDelete, Key: name}), err)
+	}
+	return err
+}
+
+// wasGivenUp reports whether an earlier run has overridden a map, or has gone further with it.
+func (r *restore) wasGivenUp(name string) bool {
+	entry := r.progress.entries[name]
+	return entry.Forced && entry.Map == r.existing[name] &&
+		(entry.Revision > 0 || entry.Overridden != r.state.Overridden[name])
+}
+
+// restoreMap restores one map, and makes it visible.
+func (r *restore) restoreMap(ctx context.Context, name string, m mapLine, all keySource) error {
+	_, exists := r.existing[name]
+	above := m.Revision
+	if exists {
+		revision, err := r.freeStage(ctx, name)
+		if err != nil {
+			return err
+		}
+		above = max(above, revision)
+	}
+	s, err := r.stageMap(ctx, name, above, m, all)
+	if err != nil {
+		return err
+	}
+	r.progress.changed = true
+	if exists {
+		err = r.swapExisting(ctx, s)
+	} else {
+		err = r.swapHidden(ctx, s)
+	}
+	if err == nil {
+		r.done = append(r.done, s)
+		r.visible, r.hidden = nil, nil
+	}
+	return err
+}
+
+// swapHidden swaps the stage of a new map in, and reveals that map.
+func (r *restore) swapHidden(ctx context.Context, s *stage) error {
+	if err := s.step(ctx, kv.StepSwap); err != nil {
+		return err
+	}
+	return r.endMaps(ctx, wire.EndRestore{Rights: r.rightsFor(s)}, s)
+}
+
+// freeStage gives an existing map a primary if it is lost, moves former keys out of its stage, and returns its revision.
+func (r *restore) freeStage(ctx context.Context, name string) (kv.Revision, error) {
+	if r.isLost(name) {
+		if err := r.giveUp(ctx, name); err != nil {
+			return 0, err
+		}
+	}
+	page, err := r.readStage(ctx, name)
+	if err != nil {
+		return 0, err
+	}
+	if page.Details.Stage.Swapped {
+		kept, err := r.keepEarlierKeys(ctx, name, page)
+		if err != nil {
+			return 0, err
+		}
+		r.notes = append(r.notes, "the keys that an earlier restore of map "+name+" has replaced are in map "+kept)
+	}
+	return page.Revision, nil
+}
+
+// swapExisting swaps the stage of an existing map in. That map is usually empty, and needs no map for former keys. So
+// the first attempt does not allow any.
+func (r *restore) swapExisting(ctx context.Context, s *stage) error {
+	s.replace = false
+	err := s.step(ctx, kv.StepSwap)
+	if problem.CodeOf(err) == problem.StaleVersion {
+		s.replace = true
+		err = r.beginKept(ctx, s.Name, s.Revision)
+		if err == nil {
+			err = s.step(ctx, kv.StepSwap)
+		}
+		if err == nil {
+			err = r.keepFormerKeys(ctx, s)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return r.passRights(ctx, s)
+}
+
+// noteLeftovers names what the restore of a whole cluster has left as it was.
+func (r *restore) noteLeftovers() {
+	if r.Map != "" {
+		return
+	}
+	r.notes = append(r.notes, "the users and the settings of the cluster stay: they are newer than those of the backup")
+	for _, name := range r.state.Lost {
+		if r.file.hasMap(name) {
+			continue
+		}
+		note := fmt.Sprintf("map %[1]s is not in the backup, and is still lost: restore it from another file with "+
+			"-map %[1]s, or begin it empty with client -failover -map %[1]s -to NODE -force -reason TEXT", name)
+		if name != protocol.DefaultMapName {
+			note += ", or drop it"
+		}
+		r.notes = append(r.notes, note)
+	}
+}

@@ -1,0 +1,119 @@
+package failover
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// A map is lost if its primary cannot serve, and no replica in sync can take over. A restore needs a primary, so it
+// begins with an override of each such map. That is an ordinary override, with two differences. The monitor chooses the
+// node. And the restore replaces that node's keys too, so the order must name every running node that has any record of
+// the map. See "Restoring" in ../DESIGN.md.
+
+// IsLost reports whether a map can get a primary only by the return of a node, or by an override.
+func (m *Monitor) IsLost(id protocol.MapID, now time.Time) bool { return m.facts(id, now).isLost() }
+
+func (f *facts) isLost() bool { return f.cause != "" && f.candidate == nil }
+
+// CheckLostOrServed refuses while a visible map is neither lost nor served. A restore would take it for one that has
+// survived, although its last node may be declared down in a moment.
+func (m *Monitor) CheckLostOrServed(now time.Time) error {
+	for _, id := range sortedKeys(m.reg.Maps) {
+		if f := m.facts(id, now); !f.config.Hidden && !f.isLost() && !f.isSettled() {
+			return problem.Errorf(problem.NoPrimary,
+				"map %s is not served now, and is not lost either: see client -status", f.config.Name)
+		}
+	}
+	return nil
+}
+
+// CheckOverrideLost returns the refusal that [Monitor.OverrideLost] would give for any of the maps, and changes
+// nothing. It ignores o.Map and o.To.
+func (m *Monitor) CheckOverrideLost(ids []protocol.MapID, o Order, stopped bool, now time.Time) error {
+	var first *facts // the first map that a running node has
+	var copies []protocol.NodeReport
+	for _, id := range ids {
+		f := m.facts(id, now)
+		if err := f.checkOrder(o); err != nil {
+			return err
+		}
+		if !f.isLost() {
+			return problem.Errorf(problem.WouldLoseData,
+				"map %s is not lost: a node with every acknowledged write runs. Repeat the command for the other maps",
+				f.config.Name)
+		}
+		copies = append(copies, f.longerCopies(protocol.Position{}, o.Discard)...)
+		if first == nil && len(copies) > 0 {
+			first = f
+		}
+	}
+	if first != nil {
+		return problem.Errorf(problem.WouldLoseData,
+			"%s runs, and has a copy of map %s that may be newer than the backup. "+
+				"To go on with that copy, run client -failover -map %[2]s -to %s -force -reason TEXT; to lose it, add %s",
+			m.describeProcess(copies[0]), first.config.Name, copies[0].Name, discardFlag(o.Discard, copies))
+	}
+	for _, id := range ids {
+		f := m.facts(id, now)
+		to := f.restoreTarget()
+		if to == nil {
+			return problem.Errorf(problem.StaleVersion,
+				"no node can become the primary of map %s: start a new one, and repeat the command", f.config.Name)
+		}
+		o.To = to.name
+		if err := f.checkOverride(o, to, stopped); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// OverrideLost orders the override of the lost map o.Map for a restore. The result is that of [Monitor.Switchover].
+func (m *Monitor) OverrideLost(o Order, stopped bool, now time.Time) (uint64, error) {
+	if err := m.CheckOverrideLost([]protocol.MapID{o.Map}, o, stopped, now); err != nil {
+		return 0, err
+	}
+	o.To = m.facts(o.Map, now).restoreTarget().name
+	order, _, err := m.Override(o, stopped, now)
+	return order, err
+}
+
+// WithoutLostMembers returns the command that takes the members that are down out of a map after its override, or nil
+// if there are none. Spares then take their places at once. Otherwise the map would have one copy for
+// Settings.ReplaceAfter, and with a higher MinCopies it would refuse the keys of the restore.
+func (m *Monitor) WithoutLostMembers(id protocol.MapID, now time.Time) *registry.SetMembers {
+	f := m.facts(id, now)
+	change := f.withMembers(registry.KindReplaced, "the lost nodes are not members any more")
+	change.Members = slices.DeleteFunc(change.Members, func(u protocol.UUID) bool {
+		return !f.config.IsInSync(u) && (m.byUUID[u] == nil || m.byUUID[u].down)
+	})
+	if len(change.Members) == len(f.config.Members) {
+		return nil
+	}
+	return change
+}
+
+// restoreTarget returns the node that becomes the primary of a lost map, or nil. An empty one is best: clients can read
+// the map before the restore has replaced its keys, and must not find old ones there.
+func (f *facts) restoreTarget() *watchedNode {
+	nodes := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
+		return cmp.Or(f.whyNotUsable(w.entry.UUID, w), w.whyLastChoice(f.config)) != ""
+	})
+	if len(nodes) == 0 {
+		return nil
+	}
+	penalties := func(w *watchedNode) []int {
+		return []int{
+			oneIf(w.report.Map(f.id).Position.Seq > 0),
+			oneIf(!f.config.IsMember(w.entry.UUID)),
+			-w.entry.Priority,
+			f.m.load[w.entry.UUID].Primaries,
+		}
+	}
+	return slices.MinFunc(nodes, func(a, b *watchedNode) int { return slices.Compare(penalties(a), penalties(b)) })
+}

@@ -1,0 +1,52 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+func TestOverrideOfALostMapTakesTheCareOfAnyOther(t *testing.T) {
+	f := withoutPrimary(t, inEpoch1(1), protocol.Position{})
+	require.True(t, f.m.IsLost(0, f.now))
+	require.NoError(t, f.m.CheckLostOrServed(f.now))
+	o := Order{Reason: "fire"}
+	require.Contains(t, f.refusesOrder(problem.WouldLoseData)(f.m.OverrideLost(o, true, f.now)),
+		"B runs, and has a copy of map default that may be newer than the backup. "+
+			"To go on with that copy, run client -failover -map default -to B -force -reason TEXT; to lose it, add -discard B")
+	o.Discard = []string{"B"}
+	require.ErrorContains(t, f.m.CheckOverrideLost([]protocol.MapID{0}, o, false, f.now), "add -primary-is-stopped")
+	require.NoError(t, f.m.CheckOverrideLost([]protocol.MapID{0}, o, true, f.now))
+	f.carryOut()
+	require.Zero(t, f.reg.Maps[0].OverrideEpoch)
+	f.orders(f.m.OverrideLost(o, true, f.now))
+	require.Equal(t, of("C", 1), f.reg.Maps[0].Primary, "the empty node")
+}
+
+// An ordinary override to that node would give up nothing that a running node has.
+func TestOverrideOfALostMapNamesTheOnlyNodeIfItHasACopy(t *testing.T) {
+	f := withoutPrimary(t, inEpoch1(1), protocol.Position{})
+	f.crashes("C")
+	f.passes(time.Second)
+	o := Order{Reason: "fire"}
+	require.Contains(t, f.refusesOrder(problem.WouldLoseData)(f.m.OverrideLost(o, true, f.now)), "add -discard B")
+	f.nodes["B"].Disk.Full = true
+	f.passes(time.Second)
+	o.Discard = []string{"B"}
+	require.Contains(t, f.refusesOrder(problem.StaleVersion)(f.m.OverrideLost(o, true, f.now)), "start a new one")
+}
+
+func TestAMapIsNotLostWhileAReplicaInSyncCanTakeOver(t *testing.T) {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	require.NoError(t, f.m.CheckLostOrServed(f.now))
+	f.keep = true
+	f.crashes("A")
+	f.passes(100 * ms)
+	require.False(t, f.m.IsLost(0, f.now))
+	require.ErrorContains(t, f.m.CheckLostOrServed(f.now), "map default is not served now, and is not lost either")
+}
