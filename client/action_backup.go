@@ -46,7 +46,7 @@ func checkBackupOutput(args *arguments, stdout io.Writer) error {
 }
 
 // runBackupOrRestore connects package backup to the cluster, calls fn, and prints the result to w. verb is "saved" or
-// "restored".
+// "restored". An incomplete backup has both a result and an error.
 func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Cluster) (backup.Result, error)) error {
 	c, err := r.openLibrary()
 	if err != nil {
@@ -69,35 +69,53 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 	progress.End()
 	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })
 	switch {
-	case err != nil:
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
 		return err
 	case r.args.json:
-		return show.JSON(w, result)
+		return errors.Join(err, show.JSON(w, result))
 	}
-	return show.Backup(w, verb, result)
+	return errors.Join(err, show.Backup(w, verb, result))
 }
 
 // backup writes a backup to the file that the operand names, or to standard output.
 func (r runner) backup(ctx context.Context) error {
+	summary := r.Stdout
 	if r.args.operand == "-" {
-		// The summary goes to standard error, or it would become a part of the backup.
-		return r.runBackupOrRestore(r.Stderr, "saved", func(c backup.Cluster) (backup.Result, error) {
-			return c.Save(ctx, r.Stdout, r.args.mapName)
-		})
+		summary = r.Stderr // Otherwise it would become a part of the backup.
 	}
-	return r.runBackupOrRestore(r.Stdout, "saved", func(c backup.Cluster) (result backup.Result, err error) {
-		err = writeAtomically(r.args.operand, func(w io.Writer) error {
-			result, err = c.Save(ctx, w, r.args.mapName)
-			return err
-		})
-		return result, err
+	return r.runBackupOrRestore(summary, "saved", func(c backup.Cluster) (backup.Result, error) {
+		result, err := r.save(ctx, c)
+		if err != nil {
+			return result, err
+		}
+		// The backup is good in any case. If its record fails again and again, the status lists a problem.
+		if err := c.Record(ctx, result); err != nil {
+			r.notify("the backup is complete, but the status may not show it: " + err.Error())
+		}
+		return result, nil
 	})
+}
+
+// save writes the backup. A file is on the disk when save returns.
+func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Result, err error) {
+	if r.args.operand == "-" {
+		return c.Save(ctx, r.Stdout, r.args.mapName)
+	}
+	err = writeAtomically(r.args.operand, func(w io.Writer) error {
+		result, err = c.Save(ctx, w, r.args.mapName)
+		return err
+	})
+	return result, err
 }
 
 // writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can
 // read the new file. The temporary file has a random name, because other users may be able to write to the directory.
+//
+// An incomplete backup is kept, but replaces no earlier one. It gets the name with ".incomplete" in that case.
 func writeAtomically(name string, fill func(io.Writer) error) error {
-	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
+	earlier, err := os.Lstat(name)
+	exists := err == nil
+	if exists && !earlier.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: name one, or use -backup - for standard output", name)
 	}
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
@@ -105,6 +123,13 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		return fmt.Errorf("create the backup: %w", err)
 	}
 	err = fill(f)
+	var incomplete error
+	if errors.Is(err, backup.ErrIncomplete) {
+		if exists && earlier.Size() > 0 {
+			name += ".incomplete"
+		}
+		incomplete, err = fmt.Errorf("%w (the rest is in %s)", err, name), nil
+	}
 	if err == nil {
 		err = f.Sync()
 	}
@@ -113,7 +138,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		err = os.Rename(f.Name(), name)
 	}
 	if err == nil {
-		return disk.OS().SyncDir("sync the backup", filepath.Dir(name))
+		return errors.Join(incomplete, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
 	}
 	if disk.IsFull(err) {
 		err = fmt.Errorf("%w: make room, or use another disk", err)
@@ -135,6 +160,7 @@ func confirmRestore(args *arguments) error {
 // restore reads a backup from the file that the operand names, or from standard input.
 func (r runner) restore(ctx context.Context) error {
 	from := r.Stdin
+	var contents backup.Contents
 	if r.args.operand != "-" {
 		f, err := os.Open(r.args.operand)
 		if err != nil {
@@ -147,13 +173,19 @@ func (r runner) restore(ctx context.Context) error {
 			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
 				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
+			if r.args.order.Force {
+				// No map must be given up that the file lacks. The restore reports any error itself.
+				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
+			}
 		}
 		from = f
 	}
 	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
 		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
 		if o := r.args.order; o.Force {
-			target.Force = &backup.Force{Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard}
+			target.Force = &backup.Force{
+				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
+			}
 		}
 		return c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
 	})
@@ -184,13 +216,16 @@ func (p Process) describeBackup(ctx context.Context, args *arguments) error {
 	}
 	contents, err := backup.Check(&interruptibleReader{ctx: ctx, from: from})
 	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+		err = fmt.Errorf("%s: %w", name, err)
 	}
 	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
-	if args.json {
-		return show.JSON(p.Stdout, contents)
+	switch {
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
+		return err
+	case args.json:
+		return errors.Join(err, show.JSON(p.Stdout, contents))
 	}
-	return show.BackupContents(p.Stdout, contents)
+	return errors.Join(err, show.BackupContents(p.Stdout, contents))
 }
 
 // interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.

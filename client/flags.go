@@ -74,6 +74,7 @@ maps
 
 backups (F may be -, standard output or input)
   -backup F            write all maps, users and settings to F; -map NAME: one map
+                       (while no monitor runs, name a node with -monitor)
   -restore F           fill an empty cluster from F, with users and settings
   -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
                        if that differs. -replace: in the place of the map N,
@@ -133,7 +134,8 @@ nodes and monitors
                        more, unless -force is given: then those writes are lost
   -adopt-all -reason T the same, and each map gets the node that has all of it
   -add-monitor N=A     add the monitor N at host:port A; start it before, with
-                       -peers that lists the present monitors and itself
+                       -peers that lists the present monitors and itself;
+                       all monitors must answer, so remove a dead one first
   -remove-monitor N    remove the monitor N; then stop it
 
 encryption

@@ -30,6 +30,9 @@ type Force struct {
 	Reason           string   // for the history
 	PrimaryIsStopped bool     // the old primaries do not run
 	Discard          []string // the running nodes whose copies of lost maps may be given up
+	// Missing has the maps that the backup lacks, if the caller could [Check] it first. They stay lost. Otherwise the
+	// restore learns of a map that breaks off only after its override, and cannot finish.
+	Missing []Missing
 }
 
 // maxNamedMaps is how many maps a refusal names.
@@ -37,10 +40,17 @@ const maxNamedMaps = 5
 
 func (r *restore) isLost(name string) bool { return slices.Contains(r.state.Lost, name) }
 
+// lacks reports whether the backup is known to lack a map.
+func (r *restore) lacks(name string) bool {
+	isIt := func(m Missing) bool { return m.Map == name }
+	return !r.file.hasMap(name) || slices.ContainsFunc(r.file.gaps.Missing, isIt) ||
+		(r.Force != nil && slices.ContainsFunc(r.Force.Missing, isIt))
+}
+
 // lostTargets returns the names of the lost maps that this restore has keys for.
 func (r *restore) lostTargets() []string {
 	return slices.DeleteFunc(slices.Clone(r.state.Lost), func(name string) bool {
-		return name != r.Map && (r.Map != "" || !r.file.hasMap(name))
+		return name != r.Map && (r.Map != "" || r.lacks(name))
 	})
 }
 
@@ -67,23 +77,37 @@ func (r *restore) checkForce() error {
 
 // restoreLost carries out the steps after open, for a restore with Force.
 func (r *restore) restoreLost(ctx context.Context) error {
+	for name, entry := range r.progress.entries {
+		if r.Map == "" && r.wasGivenUp(name) && entry.Revision == 0 {
+			r.emptied = append(r.emptied, name)
+		}
+	}
 	err := r.orderOverride(ctx, true, r.lostTargets()...)
 	if err == nil {
 		err = r.beginProgress(ctx)
 	}
 	if err == nil {
 		err = r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
+			if r.lacks(m.Map) {
+				return skipKeys(m, all)
+			}
 			if _, exists := r.existing[name]; exists && !r.isLost(name) && !r.wasGivenUp(name) && !r.Replace {
 				r.notes = append(r.notes, "map "+name+" is not lost, and stays as it is")
 				return skipKeys(m, all)
 			}
-			if err := r.restoreMap(ctx, name, m, all); err != nil {
+			if err := r.restoreMap(ctx, name, m, all); unlessMissing(err) != nil {
 				return fmt.Errorf("map %s: %w", name, err)
 			}
 			return nil
 		})
 	}
+	if err == nil {
+		err = r.acceptGaps()
+	}
 	switch {
+	case err == nil && len(r.emptied) > 0:
+		return problem.Errorf(problem.NotFound, "the backup lacks map %[1]s, which is served without its keys now: "+
+			"restore it from another file with -map %[1]s -force, or drop it. Then repeat this command", slices.Min(r.emptied))
 	case err == nil:
 		r.noteLeftovers()
 		return nil
@@ -120,6 +144,7 @@ func (r *restore) giveUp(ctx context.Context, name string) error {
 	err := r.orderOverride(ctx, false, name)
 	if problem.CodeOf(err) != problem.WouldLoseData {
 		r.progress.changed = true
+		r.emptied = append(r.emptied, name)
 	} else if !again {
 		// A node has returned. The operator may promote its copy by force, and the next run must not replace that.
 		return cmp.Or(r.writeProgress(ctx, kv.Op{Kind: kv.OpDelete, Key: name}), err)
@@ -157,6 +182,7 @@ func (r *restore) restoreMap(ctx context.Context, name string, m mapLine, all ke
 	}
 	if err == nil {
 		r.done = append(r.done, s)
+		r.emptied = slices.DeleteFunc(r.emptied, func(other string) bool { return other == name })
 		r.visible, r.hidden = nil, nil
 	}
 	return err
@@ -219,7 +245,7 @@ func (r *restore) noteLeftovers() {
 	}
 	r.notes = append(r.notes, "the users and the settings of the cluster stay: they are newer than those of the backup")
 	for _, name := range r.state.Lost {
-		if r.file.hasMap(name) {
+		if !r.lacks(name) {
 			continue
 		}
 		note := fmt.Sprintf("map %[1]s is not in the backup, and is still lost: restore it from another file with "+

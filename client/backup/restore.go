@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -71,7 +72,8 @@ type restore struct {
 	visible *stage   // of the map that existed before; nil if all maps are new
 	kept    *stage   // of the hidden map that gets the former keys; nil unless a map is replaced
 
-	done []*stage // of the maps that a restore with Force has made visible
+	done    []*stage // of the maps that a restore with Force has made visible
+	emptied []string // the maps that it has overridden, and has not filled yet
 
 	users    []protocol.SavedUser // of the cluster, at the start
 	progress progress
@@ -94,7 +96,7 @@ func (c Cluster) Restore(ctx context.Context, from io.Reader, t Target) (Result,
 		return Result{}, fmt.Errorf("all is restored, but the status may not say so: %w. If not, repeat the command", err)
 	}
 	out := resultOf(r.saved)
-	out.Notes = r.notes
+	out.Notes, out.Gaps = r.notes, r.file.gaps
 	for _, s := range slices.Concat([]*stage{r.visible}, r.hidden, r.done) {
 		if s != nil {
 			out.Maps = append(out.Maps, s.Map)
@@ -244,7 +246,7 @@ func (r *restore) checkTarget(ctx context.Context) error {
 	}
 	nodes := slices.DeleteFunc(status.Nodes, func(n wire.NodeView) bool { return n.Follower })
 	switch minCopies := r.saved.Settings.MinCopies; {
-	case others == 0 && r.progress.resumed && len(r.users) > 0 && reflect.DeepEqual(r.users, r.saved.Users):
+	case others == 0 && r.progress.resumed && r.hasSavedUsers():
 		r.saved = nil // An earlier run has restored the users and the settings.
 	case others == 0 && r.progress.resumed && len(users.Users) > 0:
 		return problem.Errorf(problem.StaleVersion,
@@ -259,6 +261,13 @@ func (r *restore) checkTarget(ctx context.Context) error {
 	return nil
 }
 
+// hasSavedUsers reports whether the cluster has users, and all of them are from the backup, with their passwords.
+func (r *restore) hasSavedUsers() bool {
+	return len(r.users) > 0 && !slices.ContainsFunc(r.users, func(u protocol.SavedUser) bool {
+		return !slices.ContainsFunc(r.saved.Users, func(saved protocol.SavedUser) bool { return reflect.DeepEqual(u, saved) })
+	})
+}
+
 // prepare does the part of the restore that clients do not see. revision is that of the existing map, which the
 // restored revisions must exceed.
 func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
@@ -271,11 +280,14 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		}
 	}
 	err := r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
-		if _, err := r.stageMap(ctx, name, max(m.Revision, revision), m, all); err != nil {
+		if _, err := r.stageMap(ctx, name, max(m.Revision, revision), m, all); unlessMissing(err) != nil {
 			return fmt.Errorf("map %s: %w", name, err)
 		}
 		return nil
 	})
+	if err == nil {
+		err = r.acceptGaps()
+	}
 	if err == nil && r.visible != nil && r.Replace {
 		err = r.beginKept(ctx, r.visible.Name, r.visible.Revision)
 	}
@@ -288,7 +300,8 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	return cmp.Or(err, ctx.Err())
 }
 
-// stageMap fills the stage of a map with the keys of all, at revisions that exceed above.
+// stageMap fills the stage of a map with the keys of all, at revisions that exceed above. If the backup lacks
+// the rest of the map, it discards the stage and returns errMissing.
 func (r *restore) stageMap(
 	ctx context.Context, name string, above kv.Revision, m mapLine, all keySource,
 ) (*stage, error) {
@@ -302,7 +315,11 @@ func (r *restore) stageMap(
 	} else {
 		r.hidden = append(r.hidden, s)
 	}
-	if err := s.fill(ctx, m, all); err != nil {
+	err = s.fill(ctx, m, all)
+	if errors.Is(err, errMissing) {
+		return nil, cmp.Or(r.discard(ctx, s), err)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return s, r.noteProgress(ctx, name, progressEntry{Map: s.mapID, Revision: s.Revision})

@@ -36,6 +36,8 @@ var worlds = []world{
 	{"forgetful", (*chaos).forgetRegistry},
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
+	{"hung", (*chaos).hangLeaderDisk},
+	{"added", (*chaos).addWhileOneIsDown},
 	{"names", (*chaos).harmNames},
 	{"late", (*chaos).orderLate},
 }

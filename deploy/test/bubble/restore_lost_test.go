@@ -2,7 +2,10 @@ package bubble
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -167,5 +170,44 @@ func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// breakingOff returns a backup whose map orders breaks off after its first line.
+func breakingOff(file []byte) []byte {
+	lines := bytes.SplitAfter(file, []byte("\n"))
+	at := slices.IndexFunc(lines, func(l []byte) bool { return bytes.HasPrefix(l, []byte(`{"type":"map","map":"orders"`)) })
+	cut := append(bytes.Join(lines[:at+2], nil), `{"type":"missing","map":"orders","reason":"no answer"}`+"\n"...)
+	return fmt.Appendf(cut, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(cut))
+}
+
+func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, checked := range []bool{true, false} {
+		inBubble(t, two(), func(t *testing.T, c *cluster) {
+			a, to := c.archivist(), forced()
+			file := a.savedAndWritten()
+			broken := breakingOff(file)
+			c.replaceMachines("app1", "app2")
+			if checked {
+				contents, err := backup.Check(bytes.NewReader(broken))
+				require.ErrorIs(t, err, backup.ErrIncomplete)
+				to.Force.Missing = contents.Missing
+				require.Contains(t, a.restoreNotes(broken, to), "map orders is not in the backup, and is still lost")
+				require.False(t, c.allMaps()["orders"].Serving)
+			} else {
+				a.refuses(broken, to, "the backup lacks map orders, which is served without its keys")
+				a.refuses(broken, to, "the backup lacks map orders, which is served without its keys")
+				require.True(t, a.isRestoring())
+			}
+			a.restore(file, backup.Target{Map: "orders", Force: forced().Force})
+			if !checked {
+				a.restoreNotes(broken, to)
+			}
+			require.False(t, a.isRestoring())
+			require.Equal(t, "saved", c.read("default", "k"))
+			require.Equal(t, "saved", c.read("orders", "k"))
+		})
 	}
 }

@@ -30,6 +30,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 			leader = ""
 		}
 		out.Cluster, out.Settings, out.Level = c.reg.Cluster, c.reg.Settings, c.reg.Level
+		out.LastBackup = c.reg.LastBackup
 		s := c.status(now)
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, s.mapView(id))
@@ -157,6 +158,9 @@ func (c *Coordinator) Ready() error {
 // this one knows. The caller holds c.mu.
 func (c *Coordinator) whyStuck(leader string) string {
 	if why := c.opts.Membership.WhyWaiting(); why != "" {
+		return why
+	}
+	if why := c.opts.Membership.WhyStalled(leader); why != "" {
 		return why
 	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {

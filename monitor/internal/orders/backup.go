@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -17,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// inventory lists what belongs into a backup. It changes nothing. It is an order all the same, so that the log
-// shows which operator has read the hashes of the passwords.
+// inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
+// It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
 	var refusal error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) })
@@ -29,7 +28,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 		return nil, refusal
 	}
 	reg := o.Store.State()
-	out := wire.Inventory{Saved: registry.SavedOf(reg)}
+	out := wire.InventoryOf(reg)
 	if o.queryFlag("restore") {
 		out.Restore, err = o.restoreState(reg)
 		if err != nil {
@@ -39,19 +38,23 @@ func inventory(_ context.Context, o *order) (any, error) {
 		// The backup would pass for a complete one, and displace the file that is being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
-	for id, cfg := range reg.Maps {
-		source := wire.MapSource{Map: id, Name: cfg.Name}
-		for _, u := range cfg.InSync {
-			if u != cfg.Primary.UUID {
-				source.Standbys = append(source.Standbys, cfg.Addresses[u])
-			}
-		}
-		if !cfg.Hidden {
-			out.Maps = append(out.Maps, source)
-		}
+	if o.r.URL.Path != wire.PathBackup {
+		return out.Only(o.name, func(id protocol.MapID) error { return o.Users.MayRead(o.r.Context(), id) })
 	}
-	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })
+	if reg.Level >= registry.BackupLevel {
+		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
+	}
 	return out, nil
+}
+
+// recordBackup stores the time of a complete backup, for the status.
+func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, error) {
+	record := registry.RecordBackup{Cluster: msg.Cluster}
+	if err := record.Check(o.Store.State()); err != nil {
+		return nil, err
+	}
+	_, err := o.apply(ctx, registry.Command{RecordBackup: &record})
+	return struct{}{}, err
 }
 
 // restoreState returns what a restore needs to know besides the maps of reg.

@@ -162,6 +162,10 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		if !m.Reachable {
 			all = append(all, notReached(by, m.Name))
 		}
+		if m.StalledMS > 0 {
+			all = append(all, fmt.Sprintf("the disk of monitor %s hangs, or is very slow: a write has waited for %d s",
+				m.Name, m.StalledMS/1000))
+		}
 	}
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))
@@ -175,6 +179,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 			all = append(all, n.Why)
 		}
 	}
+	all = append(all, c.BackupProblem(time.Now()))
 	all = append(all, c.AddressProblems()...)
 	all = append(all, c.StrayMonitors(), c.FeaturesOff(), sameMachineProblem(c))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })

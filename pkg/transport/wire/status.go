@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -36,6 +37,8 @@ type Cluster struct {
 	Monitors []MonitorView `json:"monitors"`
 	Maps     []MapView     `json:"maps"`
 	Nodes    []NodeView    `json:"nodes"`
+	// LastBackup is when the last complete backup ended. It is zero if none is recorded.
+	LastBackup time.Time `json:"last_backup,omitzero"`
 	// Refused are the nodes that send heartbeats but do not belong to the cluster.
 	Refused  []Witness         `json:"refused,omitempty"`
 	Settings protocol.Settings `json:"settings"`
@@ -223,6 +226,8 @@ type MonitorView struct {
 	Address   string `json:"address"`
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
+	// StalledMS is how long a write to its log has waited, in milliseconds. It is 0 below one second.
+	StalledMS int64 `json:"stalled_ms,omitzero"`
 
 	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
 	Encryption *Encryption      `json:"encryption,omitempty"`
