@@ -146,9 +146,21 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
 }
 
+// confirmRestore requires a reason for a restore that gives up lost maps.
+func confirmRestore(args *arguments) error {
+	switch o := args.order; {
+	case o.Force && o.Reason == "":
+		return errors.New("-restore -force loses all writes since the backup: it needs -reason TEXT, for the history")
+	case !o.Force && (o.Reason != "" || o.PrimaryIsStopped || len(o.Discard) > 0):
+		return errors.New("with -restore, -reason, -primary-is-stopped and -discard need -force")
+	}
+	return nil
+}
+
 // restore reads a backup from the file that the operand names, or from standard input.
 func (r runner) restore(ctx context.Context) error {
 	from := r.Stdin
+	var contents backup.Contents
 	if r.args.operand != "-" {
 		f, err := os.Open(r.args.operand)
 		if err != nil {
@@ -161,11 +173,20 @@ func (r runner) restore(ctx context.Context) error {
 			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
 				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
+			if r.args.order.Force {
+				// No map must be given up that the file lacks. The restore reports any error itself.
+				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
+			}
 		}
 		from = f
 	}
 	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
 		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
+		if o := r.args.order; o.Force {
+			target.Force = &backup.Force{
+				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
+			}
+		}
 		return c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
 	})
 }

@@ -174,8 +174,8 @@ func TestOrders(t *testing.T) {
 		{[]string{"-switchover", "-to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
 		{[]string{"-switchover", "-map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
 		{
-			[]string{"-failover", "-to", "app2", "-force", "-reason", "app1 burnt", "-primary-is-stopped"},
-			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true}`,
+			[]string{"-failover", "-to", "app2", "-force", "-reason", "app1 burnt", "-primary-is-stopped", "-discard", "far,app3"},
+			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
 			"app2 took over from app1 in epoch 4 (override)\nlost: at least 2 records\n",
 		},
 		{[]string{"-maintenance", "app2=on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance, and its copy is not needed, until -maintenance app2=off\n"},
@@ -232,12 +232,14 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		why  string
 	}{
 		{[]string{"-status", "-to", "app2"}, "-to belongs to -switchover and -failover"},
-		{[]string{"-switchover", "-force"}, "-force belongs to -set and -failover and -maintenance"},
+		{[]string{"-switchover", "-force"}, "-force belongs to -restore and -set and -failover and -maintenance"},
 		{[]string{"-failover", "-force", "-to", "app2"}, "-reason TEXT"},
 		{[]string{"-switchover", "-reason", strings.Repeat("a", 1001)}, "-reason: the reason has 1001 bytes, and at most 1000 are possible"},
 		{[]string{"-switchover", "-reason", "a\nb"}, "one line of text"},
 		{[]string{"-failover", "-force", "-reason", "r"}, "-to NAME"},
 		{[]string{"-failover", "-primary-is-stopped"}, "-force"},
+		{[]string{"-failover", "-discard", "far"}, "-discard needs"},
+		{[]string{"-failover", "-discard", "far,"}, "no name for a node"},
 		{[]string{"-adopt", "app1"}, "-reason TEXT"},
 		{[]string{"-adopt", "", "-reason", "lost"}, "the name of a node"},
 		{[]string{"-adopt", "app1", "-reason", "lost", "-to", "app2"}, "-to belongs to -switchover and -failover"},

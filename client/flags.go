@@ -79,6 +79,10 @@ backups (F may be -, standard output or input)
   -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
                        if that differs. -replace: in the place of the map N,
                        whose keys are kept in another map
+  -restore F -force -reason TEXT
+                       restore the maps whose copies are all lost onto new nodes;
+                       users and settings stay. It takes -map, and like -failover
+                       also -primary-is-stopped and -discard
   -check-backup F      verify F and print what it has; it needs no cluster
 
 status
@@ -103,7 +107,8 @@ change of the primary (-map NAME: of another map than "default")
   -failover            replace a primary that does not respond; -to NAME chooses
                        the new one, which must hold every acknowledged write.
                        -to NAME -force -reason TEXT: a node that may lack some;
-                       those are lost (-primary-is-stopped: you made sure)
+                       those are lost (-primary-is-stopped: you made sure;
+                       -discard N,N: also what these running nodes have)
   -pause, -resume      stop automatic failover, and start it again
 
 your programs (-map NAME: of another map than "default")
@@ -227,8 +232,8 @@ var actions = []*action{
 	// Backups.
 	{name: "backup", operand: "FILE", options: "map", timeout: backupTimeout, check: checkBackup, run: runner.backup},
 	{
-		name: "restore", operand: "FILE", options: "map from replace",
-		timeout: backupTimeout, check: checkBackup, run: runner.restore,
+		name: "restore", operand: "FILE", options: "map from replace force reason primary-is-stopped discard",
+		timeout: backupTimeout, check: checkBackup, confirm: confirmRestore, run: runner.restore,
 	},
 	{name: "check-backup", operand: "FILE", check: checkBackup},
 
@@ -244,7 +249,7 @@ var actions = []*action{
 	// Change of the primary.
 	{name: "switchover", options: "map to reason", run: runner.changePrimary},
 	{
-		name: "failover", options: "map to force reason primary-is-stopped",
+		name: "failover", options: "map to force reason primary-is-stopped discard",
 		confirm: confirmFailover, run: runner.changePrimary,
 	},
 	{name: "pause", run: runner.pauseOrResume},
@@ -343,7 +348,7 @@ type arguments struct {
 	yes            string
 	from           string
 	replace        bool
-	order          wire.ChangeOrder // -to, -force, -reason and -primary-is-stopped
+	order          wire.ChangeOrder // -to, -force, -reason, -primary-is-stopped and -discard
 	lock           lock.Options     // the options that only -lock has
 	right          protocol.Right   // -can
 	certDir        string           // without it, a user gets a password instead of a certificate
@@ -390,6 +395,7 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.BoolVar(&a.order.Force, "force", false, "")
 	fs.StringVar(&a.order.Reason, "reason", "", "`TEXT`")
 	fs.BoolVar(&a.order.PrimaryIsStopped, "primary-is-stopped", false, "")
+	fs.Func("discard", "`NAME[,...]`", a.addDiscarded)
 	fs.StringVar((*string)(&a.right), "can", "", "`read|write|admin`")
 	fs.StringVar(&a.certDir, "cert", "", "`DIR`")
 	fs.DurationVar(&a.freezeDuration, "for", defaultFreezeDuration, "")

@@ -53,6 +53,8 @@ type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
+	// Notes has a sentence for each other thing that a restore has done, or has left to the operator.
+	Notes []string `json:"notes,omitempty"`
 	Gaps
 
 	record *wire.BackupMade // after a backup: the order for [Cluster.Record]; nil if there is nothing to record

@@ -106,7 +106,7 @@ var table = []definition{
 	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary while it cooperates: {to}"},
 	{
 		"POST", "/v1/failover", atLeader, withMessage(failOver),
-		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped}",
+		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped, discard}",
 	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
 	{
@@ -122,6 +122,10 @@ var table = []definition{
 	{"GET", wire.PathBackupOfMap + "/{name}", atLeader, inventory, "for client -backup -map: where the copies are"},
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for client -backup: record a complete backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for client -restore: prepare a map"},
+	{
+		"POST", wire.PathOverrideLost, atLeader, withMessage(overrideLost),
+		"for client -restore -force: give a lost map a primary",
+	},
 	{
 		"PUT", wire.PathRestore, atLeader, withMessage(endRestore),
 		"for client -restore: make maps visible, set users and settings",

@@ -77,15 +77,17 @@ func examples() map[string]any {
 		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
+		"override-lost": OverrideLost{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", PrimaryIsStopped: true, Discard: []string{"far"}},
 		"inventory": Inventory{
-			Saved: saved, Record: &BackupMade{Cluster: "c1"},
+			Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, Overridden: map[string]protocol.Epoch{"default": 3}},
+			Saved:   saved, Record: &BackupMade{Cluster: "c1"},
 			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true,
 			Maps: []MapSource{
 				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Copies: []string{"app1"}},
 			},
 		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
-		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true},
+		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"},
@@ -150,7 +152,7 @@ func examples() map[string]any {
 		"seal_order":  SealOrder{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
 		"seal_answer": SealAnswer{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
 		"change_order": ChangeOrder{
-			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true,
+			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true, Discard: []string{"far"},
 		},
 		"primary_changed": PrimaryChanged{
 			Map: "orders", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",

@@ -35,6 +35,8 @@ type ChangeOrder struct {
 	// acknowledged writes.
 	Force            bool `json:"force,omitempty"`
 	PrimaryIsStopped bool `json:"primary_is_stopped,omitempty"`
+	// Discard needs Force. It names the running nodes whose writes may be lost too.
+	Discard []string `json:"discard,omitempty"`
 }
 
 // PrimaryChanged answers a [ChangeOrder] that was carried out.
@@ -170,11 +172,14 @@ type Witness struct {
 
 const (
 	// PathBackup answers GET with an [Inventory]. It takes a [BackupMade] by PUT.
+	// A restore adds ?restore=true to the GET, and with -force also &force=true.
 	PathBackup = "/v1/backup"
 	// PathBackupOfMap, with a slash and the name of a map, answers GET with [Inventory.Only] that map.
 	PathBackupOfMap = PathBackup + "/maps"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
+	// PathOverrideLost takes an [OverrideLost] by POST.
+	PathOverrideLost = PathRestore + "/override"
 )
 
 // Inventory is what a backup needs besides the keys. It is confidential, because it has the hashes of all passwords.
@@ -190,7 +195,41 @@ type Inventory struct {
 	// Restarted means that no monitor has answered that node since its start. It knows only its own copies and the
 	// users. The settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
+	// Restore is set only for ?restore=true, and never by a monitor of 0.1.0.
+	Restore RestoreState `json:"restore,omitzero"`
 }
+
+// RestoreState is what a restore needs to know of the cluster besides its maps.
+type RestoreState struct {
+	// Orphans has the users whose right is for a dropped or hidden map, with the name of that map. The name is empty
+	// if the monitors no longer know it.
+	Orphans map[string]string `json:"orphans,omitempty"`
+	// Progress is the id of the map [ProgressMap], or 0 if there is none, or if it is lost.
+	Progress protocol.MapID `json:"progress,omitempty"`
+	// Lost has the sorted names of the visible maps that have no primary, and no replica that can take over.
+	Lost []string `json:"lost,omitempty"`
+	// Overridden has the epoch of the last override of each map that had one, by the map's name.
+	Overridden map[string]protocol.Epoch `json:"overridden,omitempty"`
+}
+
+// OverrideLost gives lost maps a primary, so that they can be restored. All their writes are given up.
+type OverrideLost struct {
+	Maps []protocol.MapID `json:"maps"` // exactly one, unless Check is set
+	// Check asks only whether the order would be refused for any of the maps.
+	Check bool `json:"check,omitempty"`
+	// These are the fields of a forced [ChangeOrder].
+	Reason           string   `json:"reason"`
+	PrimaryIsStopped bool     `json:"primary_is_stopped,omitempty"`
+	Discard          []string `json:"discard,omitempty"`
+}
+
+// ProgressMap is the name of a hidden map that exists from the beginning of the restore of a cluster to its end. The
+// client notes its steps there.
+const ProgressMap = "restore-progress"
+
+// RestoreUnfinished is shown while there is a hidden [ProgressMap].
+const RestoreUnfinished = "the restore of the cluster is not finished, so keys, maps or users may be missing: " +
+	"if it was interrupted, repeat its command. To give it up, run client -drop-map " + ProgressMap + " -yes " + ProgressMap
 
 // MapSource says where to read a map.
 type MapSource struct {
@@ -216,6 +255,8 @@ type EndRestore struct {
 	Maps  []protocol.MapID `json:"maps"`
 	Saved *protocol.Saved  `json:"saved,omitempty"`
 	Abort bool             `json:"abort,omitempty"`
+	// Rights gives a map to each of these users of [RestoreState.Orphans].
+	Rights map[string]protocol.MapID `json:"rights,omitempty"`
 }
 
 const (
