@@ -137,6 +137,8 @@ nodes and monitors
                        -peers that lists the present monitors and itself;
                        all monitors must answer, so remove a dead one first
   -remove-monitor N    remove the monitor N; then stop it
+  -finish-upgrade      raise the feature level now, and not after seven days. The
+                       new features are then on, and the old version is refused
 
 encryption
   -new-secret          print a new secret for -secret-file of all processes
@@ -279,6 +281,7 @@ var actions = []*action{
 	{name: "adopt-all", options: "force reason", confirm: confirmAdopt, run: runner.adopt},
 	{name: "add-monitor", operand: "NAME=ADDRESS", check: checkNewMonitor, run: runner.addMonitor},
 	{name: "remove-monitor", operand: "NAME", check: needsMonitor, run: runner.removeMonitor},
+	{name: "finish-upgrade", run: runner.finishUpgrade},
 
 	// Encryption.
 	{name: "new-secret"},

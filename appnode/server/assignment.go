@@ -118,6 +118,10 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.stamp.Store(new(a.Stamps.StampToStore(old)))
 		n.monitors.changed.Ring() // sendHeartbeats saves the stamp to disk
 	}
+	if uint32(a.Level) > n.usedLevel.Load() {
+		n.usedLevel.Store(uint32(a.Level))
+		n.monitors.changed.Ring() // sendHeartbeats saves the level to disk
+	}
 	n.port.Maps.SetHold(time.Duration(a.Settings.Hold))
 	n.port.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
@@ -293,6 +297,7 @@ func (c *registryCache) unknownMapError() error {
 //   - The monitors' addresses, because those of the flag -monitors may be out of date.
 //   - The users, for logins, and to refill a registry that was rebuilt.
 //   - The stamp, which shows whether the monitors run on an old copy of the registry.
+//   - The feature level, which a rebuilt registry gets again.
 //
 // The fields say what is on disk, so that only changes are written. It is not safe for concurrent use.
 type registryFiles struct {
@@ -301,6 +306,7 @@ type registryFiles struct {
 	monitors     []string
 	usersVersion protocol.Version
 	stamp        protocol.Stamp
+	level        protocol.Level
 }
 
 // loadRegistryFiles reads what the last run has stored, and returns the users too. A file that cannot be read is
@@ -322,11 +328,15 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 		log.Warn().Err(err).
 			Msg("cannot read the stored stamp of the registry: this node cannot show whether the monitors have an old copy")
 	}
+	f.level, err = dir.Level()
+	if err != nil {
+		log.Warn().Err(err).Msg("cannot read the stored feature level: a rebuilt registry does not get it from this node")
+	}
 	return f, users
 }
 
 // save writes the values that differ from those on disk. After a failed write, the next call tries again.
-func (f *registryFiles) save(monitors []string, users protocol.Users, stamp protocol.Stamp) {
+func (f *registryFiles) save(monitors []string, users protocol.Users, stamp protocol.Stamp, level protocol.Level) {
 	if !slices.Equal(monitors, f.monitors) {
 		f.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
 		if f.checkStored("monitors", f.dir.SetMonitors(monitors)) {
@@ -338,6 +348,9 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, stamp prot
 	}
 	if stamp != f.stamp && f.checkStored("stamp", f.dir.SetStamp(stamp)) {
 		f.stamp = stamp
+	}
+	if level != f.level && f.checkStored("level", f.dir.SetLevel(level)) {
+		f.level = level
 	}
 }
 

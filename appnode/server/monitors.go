@@ -25,7 +25,7 @@ const (
 // when the monitors have moved while this node was away.
 type monitorList struct {
 	fromFlag []string
-	// changed wakes [node.sendHeartbeats], because the registry has other monitors, other users or a new stamp.
+	// changed wakes [node.sendHeartbeats], because the registry has other monitors, users, stamps or level.
 	changed wake.Bell
 
 	mu       sync.Mutex               // guards the fields below

@@ -94,12 +94,12 @@ type node struct {
 	proposals proposalQueue
 	virtual   *vip.Holder // nil without a virtual address
 
-	// registryMu serializes [node.cacheAssignment], which replaces registry, users, stamp and promotion. Readers
-	// do not take it.
+	// registryMu serializes [node.cacheAssignment], which replaces the next five fields. Readers do not take it.
 	registryMu sync.Mutex
 	registry   registryCache
 	users      *access.Users
 	stamp      atomic.Pointer[protocol.Stamp]     // the newest stamp of the registry that this node has seen
+	usedLevel  atomic.Uint32                      // the highest feature level that this node has seen in an assignment
 	promotion  atomic.Pointer[protocol.MapConfig] // see [node.notePromotion]
 	// registryFiles belongs to the goroutine [node.sendHeartbeats].
 	registryFiles *registryFiles
@@ -209,6 +209,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	n.monitors = newMonitorList(o.Monitors, n.registryFiles.monitors)
 	n.users.Set(users)
 	n.stamp.Store(new(n.registryFiles.stamp))
+	n.usedLevel.Store(uint32(n.registryFiles.level))
 	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client)
 	return n
 }

@@ -275,7 +275,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The processes of {{ $labels.cluster }} run {{ $value }} different builds.
-          description: That is meant to last as long as a rolling restart. `understudy_build_info` tells who runs which; finish the upgrade.
+          description: That is meant to last as long as a rolling restart. `understudy_build_info` tells who runs which; upgrade the rest.
           runbook: README.md#versions-mixed
 
   - name: understudy-monitors

@@ -195,6 +195,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		},
 		OnHeartbeat: m.requests.addHeartbeat,
 		DiskErr:     m.disk.Err,
+		RaiseLevel:  m.membership.RaiseLevel,
 		Metrics:     coordinatorMetrics,
 		Log:         log.With().Str("component", "coordinator").Logger(),
 	})

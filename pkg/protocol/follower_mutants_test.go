@@ -10,7 +10,7 @@ import (
 // followerMutants lists the rules for followers.
 func followerMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("followers need their level", "registry/follower.go", "r.Level < protocol.FollowerLevel", "false"),
+		mutant.One("followers need their level", "registry/follower.go", "Require(protocol.FollowerLevel,", "Require(0,"),
 		mutant.One("followers are limited", "registry/follower.go", "len(others) >= protocol.MaxFollowers", "len(others) > protocol.MaxFollowers"),
 		mutant.One("a removed node does not follow", "registry/follower.go", "n.Follower && !n.Removed", "n.Follower"),
 		mutant.One("followers are no members", "registry/follower.go", "config.Members = members", "_ = members"),

@@ -4,12 +4,24 @@ import "understudy.example/pkg/problem"
 
 // Level is a feature level. Each one adds something that programs of lower levels cannot read, such as a kind of
 // record, a command of the registry, or a frame. A process writes these only once the cluster has that level. The
-// cluster gets a level only once all its monitors and nodes know it. See "Formats are stable" in CONTRIBUTING.md.
+// cluster gets a level only once all its monitors and nodes know it, and after an upgrade up to seven days later. See
+// "Feature levels" in DESIGN.md, and "Formats are stable" in CONTRIBUTING.md.
 type Level uint32
 
 // KnownLevel is the highest level that this program knows. Level 0 has all features of version 0.1.0. Level 1 adds
 // followers, and heartbeats that carry only changes.
 const KnownLevel Level = 1
+
+// Require refuses an order that needs a higher level than l, the level of the cluster. The refusal names the command
+// that raises the level. what is the subject of its sentence, such as "a follower".
+func (l Level) Require(needed Level, what string) error {
+	if l >= needed {
+		return nil
+	}
+	return problem.Errorf(problem.UnsupportedVersion,
+		"%s needs feature level %d, and the cluster has level %d: once all monitors and nodes run the newer version, "+
+			"run client -finish-upgrade", what, needed, l)
+}
 
 // MaxRelease bounds [Program.Release], in bytes.
 const MaxRelease = 64

@@ -20,3 +20,24 @@ func levelMutants() []mutant.Mutant {
 func TestLevelMutants(t *testing.T) {
 	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
 }
+
+// levelWaitMutants lists the rules for the time until the level rises by itself.
+func levelWaitMutants() []mutant.Mutant {
+	const wait, stored = "failover/level.go", "registry/level.go"
+	return []mutant.Mutant{
+		mutant.One("the level waits", wait, "case l.waited >= m.cfg.LevelDelay:", "case l.waited >= 0:"),
+		mutant.One("a jump of the clock does not count", wait, "min(max(gap, 0), l.m.cfg.SuspensionTimeout)", "gap"),
+		mutant.One("an older program ends the wait", wait, "l.waited = 0", ""),
+		mutant.One("that is stored at once", wait, "return l.waited < l.m.reg.WaitedForLevel()", "return false"),
+		mutant.One("a silent monitor halts the wait", wait, "case !l.allAnswer:", ""),
+		mutant.One("each level has its own wait", wait, " || l.at != reg.Level", ""),
+		mutant.One("a rebuilt cluster is not new", wait, " || l.adopted != reg.Adopted", ""),
+		mutant.One("only a used level returns at once", wait, "min(next, l.usedByNodes())", "next"),
+		mutant.One("an older leader ends the wait", stored, "uint64(entry.Epoch) <= before", "uint64(entry.Epoch) <= before*0"),
+	}
+}
+
+// TestLevelWaitMutants requires that the tests of that wait find every mutant.
+func TestLevelWaitMutants(t *testing.T) {
+	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./failover", Tests: "Level"}, nil)
+}

@@ -14,3 +14,9 @@ func TestTheVersionOfAProgramIsBounded(t *testing.T) {
 		require.Len(t, protocol.Program{Release: strings.Repeat("1", n)}.Bounded().Release, min(n, protocol.MaxRelease))
 	}
 }
+
+func TestAnOrderThatNeedsALevelNamesTheCommand(t *testing.T) {
+	require.ErrorContains(t, protocol.Level(0).Require(1, "this"), "run client -finish-upgrade")
+	require.NoError(t, protocol.Level(1).Require(1, "this"))
+	require.NoError(t, protocol.Level(2).Require(1, "this"))
+}

@@ -33,6 +33,8 @@ type NodeReport struct {
 	Disk     Disk   `json:"disk"`
 	// Program is what the node runs. It does not change within a boot.
 	Program Program `json:"program,omitzero"`
+	// Level is the highest feature level that the node has seen its cluster use. A rebuilt registry gets it again.
+	Level Level `json:"level,omitempty"`
 	// Maps has a report for each replica of the node, ordered by the ids of the maps.
 	Maps    []MapReport `json:"maps"`
 	Dropped []MapID     `json:"dropped,omitempty"` // the maps that the node knows to be dropped

@@ -24,6 +24,7 @@ type monitorProcess struct {
 	frozen time.Time
 	disk   monitorDisk
 	led    bool // since it started
+	level  protocol.Level
 }
 
 // startMonitors starts one or three monitors. One of them becomes the leader.
@@ -49,9 +50,11 @@ func (w *world) startMonitor(number int) {
 	w.starts++
 	cfg := failover.DefaultConfig()
 	cfg.Stamp, cfg.StampInterval = strconv.Itoa(w.starts), stampEvery
+	cfg.LevelDelay = simLevelDelay
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
-		core: failover.New(cfg, w.reg, w.now),
+		core:  failover.New(cfg, w.reg, w.now),
+		level: w.installed(),
 	}
 	again := w.monitor == w.monitors[number] && w.monitor != nil
 	w.monitors[number] = m
@@ -114,6 +117,7 @@ func (m *monitorProcess) event(do func()) {
 	case m.w.now.Before(m.frozen):
 		m.w.after(m.frozen.Sub(m.w.now), func() { m.event(do) })
 	default:
+		m.noteLevels()
 		do()
 		m.carryOut()
 		m.w.check.prospect(m.w, m.core.Prospect(0, m.w.now))
@@ -126,7 +130,9 @@ func (m *monitorProcess) carryOut() {
 		case failover.EffectProbe:
 			m.probe(e)
 		case failover.EffectPropose:
-			m.propose(e.Command)
+			m.propose(m.asItsVersion(e.Command))
+		case failover.EffectRaiseLevel:
+			m.raiseLevel(e.FeatureLevel)
 		case failover.EffectLog:
 			m.w.tell("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
 		case failover.EffectFailover:
@@ -246,6 +252,7 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 		w.check.replaced(w, before, rec)
 	}
 	w.check.mark(w, c, next)
+	w.checkLevel(c)
 	w.reg = next
 	for _, u := range without(rec.InSync, before.InSync) {
 		if p := w.running(u); p != nil {
@@ -288,6 +295,7 @@ func (p *process) report() protocol.NodeReport {
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
 		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving()}},
 		Knows: p.knows, Stamp: p.dir.stamp,
+		Program: protocol.Program{Level: p.level}, Level: p.dir.level,
 	}
 	p.addAilments(&r)
 	return r
@@ -328,6 +336,7 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 		p.dir.stamp = protocol.Stamp{}
 	}
 	p.dir.stamp = reg.Stamps.StampToStore(p.dir.stamp)
+	p.dir.level = max(p.dir.level, reg.Level)
 	p.dir.cluster, p.knows = reg.Cluster, map[string]protocol.UUID{}
 	for name, e := range reg.Nodes {
 		if e.UUID != p.me.UUID {

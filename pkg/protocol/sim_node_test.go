@@ -39,6 +39,7 @@ type process struct {
 	unanswered map[string]int
 	sealing    sealing
 	beatConns  [3]*beatConn // by the monitor's number
+	level      protocol.Level
 }
 
 // leading is the state of a primary.
@@ -73,6 +74,7 @@ func (w *world) startProcess(n *node) {
 	}
 	n.dir.durable = len(n.dir.records)
 	p.core = replication.New(simConfig(), 0, p.me, n.dir.saved())
+	p.level = w.installed()
 	p.commit = p.core.Commit()
 	n.process = p
 	w.tell("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)

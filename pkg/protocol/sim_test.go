@@ -385,6 +385,8 @@ type world struct {
 	skip  []int
 	loss  registryLoss
 	ails  *rand.Rand // of the ailments
+	// upgrade is nil unless the processes change their versions.
+	upgrade *upgrade
 	// These flags break a rule around the core, to prove that the clients' histories
 	// show it. hasty: reads without a confirm round. forgetful: writes are acknowledged
 	// when only the primary's disk has them.
@@ -525,6 +527,7 @@ type directory struct {
 	cluster  string
 	accepted protocol.Epoch
 	stamp    protocol.Stamp // the newest one of the registry
+	level    protocol.Level
 	records  []entry
 	durable  int // records[:durable] is synced
 	lost     bool

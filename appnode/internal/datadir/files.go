@@ -20,6 +20,8 @@ const usersName = "users.json"
 
 const stampName = "stamp.json"
 
+const levelName = "level.json"
+
 const virtualName = "virtual-address.json"
 
 // monitorsFile is the content of monitors.json.
@@ -83,6 +85,26 @@ func (d *Dir) SetStamp(s protocol.Stamp) error {
 	return d.writeJSON(stampName, &stampFile{Stamp: s})
 }
 
+// levelFile is the content of level.json.
+type levelFile struct {
+	fileHeader
+	Level protocol.Level `json:"level"`
+}
+
+// Level reads the feature level that [Dir.SetLevel] stored last. It returns 0 if there is none.
+func (d *Dir) Level() (protocol.Level, error) {
+	var f levelFile
+	if err := d.readOptional(levelName, &f); err != nil {
+		return 0, err
+	}
+	return f.Level, nil
+}
+
+// SetLevel stores the cluster's feature level. It must not be called concurrently.
+func (d *Dir) SetLevel(level protocol.Level) error {
+	return d.writeJSON(levelName, &levelFile{Level: level})
+}
+
 // virtualFile is the content of virtual-address.json.
 type virtualFile struct {
 	fileHeader
@@ -107,7 +129,7 @@ func (d *Dir) SetVirtualAddress(address string) error {
 // checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
 // older program leaves such a directory as it is. Other errors are left to the code that reads each file.
 func (d *Dir) checkFormats() error {
-	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, virtualName} {
+	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, levelName, virtualName} {
 		err := d.readOptional(name, new(fileHeader))
 		if errors.As(err, new(formatError)) {
 			return err

@@ -78,6 +78,19 @@ VERSION  FEATURE LEVEL  PROCESSES
 `)
 }
 
+func TestStatusOfAnUpgradeThatCanBeTakenBack(t *testing.T) {
+	c, newer := sample(), protocol.Program{Release: "0.2.0", Level: 1}
+	c.Monitors[0].Program, c.Nodes[0].Program, c.Nodes[1].Program, c.Nodes[2].Program = newer, newer, newer, newer
+	const minute, day = 60_000, 86_400_000
+	for delay, want := range map[int64]string{7*day - 1: "6 d 23 h", day: "1 d 0 h", day - 1: "23 h 59 min", minute: "0 h 1 min"} {
+		c.LevelDelayMS = delay
+		var out strings.Builder
+		require.NoError(t, Status(&out, c))
+		require.Contains(t, out.String(), "\n\nthe upgrade can still be taken back: the features of level 1 are off until "+
+			"client -finish-upgrade, or for another "+want+"\n\n")
+	}
+}
+
 func TestStatusOfARefusedFailover(t *testing.T) {
 	c := sample()
 	c.Leader = ""

@@ -23,7 +23,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, allMaps, lastBackup, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
+		summary, openUpgrade, allMaps, lastBackup, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
@@ -46,6 +46,15 @@ func summary(w io.Writer, c wire.Cluster) error {
 // Summary prints a headline, and below it a list of problems.
 func Summary(w io.Writer, headline string, problems []string) error {
 	_, err := fmt.Fprintln(w, strings.Join(append([]string{headline}, problems...), "\n- "))
+	return err
+}
+
+// openUpgrade prints a line while the feature level waits to rise.
+func openUpgrade(w io.Writer, c wire.Cluster) error {
+	if c.OpenUpgrade() == "" {
+		return nil
+	}
+	_, err := fmt.Fprint(w, c.OpenUpgrade()+"\n\n")
 	return err
 }
 

@@ -298,6 +298,8 @@ func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
 		require.Contains(t, c.nodeView(far).NotFollowing, "far does not follow yet: that needs feature level 1")
 		require.Empty(t, c.mapView().Spares)
 		l.install(c, "app2", 1)
+		require.Contains(t, c.nodeView(far).NotFollowing, "run client -finish-upgrade")
+		require.Empty(t, c.finishUpgrade().code())
 		c.waitFollowing(far)
 	})
 }

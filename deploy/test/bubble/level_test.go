@@ -2,6 +2,7 @@ package bubble
 
 import (
 	"fmt"
+	"net/http"
 	"testing"
 	"time"
 
@@ -9,7 +10,11 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 // levels has the feature level that each process claims at its next start.
@@ -50,6 +55,18 @@ func (c *cluster) stopProcess(name string) {
 	}
 }
 
+// finishUpgrade gives the order to the leader, because the first monitor may be down.
+func (c *cluster) finishUpgrade() answer {
+	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
+}
+
+func (c *cluster) refusesToFinish(why string) {
+	c.t.Helper()
+	a := c.finishUpgrade()
+	require.Equal(c.t, problem.StaleVersion, a.code(), "%s", a.body)
+	require.ErrorContains(c.t, a.failure(), why)
+}
+
 func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -66,11 +83,28 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				c.stopProcess(last)   // a process that is down counts, too
 				time.Sleep(levelTime)
 				require.Zero(t, c.http.cluster().Level)
-				require.Equal(t, "the features of level 1 are off until all monitors and nodes know them: run the newer version on "+last, c.http.cluster().FeaturesOff())
+				const older = "the features of level 1 are off until all monitors and nodes know them: run the newer version on "
+				if c.nodes[last] != nil {
+					require.Equal(t, older+last, c.http.cluster().FeaturesOff())
+					c.refusesToFinish(older + last)
+				} else {
+					require.Contains(t, c.http.cluster().OpenUpgrade(), "stay off while the version of "+last+" is not known")
+					c.refusesToFinish("the version of " + last + " is not known")
+					l.install(c, last, 0)
+					require.Equal(t, older+last, c.http.cluster().FeaturesOff())
+					c.refusesToFinish(older + last)
+				}
 
 				l.install(c, last, 1)
+				require.Zero(t, c.http.cluster().Level)
+				view := page.NewView("m1", c.http.cluster(), page.AllRights())
+				require.Equal(t, page.Healthy, view.Health, view.Problems)
+				require.Contains(t, view.Upgrade, "until client -finish-upgrade, or for another ")
+
+				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
 				require.EqualValues(t, 1, c.http.cluster().Level)
-				require.Empty(t, c.http.cluster().FeaturesOff())
+				require.Empty(t, c.http.cluster().FeaturesOff()+c.http.cluster().OpenUpgrade())
 				c.finish()
 			})
 		})
@@ -101,4 +135,53 @@ func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
 		c.waitReady("m3")
 		c.finish()
 	})
+}
+
+func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const delay = 30 * time.Second
+	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0}
+	o := l.options()
+	o.monitor = func(o *monitor.Options) {
+		o.Program, o.Protocol.LevelDelay, o.Protocol.StampInterval = l.program(o.Name), delay, time.Second
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		began := time.Now()
+		l.install(c, "app2", 1)
+		for c.http.cluster().Level == 0 { // No leader stays for as long as the delay.
+			require.Less(t, time.Since(began), 3*delay)
+			l.install(c, c.leader(), 1)
+		}
+		require.Greater(t, time.Since(began), delay)
+	})
+}
+
+// The nodes restart while the registry is lost, so only their disks have the level.
+func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for _, level := range []protocol.Level{1, 0} {
+		try(fmt.Sprint("level ", level), func(t *testing.T) {
+			l := levels{"m1": 1, "app1": 1, "app2": level}
+			o := l.options()
+			o.monitors = 1
+			inBubble(t, o, func(t *testing.T, c *cluster) {
+				require.Equal(t, level, c.http.cluster().Level, "a new cluster does not wait")
+				l.install(c, "app2", 1)
+				c.crashMonitor()
+				for _, name := range c.names() {
+					c.crash(name)
+					c.start(name)
+				}
+				c.wipeMonitor(monitorName)
+				c.startMonitor()
+				time.Sleep(levelTime)
+				c.refusesToFinish("no map has had a primary yet")
+				c.adopted("", true)
+				time.Sleep(time.Second)
+				require.Equal(t, level, c.http.cluster().Level)
+			})
+		})
+	}
 }

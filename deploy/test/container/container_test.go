@@ -154,4 +154,6 @@ func (c *composed) upgrade() {
 		runs(service, newVersion)
 		c.awaitHealthy()
 	}
+	// Both images know the same feature level.
+	require.Contains(c.t, c.sh("podman exec understudy-m1 understudy -finish-upgrade"), "no upgrade to finish")
 }

@@ -18,6 +18,7 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -64,13 +65,16 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 		u.upgrade("m3")
 		u.failOver()
 		u.upgradeNodes()
+		u.takeBack("app1", "app2", "m1", "m2", "m3")
 		u.finish()
 	})
 	t.Run("nodes first, with a secret", func(t *testing.T) {
 		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
 		u.upgradeNodes()
 		u.failOver()
+		u.refusesToFinish("m1") // This monitor does not know the order.
 		u.upgrade("m1")
+		u.takeBack("m1", "app2", "app1")
 		u.finish()
 		u.becomeFollower("app2")
 		u.useClients("followed", u.previous.Client, binaries.Client)
@@ -146,6 +150,57 @@ func (u *upgrade) upgradeNodes() {
 	u.upgrade("app2")
 }
 
+// takeBack uses a cluster whose processes are all upgraded. Then it installs the previous release everywhere, in the
+// given order, and upgrades again.
+func (u *upgrade) takeBack(names ...string) {
+	u.t.Helper()
+	u.await("the status says that the upgrade is not finished", func() bool {
+		return strings.Contains(u.client("-status").stdout, "the upgrade can still be taken back")
+	})
+	file := filepath.Join(u.t.TempDir(), "backup")
+	u.succeeds(binaries.Client, "-put", "leased=1", "-ttl", "1h")
+	u.succeeds(binaries.Client, "-backup", file)
+	u.restoresAsMap(binaries.Client, file)
+	for _, name := range names {
+		u.install(name, u.previous)
+	}
+	u.upgraded = nil
+	u.awaitVersions()
+	require.Contains(u.t, u.succeeds(u.previous.Client, "-get", "leased"), "1")
+	u.restoresAsMap(u.previous.Client, file)
+	u.failOver()
+	for _, name := range names {
+		u.refusesToFinish(name)
+		u.upgrade(name)
+	}
+}
+
+// restoresAsMap restores the default map of a backup under another name. It drops that map again, because the
+// fixture's waits need a cluster with one map.
+func (u *upgrade) restoresAsMap(client, file string) {
+	u.t.Helper()
+	u.succeeds(client, "-restore", file, "-map", "restored", "-from", "default")
+	require.Contains(u.t, u.succeeds(client, "-get", "leased", "-map", "restored"), "1")
+	u.succeeds(client, "-drop-map", "restored", "-yes", "restored")
+}
+
+// refusesToFinish requires that -finish-upgrade is refused, and names a process that runs the previous release.
+func (u *upgrade) refusesToFinish(older string) {
+	u.t.Helper()
+	o := u.client("-finish-upgrade")
+	require.Equal(u.t, problem.ExitRefused, o.code, o.stderr)
+	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
+}
+
+// succeeds runs a command line, and returns its output.
+func (u *upgrade) succeeds(client string, args ...string) string {
+	u.t.Helper()
+	options := []string{"-monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "-timeout", soon.String()}
+	o := u.run(client, append(options, args...)...)
+	require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
+	return o.stdout
+}
+
 // backAndForth runs the previous release on the files that the present source has written.
 func (u *upgrade) backAndForth(name string) {
 	u.t.Helper()
@@ -186,21 +241,18 @@ func (u *upgrade) awaitVersions() {
 func (u *upgrade) useClients(key string, clients ...string) {
 	u.t.Helper()
 	for i, client := range clients {
-		run := func(args ...string) string {
-			o := u.run(client, append([]string{"-monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "-timeout", soon.String()}, args...)...)
-			require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
-			return o.stdout
-		}
 		value := fmt.Sprintf("client%d", i)
-		run("-put", key+"="+value)
-		require.Contains(u.t, run("-get", key), value)
-		require.Contains(u.t, run("-status"), "app2")
+		u.succeeds(client, "-put", key+"="+value)
+		require.Contains(u.t, u.succeeds(client, "-get", key), value)
+		require.Contains(u.t, u.succeeds(client, "-status"), "app2")
 	}
 }
 
-// finish requires that all features are on, and checks the requests of all steps.
+// finish turns all features on, and checks the requests of all steps.
 func (u *upgrade) finish() {
 	u.t.Helper()
+	require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "the upgrade is finished")
+	require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "there is no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())
 		return err == nil && view.Level == protocol.KnownLevel

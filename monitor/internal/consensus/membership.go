@@ -14,8 +14,6 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
@@ -127,7 +125,6 @@ func (m *Membership) Run(ctx context.Context) error {
 	for {
 		m.runRound(ctx)
 		m.enableVoting()
-		m.raiseLevel(ctx)
 		founded := !m.Store.hasRaftState() && m.tryToFound()
 		if !founded && !m.isVoterAtAddress() && time.Since(lastJoin) >= joinInterval {
 			m.askToJoin(ctx)
@@ -391,43 +388,6 @@ func (m *Membership) whyMajorityLost() string {
 	}
 	return fmt.Sprintf("%v have lost their logs, and the other monitors are no majority without them: stop all monitors, start them with empty data directories, and rebuild the registry from the nodes with client -adopt",
 		lostLog)
-}
-
-// raiseLevel raises the cluster's feature level to the highest one that all monitors and nodes know. It does
-// nothing unless this monitor leads.
-func (m *Membership) raiseLevel(ctx context.Context) {
-	if !m.Store.IsLeader() || m.Store.State().Level == m.Program.Level {
-		return
-	}
-	unlock, err := m.lockChange(ctx) // No monitor of an older release may be admitted meanwhile.
-	if err != nil {
-		return
-	}
-	defer unlock()
-	state := m.Store.State()
-	next := state.NextLevel(m.commonLevel())
-	if next == state.Level {
-		return
-	}
-	if _, err := m.Store.Apply(ctx, registry.Command{RaiseLevel: next}); err != nil {
-		m.Log.Warn().Err(err).Msg("feature level not raised") // The next round tries again.
-		return
-	}
-	m.Log.Info().Uint32("feature_level", uint32(next)).Msg("feature level raised")
-}
-
-// commonLevel returns the highest feature level that all monitors know. It is 0 if one of them has not answered in
-// the last round.
-func (m *Membership) commonLevel() protocol.Level {
-	level, heard := m.Program.Level, m.answers()
-	for _, o := range m.others() {
-		a := heard[o.name]
-		if a.err != nil || a.self.ID != o.id {
-			return 0
-		}
-		level = min(level, a.self.Program.Level)
-	}
-	return level
 }
 
 // IsVoter reports whether this monitor has a vote, as far as it knows. The recorded address does not matter: the

@@ -93,6 +93,8 @@ type Options struct {
 	Reaches func(ctx context.Context, address string) bool
 	// DiskErr returns why the store's disk cannot be written, or nil. It must not block.
 	DiskErr func() error
+	// RaiseLevel raises the cluster's feature level, if all monitors still know it.
+	RaiseLevel func(ctx context.Context, to protocol.Level) error
 
 	// OnRegistry receives each state of the registry that the coordinator reads, once the cluster is founded.
 	// OnHeartbeat receives each heartbeat of a registered node, and may be nil. Both run with the coordinator's mutex
@@ -220,6 +222,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			c.step(c.tick)
 		case <-check.C:
 			c.step(c.checkNodes)
+			c.step(func(time.Time) { c.noteMonitorLevel() })
 			check.Reset(wake.Until(failover.ReachInterval))
 		}
 	}
@@ -386,6 +389,7 @@ func (c *Coordinator) refresh(now time.Time) {
 	relayed.Leads = false
 	c.relayedAssignment.Store(&relayed)
 	c.needsPublish = true
+	c.noteMonitorLevel()
 	c.rules.SetRegistry(c.reg, now)
 	c.rules.SetLeader(c.leading, now)
 	push := (c.leading && !wasLeading) ||

@@ -66,6 +66,8 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			// Failures count once a second. In a large cluster, checkNodes alone would need longer than a hold lasts.
 			countFailure := len(c.reg.Nodes) > maxChecksPerRound
 			c.workers.Go(func() { c.reach(ctx, e.Node, e.Address, countFailure) })
+		case failover.EffectRaiseLevel:
+			c.workers.Go(func() { c.raiseLevel(ctx, e.FeatureLevel) })
 		}
 	}
 }

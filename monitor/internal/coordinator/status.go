@@ -31,6 +31,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		}
 		out.Cluster, out.Settings, out.Level = c.reg.Cluster, c.reg.Settings, c.reg.Level
 		out.LastBackup = c.reg.LastBackup
+		out.LevelDelayMS = c.rules.LevelDelay().Milliseconds()
 		s := c.status(now)
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, s.mapView(id))

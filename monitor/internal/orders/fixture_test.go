@@ -115,6 +115,7 @@ func (f *fixture) settle() (done failover.Effect) {
 			case failover.EffectOrderDone:
 				done = e
 			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
+			case failover.EffectRaiseLevel: // all programs here have level 0
 			}
 		}
 		f.rules.Tick(f.now)
@@ -199,6 +200,8 @@ func (f *fixture) Remove(_ context.Context, name string) error {
 	f.monitors = append(f.monitors, "remove "+name)
 	return f.err
 }
+
+func (f *fixture) RaiseLevel(context.Context, protocol.Level) error { return f.err }
 
 func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
 

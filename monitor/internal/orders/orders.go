@@ -20,6 +20,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
@@ -59,6 +60,8 @@ type Membership interface {
 	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
 	Add(ctx context.Context, o wire.MonitorOrder) error
 	Remove(ctx context.Context, name string) error
+	// RaiseLevel raises the feature level, or names the processes that do not know it. Only the leader can do that.
+	RaiseLevel(ctx context.Context, to protocol.Level) error
 	// AddressOf returns the host:port of a monitor.
 	AddressOf(name string) (string, bool)
 }
@@ -113,6 +116,7 @@ var table = []definition{
 		"POST", wire.PathAdopt, atLeader, withMessage(adopt),
 		"rebuild a lost registry from the nodes: {node, reason, force}",
 	},
+	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then refused"},
 	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name}"},
 	{"DELETE", wire.PathMaps + "/{name}", atLeader, dropMap, "drop a map with all its data: ?yes=NAME"},
 	{

@@ -31,6 +31,8 @@ type View struct {
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
 	Problems []string `json:"problems"`
+	// Upgrade says that an upgrade is not finished yet, which is not a problem. It is "" otherwise.
+	Upgrade string `json:"upgrade,omitempty"`
 	// Takeover is how soon a node is promoted after the primary of a map has failed; "" if no map
 	// has a candidate.
 	Takeover string `json:"takeover"`
@@ -137,6 +139,7 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		}
 		v.Problems = append(v.Problems, clusterProblems(by, c)...)
 		v.Backup = sentence(c.BackupAge(time.Now()))
+		v.Upgrade = sentence(c.OpenUpgrade())
 	}
 	v.Health, v.Summary = v.summary(c, may)
 	return v

@@ -111,6 +111,8 @@ func (f *fixture) carryOut() {
 				f.yields = append(f.yields, e)
 			case EffectReach:
 				f.reachChecks = append(f.reachChecks, e.Node)
+			case EffectRaiseLevel:
+				_ = f.applies(registry.Command{RaiseLevel: e.FeatureLevel})
 			}
 		}
 	}

@@ -17,6 +17,7 @@
 //   - adopt.go: rebuilding a lost registry from the nodes.
 //   - upkeep.go: what the leader does for the registry as a whole.
 //   - voters.go: when a leader whose disk hangs makes way for another monitor, and when a monitor may be added.
+//   - level.go: when the feature level rises by itself.
 //   - explain.go: the state that operators see.
 package failover
 
@@ -62,6 +63,8 @@ type Config struct {
 	BalanceDelay time.Duration
 	// StampInterval is the time between two stamps of the registry by the leading monitor.
 	StampInterval time.Duration
+	// LevelDelay is how long all monitors and nodes must have known a higher feature level before it rises by itself.
+	LevelDelay time.Duration
 	// Stamp is the random id of this monitor's stamps. Each start needs another one.
 	Stamp string
 }
@@ -82,6 +85,7 @@ func DefaultConfig() Config {
 		LeadTransferInterval: 10 * time.Second,
 		BalanceDelay:         10 * time.Second,
 		StampInterval:        time.Minute,
+		LevelDelay:           7 * 24 * time.Hour,
 	}
 }
 
@@ -129,6 +133,7 @@ type Monitor struct {
 
 	maps   map[protocol.MapID]*watchedMap
 	upkeep upkeep
+	level  levelWait
 
 	startedAt      time.Time
 	firstHeardAt   time.Time // when the first node was heard
@@ -157,6 +162,7 @@ func New(cfg Config, reg registry.Registry, now time.Time) *Monitor {
 		lastAwake: now,
 	}
 	m.upkeep = upkeep{m: m, stampedAt: now}
+	m.level = levelWait{m: m}
 	m.startLearning("has just started", 0, now)
 	m.storeRegistry(reg, now)
 	return m
@@ -271,6 +277,7 @@ func (m *Monitor) NextTick() time.Time {
 		return d.earliest
 	}
 	m.upkeep.addDeadlines(&d)
+	d.addAfter(m.level.raisedAt, m.cfg.ProposalTimeout)
 	d.addAfter(m.learningSince, time.Duration(m.reg.Settings.HeartbeatExpiry))
 	d.addAfter(m.firstHeardAt, m.cfg.BirthTimeout)
 	d.addAfter(m.leadTransferAt, leadTransferTimeout)
@@ -307,6 +314,7 @@ func (m *Monitor) decideMaps(ids []protocol.MapID, now time.Time) {
 			again = d.again
 		}
 	}
+	m.level.run(now)
 	m.upkeep.run(now)
 	m.tickDue = true
 }
@@ -367,6 +375,7 @@ func (m *Monitor) Awake(now time.Time) {
 		}
 		m.tickDue = true
 	}
+	m.level.count(now.Sub(m.lastAwake))
 	m.lastAwake = now
 }
 
@@ -508,6 +517,8 @@ type Effect struct {
 	Epoch   protocol.Epoch
 	To      protocol.UUID
 	Peer    string // the name of another monitor
+
+	FeatureLevel protocol.Level
 }
 
 // EffectKind selects what the caller of the monitor must do.
@@ -539,6 +550,9 @@ const (
 	EffectTransferLead
 	// EffectReach makes a reach check of Node at Address. The caller passes an answer to [Monitor.Reached].
 	EffectReach
+	// EffectRaiseLevel raises the cluster's level to FeatureLevel. The caller first makes sure that all monitors still
+	// know it, and admits no other monitor meanwhile.
+	EffectRaiseLevel
 )
 
 // LogLevel is the level of an [EffectLog].

@@ -94,6 +94,7 @@ func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
 func (u *upkeep) storeCommitted(now time.Time) {
 	m := u.m
 	needsStamp := m.reg.Stamps.Newest().ID != u.stampID() || now.Sub(u.stampedAt) >= m.cfg.StampInterval
+	needsStamp = needsStamp || m.level.hasBegunAnew()
 	if (!needsStamp && !u.storeWanted) || now.Sub(u.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
@@ -105,6 +106,7 @@ func (u *upkeep) storeCommitted(now time.Time) {
 		}
 	}
 	u.storeProposedAt = now
+	committed = m.reg.WithWaitedForLevel(committed, m.level.waited)
 	u.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: u.stampID()}})
 }
 

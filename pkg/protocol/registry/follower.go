@@ -10,10 +10,8 @@ import (
 
 // MayFollow returns why the named node cannot be registered as a follower now, or nil.
 func (r Registry) MayFollow(name string) error {
-	if r.Level < protocol.FollowerLevel {
-		return problem.Errorf(problem.UnsupportedVersion,
-			"%s does not follow yet: that needs feature level %d, which a cluster gets when it has a primary and no process runs an older version",
-			name, protocol.FollowerLevel)
+	if err := r.Level.Require(protocol.FollowerLevel, name+" does not follow yet: that"); err != nil {
+		return err
 	}
 	others := slices.DeleteFunc(r.followers(), func(u protocol.UUID) bool { return u == r.Nodes[name].UUID })
 	if len(others) >= protocol.MaxFollowers {

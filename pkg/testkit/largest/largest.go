@@ -94,6 +94,7 @@ func Registry(t testing.TB) registry.Registry {
 		committed[mapID(i)] = protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	}
 	delete(b.reg.Maps, protocol.DefaultMap) // Its configuration is smaller than the others.
+	committed = b.reg.WithWaitedForLevel(committed, math.MaxInt64)
 	for i := range registry.MaxStamps {
 		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: stampID(i)}})
 	}
@@ -159,7 +160,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		},
 		NodeReport: protocol.NodeReport{
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0),
-			State: protocol.StatePrimaryAlone, Follower: true, Program: program(),
+			State: protocol.StatePrimaryAlone, Follower: true, Program: program(), Level: program().Level,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
 			Stamp:  protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},

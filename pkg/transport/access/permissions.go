@@ -93,6 +93,7 @@ var permissions = []permission{
 	{"", "/v1/backup", admins, nil},
 	{"", "/v1/config", admins, nil},
 	{"", "/v1/failover", admins, nil},
+	{"", "/v1/finish-upgrade", admins, nil},
 	{"", "/v1/freeze", admins, nil},
 	{"", "/v1/kill", admins, nil},
 	{"", "/v1/maps", admins, nil},

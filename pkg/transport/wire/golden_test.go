@@ -95,7 +95,7 @@ func examples() map[string]any {
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
-				Program: program, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
+				Program: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 			},
 		},
 		"assignment": Assignment{
@@ -113,8 +113,8 @@ func examples() map[string]any {
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
 		"proposal_answer": ProposalAnswer{V: Format, Config: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
-			ByNode:  "app1",
-			Level:   1,
+			ByNode: "app1",
+			Level:  1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
 			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, Program: program, Encryption: encryption}},
 			Maps: []MapView{{
@@ -137,6 +137,8 @@ func examples() map[string]any {
 			Refused:  []Witness{witness},
 			Settings: settings,
 		},
+		"upgrade_finished": UpgradeFinished{Level: 1, Raised: true},
+
 		"adopt_order": AdoptOrder{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
 		"adopted": Adopted{
 			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapConfig{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,

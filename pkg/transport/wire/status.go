@@ -43,6 +43,9 @@ type Cluster struct {
 	Refused  []Witness         `json:"refused,omitempty"`
 	Settings protocol.Settings `json:"settings"`
 	Level    protocol.Level    `json:"level"` // the cluster's feature level; features above it are off
+	// LevelDelayMS is how much longer all monitors and nodes must know a higher level until it rises by itself. It is 0
+	// if they know none.
+	LevelDelayMS int64 `json:"level_delay_ms,omitempty"`
 }
 
 // Programs yields the name and the program of each monitor, then of each node.
@@ -87,28 +90,6 @@ func (c Cluster) Encryptions(yield func(string, *Encryption) bool) {
 			return
 		}
 	}
-}
-
-// FeaturesOff returns a sentence that names the processes whose older version keeps newer features off. It returns ""
-// if there are none, or if the status is that of a node, which does not know the versions of the monitors.
-func (c Cluster) FeaturesOff() string {
-	if c.ByNode != "" {
-		return ""
-	}
-	highest := c.Level
-	for _, p := range c.Programs {
-		highest = max(highest, p.Level)
-	}
-	var older []string
-	for name, p := range c.Programs {
-		if max(p.Level, c.Level) < highest {
-			older = append(older, name)
-		}
-	}
-	if len(older) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("the features of level %d are off until all monitors and nodes know them: run the newer version on %s", highest, strings.Join(older, ", "))
 }
 
 // StrayMonitors returns a sentence that names the nodes whose flag -monitors lists more monitors than the cluster has. It

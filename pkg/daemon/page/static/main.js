@@ -26,6 +26,7 @@ function show(now) {
   text(byId("health"), words[view.health]);
   text(byId("summary"), view.summary);
   list(byId("problems"), view.problems, (p) => p, (p) => ({ node: el("li", {}, p) }));
+  text(byId("upgrade"), view.upgrade ?? "");
   document.title = `${view.health === "well" ? "" : "(!) "}Understudy`;
   text(byId("source"), `as ${view.by} has heard it, shown by ${location.host}`);
 

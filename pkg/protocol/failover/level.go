@@ -1,0 +1,105 @@
+package failover
+
+import (
+	"time"
+
+	"understudy.example/pkg/protocol"
+)
+
+// levelWait decides when the feature level rises without an operator's order.
+//
+// Once the level has risen, the previous version cannot run in the cluster. So after an upgrade the leader waits until
+// all monitors and nodes have known the new level for LevelDelay. Two clusters have no upgrade to take back, and do not
+// wait: a new one, and a rebuilt one whose nodes have used the level.
+//
+// The wait must never be too short. A stored date would make it so if a clock is set forward, or if the next leader's
+// clock is ahead. So the leader adds up the time in which it runs, and stores the sum with each stamp: see
+// Registry.WaitedForLevel. The next leader goes on from the stored sum. A restart thus loses up to one
+// StampInterval, and gains nothing.
+//
+// The sum returns to 0 when an older program is seen. It stands still while a monitor does not answer, because that
+// monitor's program is not known. See "Feature levels" in ../DESIGN.md.
+type levelWait struct {
+	m *Monitor
+
+	// See SetMonitorLevel.
+	monitors  protocol.Level
+	allAnswer bool
+
+	waited   time.Duration  // the sum; only the leader's is up to date
+	at       protocol.Level // the cluster's level during that time
+	adopted  protocol.Epoch // the registry's last adoption; after another one, an unused registry is not a new cluster
+	counting bool           // the sum grows
+	raisedAt time.Time      // when EffectRaiseLevel was last emitted
+}
+
+// SetMonitorLevel sets the highest feature level that all answering monitors know, and whether all monitors answer.
+// The caller must call it before this monitor leads.
+func (m *Monitor) SetMonitorLevel(level protocol.Level, allAnswer bool) {
+	if l := &m.level; level != l.monitors || allAnswer != l.allAnswer {
+		l.monitors, l.allAnswer = level, allAnswer
+		m.tickDue = true
+	}
+}
+
+// LevelDelay returns how much longer all monitors and nodes must know a higher feature level until it rises by itself.
+// It returns 0 if they know none, or if the cluster does not wait.
+func (m *Monitor) LevelDelay() time.Duration {
+	if m.reg.NextLevel(m.level.monitors) == m.reg.Level || m.level.usedByNodes() > m.reg.Level {
+		return 0
+	}
+	return max(0, m.cfg.LevelDelay-m.reg.WaitedForLevel())
+}
+
+// count adds the time since the monitor's last event. Events follow each other within SuspensionTimeout, so the rest
+// of a longer gap is a suspension or a jump of the clock.
+func (l *levelWait) count(gap time.Duration) {
+	if l.counting {
+		l.waited += min(max(gap, 0), l.m.cfg.SuspensionTimeout)
+	}
+}
+
+// run brings the sum up to date, and raises the level if that is due. It follows each application of the rules.
+func (l *levelWait) run(now time.Time) {
+	m, reg := l.m, &l.m.reg
+	l.counting = false
+	if !m.leader {
+		return
+	}
+	if reg.Stamps.Newest().ID != m.cfg.Stamp || l.at != reg.Level || l.adopted != reg.Adopted {
+		l.waited, l.at, l.adopted = reg.WaitedForLevel(), reg.Level, reg.Adopted
+	}
+	switch next := reg.CommonLevel(l.monitors); {
+	case next == reg.Level:
+		l.waited = 0
+	case !l.allAnswer:
+	case !reg.InUse():
+		l.waited = m.cfg.LevelDelay // The level rises with the first primary.
+	case l.waited >= m.cfg.LevelDelay:
+		l.raise(next, now)
+	case l.usedByNodes() > reg.Level:
+		l.raise(min(next, l.usedByNodes()), now)
+	default:
+		l.counting = true
+	}
+}
+
+// raise asks the caller to raise the level, at most once per ProposalTimeout.
+func (l *levelWait) raise(to protocol.Level, now time.Time) {
+	if now.Sub(l.raisedAt) >= l.m.cfg.ProposalTimeout {
+		l.raisedAt = now
+		l.m.emit(Effect{Kind: EffectRaiseLevel, FeatureLevel: to})
+	}
+}
+
+// usedByNodes returns the highest level that a registered node has seen the cluster use.
+func (l *levelWait) usedByNodes() (level protocol.Level) {
+	for _, w := range l.m.registered {
+		level = max(level, w.report.Level)
+	}
+	return level
+}
+
+// hasBegunAnew reports whether the registry still has the sum from before an older program was seen. A stamp must then
+// replace it at once. Otherwise the next leader could go on from it.
+func (l *levelWait) hasBegunAnew() bool { return l.waited < l.m.reg.WaitedForLevel() }

@@ -1,0 +1,157 @@
+package failover
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+// testLevelDelay stands for the seven days. The monitors of these tests stamp once a second.
+const testLevelDelay = 10 * time.Second
+
+// upgraded returns a cluster at level 0, whose processes have just begun to know level 1.
+func upgraded(t *testing.T, reg registry.Registry) *fixture {
+	t.Helper()
+	f := newFixture(t, reg)
+	f.reg = reg
+	for name := range f.nodes {
+		f.installs(name, 1)
+	}
+	f.leadsAnew(1)
+	return f
+}
+
+// installs registers a node with a program of the given level.
+func (f *fixture) installs(name string, level protocol.Level) {
+	entry := f.reg.Nodes[name]
+	entry.Program.Level, f.nodes[name].Program.Level = level, level
+	require.NoError(f.t, f.applies(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
+}
+
+// leadsAnew starts another monitor, which leads at once.
+func (f *fixture) leadsAnew(level protocol.Level) {
+	cfg := DefaultConfig()
+	cfg.Stamp = "m" + strconv.FormatUint(f.reg.Stamps.Newest().Count, 10)
+	cfg.StampInterval, cfg.LevelDelay = time.Second, testLevelDelay
+	f.m = New(cfg, f.reg, f.now)
+	f.m.SetMonitorLevel(level, true)
+	f.m.SetLeader(true, f.now)
+	f.carryOut()
+}
+
+// risesAfter requires that the level rises after d, within two stamps.
+func (f *fixture) risesAfter(d time.Duration) {
+	f.t.Helper()
+	before := f.reg.Level
+	f.passes(d - 10*ms)
+	require.Equal(f.t, before, f.reg.Level, "it rises early")
+	f.passes(2 * time.Second)
+	require.Equal(f.t, before+1, f.reg.Level, "it does not rise")
+}
+
+func TestTheLevelWaits(t *testing.T) {
+	const half = testLevelDelay / 2
+	for name, c := range map[string]struct {
+		halfway func(f *fixture)
+		left    time.Duration
+	}{
+		"undisturbed": {func(f *fixture) { require.InDelta(f.t, half, f.m.LevelDelay(), float64(time.Second)) }, half},
+		"many restarts": {func(f *fixture) {
+			for range 3 * registry.MaxStamps {
+				f.leadsAnew(1)
+			}
+		}, half},
+		"the history is replaced": {func(f *fixture) {
+			f.reg.History = nil
+			f.leadsAnew(1)
+		}, half},
+		"the clock jumps": {func(f *fixture) { f.now = f.now.Add(1000 * time.Hour) }, half - 200*ms},
+		"the next leader's clock is ahead": {func(f *fixture) {
+			f.now = f.now.Add(1000 * time.Hour)
+			f.leadsAnew(1)
+		}, half},
+		"a monitor does not answer": {func(f *fixture) {
+			f.m.SetMonitorLevel(1, false)
+			f.passes(testLevelDelay)
+			f.m.SetMonitorLevel(1, true)
+		}, half - 200*ms},
+		"a monitor goes back": {func(f *fixture) {
+			f.m.SetMonitorLevel(0, true)
+			f.passes(10 * ms)
+			f.m.SetMonitorLevel(1, true)
+		}, testLevelDelay - 10*ms},
+		"a node goes back, and the leader changes": {func(f *fixture) {
+			f.passes(600 * ms)
+			f.installs("C", 0)
+			f.carryOut()
+			f.installs("C", 1)
+			f.leadsAnew(1)
+		}, testLevelDelay},
+		"a monitor of 0.1.0 has led": {func(f *fixture) {
+			stamp := &registry.Observe{Committed: f.reg.Committed, Stamp: "old"}
+			require.NoError(f.t, f.applies(registry.Command{Observe: stamp}))
+			f.leadsAnew(1)
+		}, testLevelDelay},
+		"the next upgrade follows": {func(f *fixture) {
+			for name := range f.nodes {
+				f.installs(name, 2)
+			}
+			f.m.SetMonitorLevel(2, true)
+			require.NoError(f.t, f.applies(registry.Command{RaiseLevel: 1}))
+		}, testLevelDelay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+			f.passes(half)
+			c.halfway(f)
+			f.risesAfter(c.left)
+			require.Zero(t, f.m.LevelDelay())
+		})
+	}
+}
+
+func TestANewClusterGetsTheLevelWithItsFirstPrimary(t *testing.T) {
+	for _, monitors := range []protocol.Level{0, 1} {
+		f := upgraded(t, registrytest.Founded(t).Reg)
+		f.m.SetMonitorLevel(monitors, true)
+		for i := 0; !f.reg.InUse(); i++ {
+			require.Less(t, i, 500)
+			require.Zero(t, f.reg.Level)
+			f.passes(10 * ms)
+		}
+		require.Equal(t, monitors, f.reg.Level)
+		if monitors == 0 {
+			f.m.SetMonitorLevel(1, true)
+			f.risesAfter(testLevelDelay)
+		}
+	}
+}
+
+// The monitor may see an adoption only together with a stamp that it had proposed before.
+func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
+	f := upgraded(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
+	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
+	rebuilt := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+	rebuilt.reg.Adopted, rebuilt.reg.Stamps = 1, registry.Stamps{AcceptedUpTo: stampLeap}
+	late := &registry.Observe{Committed: f.reg.Committed, Stamp: f.m.cfg.Stamp}
+	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
+	require.NoError(t, f.applies(registry.Command{Observe: late}))
+	f.risesAfter(testLevelDelay)
+}
+
+func TestTheLevelThatANodeHasUsedReturns(t *testing.T) {
+	f := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+	for name := range f.nodes {
+		f.installs(name, 2)
+	}
+	f.m.SetMonitorLevel(2, true)
+	f.nodes["B"].Level = 1
+	f.passes(200 * ms)
+	require.EqualValues(t, 1, f.reg.Level, "and no higher one")
+}

@@ -1,0 +1,117 @@
+package protocol_test
+
+import (
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// simLevelDelay stands for the seven days.
+const simLevelDelay = 2 * time.Second
+
+// upgrade is the state of a simulated cluster that begins at level 0. Its processes get the new version when they
+// restart, and some get the old one again.
+type upgrade struct {
+	olderAt time.Time // when the registry was last stamped while an older program ran
+	raised  bool      // some registry of this cluster has had level 1
+}
+
+// TestSimulatedUpgrades requires that the level never rises early in clusters with random faults, and that it does
+// rise once the faults end.
+func TestSimulatedUpgrades(t *testing.T) {
+	for seed := range testsize.Choose[uint64](3, 30) {
+		w := newWorld(seed, false, nil)
+		w.upgrade = &upgrade{olderAt: w.start}
+		w.play()
+		require.Empty(t, w.check.broken, "seed %d", seed)
+		if w.isLost() || w.unadopted() {
+			continue
+		}
+		for _, m := range w.monitors {
+			m.level = 1
+		}
+		for _, n := range w.machines() {
+			if p := n.process; p != nil && !p.dead && p.level == 0 {
+				w.stop(n, time.Millisecond)
+			}
+		}
+		for end := w.now.Add(simHealing); w.reg.Level == 0 && w.now.Before(end); {
+			w.runUntil(w.now.Add(stampEvery))
+		}
+		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.EqualValues(t, 1, w.reg.Level, "seed %d", seed)
+	}
+}
+
+// installed returns the level of a process that starts now.
+func (w *world) installed() protocol.Level {
+	switch {
+	case w.upgrade == nil:
+		return 0
+	case w.upgrade.raised:
+		return 1
+	case !w.reg.InUse() || w.chance(8):
+		return 0
+	}
+	return 1
+}
+
+// monitorLevel returns the level that the answering monitors know, and whether all answer.
+func (m *monitorProcess) monitorLevel() (level protocol.Level, allAnswer bool) {
+	level, allAnswer = m.level, true
+	for _, other := range m.w.monitors {
+		if other != nil && other.well() {
+			level = min(level, other.level)
+		} else {
+			allAnswer = false
+		}
+	}
+	return level, allAnswer
+}
+
+func (m *monitorProcess) noteLevels() {
+	if m.w.upgrade != nil {
+		m.core.SetMonitorLevel(m.monitorLevel())
+	}
+}
+
+// asItsVersion returns a command as the monitor's version proposes it. The old version knows nothing of the wait.
+func (m *monitorProcess) asItsVersion(c registry.Command) registry.Command {
+	if m.w.upgrade == nil || c.Observe == nil || m.level > 0 {
+		return c
+	}
+	committed := maps.Clone(c.Observe.Committed)
+	delete(committed, protocol.NoMapID)
+	c.Observe = &registry.Observe{Committed: committed, Stamp: c.Observe.Stamp}
+	return c
+}
+
+func (m *monitorProcess) raiseLevel(to protocol.Level) {
+	if level, allAnswer := m.monitorLevel(); allAnswer && level >= to && m == m.w.monitor {
+		m.w.apply(registry.Command{RaiseLevel: to})
+	}
+}
+
+// checkLevel follows each command that the registry accepts.
+func (w *world) checkLevel(c registry.Command) {
+	u := w.upgrade
+	if u == nil || u.raised {
+		return
+	}
+	if level, _ := w.monitor.monitorLevel(); c.Observe != nil && w.reg.CommonLevel(level) == 0 {
+		u.olderAt = w.now
+	}
+	if c.RaiseLevel == 0 {
+		return
+	}
+	u.raised = true
+	if waited := w.now.Sub(u.olderAt); waited < simLevelDelay {
+		w.check.fail(w, "the level rises %s after an older program was seen", waited)
+	}
+}
