@@ -485,13 +485,14 @@ func (m *copyManager) remove(id protocol.MapID) {
 	m.byID.Store(&next)
 }
 
-// passClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, and the
-// registered boot and address of each node.
+// passClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, the
+// level, and the registered boot and address of each node.
 func passClusterState(r *replica.Replica, a *wire.Assignment) {
 	registered := make(map[protocol.UUID]protocol.BootAddress, len(a.Nodes))
 	for _, info := range a.Nodes {
 		registered[info.UUID] = protocol.BootAddress{Boot: info.Boot, Address: info.Address}
 	}
 	r.SetSettings(a.Settings)
+	r.SetLevel(a.Level)
 	r.SetRegistered(registered)
 }

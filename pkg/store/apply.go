@@ -99,7 +99,7 @@ func readRefusal(d *kv.Decoder) refusal {
 // Applied describes what a record has changed.
 type Applied struct {
 	Changed bool // the map has a new revision
-	Large   bool // so many keys changed that applying the record delays readers noticeably
+	Large   bool // so many keys or leases changed that applying the record delays readers noticeably
 	Swapped bool // a restore has replaced all keys and leases
 	Granted []kv.Lease
 	Ended   []kv.LeaseID
@@ -169,7 +169,7 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord) (out kv.Outcome, a
 	m.ids.expire(pos.Seq, m.time)
 	return out, Applied{
 		Changed: len(exec.changes) > 0 || exec.swapped,
-		Large:   len(exec.changes) >= largeChanges,
+		Large:   len(exec.changes) >= largeChanges || (exec.swapped && m.leases.unrenewed >= largeChanges),
 		Swapped: exec.swapped,
 		Granted: exec.granted,
 		Ended:   exec.ended,
@@ -309,7 +309,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 		})
 		e.removeAll(removed)
 		res.Count = len(removed)
-		e.leases.byID.Delete(op.Lease)
+		e.leases.remove(op.Lease)
 		e.ended = append(e.ended, op.Lease)
 	case kv.OpCompact:
 		e.history.compact(op)
@@ -320,7 +320,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 }
 
 func (e *executor) grant(op *kv.Op, perKey bool) kv.Lease {
-	e.leases.grant(op.Lease, lease{ttl: op.TTL, perKey: perKey})
+	e.leases.set(op.Lease, lease{ttl: op.TTL, perKey: perKey, grantSeq: e.grantSeq()})
 	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Left: op.TTL}
 	e.granted = append(e.granted, l)
 	return l

@@ -55,6 +55,7 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	m.revision += f.leap - known
 	m.history.reset(m.revision) // the earlier revisions may have named other states
 	m.leases.endRenewals()
+	m.clock.starts = nil // a renewal record may be lost, so each lease counts from the next clock record
 	m.renumber(f)
 	m.forks = append(m.forks[max(0, len(m.forks)+1-maxForks):], f)
 	m.forks = slices.Clip(m.forks) // views share the array, so the next append must copy it

@@ -7,6 +7,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
 )
 
 // MaxLeases bounds the leases of a map.
@@ -26,13 +27,18 @@ type lease struct {
 	ttl    time.Duration
 	perKey bool // the lease was granted for one key, and ends when no key has it any more
 	final  bool // the lease cannot be renewed any more
+	// grantSeq is the record that granted an unrenewed lease. It is 0 for a lease that starts anew in each epoch.
+	grantSeq protocol.Seq
 }
 
-// leases has the leases of a map, and the keys that are attached to each. The zero value is empty. The time that a
-// lease has left is not replicated: the primary keeps it, and ends the lease with a record.
+func (l lease) isUnrenewed() bool { return l.grantSeq != 0 }
+
+// leases has the leases of a map, and the keys that are attached to each. The zero value is empty. The primary keeps
+// the time that a lease has left, and ends the lease with a record. leaseclock.go has what the other replicas know.
 type leases struct {
-	byID *btree.Map[kv.LeaseID, lease] // nil until there is a lease
-	keys *btree.Map[string, struct{}]  // a set of [indexKey]
+	byID      *btree.Map[kv.LeaseID, lease] // nil until there is a lease
+	keys      *btree.Map[string, struct{}]  // a set of [indexKey]
+	unrenewed int                           // counts the unrenewed leases
 }
 
 // share returns a copy that can be changed independently.
@@ -40,7 +46,7 @@ func (l *leases) share() leases {
 	if l.byID == nil {
 		return leases{}
 	}
-	return leases{l.byID.Copy(), l.keys.Copy()}
+	return leases{l.byID.Copy(), l.keys.Copy(), l.unrenewed}
 }
 
 func (l *leases) len() int {
@@ -57,9 +63,41 @@ func (l *leases) get(id kv.LeaseID) (found lease, ok bool) {
 	return l.byID.Get(id)
 }
 
-func (l *leases) grant(id kv.LeaseID, granted lease) {
+// set adds or replaces a lease.
+func (l *leases) set(id kv.LeaseID, to lease) {
 	l.allocate()
-	l.byID.Set(id, granted)
+	if old, _ := l.byID.Set(id, to); old.isUnrenewed() {
+		l.unrenewed--
+	}
+	if to.isUnrenewed() {
+		l.unrenewed++
+	}
+}
+
+// remove deletes a lease if it exists. The trees must exist.
+func (l *leases) remove(id kv.LeaseID) {
+	if old, _ := l.byID.Delete(id); old.isUnrenewed() {
+		l.unrenewed--
+	}
+}
+
+// scan calls fn with each lease in the order of the ids, until it returns false.
+func (l *leases) scan(fn func(kv.LeaseID, lease) bool) {
+	if l.byID != nil {
+		l.byID.Scan(fn)
+	}
+}
+
+// changeAll calls change for each lease, and stores the result.
+func (l *leases) changeAll(change func(*lease)) {
+	if l.byID == nil {
+		return
+	}
+	ids, all := l.byID.KeyValues()
+	for i, id := range ids {
+		change(&all[i])
+		l.set(id, all[i])
+	}
 }
 
 // allocate creates the trees if they do not exist yet.
@@ -101,7 +139,7 @@ func (l *leases) endUnused(id kv.LeaseID) (ended bool) {
 	if inUse {
 		return false
 	}
-	l.byID.Delete(id)
+	l.remove(id)
 	return true
 }
 
@@ -118,16 +156,7 @@ func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 
 // endRenewals makes all leases final. After acknowledged writes may have been lost, a lock may have another holder
 // than the map shows. The failed renewal makes each holder give up before another client can get the lock.
-func (l *leases) endRenewals() {
-	if l.byID == nil {
-		return
-	}
-	ids, all := l.byID.KeyValues()
-	for i, id := range ids {
-		all[i].final = true
-		l.byID.Set(id, all[i])
-	}
-}
+func (l *leases) endRenewals() { l.changeAll(func(found *lease) { found.final = true }) }
 
 // ttl returns the full time of a lease, or 0 if it does not exist.
 func (l *leases) ttl(id kv.LeaseID) time.Duration {
@@ -169,10 +198,30 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 // LeaseCount returns the number of leases.
 func (s *state) LeaseCount() int { return s.leases.len() }
 
-// Leases calls fn with each lease in the order of the ids, until fn returns false. ttl is the lease's full time. A
-// final lease cannot be renewed any more.
-func (s *state) Leases(fn func(id kv.LeaseID, ttl time.Duration, final bool) bool) {
-	if s.leases.byID != nil {
-		s.leases.byID.Scan(func(id kv.LeaseID, l lease) bool { return fn(id, l.ttl, l.final) })
-	}
+// LeaseTime is what a map knows of the time of a lease.
+type LeaseTime struct {
+	TTL   time.Duration // the full time
+	Final bool          // the lease cannot be renewed any more
+	// Unrenewed means that the lease can go on in the next epoch. No renewal may be answered from such a state.
+	Unrenewed bool
+	// Counts means that it does go on, as a lease that began when the lease clock was at Start.
+	Counts bool
+	Start  time.Duration
+}
+
+func (s *state) timeOf(l lease) LeaseTime {
+	t := LeaseTime{TTL: l.ttl, Final: l.final, Unrenewed: l.isUnrenewed()}
+	t.Start, t.Counts = s.clock.startOf(l)
+	return t
+}
+
+// LeaseTime returns the time of a lease, or the zero value if it does not exist.
+func (s *state) LeaseTime(id kv.LeaseID) LeaseTime {
+	l, _ := s.leases.get(id)
+	return s.timeOf(l)
+}
+
+// Leases calls fn with each lease in the order of the ids, until fn returns false.
+func (s *state) Leases(fn func(kv.LeaseID, LeaseTime) bool) {
+	s.leases.scan(func(id kv.LeaseID, l lease) bool { return fn(id, s.timeOf(l)) })
 }

@@ -13,6 +13,7 @@
 //   - history.go and watch.go: earlier revisions, compactions and watches
 //   - fork.go: the jump of the revision after a forced takeover
 //   - lease.go, profile.go and stage.go: leases, read-only keys and restores
+//   - leaseclock.go: the records by which the time of a lease goes on in the next epoch
 //   - snapshot.go: the whole state as a stream of bytes
 //   - entries.go: the layout of entries in memory
 package store
@@ -45,6 +46,7 @@ type state struct {
 	profile  *Profile
 	ids      idTable
 	history  history
+	clock    recordedClock
 
 	// The fields below serve reads in pages. They are local to this process, and in no snapshot.
 

@@ -83,6 +83,7 @@ type fixture struct {
 	leases   []kv.LeaseID
 	profile  []byte // nil: none
 	restores bool
+	times    naiveTimes
 
 	was   []moment    // after each change
 	log   []change    // all of them
@@ -266,6 +267,10 @@ func (f *fixture) step() {
 		f.remember()
 		return
 	}
+	if f.IntN(12) == 0 {
+		f.leaseRecord(pos)
+		return
+	}
 	txn := f.request()
 	if txn.Check() != nil {
 		return
@@ -286,6 +291,7 @@ func (f *fixture) step() {
 	for _, l := range v.Granted {
 		f.leases = append(f.leases, l.ID)
 	}
+	f.times.granted(f.m, &v.Applied)
 	if v.Swapped {
 		f.swapped()
 	} else if f.m.history.from > from && !txn.Then[0].Auto {
@@ -332,6 +338,7 @@ func (f *fixture) begin(pos protocol.Position) {
 	require.NoError(f, f.m.ApplyEpochStart(pos, payload))
 	require.NoError(f, f.other.ApplyEpochStart(pos, payload))
 	if payload != nil {
+		clear(f.times.starts)
 		f.was, f.log, f.lost = []moment{{f.m.revision, contents(&f.m.state)}}, nil, f.m.revision
 	}
 }
@@ -363,6 +370,7 @@ func (f *fixture) replicate() {
 	require.NoError(f, err)
 	requireSame(f, f.m.View(), third.View())
 	require.Equal(f, f.leasesOf(&f.m.state), f.leasesOf(&third.state))
+	f.times.require(f, &third.state)
 	third.ids.limits = f.m.ids.limits
 	f.other = third
 	if f.IntN(3) == 0 {
@@ -374,14 +382,14 @@ func (f *fixture) replicate() {
 func (f *fixture) leasesOf(s *state) string {
 	var b strings.Builder
 	keys := map[string]kv.LeaseID{}
-	s.Leases(func(id kv.LeaseID, ttl time.Duration, final bool) bool {
+	s.Leases(func(id kv.LeaseID, t LeaseTime) bool {
 		l, _ := s.leases.get(id)
 		k, _ := s.Lease(id, true)
 		require.True(f, !l.perKey || len(k.Keys) > 0, "a lease for one key outlives it")
 		for _, key := range k.Keys {
 			keys[key] = id
 		}
-		fmt.Fprintln(&b, id, ttl, final, l.perKey, k.Keys)
+		fmt.Fprintln(&b, id, t, l.perKey, k.Keys)
 		return true
 	})
 	for _, e := range contents(s) {

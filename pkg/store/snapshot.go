@@ -49,12 +49,19 @@ const (
 
 // The flags of a lease.
 const (
-	leasePerKey = 1
-	leaseFinal  = 2
+	leasePerKey    = 1
+	leaseFinal     = 2
+	leaseUnrenewed = 4 // the seq of its grant follows
+	leaseCounts    = 8 // its start follows
 )
 
-// stateFormat is the version of this format.
-const stateFormat = 9
+// The versions of this format.
+const (
+	stateFormat = 9
+	// clockFormat adds the lease clock and unrenewed leases. Only a map that has had a clock record uses it, so
+	// programs of level 0 can read all others.
+	clockFormat = 10
+)
 
 const (
 	// blockSize is the size at which a block is ended. Its last item may exceed it.
@@ -71,7 +78,7 @@ func (v *View) EncodeTo(w io.Writer) error {
 	base, _ := v.readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
-	e.leases(&v.leases)
+	e.leases(&v.state)
 	e.deletions(&v.history.deletions.older, blockOlder)
 	e.deletions(&v.history.deletions.newer, blockNewer)
 	e.flush(blockEntries)
@@ -112,7 +119,11 @@ func (e *encoder) flush(next byte) {
 
 func (e *encoder) state(s *state) {
 	e.flush(blockState)
-	e.buf = append(e.buf, stateFormat)
+	if s.clock.running {
+		e.buf = appendNumbers(append(e.buf, clockFormat), uint64(s.clock.elapsed))
+	} else {
+		e.buf = append(e.buf, stateFormat)
+	}
 	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
 	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.ids.horizon))
 	for _, f := range append(slices.Clip(s.forks), fork{}) { // an empty fork ends the list
@@ -125,25 +136,33 @@ func (e *encoder) state(s *state) {
 	}
 }
 
-func (e *encoder) leases(all *leases) {
+// leases writes each lease with its own start. The list of starts would not do: replicas drop unused ones at
+// different times.
+func (e *encoder) leases(s *state) {
 	e.flush(blockLeases)
-	if all.byID == nil {
-		return
-	}
-	all.byID.Scan(func(id kv.LeaseID, l lease) bool {
-		flags := uint64(0)
-		if l.perKey {
-			flags |= leasePerKey
-		}
-		if l.final {
-			flags |= leaseFinal
-		}
+	s.leases.scan(func(id kv.LeaseID, l lease) bool {
+		start, counts := s.clock.startOf(l)
+		flags := flagIf(l.perKey, leasePerKey) | flagIf(l.final, leaseFinal) |
+			flagIf(l.isUnrenewed(), leaseUnrenewed) | flagIf(counts, leaseCounts)
 		e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), flags)
+		if l.isUnrenewed() {
+			e.buf = appendNumbers(e.buf, uint64(l.grantSeq))
+		}
+		if counts {
+			e.buf = appendNumbers(e.buf, uint64(start))
+		}
 		if len(e.buf) >= blockSize {
 			e.flush(blockLeases)
 		}
 		return e.err == nil
 	})
+}
+
+func flagIf(set bool, flag uint64) uint64 {
+	if set {
+		return flag
+	}
+	return 0
 }
 
 func (e *encoder) deletions(s *deletionSet, kind byte) {
@@ -240,6 +259,7 @@ func DecodeMap(r io.Reader) (*Map, error) {
 	if err != nil {
 		return nil, fmt.Errorf("decode the state: %w", err)
 	}
+	d.m.clock.sortStarts()
 	return d.m, nil
 }
 
@@ -333,12 +353,15 @@ func (d *decoder) block(text string) error {
 }
 
 func (d *decoder) state(text string) error {
-	if text[0] != stateFormat {
-		return fmt.Errorf("it has format %d, and this release reads format %d: use the program that wrote it",
-			text[0], stateFormat)
+	if text[0] != stateFormat && text[0] != clockFormat {
+		return fmt.Errorf("it has format %d, and this release reads formats %d and %d: use the program that wrote it",
+			text[0], stateFormat, clockFormat)
 	}
 	in := kv.NewDecoder(text[1:])
 	m := d.m
+	if text[0] == clockFormat {
+		m.clock = recordedClock{running: true, elapsed: readClock(in)}
+	}
 	m.position = protocol.Position{Epoch: protocol.Epoch(in.Number()), Seq: protocol.Seq(in.Number())}
 	m.revision, m.time, m.ids.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
 	for {
@@ -369,13 +392,25 @@ func (d *decoder) leases(text string) error {
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
 			return fmt.Errorf("%w: a lease %d of %d seconds", errDamaged, id, seconds)
 		}
-		d.m.leases.grant(id, lease{
-			ttl:    time.Duration(seconds) * time.Second,
-			perKey: flags&leasePerKey != 0,
-			final:  flags&leaseFinal != 0,
-		})
+		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, final: flags&leaseFinal != 0}
+		if flags&leaseUnrenewed != 0 {
+			l.grantSeq = d.unrenewed(in, flags&leaseCounts != 0)
+		}
+		d.m.leases.set(id, l)
 	}
 	return in.End()
+}
+
+// unrenewed reads the rest of an unrenewed lease, notes its start if it counts, and returns the seq of its grant.
+func (d *decoder) unrenewed(in *kv.Decoder, counts bool) protocol.Seq {
+	c, seq := &d.m.clock, protocol.Seq(in.Number())
+	if !c.running || seq == 0 || seq > d.m.position.Seq {
+		in.Fail("an unrenewed lease of record %d cannot be in this state at %s", seq, d.m.position)
+	}
+	if counts {
+		c.starts = append(c.starts, leaseStart{seq, readClock(in)})
+	}
+	return seq
 }
 
 func (d *decoder) deletions(text string, s *deletionSet) error {

@@ -84,6 +84,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		return append(binary.AppendUvarint(nil, uint64(len(body))), body...)
 	}
 	begin := block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}) // position 1.5, revision 9, time, horizon, fork, history, restore
+	clocked := block(blockState, []byte{clockFormat, 0, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0})
 	entry := func(key string, create, mod kv.Revision) []byte {
 		return kv.AppendEntry(nil, &kv.Entry{Key: key, Create: create, Mod: mod, Version: 1})
 	}
@@ -104,7 +105,10 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		text     [][]byte
 		sentence string
 	}{
-		"format":           {[][]byte{block(blockState, []byte{10, 0, 0, 0, 0, 0})}, "it has format 10, and this release reads format 9"},
+		"format":           {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "it has format 11, and this release reads formats 9 and 10"},
+		"no lease clock":   {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "lease of record 1 cannot be"},
+		"grant to come":    {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "lease of record 6 cannot be"},
+		"no grant":         {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "lease of record 0 cannot be"},
 		"no beginning":     {[][]byte{block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 0"},
 		"two beginnings":   {[][]byte{begin, begin}, "block 1 comes after block 1"},
 		"order of blocks":  {[][]byte{begin, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
@@ -168,6 +172,12 @@ func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
 func FuzzDecodeMap(f *testing.F) {
 	f.Add(encode(f, full(f).View()))
 	f.Add(encode(f, NewMap().View()))
+	clocked := NewMap()
+	for id := range kv.LeaseID(3) {
+		recordClock(f, clocked, 5)
+		write(f, clocked, grant(1+id))
+	}
+	f.Add(encode(f, clocked.View()))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		m, err := DecodeMap(bytes.NewReader(text))
 		if err != nil {

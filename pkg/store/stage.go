@@ -127,7 +127,7 @@ func (s *stage) add(entry *kv.Saved) {
 	s.tree.Load(pack(&entry.Entry))
 	s.bytes += sizeOf(&entry.Entry)
 	if _, exists := s.leases.get(entry.Lease); !exists && entry.Lease != 0 {
-		s.leases.grant(entry.Lease, lease{ttl: entry.TTL, perKey: true})
+		s.leases.set(entry.Lease, lease{ttl: entry.TTL, perKey: true})
 	}
 	s.leases.move(entry.Key, 0, entry.Lease)
 }
@@ -163,6 +163,9 @@ func (e *executor) restore(step *kv.Restore) {
 			lastStepTime: e.now,
 		}
 		e.content, e.revision = e.stage.copy(), e.stage.Revision
+		if seq := e.grantSeq(); seq != 0 { // The swap is the grant of the restored leases.
+			e.leases.changeAll(func(l *lease) { l.grantSeq = seq })
+		}
 		e.stage = nil
 		if step.Replace {
 			e.stage = former

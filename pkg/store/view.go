@@ -24,8 +24,8 @@ import (
 //   - B-trees (entries, leases, sessions, runs of the history, deletions) are copy-on-write. After Copy, both trees
 //     copy a node before they first change it.
 //   - The answers within a session are copied on write in the same way. See [owner].
-//   - The tail of the history and the list of forks are slices that only grow. A view has its own length, and does
-//     not see what is appended later.
+//   - The tail of the history, the list of forks and the starts of leases are slices that only grow. A view has its
+//     own length, and does not see what is appended later.
 //   - Entries, answers, runs, the profile and the stage never change. The Map replaces them.
 //
 // Three caches are shared and do change. Each has its own mutex, which only readers take: [pageSources],
@@ -72,12 +72,13 @@ func (v *View) Map(limit int64) *Map {
 	s.history.runs = copyOf(s.history.runs)
 	s.history.deletions = s.history.deletions.copyWith(copyOfEntries)
 	s.history.tail = slices.Clip(s.history.tail)
+	s.clock.starts = slices.Clip(s.clock.starts)
 	return &Map{state: s, maxBytes: limit}
 }
 
 // copy returns a changeable copy of c. The original must never change again.
 func (c content) copy() content {
-	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.byID), copyOf(c.leases.keys)}}
+	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.byID), copyOf(c.leases.keys), c.leases.unrenewed}}
 }
 
 // copyOfEntries is [copyOf] for a tree of entries, which must not be nil.

@@ -50,7 +50,12 @@ const (
 	Txn        Kind = 3 // a transaction
 	LargeTxn   Kind = 4 // a transaction that changes many keys, and so takes long to apply
 
-	lastKind = LargeTxn
+	// The kinds below need feature level 1.
+
+	LeaseClock   Kind = 5 // how far the primary's lease clock is
+	LeaseRenewal Kind = 6 // marks a lease as renewed
+
+	lastKind = LeaseRenewal
 )
 
 // String returns the kind as the documentation writes it.
@@ -64,6 +69,10 @@ func (k Kind) String() string {
 		return "txn"
 	case LargeTxn:
 		return "large txn"
+	case LeaseClock:
+		return "lease clock"
+	case LeaseRenewal:
+		return "lease renewal"
 	}
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }

@@ -78,7 +78,7 @@ func TestParseRefusesWhatNoPrimaryWrites(t *testing.T) {
 	for says, b := range map[string][]byte{
 		"of format 1,":    forge(func(b []byte) { b[8] = 1 }),
 		"kind 0":          forge(func(b []byte) { b[9] = 0 }),
-		"kind 5":          forge(func(b []byte) { b[9] = 5 }),
+		"kind 7":          forge(func(b []byte) { b[9] = 7 }),
 		"of format 3,":    forge(func(b []byte) { b[11] = 1 }), // a byte that is zero
 		"begin at 1":      forge(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
 		"must be below":   forge(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),

@@ -80,7 +80,7 @@ func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err e
 	for _, b := range p.records.tail {
 		p.current.uncommittedBytes += len(b.chunk.data)
 	}
-	p.current.leaseClock.restartAll(newest, time.Now())
+	p.current.leaseClock.resume(newest, time.Now())
 	p.streams.begin(core, epoch)
 	return p.current.runWriter, nil
 }
@@ -408,10 +408,11 @@ func (r *confirmRound) fail(err error) {
 // yet appended, and the sealed position would miss it. The control loop answers the request once the whole journal is
 // committed. New requests wait until the epoch ends or the primary reopens.
 type sealRequest struct {
-	epoch     protocol.Epoch
-	to        protocol.UUID
-	submitted bool            // the state machine has received it
-	done      chan sealResult // has capacity 1, so that the answer never blocks
+	epoch      protocol.Epoch
+	to         protocol.UUID
+	submitted  bool            // the state machine has received it
+	clockTaken bool            // the writer has tried to record the lease clock, or need not
+	done       chan sealResult // has capacity 1, so that the answer never blocks
 }
 
 type sealResult struct {

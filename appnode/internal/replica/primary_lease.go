@@ -28,7 +28,7 @@ const (
 )
 
 // leaseClock decides when leases expire. Only the primary has one, in memory. Grants and ends of leases are records
-// of the journal, but renewals are not.
+// of the journal, but of the renewals of a lease only the first one is.
 //
 // The invariant is that a lease never ends early: it lasts at least its TTL from its grant or its last renewal.
 // Otherwise two clients could hold the same lock. And a time in which the primary could answer no renewal counts for
@@ -48,7 +48,8 @@ const (
 // time, which passed before it started. Therefore a lease starts at upperBound, and is tested against elapsed. Both
 // choices can only make it end later.
 //
-// A new primary does not know the last renewals, so each epoch starts all leases with their full time.
+// A new primary does not know the last renewals, so each epoch starts the renewed leases with their full time. The
+// others go on: see primary_lease_record.go.
 //
 // The core's lock guards the fields. Callers renew leases, the goroutine that completes a round advances the clock,
 // and only the writer ends leases. A renewal can arrive after the writer has chosen a lease to end. So the writer
@@ -83,8 +84,7 @@ type leaseTimer struct {
 
 func (t leaseTimer) lifetime() time.Duration { return store.LeaseLifetime(t.ttl, t.mayHoldLock) }
 
-// restartAll starts all leases of a map with their full time. A new primary knows neither when they were renewed, nor
-// which of them hold locks.
+// restartAll starts all leases of a map with their full time, after an override or a restore.
 func (c *leaseClock) restartAll(m *store.Map, now time.Time) {
 	c.leases = nil
 	c.skipTo(now)
@@ -96,14 +96,19 @@ func (c *leaseClock) restartAll(m *store.Map, now time.Time) {
 func (c *leaseClock) reconcile(m *store.Map, now time.Time) {
 	old, at := c.leases, m.Position().Seq
 	c.leases, c.nextExpiry, c.lastEndSeq = make(map[kv.LeaseID]leaseTimer, m.LeaseCount()), 0, at
-	m.Leases(func(id kv.LeaseID, ttl time.Duration, final bool) bool {
+	m.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
 		t, known := old[id]
 		if !known || t.grantSeq > at {
-			t = leaseTimer{ttl: ttl, startedAt: c.upperBound(now), grantSeq: at, final: final, mayHoldLock: true}
+			t = c.fullTimer(l, at, now)
 		}
 		c.leases[id] = t
 		return true
 	})
+}
+
+// fullTimer returns a timer with the full time and the margin, for a lease that the state at the seq at has.
+func (c *leaseClock) fullTimer(l store.LeaseTime, at protocol.Seq, now time.Time) leaseTimer {
+	return leaseTimer{ttl: l.TTL, startedAt: c.upperBound(now), grantSeq: at, final: l.Final, mayHoldLock: true}
 }
 
 // start starts or restarts a lease with its full time.
@@ -193,14 +198,15 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
 }
 
-// advanceLeaseClock counts the completed rounds, and wakes the writer if a lease may have expired.
+// advanceLeaseClock counts the completed rounds, and wakes the writer if a lease may have expired, or a clock
+// record is due.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
 	if len(c.rounds) == 0 || e.sealLifted != nil {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
-	if c.elapsed >= c.nextExpiry {
+	if c.elapsed >= c.nextExpiry || e.published.view.Load().IsClockRecordDue(c.elapsed) {
 		e.wake.Ring()
 	}
 }
@@ -262,31 +268,22 @@ func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 
 // lease renews or describes one lease, or lists all if r.ID is 0. The clock includes uncommitted grants and ends. So
 // the answer waits until the record on which it depends is committed, and for a confirm round if there are standbys.
-// Only the refusal to renew a final lease needs neither: such a lease never becomes renewable.
+// The first renewal of a lease also waits for its own record. Only the refusal to renew a final lease waits for
+// nothing: such a lease never becomes renewable.
 func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	left, seq, round, err := p.evaluateLease(ctx, r)
+	v, err := p.evaluateLease(ctx, r)
+	if err == nil {
+		err = p.awaitLease(ctx, &v)
+	}
 	if err != nil {
 		return nil, err
-	}
-	if round != nil {
-		select {
-		case <-round.done:
-		case <-ctx.Done():
-			return nil, problem.RetryLater(problem.NoPrimary,
-				"the caller went away before %s had confirmed that it is still the primary", p.opts.Name)
-		}
-		if round.err != nil {
-			return nil, round.err
-		}
-	}
-	if !p.published.awaitSeq(ctx, seq, p.settings.holdTimeout()) {
-		return nil, problem.RetryLater(problem.Overloaded, "the lease depends on writes that are not committed yet")
 	}
 	view := p.published.view.Load()
 	res := &kv.LeaseResult{Header: p.published.header(view)}
 	if r.ID == 0 {
-		view.Leases(func(id kv.LeaseID, ttl time.Duration, _ bool) bool {
-			res.Leases = append(res.Leases, kv.Lease{ID: id, TTL: ttl, Left: left[id]})
+		view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
+			left := min(v.left[id], remainingInAnyEpoch(l, v.clock))
+			res.Leases = append(res.Leases, kv.Lease{ID: id, TTL: l.TTL, Left: left})
 			return true
 		})
 		return res, nil
@@ -299,49 +296,90 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 		return nil, problem.Errorf(problem.TooLarge,
 			"the keys of the lease take %d bytes: at most %d can be returned", size, store.MaxRead)
 	}
-	found.Left, ok = left[r.ID]
+	left, ok := v.left[r.ID]
 	if !ok { // The map has the lease, but its timer was claimed for a record that is not in the state.
 		return nil, problem.RetryLater(problem.Overloaded, "the end of the lease could not be written")
 	}
+	l := view.LeaseTime(r.ID)
+	if r.Renew && l.Unrenewed { // The lease was granted again under the same id meanwhile.
+		return nil, problem.RetryLater(problem.Overloaded, "the renewal of the lease is not written yet")
+	}
+	found.Left = min(left, remainingInAnyEpoch(l, v.clock))
 	res.Leases = []kv.Lease{found}
 	return res, nil
 }
 
-// evaluateLease does the part of lease that needs the lock: it renews the lease if r says so, and returns the
-// remaining times. The answer must wait for the commit of seq, and for round unless that is nil.
-func (p *primary) evaluateLease(
-	ctx context.Context, r *kv.LeaseRequest,
-) (left map[kv.LeaseID]time.Duration, seq protocol.Seq, round *confirmRound, err error) {
+// leaseEvaluation is the answer to a request for leases, and what it must wait for.
+type leaseEvaluation struct {
+	left    map[kv.LeaseID]time.Duration // the remaining times, according to the timers
+	clock   time.Duration                // the clock's upper bound at that moment
+	seq     protocol.Seq                 // must be committed
+	round   *confirmRound                // nil if the primary is alone
+	renewal *write                       // nil if no renewal record is needed
+}
+
+// awaitLease waits until an evaluated request may be answered.
+func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
+	if v.round != nil {
+		select {
+		case <-v.round.done:
+		case <-ctx.Done():
+			return problem.RetryLater(problem.NoPrimary,
+				"the caller went away before %s had confirmed that it is still the primary", p.opts.Name)
+		}
+		if v.round.err != nil {
+			return v.round.err
+		}
+	}
+	if err := awaitRenewalRecord(ctx, v.renewal); err != nil {
+		return err
+	}
+	if !p.published.awaitSeq(ctx, v.seq, p.settings.holdTimeout()) {
+		return problem.RetryLater(problem.Overloaded, "the lease depends on writes that are not committed yet")
+	}
+	return nil
+}
+
+// evaluateLease does the part of lease that needs the lock, and renews the lease if r says so.
+func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leaseEvaluation, err error) {
 	core := p.lockUnsealed(ctx)
 	defer core.unlock()
 	e := p.current
 	if e == nil || !core.Serving() {
-		return nil, 0, nil, core.notServing()
+		return v, core.notServing()
 	}
 	if !core.Primary().Alone() {
-		round = e.joinRound(core)
+		v.round = e.joinRound(core)
 	}
 	c, now := &e.leaseClock, time.Now()
+	v.clock = c.upperBound(now)
 	if r.ID == 0 {
-		left = make(map[kv.LeaseID]time.Duration, len(c.leases))
+		v.left = make(map[kv.LeaseID]time.Duration, len(c.leases))
 		for id, t := range c.leases {
-			left[id] = c.remaining(t, now)
+			v.left[id] = c.remaining(t, now)
 		}
-		return left, 0, round, nil
+		return v, nil
 	}
 	t, ok := c.leases[r.ID]
-	if !ok {
-		return nil, c.lastEndSeq, round, nil
+	switch {
+	case !ok:
+		v.seq = c.lastEndSeq
+		return v, nil
+	case !r.Renew:
+		v.left, v.seq = map[kv.LeaseID]time.Duration{r.ID: c.remaining(t, now)}, t.grantSeq
+		return v, nil
+	case t.final:
+		return v, kv.NoLease(r.ID)
 	}
-	if r.Renew && t.final {
-		return nil, 0, nil, kv.NoLease(r.ID)
+	t.mayHoldLock = true
+	c.start(r.ID, t, now)
+	v.left, v.seq = map[kv.LeaseID]time.Duration{r.ID: t.ttl}, t.grantSeq
+	// A grant that is not published yet may be of an unrenewed lease. The writer will know.
+	if t.grantSeq > p.records.publishedSeq(core) || p.published.view.Load().LeaseTime(r.ID).Unrenewed {
+		v.renewal = newLeaseWrite(r.ID)
+		err = e.addToQueue(core, v.renewal)
 	}
-	if r.Renew {
-		t.mayHoldLock = true
-		c.start(r.ID, t, now)
-		return map[kv.LeaseID]time.Duration{r.ID: t.ttl}, t.grantSeq, round, nil
-	}
-	return map[kv.LeaseID]time.Duration{r.ID: c.remaining(t, now)}, t.grantSeq, round, nil
+	return v, err
 }
 
 // keysSize estimates the bytes that keys take in an answer.

@@ -286,7 +286,7 @@ func TestALeaseEndsAtASinglePrimary(t *testing.T) {
 	})
 }
 
-// A new primary does not know when leases were renewed. All of them have their full time again.
+// A new primary does not know when leases were renewed. Without a record of the clock, all have their full time again.
 func TestLeasesBeginAnewWithAnEpoch(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")

@@ -59,11 +59,12 @@ const idOverhead = 128
 // errDeposed means that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
 
-// write is a transaction whose caller waits for the result. It is answered at most once, by the goroutine that
-// removes it from the queue or from its batch.
+// write is a transaction or a record about leases, whose caller waits for the result. It is answered at most once, by
+// the goroutine that removes it from the queue or from its batch.
 type write struct {
-	txn      *kv.Txn
-	size     int // the expected size of its record, without the header
+	txn      *kv.Txn    // nil for a record about leases
+	renews   kv.LeaseID // the lease that such a record marks as renewed; 0 for a clock record
+	size     int        // the expected size of its record, without the header
 	queuedAt time.Time
 	done     chan writeResult // has capacity 1, so that the answer never blocks
 	internal bool             // it comes from housekeeping, and has no caller
@@ -129,7 +130,13 @@ func (p *primary) enqueue(w *write) error {
 		return core.notServing()
 	case !p.hasEnoughCopies(core):
 		return p.tooFewCopies(core)
-	case len(e.queue) >= maxQueuedWrites || e.queueBytes >= maxQueuedBytes:
+	}
+	return e.addToQueue(core, w)
+}
+
+// addToQueue adds a write to the queue and wakes the writer, unless the queue is full.
+func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
+	if len(e.queue) >= maxQueuedWrites || e.queueBytes >= maxQueuedBytes {
 		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(e.queue))
 	}
 	e.queue = append(e.queue, w)
@@ -169,7 +176,7 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 				// Under load, let callers that are about to queue a request run first. They share this batch.
 				runtime.Gosched()
 			}
-			size := e.planBatch(internal)
+			internal, size := e.planBatch(internal)
 			if size == 0 {
 				break
 			}
@@ -183,32 +190,49 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 	}
 }
 
-// planBatch returns how many bytes to reserve for the next batch, including the internal writes. It returns 0 if
-// the writer has nothing to do, or must pause. It also seals the primary if a switchover waits for that, and refuses
-// the whole queue while there are too few copies.
+// planBatch returns the internal writes of the next batch, and how many bytes to reserve for the whole batch. The size
+// is 0 if the writer has nothing to do, or must pause. It also seals the primary if a switchover waits for that, and
+// refuses all transactions while there are too few copies.
 //
 // The requests stay in the queue until the space is reserved. The disk may take long for that, and only requests in
 // the queue can time out meanwhile.
-func (e *primaryEpoch) planBatch(internal []*write) (size int) {
+func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	core := e.core.lock()
 	defer core.unlock()
+	if e.hasEnded(core) {
+		return nil, 0 // primary.end has answered the queue.
+	}
+	behind := len(e.records.tail) >= maxUncommittedBatches || e.uncommittedBytes >= maxUncommittedBytes
+	sealFollows := !behind && e.takeClockRecordForSeal(core)
 	switch {
-	case e.hasEnded(core):
-		return 0 // primary.end has answered the queue.
-	case e.trySeal(core):
-		return 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
-	case len(e.records.tail) >= maxUncommittedBatches || e.uncommittedBytes >= maxUncommittedBytes:
-		return 0 // The standbys are too far behind. At the next commit, primary.answerBatch wakes the writer.
+	case !sealFollows && e.trySeal(core):
+		return nil, 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
+	case behind:
+		return nil, 0 // The standbys are too far behind. At the next commit, primary.answerBatch wakes the writer.
 	case !e.hasEnoughCopies(core):
-		refuseAll(e.queue, e.tooFewCopies(core))
-		e.queue, e.queueBytes = nil, 0
-		return 0
+		e.refuseTxns(core, e.tooFewCopies(core))
+		internal = nil
+	}
+	if sealFollows || (e.newest.IsClockRecordDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
+		internal = append(internal, newLeaseWrite(0))
 	}
 	_, size = e.measureBatch(math.MaxInt)
 	if len(internal) > 0 {
 		size = max(size, journal.MarkSize) + journalSize(internal)
 	}
-	return size
+	return internal, size
+}
+
+// refuseTxns answers the transactions in the queue with err. Renewal records stay in it.
+func (e *primaryEpoch) refuseTxns(_ *lockedCore, err error) {
+	e.queue = slices.DeleteFunc(e.queue, func(w *write) bool {
+		if w.txn == nil {
+			return false
+		}
+		e.queueBytes -= w.size
+		w.done <- writeResult{err: err}
+		return true
+	})
 }
 
 // measureBatch returns how many requests from the front of the queue make the next batch, and its size in the
@@ -334,6 +358,18 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		if len(buf) > journal.MarkSize+maxBatchBytes {
 			rest = writes[i:]
 			break
+		}
+		if rec := e.leaseRecord(w); rec.Kind != 0 {
+			pos.Seq++
+			rec.Map, rec.Epoch, rec.Seq, rec.Commit = e.opts.Map, pos.Epoch, pos.Seq, commit
+			if err := applyRecord(e.newest, rec); err != nil {
+				return nil, nil, fmt.Errorf("apply a record about leases: %w", err)
+			}
+			buf = journal.AppendRecord(buf, &rec)
+		}
+		if w.txn == nil {
+			b.writes = append(b.writes, evaluatedWrite{request: w})
+			continue
 		}
 		next := protocol.Position{Epoch: e.epoch, Seq: pos.Seq + 1}
 		if w.internal && w.txn.Then[0].Kind == kv.OpRevoke && !e.claimExpired(w.txn.Then[0].Lease, next.Seq) {

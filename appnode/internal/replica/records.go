@@ -478,6 +478,10 @@ func applyRecord(m *store.Map, rec journal.Record) error {
 		return m.ApplyProfile(rec.Position(), rec.Payload)
 	case journal.Txn, journal.LargeTxn:
 		return m.ApplyTxn(rec.Position(), rec.Payload)
+	case journal.LeaseClock:
+		return m.ApplyLeaseClock(rec.Position(), rec.Payload)
+	case journal.LeaseRenewal:
+		return m.ApplyRenewal(rec.Position(), rec.Payload)
 	}
 	return fmt.Errorf("record %s is of an unknown kind %d", rec.Position(), rec.Kind)
 }

@@ -12,6 +12,7 @@
 //   - primary.go: the epoch of a primary, its answers to writes, confirm rounds, and the seal for a switchover.
 //   - primary_write.go: the writer, which turns requests into records.
 //   - primary_lease.go: the clock of the leases, and the writes that a primary makes by itself.
+//   - primary_lease_record.go: the records by which a lease goes on in the next epoch.
 //   - primary_stream.go, primary_send.go: what a primary receives from its standbys, and what it sends to them.
 //   - standby.go: the connection to the primary, and linearizable reads at a standby.
 //   - standby_stream.go: how a standby receives, stores and acknowledges records.
@@ -242,6 +243,9 @@ func (r *Replica) SetSettings(s protocol.Settings) {
 		r.standby.routeChanged.Ring()
 	}
 }
+
+// SetLevel sets the cluster's feature level.
+func (r *Replica) SetLevel(level protocol.Level) { r.settings.level.Store(uint32(level)) }
 
 // SetRegistered sets the boot and the address that the registry has for each replica. The caller must not change places
 // afterwards.
@@ -536,6 +540,7 @@ type settings struct {
 	holdNanos atomic.Int64
 	minCopies atomic.Int64
 	chained   atomic.Bool
+	level     atomic.Uint32
 }
 
 func newSettings() *settings {
@@ -557,6 +562,9 @@ func (s *settings) holdTimeout() time.Duration { return time.Duration(s.holdNano
 
 // requiredCopies returns how many replicas must be in sync for a write.
 func (s *settings) requiredCopies() int { return int(s.minCopies.Load()) }
+
+// featureLevel returns the cluster's feature level, as far as this node has learned of it.
+func (s *settings) featureLevel() protocol.Level { return protocol.Level(s.level.Load()) }
 
 // DefaultHistoryBytes bounds the memory for the histories of all maps of a node.
 const DefaultHistoryBytes = 256 << 20

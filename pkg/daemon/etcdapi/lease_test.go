@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 )
@@ -45,6 +48,37 @@ func TestLeases(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 7})
 	require.EqualError(t, err, rpctypes.ErrGRPCLeaseNotFound.Error())
+}
+
+// fullDisk refuses to renew the lease 8.
+type fullDisk struct{ kv.Service }
+
+func (d fullDisk) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	if r.ID == 8 {
+		return nil, problem.RetryLater(problem.DiskFull, "the disk is full")
+	}
+	return d.Service.Lease(ctx, r)
+}
+
+// A renewal that a full disk refuses does not cost the client its other leases.
+func TestARefusedRenewalLetsOthersPass(t *testing.T) {
+	s := newFixture(t)
+	s.api.opts.Service = fullDisk{s.data}
+	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 5, ID: 7})
+	require.NoError(t, err)
+	for _, ids := range [][]int64{{8, 7}, {8, 7, 8, 7}} {
+		alive, err := s.LeaseKeepAlive(t.Context())
+		require.NoError(t, err)
+		for _, id := range ids {
+			_ = alive.Send(&pb.LeaseKeepAliveRequest{ID: id}) // The stream may have ended.
+		}
+		require.NoError(t, alive.CloseSend())
+		res, err := alive.Recv()
+		require.NoError(t, err)
+		require.Equal(t, []int64{7, 5}, []int64{res.ID, res.TTL})
+		_, err = alive.Recv()
+		require.EqualError(t, err, rpctypes.ErrGRPCNoSpace.Error())
+	}
 }
 
 func TestTimesOfLeases(t *testing.T) {

@@ -49,8 +49,10 @@ type Map struct {
 	view     *store.View   // the present state of data
 	watchErr error         // if not nil, all watches fail with it
 	now      time.Duration // the map's clock: the sum of all steps of Pass
-	leases   map[kv.LeaseID]lease
-	marks    []mark // oldest first
+	// unrecorded is the part of now that failovers have lost. The lease clock in records is without it.
+	unrecorded time.Duration
+	leases     map[kv.LeaseID]lease
+	marks      []mark // oldest first
 }
 
 // lease has the times of a lease, on the map's clock.
@@ -73,7 +75,8 @@ func New(name string) *Map {
 	return m
 }
 
-// TakeOver begins the next epoch, with the named node as the primary. The time of all leases restarts.
+// TakeOver begins the next epoch, with the named node as the primary. As after a crash, leases that were never
+// renewed go on from the last record of the clock, and the time of all others restarts.
 func (m *Map) TakeOver(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -82,6 +85,7 @@ func (m *Map) TakeOver(name string) {
 		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // only a wrong position is refused
 	}
 	m.primary, m.view = name, m.data.View()
+	m.unrecorded = m.now - m.data.LeaseClock()
 	m.restartLeases()
 }
 
@@ -148,9 +152,10 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // write executes a transaction that can change the map. The caller holds mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
-	next := m.data.Position()
-	next.Seq++
-	result, _, err := m.data.Execute(t, next, m.created.UnixNano()+int64(time.Since(m.created)), nil)
+	if m.data.NeedsFirstClockRecord(t) {
+		m.recordClock()
+	}
+	result, _, err := m.data.Execute(t, m.next(), m.created.UnixNano()+int64(time.Since(m.created)), nil)
 	if err != nil {
 		return nil, fmt.Errorf("execute a transaction: %w", err)
 	}
@@ -163,6 +168,29 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Copies: copies, Repeated: result.Repeated}
 	res.Revision = result.Revision
 	return res, nil
+}
+
+// next returns the position of the next record. The caller holds mu.
+func (m *Map) next() protocol.Position {
+	at := m.data.Position()
+	return protocol.Position{Epoch: at.Epoch, Seq: at.Seq + 1}
+}
+
+// recordClock applies a record of the lease clock. The caller holds mu.
+func (m *Map) recordClock() {
+	elapsed := m.now - m.unrecorded
+	reading := store.ClockReading{Elapsed: elapsed, Start: elapsed + MaxStep, Answered: m.data.Position().Seq}
+	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // It fails only after 146 years.
+	m.view = m.data.View()
+}
+
+// renew restarts a lease, and marks it as renewed. The caller holds mu.
+func (m *Map) renew(l kv.Lease) {
+	m.startLease(l.ID, l.TTL, true)
+	if m.data.LeaseTime(l.ID).Unrenewed {
+		_ = m.data.ApplyRenewal(m.next(), store.AppendRenewal(nil, l.ID)) // Only a wrong position is refused.
+		m.view = m.data.View()
+	}
 }
 
 // Pass advances the map's clock by d. It revokes the leases that have expired, and compacts the history.
@@ -178,6 +206,9 @@ func (m *Map) Pass(d time.Duration) {
 	}
 	for _, id := range expired {
 		m.writeInternal(kv.Op{Kind: kv.OpRevoke, Lease: id})
+	}
+	if m.data.IsClockRecordDue(m.now - m.unrecorded) {
+		m.recordClock()
 	}
 	m.compact()
 }
@@ -210,12 +241,15 @@ func (m *Map) startLease(id kv.LeaseID, ttl time.Duration, lock bool) {
 	m.leases[id] = lease{ttl: ttl, began: m.now + MaxStep, lock: lock}
 }
 
-// restartLeases starts the full time of all leases. It treats each as a lock, because a new primary does not
-// know which are. The caller holds mu.
+// restartLeases starts the full time of all leases, except those that count from a record. It treats each as a lock,
+// because a new primary does not know which are. The caller holds mu.
 func (m *Map) restartLeases() {
 	clear(m.leases)
-	m.data.Leases(func(id kv.LeaseID, ttl time.Duration, _ bool) bool {
-		m.startLease(id, ttl, true)
+	m.data.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
+		m.startLease(id, l.TTL, true)
+		if l.Counts {
+			m.leases[id] = lease{ttl: l.TTL, began: l.Start + m.unrecorded, lock: true}
+		}
 		return true
 	})
 }
@@ -257,7 +291,7 @@ func (m *Map) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, err
 			return nil, kv.NoLease(id)
 		}
 		if r.Renew {
-			m.startLease(id, found.TTL, true)
+			m.renew(found)
 		}
 		found.Left = max(0, found.TTL-(m.now+MaxStep-m.leases[id].began))
 		res.Leases = append(res.Leases, found)

@@ -90,6 +90,22 @@ func TestAKeyNeverEndsEarly(t *testing.T) {
 	})
 }
 
+// Each failover comes 10 s after a record of the clock. The key counts from the first record.
+func TestAKeyEndsInSpiteOfFailovers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := understudytest.NewCluster(t)
+		c := cluster.Client()
+		_, err := c.Put(t.Context(), "a", nil, understudy.TTL(100*time.Second))
+		require.NoError(t, err)
+		for _, want := range []error{nil, nil, understudy.ErrNotFound} {
+			time.Sleep(70 * time.Second)
+			cluster.Failover()
+			_, err = c.Get(t.Context(), "a")
+			require.ErrorIs(t, err, want)
+		}
+	})
+}
+
 func TestRevisionsAndAnswersAreKeptForTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := understudytest.New(t)

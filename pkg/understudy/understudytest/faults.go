@@ -21,7 +21,8 @@ type faults struct {
 }
 
 // Failover makes the other node the primary of all maps, as after a crash. It returns at once. Requests wait
-// for 100 ms and then succeed, and watches continue. The time of all leases and expiring keys restarts.
+// for 100 ms and then succeed, and watches continue. The time of renewed leases restarts. Other leases and
+// expiring keys go on, and lose up to two minutes of the time that has passed, as in a real cluster.
 func (c *Cluster) Failover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

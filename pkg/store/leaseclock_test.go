@@ -1,0 +1,158 @@
+package store
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+)
+
+// naiveTimes follows the records about leases in a random history, with a start for each lease.
+type naiveTimes struct {
+	grants map[kv.LeaseID]protocol.Seq // of the unrenewed leases; nil before the first clock record
+	starts map[kv.LeaseID]time.Duration
+}
+
+// granted notes the leases that the last transaction of m has granted.
+func (n *naiveTimes) granted(m *Map, a *Applied) {
+	if n.grants == nil {
+		return
+	}
+	note := func(id kv.LeaseID, _ LeaseTime) bool {
+		n.grants[id] = m.position.Seq
+		delete(n.starts, id)
+		return true
+	}
+	if a.Swapped {
+		m.Leases(note)
+	}
+	for _, l := range a.Granted {
+		note(l.ID, LeaseTime{})
+	}
+}
+
+func (n *naiveTimes) require(t require.TestingT, s *state) {
+	unrenewed := 0
+	s.Leases(func(id kv.LeaseID, l LeaseTime) bool {
+		start, counts := n.starts[id]
+		require.Equal(t, LeaseTime{l.TTL, l.Final, n.grants[id] != 0, counts, start}, l, "lease %d", id)
+		if l.Unrenewed {
+			unrenewed++
+		}
+		return true
+	})
+	require.Equal(t, unrenewed, s.leases.unrenewed)
+}
+
+// leaseRecord applies a clock record or a renewal record at both replicas.
+func (f *fixture) leaseRecord(pos protocol.Position) {
+	n, revision := &f.times, f.m.revision
+	apply, payload := (*Map).ApplyRenewal, []byte(nil)
+	if id := f.lease(); f.IntN(3) == 0 {
+		payload = AppendRenewal(nil, id)
+		delete(n.grants, id)
+		delete(n.starts, id)
+	} else {
+		r := ClockReading{Elapsed: time.Duration(f.now), Start: time.Duration(f.now + f.Int64N(1e9))}
+		r.Answered = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
+		apply, payload = (*Map).ApplyLeaseClock, AppendLeaseClock(nil, r)
+		if n.grants == nil {
+			n.grants, n.starts = map[kv.LeaseID]protocol.Seq{}, map[kv.LeaseID]time.Duration{}
+		}
+		for id, seq := range n.grants {
+			if _, counts := n.starts[id]; !counts && seq <= r.Answered {
+				n.starts[id] = r.Start
+			}
+		}
+	}
+	for _, m := range []*Map{f.m, f.other} {
+		require.NoError(f, apply(m, pos, payload))
+		require.Equal(f, revision, m.revision)
+		n.require(f, &m.state)
+	}
+}
+
+// recordClock applies a clock record after which all grants count.
+func recordClock(t testing.TB, m *Map, elapsed time.Duration) {
+	t.Helper()
+	payload := AppendLeaseClock(nil, ClockReading{elapsed, elapsed + 1, m.position.Seq})
+	require.NoError(t, m.ApplyLeaseClock(at(1, m.position.Seq+1), payload))
+}
+
+// Until the first clock record, a snapshot has the format that programs of level 0 read.
+func TestOnlyAClockRecordChangesTheFormat(t *testing.T) {
+	m := NewMap()
+	write(t, m, grant(1))
+	require.EqualValues(t, stateFormat, encode(t, m.View())[2])
+	recordClock(t, m, time.Hour)
+	require.EqualValues(t, clockFormat, encode(t, m.View())[2])
+	require.Equal(t, time.Hour, decoded(t, m).LeaseClock())
+	require.False(t, m.HasUnrenewedLease(), "the lease may have been renewed without a record")
+}
+
+func TestWhenAClockRecordIsNeeded(t *testing.T) {
+	m := NewMap()
+	ends := kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour}
+	require.False(t, m.NeedsFirstClockRecord(do(put("k", "v"))))
+	for _, txn := range []*kv.Txn{do(grant(1)), do(ends), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: do(ends)}}}} {
+		require.True(t, m.NeedsFirstClockRecord(txn))
+	}
+
+	step := func(r kv.Restore) *kv.Txn { r.ID, r.Revision = 1, 1; return do(r.Op()) }
+	require.NoError(t, m.ApplyEpochStart(at(1, 1), nil))
+	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepBegin})).Err)
+	require.False(t, m.NeedsFirstClockRecord(step(kv.Restore{Step: kv.StepSwap})))
+	saved := kv.Saved{Entry: kv.Entry{Key: "k", Create: 1, Mod: 1, Version: 1, Lease: 7}, TTL: time.Hour}
+	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.Saved{saved}})).Err)
+	require.True(t, m.NeedsFirstClockRecord(step(kv.Restore{Step: kv.StepSwap})))
+
+	recordClock(t, m, time.Hour)
+	require.False(t, m.NeedsFirstClockRecord(do(ends)))
+	require.False(t, m.IsClockRecordDue(2*time.Hour))
+	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepSwap})).Err)
+	require.Equal(t, LeaseTime{TTL: time.Hour, Unrenewed: true}, m.LeaseTime(7), "it has its full time")
+	require.False(t, m.IsClockRecordDue(time.Hour+LeaseClockInterval-1))
+	require.True(t, m.IsClockRecordDue(time.Hour+LeaseClockInterval))
+}
+
+// The starts take no more memory with each minute. Maps from one view do not change each other's starts.
+func TestTheStartsOfLeasesAreBounded(t *testing.T) {
+	m := NewMap()
+	recordClock(t, m, 0)
+	write(t, m, grant(1))
+	for i := range 100 {
+		recordClock(t, m, time.Duration(1+i)*time.Minute)
+		require.LessOrEqual(t, len(m.clock.starts), 3)
+	}
+	require.Equal(t, time.Minute+1, m.LeaseTime(1).Start)
+
+	write(t, m, grant(2))
+	m.clock.starts = append(make([]leaseStart, 0, 10), m.clock.starts...)
+	other := m.View().Map(0)
+	recordClock(t, m, 2*time.Hour)
+	recordClock(t, other, 3*time.Hour)
+	require.Equal(t, 2*time.Hour+1, m.LeaseTime(2).Start)
+}
+
+func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
+	m := NewMap()
+	write(t, m, grant(1))
+	before := encode(t, m.View())
+	good := AppendLeaseClock(nil, ClockReading{maxClock, maxClock, 1})
+	for _, payload := range [][]byte{
+		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, ClockReading{Answered: 2}),
+		AppendLeaseClock(nil, ClockReading{Elapsed: maxClock + 1}), AppendLeaseClock(nil, ClockReading{Start: -1}),
+	} {
+		require.Error(t, m.ApplyLeaseClock(at(1, 2), payload))
+	}
+	require.Error(t, m.ApplyLeaseClock(at(1, 3), good))
+	require.Error(t, m.ApplyRenewal(at(1, 2), nil))
+	require.Error(t, m.ApplyRenewal(at(1, 2), []byte{1, 1}))
+	require.Error(t, m.ApplyRenewal(at(1, 3), []byte{1}))
+	require.Equal(t, before, encode(t, m.View()))
+	require.NoError(t, m.ApplyLeaseClock(at(1, 2), good))
+}
