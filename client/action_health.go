@@ -83,6 +83,7 @@ func assessHealth(c wire.Cluster, self admin.Readiness, readErr error) healthRep
 	lacksFailover := func(m wire.MapView) bool { return !m.Failover.Possible }
 	own := slices.IndexFunc(v.Nodes, func(n page.Node) bool { return n.Name == self.Name })
 	expired, running := countExpired(c)
+	addressRisk, addressLost := c.AddressRisk()
 	switch {
 	case slices.ContainsFunc(c.Maps, isUnserved), len(c.Maps) == 0 && readErr != nil:
 		return report(exitNotServed, v.Summary)
@@ -90,9 +91,11 @@ func assessHealth(c wire.Cluster, self admin.Readiness, readErr error) healthRep
 		return report(exitNotServed, readErr.Error())
 	case expired > 0 && expired == running:
 		return report(exitNotServed, "the -tls-cert of every process has expired")
+	case addressLost:
+		return report(exitNotServed, addressRisk)
 	case len(c.Maps) == 0 || v.Health == page.Failure:
 		return report(exitAtRisk, "a read has succeeded, but the status says: "+v.Summary)
-	case slices.ContainsFunc(c.Maps, lacksFailover):
+	case slices.ContainsFunc(c.Maps, lacksFailover), addressRisk != "":
 		return report(exitAtRisk, v.Summary)
 	case expired > 0:
 		return report(exitAtRisk, fmt.Sprintf("the -tls-cert of %d of %d processes has expired", expired, running))

@@ -56,6 +56,17 @@ func TestHealth(t *testing.T) {
 		c.Maps, c.Nodes = []wire.MapView{{Name: "default"}}, nil
 		c.Refused = []wire.Witness{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
 	}
+	held := protocol.VirtualAddress{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
+	usable := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
+	unplugged := protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "eth1 has no carrier"}
+	filtered := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true, Unanswered: true}
+	addresses := func(all ...protocol.VirtualAddress) func(*wire.Cluster) {
+		return func(c *wire.Cluster) {
+			for i, v := range all {
+				c.Nodes[i].VirtualAddress = v
+			}
+		}
+	}
 	for name, test := range map[string]struct {
 		status func(*wire.Cluster)
 		checks func(*fakeMonitor)
@@ -94,6 +105,15 @@ func TestHealth(t *testing.T) {
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
 		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
+
+		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual address"},
+		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual address"},
+		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual address"},
+		"the primary does not say":      {addresses(protocol.VirtualAddress{}, usable), nil, 1, "but app1 cannot use the virtual"},
+		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
+		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
+		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "spare, cannot use the virtual address"},
+
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
 		},

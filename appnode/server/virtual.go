@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"net"
 	"slices"
 	"sync"
 
@@ -89,7 +90,7 @@ func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.C
 		return vip.ClaimUnknown
 	case err != nil, !v.claimsAddress(hb):
 		return vip.ClaimNone
-	case hb.VirtualAddress.State == wire.AddressHeld:
+	case hb.VirtualAddress.State == protocol.AddressHeld:
 		return vip.ClaimHeld
 	}
 	return vip.ClaimMoving
@@ -98,7 +99,7 @@ func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.C
 // claimsAddress reports whether the node of a heartbeat awaits, holds or releases the same virtual address as this
 // node.
 func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
-	return hb.VirtualAddress.Address == v.virtual.Status().Address && hb.VirtualAddress.State != wire.AddressAbsent
+	return hb.VirtualAddress.Address == v.virtual.Status().Address && hb.VirtualAddress.State != protocol.AddressAbsent
 }
 
 // PeerHasAddress implements [vip.Node]. It uses the last polls, and sends no request.
@@ -106,6 +107,20 @@ func (v vipNode) PeerHasAddress() bool {
 	return slices.ContainsFunc(v.peers.snapshot(nil), func(s peerState) bool {
 		return s.failure == "" && s.heartbeat != nil && v.claimsAddress(s.heartbeat)
 	})
+}
+
+// MissesHolder implements [vip.Node]. It takes the primary's state from the last poll.
+func (v vipNode) MissesHolder(ctx context.Context) bool {
+	config, self := v.registry.config(protocol.DefaultMap), v.dir.UUID()
+	if config.Primary.UUID == self || !config.IsInSync(self) {
+		return false
+	}
+	address, primary := v.virtual.Status().Address, v.primaryHeartbeat(config).VirtualAddress
+	if primary.Address != address || primary.State != protocol.AddressHeld || !primary.Usable {
+		return false
+	}
+	_, port, _ := net.SplitHostPort(v.opts.Listen) // The options were checked. All nodes have the same port.
+	return !v.opts.Network.Reaches(ctx, net.JoinHostPort(address, port))
 }
 
 // CheckedAddress implements [vip.Node].

@@ -179,6 +179,14 @@ groups:
           summary: Some nodes of {{ $labels.cluster }} see others up or down otherwise than the leading monitor does.
           description: The network is cut in part. `client -status` lists who reaches whom, which shows the broken cable, switch or firewall.
           runbook: README.md#views-differ
+      - alert: UnderstudyVirtualAddressAtRisk
+        expr: max by (cluster) (understudy_virtual_address_at_risk and on (cluster, instance) understudy_is_leader == 1) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Clients of the virtual address of {{ $labels.cluster }} may get no answer, now or after a failover.
+          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `client -status` names the node and the cause.
+          runbook: README.md#virtual-address-at-risk
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
         for: 1m

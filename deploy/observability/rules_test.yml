@@ -25,6 +25,7 @@ tests:
       - {series: 'understudy_node_state{cluster="main",instance="m2",node="app1",state="unreachable"}', values: '1x310'}
       - {series: 'understudy_node_maintenance{cluster="main",instance="m1",node="app3"}', values: '0x10 1x300'}
       - {series: 'understudy_differing_views{cluster="main",instance="m1"}', values: '0x10 1x300'}
+      - {series: 'understudy_virtual_address_at_risk{cluster="main",instance="m1"}', values: '0x10 1x300'}
       - {series: 'understudy_monitor_reachable{cluster="main",instance="m1",monitor="m3"}', values: '1x10 0x300'}
       - {series: 'understudy_monitor_reachable{cluster="main",instance="m2",monitor="m1"}', values: '0x310'}
       - {series: 'understudy_registry_term{cluster="main",instance="m1"}', values: '1x10 2+1x300'}
@@ -51,6 +52,7 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyNodeUnreachable",alertstate="firing",cluster="main",node="app3",severity="ticket",state="unreachable"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyNodeCorrupt",alertstate="firing",cluster="main",node="app2",severity="ticket",state="corrupt"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyViewsDiffer",alertstate="firing",cluster="main",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyVirtualAddressAtRisk",alertstate="firing",cluster="main",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyMaintenanceForgotten",alertstate="firing",cluster="main",node="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyMonitorUnreachable",alertstate="firing",cluster="main",monitor="m3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyElectionChurn",alertstate="firing",cluster="main",severity="ticket"}'}

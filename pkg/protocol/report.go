@@ -56,6 +56,8 @@ type NodeReport struct {
 	Users        *Users  `json:"users,omitempty"`
 	// Stamp is the newest stamp of the registry that the node has stored.
 	Stamp Stamp `json:"stamp"`
+	// VirtualAddress is also read by other nodes, to see whether the address is free before they take it.
+	VirtualAddress VirtualAddress `json:"virtual_address,omitzero"`
 }
 
 // Map returns the report about a map. If the node has no replica of the map, only the id is set. It is a binary

@@ -295,6 +295,8 @@ func (p *process) report() protocol.NodeReport {
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
 		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving()}},
 		Knows: p.knows, Stamp: p.dir.stamp,
+
+		VirtualAddress: p.w.virtual[p.n.name],
 		Program: protocol.Program{Level: p.level}, Level: p.dir.level,
 	}
 	p.addAilments(&r)

@@ -387,6 +387,8 @@ type world struct {
 	ails  *rand.Rand // of the ailments
 	// upgrade is nil unless the processes change their versions.
 	upgrade *upgrade
+	// virtual has what each node says about the virtual address, by name. It is nil in a cluster without one.
+	virtual map[string]protocol.VirtualAddress
 	// These flags break a rule around the core, to prove that the clients' histories
 	// show it. hasty: reads without a confirm round. forgetful: writes are acknowledged
 	// when only the primary's disk has them.

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/wire"
 )
 
 const (
@@ -96,7 +95,7 @@ type effects struct {
 // The state has no clock, network or lock. [Holder] calls step from one goroutine, and carries out the effects. See
 // "A read at the primary" in pkg/protocol/DESIGN.md for the confirm round.
 type state struct {
-	phase wire.AddressState
+	phase protocol.AddressState
 	epoch protocol.Epoch // the epoch in which the address is awaited or held
 	// since is when the phase began. While the address is held, it is when the address was last set anew, not renewed.
 	since       time.Time
@@ -108,15 +107,15 @@ type state struct {
 // step moves the state on, and returns what is to be done now.
 func (s *state) step(f facts, now time.Time) effects {
 	switch s.phase {
-	case wire.AddressAbsent:
+	case protocol.AddressAbsent:
 		if f.isConfirmed(now) {
-			*s = state{phase: wire.AddressAwaited, epoch: f.epoch, since: now}
+			*s = state{phase: protocol.AddressAwaited, epoch: f.epoch, since: now}
 		}
-	case wire.AddressAwaited:
+	case protocol.AddressAwaited:
 		return s.await(f, now)
-	case wire.AddressHeld:
+	case protocol.AddressHeld:
 		return s.hold(f, now)
-	case wire.AddressReleasing:
+	case protocol.AddressReleasing:
 		return s.release(f, now)
 	}
 	return effects{}
@@ -130,7 +129,7 @@ func (s *state) await(f facts, now time.Time) effects {
 	case f.epoch != s.epoch:
 		*s = state{}
 	case f.isConfirmed(now) && (free || now.Sub(s.since) >= awaitTimeout):
-		s.phase = wire.AddressHeld
+		s.phase = protocol.AddressHeld
 		e := s.hold(f, now)
 		e.admit = true
 		return e
@@ -142,7 +141,7 @@ func (s *state) await(f facts, now time.Time) effects {
 // The connections go on when rounds are answered again.
 func (s *state) hold(f facts, now time.Time) effects {
 	if f.epoch != s.epoch {
-		s.phase, s.since = wire.AddressReleasing, now
+		s.phase, s.since = protocol.AddressReleasing, now
 		return effects{refuse: true}
 	}
 	if !f.isConfirmed(now) || !f.confirmedAt.After(s.usedRound) {
@@ -183,14 +182,14 @@ func (s *state) isLive(now time.Time) bool { return now.Sub(s.setAt) < lifetime 
 
 // isMoving reports whether the next decision depends on the claims of the other nodes.
 func (s *state) isMoving() bool {
-	return s.phase == wire.AddressAwaited || s.phase == wire.AddressReleasing
+	return s.phase == protocol.AddressAwaited || s.phase == protocol.AddressReleasing
 }
 
 // reportedPhase returns the phase that other nodes and operators see. A held address that has expired is reported as
 // awaited, because the machine does not have it.
-func (s *state) reportedPhase(now time.Time) wire.AddressState {
-	if s.phase == wire.AddressHeld && !s.isLive(now) {
-		return wire.AddressAwaited
+func (s *state) reportedPhase(now time.Time) protocol.AddressState {
+	if s.phase == protocol.AddressHeld && !s.isLive(now) {
+		return protocol.AddressAwaited
 	}
 	return s.phase
 }

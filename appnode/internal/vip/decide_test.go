@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/protocol"
 )
 
 // fixture is a primary of epoch 1 that waits for the address.
@@ -19,9 +19,9 @@ type fixture struct {
 func awaiting(t *testing.T) *fixture {
 	f := &fixture{facts: facts{epoch: 1}, now: time.Unix(1000, 0)}
 	require.Zero(t, f.after(0), "no round was answered")
-	require.Equal(t, wire.AddressAbsent, f.phase)
+	require.Equal(t, protocol.AddressAbsent, f.phase)
 	require.Zero(t, f.confirm().after(0))
-	require.Equal(t, wire.AddressAwaited, f.phase)
+	require.Equal(t, protocol.AddressAwaited, f.phase)
 	return f
 }
 
@@ -75,8 +75,8 @@ func TestEachRoundRenewsOnce(t *testing.T) {
 	require.Zero(t, f.after(renewInterval))
 	require.True(t, f.confirm().after(maxAnswerAge-1).set)
 	require.Zero(t, f.confirm().after(maxAnswerAge), "the process was frozen after the round")
-	require.Equal(t, wire.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
-	require.Equal(t, wire.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
+	require.Equal(t, protocol.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
+	require.Equal(t, protocol.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
 }
 
 func TestAnnouncements(t *testing.T) {

@@ -11,6 +11,7 @@
 package vip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/wire"
 )
 
 const (
@@ -33,6 +33,12 @@ const (
 	pollInterval = 10 * time.Millisecond
 	// prepareInterval is the time between two attempts on a machine that cannot use the address.
 	prepareInterval = time.Second
+	// checkInterval is the time between two checks of the interface and its carrier.
+	checkInterval = time.Second
+	// recheckInterval replaces it at a holder whose check has failed. The monitor measures how long that lasts.
+	recheckInterval = 100 * time.Millisecond
+	// reachInterval is the time between two requests of a standby to the address.
+	reachInterval = time.Second
 	// conflictDelay is how long another machine must answer for the address before that is reported as a conflict.
 	// Until then it may be a node that is not known here yet, or one whose address is about to expire.
 	conflictDelay = 4 * time.Second
@@ -49,6 +55,9 @@ type Node interface {
 	AskPeers(ctx context.Context) Claim
 	// PeerHasAddress reports whether another node of the cluster was just seen with a claim to the address.
 	PeerHasAddress() bool
+	// MissesHolder sends a request to the address on a new connection, if this node is a standby in sync and the
+	// primary holds the address without trouble. It returns true if it has sent one, and got no answer.
+	MissesHolder(ctx context.Context) bool
 	// CheckedAddress returns the address that SetCheckedAddress has stored, at this start or an earlier one.
 	CheckedAddress() string
 	// SetCheckedAddress stores on disk that no machine outside the cluster was found with this address.
@@ -64,6 +73,9 @@ type Machine interface {
 	// Prepare checks that the address can be used here, and removes it if an earlier process has left it. Its error
 	// tells the operator what to do.
 	Prepare() error
+	// Check returns why other machines could not reach the address here now: its interface is missing, is down, or
+	// has no carrier. It changes nothing on the machine.
+	Check() error
 	// Probe returns the hardware address of another machine that has the address, or "".
 	Probe(ctx context.Context) (string, error)
 	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not refused, so
@@ -81,10 +93,10 @@ type Machine interface {
 
 // Holder takes and releases the virtual address of a node. Status and Leave may be called from any goroutine.
 //
-// It has three goroutines. The one that calls [Holder.Run] owns the [state], makes the decisions, and alone changes
+// It has four goroutines. The one that calls [Holder.Run] owns the [state], makes the decisions, and alone changes
 // the machine and the status. It must release the address promptly, so it leaves the waits for other nodes to the
-// other two: confirmLoop runs confirm rounds, and askLoop asks for the other nodes' claims. They store their
-// results in facts, under the mutex, and wake the first goroutine.
+// others: confirmLoop runs confirm rounds, and askLoop asks for the other nodes' claims. They store their
+// results in facts, under the mutex, and wake the first goroutine. reachLoop serves only the status.
 //
 // Each result carries the time at which its question was sent, not the time of the answer. Otherwise an answer that
 // waited in a frozen process would look fresh. decide.go has the rules that depend on these times.
@@ -93,7 +105,14 @@ type Holder struct {
 	machine Machine
 	conns   *httpd.VirtualConns // the open connections to the address
 	log     zerolog.Logger
-	status  atomic.Pointer[wire.VirtualAddress] // only Run replaces it
+	status  atomic.Pointer[protocol.VirtualAddress] // only Run replaces it
+
+	unanswered atomic.Bool // the result of reachLoop
+
+	// These belong to the goroutine of Run. The errors are kept apart, because a renewal succeeds without a carrier.
+	checkErr  error // of the last check
+	changeErr error // of the last change of the machine
+	nextCheck time.Time
 
 	leaving context.Context // ends when Leave is called
 	leave   context.CancelFunc
@@ -118,17 +137,19 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 		askNeeded:    wake.NewBell(),
 	}
 	h.leaving, h.leave = context.WithCancel(context.Background())
-	h.status.Store(&wire.VirtualAddress{Address: a.IP.String()})
+	h.status.Store(&protocol.VirtualAddress{Address: a.IP.String()})
 	return h
 }
 
 // Status returns the state of the address for the node's heartbeat. It never blocks. A nil holder returns the zero
 // value.
-func (h *Holder) Status() wire.VirtualAddress {
+func (h *Holder) Status() protocol.VirtualAddress {
 	if h == nil {
-		return wire.VirtualAddress{}
+		return protocol.VirtualAddress{}
 	}
-	return *h.status.Load()
+	status := *h.status.Load()
+	status.Unanswered = h.unanswered.Load()
+	return status
 }
 
 // Leave releases the address for good, and waits until it is gone. Open requests get time to finish, as in a planned
@@ -152,6 +173,7 @@ func (h *Holder) Run(ctx context.Context, n Node) error {
 	if h.prepare(ctx, n) {
 		loops.Go(func() { h.confirmLoop(ctx, n) })
 		loops.Go(func() { h.askLoop(ctx, n) })
+		loops.Go(func() { h.reachLoop(ctx, n) })
 		h.decideLoop(ctx, n)
 	}
 	return nil
@@ -195,6 +217,9 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 	if err := h.machine.Admit(false); err != nil {
 		return "", err
 	}
+	if err := h.machine.Check(); err != nil {
+		return "", err // Without a carrier, the probe would find no machine.
+	}
 	if n.CheckedAddress() == h.address.IP.String() {
 		return "", nil
 	}
@@ -211,9 +236,9 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	var s state
 	leaving := h.leaving.Done() // nil once the loop has seen that Leave was called
-	for leaving != nil || s.phase != wire.AddressAbsent {
+	for leaving != nil || s.phase != protocol.AddressAbsent {
 		// Each call of Drain also closes the connections that have become idle.
-		drained := s.phase == wire.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
+		drained := s.phase == protocol.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
 		epoch, changed := n.Epoch()
 		if leaving == nil {
 			epoch = 0
@@ -221,16 +246,19 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		f := h.updateFacts(func(f *facts) { f.epoch, f.drained = epoch, drained })
 		previous := s.phase
 		h.apply(&s, s.step(f, time.Now()))
+		if !time.Now().Before(h.nextCheck) {
+			h.check(s.phase)
+		}
 
-		var timer <-chan time.Time
+		wait := time.Until(h.nextCheck)
 		switch {
 		case s.phase != previous:
 			continue // the same facts may allow a step in the new phase
 		case s.isMoving():
 			h.askNeeded.Ring()
-			timer = time.After(pollInterval)
+			wait = pollInterval
 		case s.isLive(time.Now()):
-			timer = time.After(lifetime - time.Since(s.setAt)) // so that the status shows when the address expires
+			wait = min(wait, lifetime-time.Since(s.setAt)) // so that the status shows when the address expires
 		}
 		select {
 		case <-ctx.Done():
@@ -240,8 +268,22 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 			leaving = nil
 		case <-changed:
 		case <-h.factsChanged:
-		case <-timer:
+		case <-time.After(wait):
 		}
+	}
+}
+
+// check publishes whether the machine could hold the address now, and sets the time of the next check. A standby
+// checks too, so that the monitor knows which node could take the address over.
+func (h *Holder) check(phase protocol.AddressState) {
+	if h.changeErr != nil && phase == protocol.AddressAbsent {
+		h.changeErr = h.machine.Prepare() // No renewal follows that could clear the error.
+	}
+	h.checkErr = h.machine.Check()
+	h.publishTrouble(cmp.Or(h.checkErr, h.changeErr))
+	h.nextCheck = time.Now().Add(checkInterval)
+	if h.checkErr != nil && phase == protocol.AddressHeld {
+		h.nextCheck = time.Now().Add(recheckInterval)
 	}
 }
 
@@ -264,37 +306,42 @@ func (h *Holder) apply(s *state, e effects) {
 		}
 	}
 	if e.announce {
-		err = errors.Join(err, h.machine.Announce())
+		if announceErr := h.machine.Announce(); announceErr != nil {
+			// The next renewal announces again. Otherwise its success would clear the error.
+			s.announcedAt = time.Time{}
+			err = errors.Join(err, announceErr)
+		}
 	}
 	if e.remove {
 		h.conns.Close()
 		err = h.machine.Remove()
 	}
-	if e != (effects{}) {
-		h.publishTrouble(err)
+	if err != nil || e.set { // A release does not show that the address could be set again.
+		h.changeErr = err
+		h.publishTrouble(cmp.Or(h.checkErr, h.changeErr))
 	}
 	h.publishState(s.reportedPhase(time.Now()))
 }
 
 // publishState stores the state in the status, and logs the changes that matter to an operator.
-func (h *Holder) publishState(next wire.AddressState) {
+func (h *Holder) publishState(next protocol.AddressState) {
 	status := h.Status()
 	switch was := status.State; {
 	case next == was:
 		return
-	case next == wire.AddressHeld:
+	case next == protocol.AddressHeld:
 		h.log.Info().Msg("took the virtual address")
-	case was == wire.AddressHeld && next == wire.AddressAwaited:
+	case was == protocol.AddressHeld && next == protocol.AddressAwaited:
 		h.log.Warn().Msg("lost the virtual address: it could not be renewed")
-	case was == wire.AddressReleasing:
+	case was == protocol.AddressReleasing:
 		h.log.Info().Msg("released the virtual address")
 	}
 	status.State = next
 	h.status.Store(&status)
 }
 
-// publishTrouble stores in the status why the address cannot be used. nil clears that. An error that repeats is
-// logged once.
+// publishTrouble stores in the status why the address cannot be used. nil means that it can. An error that
+// repeats is logged once.
 func (h *Holder) publishTrouble(err error) {
 	status, text := h.Status(), ""
 	if err != nil {
@@ -303,7 +350,10 @@ func (h *Holder) publishTrouble(err error) {
 	if text != status.Trouble && err != nil {
 		h.log.Error().Err(err).Msg("cannot use the virtual address, and trying again")
 	}
-	status.Trouble = text
+	if status.Trouble != "" && err == nil {
+		h.log.Info().Msg("can use the virtual address again")
+	}
+	status.Usable, status.Trouble = err == nil, text
 	h.status.Store(&status)
 }
 
@@ -355,5 +405,19 @@ func (h *Holder) askLoop(ctx context.Context, n Node) {
 		h.updateFacts(func(f *facts) { f.claim, f.askedAt = claim, asked })
 		h.factsChanged.Ring()
 		_ = wake.Sleep(ctx, pollInterval) // the select above handles the end of ctx
+	}
+}
+
+// reachLoop finds out whether the address answers this node while another node holds it. A firewall in front of the
+// address shows in no check of the holder's machine. A node that cannot use the address itself does not ask.
+func (h *Holder) reachLoop(ctx context.Context, n Node) {
+	misses := 0
+	for wake.Sleep(ctx, wake.Until(reachInterval)) == nil {
+		if h.Status().Usable && n.MissesHolder(ctx) {
+			misses++
+		} else {
+			misses = 0
+		}
+		h.unanswered.Store(misses >= protocol.ClosedAfter)
 	}
 }

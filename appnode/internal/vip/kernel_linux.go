@@ -53,16 +53,48 @@ func (k *kernel) Prepare() error {
 	return file.Close()
 }
 
-// findLink looks up the interface of the address. After an error, k.link is nil.
-func (k *kernel) findLink() error {
-	k.link = nil
+// Check implements [Machine]. It does not repeat the checks of Prepare, because a process keeps its rights.
+func (k *kernel) Check() error {
+	link, err := k.lookUpLink()
+	if errors.Is(err, netlink.ErrDumpInterrupted) { // Some address of the machine has changed meanwhile.
+		link, err = k.lookUpLink()
+	}
+	if err != nil {
+		return err // k.link stays, so that Remove still finds the address.
+	}
+	k.link = link
+	switch name, flags := link.Attrs().Name, link.Attrs().RawFlags; {
+	case flags&unix.IFF_UP == 0:
+		return fmt.Errorf("%s is down: set it up", name)
+	case flags&unix.IFF_LOWER_UP == 0:
+		return fmt.Errorf("%s has no carrier: check its cable and the switch", name)
+	case k.IP.Is6() && isIPv6Disabled(name):
+		return fmt.Errorf("IPv6 is off on %s: set its sysctl disable_ipv6 to 0", name)
+	}
+	return nil
+}
+
+// isIPv6Disabled reports whether the kernel is known to refuse IPv6 addresses on an interface.
+func isIPv6Disabled(name string) bool {
+	value, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + name + "/disable_ipv6")
+	return err == nil && string(value) != "0\n"
+}
+
+// findLink stores the interface of the address. After an error, k.link is nil.
+func (k *kernel) findLink() (err error) {
+	k.link, err = k.lookUpLink()
+	return err
+}
+
+// lookUpLink returns the interface of the address.
+func (k *kernel) lookUpLink() (netlink.Link, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
-		return wrapError("list the interfaces", err)
+		return nil, wrapError("list the interfaces", err)
 	}
 	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return wrapError("list the addresses", err)
+		return nil, wrapError("list the addresses", err)
 	}
 	interfaces := make([]netInterface, len(links))
 	for i, l := range links {
@@ -77,10 +109,10 @@ func (k *kernel) findLink() error {
 		}
 	}
 	i, err := k.chooseInterface(interfaces)
-	if err == nil {
-		k.link = links[i]
+	if err != nil {
+		return nil, err
 	}
-	return err
+	return links[i], nil
 }
 
 func prefixOf(a netlink.Addr) netip.Prefix {

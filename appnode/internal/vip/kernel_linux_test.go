@@ -2,6 +2,7 @@ package vip
 
 import (
 	"net/netip"
+	"os"
 	"runtime"
 	"slices"
 	"testing"
@@ -44,5 +45,33 @@ func TestAnAddressThatTheNodeDidNotSetStays(t *testing.T) {
 		require.NoError(t, netlink.AddrDel(link, static))
 		require.NoError(t, k.Set(lifetime))
 		require.NoError(t, k.Remove())
+	}
+}
+
+func TestCheckFollowsTheInterface(t *testing.T) {
+	runtime.LockOSThread() // never undone: the thread ends with the test
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		t.Skipf("there can be no network namespace for this test: %v", err)
+	}
+	k := &kernel{Address: Address{netip.MustParseAddr("fd00::100"), "eth0"}}
+	for range 2 { // The second interface has the same name, and another index.
+		require.ErrorContains(t, k.Check(), "no interface eth0")
+		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "switch"}
+		require.NoError(t, netlink.LinkAdd(link))
+		require.ErrorContains(t, k.Check(), "eth0 is down")
+		require.NoError(t, netlink.LinkSetUp(link))
+		require.ErrorContains(t, k.Check(), "eth0 has no carrier")
+
+		port, err := netlink.LinkByName("switch")
+		require.NoError(t, err)
+		require.NoError(t, netlink.LinkSetUp(port))
+		require.NoError(t, k.Check())
+		require.NoError(t, k.Set(lifetime))
+		require.NoError(t, k.Check(), "the address that the node has set is no conflict")
+
+		if os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) == nil { // read-only in containers
+			require.ErrorContains(t, k.Check(), "IPv6 is off on eth0")
+		}
+		require.NoError(t, netlink.LinkDel(link))
 	}
 }

@@ -2,6 +2,7 @@ package bubble
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -37,6 +38,23 @@ type lan struct {
 type kernel struct {
 	expires time.Time
 	admits  bool
+	fault   addressFault
+}
+
+// addressFault is what keeps a host from using the virtual address, or from reaching it.
+type addressFault string
+
+const (
+	noCarrier  addressFault = "eth1 has no carrier"
+	noRight    addressFault = "no right to set the address"
+	noAnnounce addressFault = "cannot send on eth1"
+	filtered   addressFault = "a firewall drops all packets to the address"
+)
+
+// isCut reports whether a host exchanges no packets that have the address. The caller holds l.mu.
+func (l *lan) isCut(host string) bool {
+	k := l.kernels[host]
+	return k != nil && (k.fault == noCarrier || k.fault == filtered)
 }
 
 // holders returns the hosts that have the address.
@@ -70,17 +88,21 @@ func (l *lan) with(fn func()) {
 // dial connects to the virtual address as a kernel does: it tries again each second. at is the host
 // that it believes to have the address; "": the one that has announced it last.
 func (l *lan) dial(ctx context.Context, at string) (net.Conn, error) {
+	return l.dialFrom(ctx, clientHost, at)
+}
+
+func (l *lan) dialFrom(ctx context.Context, from, at string) (net.Conn, error) {
 	for {
 		host, open := at, false
 		l.with(func() {
 			if at == "" {
 				host = l.cache
 			}
-			open = l.has(host) && l.kernels[host].admits
+			open = l.has(host) && l.kernels[host].admits && !l.isCut(host) && !l.isCut(from)
 		})
 		try, cancel := context.WithTimeout(ctx, time.Second)
 		if open {
-			if conn, err := l.net.Host(clientHost).Dial(try, "tcp", host+virtualPort); err == nil || try.Err() == nil {
+			if conn, err := l.net.Host(from).Dial(try, "tcp", host+virtualPort); err == nil || try.Err() == nil {
 				cancel()
 				return virtualConn{conn, l, host}, err
 			}
@@ -144,7 +166,18 @@ func (m *machine) Accept() (net.Conn, error) {
 	return virtualConn{conn, m.lan, m.host.Name()}, err
 }
 
-func (m *machine) Prepare() error { return m.Remove() }
+// failsWith returns an error if the host has this fault.
+func (m *machine) failsWith(fault addressFault) (err error) {
+	m.lan.with(func() {
+		if k := m.lan.kernels[m.host.Name()]; k != nil && k.fault == fault {
+			err = errors.New(string(fault))
+		}
+	})
+	return err
+}
+
+func (m *machine) Prepare() error { return errors.Join(m.failsWith(noRight), m.Remove()) }
+func (m *machine) Check() error   { return m.failsWith(noCarrier) }
 func (m *machine) Busy() bool     { return false }
 
 func (m *machine) Probe(context.Context) (user string, err error) {
@@ -169,6 +202,9 @@ func (m *machine) Admit(on bool) error {
 }
 
 func (m *machine) Set(lifetime time.Duration) error {
+	if err := m.failsWith(noRight); err != nil {
+		return err
+	}
 	return m.do(func(k *kernel, name string) {
 		k.expires = time.Now().Add(lifetime)
 		for host, other := range m.lan.kernels {
@@ -180,6 +216,9 @@ func (m *machine) Set(lifetime time.Duration) error {
 }
 
 func (m *machine) Announce() error {
+	if err := m.failsWith(noAnnounce); err != nil {
+		return err
+	}
 	return m.do(func(_ *kernel, name string) {
 		m.lan.cache = name
 		if name != m.lan.newest {

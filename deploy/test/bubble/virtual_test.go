@@ -59,6 +59,13 @@ func addAddress(c *cluster, l *lan) virtual {
 	l.net, l.kernels = c.net, map[string]*kernel{}
 	c.opts.node = func(name string, o *appnode.Options) {
 		o.VirtualAddress, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
+		dial := o.Network.Dial
+		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			if address == virtualAt {
+				return l.dialFrom(ctx, name, "")
+			}
+			return dial(ctx, network, address)
+		}
 	}
 	c.plainLinks()
 	for _, name := range c.names() {

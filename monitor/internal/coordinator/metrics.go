@@ -44,7 +44,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 var failoverReasons = []string{
 	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt",
 	"primary-closed", "primary-disk", "primary-busy", "primary-full",
-	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-balance", "operator",
+	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-address", "primary-balance", "operator",
 }
 
 func (m *Metrics) countFailover(f failover.Failover) {
@@ -85,6 +85,7 @@ var statusMetrics = []struct {
 	{"min_copies", "In-sync replicas that a write needs.", nil},
 	{"differing_views", "Pairs of nodes that disagree with this monitor on whether a node is up.", nil},
 	{"last_backup_timestamp_seconds", "When the last complete backup ended; 0 if none is recorded.", nil},
+	{"virtual_address_at_risk", "1 while clients of the virtual address may get no answer, now or after a failover.", nil},
 
 	{"has_primary", "1 while the map has a primary that serves.", []string{"map"}},
 	{"failover_possible", "1 while another replica would take over if the primary failed.", []string{"map"}},
@@ -145,6 +146,8 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	if view.KnowsBackups() {
 		sc.gauge("last_backup_timestamp_seconds", float64(max(0, view.LastBackup.Unix())))
 	}
+	addressRisk, _ := view.AddressRisk()
+	sc.gauge("virtual_address_at_risk", boolValue(addressRisk != ""))
 	if len(view.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)

@@ -311,7 +311,7 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
 	v.VirtualAddress = hb.message.VirtualAddress
 	if v.State == protocol.StateUnreachable {
-		v.VirtualAddress.State = wire.AddressAbsent // The node's last report is out of date.
+		v.VirtualAddress.State = protocol.AddressAbsent // The node's last report is out of date.
 	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees

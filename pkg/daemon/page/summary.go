@@ -28,6 +28,7 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			tooFewCopies++
 		}
 	}
+	addressRisk, addressLost := c.AddressRisk()
 	switch all := len(v.Maps); {
 	case c.Cluster == "":
 		return Failure, sentence(cmp.Or(c.Unknown, wire.NotKnown))
@@ -47,6 +48,8 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 		return Failure, v.subjectPhrase(unserved, "has", "have") + " no primary that is known to serve."
 	case refusing > 0:
 		return Failure, v.subjectPhrase(refusing, "refuses", "refuse") + " writes."
+	case addressLost && may.All:
+		return Failure, v.servedClause() + ", but " + addressRisk + "."
 	case c.ByNode != "":
 		return Warning, "No monitor answers " + c.ByNode +
 			", so it does not know whether a failover is possible. The rest is what it has heard itself."
@@ -54,6 +57,8 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 		return Warning, v.servedClause() + ", but no failover is possible for " + v.objectPhrase(noFailover, "any") + " now."
 	case tooFewCopies > 0:
 		return Warning, v.servedClause() + ", but copies are missing for " + v.objectPhrase(tooFewCopies, "all") + "."
+	case addressRisk != "" && may.All:
+		return Warning, v.servedClause() + ", but " + addressRisk + "."
 	case noFailover > 0:
 		return v.healthByProblems(), v.servedClause() +
 			". One copy of each is wanted, so there may be no node that could take over."

@@ -222,8 +222,12 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 		protocol.StateFenced, protocol.StateMaintenance:
 		out.Health = Warning
 	}
-	if address := n.HeldAddress(); address != "" {
+	if address := n.HeldAddress(); address != "" && n.VirtualAddress.Trouble == "" {
 		out.State += ", has " + address
+	}
+	if n.VirtualAddress.Trouble != "" && out.Health != Failure {
+		out.State += ", cannot use the virtual address"
+		out.Health = Warning
 	}
 	if n.Closed != "" {
 		out.Health = Failure

@@ -192,6 +192,8 @@ func (f *facts) describeLoss(candidate string) string {
 	switch primary := f.primaryName(); {
 	case primary == "":
 		return "nothing: there is no primary"
+	case candidate != "" && f.wouldLackAddress(f.candidate):
+		return "nothing: " + candidate + " holds every acknowledged write, but could not take the virtual address now"
 	case candidate != "":
 		return "nothing: " + candidate + " holds every acknowledged write"
 	case len(standbys) > 0:

@@ -29,6 +29,8 @@ type facts struct {
 	serving       bool               // that boot reports that it serves in the present epoch
 	// notServingSince is since when the primary has accepted its epoch without serving. Otherwise it is zero.
 	notServingSince time.Time
+	// noAddressSince is since when the primary has served, and could not use the virtual address. Otherwise it is zero.
+	noAddressSince time.Time
 
 	// cause names the rule that says why the primary must be replaced: it cannot serve, or a standby relieves it. It is
 	// empty if the primary can stay.
@@ -57,6 +59,7 @@ func (m *Monitor) facts(id protocol.MapID, now time.Time) *facts {
 	accepted := f.sameBoot && f.primaryReport.Epoch == f.config.Epoch
 	f.serving = accepted && f.primaryReport.Serving
 	f.notServingSince = sinceWhen(accepted && !f.serving, f.watched.notServingSince, now)
+	f.noAddressSince = sinceWhen(f.serving && f.hasAddressTrouble(f.primary), f.watched.noAddressSince, now)
 
 	f.ahead = f.findNodeAhead()
 	f.behindSince = sinceWhen(f.ahead != nil, f.watched.behindSince, now)
@@ -252,8 +255,8 @@ func (f *facts) isReachedByMore(w *watchedNode) bool {
 	return len(failing) < len(f.primary.closedTo())
 }
 
-// wasRelieved reports whether a closed or full primary of the map was replaced within reliefInterval. The time is from
-// the monitor that led then, whose clock may be ahead of this one's.
+// wasRelieved reports whether a primary of the map was replaced within reliefInterval because it was closed, full, or
+// without the virtual address. The time is from the monitor that led then, whose clock may be ahead of this one's.
 func (f *facts) wasRelieved() bool {
 	return !f.config.Relieved.IsZero() && f.now.Sub(f.config.Relieved).Abs() < reliefInterval
 }

@@ -62,14 +62,17 @@ func (d *decision) setFirstMembers() {
 	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "born with "+strings.Join(names, ", "), nodes...)})
 }
 
-// promoteFirst promotes the first available member by name. One with priority 0 is chosen only if there is no other.
+// promoteFirst promotes the first available member by name. One with priority 0 is chosen only if there is no other,
+// and so is one that cannot use the virtual address.
 func (d *decision) promoteFirst() {
 	f := d.facts
 	usable := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
 		return !f.config.IsMember(w.entry.UUID) || w.report.Map(f.id).IsCorrupt()
 	})
 	if len(usable) > 0 {
-		w := slices.MinFunc(usable, zeroPriorityLast)
+		w := slices.MinFunc(usable, func(a, b *watchedNode) int {
+			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasAddressTrouble(a)), oneIf(f.hasAddressTrouble(b))))
+		})
 		d.propose(registry.Command{Promote: &registry.Promote{
 			Map: f.id, Version: f.config.Version, Primary: w.boot(), Reason: w.name + " is the first primary",
 		}})
@@ -89,12 +92,14 @@ func (f *facts) availableNodes() []*watchedNode {
 }
 
 // spares returns the healthy nodes that could become members: those with the fewest copies first, then by name. Nodes
-// with priority 0 come last.
+// with priority 0 come last. For the default map, those that can hold the virtual address come first.
 func (f *facts) spares() []*watchedNode {
 	spares := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
 		return f.config.IsMember(w.entry.UUID) || w.whyUnhealthyOrFull(f.id, f.now) != ""
 	})
-	slices.SortStableFunc(spares, func(a, b *watchedNode) int { return cmp.Or(zeroPriorityLast(a, b), f.byCopies(a, b)) })
+	slices.SortStableFunc(spares, func(a, b *watchedNode) int {
+		return cmp.Or(zeroPriorityLast(a, b), f.addressHoldersFirst(a, b), f.byCopies(a, b))
+	})
 	return spares
 }
 
@@ -272,6 +277,9 @@ func (p *placement) balanceTarget() *watchedNode {
 	if len(f.config.Members) != p.want || len(f.config.InSync) < p.want || from == nil || to == nil {
 		return nil
 	}
+	if f.wouldLackAddress(to) {
+		return nil // The next failover would lose the virtual address.
+	}
 	if zeroPriorityLast(to, from) != 0 || f.m.load[to.entry.UUID].Copies+1 >= f.m.load[from.entry.UUID].Copies {
 		return nil
 	}
@@ -279,9 +287,11 @@ func (p *placement) balanceTarget() *watchedNode {
 }
 
 // mostLoadedStandby returns the member whose node has the most copies, other than the primary. It may return nil.
+// In the default map, one that cannot hold the virtual address comes before that.
 func (p *placement) mostLoadedStandby() (standby *watchedNode) {
+	f := p.facts
 	for _, w := range p.members {
-		if w != p.facts.primary && (standby == nil || p.facts.byCopies(w, standby) > 0) {
+		if w != f.primary && (standby == nil || cmp.Or(f.addressHoldersFirst(w, standby), f.byCopies(w, standby)) > 0) {
 			standby = w
 		}
 	}

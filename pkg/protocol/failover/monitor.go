@@ -11,6 +11,7 @@
 //   - rules.go: the table that chooses an action by the facts.
 //   - promote.go: which replica takes over, and the report of a failover.
 //   - switchover.go: planned changes of the primary.
+//   - virtual.go: what the virtual address means for the default map.
 //   - members.go: which nodes have a copy of a map.
 //   - orders.go: the checks of operators' orders.
 //   - oldcopy.go: how an old copy of the registry is marked as one.
@@ -462,7 +463,7 @@ type watchedMap struct {
 	finishedVersion protocol.Version // the map's version when the change finished
 
 	// These are the facts of the same names, as of the last decision.
-	notServingSince, behindSince time.Time
+	notServingSince, behindSince, noAddressSince time.Time
 
 	committed protocol.Position // the highest position that any node has reported as committed
 	growth    journalGrowth
@@ -473,6 +474,7 @@ func (w *watchedMap) addDeadlines(d *deadlines, cfg Config) {
 	d.addAfter(w.proposedAt, cfg.ProposalTimeout)
 	d.addAfter(w.notServingSince, cfg.TakeoverTimeout)
 	d.addAfter(w.behindSince, cfg.ProposalTimeout)
+	d.addAfter(w.noAddressSince, addressDelay)
 	d.add(w.backoff.until)
 	if w.finished != nil {
 		d.addAfter(w.finished.Serving, firstAnswerTimeout)

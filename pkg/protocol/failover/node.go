@@ -52,6 +52,8 @@ type watchedNode struct {
 	stalledAt  time.Time // when it last reported a write that took StallTimeout or longer
 	fullSince  time.Time // since when it has reported a full disk; zero if the disk has room
 	impairedAt time.Time // when it last reported a full disk, or failed a reach check
+
+	addressUnusableAt time.Time // when it last reported a virtual address that it could not hold
 }
 
 // Heard handles a heartbeat. It returns an error if the node is refused: a node of another cluster, a boot that was
@@ -151,6 +153,7 @@ func (w *watchedNode) handleReport(report protocol.NodeReport, now time.Time) {
 	w.clearFailure()
 	w.spareRequested = false
 	w.noteDisk(now)
+	w.noteAddress(now)
 	m.upkeep.notePositions(report, now)
 	if w.claim != nil {
 		w.claim.confirmed = false // The registered process is still running, or was a moment ago.
@@ -182,6 +185,7 @@ func (w *watchedNode) hasNews(report protocol.NodeReport) bool {
 		report.State != old.State || report.Stopping != old.Stopping || report.Disk.Full != old.Disk.Full ||
 		isStalled(report) || isStalled(old) ||
 		!slices.Equal(report.Closed, old.Closed) ||
+		report.VirtualAddress != old.VirtualAddress ||
 		w.m.reg.Stamps.Knows(report.Stamp) != w.m.reg.Stamps.Knows(old.Stamp)
 }
 
@@ -246,6 +250,7 @@ func (w *watchedNode) addDeadlines(d *deadlines) {
 	d.addAfter(w.fullSince, w.fullDiskDelay())
 	d.addAfter(w.impairedAt, w.recoveryDelay())
 	d.addAfter(w.stalledAt, reliefInterval)
+	d.addAfter(w.addressUnusableAt, addressDelay)
 	if w.down {
 		d.addAfter(later(w.silentSince, w.m.startedAt), time.Duration(w.m.reg.Settings.ReplaceAfter))
 		d.addAfter(w.forgetProposedAt, w.m.cfg.ProposalTimeout)

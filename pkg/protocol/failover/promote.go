@@ -70,7 +70,7 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyN
 }
 
 // penalties returns what speaks against a candidate, the most important first. Lower is better.
-func (f *facts) penalties(w *watchedNode) [6]int {
+func (f *facts) penalties(w *watchedNode) [7]int {
 	p := f.primary
 	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
 	silentSincePrimaryFailed := p != nil && p.down && w.heardAt.Before(p.suspectedAt.Add(-reportSkew))
@@ -83,6 +83,8 @@ func (f *facts) penalties(w *watchedNode) [6]int {
 		oneIf(w == p),
 		// It may have failed together with the primary.
 		oneIf(silentSincePrimaryFailed),
+		// Clients of the virtual address would get no answer. In other maps, and without an address, all are equal.
+		oneIf(!f.canHoldAddress(w)),
 		-w.entry.Priority,
 		f.m.load[w.entry.UUID].Primaries,
 	}
@@ -146,7 +148,7 @@ func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID)
 		Down:     down,
 		Unfit:    unfit,
 		Placed:   report.Cause == causeOperator,
-		Relieves: report.Cause == causeClosed || report.Cause == causeFull,
+		Relieves: report.Cause == causeClosed || report.Cause == causeFull || report.Cause == causeAddress,
 		Reason:   fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})
 }

@@ -21,6 +21,7 @@ const (
 	causeStopping    = "primary-stopping"
 	causeMaintenance = "primary-maintenance"
 	causeLeaving     = "primary-leaving"
+	causeAddress     = "primary-address"
 	causeBalance     = "primary-balance"
 )
 
@@ -241,6 +242,9 @@ func Rules() []Rule {
 		switchoverRule(causeLeaving,
 			"the primary is not a member any more, and a standby can take over",
 			"begin a switchover to it"),
+		switchoverRule(causeAddress,
+			"the primary of the map default has been unable to use the virtual address for 3 s, and a standby can",
+			"begin a switchover to it, at most once in ten minutes"),
 
 		// The members change: see members.go.
 		membersRule(ruleWanted,
@@ -337,6 +341,7 @@ type decision struct {
 func (d *decision) rememberTimes() {
 	f := d.facts
 	f.watched.notServingSince, f.watched.behindSince = f.notServingSince, f.behindSince
+	f.watched.noAddressSince = f.noAddressSince
 	accepted := f.sameBoot && f.primaryReport.Epoch >= f.config.Epoch
 	if report := f.watched.report; report.isCommitted() && report.Accepted.IsZero() && accepted {
 		report.Accepted = f.now

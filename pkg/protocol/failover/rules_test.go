@@ -292,6 +292,7 @@ func TestEveryRuleIsReached(t *testing.T) {
 		n, _, err := f.m.Override(Order{To: "B", Reason: "it burnt"}, true, f.now)
 		f.orders(n, err)
 	})
+	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.plugs("B"); f.unplugs("A"); f.passes(addressDelay) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["B"].Stopping = true })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Stopping = true })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { require.NoError(t, f.applies(registrytest.Maintenance("A", true))) })

@@ -248,6 +248,7 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, whyWaits string) {
 		return plan{}, nil, ""
 	}
 	p.kind = registry.KindSwitchover
+	target := f.switchoverTarget
 	switch w := f.primary; {
 	case w.report.Stopping:
 		p.cause, p.reason = causeStopping, w.name+" is stopping"
@@ -257,10 +258,13 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, whyWaits string) {
 		p.cause, p.reason = causeLeaving, w.name+" is a follower"
 	case !f.config.IsMember(w.entry.UUID):
 		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
+	case f.hasLostAddress():
+		p.cause, p.reason = causeAddress, w.name+" cannot use the virtual address"
+		target = f.addressTarget
 	default:
 		return plan{}, nil, ""
 	}
-	to, why := f.switchoverTarget()
+	to, why := target()
 	if to == nil {
 		return p, nil, fmt.Sprintf("%s, and no standby can take over: %s", p.reason, why)
 	}

@@ -153,17 +153,16 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6)),
 		},
 		Encryption: &wire.Encryption{Expires: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)},
-		VirtualAddress: wire.VirtualAddress{
-			Address: strings.Repeat("ffff:", 7) + "ffff",
-			State:   wire.AddressReleasing,
-			Trouble: strings.Repeat("<", protocol.MaxTrouble),
-		},
 		NodeReport: protocol.NodeReport{
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0),
 			State: protocol.StatePrimaryAlone, Follower: true, Program: program(), Level: program().Level,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
 			Stamp:  protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
+			VirtualAddress: protocol.VirtualAddress{
+				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.AddressReleasing,
+				Usable: true, Trouble: strings.Repeat("<", protocol.MaxTrouble), Unanswered: true,
+			},
 		},
 	}
 	for name, n := range reg.Nodes {

@@ -48,6 +48,7 @@ var (
 		s.Paused = true
 		return s
 	}()
+	virtual    = protocol.VirtualAddress{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true, Trouble: "send on eth0: network is down", Unanswered: true}
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
@@ -90,9 +91,9 @@ func examples() map[string]any {
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
-			VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"},
 			NodeReport: protocol.NodeReport{
-				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
+				VirtualAddress: virtual,
+				Cluster:        "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
 				Program: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
@@ -132,7 +133,7 @@ func examples() map[string]any {
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"}, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: virtual, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Refused:  []Witness{witness},
 			Settings: settings,

@@ -34,8 +34,6 @@ type Heartbeat struct {
 	AllowKill bool `json:"allow_kill,omitempty"`
 	// Encryption is nil without a secret.
 	Encryption *Encryption `json:"encryption,omitempty"`
-	// VirtualAddress is also read by other nodes, to see whether the address is free before they take it.
-	VirtualAddress VirtualAddress `json:"virtual_address,omitzero"`
 }
 
 // Encryption describes the encryption of a process that has a secret. Messages of other processes have nil.
@@ -67,25 +65,6 @@ func (e *Encryption) CertificateProblem(name string, now time.Time) string {
 	}
 	return "the -tls-cert of " + name + " expires on " + date + ": renew the file"
 }
-
-// VirtualAddress is the state of the virtual address at a node that runs with -virtual-address.
-type VirtualAddress struct {
-	Address string       `json:"address"` // without a port
-	State   AddressState `json:"state,omitempty"`
-	// Trouble says why the node cannot use the address. It is cut to about [protocol.MaxTrouble] bytes.
-	Trouble string `json:"trouble,omitempty"`
-}
-
-// AddressState is what a node does with its virtual address.
-type AddressState string
-
-// The states of a virtual address at a node.
-const (
-	AddressAbsent    AddressState = ""
-	AddressAwaited   AddressState = "awaited" // the node is the primary, and waits until no other node has it
-	AddressHeld      AddressState = "held"
-	AddressReleasing AddressState = "releasing" // the node still has it, and drains its connections
-)
 
 // Assignment is the registry's state for the nodes. Monitors send it in answer to heartbeats, and at once when the
 // configuration of a map changes.

@@ -126,14 +126,13 @@ func (c Cluster) AddressHolders() string {
 	return strings.Join(held, "; ")
 }
 
-// AddressProblems returns a sentence for each node that could not take the virtual address. The address of the first
-// node that has one counts as the cluster's.
+// AddressProblems returns a sentence for each node that could not take the virtual address, or gets no answer there.
 func (c Cluster) AddressProblems() (all []string) {
-	first := slices.IndexFunc(c.Nodes, func(n NodeView) bool { return n.VirtualAddress.Address != "" })
-	if first < 0 {
+	name, address := c.virtualAddress()
+	if address == "" {
 		return nil
 	}
-	name, address := c.Nodes[first].Name, c.Nodes[first].VirtualAddress.Address
+	primary, next := c.defaultRoles()
 	for _, n := range c.Nodes {
 		switch v := n.VirtualAddress; {
 		case n.State == protocol.StateUnreachable || n.Removed:
@@ -141,9 +140,67 @@ func (c Cluster) AddressProblems() (all []string) {
 			all = append(all, fmt.Sprintf("%s cannot use the virtual address %s: %s", n.Name, v.Address, v.Trouble))
 		case v.Address != address && (v.Address != "" || c.mayLeadDefault(n)):
 			all = append(all, fmt.Sprintf("%s would not take the virtual address %s of %s: start it with the same -virtual-address", n.Name, address, name))
+		case n.misses(primary):
+			all = append(all, fmt.Sprintf("%s gets no answer at the virtual address %s, which %s has. "+
+				"It is not known which of them is at fault, so nothing moves: check the firewalls and the network of both. "+
+				"If clients get no answer either, use client -switchover", n.Name, address, primary.Name))
 		}
 	}
+	if primary.VirtualAddress.Trouble != "" && next.VirtualAddress.Usable && next.VirtualAddress.Address == address {
+		all = append(all, next.Name+" could hold the virtual address. It takes over after 3 s, "+
+			"but at most once in ten minutes: client -switchover does not wait for that")
+	}
 	return all
+}
+
+// AddressRisk returns a clause if clients of the virtual address may get no answer, now or after a failover. Otherwise
+// it returns "". lost is true if the primary itself says that it cannot use the address.
+func (c Cluster) AddressRisk() (clause string, lost bool) {
+	_, address := c.virtualAddress()
+	primary, next := c.defaultRoles()
+	lacks := func(n NodeView) bool {
+		return n.Name != "" && (n.VirtualAddress.Address != address || n.VirtualAddress.Trouble != "")
+	}
+	switch {
+	case lacks(primary):
+		return primary.Name + " cannot use the virtual address " + address, primary.VirtualAddress.Trouble != ""
+	case slices.ContainsFunc(c.Nodes, func(n NodeView) bool { return n.misses(primary) }):
+		return "it is not known whether clients reach the virtual address " + address, false
+	case lacks(next):
+		return fmt.Sprintf("if %s failed now, %s would take over without the virtual address %s",
+			primary.Name, next.Name, address), false
+	}
+	return "", false
+}
+
+// virtualAddress returns the cluster's virtual address, and a node that has it in its flags. That is the primary of the
+// default map, or else the first node with one. The address is "" if the cluster uses none.
+func (c Cluster) virtualAddress() (node, address string) {
+	if primary, _ := c.defaultRoles(); primary.VirtualAddress.Address != "" {
+		return primary.Name, primary.VirtualAddress.Address
+	}
+	for _, n := range c.Nodes {
+		if n.VirtualAddress.Address != "" {
+			return n.Name, n.VirtualAddress.Address
+		}
+	}
+	return "", ""
+}
+
+// defaultRoles returns the primary of the default map, and the node that would take over. Each is zero if there is
+// none, or if it is not reachable.
+func (c Cluster) defaultRoles() (primary, next NodeView) {
+	i := slices.IndexFunc(c.Maps, func(m MapView) bool { return m.Map == protocol.DefaultMap })
+	for _, n := range c.Nodes {
+		switch {
+		case i < 0 || n.State == protocol.StateUnreachable:
+		case n.Name == c.Maps[i].Primary:
+			primary = n
+		case n.Name == c.Maps[i].Failover.Candidate:
+			next = n
+		}
+	}
+	return primary, next
 }
 
 // mayLeadDefault reports whether a node is the primary of the default map, or could take over now.
@@ -250,28 +307,28 @@ type FailoverView struct {
 
 // NodeView is one node as the monitor sees it.
 type NodeView struct {
-	Name           string            `json:"name"`
-	UUID           protocol.UUID     `json:"uuid"`
-	Boot           protocol.Boot     `json:"boot"`
-	Address        string            `json:"address"`
-	Program        protocol.Program  `json:"program,omitzero"`
-	State          protocol.State    `json:"state"`
-	Maintenance    bool              `json:"maintenance"`
-	Removed        bool              `json:"removed,omitempty"` // removed by an operator
-	Follower       bool              `json:"follower,omitempty"`
-	NotFollowing   string            `json:"not_following,omitempty"` // why it cannot be registered as a follower
-	Closed         string            `json:"closed,omitempty"`        // set if no process can connect to it
-	Maps           []NodeMapView     `json:"maps"`
-	HeartbeatAgeMS int64             `json:"heartbeat_age_ms"` // -1: none yet
-	Heartbeats     uint64            `json:"heartbeats"`       // received here since the node's start
-	Requests       Latencies         `json:"requests"`         // answered since the node's start
-	AllowKill      bool              `json:"allow_kill,omitempty"`
-	ClockSkewMS    int64             `json:"clock_skew_ms"`
-	Disk           protocol.Disk     `json:"disk"`
-	Sees           map[string]string `json:"sees"`
-	Monitors       int               `json:"monitors"` // how many its flag -monitors lists
-	Encryption     *Encryption       `json:"encryption,omitempty"`
-	VirtualAddress VirtualAddress    `json:"virtual_address,omitzero"`
+	Name           string                  `json:"name"`
+	UUID           protocol.UUID           `json:"uuid"`
+	Boot           protocol.Boot           `json:"boot"`
+	Address        string                  `json:"address"`
+	Program        protocol.Program        `json:"program,omitzero"`
+	State          protocol.State          `json:"state"`
+	Maintenance    bool                    `json:"maintenance"`
+	Removed        bool                    `json:"removed,omitempty"` // removed by an operator
+	Follower       bool                    `json:"follower,omitempty"`
+	NotFollowing   string                  `json:"not_following,omitempty"` // why it cannot be registered as a follower
+	Closed         string                  `json:"closed,omitempty"`        // set if no process can connect to it
+	Maps           []NodeMapView           `json:"maps"`
+	HeartbeatAgeMS int64                   `json:"heartbeat_age_ms"` // -1: none yet
+	Heartbeats     uint64                  `json:"heartbeats"`       // received here since the node's start
+	Requests       Latencies               `json:"requests"`         // answered since the node's start
+	AllowKill      bool                    `json:"allow_kill,omitempty"`
+	ClockSkewMS    int64                   `json:"clock_skew_ms"`
+	Disk           protocol.Disk           `json:"disk"`
+	Sees           map[string]string       `json:"sees"`
+	Monitors       int                     `json:"monitors"` // how many its flag -monitors lists
+	Encryption     *Encryption             `json:"encryption,omitempty"`
+	VirtualAddress protocol.VirtualAddress `json:"virtual_address,omitzero"`
 }
 
 // Describe returns the state of a node or of one of its replicas as text, followed by the node's special conditions in
@@ -298,10 +355,16 @@ func (n NodeView) Describe(state protocol.State) string {
 
 // HeldAddress returns the virtual address that the node has now, or "".
 func (n NodeView) HeldAddress() string {
-	if v := n.VirtualAddress; v.State == AddressHeld || v.State == AddressReleasing {
+	if v := n.VirtualAddress; v.State == protocol.AddressHeld || v.State == protocol.AddressReleasing {
 		return v.Address
 	}
 	return ""
+}
+
+// misses reports whether the node gets no answer at the virtual address, and no known fault of the primary explains that.
+func (n NodeView) misses(primary NodeView) bool {
+	return n.VirtualAddress.Unanswered && n.State != protocol.StateUnreachable && n.Name != primary.Name &&
+		primary.VirtualAddress.State == protocol.AddressHeld && primary.VirtualAddress.Usable && primary.Closed == ""
 }
 
 // NodeMapView is one replica as the monitor sees it.

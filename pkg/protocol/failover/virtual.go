@@ -1,0 +1,85 @@
+package failover
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/protocol"
+)
+
+// The virtual address follows the primary of the default map. A primary may be unable to use it: it lacks the rights,
+// or the cable to the clients' network is pulled, while heartbeats and records go over another one. Then the map is
+// served, but no client of the address gets an answer.
+//
+// Each node reports whether it could hold the address. The monitor uses that in two ways:
+//   - A primary that has been unable for addressDelay hands over to a standby that has been able for as long. The
+//     primary still works, so this is a switchover. It counts as a relief, and there is one per reliefInterval.
+//     Otherwise a fault that shows only at the holder would move the map back and forth.
+//   - Wherever the monitor chooses a node for the default map, it prefers one that can hold the address.
+//
+// Only what a node says about its own machine counts. A standby that gets no answer at the address may be at fault
+// itself, and a handover would then take the address from all clients. A node that says nothing neither loses the map
+// nor gets it by a handover. See "The virtual address" in ../DESIGN.md.
+
+// addressDelay is how long a primary must have been unable to use the virtual address, and a standby able to. A switch
+// that restarts takes the carrier from both nodes, and they notice its loss and its return at different times.
+const addressDelay = 3 * time.Second
+
+// noteAddress remembers what the node's newest report says about the virtual address.
+func (w *watchedNode) noteAddress(now time.Time) {
+	if v := w.report.VirtualAddress; v.Address != "" && !v.Usable {
+		w.addressUnusableAt = now
+	}
+}
+
+// hasAddressTrouble reports whether this is the default map, and the node says that it cannot use the virtual address.
+func (f *facts) hasAddressTrouble(w *watchedNode) bool {
+	return f.id == protocol.DefaultMap && w.report.VirtualAddress.Trouble != ""
+}
+
+// canHoldAddress reports whether this is the default map, and the node says that it could hold the virtual address. If
+// the primary has one, it must be the same: clients know no other.
+func (f *facts) canHoldAddress(w *watchedNode) bool {
+	v := w.report.VirtualAddress
+	if f.id != protocol.DefaultMap || !v.Usable {
+		return false
+	}
+	return f.primary == nil || cmp.Or(f.primary.report.VirtualAddress.Address, v.Address) == v.Address
+}
+
+// wouldLackAddress reports whether the map needs a virtual address that the node cannot hold, or says nothing about.
+func (f *facts) wouldLackAddress(w *watchedNode) bool {
+	hasAddress := func(member *watchedNode) bool {
+		return f.config.IsMember(member.entry.UUID) && member.report.VirtualAddress.Address != ""
+	}
+	return f.id == protocol.DefaultMap && !f.canHoldAddress(w) && slices.ContainsFunc(f.m.registered, hasAddress)
+}
+
+// addressHoldersFirst orders nodes that can hold the virtual address before the others.
+func (f *facts) addressHoldersFirst(a, b *watchedNode) int {
+	return cmp.Compare(oneIf(f.canHoldAddress(b)), oneIf(f.canHoldAddress(a)))
+}
+
+// hasLostAddress reports whether the primary has served for addressDelay without being able to use the virtual address.
+func (f *facts) hasLostAddress() bool {
+	return !f.noAddressSince.IsZero() && f.now.Sub(f.noAddressSince) >= addressDelay
+}
+
+// addressTarget returns the standby that takes over from a primary without the virtual address, or why there is none.
+func (f *facts) addressTarget() (*watchedNode, string) {
+	switch {
+	case f.m.reg.Settings.Paused:
+		return nil, whyPaused
+	case f.wasRelieved():
+		return nil, "a primary of the map was relieved less than ten minutes ago: client -switchover does not wait for that"
+	}
+	candidates, whyNone := f.candidates(false)
+	for _, w := range candidates {
+		recovered := f.now.Sub(w.addressUnusableAt) >= addressDelay
+		if f.canHoldAddress(w) && recovered && w.whyLastChoice(f.config) == "" {
+			return w, ""
+		}
+	}
+	return nil, cmp.Or(whyNone, "none is well and says that it could hold the address")
+}

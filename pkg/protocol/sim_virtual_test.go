@@ -1,0 +1,81 @@
+package protocol_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// TestSimulationWithAnAddress adds a virtual address to the simulation. Its cables are pulled among all other faults.
+// The checker fails at a second handover, because no run lasts ten minutes.
+func TestSimulationWithAnAddress(t *testing.T) {
+	testsize.FullOnly(t)
+	handovers := 0
+	for seed := range uint64(8) {
+		w := newWorld(seed, false, nil)
+		rng := rand.New(rand.NewPCG(seed, 40))
+		w.planCables(rng)
+		w.play()
+		handovers += w.unplugPrimary(rng)
+		require.Empty(t, w.check.broken, "seed %d", seed)
+	}
+	require.Positive(t, handovers, "the worlds are too tame to show anything")
+}
+
+func (w *world) plug(n *node, in bool) {
+	v := protocol.VirtualAddress{Address: "10.0.0.100", Usable: in}
+	if !in {
+		v.Trouble = "no carrier"
+	}
+	w.virtual[n.name] = v
+}
+
+// planCables pulls and plugs cables at random, until the faults end.
+func (w *world) planCables(rng *rand.Rand) {
+	w.virtual = map[string]protocol.VirtualAddress{}
+	w.every(time.Second, func() bool {
+		for _, n := range w.nodes {
+			if _, known := w.virtual[n.name]; w.calm || !known || rng.IntN(4) == 0 {
+				w.plug(n, w.calm || rng.IntN(2) == 0)
+			}
+		}
+		return !w.calm
+	})
+}
+
+// unplugPrimary pulls the cables of the primary and of some other nodes, in a cluster that is well. A standby with a
+// cable must take over, once. It returns the number of handovers.
+func (w *world) unplugPrimary(rng *rand.Rand) int {
+	w.runUntil(w.now.Add(time.Second))
+	if w.check.broken != "" || w.whole() != "" {
+		return 0
+	}
+	before := w.reg.Maps[0]
+	for _, n := range w.nodes {
+		w.plug(n, !n.is(before.Primary.UUID) && rng.IntN(4) > 0)
+	}
+	canHold := func(u protocol.UUID) bool { return w.virtual[w.reg.NameOf(u)].Usable }
+	better := before.Relieved.IsZero() && slices.ContainsFunc(before.InSync, canHold)
+	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, and then the 3 s begin anew.
+	after := w.reg.Maps[0]
+	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
+		w.check.fail(w, "a standby could take the address: %v, but: %+v", better, w.monitor.core.Prospect(0, w.now))
+	}
+	if !better {
+		return 0
+	}
+	for _, n := range w.nodes {
+		w.plug(n, !n.is(after.Primary.UUID))
+	}
+	w.runUntil(w.now.Add(4 * time.Second))
+	if w.reg.Maps[0].Primary != after.Primary {
+		w.check.fail(w, "the fault moved along with the address, and drives the map back")
+	}
+	return 1
+}
