@@ -233,6 +233,9 @@ func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 // whyUnready returns what keeps a node from being ready, or "". Spare copies and those of a follower do not count,
 // because no write waits for them.
 func whyUnready(hb wire.Heartbeat) string {
+	if why := hb.Disk.WhyFailed(hb.Name); why != "" {
+		return why
+	}
 	for _, m := range hb.Maps {
 		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateFollower {
 			return fmt.Sprintf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)

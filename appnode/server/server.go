@@ -64,7 +64,7 @@ const (
 //	proposer         node.sendProposals      sends requests to change an in-sync set
 //	peers            peerWatcher.Run         polls the other nodes
 //	members          node.informMembers      sends the registry's state to members that do not follow
-//	disk probe       node.probeDisk          detects a stalled disk, or a deleted data directory
+//	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
 //	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
 //	end              node.stopAfterHandOver  hands the roles over, and then stops the others
 //
@@ -295,8 +295,8 @@ func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 	}
 }
 
-// probeDisk writes a small file in every interval, so that a stalled disk is detected even if clients do not
-// write. The heartbeats only read how long that write has been waiting, so they never wait for the disk.
+// probeDisk writes a small file in every interval, so that a stalled or failed disk is detected even if clients do
+// not write. The heartbeats only read the state of the probe, so they never wait for the disk.
 //
 // Each round also checks that the data directory is still in its place, lets replicas find out that a full disk has
 // space again, and refills the reserve of disk space.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -33,7 +34,7 @@ type diskProbe struct {
 	logFile string                // the path of the registry's log
 	logInfo fs.FileInfo           // logFile as the probe first found it, or nil
 	reserve *disk.Reserve         // the disk space that is kept for the registry
-	err     atomic.Pointer[error] // the result of the last probe
+	err     atomic.Pointer[error] // the result of the last probe that had a file descriptor
 }
 
 func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
@@ -46,8 +47,8 @@ func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
 	}
 }
 
-// Run probes the disk until ctx ends, and calls failed after each failed probe. A full disk is no failure while the
-// reserve has enough space for a failover.
+// Run probes the disk until ctx ends, and calls failed after each probe that leaves an error in Err. A full disk is no
+// error while the reserve has enough space for a failover. Nor is a lack of file descriptors: the log is open already.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
 	for {
 		err := d.Write(make([]byte, probeBytes), d.prepare)
@@ -59,9 +60,13 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 			log.Error().Err(err).Msg("the disk is full, and only the registry's reserve is left: make room")
 			err = nil
 		}
-		d.err.Store(&err)
-		if err != nil {
-			log.Error().Err(err).Msg("the disk cannot be written, so no failover is possible: make room on it")
+		if disk.IsOutOfDescriptors(err) {
+			log.Warn().Err(err).Msg("disk not probed")
+		} else {
+			d.err.Store(&err)
+		}
+		if err := d.Err(); err != nil {
+			log.Error().Err(err).Msg("the disk cannot be written, so this monitor takes no part in a failover")
 			failed()
 		}
 		select {
@@ -96,7 +101,7 @@ func (d *diskProbe) Err() error {
 		return fmt.Errorf("%s: no answer for %s", d.file, waiting.Round(time.Second))
 	}
 	if err := d.err.Load(); err != nil {
-		return *err
+		return cmp.Or(d.Failure(), *err)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/memdisk"
 )
 
 func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
@@ -64,5 +66,20 @@ func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
 		time.Sleep(probeInterval)
 		synctest.Wait()
 		require.ErrorIs(t, d.Err(), disk.ErrGone)
+	})
+}
+
+// The registry's log is open already, so a failover needs no file descriptor.
+func TestALackOfDescriptorsIsNoFailedDisk(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		d, files := newDiskProbe(dir, nil), memdisk.NewFaulty(disk.OS())
+		d.Probe = disk.NewProbe(files, d.file)
+		files.FailAlways("disk probe", syscall.EMFILE)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go func() { _ = d.Run(ctx, zerolog.Nop(), func() { t.Error("the leadership is handed over") }) }()
+		synctest.Wait()
+		require.NoError(t, d.Err())
 	})
 }

@@ -100,7 +100,11 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
 	g.Go("hook", m.newHook(o, outside, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
-		return m.disk.Run(ctx, log, func() { m.handOver(ctx, log) })
+		return m.disk.Run(ctx, log, func() {
+			// Raft ends the process if it cannot store the next term. So the others must learn the cause first.
+			m.membership.Announce(ctx)
+			m.handOver(ctx, log)
+		})
 	})
 	g.Go("leadership", func(ctx context.Context) error {
 		// A monitor that stops hands the leadership over, so that the others need not wait for an election timeout.
@@ -167,6 +171,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Program:       o.Program,
 		Dial:          o.Network.Dial,
 		Encryption:    o.EncryptionStatus,
+		DiskErr:       m.disk.Err,
 		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },
 		OnChange:      func(registry.Registry) { changed() },
 		OnLeader:      func(bool) { changed() },

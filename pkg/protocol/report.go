@@ -144,6 +144,17 @@ type Disk struct {
 	// Gone means that the data directory was deleted, renamed or replaced while the node runs. Full is then
 	// true as well.
 	Gone bool `json:"gone,omitempty"`
+	// Failed is the error of the disk probe, in about [MaxTrouble] bytes at most. It is empty once a probe succeeds.
+	// A lack of space or of file descriptors is no failure.
+	Failed string `json:"failed,omitempty"`
+}
+
+// WhyFailed returns a sentence if the disk of the named node has failed, or "".
+func (d Disk) WhyFailed(name string) string {
+	if d.Failed == "" {
+		return ""
+	}
+	return name + " has a failed disk: repair or replace it (" + d.Failed + ")"
 }
 
 // Unsynced returns OldestUnsyncedMS as a duration.

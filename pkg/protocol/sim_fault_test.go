@@ -436,12 +436,13 @@ func (w *world) confirmMoves() {
 type ailment struct {
 	closed bool      // it answers no new connections, and keeps those that it has
 	full   bool      // its disk has no room
+	failed bool      // the probe of its disk fails
 	slow   time.Time // since when its disk has not completed a write; zero: it does
 }
 
-// drawAilment returns one of the three kinds.
+// drawAilment returns one of the kinds. Disks fill up with even seeds, and fail with odd ones.
 func (w *world) drawAilment(rng *rand.Rand) ailment {
-	return []ailment{{closed: true}, {full: true}, {slow: w.now}}[rng.IntN(3)]
+	return []ailment{{closed: true}, {full: w.seed%2 == 0, failed: w.seed%2 == 1}, {slow: w.now}}[rng.IntN(3)]
 }
 
 // planAilments has nodes ail now and then, in one of three simulated clusters. It has its
@@ -500,6 +501,9 @@ func (w *world) answers(from string, n *node) bool {
 // addAilments adds to a report what ails the node, and which others it does not reach.
 func (p *process) addAilments(r *protocol.NodeReport) {
 	r.Disk.Full = p.n.ails.full
+	if p.n.ails.failed {
+		r.Disk.Failed = "read-only file system"
+	}
 	if since := p.n.ails.slow; !since.IsZero() {
 		r.Disk.OldestUnsyncedMS = p.w.now.Sub(since).Milliseconds()
 	}
@@ -574,7 +578,7 @@ func (w *world) handBack(kind ailment, moved bool) {
 }
 
 // isUnable reports whether a primary takes no writes.
-func (n *node) isUnable() bool { return n.ails.full || !n.ails.slow.IsZero() }
+func (n *node) isUnable() bool { return n.ails.full || n.ails.failed || !n.ails.slow.IsZero() }
 
 // reaches reports whether a new stream to a node is possible.
 func (w *world) reaches(from, to *node) bool {

@@ -75,6 +75,8 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 	switch {
 	case !slices.Contains(healthy, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
+	case n.Disk.Failed != "":
+		return n.Disk.WhyFailed(n.Name)
 	case n.NotFollowing != "":
 		return n.NotFollowing
 	case n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.Trouble != "" }):

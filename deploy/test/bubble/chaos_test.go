@@ -327,6 +327,7 @@ func (c *chaos) mend() {
 	c.late = nil
 	c.net.SetResolver(memnet.ResolverAnswers)
 	c.emptyDisks()
+	c.repairDisks()
 	c.full = false
 	c.background.Wait()
 	for _, name := range c.monitorNames() {

@@ -33,6 +33,7 @@ var worlds = []world{
 	{"incomplete", (*chaos).loseFile},
 	{"eio", (*chaos).failOnce},
 	{"full", (*chaos).fillOrEmptyDisks},
+	{"read-only", (*chaos).turnReadOnly},
 	{"forgetful", (*chaos).forgetRegistry},
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
@@ -214,6 +215,9 @@ func (c *chaos) fillOrEmptyDisks() {
 		c.emptyDisks()
 	}
 }
+
+// turnReadOnly has the disk of a node refuse all writes, until the harm is over.
+func (c *chaos) turnReadOnly() { c.makeReadOnly(c.anyNode()) }
 
 // forgetRegistry has a monitor return with its identity, and without its log or with an
 // older one. All others are voters meanwhile.

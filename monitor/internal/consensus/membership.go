@@ -84,6 +84,8 @@ type Membership struct {
 	lastLogged string            // the reason that logOnce logged last
 	waitReason string            // the result of WhyWaiting
 	rewoundErr error             // set at most once; wraps ErrLogRewound
+	// diskTroubles has what each other monitor last said about its disk, by name: see noteDisk.
+	diskTroubles map[string]string
 }
 
 // NewMembership returns the membership of the monitor that has opened s. [Membership.Run] starts it.
@@ -249,6 +251,7 @@ func (m *Membership) meet(ctx context.Context, address string) (wire.MonitorSelf
 	}
 	if err == nil {
 		m.checkRewound(self)
+		m.noteDisk(self)
 	}
 	return self, err
 }
@@ -273,6 +276,7 @@ func (m *Membership) answers() map[string]answer {
 // Meet is the receiving side of meet: it checks another monitor's description, and returns this one's.
 func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
+	m.noteDisk(who)
 	return m.Self()
 }
 
@@ -298,6 +302,8 @@ func (m *Membership) introduction() wire.MonitorSelf {
 		Held:       m.Store.progress(),
 		Known:      m.Store.seenProgress(),
 		Encryption: m.Encryption(),
+
+		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
 	}
 }
 
@@ -491,10 +497,12 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 		Reachable:  true,
 		Program:    m.Program,
 		Encryption: m.Encryption(),
+
+		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
 	}}
 	heard := m.answers()
 	for _, o := range m.others() {
-		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
+		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name, DiskTrouble: m.diskTroubleOf(o.name)}
 		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
 		}

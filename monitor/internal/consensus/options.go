@@ -56,6 +56,8 @@ type Options struct {
 	HeartbeatAges func() map[string]int64
 	// Encryption returns the state of this monitor's encryption, for the status.
 	Encryption func() *wire.Encryption
+	// DiskErr returns why this monitor's disk cannot be written, or nil. It may be nil, and must not block.
+	DiskErr func() error
 
 	Program  protocol.Program  // this monitor's version and feature level
 	Settings protocol.Settings // used only for a new cluster: an existing registry keeps its own
@@ -72,6 +74,9 @@ type Options struct {
 func (o Options) withDefaults() Options {
 	if o.Rand == nil {
 		o.Rand = rand.Reader
+	}
+	if o.DiskErr == nil {
+		o.DiskErr = func() error { return nil }
 	}
 	if o.OnChange == nil {
 		o.OnChange = func(registry.Registry) {}

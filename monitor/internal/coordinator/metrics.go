@@ -43,7 +43,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 // first increment shows as a rise from 0.
 var failoverReasons = []string{
 	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt",
-	"primary-closed", "primary-disk", "primary-busy", "primary-full",
+	"primary-closed", "primary-disk", "primary-busy", "primary-disk-failed", "primary-full",
 	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-balance", "operator",
 }
 

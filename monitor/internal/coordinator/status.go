@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -135,7 +136,7 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 func (c *Coordinator) Ready() error {
 	leader, why := c.opts.Store.LeaderName(), ""
 	err := c.submitFresh(func(now time.Time) {
-		why = c.whyStuck(leader)
+		why = cmp.Or(c.whyStuck(leader), wire.DiskTrouble(c.opts.Name, c.opts.DiskErr()))
 		if why == "" {
 			why = c.rules.WhyLearning(now)
 		}
@@ -163,9 +164,30 @@ func (c *Coordinator) whyStuck(leader string) string {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
 	}
 	if err := c.opts.DiskErr(); err != nil && leader == c.opts.Name {
-		return fmt.Sprintf("monitor %s cannot write to its disk: make room on it (%v)", c.opts.Name, err)
+		return wire.DiskTrouble(c.opts.Name, err)
 	}
-	return ""
+	return whyTooFewDisks(c.opts.Membership.Views(leader))
+}
+
+// whyTooFewDisks returns a sentence if the leader, or a majority of the monitors, cannot write a change to its disk.
+// Otherwise it returns "". Raft does not show this: a monitor with a failed disk answers until it has to write.
+func whyTooFewDisks(monitors []wire.MonitorView) string {
+	trouble, able := "", 0
+	for _, m := range monitors {
+		switch {
+		case !m.Reachable:
+		case m.DiskTrouble == "":
+			able++
+		case m.Leader:
+			return m.DiskTrouble
+		default:
+			trouble = m.DiskTrouble
+		}
+	}
+	if trouble == "" || able > len(monitors)/2 {
+		return ""
+	}
+	return fmt.Sprintf("only %d of %d monitors can store a change, and a majority must: %s", able, len(monitors), trouble)
 }
 
 // MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads

@@ -155,11 +155,13 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	}
 	for _, n := range c.Nodes {
 		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
+		all = append(all, n.Disk.WhyFailed(n.Name)) // If the node is down, this is probably the cause.
 	}
 	for _, m := range c.Monitors {
 		if !m.Reachable {
 			all = append(all, notReached(by, m.Name))
 		}
+		all = append(all, m.DiskTrouble)
 	}
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))

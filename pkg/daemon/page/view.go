@@ -208,7 +208,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	if address := n.HeldAddress(); address != "" {
 		out.State += ", has " + address
 	}
-	if n.Closed != "" {
+	if n.Closed != "" || n.Disk.Failed != "" {
 		out.Health = Failure
 	}
 	if out.Health == Healthy && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {

@@ -181,7 +181,7 @@ func (f *facts) isOutcomeAwaited() bool {
 //   - It is closed: it answers no new connections. The leader and the nodes find that out by reach checks, which are
 //     small requests on new connections.
 //   - It has been busy for StallTimeout with one write to its disk, or with one batch.
-//   - Its disk is full.
+//   - Its disk is full, or has failed.
 //
 // The obvious rule would treat such a primary as down. But the standbys often share the fault: they hold the same
 // data, get the same load, and may sit behind the same firewall. A failover then only adds a pause, and the next one
@@ -190,8 +190,8 @@ func (f *facts) isOutcomeAwaited() bool {
 //
 // Three more limits keep a map from moving needlessly:
 //   - This monitor alone never decides that a node is closed, because the fault may be its own. A node must agree.
-//   - A standby that was closed or full itself must have been well for recoveryDelay.
-//   - A closed or full primary is relieved at most once per reliefInterval. The map's configuration has the time, so
+//   - A standby that was closed, full or failed itself must have been well for recoveryDelay.
+//   - Such a primary is relieved at most once per reliefInterval. The map's configuration has the time, so
 //     the limit outlasts a change of the leader.
 //
 // Relief is as safe as any failover, because the standby is one of the candidates. See ../DESIGN.md, section 11.
@@ -230,6 +230,10 @@ func (f *facts) doesBetter(w *watchedNode, impairment string) bool {
 	switch impairment {
 	case causeClosed:
 		return w.reach.answered && recovered && !f.wasRelieved() && f.isReachedByMore(w)
+	case causeFailed:
+		// The limit keeps two disks that fail now and then from taking turns. It holds up no write: a primary ends if
+		// its journal fails, and is then replaced like any other that is down.
+		return recovered && !f.wasRelieved()
 	case causeFull:
 		// A new primary that cannot write its epoch-start does not even answer reads. Then no limit on changes applies.
 		cannotBegin := !f.notServingSince.IsZero() && f.now.Sub(f.notServingSince) >= f.m.cfg.TakeoverTimeout
@@ -265,6 +269,8 @@ func (w *watchedNode) impairment(id protocol.MapID, now time.Time) string {
 		return causeDisk
 	case replica.Serving && replica.Busy() >= w.m.cfg.StallTimeout:
 		return causeBusy
+	case w.report.Disk.Failed != "" && now.Sub(w.failedSince) >= w.fullDiskDelay():
+		return causeFailed
 	case w.report.Disk.Full && now.Sub(w.fullSince) >= w.fullDiskDelay():
 		return causeFull
 	}
@@ -272,12 +278,12 @@ func (w *watchedNode) impairment(id protocol.MapID, now time.Time) string {
 }
 
 // fullDiskDelay returns how long a primary's disk must have been full. The standbys hold the same data, so their disks
-// may fill up at the same time. Their next heartbeats show that.
+// may fill up at the same time. Their next heartbeats show that. The same holds for disks that fail together.
 func (w *watchedNode) fullDiskDelay() time.Duration {
 	return time.Duration(w.m.reg.Settings.HeartbeatInterval) + reportSkew
 }
 
-// recoveryDelay returns how long a standby must have been neither closed nor full. One repair often ends the fault at
+// recoveryDelay returns how long a standby must have been free of these faults. One repair often ends the fault at
 // the primary as well, and the monitor learns that up to two reach checks later.
 func (w *watchedNode) recoveryDelay() time.Duration { return 2*ReachInterval + w.fullDiskDelay() }
 
@@ -354,9 +360,11 @@ func (w *watchedNode) noteDisk(now time.Time) {
 	if busy >= w.m.cfg.StallTimeout {
 		w.stalledAt = now
 	}
-	if w.report.Disk.Full {
+	failed := w.report.Disk.Failed != ""
+	if w.report.Disk.Full || failed {
 		w.impairedAt = now
 	}
+	w.failedSince = sinceWhen(failed, w.failedSince, now)
 	w.fullSince = sinceWhen(w.report.Disk.Full, w.fullSince, now)
 }
 

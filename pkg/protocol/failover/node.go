@@ -46,11 +46,12 @@ type watchedNode struct {
 	spareRequested   bool      // the history already asks for another machine in its place
 	forgetProposedAt time.Time // when the deletion of its entry was last proposed
 
-	reach      reachChecks // of the registered boot
-	busy       busyWindow
-	stalledAt  time.Time // when it last reported a write that took StallTimeout or longer
-	fullSince  time.Time // since when it has reported a full disk; zero if the disk has room
-	impairedAt time.Time // when it last reported a full disk, or failed a reach check
+	reach       reachChecks // of the registered boot
+	busy        busyWindow
+	stalledAt   time.Time // when it last reported a write that took StallTimeout or longer
+	fullSince   time.Time // since when it has reported a full disk; zero if the disk has room
+	failedSince time.Time // since when it has reported a failed disk; zero if the disk works
+	impairedAt  time.Time // when it last reported a full or failed disk, or failed a reach check
 }
 
 // Heard handles a heartbeat. It returns an error if the node is refused: a node of another cluster, a boot that was
@@ -179,7 +180,7 @@ func (w *watchedNode) hasNews(report protocol.NodeReport) bool {
 	return w.heardAt.IsZero() || w.suspicion != nil || w.down || w.spareRequested ||
 		w.isEntryOutdated(report) ||
 		report.State != old.State || report.Stopping != old.Stopping || report.Disk.Full != old.Disk.Full ||
-		isStalled(report) || isStalled(old) ||
+		report.Disk.Failed != old.Disk.Failed || isStalled(report) || isStalled(old) ||
 		!slices.Equal(report.Closed, old.Closed) ||
 		w.m.reg.Stamps.Knows(report.Stamp) != w.m.reg.Stamps.Knows(old.Stamp)
 }
@@ -243,6 +244,7 @@ func (w *watchedNode) addDeadlines(d *deadlines) {
 	d.addAfter(w.heardAt, expired)
 	d.addAfter(later(w.heardAt, w.m.learningSince), expired)
 	d.addAfter(w.fullSince, w.fullDiskDelay())
+	d.addAfter(w.failedSince, w.fullDiskDelay())
 	d.addAfter(w.impairedAt, w.recoveryDelay())
 	d.addAfter(w.stalledAt, reliefInterval)
 	if w.down {
@@ -299,6 +301,8 @@ func (w *watchedNode) whyUnhealthy(id protocol.MapID, now time.Time) string {
 		return w.name + " has not been heard: check it and its network"
 	case w.report.Map(id).IsCorrupt():
 		return w.name + " has a damaged journal: another copy is needed"
+	case w.report.Disk.Failed != "":
+		return w.report.Disk.WhyFailed(w.name) // It could not store a new epoch, and would end.
 	case w.report.Disk.Unsynced() >= w.m.cfg.StallTimeout:
 		return w.name + " waits for its disk: check it"
 	}

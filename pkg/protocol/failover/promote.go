@@ -146,7 +146,7 @@ func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID)
 		Down:     down,
 		Unfit:    unfit,
 		Placed:   report.Cause == causeOperator,
-		Relieves: report.Cause == causeClosed || report.Cause == causeFull,
+		Relieves: report.Cause == causeClosed || report.Cause == causeFull || report.Cause == causeFailed,
 		Reason:   fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})
 }

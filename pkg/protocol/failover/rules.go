@@ -16,6 +16,7 @@ const (
 	causeClosed = "primary-closed"
 	causeDisk   = "primary-disk"
 	causeBusy   = "primary-busy"
+	causeFailed = "primary-disk-failed"
 	causeFull   = "primary-full"
 	// The monitor begins a switchover: see switchover.go.
 	causeStopping    = "primary-stopping"
@@ -213,6 +214,9 @@ func Rules() []Rule {
 		failoverRule(causeBusy,
 			"the primary has been busy with one batch for 2 s, and a standby is much faster",
 			"promote the standby"),
+		failoverRule(causeFailed,
+			"the probe of the primary's disk has failed, and a standby's disk works and has room",
+			"promote the standby, at most once in ten minutes"),
 		failoverRule(causeFull,
 			"the primary's disk is full, and a standby has room",
 			"promote the standby, at most once in ten minutes"),

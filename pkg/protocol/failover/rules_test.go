@@ -273,6 +273,7 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 60_000 })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Maps[0].BusyMS = 60_000 })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Disk.Full = true })
+	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Disk.Failed = readOnly })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.closes("A"); f.asks(5 * time.Second) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.closes("A", "B"); f.asks(5 * time.Second) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["B"].Maps[0].Epoch = 9 })

@@ -5,7 +5,7 @@
 // the power at it.
 //
 // Read disk.go first. It also has [WriteFile] and [MakeDir], whose results survive a power cut. [Reserve] keeps
-// space for necessary writes on a full disk, and [Probe] notices a disk that hangs.
+// space for necessary writes on a full disk, and [Probe] notices a disk that hangs or has failed.
 package disk
 
 import (
@@ -71,6 +71,11 @@ type File interface {
 // IsFull reports whether err means that the file system or a quota is full.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
+// IsOutOfDescriptors reports whether err means that the process or the system cannot open another file.
+func IsOutOfDescriptors(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
 // ReadFile returns the contents of a file.

@@ -161,6 +161,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			State: protocol.StatePrimaryAlone, Follower: true, Program: program(),
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
 			Stamp:  protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
+			Disk:   protocol.Disk{Failed: strings.Repeat("\x01", protocol.MaxTrouble)},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
 		},
 	}

@@ -56,6 +56,7 @@ type state struct {
 	used        int64 // bytes that all files take
 	capacity    int64 // the limit of used; 0: no limit
 	copyOnWrite bool  // see Disk.CopyOnWrite
+	readOnly    bool  // see Disk.SetReadOnly
 }
 
 // New returns an empty file system.
@@ -69,6 +70,14 @@ func (d *Disk) SetCapacity(bytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.capacity = bytes
+}
+
+// SetReadOnly makes every step fail with EROFS, or ends that. A file system does so after an error of its device.
+// The state outlasts a power cut.
+func (d *Disk) SetReadOnly(on bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.readOnly = on
 }
 
 // FillAfter makes the disk full after n more steps, as if other files took the remaining space.
@@ -353,11 +362,14 @@ func (d *Disk) find(op, name string) (dir *node, base string, n *node, err error
 	return dir, base, n, nil
 }
 
-// step counts one step, and triggers the faults that are set for it. It returns an error if the power is off.
-// The caller holds mu.
+// step counts one step, and triggers the faults that are set for it. It returns an error if the power is off, or
+// the disk is read-only. The caller holds mu.
 func (d *Disk) step() error {
 	if d.off {
 		return ErrPowerOff
+	}
+	if d.readOnly {
+		return syscall.EROFS
 	}
 	if d.powerCutStep > 0 && d.steps >= d.powerCutStep {
 		d.off = true

@@ -14,7 +14,7 @@ func (d *Disk) PowerCut(rng *rand.Rand) *Disk {
 	defer d.mu.Unlock()
 	d.off = true
 	after := &Disk{state: newState(nil)}
-	after.capacity, after.copyOnWrite = d.capacity, d.copyOnWrite
+	after.capacity, after.copyOnWrite, after.readOnly = d.capacity, d.copyOnWrite, d.readOnly
 	after.root = after.survivor(d.root, d.survivingNames(rng), rng)
 	return after
 }

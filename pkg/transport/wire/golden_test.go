@@ -51,7 +51,7 @@ var (
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
-	disk       = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true}
+	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true, Failed: "read-only file system"}
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",
@@ -85,7 +85,7 @@ func examples() map[string]any {
 			VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"},
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
-				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: disk, Maps: []protocol.MapReport{replica},
+				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
 				Program: program, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
 			},
@@ -108,7 +108,7 @@ func examples() map[string]any {
 			ByNode:  "app1",
 			Level:   1,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet",
-			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}},
+			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, DiskTrouble: "monitor m1 has a failed disk", Program: program, Encryption: encryption}},
 			Maps: []MapView{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
@@ -124,7 +124,7 @@ func examples() map[string]any {
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"}, ClockSkewMS: -3, Disk: disk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: VirtualAddress{Address: "10.0.0.100", State: AddressHeld, Trouble: "send on eth0: network is down"}, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Refused:  []Witness{witness},
 			Settings: settings,
@@ -162,13 +162,14 @@ func examples() map[string]any {
 		},
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
-			Encryption: encryption,
-			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
+			DiskTrouble: "monitor m1 has a failed disk",
+			Encryption:  encryption,
+			V:           Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
 			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, Program: program, Encryption: encryption}}},
+		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, DiskTrouble: "monitor m1 has a failed disk", Program: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

@@ -1,6 +1,12 @@
 package wire
 
-import "understudy.example/pkg/protocol"
+import (
+	"fmt"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+)
 
 // MaxMonitors bounds the monitors of a cluster, because each node sends heartbeats to all of them.
 const MaxMonitors = 64
@@ -43,6 +49,20 @@ type MonitorSelf struct {
 	Waits      Waits            `json:"waits,omitzero"`
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
+	// DiskTrouble is the result of [DiskTrouble] for this monitor.
+	DiskTrouble string `json:"disk_trouble,omitempty"`
+}
+
+// DiskTrouble returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.
+func DiskTrouble(monitor string, err error) string {
+	if err == nil {
+		return ""
+	}
+	what := "has a failed disk: repair or replace it"
+	if disk.IsFull(err) {
+		what = "cannot write to its disk: make room on it"
+	}
+	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxTrouble))
 }
 
 // LogProgress is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither

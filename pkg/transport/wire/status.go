@@ -223,6 +223,8 @@ type MonitorView struct {
 	Address   string `json:"address"`
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
+	// DiskTrouble is the monitor's last known [MonitorSelf.DiskTrouble], also if it is not reachable any more.
+	DiskTrouble string `json:"disk_trouble,omitempty"`
 
 	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
 	Encryption *Encryption      `json:"encryption,omitempty"`
@@ -304,6 +306,8 @@ func (n NodeView) Describe(state protocol.State) string {
 	switch {
 	case n.Disk.Gone:
 		text += " (data directory gone)"
+	case n.Disk.Failed != "":
+		text += " (disk failed)"
 	case n.Disk.Full:
 		text += " (disk full)"
 	}

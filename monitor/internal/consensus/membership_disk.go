@@ -1,0 +1,48 @@
+package consensus
+
+import (
+	"context"
+	"sync"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has what the monitors know of each other's disks.
+
+// maxDiskTrouble bounds the sentence of another monitor about its disk, in bytes. It has a name, an advice and an error.
+const maxDiskTrouble = 2 * protocol.MaxTrouble
+
+// Announce sends this monitor's description to all others now, and not only in the next round.
+func (m *Membership) Announce(ctx context.Context) {
+	var sending sync.WaitGroup
+	for _, o := range m.others() {
+		sending.Go(func() { m.locate(ctx, o) })
+	}
+	sending.Wait()
+}
+
+// noteDisk keeps what another monitor says about its disk, until it says something else. The answers of the last round
+// are not enough: a monitor with a failed disk ends at the next election, and the status must still name the cause.
+// Only the entries of present members are kept, which bounds their number.
+func (m *Membership) noteDisk(who wire.MonitorSelf) {
+	others := m.others()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	troubles := map[string]string{}
+	for _, o := range others {
+		troubles[o.name] = m.diskTroubles[o.name]
+		if o.name == who.Name {
+			troubles[o.name] = problem.Head(who.DiskTrouble, maxDiskTrouble)
+		}
+	}
+	m.diskTroubles = troubles
+}
+
+// diskTroubleOf returns why the named monitor cannot write to its disk, as far as this one knows, or "".
+func (m *Membership) diskTroubleOf(name string) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.diskTroubles[name]
+}
