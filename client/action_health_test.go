@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -148,7 +149,7 @@ func TestHealthWithAddressesThatAreSilent(t *testing.T) {
 			monitors: clientOf(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		err := r.health(t.Context())
-		require.Equal(t, exitAtRisk, actionNamed("health").exitCode(err), err)
+		require.Equal(t, health.AtRisk, actionNamed("health").exitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
 	})
 }
