@@ -173,6 +173,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Encryption:    o.EncryptionStatus,
 		DiskErr:       m.disk.Err,
 		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },
+		Unreached:     func() map[string]protocol.Boot { return m.coordinator.Unreached() },
 		OnChange:      func(registry.Registry) { changed() },
 		OnLeader:      func(bool) { changed() },
 		Log:           log.With().Str("component", "registry").Logger(),

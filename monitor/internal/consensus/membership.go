@@ -284,10 +284,13 @@ func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 func (m *Membership) Self() wire.MonitorSelf {
 	self := m.introduction()
 	self.Hears = m.HeartbeatAges()
+	if m.Unreached != nil && m.Store.IsLeader() {
+		self.Unreached = m.Unreached()
+	}
 	return self
 }
 
-// introduction is [Membership.Self] without the ages of the nodes' heartbeats, which only answers carry.
+// introduction is [Membership.Self] without what this monitor knows of the nodes, which only answers carry.
 func (m *Membership) introduction() wire.MonitorSelf {
 	return wire.MonitorSelf{
 		V:          wire.Format,
@@ -502,7 +505,8 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 	}}
 	heard := m.answers()
 	for _, o := range m.others() {
-		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name, DiskTrouble: m.diskTroubleOf(o.name)}
+		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
+		v.DiskTrouble = m.diskTroubleOf(o.name)
 		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
 		}
@@ -510,6 +514,11 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 	}
 	slices.SortFunc(out, func(a, b wire.MonitorView) int { return cmp.Compare(a.Name, b.Name) })
 	return out
+}
+
+// UnreachedBy returns the boots of nodes that another monitor did not reach in the last round, if it led then.
+func (m *Membership) UnreachedBy(monitor string) map[string]protocol.Boot {
+	return m.answers()[monitor].self.Unreached
 }
 
 // Waits returns the counts of failed and slow client requests that the other monitors reported in the last round,

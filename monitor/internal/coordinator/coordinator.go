@@ -71,6 +71,8 @@ type Membership interface {
 	// AskHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
 	// answer.
 	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
+	// UnreachedBy returns the last known [Coordinator.Unreached] of another monitor, if that leads.
+	UnreachedBy(monitor string) map[string]protocol.Boot
 	// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
 	WhyWaiting() string
 	// IsVoter reports whether this monitor counts for the majority, as far as it knows.

@@ -69,6 +69,8 @@ func (fakeMembership) Views(leader string) []wire.MonitorView {
 
 func (fakeMembership) Addresses() []string { return nil }
 
+func (fakeMembership) UnreachedBy(string) map[string]protocol.Boot { return nil }
+
 func (fakeMembership) IsVoter() bool { return true }
 
 func (fakeMembership) WhyWaiting() string { return "" }

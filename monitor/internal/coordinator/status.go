@@ -26,7 +26,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
 	// After the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
-		c.rules.SetRegistryStuck(c.whyStuck(leader))
+		c.prepareProspects(leader)
 		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
 			leader = ""
 		}
@@ -93,7 +93,7 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.WhyWaiting()}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
-		c.rules.SetRegistryStuck(c.whyStuck(leader))
+		c.prepareProspects(leader)
 		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
@@ -130,6 +130,19 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 		}
 	})
 	return heard
+}
+
+// Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes. After the
+// coordinator has stopped, the result is empty.
+func (c *Coordinator) Unreached() (boots map[string]protocol.Boot) {
+	_ = c.submitFresh(func(time.Time) { boots = c.rules.Unreached() })
+	return boots
+}
+
+// prepareProspects gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
+func (c *Coordinator) prepareProspects(leader string) {
+	c.rules.SetRegistryStuck(c.whyStuck(leader))
+	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
 }
 
 // Ready returns why this monitor cannot do its work now, or nil. It answers /readyz.

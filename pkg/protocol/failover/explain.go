@@ -60,6 +60,30 @@ func (m *Monitor) Spares(id protocol.MapID, now time.Time) []string {
 // [Monitor.Explain] depend on it. The rules still propose commands.
 func (m *Monitor) SetRegistryStuck(why string) { m.registryStuck = why }
 
+// Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes.
+func (m *Monitor) Unreached() map[string]protocol.Boot {
+	boots := map[string]protocol.Boot{}
+	for _, w := range m.registered {
+		if w.down || len(w.closedTo()) > 0 {
+			boots[w.name] = w.entry.Boot
+		}
+	}
+	return boots
+}
+
+// SetUnreachedByLeader passes the leader's [Monitor.Unreached] to a monitor that does not lead. Otherwise that monitor
+// would predict the takeover of a standby that it hears, although the leader would not promote it. No decision depends
+// on it.
+func (m *Monitor) SetUnreachedByLeader(boots map[string]protocol.Boot) { m.unreachedByLeader = boots }
+
+// whyUnreachedByLeader returns a sentence if another monitor leads, and does not reach this boot of the node.
+func (w *watchedNode) whyUnreachedByLeader() string {
+	if boot, ok := w.m.unreachedByLeader[w.name]; !ok || boot != w.entry.Boot || w.m.leader {
+		return ""
+	}
+	return "the leading monitor does not reach " + w.name + ": check the network and the firewall between them"
+}
+
 // Prospect says whether a failover of a map is possible now. Either Candidate or Reason is set.
 type Prospect struct {
 	Candidate string // the node that would be promoted

@@ -112,6 +112,8 @@ type Monitor struct {
 	reg           registry.Registry
 	leader        bool   // this monitor leads the registry
 	registryStuck string // see SetRegistryStuck
+
+	unreachedByLeader map[string]protocol.Boot // see SetUnreachedByLeader
 	// load counts the copies and primaries of each node in reg. Promotions that were proposed since are added.
 	load map[protocol.UUID]registry.NodeLoad
 

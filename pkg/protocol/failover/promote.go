@@ -102,7 +102,7 @@ func (f *facts) whyNotUsable(u protocol.UUID, w *watchedNode) string {
 	if w == nil {
 		return f.m.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back"
 	}
-	if why := w.whyUnhealthy(f.id, f.now); why != "" {
+	if why := cmp.Or(w.whyUnhealthy(f.id, f.now), w.whyUnreachedByLeader()); why != "" {
 		return why
 	}
 	// A follower has priority 0, too. But after an override it may have the only copy, until a member is in sync.

@@ -49,6 +49,9 @@ type MonitorSelf struct {
 	Waits      Waits            `json:"waits,omitzero"`
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
+	// Unreached has the boots that this monitor counts as down or closed, by the names of their nodes. Only the
+	// leader sets it.
+	Unreached map[string]protocol.Boot `json:"unreached,omitempty"`
 	// DiskTrouble is the result of [DiskTrouble] for this monitor.
 	DiskTrouble string `json:"disk_trouble,omitempty"`
 }

@@ -1,0 +1,29 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T) {
+	leader := at(t, registrytest.Born(t, "A", "B").Reg)
+	require.Empty(t, leader.m.Unreached())
+	leader.closes("B")
+	leader.silent["C"] = true
+	leader.asks(5 * time.Second)
+	unreached := leader.m.Unreached()
+	require.Equal(t, []string{"B", "C"}, sortedKeys(unreached))
+
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.m.SetUnreachedByLeader(unreached)
+	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate, "it leads now, so its own view counts")
+	f.m.leader = false
+	require.Contains(t, f.m.Prospect(0, f.now).Reason, "the leading monitor does not reach B")
+	f.m.SetUnreachedByLeader(map[string]protocol.Boot{"B": boot(7)})
+	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate, "that was another boot")
+}
