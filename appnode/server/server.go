@@ -86,6 +86,9 @@ type node struct {
 	diskProbe *disk.Probe
 	port      *endpoint.Endpoint // serves clients, monitors and other nodes
 	client    *http.Client       // for requests to monitors and other nodes
+	// statusClient asks a monitor for the status, always on a new connection. A standby may need one to take over. So
+	// the status of a monitor that accepts none would promise a takeover that cannot end.
+	statusClient *http.Client
 
 	copies    *copyManager
 	siblings  *replica.Siblings // what all replicas here share
@@ -196,6 +199,11 @@ func newNode(o Options, dir *datadir.Dir) *node {
 			MaxIdleConnsPerHost:   maxProposalRequests,
 			IdleConnTimeout:       time.Minute,
 			ResponseHeaderTimeout: web.ForwardTimeout,
+		})},
+		statusClient: &http.Client{Transport: access.Transport(&http.Transport{
+			DialContext:        o.Network.Dial,
+			DisableCompression: true,
+			DisableKeepAlives:  true,
 		})},
 		siblings:       replica.NewSiblings(o.HistoryBytes),
 		proposals:      newProposalQueue(),
