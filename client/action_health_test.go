@@ -95,6 +95,12 @@ func TestHealth(t *testing.T) {
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
 		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
+		"the primary's disk is full": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
+		},
+		"the primary's disk has failed": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "its state is primary (disk failed)",
+		},
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
 		},

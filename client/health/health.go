@@ -55,12 +55,19 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 	}
 	lacksFailover := func(m wire.MapView) bool { return !m.Failover.Possible }
 	own := slices.IndexFunc(v.Nodes, func(n page.Node) bool { return n.Name == self.Name })
+	unwritable := slices.IndexFunc(c.Nodes, func(n wire.NodeView) bool {
+		isPrimary := func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }
+		return (n.Disk.Full || n.Disk.Failed != "") && slices.ContainsFunc(c.Maps, isPrimary)
+	})
 	expired, running := countExpired(c)
 	switch {
 	case slices.ContainsFunc(c.Maps, isUnserved), len(c.Maps) == 0 && readErr != nil:
 		return report(NotServed, v.Summary)
 	case readErr != nil:
 		return report(NotServed, readErr.Error())
+	case unwritable >= 0:
+		n := c.Nodes[unwritable]
+		return report(NotServed, n.Name+" cannot store writes: its state is "+n.Describe(n.State))
 	case expired > 0 && expired == running:
 		return report(NotServed, "the -tls-cert of every process has expired")
 	case len(c.Maps) == 0 || v.Health == page.Failure:
