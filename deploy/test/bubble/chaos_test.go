@@ -23,7 +23,8 @@ import (
 
 const (
 	// runsVariable is the number of seeds that each random test tries; the default is two at the full
-	// size. It selects the full size, and runs each fault case in every topology.
+	// size. It selects the full size, runs each fault case in every topology, and each prediction in
+	// every variant.
 	runsVariable = "UNDERSTUDY_CHAOS_RUNS"
 	// fromVariable, set to a number, is the first of them.
 	fromVariable = "UNDERSTUDY_CHAOS_FROM"

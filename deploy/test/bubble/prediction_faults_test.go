@@ -1,0 +1,276 @@
+package bubble
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// predictedFault is a row of [TestPredictions].
+type predictedFault struct {
+	name   string
+	at     processKinds
+	inject func(c *cluster, name string) // gets the name of the process; the fault is never undone
+	settle time.Duration                 // 0: settleDelay
+	named  string                        // a text that the problems of a status must have; "": none
+}
+
+// monitorProbeDelay is the time in which a monitor probes its disk, and the others learn the result.
+const monitorProbeDelay = 13 * time.Second
+
+// predictedFaults returns the table of [TestPredictions]. Each new kind of fault gets a row.
+func predictedFaults() []predictedFault {
+	type inject = func(c *cluster, name string)
+	row := func(name string, at processKinds, do inject) predictedFault {
+		return predictedFault{name: name, at: at, inject: do}
+	}
+	quick := func(name string, at processKinds, do inject) predictedFault {
+		return predictedFault{name: name, at: at, inject: do, settle: quickSettleDelay}
+	}
+	return []predictedFault{
+		quick("no fault", once, func(*cluster, string) {}),
+
+		// Processes and machines.
+		quick("crashed", atAll|atSpare, (*cluster).crashProcess),
+		quick("stopped", atAll, (*cluster).stopProcess),
+		row("frozen", atAll, (*cluster).freeze),
+		quick("without power", atNodes, (*cluster).powerOff),
+		quick("restarted", atAll, whileDown(func(*cluster, string) {})),
+		quick("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, elsewhere) })),
+		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine),
+		quick("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
+		quick("copied", atNodes, func(c *cluster, name string) { c.runCopy(name, name, elsewhere) }),
+		quick("copied under another name", atNodes, func(c *cluster, n string) { c.runCopy(n, "other", elsewhere) }),
+		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)),
+		quick("all monitors moved", atLeader, (*cluster).moveAllMonitors),
+
+		// Data directories.
+		quick("empty disk", atNodes, whileDown((*cluster).wipe)),
+		quick("old copy", atNodes, (*cluster).returnFromBackup),
+		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
+		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.damage(n, protocol.DefaultMap) })),
+		quick("directory renamed", atNodes, (*cluster).takeAway),
+		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)),
+		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })),
+		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup),
+		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }),
+		{"directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted"},
+
+		// Disks.
+		{"read-only", atNodes | atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()},
+		{"read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk"},
+		{"all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()},
+		{"all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk"},
+		{"probe fails", atNodes, failing("disk probe", syscall.EIO), quickSettleDelay, syscall.EIO.Error()},
+		quick("probe lacks descriptors", atNodes, failing("disk probe", syscall.EMFILE)),
+		quick("one sync fails", atNodes, (*cluster).failOneSync),
+		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)),
+		quick("full", atNodes, (*cluster).fillDisk),
+		quick("all disks full", once, everyNode((*cluster).fillDisk)),
+		quick("all disks and journals full", once, (*cluster).fillJournals),
+		row("disk hangs", atNodes, (*cluster).stallDisk),
+		quick("disk slow", atNodes, (*cluster).slowDownDisk),
+
+		// The network.
+		row("cut off", atAll|atSpare, towards((*cluster).processes, (*memnet.Net).CutBoth)),
+		row("cut from the nodes", atAll, towards((*cluster).names, (*memnet.Net).CutBoth)),
+		row("cut from the monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).CutBoth)),
+		row("cut from the primary", atAll&^atPrimary, towards((*cluster).thePrimary, (*memnet.Net).CutBoth)),
+		row("cut from the standby", atMonitors, towards((*cluster).standbys, (*memnet.Net).CutBoth)),
+		row("sends nothing to nodes", atAll, towards((*cluster).names, (*memnet.Net).Cut)),
+		row("sends nothing to monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).Cut)),
+		row("connections reset", atAll, towards((*cluster).processes, (*memnet.Net).Reset)),
+		row("connections forgotten", atAll, towards((*cluster).processes, (*memnet.Net).Forget)),
+		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }),
+		row("slow link", atAll, behind(memnet.Link{Delay: 100 * time.Millisecond})),
+		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})),
+		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }),
+		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }),
+
+		// Operators.
+		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }),
+		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name) }),
+		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)),
+		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }),
+		quick("order too late", once, (*cluster).pauseTooLate),
+	}
+}
+
+// whileDown returns a fault that crashes a process, makes a change, and starts the process again.
+func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
+	return func(c *cluster, name string) {
+		c.crashProcess(name)
+		change(c, name)
+		if c.nodes[name] == nil {
+			c.startMonitorOf(name)
+		} else {
+			c.start(name)
+		}
+	}
+}
+
+// towards returns a fault of the network between a process and each of some others.
+func towards(others func(*cluster) []string, harm func(n *memnet.Net, from, to string)) func(*cluster, string) {
+	return func(c *cluster, name string) {
+		for _, other := range others(c) {
+			if other != name {
+				harm(c.net, name, other)
+			}
+		}
+	}
+}
+
+// behind returns a fault that puts a link between a process and all others.
+func behind(l memnet.Link) func(*cluster, string) {
+	return towards((*cluster).processes, func(n *memnet.Net, a, b string) {
+		n.SetLink(a, b, l)
+		n.SetLink(b, a, l)
+	})
+}
+
+// failing returns a fault with which an operation of a node's disk always fails.
+func failing(operation string, err error) func(*cluster, string) {
+	return func(c *cluster, name string) { c.nodes[name].disk.FailAlways(operation, err) }
+}
+
+// everyNode returns a fault that hits all nodes, and everyMonitor one that hits all monitors.
+func everyNode(fault func(*cluster, string)) func(*cluster, string) {
+	return everyOf((*cluster).names, fault)
+}
+
+func everyMonitor(fault func(*cluster, string)) func(*cluster, string) {
+	return everyOf((*cluster).monitorNames, fault)
+}
+
+func everyOf(names func(*cluster) []string, fault func(*cluster, string)) func(*cluster, string) {
+	return func(c *cluster, _ string) {
+		for _, name := range names(c) {
+			fault(c, name)
+		}
+	}
+}
+
+func (c *cluster) processes() []string  { return slices.Concat(c.names(), c.monitorNames()) }
+func (c *cluster) thePrimary() []string { return []string{c.mapView().Primary} }
+
+func (c *cluster) crashProcess(name string) {
+	if c.nodes[name] == nil {
+		c.crashMonitorOf(name)
+	} else {
+		c.crash(name)
+	}
+}
+
+func (c *cluster) moveFromDeadMachine(name string) {
+	c.powerOff(name)
+	c.moveTo(name, elsewhere)
+	c.start(name)
+}
+
+func (c *cluster) moveAndStartBoth(name string) {
+	whileDown(func(c *cluster, name string) { c.moveAway(name, elsewhere) })(c, name)
+	time.Sleep(time.Second)
+	c.startStranger(name)
+}
+
+// moveAllMonitors gives all monitors new addresses, which the nodes do not know.
+func (c *cluster) moveAllMonitors(string) {
+	for _, name := range c.monitorNames() {
+		c.crashMonitorOf(name)
+		c.moveTo(name, elsewhere+"-"+name)
+	}
+	for _, name := range c.monitorNames() {
+		c.startMonitorOf(name)
+	}
+}
+
+func (c *cluster) returnFromBackup(name string) {
+	backup := c.nodes[name].mem.Copy()
+	c.mustPut("newer", "v")
+	time.Sleep(200 * time.Millisecond) // The commit is in a heartbeat.
+	whileDown(func(c *cluster, name string) { c.restore(name, backup) })(c, name)
+}
+
+func (c *cluster) returnMonitorFromBackup(name string) {
+	whileDown((*cluster).copyMonitor)(c, name)
+	time.Sleep(3 * time.Second) // The others have learned of a newer log, and the nodes of a newer stamp.
+	whileDown((*cluster).restoreMonitor)(c, name)
+}
+
+// loseLastFile removes the last file of a node's directory that is part of a journal, if there is one.
+func (c *cluster) loseLastFile(name string) {
+	mem := c.nodes[name].mem
+	if all := files(c.t, mem, "/data/maps"); len(all) > 0 {
+		require.NoError(c.t, mem.Remove("lose", all[len(all)-1]))
+	}
+}
+
+func (c *cluster) takeAwayFromMonitor(name string) {
+	require.NoError(c.t, os.Rename(c.disk(name), c.disk(name)+".gone"))
+}
+
+// makeReadOnlyAndProbe waits for a probe. A write before it would end the node, and only its log would have the cause.
+func (c *cluster) makeReadOnlyAndProbe(name string) {
+	c.makeReadOnly(name)
+	time.Sleep(1200 * time.Millisecond)
+}
+
+// failOneSync also writes, because no status can know of an error that is still to come.
+func (c *cluster) failOneSync(name string) {
+	c.nodes[name].disk.Fail("journal sync", 1, syscall.EIO)
+	c.put(c.via, "sync", "v")
+}
+
+func (c *cluster) fillDisk(name string) {
+	mem := c.nodes[name].mem
+	mem.SetCapacity(mem.Used())
+}
+
+// fillJournals fills all disks, and then the room that the journals have prepared. A node knows that its disk is full
+// only once a write has found no room. So the standby takes over first, and its journal is filled too.
+func (c *cluster) fillJournals(string) {
+	c.fillDisks()
+	for pass := range 2 {
+		for i, size := 0, segmentBytes/2; size > 0; i++ {
+			require.Less(c.t, i, 100, "the disk does not fill up")
+			if c.http.put(c.via, fmt.Sprint("filler-", pass, "-", i), strings.Repeat("x", size)).code() != "" {
+				size /= 2
+			}
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+func (c *cluster) stallDisk(name string) {
+	for _, operation := range operations {
+		c.t.Cleanup(c.nodes[name].disk.Stall(operation))
+	}
+}
+
+func (c *cluster) slowDownDisk(name string) {
+	for _, operation := range operations {
+		c.nodes[name].disk.Slow(operation, 100*time.Millisecond)
+	}
+}
+
+// neverPromote gives a node priority 0 from its next start on.
+func (c *cluster) neverPromote(string) {
+	c.opts.node = func(_ string, o *appnode.Options) { o.Priority = 0 }
+}
+
+// pauseTooLate orders a pause of failover from a monitor that hangs until the operator has given up.
+func (c *cluster) pauseTooLate(name string) {
+	url := monitorAt(name) + "/v1/config"
+	c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
+	c.unfreeze(name)
+}
