@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -114,6 +115,12 @@ func TestHealth(t *testing.T) {
 		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
 		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "spare, cannot use the virtual address"},
 
+		"the primary's disk is full": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
+		},
+		"the primary's disk has failed": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "its state is primary (disk failed)",
+		},
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
 		},
@@ -168,7 +175,7 @@ func TestHealthWithAddressesThatAreSilent(t *testing.T) {
 			monitors: clientOf(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		err := r.health(t.Context())
-		require.Equal(t, exitAtRisk, actionNamed("health").exitCode(err), err)
+		require.Equal(t, health.AtRisk, actionNamed("health").exitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
 	})
 }

@@ -297,7 +297,7 @@ func (p *process) report() protocol.NodeReport {
 		Knows: p.knows, Stamp: p.dir.stamp,
 
 		VirtualAddress: p.w.virtual[p.n.name],
-		Program: protocol.Program{Level: p.level}, Level: p.dir.level,
+		Program:        protocol.Program{Level: p.level}, Level: p.dir.level,
 	}
 	p.addAilments(&r)
 	return r

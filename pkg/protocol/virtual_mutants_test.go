@@ -13,7 +13,7 @@ func addressMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a short loss of the address moves nothing", file, " && f.now.Sub(f.noAddressSince) >= addressDelay", ""),
 		mutant.One("the address moves once in ten minutes", file, "case f.wasRelieved():", "case false:"),
-		mutant.One("the registry has the time of that move", "failover/promote.go", " || report.Cause == causeAddress", ""),
+		mutant.One("the registry has the time of that move", "failover/promote.go", ", causeAddress}", "}"),
 		mutant.One("a pause keeps the address in place", file, "case f.m.reg.Settings.Paused:", "case false:"),
 		mutant.One("the standby must say that it can", file, "f.canHoldAddress(w) && recovered", "recovered"),
 		mutant.One("two carriers may return at the same time", file, "&& recovered &&", "&& (recovered || true) &&"),

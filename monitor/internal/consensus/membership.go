@@ -14,6 +14,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
@@ -89,6 +90,8 @@ type Membership struct {
 	lastLogged string            // the reason that logOnce logged last
 	waitReason string            // the result of WhyWaiting
 	rewoundErr error             // set at most once; wraps ErrLogRewound
+	// diskTroubles has what each other monitor last said about its disk, by name: see noteDisk.
+	diskTroubles map[string]string
 }
 
 // NewMembership returns the membership of the monitor that has opened s. [Membership.Run] starts it.
@@ -261,6 +264,7 @@ func (m *Membership) meet(ctx context.Context, address string) (wire.MonitorSelf
 	}
 	if err == nil {
 		m.checkRewound(self)
+		m.noteDisk(self)
 	}
 	return self, err
 }
@@ -286,6 +290,7 @@ func (m *Membership) answers() map[string]answer {
 // leader whose disk is stalled, it first tests its own disk.
 func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
+	m.noteDisk(who)
 	if !isStalledLeader(who) {
 		return m.Self()
 	}
@@ -299,10 +304,13 @@ func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 func (m *Membership) Self() wire.MonitorSelf {
 	self := m.introduction()
 	self.Hears = m.HeartbeatAges()
+	if m.Unreached != nil && m.Store.IsLeader() {
+		self.Unreached = m.Unreached()
+	}
 	return self
 }
 
-// introduction is [Membership.Self] without the ages of the nodes' heartbeats, which only answers carry.
+// introduction is [Membership.Self] without what this monitor knows of the nodes, which only answers carry.
 func (m *Membership) introduction() wire.MonitorSelf {
 	return wire.MonitorSelf{
 		V:          wire.Format,
@@ -318,6 +326,8 @@ func (m *Membership) introduction() wire.MonitorSelf {
 		Known:      m.Store.seenProgress(),
 		StalledMS:  m.Store.logs.stalledMS(),
 		Encryption: m.Encryption(),
+
+		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
 	}
 }
 
@@ -475,10 +485,13 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 		StalledMS:  m.Store.logs.stalledMS(),
 		Program:    m.Program,
 		Encryption: m.Encryption(),
+
+		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
 	}}
 	heard := m.answers()
 	for _, o := range m.others() {
 		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
+		v.DiskTrouble = m.diskTroubleOf(o.name)
 		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
 			v.StalledMS = a.self.StalledMS
@@ -487,6 +500,11 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 	}
 	slices.SortFunc(out, func(a, b wire.MonitorView) int { return cmp.Compare(a.Name, b.Name) })
 	return out
+}
+
+// UnreachedBy returns the boots of nodes that another monitor did not reach in the last round, if it led then.
+func (m *Membership) UnreachedBy(monitor string) map[string]protocol.Boot {
+	return m.answers()[monitor].self.Unreached
 }
 
 // Waits returns the counts of failed and slow client requests that the other monitors reported in the last round,

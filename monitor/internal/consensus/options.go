@@ -54,8 +54,12 @@ type Options struct {
 	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
+	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.
+	Unreached func() map[string]protocol.Boot
 	// Encryption returns the state of this monitor's encryption, for the status.
 	Encryption func() *wire.Encryption
+	// DiskErr returns why this monitor's disk cannot be written, or nil. It may be nil, and must not block.
+	DiskErr func() error
 
 	Program  protocol.Program  // this monitor's version and feature level
 	Settings protocol.Settings // used only for a new cluster: an existing registry keeps its own
@@ -75,6 +79,9 @@ type Options struct {
 func (o Options) withDefaults() Options {
 	if o.Rand == nil {
 		o.Rand = rand.Reader
+	}
+	if o.DiskErr == nil {
+		o.DiskErr = func() error { return nil }
 	}
 	if o.OnChange == nil {
 		o.OnChange = func(registry.Registry) {}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -25,7 +26,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
 	// After the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
-		c.rules.SetRegistryStuck(c.whyStuck(leader))
+		c.prepareProspects(leader)
 		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
 			leader = ""
 		}
@@ -94,7 +95,7 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.WhyWaiting()}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
-		c.rules.SetRegistryStuck(c.whyStuck(leader))
+		c.prepareProspects(leader)
 		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
@@ -133,11 +134,24 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 	return heard
 }
 
+// Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes. After the
+// coordinator has stopped, the result is empty.
+func (c *Coordinator) Unreached() (boots map[string]protocol.Boot) {
+	_ = c.submitFresh(func(time.Time) { boots = c.rules.Unreached() })
+	return boots
+}
+
+// prepareProspects gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
+func (c *Coordinator) prepareProspects(leader string) {
+	c.rules.SetRegistryStuck(c.whyStuck(leader))
+	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
+}
+
 // Ready returns why this monitor cannot do its work now, or nil. It answers /readyz.
 func (c *Coordinator) Ready() error {
 	leader, why := c.opts.Store.LeaderName(), ""
 	err := c.submitFresh(func(now time.Time) {
-		why = c.whyStuck(leader)
+		why = cmp.Or(c.whyStuck(leader), wire.DiskTrouble(c.opts.Name, c.opts.DiskErr()))
 		if why == "" {
 			why = c.rules.WhyLearning(now)
 		}
@@ -168,9 +182,30 @@ func (c *Coordinator) whyStuck(leader string) string {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
 	}
 	if err := c.opts.DiskErr(); err != nil && leader == c.opts.Name {
-		return fmt.Sprintf("monitor %s cannot write to its disk: make room on it (%v)", c.opts.Name, err)
+		return wire.DiskTrouble(c.opts.Name, err)
 	}
-	return ""
+	return whyTooFewDisks(c.opts.Membership.Views(leader))
+}
+
+// whyTooFewDisks returns a sentence if the leader, or a majority of the monitors, cannot write a change to its disk.
+// Otherwise it returns "". Raft does not show this: a monitor with a failed disk answers until it has to write.
+func whyTooFewDisks(monitors []wire.MonitorView) string {
+	trouble, able := "", 0
+	for _, m := range monitors {
+		switch {
+		case !m.Reachable:
+		case m.DiskTrouble == "":
+			able++
+		case m.Leader:
+			return m.DiskTrouble
+		default:
+			trouble = m.DiskTrouble
+		}
+	}
+	if trouble == "" || able > len(monitors)/2 {
+		return ""
+	}
+	return fmt.Sprintf("only %d of %d monitors can store a change, and a majority must: %s", able, len(monitors), trouble)
 }
 
 // MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads

@@ -162,6 +162,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	}
 	for _, n := range c.Nodes {
 		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
+		all = append(all, n.Disk.WhyFailed(n.Name)) // If the node is down, this is probably the cause.
 	}
 	for _, m := range c.Monitors {
 		if !m.Reachable {
@@ -171,6 +172,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 			all = append(all, fmt.Sprintf("the disk of monitor %s hangs, or is very slow: a write has waited for %d s",
 				m.Name, m.StalledMS/1000))
 		}
+		all = append(all, m.DiskTrouble)
 	}
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))

@@ -229,7 +229,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 		out.State += ", cannot use the virtual address"
 		out.Health = Warning
 	}
-	if n.Closed != "" {
+	if n.Closed != "" || n.Disk.Failed != "" {
 		out.Health = Failure
 	}
 	if out.Health == Healthy && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {

@@ -120,7 +120,9 @@ type Monitor struct {
 	reg           registry.Registry
 	leader        bool   // this monitor leads the registry
 	registryStuck string // see SetRegistryStuck
-	mark          string // reg.Stamps.Mark(), which the rules need for each map
+
+	unreachedByLeader map[string]protocol.Boot // see SetUnreachedByLeader
+	mark              string                   // reg.Stamps.Mark(), which the rules need for each map
 	// load counts the copies and primaries of each node in reg. Promotions that were proposed since are added.
 	load map[protocol.UUID]registry.NodeLoad
 

@@ -158,6 +158,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			State: protocol.StatePrimaryAlone, Follower: true, Program: program(), Level: program().Level,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
 			Stamp:  protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
+			Disk:   protocol.Disk{Failed: strings.Repeat("\x01", protocol.MaxTrouble)},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
 			VirtualAddress: protocol.VirtualAddress{
 				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.AddressReleasing,

@@ -1,6 +1,12 @@
 package wire
 
-import "understudy.example/pkg/protocol"
+import (
+	"fmt"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+)
 
 // MaxMonitors bounds the monitors of a cluster, because each node sends heartbeats to all of them.
 const MaxMonitors = 64
@@ -50,6 +56,24 @@ type MonitorSelf struct {
 	// write was fast enough for an election. Reaches has the names of the monitors that answer this one.
 	FastDisk bool     `json:"fast_disk,omitzero"`
 	Reaches  []string `json:"reaches,omitempty"`
+
+	// Unreached has the boots that this monitor counts as down or closed, by the names of their nodes. Only the
+	// leader sets it.
+	Unreached map[string]protocol.Boot `json:"unreached,omitempty"`
+	// DiskTrouble is the result of [DiskTrouble] for this monitor.
+	DiskTrouble string `json:"disk_trouble,omitempty"`
+}
+
+// DiskTrouble returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.
+func DiskTrouble(monitor string, err error) string {
+	if err == nil {
+		return ""
+	}
+	what := "has a failed disk: repair or replace it"
+	if disk.IsFull(err) {
+		what = "cannot write to its disk: make room on it"
+	}
+	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxTrouble))
 }
 
 // LogProgress is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither

@@ -266,6 +266,8 @@ type MonitorView struct {
 	Reachable bool   `json:"reachable"`
 	// StalledMS is how long a write to its log has waited, in milliseconds. It is 0 below one second.
 	StalledMS int64 `json:"stalled_ms,omitzero"`
+	// DiskTrouble is the monitor's last known [MonitorSelf.DiskTrouble], also if it is not reachable any more.
+	DiskTrouble string `json:"disk_trouble,omitempty"`
 
 	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
 	Encryption *Encryption      `json:"encryption,omitempty"`
@@ -347,6 +349,8 @@ func (n NodeView) Describe(state protocol.State) string {
 	switch {
 	case n.Disk.Gone:
 		text += " (data directory gone)"
+	case n.Disk.Failed != "":
+		text += " (disk failed)"
 	case n.Disk.Full:
 		text += " (disk full)"
 	}
