@@ -102,7 +102,7 @@ func copyMutants() []mutant.Mutant {
 			{File: "registry/promote.go", Old: "case !birth && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
-		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || !reg.Stamps.Knows(w.report.Stamp)", ""),
+		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || f.hasUnknownStamp(w.report)", ""),
 		mutant.One("a replica that returned with less than was committed is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
 	}
 }

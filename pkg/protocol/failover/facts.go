@@ -133,10 +133,9 @@ func (f *facts) primaryHeardAt() (time.Time, bool) {
 // findNodeAhead returns a node that reports a higher epoch or version of the map than the registry's, or a stamp that
 // the registry does not know. It returns the first by name, or nil.
 func (f *facts) findNodeAhead() (first *watchedNode) {
-	reg := &f.m.reg
 	for _, w := range f.m.registered {
 		replica := w.report.Map(f.config.Map)
-		if replica.Epoch > f.config.Epoch || replica.Version > f.config.Version || !reg.Stamps.Knows(w.report.Stamp) {
+		if replica.Epoch > f.config.Epoch || replica.Version > f.config.Version || f.hasUnknownStamp(w.report) {
 			first = w
 			break
 		}
@@ -144,11 +143,17 @@ func (f *facts) findNodeAhead() (first *watchedNode) {
 	// An old copy of the registry refuses the nodes that have joined since it was made. Their stamps count, too.
 	for _, refused := range f.m.refused {
 		report := refused.report
-		if report.Cluster == reg.Cluster && !reg.Stamps.Knows(report.Stamp) && (first == nil || report.Name < first.name) {
+		if f.hasUnknownStamp(report) && (first == nil || report.Name < first.name) {
 			first = &watchedNode{name: report.Name, report: report}
 		}
 	}
 	return first
+}
+
+// hasUnknownStamp reports whether a node of this cluster has a stamp that the registry does not know. A node that has
+// not joined yet may have a stamp of another cluster. It drops that when it joins.
+func (f *facts) hasUnknownStamp(report protocol.NodeReport) bool {
+	return report.Cluster == f.m.reg.Cluster && !f.m.reg.Stamps.Knows(report.Stamp)
 }
 
 // whyRegistryBehind returns how the monitor knows that the registry has lost changes, or "". A node must have been

@@ -88,3 +88,16 @@ func TestALateLeaderIsNoOldCopy(t *testing.T) {
 	require.Empty(t, f.reg.Stamps.Mark())
 	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
 }
+
+// A data directory was emptied, except for its stamp. The node drops that stamp when it joins, but it ends before.
+func TestAStampOfAnotherClusterShowsNoOldCopy(t *testing.T) {
+	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f.joins("c")
+	f.nodes["c"].Cluster, f.nodes["c"].Stamp = "", protocol.Stamp{ID: "other", Count: 7}
+	f.passes(100 * ms)
+	f.crashes("c")
+	f.passes(2 * time.Second)
+	require.Contains(t, f.reg.Nodes, "c")
+	require.Empty(t, f.reg.Stamps.Mark())
+	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+}
