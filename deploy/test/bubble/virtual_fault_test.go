@@ -58,7 +58,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
 			require.Equal(t, standby, v.mapView().Primary, "a new monitor knows of the last handover")
-			require.Contains(t, v.statusText(), "at most once in ten minutes: client -switchover")
+			require.Contains(t, v.statusText(), "but not within ten minutes of a change for the address")
 			v.switchover()
 			require.Equal(t, primary, v.holder())
 		})

@@ -146,9 +146,12 @@ func (c Cluster) AddressProblems() (all []string) {
 				"If clients get no answer either, use client -switchover", n.Name, address, primary.Name))
 		}
 	}
-	if primary.VirtualAddress.Trouble != "" && next.VirtualAddress.Usable && next.VirtualAddress.Address == address {
+	canHold := next.VirtualAddress.Usable && next.VirtualAddress.Address == address
+	isLastChoice := next.Disk.Full || next.Maintenance || next.Removed // It takes over only from a primary that has failed.
+	if primary.VirtualAddress.Trouble != "" && canHold && !isLastChoice {
 		all = append(all, next.Name+" could hold the virtual address. It takes over after 3 s, "+
-			"but at most once in ten minutes: client -switchover does not wait for that")
+			"but not within ten minutes of a change for the address, a closed port, or a full or failed disk: "+
+			"client -switchover does not wait for that")
 	}
 	return all
 }
