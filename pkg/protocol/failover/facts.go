@@ -211,8 +211,8 @@ const (
 	// ReachInterval is the time between two reach checks, and also how long each may take. A node must fail
 	// [protocol.ClosedAfter] of them in a row to count as closed.
 	ReachInterval = time.Second
-	// reliefInterval is the least time between two changes of a map's primary because it was closed or full. The load
-	// moves along with the map, and could otherwise drive it back.
+	// reliefInterval is the least time between two changes of a map's primary for the causes that wasRelieved lists.
+	// The load moves along with the map, and could otherwise drive it back.
 	reliefInterval = 10 * time.Minute
 	// busyInterval is the least time for which a slow write counts against a node.
 	busyInterval = 20 * time.Second
@@ -264,8 +264,9 @@ func (f *facts) isReachedByMore(w *watchedNode) bool {
 	return len(failing) < len(f.primary.closedTo())
 }
 
-// wasRelieved reports whether a primary of the map was replaced within reliefInterval because it was closed, full, or
-// without the virtual address. The time is from the monitor that led then, whose clock may be ahead of this one's.
+// wasRelieved reports whether a primary of the map was replaced within reliefInterval because it was closed, had a
+// full or failed disk, or could not use the virtual address. The time is from the monitor that led then, whose clock may
+// be ahead of this one's.
 func (f *facts) wasRelieved() bool {
 	return !f.config.Relieved.IsZero() && f.now.Sub(f.config.Relieved).Abs() < reliefInterval
 }

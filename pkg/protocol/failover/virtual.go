@@ -72,7 +72,8 @@ func (f *facts) addressTarget() (*watchedNode, string) {
 	case f.m.reg.Settings.Paused:
 		return nil, whyPaused
 	case f.wasRelieved():
-		return nil, "a primary of the map was relieved less than ten minutes ago: client -switchover does not wait for that"
+		return nil, "less than ten minutes ago, the primary was changed for the address, a closed port, " +
+			"or a full or failed disk: client -switchover does not wait for that"
 	}
 	candidates, whyNone := f.candidates(false)
 	for _, w := range candidates {
@@ -81,5 +82,5 @@ func (f *facts) addressTarget() (*watchedNode, string) {
 			return w, ""
 		}
 	}
-	return nil, cmp.Or(whyNone, "none is well and says that it could hold the address")
+	return nil, cmp.Or(whyNone, "no healthy standby has been able to hold the address for 3 s")
 }

@@ -25,7 +25,8 @@ type Promote struct {
 	// others are down, leaving or unfit.
 	Unfit  []protocol.UUID `json:"unfit,omitempty"`
 	Placed bool            `json:"placed,omitempty"` // an operator has chosen the new primary
-	// Relieves is true if the old primary is up, but is closed, full, or cannot use the virtual address.
+	// Relieves is true if the old primary is up, but is closed, has a full or failed disk, or cannot use the
+	// virtual address.
 	Relieves bool   `json:"relieves,omitempty"`
 	Reason   string `json:"reason"`
 }
