@@ -564,7 +564,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{slowness{}, 5},
 		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
-		{registry.Registry{}, 16},  // those from Adopted on stay empty here
+		{registry.Registry{}, 17},  // those from Adopted on stay empty here
 	} {
 		require.Equal(t, c.fields, reflect.TypeOf(c.of).NumField(), "%T has other fields than the exploration knows", c.of)
 	}
