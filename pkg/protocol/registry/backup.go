@@ -19,12 +19,10 @@ type RecordBackup struct {
 // Check returns why the registry refuses the command, or nil. The proposer must call it first: a monitor of a lower
 // level stops at this command in its log, even if the registry has refused it.
 func (r RecordBackup) Check(reg Registry) error {
-	switch {
-	case reg.Level < BackupLevel:
-		return problem.Errorf(problem.UnsupportedVersion,
-			"backups are recorded from feature level %d on: upgrade all processes, and run client -finish-upgrade",
-			BackupLevel)
-	case r.Cluster != reg.Cluster:
+	if err := reg.Level.Require(BackupLevel, "the record of a backup"); err != nil {
+		return err
+	}
+	if r.Cluster != reg.Cluster {
 		return problem.Errorf(problem.WrongCluster,
 			"this is cluster %s, and the backup is of cluster %.70q: make one with client -backup", reg.Cluster, r.Cluster)
 	}
