@@ -285,6 +285,14 @@ func (c *registryCache) checkMap(id protocol.MapID) error {
 	return nil
 }
 
+// mayAwaitRestore reports whether the restore of a cluster is not finished, and id is not the map with its notes.
+func (c *registryCache) mayAwaitRestore(id protocol.MapID) bool {
+	a := c.Load()
+	return a != nil && slices.ContainsFunc(a.Maps, func(config protocol.MapConfig) bool {
+		return config.Name == wire.ProgressMap && config.Map != id
+	})
+}
+
 // unknownMapError returns the error for a map that this node does not know yet. The map may exist, so the client
 // must try again and must not take it for missing.
 func (c *registryCache) unknownMapError() error {

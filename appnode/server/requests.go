@@ -108,6 +108,27 @@ func (s localService) replica() (*replica.Replica, error) {
 	return r, nil
 }
 
+// replicaFor is replica for a request that reads or changes keys. While the restore of a cluster is not finished, a map
+// that an override has left without keys serves only that restore. A client would take the keys for deleted, and could
+// get a lock that another one holds. See "Restoring" in pkg/protocol/DESIGN.md.
+func (s localService) replicaFor(isRestore bool) (*replica.Replica, error) {
+	r, err := s.replica()
+	if err != nil || isRestore {
+		return r, err
+	}
+	// The order matters: the first record of a copy may make it blank.
+	hasData := r.HasData()
+	if (hasData && !r.IsBlank()) || !s.node.registry.mayAwaitRestore(s.id) {
+		return r, nil
+	}
+	if !hasData {
+		return nil, problem.RetryLater(problem.NotPrimary, "%s has no data of the map yet", s.node.opts.Name)
+	}
+	// With this code clients wait, and keep their connections. The restore may use the same ones.
+	return nil, problem.RetryLater(problem.Overloaded,
+		"map %s is not served until its keys are restored: see client -status", s.node.registry.mapName(s.id))
+}
+
 // Serves implements [reroute.LocalReplica].
 func (s localService) Serves(ctx context.Context) error {
 	r, err := s.replica()
@@ -123,7 +144,7 @@ func (s localService) Serves(ctx context.Context) error {
 // configuration does not want this copy, because it no longer gets new records. Package reroute then asks the
 // primary. The exception is a read that names this node: a spare may have the last copy of a map.
 func (s localService) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	r, err := s.replica()
+	r, err := s.replicaFor(q.Source == kv.FromStage)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +178,7 @@ func (s localService) mayAnswerUnconfirmed(r *replica.Replica) bool {
 
 // Txn implements [kv.Service].
 func (s localService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	r, err := s.replica()
+	r, err := s.replicaFor(len(t.Then) == 1 && t.Then[0].Kind == kv.OpRestore)
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +193,7 @@ func (s localService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
 
 // Lease implements [kv.Service].
 func (s localService) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	r, err := s.replica()
+	r, err := s.replicaFor(false)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +205,7 @@ func (s localService) Lease(ctx context.Context, q *kv.LeaseRequest) (*kv.LeaseR
 
 // Watch implements [kv.Service].
 func (s localService) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	r, err := s.replica()
+	r, err := s.replicaFor(false)
 	if err != nil {
 		return nil, err
 	}

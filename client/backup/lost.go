@@ -17,12 +17,12 @@ import (
 // This file restores a cluster whose registry has survived, while all copies of some maps are lost.
 //
 // A lost map has no primary that could take the keys. So the monitors first override it to a new node, and then the
-// restore replaces its keys. To drop the map and create a hidden one would keep clients from seeing it empty. But the
-// default map cannot be dropped, and a lost node that returns would delete its copy, which is newer than the backup.
-// After an override it sets that copy aside.
+// restore replaces its keys. It does not drop the map and create a hidden one. The default map cannot be dropped, and a
+// lost node that returns would delete its copy, which is newer than the backup. After an override it sets that copy
+// aside.
 //
-// Between the override and the swap a map is served without its keys. To keep that short, the maps are restored one
-// after the other, and each is visible before the next begins. What clients write meanwhile is kept as former keys.
+// Between the override and the swap a map has no keys. The nodes refuse its clients for as long as the progress map
+// exists. The maps are restored one after the other, and each is served before the next begins.
 // [progress] has an entry from before the override, so that a later run does not take the empty map for a survivor.
 
 // Force has the operator's statements for a restore that gives up lost maps. They are those of a forced failover.
@@ -106,7 +106,7 @@ func (r *restore) restoreLost(ctx context.Context) error {
 	}
 	switch {
 	case err == nil && len(r.emptied) > 0:
-		return problem.Errorf(problem.NotFound, "the backup lacks map %[1]s, which is served without its keys now: "+
+		return problem.Errorf(problem.NotFound, "the backup lacks map %[1]s, which has no keys now: "+
 			"restore it from another file with -map %[1]s -force, or drop it. Then repeat this command", slices.Min(r.emptied))
 	case err == nil:
 		r.noteLeftovers()

@@ -87,7 +87,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 			needed++
 		}
 	}
-	if r.Replace || r.Force != nil {
+	if r.Replace {
 		needed++ // This is the map for the former keys.
 	}
 	_, taken := r.existing[wire.ProgressMap]

@@ -50,6 +50,7 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("an unregistered process can have more", "failover/discard.go", "longer = append(longer, c.report)", "_ = c"),
 		mutant.One("an override waits until each node is heard or down", "failover/discard.go", "w.heardAt.IsZero() && !w.down", "false"),
 		mutant.One("a restore gives up no copy that is not named", "failover/lost.go", "if first != nil {", "if false {"),
+		mutant.One("a restore begins on an empty node", "failover/lost.go", "hasRecords || ", "hasRecords && "),
 		mutant.One("a map with a candidate is not lost", "failover/lost.go", " && f.candidate == nil", ""),
 		mutant.One("a restore waits until each map is lost or served", "failover/lost.go", " && !f.isSettled()", " && false"),
 		mutant.One("history is given up only after an override", "replication/standby.go", "r.config.OverrideEpoch > r.last.Epoch && ", ""),

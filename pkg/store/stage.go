@@ -70,16 +70,26 @@ func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 			"this restore cannot go on above revision %s, because of a forced takeover or another restore: repeat it",
 			newest)
 	}
-	written := false
+	if !r.Replace && s.hasWrittenKeys() {
+		return problem.Errorf(problem.StaleVersion, "the map has keys: add -replace, which keeps them in another map")
+	}
+	return nil
+}
+
+// hasWrittenKeys reports whether the map has other keys or values than the initial ones of its profile.
+func (s *state) hasWrittenKeys() (written bool) {
 	s.tree.Scan(func(p *packed) bool {
 		e := p.unpack()
 		written = !s.profile.isInitial(e.Key, e.Value)
 		return !written
 	})
-	if written && !r.Replace {
-		return problem.Errorf(problem.StaleVersion, "the map has keys: add -replace, which keeps them in another map")
-	}
-	return nil
+	return written
+}
+
+// IsBlank reports whether the map has begun without keys after an override, and was neither written nor restored
+// since. The profile may have taken one revision.
+func (s *state) IsBlank() bool {
+	return len(s.forks) > 0 && s.revision <= s.forks[len(s.forks)-1].leap+1 && !s.hasWrittenKeys()
 }
 
 // checkAdd returns an error unless the entries are valid, follow those of the stage in order, and fit the limits.

@@ -453,6 +453,9 @@ func (r *Replica) Serves(context.Context) error {
 // HasData reports whether any record has been applied.
 func (r *Replica) HasData() bool { return r.published.view.Load().Position().Seq > 0 }
 
+// IsBlank reports whether an override has left the map without keys. See [store.View.IsBlank].
+func (r *Replica) IsBlank() bool { return r.published.view.Load().IsBlank() }
+
 // PrimaryEpoch returns the epoch of which this replica is the primary, or 0.
 func (r *Replica) PrimaryEpoch() protocol.Epoch {
 	core := r.core.lock()

@@ -70,15 +70,9 @@ func TestBothDataMachinesAreLost(t *testing.T) {
 		}
 		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add -primary-is-stopped (nothing was restored)")
 		require.False(t, a.isRestoring())
-		a.Progress = func(verb, name string, _, _ int) {
-			if verb == "restoring" && name == "orders" {
-				a.putAll("too early", "orders")
-			}
-		}
 		require.Contains(t, a.restoreNotes(file, forced()), "map later is not in the backup, and is still lost")
-		require.Equal(t, []string{"default", "dropped", "later", "orders", "orders-old-1"}, c.mapNames())
+		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
 		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
-		require.Equal(t, "too early", a.state("orders-old-1")["k"])
 		require.Equal(t, "saved", a.state("default")["k"])
 
 		c.mustOrder(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
@@ -197,9 +191,10 @@ func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
 				require.Contains(t, a.restoreNotes(broken, to), "map orders is not in the backup, and is still lost")
 				require.False(t, c.allMaps()["orders"].Serving)
 			} else {
-				a.refuses(broken, to, "the backup lacks map orders, which is served without its keys")
-				a.refuses(broken, to, "the backup lacks map orders, which is served without its keys")
+				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
+				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
 				require.True(t, a.isRestoring())
+				a.servesNoClient("orders")
 			}
 			a.restore(file, backup.Target{Map: "orders", Force: forced().Force})
 			if !checked {

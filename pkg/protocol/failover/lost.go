@@ -63,7 +63,7 @@ func (m *Monitor) CheckOverrideLost(ids []protocol.MapID, o Order, stopped bool,
 		to := f.restoreTarget()
 		if to == nil {
 			return problem.Errorf(problem.StaleVersion,
-				"no node can become the primary of map %s: start a new one, and repeat the command", f.config.Name)
+				"no empty node can become the primary of map %s: start a new one, and repeat the command", f.config.Name)
 		}
 		o.To = to.name
 		if err := f.checkOverride(o, to, stopped); err != nil {
@@ -98,18 +98,18 @@ func (m *Monitor) WithoutLostMembers(id protocol.MapID, now time.Time) *registry
 	return change
 }
 
-// restoreTarget returns the node that becomes the primary of a lost map, or nil. An empty one is best: clients can read
-// the map before the restore has replaced its keys, and must not find old ones there.
+// restoreTarget returns the node that becomes the primary of a lost map, or nil. It must have no record of the map:
+// a node keeps clients away until the restore only if its copy has no keys.
 func (f *facts) restoreTarget() *watchedNode {
 	nodes := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
-		return cmp.Or(f.whyNotUsable(w.entry.UUID, w), w.whyLastChoice(f.config)) != ""
+		hasRecords := w.report.Map(f.id).Position.Seq > 0
+		return hasRecords || cmp.Or(f.whyNotUsable(w.entry.UUID, w), w.whyLastChoice(f.config)) != ""
 	})
 	if len(nodes) == 0 {
 		return nil
 	}
 	penalties := func(w *watchedNode) []int {
 		return []int{
-			oneIf(w.report.Map(f.id).Position.Seq > 0),
 			oneIf(!f.config.IsMember(w.entry.UUID)),
 			-w.entry.Priority,
 			f.m.load[w.entry.UUID].Primaries,

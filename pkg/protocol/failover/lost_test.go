@@ -35,9 +35,16 @@ func TestOverrideOfALostMapNamesTheOnlyNodeIfItHasACopy(t *testing.T) {
 	f.passes(time.Second)
 	o := Order{Reason: "fire"}
 	require.Contains(t, f.refusesOrder(problem.WouldLoseData)(f.m.OverrideLost(o, true, f.now)), "add -discard B")
-	f.nodes["B"].Disk.Full = true
-	f.passes(time.Second)
 	o.Discard = []string{"B"}
+	require.Contains(t, f.refusesOrder(problem.StaleVersion)(f.m.OverrideLost(o, true, f.now)), "start a new one",
+		"B would serve its old keys until the restore has replaced them")
+}
+
+func TestOverrideOfALostMapTakesNoNodeWithAFullDisk(t *testing.T) {
+	f := withoutPrimary(t, inEpoch1(1), protocol.Position{})
+	f.nodes["C"].Disk.Full = true
+	f.passes(time.Second)
+	o := Order{Reason: "fire", Discard: []string{"B"}}
 	require.Contains(t, f.refusesOrder(problem.StaleVersion)(f.m.OverrideLost(o, true, f.now)), "start a new one")
 }
 
