@@ -152,11 +152,11 @@ func (r *restore) giveUp(ctx context.Context, name string) error {
 	return err
 }
 
-// wasGivenUp reports whether an earlier run has overridden a map, or has gone further with it.
+// wasGivenUp reports whether an earlier run has overridden or created a map, or has gone further with it.
 func (r *restore) wasGivenUp(name string) bool {
 	entry := r.progress.entries[name]
 	return entry.Forced && entry.Map == r.existing[name] &&
-		(entry.Revision > 0 || entry.Overridden != r.state.Overridden[name])
+		(entry.New || entry.Revision > 0 || entry.Overridden != r.state.Overridden[name])
 }
 
 // restoreMap restores one map, and makes it visible.

@@ -37,6 +37,8 @@ type progressEntry struct {
 	Map      protocol.MapID `json:"map"`
 	Made     time.Time      `json:"made"`     // of the backup
 	Revision kv.Revision    `json:"revision"` // of the map after the swap; 0 until the stage is full
+	// New means that the restore has created the map, and has not filled its stage yet.
+	New bool `json:"new,omitempty"`
 	// Forced means that the restore has Force. Overridden is the epoch of the map's last override before the restore.
 	Forced     bool           `json:"forced,omitempty"`
 	Overridden protocol.Epoch `json:"overridden,omitempty"`
@@ -79,7 +81,7 @@ func (r *restore) readProgress(ctx context.Context) error {
 	return nil
 }
 
-// beginProgress creates the progress map, unless it exists, or the restore needs its name or its place.
+// beginProgress creates the progress map, unless it exists, or the restore needs its place.
 func (r *restore) beginProgress(ctx context.Context) error {
 	needed := len(r.existing)
 	for _, name := range r.file.Maps {
@@ -91,7 +93,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 		needed++ // This is the map for the former keys.
 	}
 	_, taken := r.existing[wire.ProgressMap]
-	if r.progress.resumed || needed >= protocol.MaxMaps || taken || r.file.hasMap(wire.ProgressMap) {
+	if r.progress.resumed || needed >= protocol.MaxMaps || taken {
 		return nil
 	}
 	s, err := r.beginMap(ctx, wire.ProgressMap, 0)
@@ -138,6 +140,13 @@ func (r *restore) wasStaged(name string) bool {
 	entry := r.progress.entries[name]
 	id, ok := r.existing[name]
 	return ok && !r.isLost(name) && entry.Revision > 0 && entry.Map == id && entry.Made.Equal(r.file.Made)
+}
+
+// wasCreated reports whether an earlier run has created an existing map, and has not filled its stage. An adoption has
+// then made the map visible.
+func (r *restore) wasCreated(name string) bool {
+	entry := r.progress.entries[name]
+	return entry.New && entry.Map == r.existing[name]
 }
 
 // wasRestored reports whether an earlier run has restored a map that now has the given revision.

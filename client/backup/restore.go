@@ -144,6 +144,8 @@ func (r *restore) open(ctx context.Context, from io.Reader) (err error) {
 	}
 	r.From = cmp.Or(r.From, r.Map)
 	switch {
+	case r.Map == wire.ProgressMap:
+		return wire.ReservedName()
 	case r.Map == "" && r.file.Cluster == nil:
 		return fmt.Errorf("this is a backup of the map %[1]s alone: add -map %[1]s, or another name for it",
 			r.file.Maps[0])
@@ -240,7 +242,7 @@ func (r *restore) checkTarget(ctx context.Context) error {
 		// An interrupted run of this restore may have left a map with former keys.
 		kept := (r.Replace || r.progress.resumed) &&
 			strings.HasPrefix(name, protocol.DefaultMapName+keptInfix) && !r.file.hasMap(name)
-		if name != protocol.DefaultMapName && !kept && !r.wasStaged(name) {
+		if name != protocol.DefaultMapName && !kept && !r.wasStaged(name) && !r.wasCreated(name) {
 			others++
 		}
 	}
@@ -309,13 +311,19 @@ func (r *restore) stageMap(
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := r.existing[name]; ok {
+	switch _, exists := r.existing[name]; {
+	case !exists:
+		r.hidden = append(r.hidden, s)
+		err = r.noteProgress(ctx, name, progressEntry{Map: s.mapID, New: true})
+	case r.Map == "" && r.Force == nil && name != protocol.DefaultMapName:
+		r.hidden = append(r.hidden, s) // An earlier run has created it, and an adoption has made it visible.
+	default:
 		s.replace = r.Replace || r.Force != nil
 		r.visible = s
-	} else {
-		r.hidden = append(r.hidden, s)
 	}
-	err = s.fill(ctx, m, all)
+	if err == nil {
+		err = s.fill(ctx, m, all)
+	}
 	if errors.Is(err, errMissing) {
 		return nil, cmp.Or(r.discard(ctx, s), err)
 	}
@@ -336,6 +344,11 @@ func (r *restore) forEachPendingMap(ctx context.Context, fn func(name string, m 
 			return err
 		}
 		name := cmp.Or(r.Map, m.Map)
+		if name == wire.ProgressMap { // Release 0.1.0 may have saved it.
+			r.notes = append(r.notes, "map "+name+" is left out, because its name is reserved: "+
+				"to restore it, use -map NEW -from "+name)
+			return skipKeys(m, all)
+		}
 		switch restored, err := r.finishMap(ctx, name); {
 		case err != nil:
 			return fmt.Errorf("map %s: %w", name, err)

@@ -1,16 +1,20 @@
 package bubble
 
 import (
+	"bytes"
 	"context"
+	"net/http"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/backup"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 // servesNoClient requires that a client which knows the id of a map gets no answer to any kind of request.
@@ -62,6 +66,66 @@ func TestALostMapServesNoClientUntilItIsRestored(t *testing.T) {
 			a.restore(file, forced())
 			require.Equal(t, "saved", <-waiting)
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+		})
+	}
+}
+
+// interruptAt restores until the first keys of a map are sent, and leaves everything as a killed client would.
+func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
+	a.c.t.Helper()
+	killed, dead := a.Cluster, false
+	killed.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		if dead {
+			return errKilled
+		}
+		return a.Order(ctx, method, path, message, answer)
+	}
+	left := 1000
+	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
+		s, end := a.Primary(id)
+		return dying{s, &left}, end
+	}
+	killed.Progress = func(_, name string, _, _ int) {
+		if name == mapName {
+			dead, left = true, 0
+		}
+	}
+	_, err := killed.Restore(a.c.t.Context(), bytes.NewReader(file), to)
+	require.ErrorIs(a.c.t, err, errKilled)
+}
+
+func (c *cluster) replaceMonitorAndAdopt() {
+	c.crashMonitor()
+	c.wipeMonitor(monitorName)
+	c.startMonitor()
+	time.Sleep(3 * time.Second)
+	c.adopted("", false)
+	c.waitMaps("all copies", whole)
+}
+
+func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, to := range []backup.Target{{}, forced()} {
+		inBubble(t, two(), func(t *testing.T, c *cluster) {
+			a := c.archivist()
+			file := a.savedAndWritten()
+			c.dropMap("orders")
+			if to.Force != nil {
+				c.replaceMachines("app1", "app2")
+			} else {
+				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+			}
+			a.interruptAt("orders", file, to)
+			c.replaceMonitorAndAdopt()
+			require.True(t, a.isRestoring())
+			a.servesNoClient("orders")
+			a.restore(file, to)
+			require.False(t, a.isRestoring())
+			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+			require.Equal(t, "saved", c.read("default", "k"))
+			require.Equal(t, "saved", c.read("orders", "k"))
+			require.Equal(t, problem.BadRequest, c.order(http.MethodPost, wire.PathMaps, `{"name":"restore-progress"}`).code())
 		})
 	}
 }

@@ -20,7 +20,7 @@ import (
 func (a *archivist) isRestoring() bool {
 	a.c.t.Helper()
 	v := page.NewView(monitorName, a.c.http.cluster(), page.AllRights())
-	if !a.c.allMaps()[wire.ProgressMap].Hidden {
+	if _, ok := a.c.allMaps()[wire.ProgressMap]; !ok {
 		require.NotContains(a.c.t, v.Summary, "restore")
 		return false
 	}

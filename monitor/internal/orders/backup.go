@@ -34,7 +34,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-	} else if progress, _ := reg.MapNamed(wire.ProgressMap); progress.Hidden {
+	} else if _, err := reg.MapNamed(wire.ProgressMap); err == nil {
 		// The backup would pass for a complete one, and displace the file that is being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
@@ -67,9 +67,9 @@ func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 		}
 		for id, cfg := range reg.Maps {
 			switch lost := m.IsLost(id, now); {
-			case lost && !cfg.Hidden:
+			case lost && !isTemporary(cfg):
 				state.Lost = append(state.Lost, cfg.Name)
-			case !lost && cfg.Hidden && cfg.Name == wire.ProgressMap:
+			case !lost && cfg.Name == wire.ProgressMap:
 				state.Progress = id
 			}
 			if cfg.OverrideEpoch > 0 {
@@ -80,6 +80,9 @@ func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	slices.Sort(state.Lost)
 	return state, cmp.Or(err, refusal)
 }
+
+// isTemporary reports whether a map belongs to a restore that is not finished, so that the next one may drop it.
+func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name == wire.ProgressMap }
 
 // overrideLost gives a lost map a primary for its restore, or only checks that for several maps.
 func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, error) {
@@ -136,7 +139,7 @@ func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, er
 	o.detail = protocol.Line(msg.Name, protocol.MaxDetail)
 	if msg.Create {
 		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
-		if leftover, _ := o.Store.State().MapNamed(msg.Name); leftover.Hidden {
+		if leftover, _ := o.Store.State().MapNamed(msg.Name); isTemporary(leftover) {
 			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
 			if _, err := endRestore(ctx, o, abort); err != nil {
 				return nil, err
@@ -173,6 +176,14 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 	// The rights come first. If the order fails after them, the next restore still finds these users as orphans.
 	if err := o.passRights(ctx, msg.Rights); err != nil {
 		return nil, err
+	}
+	// The command drops only hidden maps, and an adoption may have made the progress map visible.
+	progress, err := o.Store.State().MapNamed(wire.ProgressMap)
+	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
+		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: o.operator}
+		if _, err := o.apply(ctx, registry.Command{DropMap: drop}); err != nil {
+			return nil, err
+		}
 	}
 	end := &registry.EndRestore{Maps: msg.Maps, Saved: msg.Saved, Abort: msg.Abort, By: o.operator}
 	reg, err := o.apply(ctx, registry.Command{EndRestore: end})

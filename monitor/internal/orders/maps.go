@@ -73,6 +73,9 @@ func (o *order) changePrimary(
 
 // createMap creates an empty map.
 func createMap(ctx context.Context, o *order, msg wire.MapOrder) (any, error) {
+	if msg.Name == wire.ProgressMap {
+		return nil, wire.ReservedName()
+	}
 	return o.createAndAwaitMap(ctx, msg.Name, 0)
 }
 

@@ -184,7 +184,7 @@ func newMap(m wire.MapView, s protocol.Settings) Map {
 }
 
 // isProgressMap reports whether a map shows that the restore of the cluster is not finished.
-func isProgressMap(m wire.MapView) bool { return m.Hidden && m.Name == wire.ProgressMap }
+func isProgressMap(m wire.MapView) bool { return m.Name == wire.ProgressMap }
 
 func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	out := Node{

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
@@ -19,7 +20,7 @@ func InventoryOf(reg registry.Registry) Inventory {
 		nodes[n.UUID] = n
 	}
 	for id, config := range reg.Maps {
-		if config.Hidden {
+		if config.Hidden || config.Name == ProgressMap {
 			continue
 		}
 		source := MapSource{Map: id, Name: config.Name, Primary: nodes[config.Primary.UUID].Name}
@@ -58,6 +59,11 @@ func (i Inventory) Only(name string, mayRead func(protocol.MapID) error) (Invent
 		out.Addresses[node] = i.Addresses[node]
 	}
 	return out, nil
+}
+
+// ReservedName returns the refusal for another map with the name of [ProgressMap].
+func ReservedName() error {
+	return problem.Errorf(problem.BadRequest, "the name %s is reserved for restores: choose another", ProgressMap)
 }
 
 // BackupMade reports a complete backup of a cluster to the monitors.

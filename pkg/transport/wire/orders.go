@@ -224,10 +224,10 @@ type OverrideLost struct {
 }
 
 // ProgressMap is the name of a hidden map that exists from the beginning of the restore of a cluster to its end. The
-// client notes its steps there.
+// client notes its steps there. The name alone marks it, because an adoption makes all maps visible.
 const ProgressMap = "restore-progress"
 
-// RestoreUnfinished is shown while there is a hidden [ProgressMap].
+// RestoreUnfinished is shown while there is a [ProgressMap].
 const RestoreUnfinished = "the restore of the cluster is not finished, so keys, maps or users may be missing: " +
 	"if it was interrupted, repeat its command. To give it up, run client -drop-map " + ProgressMap + " -yes " + ProgressMap
 
