@@ -83,7 +83,7 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 	h := header{Made: time.Now().UTC().Truncate(time.Second), ByNode: inventory.ByNode, Restarted: inventory.Restarted}
 	h.Release, _ = version.Info()
 	if name == "" {
-		h.Cluster = &inventory.Saved
+		h.Cluster, h.Restoring = &inventory.Saved, inventory.Restoring
 	}
 	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
@@ -93,7 +93,7 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 		return Result{}, err
 	}
 	out := resultOf(h.Cluster)
-	out.ByNode, out.Restarted = h.ByNode, h.Restarted
+	out.ByNode, out.Restarted, out.Restoring = h.ByNode, h.Restarted, h.Restoring
 	from := newSources(c, inventory)
 	for _, m := range inventory.Maps {
 		saved, mayBeOld, err := c.saveMap(ctx, w, m, from)

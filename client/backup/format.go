@@ -63,9 +63,10 @@ type header struct {
 	Made    time.Time       `json:"made"`
 	Maps    []string        `json:"maps"`              // the names, in ascending order
 	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in the backup of one map
-	// These two are as in [Gaps].
+	// These three are as in [Gaps].
 	ByNode    string `json:"by_node,omitempty"`
 	Restarted bool   `json:"restarted,omitempty"`
+	Restoring bool   `json:"restoring,omitempty"`
 }
 
 func (h *header) hasMap(name string) bool { return slices.Contains(h.Maps, name) }

@@ -68,7 +68,7 @@ func TestTheFormatIsStable(t *testing.T) {
 	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.Saved{
 		Settings: protocol.DefaultSettings(),
 		Users:    []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
-	}, "", false}
+	}, "", false, false}
 	lock := saved("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
 	maps := map[string][]kv.Saved{"default": {saved("base64:x", "<é>\n"), lock, saved("\xff\x00", "\xfe")}, "orders": {saved("a", "1")}}

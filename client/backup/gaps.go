@@ -25,6 +25,8 @@ type Gaps struct {
 	ByNode string `json:"by_node,omitempty"`
 	// Restarted means that this node knew only its own copies and the users. The settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
+	// Restoring means that this node knew of a restore of the cluster that was not finished.
+	Restoring bool `json:"restoring,omitempty"`
 }
 
 // Missing is a map that could not be saved.
@@ -45,6 +47,8 @@ func newMissing(name, reason string) Missing {
 // no primary can take over then, so that copy is the best that the backup can get.
 func (g Gaps) check() error {
 	switch n := len(g.Missing); {
+	case g.Restoring:
+		return fmt.Errorf("%w: it was made before a restore of the cluster was finished", ErrIncomplete)
 	case n == 1:
 		return fmt.Errorf("%w: it lacks map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:

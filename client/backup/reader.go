@@ -53,7 +53,7 @@ func newReader(from io.Reader) (*reader, error) {
 	if err := r.check(); err != nil {
 		return nil, r.damaged(err)
 	}
-	r.gaps = Gaps{ByNode: r.ByNode, Restarted: r.Restarted}
+	r.gaps = Gaps{ByNode: r.ByNode, Restarted: r.Restarted, Restoring: r.Restoring}
 	return r, r.verifySum()
 }
 

@@ -47,6 +47,9 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 		fmt.Fprintf(text, "the backup was made without a monitor: the list of maps, the users and the settings are "+
 			"those that %s knew, and may be old\n", node)
 	}
+	if r.Restoring {
+		text.WriteString("the backup was made during a restore of the cluster: it may lack keys, maps or users\n")
+	}
 	for _, name := range r.MayBeOld {
 		fmt.Fprintf(text, "map %s may be old: no primary has confirmed the copy that was read\n", name)
 	}

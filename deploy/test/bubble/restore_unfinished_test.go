@@ -129,3 +129,24 @@ func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
 		})
 	}
 }
+
+func TestABackupWithoutAMonitorSaysThatARestoreIsUnfinished(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		file := a.savedAndWritten()
+		c.dropMap("orders")
+		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+		a.interruptAt("orders", file, backup.Target{})
+		c.crashMonitor()
+		for range 2 {
+			_, err := a.saveAt("app1")
+			require.ErrorIs(t, err, backup.ErrIncomplete)
+			require.ErrorContains(t, err, "restore")
+			c.crash("app1")
+			c.start("app1")
+			time.Sleep(time.Second)
+		}
+	})
+}

@@ -34,7 +34,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-	} else if _, err := reg.MapNamed(wire.ProgressMap); err == nil {
+	} else if out.Restoring {
 		// The backup would pass for a complete one, and displace the file that is being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}

@@ -20,6 +20,7 @@ func InventoryOf(reg registry.Registry) Inventory {
 		nodes[n.UUID] = n
 	}
 	for id, config := range reg.Maps {
+		out.Restoring = out.Restoring || config.Name == ProgressMap
 		if config.Hidden || config.Name == ProgressMap {
 			continue
 		}

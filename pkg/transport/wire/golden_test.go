@@ -82,7 +82,7 @@ func examples() map[string]any {
 		"inventory": Inventory{
 			Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, Overridden: map[string]protocol.Epoch{"default": 3}},
 			Saved:   saved, Record: &BackupMade{Cluster: "c1"},
-			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true,
+			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true, Restoring: true,
 			Maps: []MapSource{
 				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Copies: []string{"app1"}},
 			},

@@ -195,6 +195,8 @@ type Inventory struct {
 	// Restarted means that no monitor has answered that node since its start. It knows only its own copies and the
 	// users. The settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
+	// Restoring means that the restore of the cluster is not finished. The monitors refuse a backup then.
+	Restoring bool `json:"restoring,omitempty"`
 	// Restore is set only for ?restore=true, and never by a monitor of 0.1.0.
 	Restore RestoreState `json:"restore,omitzero"`
 }
