@@ -180,6 +180,10 @@ func (r *restore) restoreMap(ctx context.Context, name string, m mapLine, all ke
 	} else {
 		err = r.swapHidden(ctx, s)
 	}
+	if !exists && r.Map == "" {
+		r.notes = append(r.notes, "map "+name+" was not in the cluster, and is back: "+
+			"if it was dropped on purpose, drop it again")
+	}
 	if err == nil {
 		r.done = append(r.done, s)
 		r.emptied = slices.DeleteFunc(r.emptied, func(other string) bool { return other == name })

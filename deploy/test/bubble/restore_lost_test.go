@@ -70,7 +70,9 @@ func TestBothDataMachinesAreLost(t *testing.T) {
 		}
 		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add -primary-is-stopped (nothing was restored)")
 		require.False(t, a.isRestoring())
-		require.Contains(t, a.restoreNotes(file, forced()), "map later is not in the backup, and is still lost")
+		notes := a.restoreNotes(file, forced())
+		require.Contains(t, notes, "map later is not in the backup, and is still lost")
+		require.Contains(t, notes, "map dropped was not in the cluster, and is back")
 		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
 		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
 		require.Equal(t, "saved", a.state("default")["k"])
