@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -187,8 +188,18 @@ func (r runner) restore(ctx context.Context) error {
 				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
 			}
 		}
-		return c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
+		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
+		return result, cmp.Or(err, checkRestored(result, target))
 	})
+}
+
+// checkRestored returns an error if the restore of a cluster has left out maps that the backup lacks.
+func checkRestored(result backup.Result, target backup.Target) error {
+	if target.Map != "" || len(result.Missing) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: the rest is restored. Restore each map that it lacks from another file, with -map NAME",
+		backup.ErrIncomplete)
 }
 
 // verifyBackupFile returns an error if a backup is cut off or was changed. It tests the checksums first, which is

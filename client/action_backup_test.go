@@ -65,6 +65,13 @@ func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
 	require.Contains(t, got.errors, "the backup is incomplete")
 }
 
+func TestTheRestoreOfAClusterFailsIfTheBackupLacksAMap(t *testing.T) {
+	lacking := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
+	require.ErrorIs(t, checkRestored(lacking, backup.Target{}), backup.ErrIncomplete)
+	require.NoError(t, checkRestored(lacking, backup.Target{Map: "default"}))
+	require.NoError(t, checkRestored(backup.Result{}, backup.Target{}))
+}
+
 func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 	silent, w := io.Pipe()
 	defer w.Close()
