@@ -23,7 +23,8 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, openUpgrade, allMaps, lastBackup, virtualAddress, spreadReads, nodes, refusedNodes, monitors, versions, encryption,
+		summary, openUpgrade, allMaps, lastBackup, virtualAddress, spreadReads,
+		nodes, refusedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
