@@ -9,12 +9,17 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
+// waitForLeaseClock waits until the nodes have the level at which they record their lease clock.
+func (c *cluster) waitForLeaseClock() {
+	c.eventually("level 1", func() bool { return c.http.cluster().Level > 0 })
+	time.Sleep(time.Second) // The nodes learn of it with their next heartbeat.
+}
+
 // The primary changes more often than the time of a key, and the key ends nevertheless.
 func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
-		c.eventually("level 1", func() bool { return c.http.cluster().Level > 0 })
-		time.Sleep(time.Second) // The nodes learn of it with their next heartbeat.
+		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
 		_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(4*time.Second))
@@ -25,6 +30,37 @@ func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
 			c.waitCopies()
 			time.Sleep(1800 * time.Millisecond)
 			_, err = lib.Get(t.Context(), "login")
+			require.ErrorIs(t, err, want)
+		}
+	})
+}
+
+// The answer to a write is late, because the write has waited for a failover. Its key goes on like any other.
+func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		lib := c.library()
+		defer lib.Close()
+		old, began := c.mapView().Primary, time.Now()
+		c.crashMonitor()
+		c.powerOff(old)
+		written := make(chan error, 1)
+		go func() {
+			_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(20*time.Second))
+			written <- err
+		}()
+		time.Sleep(time.Second)
+		c.startMonitor()
+		require.NoError(t, <-written)
+		require.Greater(t, time.Since(began), time.Second)
+		c.start(old)
+		c.waitCopies()
+		for _, want := range []error{nil, understudy.ErrNotFound} {
+			c.switchover()
+			c.waitCopies()
+			time.Sleep(12 * time.Second)
+			_, err := lib.Get(t.Context(), "login")
 			require.ErrorIs(t, err, want)
 		}
 	})

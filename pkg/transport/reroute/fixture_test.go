@@ -29,6 +29,8 @@ type fixture struct {
 	*Client
 	t      *testing.T
 	ledger *ledger
+	// leaseAge is set before the requests begin.
+	leaseAge time.Duration
 
 	mu      sync.Mutex // guards the fields below, and those of the nodes
 	target  Target
@@ -303,10 +305,14 @@ func (n *node) do(ctx context.Context, mark string, apply func() error) error {
 	return act(ctx, apply)
 }
 
-// Lease implements [kv.Service]: every lease has a minute left.
+// Lease implements [kv.Service]: every lease is for a minute, of which fixture.leaseAge has passed.
 func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResult, err error) {
-	err = n.do(ctx, fmt.Sprint("lease ", r.ID), func() error {
-		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Left: time.Minute}}}
+	mark, left := "lease ", time.Minute
+	if !r.Renew {
+		mark, left = "time of lease ", time.Minute-n.fixture.leaseAge
+	}
+	err = n.do(ctx, fmt.Sprint(mark, r.ID), func() error {
+		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Left: left}}}
 		return nil
 	})
 	return res, err

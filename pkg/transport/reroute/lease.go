@@ -2,6 +2,7 @@ package reroute
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -13,8 +14,8 @@ import (
 // A caller counts the time of a lease from the moment at which it gets the answer. But retries can deliver an answer
 // long after the primary gave it. The caller would then rely on a lock that has expired, and that another client may
 // hold. So an answer about a lease is returned only if it is recent. A lease request is simply repeated until it is. A
-// transaction must not be applied again, so the leases that it has granted are renewed instead. See section 4 of
-// pkg/kv/DESIGN.md.
+// transaction must not be applied again, so the leases that it has granted are renewed instead, unless they have
+// only just begun. See section 4 of pkg/kv/DESIGN.md.
 
 // maxLeaseAge is the longest time that a request may have taken if its answer says how long a lease lasts. That is safe
 // because the primary lets a lock last two seconds longer than it says.
@@ -23,6 +24,9 @@ const maxLeaseAge = time.Second
 // maxParallelRenewals is how many leases of a transaction are renewed concurrently. One after the other, thousands of
 // them would take longer than maxLeaseAge.
 const maxParallelRenewals = 64
+
+// errStaleGrant means that too much of the time of a lease may have passed.
+var errStaleGrant = errors.New("the lease must be renewed")
 
 // Lease implements [kv.Service]. It always asks the primary, because no other replica knows how much time a lease has
 // left. It repeats a request that took more than a second, until the hold is over.
@@ -67,9 +71,12 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()+maxLeaseAge))
 	defer cancel()
+	if r.haveJustBegun(ctx, grants) {
+		return nil
+	}
 	for {
 		began := time.Now()
-		if err := r.renewAll(ctx, grants); err != nil {
+		if err := forEachGrant(ctx, grants, r.renew); err != nil {
 			return err
 		}
 		if time.Since(began) <= maxLeaseAge { // Otherwise the first renewals are stale again.
@@ -78,14 +85,35 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 	}
 }
 
-// renewAll calls renew for all grants, and returns the first error. Its goroutines only read r.
-func (r *request) renewAll(ctx context.Context, grants []grant) error {
+// haveJustBegun reports whether all grants are of keys whose time began at most maxLeaseAge ago. That is usual for a
+// write that has waited for a failover. The answer is then as good as a recent one. A renewal would do harm: a renewed
+// lease starts anew in each epoch, so a key with a long time might never end.
+//
+// It asks only for keys that this request has written within their time. For others the renewal is needed, because
+// only its refusal shows that a forced failover has come between.
+func (r *request) haveJustBegun(ctx context.Context, grants []grant) bool {
+	if slices.ContainsFunc(grants, func(g grant) bool { return g.key == "" || !r.tooRecentToExpire(g.ttl) }) {
+		return false
+	}
+	began := time.Now()
+	err := forEachGrant(ctx, grants, func(ctx context.Context, g grant) error {
+		res, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id})
+		if err == nil && (g.ttl-res.Leases[0].Left > maxLeaseAge/2 || time.Since(began) > maxLeaseAge/2) {
+			return errStaleGrant
+		}
+		return err
+	})
+	return err == nil
+}
+
+// forEachGrant calls fn for all grants concurrently, and returns the first error.
+func forEachGrant(ctx context.Context, grants []grant, fn func(context.Context, grant) error) error {
 	var workers sync.WaitGroup
 	errs := make(chan error, maxParallelRenewals)
 	for first := range min(maxParallelRenewals, len(grants)) {
 		workers.Go(func() {
 			for i := first; i < len(grants); i += maxParallelRenewals {
-				if err := r.renew(ctx, grants[i]); err != nil {
+				if err := fn(ctx, grants[i]); err != nil {
 					errs <- err
 					return
 				}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -78,13 +79,32 @@ func TestManyLeasesAfterALostAnswer(t *testing.T) {
 		for i := range 5000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: "v", TTL: time.Minute})
 		}
+		f.leaseAge = maxLeaseAge
 		f.names("a")
 		f.does("a", inTurn(loses, after(2*time.Millisecond)))
 		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.True(t, res.Repeated)
-		require.Len(t, f.asked("a"), 2+len(txn.Then))
+		require.Len(t, f.asked("a"), 2+maxParallelRenewals+len(txn.Then), "each worker asks for one time first")
 	})
+}
+
+// A key whose time has just begun is not renewed, or it would start anew in each epoch.
+func TestAKeyThatHasJustBegunIsNotRenewed(t *testing.T) {
+	const half = maxLeaseAge / 2
+	for _, tc := range []struct {
+		age, delay time.Duration // of the lease, and of the answer about it
+		renewed    bool
+	}{{0, 0, false}, {half, half, false}, {half + 1, 0, true}, {0, half + 1, true}} {
+		play(t, nil, func(t *testing.T, f *fixture) {
+			f.leaseAge = tc.age
+			f.names("a")
+			f.does("a", inTurn(loses, answers, after(tc.delay), answers))
+			_, err := f.Txn(t.Context(), forAMinute("v", kv.Absent("k")))
+			require.NoError(t, err)
+			require.Equal(t, tc.renewed, slices.Contains(f.asked("a"), "lease 7"), "%+v", tc)
+		})
+	}
 }
 
 // Answers about leases that took more than a second are not passed on.
