@@ -56,6 +56,8 @@ type API struct {
 	calls   quota.Limit
 	watches quota.Limit
 
+	extraRenewals quota.Limit // see [maxExtraRenewals]
+
 	unauthenticated unauthenticatedCalls
 
 	// detached lets Shutdown wait for the connections that server does not know: WebSockets, and connections to a
@@ -75,6 +77,8 @@ func New(o Options) *API {
 		listener: newConnListener(),
 		calls:    quota.Limit{Name: "calls under way", Total: maxCalls, PerClient: maxCallsPerClient},
 		watches:  quota.Limit{Name: "watches and waiting calls", Total: maxWatches, PerClient: maxWatchesPerClient},
+
+		extraRenewals: quota.Limit{Name: "renewals", Total: maxExtraRenewals, PerClient: maxExtraRenewalsPerClient},
 	}
 	a.stopping, a.stop = context.WithCancel(context.Background())
 	a.server = a.newServer()

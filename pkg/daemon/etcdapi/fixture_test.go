@@ -76,6 +76,7 @@ func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 		require.NoError(t, <-ended)
 		require.Zero(t, s.api.calls.Used())
 		require.Zero(t, s.api.watches.Used())
+		require.Zero(t, s.api.extraRenewals.Used())
 		for i := 0; i < 1000 && s.api.opts.Budget.Used() > 0; i++ {
 			runtime.GC() // only this frees what was not sent
 		}

@@ -46,8 +46,8 @@ type transport interface {
 // SendMsg concurrently, as in gRPC. serveStream calls finish after the handler has returned. It then waits for
 // readLoop, because net/http forbids reading a body after the HTTP handler has returned.
 //
-// A message that is malformed or too long ends the call. A handler may ignore the error of RecvMsg, and only see
-// its context end. So the error is kept as the cause of the context, and serveStream sends it to the client.
+// A message that is malformed or too long ends the call, once the handler has answered those before it. A handler may
+// return another error than that of RecvMsg. So the stream keeps that error, and serveStream sends it to the client.
 type jsonStream struct {
 	grpc.ServerStream // nil: the handlers use only Context, RecvMsg and SendMsg
 	transport
@@ -55,6 +55,7 @@ type jsonStream struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc // ends the call; a cause that is a gRPC status is sent to the client
 	received chan readResult         // from readLoop to RecvMsg
+	failure  atomic.Pointer[error]   // the error of RecvMsg, which may run in another goroutine than the handler
 }
 
 // readResult is what one read of a transport has returned.
@@ -72,6 +73,9 @@ func (a *API) serveStream(ctx context.Context, call *jsonCall, t transport) {
 	var reading sync.WaitGroup
 	reading.Go(s.readLoop)
 	err := explainUnimplemented(call.name, call.stream(call.service, s))
+	if failure := s.failure.Load(); failure != nil {
+		s.cancel(*failure)
+	}
 	if cause := context.Cause(s.ctx); cause != nil {
 		if _, isStatus := status.FromError(cause); isStatus {
 			err = cause
@@ -113,7 +117,7 @@ func (s *jsonStream) RecvMsg(to any) error {
 		err = decodeJSON(next.text, to)
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		s.cancel(err)
+		s.failure.Store(&err)
 	}
 	return err
 }

@@ -1,15 +1,11 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"io"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -67,49 +63,6 @@ func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseReq
 	}
 	now, err := s.currentRevision(ctx)
 	return &kv.LeaseResult{Header: kv.Header{Revision: now}}, err
-}
-
-// LeaseKeepAlive implements [pb.LeaseServer]. A lease that has ended has the TTL 0.
-//
-// A full disk refuses the first renewal of a lease. An error can only end the whole stream, and the client's other
-// leases would then be lost with that one. So such a request gets no answer. The stream ends with the error when the
-// client asks for that lease again, or has no more requests.
-func (s leaseService) LeaseKeepAlive(
-	stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse],
-) error {
-	ctx := stream.Context()
-	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
-	var refusal error
-	var refusedID int64
-	for {
-		r, err := stream.Recv()
-		switch {
-		case s.stoppingFor(ctx).Err() != nil:
-			return rpctypes.ErrGRPCStopped
-		case errors.Is(err, io.EOF):
-			return refusal
-		case err != nil:
-			return err
-		}
-		answer := &pb.LeaseKeepAliveResponse{ID: r.ID}
-		res, err := s.lookUpOrRenew(ctx, r.ID, kv.LeaseRequest{Renew: true})
-		switch {
-		case errors.Is(err, rpctypes.ErrGRPCNoSpace) && r.ID != refusedID:
-			refusal, refusedID = err, cmp.Or(refusedID, r.ID)
-			continue
-		case err != nil:
-			return err
-		case r.ID == refusedID:
-			refusal, refusedID = nil, 0
-		}
-		if len(res.Leases) > 0 {
-			answer.TTL = int64(res.Leases[0].TTL / time.Second)
-		}
-		answer.Header = s.header(res.Revision)
-		if err := stream.Send(answer); err != nil {
-			return err
-		}
-	}
 }
 
 // LeaseTimeToLive implements [pb.LeaseServer]. A lease that does not exist has the TTL -1.

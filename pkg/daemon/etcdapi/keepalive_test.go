@@ -1,0 +1,68 @@
+package etcdapi
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"understudy.example/pkg/kv"
+)
+
+// slowFirstRenewals takes a time for the first renewal of each lease, and notes when each was last renewed.
+type slowFirstRenewals struct {
+	kv.Service
+	delay   func(kv.LeaseID) time.Duration
+	renewed sync.Map // from kv.LeaseID to time.Time
+}
+
+func (s *slowFirstRenewals) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	if _, known := s.renewed.Load(r.ID); !known {
+		time.Sleep(s.delay(r.ID))
+	}
+	s.renewed.Store(r.ID, time.Now())
+	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute}}}, nil
+}
+
+// keepAlive asks for the leases 1 to n on one stream, and checks the order and the age of the answers.
+func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took time.Duration) {
+	slow := &slowFirstRenewals{Service: f.data, delay: delay}
+	f.api.opts.Service = slow
+	alive, err := f.LeaseKeepAlive(f.t.Context())
+	require.NoError(f.t, err)
+	began := time.Now()
+	for id := range n {
+		require.NoError(f.t, alive.Send(&pb.LeaseKeepAliveRequest{ID: id + 1}))
+		synctest.Wait() // So the first request runs alone, and the others wait for it.
+	}
+	for id := range n {
+		res, err := alive.Recv()
+		require.NoError(f.t, err)
+		require.Equal(f.t, id+1, res.ID)
+		at, _ := slow.renewed.Load(kv.LeaseID(res.ID))
+		require.LessOrEqual(f.t, time.Since(at.(time.Time)), maxRenewalAge)
+	}
+	return time.Since(began)
+}
+
+func TestRenewalsOfAStreamRunTogether(t *testing.T) {
+	const commit = 10 * time.Millisecond
+	for free, commits := range map[int]time.Duration{0: 7, 1: 4, 4: 3, 5: 2} {
+		inBubble(t, func(t *testing.T, s *fixture) {
+			defer occupy(t, &s.api.extraRenewals, "", maxExtraRenewals-free)()
+			require.Equal(t, commits*commit, s.keepAlive(7, func(kv.LeaseID) time.Duration { return commit }))
+		})
+	}
+}
+
+// The client counts from the answer. So an answer that has waited for a slow renewal is not passed on.
+func TestNoOldAnswerOnAStream(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		delays := map[kv.LeaseID]time.Duration{1: time.Millisecond, 3: maxRenewalAge + time.Millisecond}
+		s.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
+	})
+}
