@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // naiveTimes follows the records about leases in a random history, with a start for each lease.
@@ -155,4 +156,26 @@ func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
 	require.Error(t, m.ApplyRenewal(at(1, 3), []byte{1}))
 	require.Equal(t, before, encode(t, m.View()))
 	require.NoError(t, m.ApplyLeaseClock(at(1, 2), good))
+}
+
+// A map with the most leases, each with a start of its own, keeps them in a snapshot. Their starts end with them.
+func TestTheStartsOfTheMostLeases(t *testing.T) {
+	testsize.FullOnly(t)
+	m := NewMap()
+	recordClock(t, m, 0)
+	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
+		m.position.Seq++
+		m.leases.set(id, lease{ttl: kv.MaxTTL, grantSeq: m.position.Seq})
+		recordClock(t, m, time.Duration(id)*LeaseClockInterval)
+	}
+	other := decoded(t, m)
+	require.Equal(t, MaxLeases, other.leases.unrenewed)
+	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
+		if got := other.LeaseTime(id); !got.Counts || got.Start != time.Duration(id)*LeaseClockInterval+1 {
+			require.FailNow(t, "a wrong start", "lease %d has %+v", id, got)
+		}
+		other.leases.remove(id)
+	}
+	recordClock(t, other, other.LeaseClock())
+	require.Len(t, other.clock.starts, 1)
 }

@@ -1,11 +1,14 @@
 package bubble
 
 import (
+	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
 )
 
@@ -63,5 +66,38 @@ func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
 			_, err := lib.Get(t.Context(), "login")
 			require.ErrorIs(t, err, want)
 		}
+	})
+}
+
+// A follower has the records of the lease clock, but has missed a renewal. The lease runs its full time there.
+func TestALeaseRunsItsFullTimeAtAForcedFollower(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		c.addFollower(far, farLink)
+		ask := func(call, body string) string {
+			a := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)
+			require.Equal(t, http.StatusOK, a.status, "%v %s", a.err, a.body)
+			return strings.ReplaceAll(string(a.body), " ", "")
+		}
+		ask("grant", `{"ID":7,"TTL":30}`)
+		for range 2 {
+			c.switchover()
+			c.waitCopies()
+			time.Sleep(10 * time.Second)
+		}
+		c.waitFollowing(far)
+		c.cutOff(far)
+		require.Contains(t, ask("keepalive", `{"ID":7}`), `"TTL":"30"`)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.reconnect(far)
+		time.Sleep(5 * time.Second)
+		c.forceFailover(far)
+		time.Sleep(30 * time.Second)
+		require.Contains(t, ask("timetolive", `{"ID":7}`), `"grantedTTL":"30"`)
+		time.Sleep(5 * time.Second)
+		require.Contains(t, ask("timetolive", `{"ID":7}`), `"TTL":"-1"`)
 	})
 }
