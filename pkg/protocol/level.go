@@ -8,8 +8,11 @@ import "understudy.example/pkg/problem"
 // "Feature levels" in DESIGN.md, and "Formats are stable" in CONTRIBUTING.md.
 type Level uint32
 
-// KnownLevel is the highest level that this program knows. Level 0 has all features of version 0.1.0. Level 1 adds
-// followers, and heartbeats that carry only changes.
+// KnownLevel is the highest level that this program knows. Level 0 has all features of version 0.1.0. Level 1 adds:
+//   - followers;
+//   - heartbeats that carry only changes;
+//   - the registry's record of the last backup;
+//   - records of the lease clock and of first renewals, and the format of a snapshot that has them.
 const KnownLevel Level = 1
 
 // Require refuses an order that needs a higher level than l, the level of the cluster. The refusal names the command
