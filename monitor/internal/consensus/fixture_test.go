@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,6 +93,7 @@ type process struct {
 	server *http.Server
 	stop   context.CancelFunc // of Run
 	ended  chan error         // what Run returned
+	hangs  *atomic.Bool       // while it is true, writes to the log wait
 }
 
 func withFixture(t *testing.T, fn func(t *testing.T, s *fixture)) {
@@ -135,9 +137,15 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	o.Encryption = func() *wire.Encryption { return nil }
 	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
 	o.Peers = peers
+	hangs := new(atomic.Bool)
+	o.BeforeWrite = func() {
+		for hangs.Load() {
+			time.Sleep(heartbeatInterval)
+		}
+	}
 	r, err := Open(f.t.Context(), o)
 	require.NoError(f.t, err)
-	p := &process{Membership: NewMembership(r), stop: func() {}, ended: make(chan error, 1)}
+	p := &process{Membership: NewMembership(r), stop: func() {}, ended: make(chan error, 1), hangs: hangs}
 	ln, err := h.Listen(f.t.Context(), host+":80")
 	require.NoError(f.t, err)
 	p.server = &http.Server{Handler: p.port(host), ReadHeaderTimeout: time.Second}
@@ -190,6 +198,13 @@ func (f *fixture) end(host string) {
 	require.NoError(f.t, p.Store.Close())
 	_ = p.server.Close()
 	synctest.Wait()
+}
+
+// hang makes all writes to the log of a host wait, until repair is called.
+func (f *fixture) hang(host string) (repair func()) {
+	hangs := f.on[host].hangs
+	hangs.Store(true)
+	return func() { hangs.Store(false) }
 }
 
 // wipe deletes the disk of a host.

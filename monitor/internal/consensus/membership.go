@@ -200,13 +200,14 @@ func (a answer) isFrom(id string) bool {
 	return a.err == nil && a.self.ID != "" && (id == "" || a.self.ID == id)
 }
 
-// runRound exchanges descriptions with all other monitors at the same time. It keeps their answers, has the
-// progress of their logs stored, and gives the link the addresses of voters that have moved.
+// runRound exchanges descriptions with all other monitors at the same time. It keeps their answers and the
+// progress of their logs, and gives the link the addresses of voters that have moved.
 func (m *Membership) runRound(ctx context.Context) {
 	others := m.others()
 	heard := make(map[string]answer, len(others))
 	moved := map[raft.ServerID]string{}
-	var mu sync.Mutex // guards heard and moved
+	held := map[string]wire.LogProgress{}
+	var mu sync.Mutex // guards heard, moved and held
 	var asking sync.WaitGroup
 	for _, o := range others {
 		asking.Go(func() {
@@ -214,6 +215,9 @@ func (m *Membership) runRound(ctx context.Context) {
 			mu.Lock()
 			defer mu.Unlock()
 			heard[o.name] = a
+			if a.err == nil {
+				held[a.self.ID] = a.self.Held
+			}
 			if a.err == nil && a.self.ID == o.id && a.address != o.addresses[0] {
 				moved[raft.ServerID(o.id)] = a.address
 			}
@@ -223,6 +227,7 @@ func (m *Membership) runRound(ctx context.Context) {
 	m.Store.link.setMoved(moved)
 	m.mu.Lock()
 	m.lastRound = heard
+	m.Store.noteProgress(held)
 	m.mu.Unlock()
 	m.roundEnded.Ring()
 }
@@ -366,19 +371,6 @@ func (m *Membership) enableVoting() {
 	defer m.mu.Unlock()
 	if m.rewoundErr == nil {
 		m.Store.link.setEnabled(true)
-	}
-}
-
-// saveProgress stores how far the logs of the answering monitors have come, for their checkRewound.
-func (m *Membership) saveProgress(heard map[string]answer) {
-	held := map[string]wire.LogProgress{}
-	for _, a := range heard {
-		if a.err == nil {
-			held[a.self.ID] = a.self.Held
-		}
-	}
-	if err := m.Store.saveProgress(held); err != nil {
-		m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
 	}
 }
 

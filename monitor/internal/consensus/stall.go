@@ -73,7 +73,9 @@ func (m *Membership) writeLog(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-m.roundEnded:
-			m.saveProgress(m.answers())
+			if err := m.Store.saveProgress(); err != nil {
+				m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
+			}
 		case result := <-m.testWrites:
 			result <- m.Store.testWrite()
 		case <-time.After(wake.Until(testWriteInterval)):

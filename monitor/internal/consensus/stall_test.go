@@ -59,3 +59,25 @@ func TestOnlyAStalledLeaderGetsATestWrite(t *testing.T) {
 		require.Equal(t, []string{"m1", "m3"}, self.Reaches)
 	})
 }
+
+// A monitor that cannot store what it hears must still tell a rewound one how far that has been.
+func TestAMonitorWhoseDiskHangsFindsARewoundLog(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		names := []string{"m1", "m2", "m3"}
+		m1, _, _ := three(s)
+		s.end("m3")
+		old := copyOf(t, s.dirs["m3"])
+		s.start("m3", names...)
+		time.Sleep(2 * roundInterval)
+		defer s.hang("m2")()
+		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "only m1 and m3 have this"))
+		time.Sleep(2 * roundInterval)
+		s.end("m3")
+		s.net.CutBoth("m1", "m3")
+		s.dirs["m3"] = old
+		m3 := s.start("m3", names...)
+		time.Sleep(roundInterval)
+		require.Len(t, m3.ended, 1)
+		require.ErrorIs(t, <-m3.ended, ErrLogRewound)
+	})
+}

@@ -83,8 +83,9 @@ type Store struct {
 	transport *pacedTransport
 
 	leading atomic.Bool // the result of IsLeader
-	// The values behind these two pointers are replaced, never modified.
+	// The values behind these three pointers are replaced, never modified.
 	seen         atomic.Pointer[map[string]wire.LogProgress] // the result of seenProgress
+	saved        atomic.Pointer[map[string]wire.LogProgress] // the value of seen that is on disk
 	commandCache atomic.Pointer[commandIndex]                // the last result of lastCommandIndex
 
 	silenceChanged wake.Bell // wakes watchLeadership when a silence begins or ends

@@ -225,9 +225,9 @@ func (s *Store) hasReached(h wire.LogProgress) bool {
 // modified.
 func (s *Store) seenProgress() map[string]wire.LogProgress { return *s.seen.Load() }
 
-// saveProgress stores the progress that other members have reported. It keeps the maximum for each member, and
-// drops former members. It writes only if something has changed. Only one call may run at a time.
-func (s *Store) saveProgress(heard map[string]wire.LogProgress) error {
+// noteProgress adds to seenProgress what other members have reported. It keeps the maximum for each member, and
+// drops former members. It does not wait for the disk. Only one call may run at a time.
+func (s *Store) noteProgress(heard map[string]wire.LogProgress) {
 	before, members := s.seenProgress(), s.members()
 	next := map[string]wire.LogProgress{}
 	for _, all := range []map[string]wire.LogProgress{before, heard} {
@@ -237,10 +237,16 @@ func (s *Store) saveProgress(heard map[string]wire.LogProgress) error {
 			}
 		}
 	}
-	if maps.Equal(before, next) {
+	s.seen.Store(&next)
+}
+
+// saveProgress writes seenProgress to the disk, if it has changed. Only one call may run at a time.
+func (s *Store) saveProgress() error {
+	seen := s.seenProgress()
+	if maps.Equal(seen, *s.saved.Load()) {
 		return nil
 	}
-	data, err := json.Marshal(next)
+	data, err := json.Marshal(seen)
 	if err != nil {
 		return fmt.Errorf("encode what others hold: %w", err)
 	}
@@ -251,7 +257,7 @@ func (s *Store) saveProgress(heard map[string]wire.LogProgress) error {
 	if err := s.logs.Set([]byte(keyProgress), data); err != nil {
 		return fmt.Errorf("write what others hold: %w", err)
 	}
-	s.seen.Store(&next)
+	s.saved.Store(&seen)
 	return nil
 }
 
@@ -275,5 +281,6 @@ func (s *Store) loadProgress() error {
 		return fmt.Errorf("read what others hold: %w", err)
 	}
 	s.seen.Store(&known)
+	s.saved.Store(&known)
 	return nil
 }
