@@ -29,6 +29,9 @@ const (
 	rpcTimeout = 500 * time.Millisecond
 	// maxIdleConns is the number of idle connections kept for each voter.
 	maxIdleConns = 3
+	// maxStalledConns is the number of connections at which a monitor with a stalled disk accepts no more. Each message
+	// that waits for the disk keeps its connection and 256 KiB, while its sender gives up and connects again.
+	maxStalledConns = 64
 	// queryTo is the query parameter that has the Raft id of the intended voter.
 	queryTo = "to"
 )
@@ -68,6 +71,7 @@ type link struct {
 	incoming chan net.Conn
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
+	stalled  func() bool // reports whether this monitor's disk is stalled
 	silent   atomic.Bool // changes only under mu; readers need no lock
 
 	mu      sync.Mutex // guards the fields below
@@ -77,8 +81,11 @@ type link struct {
 }
 
 // newLink returns the link of a voter, disabled.
-func newLink(o Options, self raft.ServerID) *link {
-	l := &link{dial: o.Dial, self: self, address: o.Address, incoming: make(chan net.Conn), conns: map[*conn]struct{}{}}
+func newLink(o Options, self raft.ServerID, stalled func() bool) *link {
+	l := &link{
+		dial: o.Dial, self: self, address: o.Address, stalled: stalled,
+		incoming: make(chan net.Conn), conns: map[*conn]struct{}{},
+	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
 }
@@ -148,7 +155,7 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 // ServeHTTP upgrades a request of another monitor, and passes the connection to Raft.
 func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
-	enabled := l.enabled
+	enabled, open := l.enabled, len(l.conns)
 	l.mu.Unlock()
 	switch to := r.URL.Query().Get(queryTo); {
 	case !enabled || l.ctx.Err() != nil:
@@ -156,6 +163,9 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	case l.silent.Load():
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkSilent))
+		return
+	case open >= maxStalledConns && l.stalled():
+		web.WriteError(w, problem.Errorf(problem.Overloaded, "this monitor's disk hangs, and too many messages wait for it"))
 		return
 	case to != string(l.self):
 		web.WriteError(w, problem.Errorf(problem.WrongCluster,

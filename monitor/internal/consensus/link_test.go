@@ -28,7 +28,7 @@ func serve(t *testing.T, n *memnet.Net, name string, self raft.ServerID) *host {
 	at := n.Host(name)
 	ln, err := at.Listen(t.Context(), name+":80")
 	require.NoError(t, err)
-	h := &host{link: newLink(Options{Address: name + ":80", Dial: at.Dial}, self)}
+	h := &host{link: newLink(Options{Address: name + ":80", Dial: at.Dial}, self, func() bool { return false })}
 	h.transport = h.link.newTransport(hclog.NewNullLogger())
 	h.server = &http.Server{Handler: h.link, ReadHeaderTimeout: time.Second}
 	go func() { _ = h.server.Serve(ln) }()

@@ -243,7 +243,7 @@ func catchDamage(f func() error) (err error) {
 	return f()
 }
 
-// checkRewound reads every entry of the log, to find damage at the start instead of during a
+// checkLog reads every entry of the log, to find damage at the start instead of during a
 // failover.
 func checkLog(logs raft.LogStore, program protocol.Program) error {
 	first, err := logs.FirstIndex()
@@ -352,6 +352,9 @@ func (s *logStore) stalledMS() int64 {
 	}
 	return 0
 }
+
+// isStalled reports whether the disk counts as stalled.
+func (s *logStore) isStalled() bool { return s.stalledMS() > 0 }
 
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }

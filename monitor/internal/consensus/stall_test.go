@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -79,5 +80,26 @@ func TestAMonitorWhoseDiskHangsFindsARewoundLog(t *testing.T) {
 		time.Sleep(roundInterval)
 		require.Len(t, m3.ended, 1)
 		require.ErrorIs(t, <-m3.ended, ErrLogRewound)
+	})
+}
+
+// Each of the leader's attempts leaves a connection that waits for the disk.
+func TestAMonitorWhoseDiskHangsBoundsItsConnections(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m1, m2, m3 := three(s)
+		repair := s.hang("m3")
+		defer repair()
+		require.NoError(t, m1.Store.HandOver(t.Context(), "m2")) // Now each heartbeat waits to store the new term.
+		time.Sleep(time.Minute)
+		m3.Store.link.mu.Lock()
+		open := len(m3.Store.link.conns)
+		m3.Store.link.mu.Unlock()
+		require.Equal(t, maxStalledConns, open)
+		term := m2.Store.Term()
+		repair()
+		time.Sleep(15 * time.Second)
+		require.True(t, m3.Store.CaughtUpWithLeader())
+		require.Equal(t, term, m2.Store.Term())
 	})
 }

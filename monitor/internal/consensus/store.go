@@ -151,7 +151,7 @@ func (s *Store) start() (err error) {
 	}
 	conf := raftConfig(s.identity.raftID())
 	conf.Logger = logger
-	s.link = newLink(s.opts, s.identity.raftID())
+	s.link = newLink(s.opts, s.identity.raftID(), s.logs.isStalled)
 	s.transport = s.link.newTransport(logger)
 	if len(s.opts.Peers) > 1 {
 		err = undoPartialBootstrap(s.logs)
@@ -229,7 +229,7 @@ func (s *Store) IsLeader() bool { return s.leading.Load() }
 // stalled applies no commands. It names no leader, so that clients ask another monitor for the status.
 func (s *Store) LeaderName() string {
 	_, id := s.leader()
-	if id != s.identity.raftID() && s.logs.stalledMS() > 0 {
+	if id != s.identity.raftID() && s.logs.isStalled() {
 		return ""
 	}
 	return monitorName(id)
