@@ -103,3 +103,13 @@ func TestAMonitorWhoseDiskHangsBoundsItsConnections(t *testing.T) {
 		require.Equal(t, term, m2.Store.Term())
 	})
 }
+
+func TestAFollowerWhoseDiskHangsHasNotCaughtUp(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m1, m2, _ := three(s)
+		defer s.hang("m2")()
+		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "m2 lacks this"))
+		time.Sleep(failover.LogStallTimeout + heartbeatInterval)
+		require.False(t, m2.Store.CaughtUpWithLeader())
+	})
+}

@@ -267,13 +267,14 @@ func (s *Store) setSilent(silent bool) {
 func (s *Store) Term() uint64 { return s.raft.CurrentTerm() }
 
 // CaughtUpWithLeader reports whether this monitor follows a live leader, and its state holds every command that it
-// knows to be committed. It is false at the leader itself.
+// knows to be committed. It is false at the leader itself, and while the disk is stalled: heartbeats still arrive
+// then, but no commits.
 //
 // Raft's AppliedIndex would answer too early: it includes entries that are still queued for the state machine.
 func (s *Store) CaughtUpWithLeader() bool {
 	_, leader := s.raft.LeaderWithID()
 	committed := s.raft.CommitIndex()
-	return s.raft.State() == raft.Follower && leader != "" && committed > 0 &&
+	return s.raft.State() == raft.Follower && leader != "" && committed > 0 && !s.logs.isStalled() &&
 		s.fsm.applied.Load() >= s.lastCommandIndex(committed)
 }
 
