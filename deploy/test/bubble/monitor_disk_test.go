@@ -114,11 +114,12 @@ func TestALeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	const leads, noMajority = "leads, and its disk has not completed a write", "that can write are no majority"
+	const leads, noMajority = "leads, and its disk has not completed a write", "only 1 of 3 monitors can store a change"
 	// The lists have positions: the leader is 0, and the other monitors follow.
 	for name, tc := range map[string]struct {
 		monitors   int
 		hang, down []int
+		fail       []int
 		cut        bool // between the monitors 1 and 2
 		want       string
 	}{
@@ -128,6 +129,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 		"the others are cut apart":    {monitors: 3, hang: []int{0}, cut: true, want: leads},
 		"all disks hang":              {monitors: 3, hang: []int{0, 1, 2}, want: "has not completed a write"},
 		"the only other disk hangs":   {monitors: 3, hang: []int{1}, down: []int{2}, want: noMajority},
+		"one hangs, one has failed":   {monitors: 3, hang: []int{1}, fail: []int{2}, want: noMajority},
 		"all disks but the first one": {monitors: 3, hang: []int{1, 2}, want: noMajority},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -142,12 +144,19 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 					c.net.CutBoth(all[1], all[2])
 					time.Sleep(3 * time.Second) // for a round
 				}
+				for _, i := range tc.fail {
+					c.makeReadOnly(all[i])
+				}
 				for _, i := range tc.hang {
 					c.slowLogs(hung, all[i])
 				}
 				time.Sleep(stallNoticed)
 				for _, name := range all[:len(all)-len(tc.down)] {
 					require.Contains(t, c.http.clusterAt(monitorAt(name)).Maps[0].Failover.Reason, tc.want, name)
+				}
+				if tc.fail != nil {
+					c.slowLogs(0, all...)
+					return // Only the probe fails here, and the log would take the change.
 				}
 				c.crash(primary)
 				time.Sleep(3 * time.Second)

@@ -125,16 +125,18 @@ func (m *Membership) describeVoters() failover.Voters {
 		switch a := heard[member.Name]; {
 		case member.ID == m.Store.id():
 			v.Answers, v.Waited = true, m.Store.logs.waited()
-			v.Entry = m.Store.progress().Entry
+			v.Entry, v.Trouble = m.Store.progress().Entry, wire.DiskTrouble(m.Name, m.DiskErr())
 		case a.isFrom(member.ID):
 			v.Answers, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
 			v.Entry, v.Fast, v.Reaches = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
+			v.Trouble = m.diskTroubleOf(member.Name)
 		}
 		out = append(out, v)
 	}
 	return out
 }
 
-// WhyStalled returns which stalled disk keeps the registry from changing, or "". leader is the name of the leading
-// monitor.
-func (m *Membership) WhyStalled(leader string) string { return m.describeVoters().WhyStalled(leader) }
+// WhyCannotStore returns which disk keeps the registry from changing, or "". leader is the name of the leading monitor.
+func (m *Membership) WhyCannotStore(leader string) string {
+	return m.describeVoters().WhyCannotStore(leader)
+}

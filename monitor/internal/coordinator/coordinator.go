@@ -76,8 +76,8 @@ type Membership interface {
 	UnreachedBy(monitor string) map[string]protocol.Boot
 	// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
 	WhyWaiting() string
-	// WhyStalled returns which stalled disk of a monitor keeps the registry from changing, or "".
-	WhyStalled(leader string) string
+	// WhyCannotStore returns which disk of a monitor keeps the registry from changing, or "".
+	WhyCannotStore(leader string) string
 	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
 	IsVoter() bool
 }

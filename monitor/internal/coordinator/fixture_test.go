@@ -75,7 +75,7 @@ func (fakeMembership) IsVoter() bool { return true }
 
 func (fakeMembership) WhyWaiting() string { return "" }
 
-func (fakeMembership) WhyStalled(string) string { return "" }
+func (fakeMembership) WhyCannotStore(string) string { return "" }
 
 func (fakeMembership) AskHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 

@@ -175,37 +175,13 @@ func (c *Coordinator) whyStuck(leader string) string {
 	if why := c.opts.Membership.WhyWaiting(); why != "" {
 		return why
 	}
-	if why := c.opts.Membership.WhyStalled(leader); why != "" {
+	if why := c.opts.Membership.WhyCannotStore(leader); why != "" {
 		return why
 	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
 	}
-	if err := c.opts.DiskErr(); err != nil && leader == c.opts.Name {
-		return wire.DiskTrouble(c.opts.Name, err)
-	}
-	return whyTooFewDisks(c.opts.Membership.Views(leader))
-}
-
-// whyTooFewDisks returns a sentence if the leader, or a majority of the monitors, cannot write a change to its disk.
-// Otherwise it returns "". Raft does not show this: a monitor with a failed disk answers until it has to write.
-func whyTooFewDisks(monitors []wire.MonitorView) string {
-	trouble, able := "", 0
-	for _, m := range monitors {
-		switch {
-		case !m.Reachable:
-		case m.DiskTrouble == "":
-			able++
-		case m.Leader:
-			return m.DiskTrouble
-		default:
-			trouble = m.DiskTrouble
-		}
-	}
-	if trouble == "" || able > len(monitors)/2 {
-		return ""
-	}
-	return fmt.Sprintf("only %d of %d monitors can store a change, and a majority must: %s", able, len(monitors), trouble)
+	return ""
 }
 
 // MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads

@@ -171,8 +171,9 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		if m.StalledMS > 0 {
 			all = append(all, fmt.Sprintf("the disk of monitor %s hangs, or is very slow: a write has waited for %d s",
 				m.Name, m.StalledMS/1000))
+		} else { // The probe of a disk that hangs fails, too.
+			all = append(all, m.DiskTrouble)
 		}
-		all = append(all, m.DiskTrouble)
 	}
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))

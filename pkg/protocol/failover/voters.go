@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,6 +25,7 @@ type Voter struct {
 	Answers bool          // it has answered the last question
 	Entry   uint64        // the newest entry of its log that it knows to be committed
 	Waited  time.Duration // how long its oldest unfinished write to its log has waited
+	Trouble string        // why its disk has failed or is full, or ""
 	// Fast is true if it has just completed a test write within [FastLogWrite]. Reaches then has the names of the
 	// monitors that answer it.
 	Fast    bool
@@ -31,6 +33,15 @@ type Voter struct {
 }
 
 func (v Voter) isStalled() bool { return v.Waited >= LogStallTimeout }
+
+// WhyCannotWrite returns what is wrong with the monitor's disk, or "".
+func (v Voter) WhyCannotWrite() string {
+	if v.isStalled() {
+		return fmt.Sprintf("the disk of monitor %s has not completed a write for %s: repair the disk",
+			v.Name, v.Waited.Truncate(time.Second))
+	}
+	return v.Trouble
+}
 
 // Voters are all monitors that have a vote. See ../DESIGN.md, "A monitor whose disk hangs".
 type Voters []Voter
@@ -56,25 +67,28 @@ func (v Voters) FallsSilent(leader string) bool {
 	return false
 }
 
-// WhyStalled returns which stalled disk keeps the registry from changing, or "" if none does. Each change needs the
-// leader's disk, and those of a majority.
-func (v Voters) WhyStalled(leader string) string {
-	if l := v.named(leader); l.isStalled() {
+// WhyCannotStore returns which disk keeps the registry from changing, or "" if none does. Each change needs the
+// leader's disk, and those of a majority. Raft does not show this: a monitor that cannot write still answers.
+func (v Voters) WhyCannotStore(leader string) string {
+	switch l := v.named(leader); {
+	case l.isStalled():
 		return fmt.Sprintf("monitor %s leads, and its disk has not completed a write for %s: repair the disk, "+
 			"or run a majority of the monitors on fast disks", l.Name, l.Waited.Truncate(time.Second))
+	case l.Trouble != "":
+		return l.Trouble
 	}
-	writing := 0
+	first, writing := "", 0
 	for _, o := range v {
-		if o.Answers && !o.isStalled() {
+		why := o.WhyCannotWrite()
+		first = cmp.Or(first, why)
+		if o.Answers && why == "" {
 			writing++
 		}
 	}
-	i := slices.IndexFunc(v, Voter.isStalled)
-	if i < 0 || v.isMajority(writing) {
+	if first == "" || v.isMajority(writing) {
 		return ""
 	}
-	return fmt.Sprintf("the disk of monitor %s has not completed a write for %s, and the monitors that can write "+
-		"are no majority: repair the disk", v[i].Name, v[i].Waited.Truncate(time.Second))
+	return fmt.Sprintf("only %d of %d monitors can store a change, and a majority must: %s", writing, len(v), first)
 }
 
 // CheckAddition refuses a monitor with a new name, unless every voter answers and has the given entry of the log. It

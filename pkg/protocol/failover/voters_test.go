@@ -9,13 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// votersOf returns the voters m1, m2 and so on, one for each letter: f is fast, h hangs, d is down, and s is slow or
-// says nothing about its disk. All reach each other.
+// votersOf returns the voters m1, m2 and so on, one for each letter: f is fast, h hangs, x has failed, d is down,
+// and s is slow or says nothing about its disk. All reach each other.
 func votersOf(letters string) (all Voters) {
 	for i, letter := range letters {
 		v := Voter{Name: fmt.Sprint("m", i+1), Answers: letter != 'd', Fast: letter == 'f'}
 		if letter == 'h' {
 			v.Waited = LogStallTimeout
+		}
+		if letter == 'x' {
+			v.Trouble = v.Name + " has failed"
 		}
 		for j := range letters {
 			if j != i {
@@ -53,14 +56,15 @@ func TestVotersThatLetTheLeaderFallSilent(t *testing.T) {
 
 func TestVotersThatStallTheRegistry(t *testing.T) {
 	const leader = "monitor m1 leads, and its disk has not completed a write for 1s"
-	const second = "the disk of monitor m2 has not completed a write for 1s, and the monitors that can write are no"
+	const second = "can store a change, and a majority must: the disk of monitor m2 has not completed a write for 1s"
 	for letters, want := range map[string]string{
 		"h": leader, "hff": leader, "hhh": leader, "sh": second, "shd": second, "shh": second, "shhds": second,
+		"shx": second, "hxs": leader, "xss": "m1 has failed", "sxh": "only 1 of 3", "ssdx": "only 2 of 4",
 	} {
-		require.Contains(t, votersOf(letters).WhyStalled("m1"), want, letters)
+		require.Contains(t, votersOf(letters).WhyCannotStore("m1"), want, letters)
 	}
-	for _, letters := range []string{"", "s", "shs", "ssd", "sdd", "shdss"} {
-		require.Empty(t, votersOf(letters).WhyStalled("m1"), letters)
+	for _, letters := range []string{"", "s", "shs", "ssd", "sdd", "shdss", "ssx", "shxss"} {
+		require.Empty(t, votersOf(letters).WhyCannotStore("m1"), letters)
 	}
 }
 
