@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
@@ -130,7 +131,7 @@ func (m *Membership) Add(ctx context.Context, o wire.MonitorOrder) error {
 //   - It answers at its address. Otherwise it would raise the majority without ever voting.
 //   - It belongs to no other cluster, and knows this cluster's feature level.
 //   - The member of that name which it would replace is not running.
-//   - If its name is new, every voter answers and has the last change.
+//   - If its name is new, its disk works, and every voter answers and has the last change.
 func (m *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 	if err := checkMonitor(who.Name, who.Address); err != nil {
 		return err
@@ -168,20 +169,24 @@ func (m *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 				member.Name, member.Address)
 		}
 	}
-	if err := m.checkAddition(ctx, who.Name); err != nil {
+	if err := m.checkAddition(ctx, current); err != nil {
 		return err
 	}
 	return asNoLeader(m.Store.addVoter(ctx, Member{Name: who.Name, ID: who.ID, Address: who.Address}))
 }
 
-// checkAddition refuses a new name unless every voter answers and has the last change. A monitor that returns under
-// its name is not checked: it restores a vote that the others may need.
+// checkAddition refuses a monitor with a new name unless its disk works, and every voter answers and has the last
+// change. A monitor that returns under its name is not checked: it restores a vote that the others may need.
 //
 // It commits an empty entry, and waits until all voters have that. So a voter fails the check also if it answers but
 // cannot write, or if Raft's messages do not reach it.
-func (m *Membership) checkAddition(ctx context.Context, name string) error {
-	if slices.ContainsFunc(m.Store.members(), func(member Member) bool { return member.Name == name }) {
+func (m *Membership) checkAddition(ctx context.Context, who wire.MonitorSelf) error {
+	if slices.ContainsFunc(m.Store.members(), func(member Member) bool { return member.Name == who.Name }) {
 		return nil
+	}
+	added := failover.Voter{Name: who.Name, Waited: time.Duration(who.StalledMS) * time.Millisecond, Trouble: who.DiskTrouble}
+	if why := added.WhyCannotWrite(); why != "" {
+		return problem.Errorf(problem.StaleVersion, "%s cannot be added: %s", who.Name, problem.Head(why, maxDiskTrouble))
 	}
 	entry, err := m.Store.commitEmptyEntry(ctx)
 	if err != nil {
@@ -189,7 +194,7 @@ func (m *Membership) checkAddition(ctx context.Context, name string) error {
 	}
 	for began := time.Now(); ; {
 		m.runRound(ctx)
-		wait, err := m.describeVoters().CheckAddition(name, entry)
+		wait, err := m.describeVoters().CheckAddition(who.Name, entry)
 		if !wait || time.Since(began) >= catchUpTimeout || wake.Sleep(ctx, heartbeatInterval) != nil {
 			return err
 		}

@@ -113,3 +113,30 @@ func TestAFollowerWhoseDiskHangsHasNotCaughtUp(t *testing.T) {
 		require.False(t, m2.Store.CaughtUpWithLeader())
 	})
 }
+
+// The second voter is needed for every change, also for its own removal.
+func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		m1 := s.start("m1")
+		time.Sleep(time.Second)
+		add := func(name string) error {
+			return m1.Add(t.Context(), wire.MonitorOrder{Name: name, Address: name + ":80"})
+		}
+		s.start("m2", "m1", "m2", "m3")
+		s.start("m3", "m1", "m2", "m3")
+		time.Sleep(time.Second)
+		repair := s.hang("m2")
+		defer repair()
+		s.on["m2"].stall(0)
+		time.Sleep(failover.LogStallTimeout)
+		require.ErrorContains(t, add("m2"), "m2 cannot be added: the disk of monitor m2 has not completed a write for 1s")
+		require.Len(t, m1.Store.members(), 1)
+		repair()
+		time.Sleep(time.Second)
+		require.NoError(t, add("m2"))
+		require.NoError(t, add("m3"))
+		s.end("m1")
+		time.Sleep(3 * time.Second)
+		require.Regexp(t, "m[23]", s.on["m2"].Store.LeaderName())
+	})
+}
