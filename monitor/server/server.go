@@ -109,7 +109,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("leadership", func(ctx context.Context) error {
 		// A monitor that stops hands the leadership over, so that the others need not wait for an election timeout.
 		<-ctx.Done()
-		m.handOver(context.WithoutCancel(ctx), log)
+		m.store.Resign(context.WithoutCancel(ctx))
 		return nil
 	})
 	g.Go("registry watch", func(ctx context.Context) error {

@@ -22,10 +22,16 @@ const (
 )
 
 // logDisk slows down the writes of one monitor's process to its log.
-type logDisk struct{ each atomic.Int64 }
+type logDisk struct {
+	each     atomic.Int64
+	outlasts atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
+}
 
 // write waits as long as a write takes now, or until the process ends.
 func (d *logDisk) write(ctx context.Context) {
+	if d.outlasts.Load() {
+		ctx = context.WithoutCancel(ctx)
+	}
 	for began := time.Now(); time.Since(began) < time.Duration(d.each.Load()); {
 		if wake.Sleep(ctx, 10*time.Millisecond) != nil {
 			return
@@ -218,5 +224,24 @@ func TestALeaderOnASlowDiskIsReplacedOnce(t *testing.T) {
 		time.Sleep(stallNoticed)
 		require.NotContains(t, []string{"", leader}, c.leader())
 		require.Equal(t, 1, c.logs.count("falls silent"))
+	})
+}
+
+// The process cannot end before its write does. Meanwhile its heartbeats must not prevent an election.
+func TestALeaderThatStopsWhileItsDiskHangsIsReplaced(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		leader, other := c.leader(), c.followers()[0]
+		primary, standby := c.roles()
+		c.logDisks[leader].outlasts.Store(true)
+		c.slowLogs(hung, leader)
+		defer c.slowLogs(0, leader)
+		c.crash(primary)
+		time.Sleep(500 * time.Millisecond)
+		stopping := c.monitors[leader]
+		go func() { _ = stopping.end() }() // The test is about the other monitors.
+		time.Sleep(5 * time.Second)
+		require.Equal(t, standby, c.http.clusterAt(monitorAt(other)).Maps[0].Primary)
 	})
 }

@@ -208,6 +208,15 @@ func (s *Store) HandOver(ctx context.Context, to string) error {
 	return nil
 }
 
+// Resign ends the leadership of a monitor that stops. If the transfer fails, it closes all of Raft's connections for
+// good. [Store.Close] waits for a disk that hangs, and Raft's heartbeats would prevent every election meanwhile.
+func (s *Store) Resign(ctx context.Context) {
+	if err := s.HandOver(ctx, ""); err != nil {
+		s.opts.Log.Debug().Err(err).Msg("leadership not handed over")
+		s.link.setEnabled(false)
+	}
+}
+
 // progress returns how far this monitor's log has come: its term, and the newest entry that it knows to be
 // committed. The other monitors store it, to detect a rewound log later: see [Membership].
 func (s *Store) progress() wire.LogProgress {
