@@ -3,6 +3,7 @@ package bubble
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -244,4 +246,23 @@ func TestALeaderThatStopsWhileItsDiskHangsIsReplaced(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		require.Equal(t, standby, c.http.clusterAt(monitorAt(other)).Maps[0].Primary)
 	})
+}
+
+func TestAnOrderThatFailsAtAHungDiskIsNeverCarriedOut(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, monitors := range []int{1, 3} {
+		inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+			hanging := c.followers()
+			if monitors == 1 {
+				hanging = c.monitorNames()
+			}
+			c.slowLogs(hung, hanging...)
+			answer := c.http.send(http.MethodPatch, monitorAt(c.leader())+"/v1/config", `{"paused":true}`)
+			c.slowLogs(0, hanging...)
+			time.Sleep(3 * time.Second)
+			require.False(t, c.http.cluster().Settings.Paused)
+			require.Equal(t, problem.NoLeader, answer.code())
+		})
+	}
 }

@@ -175,6 +175,12 @@ func (s *Store) commitEmptyEntry(ctx context.Context) (index uint64, err error) 
 	return s.raft.CommitIndex(), err
 }
 
+// CheckCommits returns an error unless the monitors can commit a change now. Only the leader can call it.
+func (s *Store) CheckCommits(ctx context.Context) error {
+	_, err := s.commitEmptyEntry(ctx)
+	return err
+}
+
 // addHistory adds an event to the cluster's history.
 func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
 	_, err := s.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})

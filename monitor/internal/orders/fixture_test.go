@@ -125,6 +125,8 @@ func (f *fixture) settle() (done failover.Effect) {
 
 func (f *fixture) State() registry.Registry { return f.reg }
 
+func (f *fixture) CheckCommits(context.Context) error { return nil }
+
 func (f *fixture) Apply(_ context.Context, cmd registry.Command) (registry.Registry, error) {
 	cmd.At = f.now
 	next, err := f.reg.Apply(cmd)

@@ -7,7 +7,8 @@
 // the nodes have acted on it ([order.await]).
 //
 // An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
-// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats a command.
+// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats a command. The exception is a disk that
+// begins to hang during an order: see [definition.checkCommits].
 package orders
 
 import (
@@ -20,6 +21,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
@@ -31,6 +33,8 @@ import (
 type Store interface {
 	State() registry.Registry
 	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
+	// CheckCommits returns an error unless the monitors can commit a change now.
+	CheckCommits(ctx context.Context) error
 }
 
 // Coordinator runs the monitor's rules. Its methods may be called concurrently.
@@ -80,6 +84,18 @@ type definition struct {
 	location     location
 	run          action
 	summary      string // the order's line in the index of paths
+}
+
+// checkCommits refuses an order that changes the registry, unless the monitors can commit a change now. Raft cannot
+// take a command back. One that waits for a disk would be applied when the disk is back, long after its sender got an
+// error. The removal of a monitor is not checked: it does not need that monitor's disk, and may be the repair.
+func (d definition) checkCommits(ctx context.Context, store Store) error {
+	removesMonitor := d.method == http.MethodDelete && strings.HasPrefix(d.path, wire.PathMonitors)
+	if d.location == anywhere || d.method == http.MethodGet || removesMonitor || store.CheckCommits(ctx) == nil {
+		return nil
+	}
+	return problem.Errorf(problem.NoLeader,
+		"the order was not carried out, because the monitors cannot store a change now: client -status says why")
 }
 
 // action carries out an order. Its result is sent as JSON, unless there is an error.
@@ -192,6 +208,9 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 		var answer any
 		name, err := endpoint.PathName(r)
 		o := &order{Options: opts, w: w, r: r, name: name, operator: access.Sender(r)}
+		if err == nil {
+			err = def.checkCommits(r.Context(), opts.Store)
+		}
 		if err == nil {
 			answer, err = def.run(r.Context(), o)
 		}
