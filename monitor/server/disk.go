@@ -35,6 +35,8 @@ type diskProbe struct {
 	logInfo fs.FileInfo           // logFile as the probe first found it, or nil
 	reserve *disk.Reserve         // the disk space that is kept for the registry
 	err     atomic.Pointer[error] // the result of the last probe that had a file descriptor
+
+	beforeWrite func() // [Options.BeforeLogWrite]; may be nil
 }
 
 func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
@@ -79,6 +81,9 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 
 // prepare runs before each write of the probe. It checks the registry's log, and refills the reserve.
 func (d *diskProbe) prepare() error {
+	if d.beforeWrite != nil {
+		d.beforeWrite()
+	}
 	if err := d.checkLogFile(); err != nil {
 		return err
 	}

@@ -33,7 +33,8 @@ type Options struct {
 	Hook Hook
 
 	Protocol failover.Config // the constants of the failover rules; only tests change them
-	// BeforeLogWrite is called as a part of each write to the registry's log. Only tests set it, to slow the disk down.
+	// BeforeLogWrite is called as a part of each write to the registry's log, and of each probe of its disk. Only
+	// tests set it, to slow the disk down.
 	BeforeLogWrite func()
 }
 

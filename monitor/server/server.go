@@ -153,6 +153,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		return nil, err
 	}
 	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: newDiskProbe(o.Data, reserve)}
+	m.disk.beforeWrite = o.BeforeLogWrite
 	// The store reports changes before the coordinator exists, which needs the store. These reports can be dropped,
 	// because the coordinator reads the newest state when it starts.
 	var started atomic.Pointer[coordinator.Coordinator]

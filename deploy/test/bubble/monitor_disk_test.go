@@ -131,7 +131,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 		cut        bool // between the monitors 1 and 2
 		want       string
 	}{
-		"the only monitor":            {monitors: 1, hang: []int{0}, want: leads},
+		"the only monitor":            {monitors: 1, hang: []int{0}, want: "probe: no answer for"},
 		"two of three run":            {monitors: 3, hang: []int{0}, down: []int{2}, want: leads},
 		"three of five run":           {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leads},
 		"the others are cut apart":    {monitors: 3, hang: []int{0}, cut: true, want: leads},

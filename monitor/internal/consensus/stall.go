@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// testWriteInterval is the time between two test writes to the log. An idle registry writes once a minute, and the
-	// status would not show a disk that hangs until then.
+	// testWriteInterval is the time between two test writes to the log. An idle registry writes once a minute, and a
+	// leader whose disk hangs would stay until then. A single monitor makes none, because no other can replace it. The
+	// probe of its disk shows the fault in the status.
 	testWriteInterval = 10 * time.Second
 	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, and that must stay.
 	stallRoundInterval = 500 * time.Millisecond
@@ -79,7 +80,9 @@ func (m *Membership) writeLog(ctx context.Context) {
 		case result := <-m.testWrites:
 			result <- m.Store.testWrite()
 		case <-time.After(wake.Until(testWriteInterval)):
-			_ = m.Store.testWrite() // Only its time matters. The probe of the disk reports errors.
+			if len(m.others()) > 0 {
+				_ = m.Store.testWrite() // Only its time matters. The probe of the disk reports errors.
+			}
 		}
 	}
 }
