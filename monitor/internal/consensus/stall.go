@@ -17,8 +17,8 @@ const (
 	testWriteInterval = 10 * time.Second
 	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, and that must stay.
 	stallRoundInterval = 500 * time.Millisecond
-	// minSilence is the least time of a silence. It is long enough for the leadership to end. Otherwise a disk that
-	// needs just over a second for each write would interrupt its leader at each write, and never have it replaced.
+	// minSilence is the least time of a silence. It is long enough for the others to elect a leader, also if the
+	// write ends just after the silence has begun.
 	minSilence = time.Second
 	// keyTest is the key in Raft's stable store that a test write sets. Nothing reads it.
 	keyTest = "Test"
@@ -37,13 +37,15 @@ const (
 // entry only after the leader has written it. So each monitor makes a test write when a stalled leader meets it, and
 // [failover.Voters.FallsSilent] decides on these answers.
 //
-// The silence lasts until no write is stalled any more, whatever the others answer meanwhile. Otherwise a heartbeat
-// could interrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
+// The silence lasts until no write is stalled any more and Raft has stepped down, whatever the others answer meanwhile.
+// Otherwise a heartbeat could interrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
 func (m *Membership) watchStalls(ctx context.Context) {
 	logs := m.Store.logs
 	for {
 		var again <-chan time.Time
 		switch waited := logs.waited(); {
+		case waited < failover.LogStallTimeout && m.Store.isSilentLeader():
+			again = time.After(heartbeatInterval)
 		case waited < failover.LogStallTimeout:
 			m.Store.setSilent(false)
 			if waited > 0 {

@@ -263,6 +263,10 @@ func (s *Store) setSilent(silent bool) {
 	}
 }
 
+// isSilentLeader reports whether this monitor is silent, and Raft has not noticed yet that it has lost the other voters.
+// On a slow disk that can take several writes.
+func (s *Store) isSilentLeader() bool { return s.link.silent.Load() && s.raft.State() == raft.Leader }
+
 // Term returns Raft's current term.
 func (s *Store) Term() uint64 { return s.raft.CurrentTerm() }
 
