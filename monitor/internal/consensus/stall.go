@@ -53,6 +53,11 @@ func (m *Membership) watchStalls(ctx context.Context) {
 			}
 		case m.Store.LeaderName() == m.Name:
 			m.runRound(ctx)
+			if waited >= failover.LogStallTimeout+stallRoundInterval {
+				// This is a later round, so the others' disks may just have come back. If all use one storage, this
+				// monitor's write ends in a moment, too.
+				_ = wake.Sleep(ctx, failover.FastLogWrite)
+			}
 			if m.describeVoters().FallsSilent(m.Name) {
 				m.Store.setSilent(true)
 				_ = wake.Sleep(ctx, minSilence) // The select below notices the end of ctx.
