@@ -79,6 +79,9 @@ func (m *Monitor) Adopt(o AdoptOrder, now time.Time) (*registry.Adopt, error) {
 	if err := a.checkNodes(); err != nil {
 		return nil, err
 	}
+	if err := a.checkPrograms(); err != nil {
+		return nil, err
+	}
 	a.findRisks()
 	if len(a.risks) > 0 && !o.Force {
 		return nil, problem.Errorf(problem.WouldLoseData,
@@ -311,6 +314,21 @@ func (a *adoption) checkNodes() error {
 			return problem.Errorf(problem.StaleVersion, "%s has a damaged journal: name another", w.Name)
 		case w.Stopping:
 			return problem.Errorf(problem.StaleVersion, "%s is stopping: start it again", w.Name)
+		}
+	}
+	return nil
+}
+
+// checkPrograms refuses the adoption if a running node does not know the feature level that the cluster has used. That
+// node could not read the data, and would keep the rebuilt registry from getting the level again.
+func (a *adoption) checkPrograms() error {
+	var used protocol.Level
+	for _, w := range a.witnesses {
+		used = max(used, w.Level)
+	}
+	for _, w := range a.witnesses {
+		if err := w.Program.CheckLevel(w.Name, used); err != nil && w.Running {
+			return err
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
@@ -154,4 +155,30 @@ func TestTheLevelThatANodeHasUsedReturns(t *testing.T) {
 	f.nodes["B"].Level = 1
 	f.passes(200 * ms)
 	require.EqualValues(t, 1, f.reg.Level, "and no higher one")
+}
+
+// lostAtLevel1 returns a new registry of level 0, and the nodes A and B of a cluster that had level 1.
+func lostAtLevel1(t *testing.T) *fixture {
+	t.Helper()
+	f := lostRegistry(t, "A", "B")
+	for _, n := range f.nodes {
+		n.Program.Level, n.Level = 1, 1
+	}
+	f.passes(200 * ms)
+	return f
+}
+
+func TestAnAdoptionRefusesANodeBelowTheUsedLevel(t *testing.T) {
+	f := lostAtLevel1(t)
+	f.nodes["B"].Program.Level, f.nodes["B"].Level = 0, 0
+	f.passes(200 * ms)
+	order := adoptA()
+	order.Force = true
+	f.refusesAdoption(order, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
+
+	f.crashes("B")
+	f.passes(2 * runningTimeout)
+	f.m.SetMonitorLevel(1, true)
+	f.adopts(order)
+	require.EqualValues(t, 1, f.reg.Level)
 }
