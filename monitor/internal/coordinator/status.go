@@ -375,6 +375,6 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 func (s status) refused() []wire.Witness {
 	return witnessesOf(slices.DeleteFunc(s.rules.Witnesses(s.now), func(w failover.Witness) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
-		return (registered && w.Program.Level >= s.reg.Level) || !w.Running
+		return (registered && w.Program.Level >= s.rules.UsedLevel()) || !w.Running
 	}))
 }

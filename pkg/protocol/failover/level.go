@@ -45,10 +45,20 @@ func (m *Monitor) SetMonitorLevel(level protocol.Level, allAnswer bool) {
 // LevelDelay returns how much longer all monitors and nodes must know a higher feature level until it rises by itself.
 // It returns 0 if they know none, or if the cluster does not wait.
 func (m *Monitor) LevelDelay() time.Duration {
-	if m.reg.NextLevel(m.level.monitors) == m.reg.Level || m.level.usedByNodes() > m.reg.Level {
+	if m.reg.NextLevel(m.level.monitors) == m.reg.Level || m.UsedLevel() > m.reg.Level {
 		return 0
 	}
 	return max(0, m.cfg.LevelDelay-m.reg.WaitedForLevel())
+}
+
+// UsedLevel returns the highest feature level that the cluster has used, so that each node must know it. It is above
+// the registry's level if a registered node has seen a higher one, under a registry that was lost.
+func (m *Monitor) UsedLevel() protocol.Level {
+	level := m.reg.Level
+	for _, w := range m.registered {
+		level = max(level, w.report.Level)
+	}
+	return level
 }
 
 // count adds the time since the monitor's last event. Events follow each other within SuspensionTimeout, so the rest
@@ -77,8 +87,8 @@ func (l *levelWait) run(now time.Time) {
 		l.waited = m.cfg.LevelDelay // The level rises with the first primary.
 	case l.waited >= m.cfg.LevelDelay:
 		l.raise(next, now)
-	case l.usedByNodes() > reg.Level:
-		l.raise(min(next, l.usedByNodes()), now)
+	case m.UsedLevel() > reg.Level:
+		l.raise(min(next, m.UsedLevel()), now)
 	default:
 		l.counting = true
 	}
@@ -90,14 +100,6 @@ func (l *levelWait) raise(to protocol.Level, now time.Time) {
 		l.raisedAt = now
 		l.m.emit(Effect{Kind: EffectRaiseLevel, FeatureLevel: to})
 	}
-}
-
-// usedByNodes returns the highest level that a registered node has seen the cluster use.
-func (l *levelWait) usedByNodes() (level protocol.Level) {
-	for _, w := range l.m.registered {
-		level = max(level, w.report.Level)
-	}
-	return level
 }
 
 // hasBegunAnew reports whether the registry still has the sum from before an older program was seen. A stamp must then

@@ -182,3 +182,23 @@ func TestAnAdoptionRefusesANodeBelowTheUsedLevel(t *testing.T) {
 	f.adopts(order)
 	require.EqualValues(t, 1, f.reg.Level)
 }
+
+// A silent monitor keeps the rebuilt registry at level 0.
+func TestAnOlderNodeIsRefusedUntilTheUsedLevelReturns(t *testing.T) {
+	f := lostAtLevel1(t)
+	f.m.SetMonitorLevel(1, false)
+	f.adopts(adoptA())
+	older := protocol.NodeReport{Name: "C", UUID: "C", Boot: boot(1), Address: "C:1"}
+	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and C runs")
+	f.carryOut()
+
+	older = *f.nodes["B"]
+	older.Boot, older.Program.Level, older.Level = boot(5), 0, 0
+	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and B runs")
+	require.Len(t, f.m.Witnesses(f.now), 4, "the status names both")
+
+	require.Zero(t, f.reg.Level)
+	f.m.SetMonitorLevel(1, true)
+	f.passes(200 * ms)
+	require.EqualValues(t, 1, f.reg.Level)
+}

@@ -414,7 +414,7 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 	if err := w.m.reg.RefuseRemoved(w.name, c.report.UUID); err != nil {
 		return err
 	}
-	if err := c.report.Program.CheckLevel(w.name, w.m.reg.Level); err != nil {
+	if err := c.report.Program.CheckLevel(w.name, w.m.UsedLevel()); err != nil {
 		return err
 	}
 	directory := registry.Register{
