@@ -39,7 +39,8 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 	case len(c.NodesToAdopt()) > 0 && may.All:
 		return Failure, "This monitor is new, and does not know the cluster whose data is on " +
 			strings.Join(c.NodesToAdopt(), ", ") + ". If it replaces a lost monitor, start all nodes and run: " +
-			"client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes."
+			"client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes. " +
+			"If nodes are lost too, see When something is lost (docs/lost.md)."
 	case len(c.Nodes) == 0 && may.All:
 		return Failure, "No node has joined yet: start some, with the addresses of the monitors in -monitors."
 	case slices.ContainsFunc(c.Maps, isProgressMap):

@@ -158,7 +158,8 @@ func TestSummary(t *testing.T) {
 				}
 			},
 			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2. If it replaces a lost monitor, " +
-				"start all nodes and run: client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes.",
+				"start all nodes and run: client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes. " +
+				"If nodes are lost too, see When something is lost (docs/lost.md).",
 			problems: []string{"app3 is too old"},
 		},
 		"a node of another cluster beside a map in use": {

@@ -183,7 +183,7 @@ func (f *facts) whyNoFailover() string {
 	case f.m.reg.Settings.Paused:
 		return whyPaused
 	}
-	return f.whyNoCandidate
+	return f.explainNoCandidate()
 }
 
 // whyCannotDecide returns why this monitor cannot promote a replica of any map now, or "".

@@ -20,6 +20,28 @@ func (m *Monitor) IsLost(id protocol.MapID, now time.Time) bool { return m.facts
 
 func (f *facts) isLost() bool { return f.cause != "" && f.candidate == nil }
 
+// explainNoCandidate returns why no replica can be promoted. For a lost map it adds what an operator can do if the
+// replicas in sync never return. The text does not name the map, so that the status lists all such maps in one line.
+func (f *facts) explainNoCandidate() string {
+	if !f.isLost() {
+		return f.whyNoCandidate
+	}
+	const page = "When something is lost (docs/lost.md)"
+	why := f.whyNoCandidate + ". Only if that data is lost for good, "
+	copies := f.longerCopies(protocol.Position{}, nil)
+	if len(copies) == 0 {
+		return why + "restore a backup onto empty nodes, since no running node has a copy: " +
+			"client -restore FILE -force -reason TEXT. See " + page
+	}
+	// The advice must be an order that the monitor accepts, once the operator has stopped the old primary.
+	best := Order{To: copies[0].Name, Reason: "advice"}
+	if f.checkOverride(best, f.m.registeredNode(best.To), true) != nil {
+		return why + "see " + page
+	}
+	return why + "go on with the copy of " + f.m.describeProcess(copies[0]) + ", which may lack writes: " +
+		"client -failover -map MAP -to " + best.To + " -force -reason TEXT. See " + page
+}
+
 // CheckLostOrServed refuses while a visible map is neither lost nor served. A restore would take it for one that has
 // survived, although its last node may be declared down in a moment.
 func (m *Monitor) CheckLostOrServed(now time.Time) error {

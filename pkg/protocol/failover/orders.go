@@ -67,7 +67,7 @@ func (m *Monitor) FailOver(o Order, now time.Time) (uint64, error) {
 	case err != nil:
 		return 0, err
 	case to == nil && f.candidate == nil:
-		return 0, problem.Errorf(problem.WouldLoseData, "%s", f.whyNoCandidate)
+		return 0, problem.Errorf(problem.WouldLoseData, "%s", f.explainNoCandidate())
 	case to == nil:
 		to = f.candidate
 	}

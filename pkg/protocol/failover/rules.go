@@ -400,7 +400,7 @@ func (d *decision) refuse(level LogLevel, why string) {
 }
 
 func (d *decision) refuseFailover() {
-	d.refuse(d.facts.primary.absenceLevel(LogError), d.facts.whyNoCandidate)
+	d.refuse(d.facts.primary.absenceLevel(LogError), d.facts.explainNoCandidate())
 }
 
 func (d *decision) logSwitchoverWaits() {

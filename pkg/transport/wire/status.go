@@ -220,6 +220,7 @@ const noticeDelayMS = 2000
 //
 //   - the views of a node that the monitor cannot reach, because its last report is old;
 //   - views of a node that has only just gone, which the others may not have noticed yet;
+//   - a node's view of its own name, which is about the data directory that it has just replaced;
 //   - views of a closed node, to which no process can connect;
 //   - views by and of followers, which may be too far away for the nodes' probes. Their lag shows whether they are
 //     reached.
@@ -239,7 +240,7 @@ func (c Cluster) Differences() []Difference {
 		}
 		for _, of := range slices.Sorted(maps.Keys(n.Sees)) {
 			upForMonitor, ok := up[of]
-			if ok && upForMonitor != (n.Sees[of] == SeesUp) {
+			if ok && of != n.Name && upForMonitor != (n.Sees[of] == SeesUp) {
 				out = append(out, Difference{By: n.Name, Of: of, Sees: n.Sees[of]})
 			}
 		}

@@ -21,6 +21,8 @@ func TestDifferences(t *testing.T) {
 	c.Nodes[2].HeartbeatAgeMS--
 	require.Len(t, c.Differences(), 1, "the others may not have noticed yet that it is gone")
 	require.Empty(t, Cluster{}.Differences())
+	replaced := NodeView{Name: "app1", Sees: map[string]string{"app1": SeesDown}}
+	require.Empty(t, Cluster{Nodes: []NodeView{replaced}}.Differences(), "that is its former data directory")
 	c.Nodes[0].Closed = "app1 answers no new connections"
 	require.Empty(t, c.Differences(), "the monitor does not reach app1 either")
 }
