@@ -3,12 +3,12 @@ package bubble
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/testsize"
@@ -25,16 +25,18 @@ func TestOneStreamKeepsManyNewLeasesAlive(t *testing.T) {
 			n.disk.Slow("journal sync", 10*time.Millisecond)
 		}
 		url := monitorAddress + "/v3/lease/"
+		statuses := make([]int, leases)
 		var granting sync.WaitGroup
 		for first := range workers {
 			granting.Go(func() {
 				for id := first + 1; id <= leases; id += workers {
 					a := c.http.send(http.MethodPost, url+"grant", fmt.Sprintf(`{"ID":%d,"TTL":3}`, id))
-					assert.Equal(t, http.StatusOK, a.status)
+					statuses[id-1] = a.status
 				}
 			})
 		}
 		granting.Wait()
+		require.Equal(t, []int{http.StatusOK}, slices.Compact(statuses))
 		var renewals strings.Builder
 		for id := range leases {
 			fmt.Fprintf(&renewals, `{"ID":%d}`, id+1)

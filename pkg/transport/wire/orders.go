@@ -174,7 +174,7 @@ const (
 	// PathBackup answers GET with an [Inventory]. It takes a [BackupMade] by PUT.
 	// A restore adds ?restore=true to the GET, and with -force also &force=true.
 	PathBackup = "/v1/backup"
-	// PathBackupOfMap, with a slash and the name of a map, answers GET with [Inventory.Only] that map.
+	// PathBackupOfMap is followed by a slash and the name of a map. It answers GET with [Inventory.Only] that map.
 	PathBackupOfMap = PathBackup + "/maps"
 	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
 	PathRestore = "/v1/restore"
