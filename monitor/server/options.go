@@ -34,8 +34,9 @@ type Options struct {
 
 	Protocol failover.Config // the constants of the failover rules; only tests change them
 	// BeforeLogWrite is called as a part of each write to the registry's log, and of each probe of its disk. Only
-	// tests set it, to slow the disk down.
-	BeforeLogWrite func()
+	// tests set it, to slow the disk down,
+	// or to make the write fail.
+	BeforeLogWrite func() error
 }
 
 // Peer is a monitor with its name and host:port.

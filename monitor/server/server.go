@@ -101,7 +101,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("hook", m.newHook(o, outside, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
 		return m.disk.Run(ctx, log, func() {
-			// Raft ends the process if it cannot store the next term. So the others must learn the cause first.
+			// The status of the other monitors must name the cause at once.
 			m.membership.Announce(ctx)
 			m.handOver(ctx, log)
 		})

@@ -14,13 +14,15 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// makeReadOnly has the disk of a node refuse all writes. A monitor's disk is a real one, so there only the probe fails.
+// makeReadOnly has the disk of a node refuse all writes. A monitor's disk is a real one, so there the probe fails, and
+// the writes of the present process to its log.
 func (c *cluster) makeReadOnly(name string) {
 	c.logs.note("the disk of " + name + " turns read-only")
 	if n := c.nodes[name]; n != nil {
 		n.mem.SetReadOnly(true)
 		return
 	}
+	c.logDisks[name].readOnly.Store(true)
 	// The probe's own file exists only while it is written.
 	c.eventually("the probe is blocked", func() bool { return os.Mkdir(filepath.Join(c.disk(name), "probe"), 0o700) == nil })
 }
@@ -34,6 +36,7 @@ func (c *cluster) repairDisks() {
 		s.mem.SetReadOnly(false)
 	}
 	for _, name := range c.monitorNames() {
+		c.logDisks[name].readOnly.Store(false)
 		_ = syscall.Rmdir(filepath.Join(c.disk(name), "probe")) // Most monitors have none.
 	}
 }
@@ -95,7 +98,7 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 		c.makeReadOnly(first)
 		c.eventually("another monitor leads", func() bool { return c.leader() != first && c.leader() != "" })
 		require.False(t, c.ready(first))
-		c.crashMonitorOf(first) // On a real disk, Raft ends it when it cannot store the new term.
+		c.crashMonitorOf(first)
 		c.awaitProblem(first + " is down")
 		c.awaitProblem("monitor " + first + " has a failed disk: repair or replace it (")
 		require.True(t, c.mapView().Failover.Possible)
@@ -112,4 +115,38 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 		c.waitReady(c.monitorNames()...)
 		c.awaitNoProblem()
 	})
+}
+
+// The leader's disk turns read-only just before the primary dies, so the other monitors elect a leader in a term that
+// the first cannot store. It goes on, and takes part again after a repair, with or without a restart.
+func TestAMonitorWithAReadOnlyDiskGoesOnWithoutAVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, restarts := range map[string]bool{"repaired": false, "restarted": true} {
+		try(name, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				c.waitReady(c.monitorNames()...)
+				first := c.leader()
+				primary, standby := c.roles()
+				c.makeReadOnly(first)
+				c.crash(primary)
+				c.waitInSync(standby)
+				require.Empty(t, c.put(monitorAt(first), "through-the-first", "v"))
+				require.Empty(t, c.http.clusterAt(monitorAt(first)).Leader, "its status is old")
+				time.Sleep(3 * time.Second) // The others have stored how far its log is.
+
+				c.crashMonitorOf(c.leader())
+				time.Sleep(2 * time.Second)
+				require.Empty(t, c.leader(), "it has no vote")
+				if restarts {
+					c.crashMonitorOf(first)
+					c.startMonitorOf(first)
+				}
+				c.repairDisks()
+				c.start(primary)
+				c.waitInSync(c.names()...)
+				require.Zero(t, c.logs.count("restarting as a new monitor"))
+			})
+		})
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -23,22 +24,27 @@ const (
 	stallNoticed = 13*time.Second + 500*time.Millisecond
 )
 
-// logDisk slows down the writes of one monitor's process to its log.
+// logDisk slows down the writes of one monitor's process to its log, or refuses them.
 type logDisk struct {
 	each     atomic.Int64
+	readOnly atomic.Bool
 	outlasts atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
 }
 
 // write waits as long as a write takes now, or until the process ends.
-func (d *logDisk) write(ctx context.Context) {
+func (d *logDisk) write(ctx context.Context) error {
 	if d.outlasts.Load() {
 		ctx = context.WithoutCancel(ctx)
 	}
 	for began := time.Now(); time.Since(began) < time.Duration(d.each.Load()); {
 		if wake.Sleep(ctx, 10*time.Millisecond) != nil {
-			return
+			break
 		}
 	}
+	if d.readOnly.Load() {
+		return syscall.EROFS
+	}
+	return nil
 }
 
 // slowLogs sets how long each write to the logs of these monitors takes, also for those that are under way.

@@ -60,7 +60,7 @@ func (c *cluster) startMonitorOf(name string) {
 	disk := new(logDisk)
 	c.logDisks[name] = disk
 	c.monitors[name] = run(func(ctx context.Context) error {
-		o.BeforeLogWrite = func() { disk.write(ctx) }
+		o.BeforeLogWrite = func() error { return disk.write(ctx) }
 		return monitor.Run(ctx, o)
 	})
 }

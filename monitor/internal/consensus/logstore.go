@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -45,8 +46,12 @@ const lockTimeout = time.Second
 type logStore struct {
 	*raftboltdb.BoltStore
 	reserve       *disk.Reserve
-	beforeWrite   func()    // may be nil
-	writesChanged wake.Bell // rings when a write begins or ends
+	beforeWrite   func() error  // may be nil
+	writesChanged wake.Bell     // rings when a write begins or ends
+	failed        atomic.Bool   // the last write has failed
+	unstoredTerm  atomic.Uint64 // see [raftStableStore]; 0 if there is none
+
+	termMu sync.Mutex // is held while unstoredTerm is written to the file
 
 	mu     sync.Mutex  // guards writes
 	writes []time.Time // when each unfinished write began, the oldest first
@@ -315,8 +320,41 @@ func readUint64(store *logStore, key string) (uint64, error) {
 	return n, err
 }
 
+// raftStableStore is the stable store as Raft gets it. Raft panics if it cannot store a new term, so a monitor with a
+// read-only disk would end at the next election. This store hides that error, and keeps the term in unstoredTerm.
+//
+// A term must be on disk before a vote or an entry of that term. So every later write first stores the term, and fails
+// if it cannot. Until then the monitor neither votes nor acknowledges a new entry. If it restarts in the older term, it
+// has promised nothing in the newer one, as if the messages of that term had been lost.
+type raftStableStore struct{ *logStore }
+
+// SetUint64 implements [raft.StableStore].
+func (s raftStableStore) SetUint64(key []byte, value uint64) error {
+	err := s.logStore.SetUint64(key, value)
+	if err != nil && string(key) == keyTerm {
+		s.unstoredTerm.Store(value)
+		return nil // The next write that Raft needs fails, and is logged.
+	}
+	return err
+}
+
+// storeTerm writes unstoredTerm to the file, if there is one.
+func (s *logStore) storeTerm() error {
+	s.termMu.Lock()
+	defer s.termMu.Unlock()
+	term := s.unstoredTerm.Load()
+	if term == 0 {
+		return nil
+	}
+	if err := s.BoltStore.SetUint64([]byte(keyTerm), term); err != nil {
+		return fmt.Errorf("store term %d: %w", term, err)
+	}
+	s.unstoredTerm.CompareAndSwap(term, 0)
+	return nil
+}
+
 // write runs one write to the file, and counts it as unfinished meanwhile.
-func (s *logStore) write(do func() error) error {
+func (s *logStore) write(do func() error) (err error) {
 	s.mu.Lock()
 	began := time.Now()
 	s.writes = append(s.writes, began)
@@ -327,10 +365,16 @@ func (s *logStore) write(do func() error) error {
 		defer s.mu.Unlock()
 		i := slices.Index(s.writes, began)
 		s.writes = slices.Delete(s.writes, i, i+1)
+		s.failed.Store(err != nil)
 		s.writesChanged.Ring()
 	}()
 	if s.beforeWrite != nil {
-		s.beforeWrite()
+		if err := s.beforeWrite(); err != nil {
+			return err
+		}
+	}
+	if err := s.reserve.Do(s.storeTerm); err != nil {
+		return err
 	}
 	return s.reserve.Do(do)
 }

@@ -24,7 +24,7 @@ func (m *Membership) Announce(ctx context.Context) {
 }
 
 // noteDisk keeps what another monitor says about its disk, until it says something else. The answers of the last round
-// are not enough: a monitor with a failed disk ends at the next election, and the status must still name the cause.
+// are not enough: a monitor with a failed disk cannot start again, and the status must still name the cause.
 // Only the entries of present members are kept, which bounds their number.
 func (m *Membership) noteDisk(who wire.MonitorSelf) {
 	others := m.others()

@@ -66,8 +66,9 @@ type Options struct {
 	Log      zerolog.Logger
 	Rand     io.Reader // the source of the cluster id and the log's uuid; nil means crypto/rand
 
-	// BeforeWrite is called as a part of each write to the log, so that tests can slow the disk down. It may be nil.
-	BeforeWrite func()
+	// BeforeWrite is called as a part of each write to the log, so that tests can slow the disk down. If it returns an
+	// error, the write fails. It may be nil.
+	BeforeWrite func() error
 
 	// OnChange receives each new state, also while the log is replayed at the start. OnLeader is called whenever the
 	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block,

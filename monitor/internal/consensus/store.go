@@ -159,7 +159,7 @@ func (s *Store) start() (err error) {
 		err = bootstrapAlone(conf, s.logs, snapshots, s.transport)
 	}
 	if err == nil {
-		s.raft, err = raft.NewRaft(conf, s.fsm, s.logs, s.logs, snapshots, s.transport)
+		s.raft, err = raft.NewRaft(conf, s.fsm, s.logs, raftStableStore{s.logs}, snapshots, s.transport)
 		err = errors.Join(err, s.fsm.err())
 	}
 	if err != nil {
@@ -226,10 +226,10 @@ func (s *Store) State() registry.Registry { return *s.fsm.state.Load() }
 func (s *Store) IsLeader() bool { return s.leading.Load() }
 
 // LeaderName returns the name of the monitor that leads, or "" while none is known. A follower whose disk is
-// stalled applies no commands. It names no leader, so that clients ask another monitor for the status.
+// stalled or fails applies no commands. It names no leader, so that clients ask another monitor for the status.
 func (s *Store) LeaderName() string {
 	_, id := s.leader()
-	if id != s.identity.raftID() && s.logs.isStalled() {
+	if id != s.identity.raftID() && (s.logs.isStalled() || s.logs.failed.Load()) {
 		return ""
 	}
 	return monitorName(id)

@@ -226,7 +226,11 @@ func (s *Store) Resign(ctx context.Context) {
 // progress returns how far this monitor's log has come: its term, and the newest entry that it knows to be
 // committed. The other monitors store it, to detect a rewound log later: see [Membership].
 func (s *Store) progress() wire.LogProgress {
-	return wire.LogProgress{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
+	p := wire.LogProgress{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
+	if s.logs.unstoredTerm.Load() != 0 {
+		p.Term = 0 // A restart would not find this term, and the log would count as rewound.
+	}
+	return p
 }
 
 // hasReached reports whether this monitor's log is at least as far as h, an earlier result of progress. Only an
