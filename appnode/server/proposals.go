@@ -20,6 +20,9 @@ const (
 	proposeTimeout = 500 * time.Millisecond
 	// maxProposalRequests bounds the requests with proposals that are under way at the same time.
 	maxProposalRequests = 32
+	// keepInterval is the time between two calls of [node.keepConnection] for one monitor. Both ends keep an idle
+	// connection for longer.
+	keepInterval = 20 * time.Second
 )
 
 // proposalQueue holds the proposals that wait to be sent to the monitors. A proposal is a primary's request to
@@ -84,6 +87,16 @@ func (n *node) sendProposals(ctx context.Context) error {
 		}
 		_ = wake.Sleep(ctx, pause)
 	}
+}
+
+// keepConnection sends a small request to a monitor, which leaves an open connection for proposals. A promoted standby
+// serves only after a proposal. A monitor that accepts no new connections still gets heartbeats, and predicts a
+// takeover. Without this connection, that takeover would never end.
+func (n *node) keepConnection(ctx context.Context, monitor string) {
+	ctx, cancel := context.WithTimeout(ctx, heartbeatTimeout)
+	defer cancel()
+	// The answer must be read, or the connection is closed. Its content does not matter, and heartbeats report errors.
+	_ = web.Call(ctx, n.client, http.MethodGet, monitor, "/livez", nil, new(any))
 }
 
 // propose sends proposals in one request, to one monitor after the other until one answers. The results are new
