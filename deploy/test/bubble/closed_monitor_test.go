@@ -26,3 +26,18 @@ func TestAMonitorThatAcceptsNoNewConnectionsEndsATakeover(t *testing.T) {
 		require.True(t, c.isServingPrimary(standby))
 	})
 }
+
+// A leader behind a closed port keeps its own connections to the other monitors, and its probes are answered. But it
+// gets no heartbeat and no proposal, so another monitor must lead.
+func TestALeaderBehindAClosedPortHandsOver(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		leader, other := c.leader(), monitorAt(c.followers()[0])
+		c.closePort(leader)
+		time.Sleep(3 * time.Second)
+		status := c.http.clusterAt(other)
+		require.NotContains(t, []string{"", leader}, status.Leader)
+		require.EqualValues(t, 1, status.Maps[0].Epoch, "nothing failed over")
+	})
+}

@@ -297,7 +297,13 @@ func (w *watchedNode) nextPoll() time.Time {
 	if w.down {
 		return later(w.polledAt, w.downAt).Add(downPollInterval)
 	}
-	expired := later(w.lastHeartbeat, w.m.learningSince).Add(w.expiry() + 1)
+	since := later(w.lastHeartbeat, w.m.startedAt)
+	// A node that only answers probes is also polled while the monitor learns. Otherwise a monitor that gets no
+	// heartbeats at all would hear no node for another expiry, learn again, and never transfer the leadership.
+	if w.heardAt.Sub(since) <= w.expiry() {
+		since = later(since, w.m.learningSince)
+	}
+	expired := since.Add(w.expiry() + 1)
 	return later(expired, later(w.polledAt, w.heardAt).Add(time.Duration(w.m.reg.Settings.HeartbeatInterval)))
 }
 
