@@ -119,6 +119,9 @@ type node struct {
 	stopping atomic.Bool
 	// dataGone is true once the data directory was found deleted, renamed or replaced.
 	dataGone atomic.Bool
+	// probeLacksRoom is true if the last probe found the disk full. On a disk that copies on write, the room that a
+	// journal has prepared is of no use then, and the next record would be refused.
+	probeLacksRoom atomic.Bool
 
 	// viewChanged signals that [node.view] may return something new for a map.
 	viewChanged wake.Signal
@@ -322,6 +325,7 @@ func (n *node) probeDisk(ctx context.Context) error {
 		if errors.Is(err, disk.ErrGone) {
 			return n.stopAfterDataLoss(ctx, err)
 		}
+		n.probeLacksRoom.Store(disk.IsFull(err))
 		if text := fmt.Sprint(err); text != lastResult {
 			lastResult = text
 			if err != nil {
