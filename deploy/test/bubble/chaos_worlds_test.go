@@ -39,6 +39,7 @@ var worlds = []world{
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
 	{"hung", (*chaos).hangLeaderDisk},
+	{"log", (*chaos).failMonitorLog},
 	{"added", (*chaos).addWhileOneIsDown},
 	{"names", (*chaos).harmNames},
 	{"late", (*chaos).orderLate},
@@ -199,7 +200,7 @@ func (c *chaos) failOnce() {
 	disk.Fail(operation, 1+c.rng.IntN(5), syscall.EIO)
 	c.start(name)
 	c.background.Go(func() {
-		for range 800 { // it is healed after all harm
+		for began := time.Now(); time.Since(began) < stretch; { // it is healed after all harm
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
 				disk.Heal(operation)
 				return
@@ -221,6 +222,13 @@ func (c *chaos) fillOrEmptyDisks() {
 
 // turnReadOnly has the disk of a node refuse all writes, until the harm is over.
 func (c *chaos) turnReadOnly() { c.makeReadOnly(c.anyNode()) }
+
+// failMonitorLog has a monitor's log refuse all writes, until the monitor restarts or the harm is over.
+func (c *chaos) failMonitorLog() {
+	name := c.anyMonitor()
+	c.logs.note("the log of " + name + " turns read-only")
+	c.logDisks[name].readOnly.Store(true)
+}
 
 // forgetRegistry has a monitor return with its identity, and without its log or with an
 // older one. All others are voters meanwhile.
