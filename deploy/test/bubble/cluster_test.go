@@ -49,6 +49,7 @@ type cluster struct {
 	ledger    *ledger
 
 	logDisks map[string]*logDisk // of the monitors' present processes
+	lan      *lan                // nil without a virtual address
 }
 
 type clusterOptions struct {

@@ -1,6 +1,10 @@
 package bubble
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"net/http"
 	"os"
@@ -13,7 +17,9 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/wire"
 )
 
 // predictedFault is a row of [TestPredictions].
@@ -23,10 +29,17 @@ type predictedFault struct {
 	inject func(c *cluster, name string) // gets the name of the process; the fault is never undone
 	settle time.Duration                 // 0: settleDelay
 	named  string                        // a text that the problems of a status must have; "": none
+	// unwell is true if -health must not end with 0 at any process.
+	unwell bool
+	// secret gives the cluster a secret, and virtual a virtual address.
+	secret, virtual bool
 }
 
 // monitorProbeDelay is the time in which a monitor probes its disk, and the others learn the result.
 const monitorProbeDelay = 13 * time.Second
+
+// addressDelay is the time in which the nodes find that they get no answer at the virtual address.
+const addressDelay = 8 * time.Second
 
 // predictedFaults returns the table of [TestPredictions]. Each new kind of fault gets a row.
 func predictedFaults() []predictedFault {
@@ -36,6 +49,12 @@ func predictedFaults() []predictedFault {
 	}
 	quick := func(name string, at processKinds, do inject) predictedFault {
 		return predictedFault{name: name, at: at, inject: do, settle: quickSettleDelay}
+	}
+	named := func(name string, at processKinds, do inject, settle time.Duration, text string) predictedFault {
+		return predictedFault{name: name, at: at, inject: do, settle: settle, named: text}
+	}
+	virtual := func(name string, do inject) predictedFault {
+		return predictedFault{name: name, at: atPrimary | atStandby | atSpare, inject: do, settle: addressDelay, virtual: true}
 	}
 	return []predictedFault{
 		quick("no fault", once, func(*cluster, string) {}),
@@ -64,21 +83,29 @@ func predictedFaults() []predictedFault {
 		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })),
 		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup),
 		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }),
-		{"directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted"},
+		named("directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted"),
+		quick("registry is an old copy", once, oldRegistry(0)),
+		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxStamps+2)),
+		quick("beside an empty standby", atFollower, emptied((*cluster).standbys)),
+		quick("beside an empty primary", atFollower, emptied((*cluster).thePrimary)),
+		quick("beside empty nodes only", atFollower, emptied(func(c *cluster) []string { return c.mapView().InSync })),
 
 		// Disks.
-		{"read-only", atNodes | atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()},
-		{"read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk"},
-		{"all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()},
-		{"all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk"},
-		{"probe fails", atNodes, failing("disk probe", syscall.EIO), quickSettleDelay, syscall.EIO.Error()},
+		named("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()),
+		named("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk"),
+		named("all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()),
+		named("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk"),
+		named("probe fails", atNodes, failing("disk probe", syscall.EIO), quickSettleDelay, syscall.EIO.Error()),
 		quick("probe lacks descriptors", atNodes, failing("disk probe", syscall.EMFILE)),
 		quick("one sync fails", atNodes, (*cluster).failOneSync),
 		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)),
 		quick("full", atNodes, (*cluster).fillDisk),
+		quick("full, and copies on write", atNodes, (*cluster).fillCopyingDisk),
 		quick("all disks full", once, everyNode((*cluster).fillDisk)),
 		quick("all disks and journals full", once, (*cluster).fillJournals),
 		row("disk hangs", atNodes, (*cluster).stallDisk),
+		named("disk hangs", atMonitors, (*cluster).hangLog, stallNoticed, "disk"),
+		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), stallNoticed, "disk"),
 		quick("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
@@ -92,12 +119,24 @@ func predictedFaults() []predictedFault {
 		row("connections reset", atAll, towards((*cluster).processes, (*memnet.Net).Reset)),
 		row("connections forgotten", atAll, towards((*cluster).processes, (*memnet.Net).Forget)),
 		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }),
+		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }),
 		row("slow link", atAll, behind(memnet.Link{Delay: 100 * time.Millisecond})),
 		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})),
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }),
 		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }),
+		{
+			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),
+			named: "expired on", unwell: true, secret: true,
+		},
+
+		// The virtual address. A process gets its rights when it starts.
+		virtual("address without carrier", addressFaultOf(noCarrier)),
+		virtual("address without rights", whileDown(addressFaultOf(noRight))),
+		virtual("address filtered", addressFaultOf(filtered)),
 
 		// Operators.
+		row("down while another is replaced", atThree, (*cluster).missReplacement),
+		row("replaced, and another is down", atThree, (*cluster).replaceAndLoseAnother),
 		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }),
 		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name) }),
 		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)),
@@ -231,7 +270,9 @@ func (c *cluster) failOneSync(name string) {
 	c.put(c.via, "sync", "v")
 }
 
+// fillDisk waits for the first probe, which creates its file and the reserve.
 func (c *cluster) fillDisk(name string) {
+	time.Sleep(time.Second)
 	mem := c.nodes[name].mem
 	mem.SetCapacity(mem.Used())
 }
@@ -273,4 +314,93 @@ func (c *cluster) pauseTooLate(name string) {
 	url := monitorAt(name) + "/v1/config"
 	c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
 	c.unfreeze(name)
+}
+
+// oldRegistry returns a fault with which all monitors get older copies of their disks, and then restart so often.
+func oldRegistry(restarts int) func(*cluster, string) {
+	return func(c *cluster, _ string) {
+		c.copyRegistry()
+		c.restartMonitors(c.restoreMonitor)
+		for range restarts {
+			c.awaitOldCopy()
+			c.restartMonitors(nil)
+		}
+	}
+}
+
+// emptied returns a fault with which some nodes end together, and return with empty disks.
+func emptied(which func(*cluster) []string) func(*cluster, string) {
+	return func(c *cluster, _ string) {
+		names := which(c)
+		for _, name := range names {
+			c.crash(name)
+		}
+		for _, name := range names {
+			c.wipe(name)
+			c.start(name)
+		}
+	}
+}
+
+// fillCopyingDisk leaves no room for any write: on such a disk, even the room that a journal has prepared is of no use.
+func (c *cluster) fillCopyingDisk(name string) {
+	c.nodes[name].mem.CopyOnWrite()
+	c.fillDisk(name)
+}
+
+func (c *cluster) hangLog(name string) { c.slowLogs(hung, name) }
+
+func addressFaultOf(fault addressFault) func(*cluster, string) {
+	return func(c *cluster, name string) { virtual{c, c.lan}.setFault(name, fault) }
+}
+
+// giveShortCertificate gives a process a -tls-cert from its next start on, which expires in a second.
+func (c *cluster) giveShortCertificate(name string) {
+	public, private, err := ed25519.GenerateKey(rand.Reader)
+	require.NoError(c.t, err)
+	template := &x509.Certificate{DNSNames: []string{name}, NotAfter: time.Now().Add(time.Second)}
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	require.NoError(c.t, err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	require.NoError(c.t, err)
+	both := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+	require.NoError(c.t, os.WriteFile(c.certificateFile(name), both, 0o600))
+}
+
+// startNewMonitor starts a monitor that is to be added, and ends it with the test.
+func (c *cluster) startNewMonitor() {
+	c.startMonitorOf(newMonitor)
+	c.t.Cleanup(func() { c.crashMonitorOf(newMonitor) })
+	time.Sleep(2 * time.Second) // The others have a leader, and the new one has met them.
+}
+
+func (c *cluster) orderAtLeader(method, path, body string) answer {
+	return c.http.send(method, monitorAt(c.leader())+path, body)
+}
+
+// anotherFollower returns a monitor that does not lead, and is not the named one.
+func (c *cluster) anotherFollower(name string) string {
+	return slices.DeleteFunc(c.followers(), func(n string) bool { return n == name })[0]
+}
+
+// missReplacement stops a monitor while an operator tries to replace another, whatever the answers are. Then the
+// leader fails, and the first returns.
+func (c *cluster) missReplacement(name string) {
+	c.stopMonitorOf(name)
+	c.startNewMonitor()
+	c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor))
+	c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.anotherFollower(name), "")
+	c.crashMonitorOf(c.leader())
+	c.startMonitorOf(name)
+}
+
+// replaceAndLoseAnother replaces a dead monitor in the right order. Then the majority needs the new one.
+func (c *cluster) replaceAndLoseAnother(name string) {
+	c.crashMonitorOf(name)
+	c.startNewMonitor()
+	require.Empty(c.t, c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
+	require.Empty(c.t, c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)).code())
+	c.waitReady(newMonitor)
+	c.crashMonitorOf(c.anotherFollower(name))
 }

@@ -61,6 +61,7 @@ func TestPredictions(t *testing.T) {
 					continue
 				}
 				p, busy := kind[variant/2], variant%2 == 1
+				p.cluster.secret = fault.secret
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
 					if !sampled {
 						testsize.FullOnly(t)
@@ -141,6 +142,10 @@ func placesByKind() [][]place {
 func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 	c.t.Cleanup(c.crashAll)
 	c.waitReady(c.monitorNames()...)
+	if fault.virtual {
+		addAddress(c, new(lan)).holder()
+		time.Sleep(firstCheck)
+	}
 	c.waitWell()
 	target := p.find(c)
 	c.mustPut("before", "v")
@@ -159,8 +164,10 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
 	}
 	for _, p := range all {
+		require.False(c.t, fault.unwell && p.health.Code == health.Well, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
+	c.checkAddress(all)
 	if busy {
 		time.Sleep(time.Second) // These writes may have changed the in-sync set.
 		all = c.predictions()
@@ -292,6 +299,16 @@ func (c *cluster) checkTakeover(all []prediction) {
 	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.allWell }) {
 		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary takes no write, and %v", all)
+	}
+	c.checkAddress(all)
+}
+
+// checkAddress requires that a new client is served at the virtual address, if there is one, and a process has said
+// that all is well.
+func (c *cluster) checkAddress(all []prediction) {
+	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.allWell || p.health.Code == health.Well }) {
+		a := virtual{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
+		require.Empty(c.t, a.code(), "the virtual address is not served, and %v", all)
 	}
 }
 

@@ -33,7 +33,16 @@ func (c *cluster) encryption(name string) daemon.Encryption {
 	if _, err := os.Stat(c.secretFile(name)); err != nil {
 		c.setSecret(name, c.secret)
 	}
-	return daemon.Encryption{SecretFile: c.secretFile(name)}
+	e := daemon.Encryption{SecretFile: c.secretFile(name)}
+	if _, err := os.Stat(c.certificateFile(name)); err == nil {
+		e.CertFile, e.KeyFile = c.certificateFile(name), c.certificateFile(name)
+	}
+	return e
+}
+
+// certificateFile returns the file with the -tls-cert and -tls-key of a process. Most processes have none.
+func (c *cluster) certificateFile(name string) string {
+	return filepath.Join(c.dir, "certificate-"+name)
 }
 
 func (c *cluster) setSecret(name string, lines ...string) {

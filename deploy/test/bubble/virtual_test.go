@@ -56,7 +56,7 @@ func withAddress(t *testing.T, o clusterOptions, scenario func(t *testing.T, v v
 
 // addAddress restarts all nodes with a virtual address.
 func addAddress(c *cluster, l *lan) virtual {
-	l.net, l.kernels = c.net, map[string]*kernel{}
+	c.lan, l.net, l.kernels = l, c.net, map[string]*kernel{}
 	c.opts.node = func(name string, o *appnode.Options) {
 		o.VirtualAddress, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
 		dial := o.Network.Dial
