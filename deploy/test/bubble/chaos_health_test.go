@@ -18,7 +18,7 @@ import (
 
 // TestChaosWhileAllRun causes faults with which every process goes on running, one after the other,
 // under load. The primary may change only if it could not serve its clients and another node
-// could, and then only once.
+// could, and then only once. Every second run has a virtual address.
 func TestChaosWhileAllRun(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -29,6 +29,10 @@ func TestChaosWhileAllRun(t *testing.T) {
 		inBubble(t, o, func(_ *testing.T, c *cluster) {
 			x.cluster, c.pace = c, 100*time.Millisecond
 			c.plainLinks()
+			if seed%2 == 1 {
+				addAddress(c, new(lan)).holder()
+				time.Sleep(firstCheck)
+			}
 			l := c.startLoad("load", 2)
 			for range 4 {
 				x.impair()
@@ -52,6 +56,7 @@ type impairment func(x *healthChaos, nodes []string, lasts time.Duration) (sever
 
 var impairments = []impairment{
 	(*healthChaos).filter, (*healthChaos).fill, (*healthChaos).slowDown, (*healthChaos).forget, (*healthChaos).loseLargePackets, (*healthChaos).deleteDirectory,
+	(*healthChaos).dropAtPort, (*healthChaos).hangMonitorDisk, (*healthChaos).failMonitorDisk, (*healthChaos).pullCable,
 }
 
 func (h *healthChaos) upTo(d time.Duration) time.Duration {
@@ -144,4 +149,41 @@ func (h *healthChaos) deleteDirectory(nodes []string, _ time.Duration) bool {
 		h.awaitEnd(nodes[0])
 	}
 	return true
+}
+
+func (h *healthChaos) dropAtPort(nodes []string, lasts time.Duration) bool {
+	h.during("the port drops everything", nodes, lasts, func(name string, on bool) {
+		if on {
+			h.net.ClosePorts(name)
+		} else {
+			h.net.OpenPorts(name)
+		}
+	})
+	return lasts >= 2*time.Second // from the first to the last of three questions
+}
+
+func (h *healthChaos) hangMonitorDisk(_ []string, lasts time.Duration) bool {
+	leader := h.leader()
+	h.slowLogs(hung, leader)
+	time.Sleep(lasts)
+	h.slowLogs(0, leader)
+	return false
+}
+
+func (h *healthChaos) failMonitorDisk(_ []string, lasts time.Duration) bool {
+	h.during("the log is read-only", []string{h.leader()}, lasts, func(name string, on bool) {
+		h.logDisks[name].readOnly.Store(on)
+	})
+	return false
+}
+
+// pullCable takes the carrier from the interface of the virtual address, if there is one.
+func (h *healthChaos) pullCable(nodes []string, lasts time.Duration) bool {
+	if h.lan == nil {
+		return false
+	}
+	h.during("no carrier", nodes, lasts, func(name string, on bool) {
+		virtual{h.cluster, h.lan}.setFault(name, map[bool]addressFault{true: noCarrier}[on])
+	})
+	return lasts >= 2750*time.Millisecond // three seconds, less the time until the repair is reported
 }

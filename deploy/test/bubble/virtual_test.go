@@ -57,7 +57,11 @@ func withAddress(t *testing.T, o clusterOptions, scenario func(t *testing.T, v v
 // addAddress restarts all nodes with a virtual address.
 func addAddress(c *cluster, l *lan) virtual {
 	c.lan, l.net, l.kernels = l, c.net, map[string]*kernel{}
+	configure := c.opts.node
 	c.opts.node = func(name string, o *appnode.Options) {
+		if configure != nil {
+			configure(name, o)
+		}
 		o.VirtualAddress, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
 		dial := o.Network.Dial
 		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
