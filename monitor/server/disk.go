@@ -36,7 +36,7 @@ type diskProbe struct {
 	reserve *disk.Reserve         // the disk space that is kept for the registry
 	err     atomic.Pointer[error] // the result of the last probe that had a file descriptor
 
-	beforeWrite func() // [Options.BeforeLogWrite]; may be nil
+	beforeWrite func() error // [Options.BeforeLogWrite]; may be nil
 }
 
 func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
@@ -82,7 +82,9 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 // prepare runs before each write of the probe. It checks the registry's log, and refills the reserve.
 func (d *diskProbe) prepare() error {
 	if d.beforeWrite != nil {
-		d.beforeWrite()
+		if err := d.beforeWrite(); err != nil {
+			return err
+		}
 	}
 	if err := d.checkLogFile(); err != nil {
 		return err

@@ -138,10 +138,11 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
 	o.Peers = peers
 	hangs := new(atomic.Bool)
-	o.BeforeWrite = func() {
+	o.BeforeWrite = func() error {
 		for hangs.Load() {
 			time.Sleep(heartbeatInterval)
 		}
+		return nil
 	}
 	r, err := Open(f.t.Context(), o)
 	require.NoError(f.t, err)

@@ -81,7 +81,8 @@ func (m *Membership) writeLog(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-m.roundEnded:
-			if err := m.Store.saveProgress(); err != nil {
+			// A monitor with a failed disk makes five rounds a second. Its probe logs the cause.
+			if err := m.Store.saveProgress(); err != nil && m.DiskErr() == nil {
 				m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
 			}
 		case result := <-m.testWrites:
