@@ -176,6 +176,8 @@ func (f *facts) whyNoFailover() string {
 	switch why := f.whyCannotDecide(); {
 	case why != "":
 		return why
+	case f.watched.refusal != "" && f.watched.refusal == f.whyNoCandidate:
+		return f.explainNoCandidate()
 	case f.watched.refusal != "":
 		return f.watched.refusal
 	case f.config.Epoch == 0:

@@ -399,8 +399,9 @@ func (d *decision) refuse(level LogLevel, why string) {
 	watched.refusal = why
 }
 
+// refuseFailover logs only the reason. The advice of explainNoCandidate changes with time alone, when no rule runs.
 func (d *decision) refuseFailover() {
-	d.refuse(d.facts.primary.absenceLevel(LogError), d.facts.explainNoCandidate())
+	d.refuse(d.facts.primary.absenceLevel(LogError), d.facts.whyNoCandidate)
 }
 
 func (d *decision) logSwitchoverWaits() {
