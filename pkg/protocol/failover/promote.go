@@ -278,6 +278,9 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 		return
 	}
 	w.finished = nil
+	if slices.ContainsFunc(m.reg.History, report.isRecordedAs) {
+		return // A former leader saw the end before this monitor did.
+	}
 	if !report.FirstAnswer.IsZero() {
 		m.emit(Effect{Kind: EffectAnswered, Map: report.Map, Node: report.To, Report: *report})
 	}
@@ -392,4 +395,9 @@ func (f Failover) describeCause() string {
 		text += "; " + f.CandidateView
 	}
 	return text
+}
+
+// isRecordedAs reports whether an event of the history is a report of the same change.
+func (f *Failover) isRecordedAs(e registry.HistoryEvent) bool {
+	return e.Map == f.Map && e.Epoch == f.Epoch && (e.Kind == registry.KindFailover || e.Kind == registry.KindSwitchover)
 }

@@ -246,6 +246,15 @@ func TestTheStoryWaitsForTheFirstAnswer(t *testing.T) {
 	require.Len(t, f.notes(), 1, "it is recorded once")
 }
 
+// The former leader may have seen the new primary serve, while this monitor did not hear that node.
+func TestAChangeThatTheHistoryHasIsNotRecordedAgain(t *testing.T) {
+	f := failedOver(t)
+	earlier := registry.HistoryEvent{Kind: registry.KindFailover, Epoch: 2, Node: "B", Detail: "of the former leader"}
+	require.NoError(t, f.applies(registry.Command{Note: &earlier}))
+	f.passes(2 * time.Second)
+	require.Len(t, f.notes(), 1)
+}
+
 func TestTheStoryDoesNotWaitForEver(t *testing.T) {
 	f := failedOver(t)
 	f.m.Answered(0, 1, f.now, 3, f.now) // of an earlier epoch
