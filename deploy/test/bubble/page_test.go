@@ -128,7 +128,12 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 
 // needsOperator returns true for what only an operator can end, although the cluster is well.
 func needsOperator(c wire.Cluster) bool {
-	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" })
+	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
+}
+
+// isFarBehind reports whether a node is a follower whose lag the page counts as a problem.
+func isFarBehind(n wire.NodeView) bool {
+	return n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.CopiesBehindMS >= 30_000 })
 }
 
 // checkPages requires that every process shows that all is well.
