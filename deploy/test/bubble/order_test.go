@@ -73,7 +73,7 @@ func TestMonitorDiesInASwitchover(t *testing.T) {
 				time.Sleep(3 * time.Second)
 				c.startMonitor()
 				c.waitInSync(c.names()...)
-				time.Sleep(2 * time.Second)
+				time.Sleep(4 * time.Second) // A seal may take 2 s from the counters, which must pass 100.
 				l.stop()
 				k.stop()
 				require.Less(t, k.longer, 3*time.Second, "a sealed primary opens again after 2 s")
