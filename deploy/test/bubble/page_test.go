@@ -113,7 +113,7 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 		!m.Failover.Possible && strings.Contains(v.Summary, " would take over"):
 		return fmt.Sprintf("a failover is possible: %t", m.Failover.Possible)
 	case strings.Contains(v.Summary, " would take over") && !slices.ContainsFunc(m.InSync, func(name string) bool {
-		return name != m.Primary && strings.Contains(v.Summary, " "+name+" would take over")
+		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
 	}):
 		return "in sync are " + strings.Join(m.InSync, ", ")
 	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies:

@@ -33,6 +33,8 @@ type predictedFault struct {
 	unwell bool
 	// secret gives the cluster a secret, and virtual a virtual address.
 	secret, virtual bool
+	// heardLate is true if the process is heard so late that the monitor prefers another standby, if there is one.
+	heardLate bool
 }
 
 // monitorProbeDelay is the time in which a monitor probes its disk, and the others learn the result.
@@ -120,7 +122,7 @@ func predictedFaults() []predictedFault {
 		row("connections forgotten", atAll, towards((*cluster).processes, (*memnet.Net).Forget)),
 		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }),
 		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }),
-		row("slow link", atAll, behind(memnet.Link{Delay: 100 * time.Millisecond})),
+		{name: "slow link", at: atAll, inject: behind(memnet.Link{Delay: 100 * time.Millisecond}), heardLate: true},
 		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})),
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }),
 		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }),

@@ -169,17 +169,18 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 	}
 	c.checkAddress(all)
 	if busy {
-		time.Sleep(time.Second) // These writes may have changed the in-sync set.
-		all = c.predictions()
+		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
-	c.checkTakeover(all)
+	// The checks above took time, so the first predictions may be about the past.
+	c.checkTakeover(c.predictions(), fault.heardLate)
 }
 
 // prediction is what a client learns from one process.
 type prediction struct {
 	address   string
 	primary   string
-	candidate string // the node that would take over, or ""
+	candidate string   // the node that would take over, or ""
+	standbys  []string // those in sync
 	health    health.Report
 	allWell   bool // the status lists no problem
 	readable  bool // the read of -health has succeeded
@@ -210,8 +211,33 @@ func (c *cluster) anyAddress() string {
 	return monitorAddress
 }
 
-// predictions asks all processes at the same time, and returns the predictions of those that answer.
+// predictions returns the predictions of all processes that answer. Some answer late, and the in-sync set may change
+// meanwhile, as it does for a standby behind a slow link. The first answers are then about the past, so it asks again.
 func (c *cluster) predictions() []prediction {
+	for range 3 {
+		before := c.newestVersion()
+		all := c.askForPredictions()
+		if c.newestVersion() == before {
+			return all
+		}
+	}
+	return c.askForPredictions()
+}
+
+// newestVersion returns the highest version of the default map's record among the processes that answer at once.
+func (c *cluster) newestVersion() (newest protocol.Version) {
+	for _, at := range c.addresses() {
+		var status wire.Cluster
+		a := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
+		if a.code() == "" && json.Unmarshal(a.body, &status) == nil && len(status.Maps) > 0 {
+			newest = max(newest, status.Maps[0].Version)
+		}
+	}
+	return newest
+}
+
+// askForPredictions asks all processes at the same time.
+func (c *cluster) askForPredictions() []prediction {
 	c.http.close() // Each run of the client makes new connections.
 	addresses := c.addresses()
 	all := make([]prediction, len(addresses))
@@ -251,6 +277,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	}
 	if len(view.Maps) > 0 {
 		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next
+		p.standbys = slices.DeleteFunc(view.Maps[0].InSync, func(name string) bool { return name == p.primary })
 	}
 	return p
 }
@@ -278,7 +305,8 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 }
 
 // checkTakeover kills the primary if a status says that a node would take over, and requires that this node does.
-func (c *cluster) checkTakeover(all []prediction) {
+// With heardLate, another standby that the status has named as in sync may take its place.
+func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
 	if len(all) == 0 {
 		return
@@ -289,13 +317,21 @@ func (c *cluster) checkTakeover(all []prediction) {
 		c.net.Crash(c.http.host(p.primary))
 	}
 	deadline := time.Now().Add(takeoverTimeout)
+	var at string
 	for _, p := range all {
-		for !c.isServingPrimary(p.candidate) {
+		allowed := []string{p.candidate}
+		if heardLate {
+			allowed = p.standbys
+		}
+		for {
+			if i := slices.IndexFunc(allowed, c.isServingPrimary); i >= 0 {
+				at = address(allowed[i])
+				break
+			}
 			require.True(c.t, time.Now().Before(deadline), "%s does not take over, and %v", p.candidate, p)
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
-	at := address(all[0].candidate)
 	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.allWell }) {
 		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary takes no write, and %v", all)

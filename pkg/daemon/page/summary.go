@@ -86,7 +86,7 @@ func (v *View) servedClause() string {
 // safetyClause says that a failover would lose nothing. The caller has checked that each map has a candidate.
 func (v *View) safetyClause() string {
 	if len(v.Maps) == 1 {
-		return fmt.Sprintf(". If it failed now, %s would take over, and no acknowledged write would be lost.", v.Maps[0].Next)
+		return ". If it failed now, " + v.Maps[0].successor() + " would take over, and no acknowledged write would be lost."
 	}
 	return ". If the primary of any map failed now, another node would take over, and no acknowledged write would be lost."
 }
@@ -303,6 +303,15 @@ func followerProblem(n wire.NodeView) string {
 	return fmt.Sprintf("the follower %s is behind in map %s: %s", n.Name, worst.Name, worst.Behind())
 }
 
+// successor names the node that would take over. With several standbys that is only the first choice. The monitor
+// passes over a standby that it has not heard since the primary failed, and that cannot be known in advance.
+func (m Map) successor() string {
+	if len(m.InSync) > 2 {
+		return m.Next + " or another standby in sync"
+	}
+	return m.Next
+}
+
 func notReached(by, name string) string {
 	return name + " is down, or " + by + " does not reach it"
 }
@@ -316,7 +325,7 @@ func ifFailed(node string, maps []Map) string {
 		switch {
 		case m.Primary != node || !m.Serving:
 		case m.Next != "":
-			taken, next = append(taken, m.Name), m.Next
+			taken, next = append(taken, m.Name), m.successor()
 		default:
 			waiting, why = append(waiting, m.Name), m.Why
 		}

@@ -63,6 +63,12 @@ func TestSummary(t *testing.T) {
 			maps: 1, health: Healthy,
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
+		"several standbys": {
+			maps: 1, health: Healthy,
+			change: func(c *wire.Cluster) { c.Maps[0].InSync = []string{"app1", "app2", "app3"} },
+			summary: "app1 serves map default. If it failed now, app2 or another standby in sync would take over, " +
+				"and no acknowledged write would be lost.",
+		},
 		"several maps": {
 			maps: 3, health: Healthy,
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
