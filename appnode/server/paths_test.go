@@ -93,7 +93,7 @@ func routesOf(t *testing.T, router chi.Routes) (routes []string) {
 
 // The limit of connections leaves places for members, and knows them by these paths.
 func TestWhoIsAMember(t *testing.T) {
-	for path, caller := range map[string]access.Caller{
+	for path, caller := range map[string]access.Priority{
 		wire.PathProbe: access.Member, wire.PathClock: access.Member, wire.PathAssign: access.Member, wire.PathSeal: access.Member, wire.PathStream: access.Member,
 		wire.PathSnapshot: access.Member, wire.PathHeartbeat: access.Member, wire.PathRaft: access.Member,
 		wire.PathWatch: access.Client, rpc.Path: access.Client, "/livez": access.HealthCheck,
@@ -101,10 +101,10 @@ func TestWhoIsAMember(t *testing.T) {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody)
 		require.NoError(t, err)
 		r.Host = access.MemberHost
-		require.Equal(t, caller, access.CallerOf(r), path)
+		require.Equal(t, caller, access.PriorityOf(r), path)
 		r.Host = "192.0.2.7:80"
 		if caller != access.HealthCheck {
-			require.Equal(t, access.Outsider, access.CallerOf(r), path)
+			require.Equal(t, access.Outsider, access.PriorityOf(r), path)
 		}
 	}
 }

@@ -8,6 +8,7 @@ package endpoint
 
 import (
 	"context"
+	"math"
 	"net"
 	"time"
 
@@ -61,6 +62,7 @@ type Endpoint struct {
 	Maps    *reroute.Maps // has a client for each map
 	Clients *httpapi.API
 	Memory  *quota.Budget // the budget that all requests of the process share
+	Ledger  *quota.Ledger // has the account of each caller
 	// Stopping ends when the process begins to stop. Streams must end then. Other requests have two more seconds.
 	Stopping context.Context
 
@@ -73,6 +75,7 @@ type Endpoint struct {
 // New returns the endpoint of a process. It serves nothing until [Endpoint.Start] is called.
 func New(o Options) *Endpoint {
 	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.DefaultBudget, access.ClientOf)}
+	e.Ledger = quota.NewLedger(quota.LimitsFor(math.MaxInt64, quota.OpenFiles()), access.CallerOf)
 	e.Stopping, e.stop = context.WithCancel(context.Background())
 	if o.LocalReplica == nil {
 		err := problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)

@@ -35,7 +35,7 @@ const (
 //
 //   - Open connections are limited to maxOpen, and unauthenticated ones also to maxUnauthenticated. At either limit,
 //     Accept closes an idle connection for the new one. It refuses the new one only if none is idle.
-//   - Busy connections are limited for each request, by its [access.Caller]. An outsider is served while at most half
+//   - Busy connections are limited for each request, by its [access.Priority]. An outsider is served while at most half
 //     of maxOpen are busy, and members always. The Go library and the command line are served up to three quarters,
 //     unless they log in as a user. Health checks do not count. The requests of one user other than root may take a
 //     quarter.
@@ -235,7 +235,7 @@ func (l *listener) limitRequests(next http.Handler) http.Handler {
 			panic(http.ErrAbortHandler)
 		}
 		maxBusy := l.maxOpen
-		switch access.CallerOf(r) {
+		switch access.PriorityOf(r) {
 		case access.Outsider:
 			maxBusy = l.maxOpen / 2
 		case access.Client:
@@ -286,11 +286,11 @@ func surviveHalfClose(next http.Handler) http.Handler {
 func countUse(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(connectionKey{}).(*connection)
-		if !c.used.Load() && access.CallerOf(r) != access.HealthCheck {
+		if !c.used.Load() && access.PriorityOf(r) != access.HealthCheck {
 			c.markUsed()
 		}
 		user := access.UserOf(r.Context())
-		if user == protocol.RootUser || access.CallerOf(r) == access.HealthCheck {
+		if user == protocol.RootUser || access.PriorityOf(r) == access.HealthCheck {
 			user = "" // The empty name has no limit. Many programs may share root.
 		}
 		if err := c.listener.perUser.Acquire(user); err != nil {

@@ -43,11 +43,11 @@ type Budget struct {
 
 	mu      sync.Mutex       // guards the fields below
 	shares  map[string]int64 // the bytes that the large requests of each client hold
-	waiting []*waiter        // oldest first
+	waiting []*oldWaiter     // oldest first
 }
 
-// claim is memory that a request wants, holds or releases.
-type claim struct {
+// oldClaim is memory that a request wants, holds or releases.
+type oldClaim struct {
 	bytes int64
 	// large is what counts towards the client's share. It exceeds bytes when a request becomes large,
 	// because the earlier bytes count too.
@@ -55,9 +55,9 @@ type claim struct {
 	client string
 }
 
-// waiter is a request that waits for memory.
-type waiter struct {
-	claim
+// oldWaiter is a request that waits for memory.
+type oldWaiter struct {
+	oldClaim
 	granted chan struct{} // closed when it has the memory
 }
 
@@ -81,13 +81,13 @@ func (b *Budget) maxFor(client string) int64 {
 	return b.total - b.total/4
 }
 
-// exceedsShare returns true if a claim does not fit into its client's share. mu is held.
-func (b *Budget) exceedsShare(c claim) bool {
+// exceedsShare returns true if a oldClaim does not fit into its client's share. mu is held.
+func (b *Budget) exceedsShare(c oldClaim) bool {
 	return c.client != "" && b.shares[c.client]+c.large > b.maxFor(c.client)
 }
 
-// tryAcquire grants a claim if there is room for it now. mu is held if the claim is large.
-func (b *Budget) tryAcquire(c claim) bool {
+// tryAcquire grants a oldClaim if there is room for it now. mu is held if the oldClaim is large.
+func (b *Budget) tryAcquire(c oldClaim) bool {
 	limit := b.total
 	if c.large > 0 {
 		limit -= b.total / 4
@@ -110,11 +110,11 @@ func (b *Budget) tryAcquire(c claim) bool {
 	return true
 }
 
-// acquire waits until a claim is granted or ctx ends, for at most [AcquireTimeout].
-func (b *Budget) acquire(ctx context.Context, c claim) error {
+// acquire waits until a oldClaim is granted or ctx ends, for at most [AcquireTimeout].
+func (b *Budget) acquire(ctx context.Context, c oldClaim) error {
 	ctx, cancel := context.WithTimeout(ctx, AcquireTimeout)
 	defer cancel()
-	w := &waiter{c, make(chan struct{})}
+	w := &oldWaiter{c, make(chan struct{})}
 	b.mu.Lock()
 	b.waiting = append(b.waiting, w)
 	b.grant() // memory may have been released before w was in the list
@@ -128,7 +128,7 @@ func (b *Budget) acquire(ctx context.Context, c claim) error {
 	defer b.mu.Unlock()
 	i := slices.Index(b.waiting, w)
 	if i < 0 {
-		return nil // the claim has just been granted
+		return nil // the oldClaim has just been granted
 	}
 	b.waiting = slices.Delete(b.waiting, i, i+1)
 	b.grant() // there may be room for the waiters behind w
@@ -142,24 +142,24 @@ func (b *Budget) acquire(ctx context.Context, c claim) error {
 }
 
 // grant gives memory to the waiters, oldest first. After the first that does not fit, only small ones
-// get any, so that later waiters cannot starve it. A waiter that exceeds its client's share blocks no
+// get any, so that later waiters cannot starve it. A oldWaiter that exceeds its client's share blocks no
 // others. mu is held.
 func (b *Budget) grant() {
 	full := false
-	b.waiting = slices.DeleteFunc(b.waiting, func(w *waiter) bool {
+	b.waiting = slices.DeleteFunc(b.waiting, func(w *oldWaiter) bool {
 		switch {
 		case full && w.large > 0:
 			return false
-		case b.tryAcquire(w.claim):
+		case b.tryAcquire(w.oldClaim):
 			close(w.granted)
 			return true
 		}
-		full = full || !b.exceedsShare(w.claim)
+		full = full || !b.exceedsShare(w.oldClaim)
 		return false
 	})
 }
 
-func (b *Budget) release(c claim) {
+func (b *Budget) release(c oldClaim) {
 	b.used.Add(-c.bytes)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -176,7 +176,7 @@ func (b *Budget) release(c claim) {
 // bound. The methods must not be called concurrently. Their context is that of the request.
 type Memory struct {
 	budget *Budget
-	held   claim
+	held   oldClaim
 }
 
 // Size returns how many bytes the request holds.
@@ -251,9 +251,9 @@ func (m *Memory) ShrinkTo(n int64) {
 // Release releases all bytes. The Memory can be used again.
 func (m *Memory) Release() { m.ShrinkTo(0) }
 
-// claim returns the claim for n more bytes. The client is looked up only when the request becomes large.
-func (m *Memory) claim(ctx context.Context, n int64) claim {
-	c := claim{bytes: n, client: m.held.client}
+// oldClaim returns the oldClaim for n more bytes. The client is looked up only when the request becomes large.
+func (m *Memory) claim(ctx context.Context, n int64) oldClaim {
+	c := oldClaim{bytes: n, client: m.held.client}
 	if size := m.held.bytes + n; size > SmallRequest {
 		c.large = size - m.held.large
 		if m.held.large == 0 && m.budget.clientOf != nil {
@@ -263,8 +263,8 @@ func (m *Memory) claim(ctx context.Context, n int64) claim {
 	return c
 }
 
-// add records a claim that was granted.
-func (m *Memory) add(c claim) {
+// add records a oldClaim that was granted.
+func (m *Memory) add(c oldClaim) {
 	m.held.bytes += c.bytes
 	m.held.large += c.large
 	m.held.client = c.client

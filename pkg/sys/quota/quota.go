@@ -1,17 +1,97 @@
-// Package quota bounds what requests take from a process, so that one client cannot exhaust it.
+// Package quota keeps one caller from taking what belongs to all. Each [Caller] has one [Account] in the [Ledger] of a
+// process, whatever protocols it speaks.
 //
-//   - A [Limit] counts things such as requests or watches, and refuses at once when there are too many. It has a
-//     total, and a smaller maximum for each client. So one client cannot take all watches. The numbers are in
-//     limits.go of pkg/daemon/httpapi and pkg/daemon/etcdapi.
-//   - A [Budget] counts bytes of memory, and lets a request wait for them.
-//   - [OpenFiles] is the bound of the operating system, from which those of connections are derived.
+// Every protocol uses it in the same way. Before it spends anything for a caller, it adds that to a [Charge]: a
+// connection, a call, the bytes that arrive, what they become when decoded, and the bytes that wait to be sent. If the
+// account is full, the protocol stops reading from that caller, or refuses. Nothing is too small to be charged.
 //
-// A client is any string that the caller chooses, usually a user or an IP address. The client "" has
-// no bound of its own. It stands for a caller with many clients behind it, such as another process of
-// the cluster.
+// Read ledger.go first: it has the rule. [LimitsFor] has the numbers.
 package quota
 
 import "syscall"
+
+// Resource is something that callers take from a process.
+type Resource uint8
+
+// The resources.
+const (
+	Connections Resource = iota // open connections, from the moment that they are accepted
+	Calls                       // requests under way, until their answer was sent
+	Watches                     // watches, and other calls that wait without a bound
+	Bytes                       // memory for requests and answers
+	resources
+)
+
+// String returns the name of the resource in the plural, for errors.
+func (r Resource) String() string {
+	return [...]string{"connections", "calls under way", "watches and waiting calls", "bytes of memory"}[r]
+}
+
+// Amounts has a number for each [Resource].
+type Amounts [resources]int64
+
+// Kind says how a caller is identified, and so which pool it takes from.
+type Kind uint8
+
+// The kinds of callers. User, Address and Relay share the pool of the clients.
+const (
+	Stranger Kind = iota // has not logged in; named by its address
+	User                 // a user other than root, through whichever process
+	Address              // root, or any client of a cluster without encryption; named by its address
+	// Relay is a process that forwards the requests of root. It stands for many clients, each of which has its own
+	// account at that process. So it may hold three quarters of what others leave: more than one of them can bring.
+	Relay
+	Member // a monitor or a node on its own behalf: heartbeats, replication, Raft
+)
+
+// Caller is the owner of an account.
+type Caller struct {
+	Kind Kind
+	Name string
+}
+
+// String describes the caller, for errors.
+func (c Caller) String() string {
+	switch c.Kind {
+	case Stranger:
+		return c.Name + ", which has not logged in,"
+	case User:
+		return "user " + c.Name
+	default:
+		return c.Name
+	}
+}
+
+// Limits are the sizes of the pools of a [Ledger].
+type Limits struct{ Strangers, Clients, Members Amounts }
+
+// LimitsFor returns the limits of a process that may use so many bytes of memory and so many open files. Half of the
+// files are left for the disk and for outgoing connections. The table in docs/guarantees.md shows the results.
+func LimitsFor(memory int64, files int) Limits {
+	const (
+		// These say how much memory the process must have for each, so that together they take a small part of it.
+		perConnection = 256 << 10
+		perCall       = 128 << 10
+		perStranger   = 1 << 20
+		// minBytes lets one client send the largest request, and get the largest answer.
+		minBytes, maxBytes = 64 << 20, 192 << 20
+		// loginBytes is room for the message of a login, and its answer.
+		loginBytes = 16 << 10
+	)
+	open := int64(files / 2)
+	calls := min(20_000, memory/perCall)
+	strangers := min(open/8, 2_000, memory/perStranger)
+	return Limits{
+		Strangers: Amounts{Connections: strangers, Calls: 2 * strangers, Bytes: strangers * loginBytes},
+		Clients: Amounts{
+			Connections: min(open*5/8, memory/perConnection),
+			Calls:       calls,
+			Watches:     calls * 3 / 5,
+			Bytes:       min(max(memory/4, minBytes), maxBytes),
+		},
+		Members: Amounts{Connections: open / 4, Calls: 20_000, Watches: 20_000, Bytes: maxBytes},
+	}
+}
 
 // OpenFiles returns how many files the process may have open. The Go runtime has raised the soft limit
 // to the hard one.

@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 )
 
 // Role is the kind of process that a certificate of the cluster belongs to.
@@ -132,20 +133,37 @@ func ClientOf(ctx context.Context) string {
 	return address
 }
 
-// Caller is the kind of sender of a request. It sets the request's priority when connections are scarce, and grants no
+// CallerOf returns the owner of the account to which a request is charged.
+func CallerOf(ctx context.Context) quota.Caller {
+	peer, name := PeerOf(ctx), UserOf(ctx)
+	address, _ := ctx.Value(addressKey{}).(string)
+	switch {
+	case name == "" && peer.isMember():
+		return quota.Caller{Kind: quota.Member, Name: peer.Name}
+	case name == "":
+		return quota.Caller{Kind: quota.Stranger, Name: address}
+	case name != protocol.RootUser:
+		return quota.Caller{Kind: quota.User, Name: name}
+	case peer.isMember():
+		return quota.Caller{Kind: quota.Relay, Name: peer.Name}
+	}
+	return quota.Caller{Kind: quota.Address, Name: address}
+}
+
+// Priority is the kind of sender of a request. It sets the request's priority when connections are scarce, and grants no
 // rights.
-type Caller uint8
+type Priority uint8
 
 // The kinds of callers.
 const (
-	Outsider    Caller = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
-	Client                    // the Go library, the command line, or a monitor that forwards a client's request
-	Member                    // a monitor or a node
-	HealthCheck               // a health check
+	Outsider    Priority = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
+	Client                      // the Go library, the command line, or a monitor that forwards a client's request
+	Member                      // a monitor or a node
+	HealthCheck                 // a health check
 )
 
-// CallerOf returns the kind of sender of a request.
-func CallerOf(r *http.Request) Caller {
+// PriorityOf returns the kind of sender of a request.
+func PriorityOf(r *http.Request) Priority {
 	path := r.URL.Path
 	switch {
 	case isHealthCheck(r.Method, path):

@@ -1,0 +1,227 @@
+package quota
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/problem"
+)
+
+// WaitTimeout bounds the wait for room in an account.
+const WaitTimeout = 10 * time.Second
+
+// largeRequest is the size in bytes above which a request must leave an eighth of its account free. So the uploads of
+// a caller do not block its own small requests, such as the renewals of a lock. A page of a long answer is larger.
+const largeRequest = 32 << 10
+
+// Ledger has the accounts of all callers of one process. It only counts, and allocates nothing for them. The methods
+// may be called concurrently. A nil Ledger has no bounds.
+//
+// There is one rule: an account may hold half of what the other accounts of its pool leave. A fixed share would be too
+// small for the only client of a cluster, or so large that two callers take everything. With this rule one caller gets
+// half, two get a third each, and there is always room for one more that needs little. Switches share their buffers in
+// this way: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998.
+//
+// Callers that never give anything back can still fill a pool together, since each halves the rest. So strangers,
+// clients and members each have a pool of their own, and cannot take from each other.
+//
+// One mutex guards all accounts. It is held for a few additions, and for a look at each waiter when something is
+// released. A connection with many calls takes it seldom: see [Account.ForConnection].
+type Ledger struct {
+	callerOf func(context.Context) Caller
+
+	mu                          sync.Mutex // guards the fields below
+	strangers, clients, members pool
+	held                        map[Caller]Amounts // has no entry for a caller that holds nothing
+	waiters                     []*waiter          // oldest first
+}
+
+// pool is what the callers of some kinds have together.
+type pool struct{ total, used Amounts }
+
+// claim asks for more of one resource.
+type claim struct {
+	caller   Caller
+	resource Resource
+	amount   int64
+	large    bool // the request would hold more than largeRequest bytes
+}
+
+// waiter is a claim that waits for room.
+type waiter struct {
+	claim
+	granted chan struct{} // closed when the amount was charged
+}
+
+// NewLedger returns a ledger without accounts. callerOf returns the caller of a request from its context.
+func NewLedger(limits Limits, callerOf func(context.Context) Caller) *Ledger {
+	return &Ledger{
+		callerOf:  callerOf,
+		strangers: pool{total: limits.Strangers},
+		clients:   pool{total: limits.Clients},
+		members:   pool{total: limits.Members},
+		held:      map[Caller]Amounts{},
+	}
+}
+
+// Account returns the account of a caller. It need not be closed.
+func (l *Ledger) Account(caller Caller) Account { return Account{ledger: l, caller: caller} }
+
+// Charge returns an empty charge on the account of the caller of ctx.
+func (l *Ledger) Charge(ctx context.Context) Charge {
+	if l == nil {
+		return Charge{}
+	}
+	return l.Account(l.callerOf(ctx)).Charge()
+}
+
+// Used returns how much of a resource all callers hold together.
+func (l *Ledger) Used(r Resource) int64 {
+	if l == nil {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.strangers.used[r] + l.clients.used[r] + l.members.used[r]
+}
+
+func (l *Ledger) poolOf(caller Caller) *pool {
+	switch caller.Kind {
+	case Stranger:
+		return &l.strangers
+	case Member:
+		return &l.members
+	default:
+		return &l.clients
+	}
+}
+
+// share returns how much of room the caller of a claim may hold. room is what the others leave.
+func (c claim) share(room int64) int64 {
+	if c.caller.Kind == Relay {
+		room -= room / 4
+	} else {
+		room -= room / 2
+	}
+	if c.large {
+		room -= room / 8
+	}
+	return room
+}
+
+// balance returns what the caller of a claim holds of its resource, and the most that it may hold now. mu is held.
+func (l *Ledger) balance(c claim) (held, limit int64) {
+	p := l.poolOf(c.caller)
+	held = l.held[c.caller][c.resource]
+	others := p.used[c.resource] - held
+	return held, c.share(p.total[c.resource] - others)
+}
+
+// grant charges a claim if it fits. mu is held.
+func (l *Ledger) grant(c claim) bool {
+	if held, limit := l.balance(c); held+c.amount > limit {
+		return false
+	}
+	var amounts Amounts
+	amounts[c.resource] = c.amount
+	l.book(c.caller, amounts, +1)
+	return true
+}
+
+// book adds amounts to an account and its pool, or subtracts them if sign is -1. mu is held.
+func (l *Ledger) book(caller Caller, amounts Amounts, sign int64) {
+	p, held := l.poolOf(caller), l.held[caller]
+	for r, n := range amounts {
+		held[r] += sign * n
+		p.used[r] += sign * n
+	}
+	if held == (Amounts{}) {
+		delete(l.held, caller)
+		return
+	}
+	l.held[caller] = held
+}
+
+// take charges a claim if it fits now.
+func (l *Ledger) take(c claim) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.grant(c)
+}
+
+// await charges a claim as soon as it fits. It gives up when ctx ends, or after [WaitTimeout].
+func (l *Ledger) await(ctx context.Context, c claim) bool {
+	ctx, cancel := context.WithTimeout(ctx, WaitTimeout)
+	defer cancel()
+	w := &waiter{c, make(chan struct{})}
+	l.mu.Lock()
+	l.waiters = append(l.waiters, w)
+	l.serveWaiters() // There may have been room before w was in the list.
+	l.mu.Unlock()
+	select {
+	case <-w.granted:
+		return true
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.Index(l.waiters, w)
+	if i < 0 {
+		return true // The claim has just been granted.
+	}
+	l.waiters = slices.Delete(l.waiters, i, i+1)
+	l.serveWaiters() // Others may have waited behind w.
+	return false
+}
+
+// serveWaiters grants the claims that fit, oldest first. A large claim waits behind an older one of the same caller,
+// which could otherwise starve. It never waits behind that of another caller. mu is held.
+func (l *Ledger) serveWaiters() {
+	var blocked []Caller
+	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
+		if w.large && slices.Contains(blocked, w.caller) {
+			return false
+		}
+		if l.grant(w.claim) {
+			close(w.granted)
+			return true
+		}
+		if w.large {
+			blocked = append(blocked, w.caller)
+		}
+		return false
+	})
+}
+
+// release gives amounts back, and serves the waiters.
+func (l *Ledger) release(caller Caller, amounts Amounts) {
+	if amounts == (Amounts{}) {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.book(caller, amounts, -1)
+	l.serveWaiters()
+}
+
+// checkSize returns an error if a request with this claim could not hold size even while it is alone in the process.
+func (l *Ledger) checkSize(c claim, size int64) error {
+	limit := c.share(l.poolOf(c.caller).total[c.resource]) // The totals never change, so this needs no lock.
+	if size <= limit || c.resource != Bytes {
+		return nil
+	}
+	return problem.Errorf(problem.TooLarge,
+		"the request needs %d bytes of memory at once, and can have %d: send or ask for less at a time", size, limit)
+}
+
+// refusal returns the error for a claim that does not fit now.
+func (l *Ledger) refusal(c claim) error {
+	l.mu.Lock()
+	held, limit := l.balance(c)
+	l.mu.Unlock()
+	return problem.RetryLater(problem.Overloaded,
+		"%v has %d %v at this process, and can have %d now: there is no room for %d more",
+		c.caller, held, c.resource, limit, c.amount)
+}

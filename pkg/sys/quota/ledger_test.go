@@ -1,0 +1,165 @@
+package quota
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+)
+
+func testLedger() *Ledger {
+	pool := Amounts{Connections: 16, Calls: 1000, Watches: 16, Bytes: 16 << 20}
+	return NewLedger(Limits{pool, pool, pool}, func(context.Context) Caller { return Caller{User, "shop"} })
+}
+
+// fill charges one of a resource after the other, until the account is full.
+func fill(l *Ledger, caller Caller, r Resource) *Charge {
+	c := l.Account(caller).Charge()
+	for c.TryAdd(r, 1) == nil {
+		continue
+	}
+	return &c
+}
+
+func TestAnAccountHoldsHalfOfWhatOthersLeave(t *testing.T) {
+	l := testLedger()
+	first := fill(l, Caller{User, "a"}, Connections)
+	require.EqualValues(t, 8, first.Held(Connections))
+	require.EqualError(t, first.TryAdd(Connections, 1),
+		"user a has 8 connections at this process, and can have 8 now: there is no room for 1 more")
+	require.EqualValues(t, 4, fill(l, Caller{Address, "10.0.0.1"}, Connections).Held(Connections))
+	require.EqualValues(t, 3, fill(l, Caller{Relay, "m1"}, Connections).Held(Connections))
+	require.EqualValues(t, 1, fill(l, Caller{User, "b"}, Connections).Held(Connections))
+	require.Zero(t, fill(l, Caller{User, "c"}, Connections).Held(Connections))
+
+	require.EqualValues(t, 8, fill(l, Caller{Stranger, "10.0.0.1"}, Connections).Held(Connections), "another pool")
+	require.EqualValues(t, 8, fill(l, Caller{Member, "m1"}, Connections).Held(Connections), "another pool")
+	require.NoError(t, first.TryAdd(Watches, 8), "another resource")
+
+	first.Release()
+	require.EqualValues(t, 4, fill(l, Caller{User, "c"}, Connections).Held(Connections))
+}
+
+func TestLargeChargesLeaveRoomForSmallOnes(t *testing.T) {
+	l := testLedger()
+	large := l.Charge(t.Context())
+	require.Equal(t, problem.TooLarge, problem.CodeOf(large.Add(t.Context(), Bytes, 7<<20+1)))
+	require.NoError(t, large.TryAdd(Bytes, 7<<20))
+	small := l.Charge(t.Context())
+	require.NoError(t, small.TryAdd(Bytes, largeRequest))
+	require.Equal(t, problem.Overloaded, problem.CodeOf(small.TryAdd(Bytes, 1)), "it would become large")
+	for range 1<<20/largeRequest - 1 {
+		next := l.Charge(t.Context())
+		require.NoError(t, next.TryAdd(Bytes, largeRequest))
+	}
+	last := l.Charge(t.Context())
+	require.Equal(t, problem.Overloaded, problem.CodeOf(last.TryAdd(Bytes, 1)), "small requests have the same account")
+}
+
+func TestWaitersAreServedInOrderAndBlockNoOtherCaller(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLedger()
+		held := l.Charge(t.Context())
+		require.NoError(t, held.TryAdd(Bytes, 7<<20))
+		wait := func(n int64) chan error {
+			result := make(chan error, 1)
+			go func() {
+				c := l.Charge(t.Context())
+				result <- c.Add(t.Context(), Bytes, n)
+			}()
+			synctest.Wait()
+			return result
+		}
+		first := wait(6 << 20)
+		time.Sleep(time.Second)
+		second := wait(1 << 20)
+		held.ShrinkTo(Bytes, 4<<20)
+		synctest.Wait()
+		require.Empty(t, second, "it fits, but would starve the first")
+		other := l.Account(Caller{User, "other"}).Charge()
+		require.NoError(t, other.Add(t.Context(), Bytes, 1<<20))
+
+		began := time.Now()
+		require.Equal(t, problem.Overloaded, problem.CodeOf(<-first))
+		require.NoError(t, <-second)
+		require.Equal(t, WaitTimeout-time.Second, time.Since(began))
+	})
+}
+
+func TestAChargeMovesWholeOrNotAtAll(t *testing.T) {
+	l := testLedger()
+	c := l.Account(Caller{Stranger, "10.0.0.1"}).Charge()
+	require.NoError(t, c.TryAdd(Connections, 1))
+	require.NoError(t, c.TryAdd(Watches, 1))
+	user := Caller{User, "shop"}
+	full := fill(l, user, Watches)
+	require.Error(t, c.MoveTo(l.Account(user)))
+	require.Equal(t, Amounts{Watches: 8}, l.held[user])
+	full.Release()
+	require.NoError(t, c.MoveTo(l.Account(user)))
+	require.Equal(t, map[Caller]Amounts{user: {Connections: 1, Watches: 1}}, l.held)
+}
+
+func TestAConnectionTakesInPiecesAndKeepsNothingWhenIdle(t *testing.T) {
+	l := testLedger()
+	account := l.Account(Caller{User, "shop"}).ForConnection()
+	calls, visits := make([]Charge, 500), 0
+	for i := range calls {
+		before := l.Used(Calls)
+		calls[i] = account.Charge()
+		require.NoError(t, calls[i].TryAdd(Calls, 1))
+		if l.Used(Calls) != before {
+			visits++
+		}
+	}
+	require.Less(t, visits, 50)
+	require.Error(t, calls[0].TryAdd(Calls, 1))
+	for i := range calls {
+		calls[i].Release()
+	}
+	require.Empty(t, l.held)
+}
+
+func TestRandomChargesStayWithinThePoolAndAreAllReleased(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLedger()
+		accounts := []Account{l.Account(Caller{User, "a"}).ForConnection(), l.Account(Caller{Relay, "m1"})}
+		var running sync.WaitGroup
+		var mu sync.Mutex
+		var most int64
+		for seed := range uint64(20) {
+			running.Go(func() {
+				rng := rand.New(rand.NewPCG(seed, 0))
+				for range 200 {
+					c := accounts[rng.IntN(len(accounts))].Charge()
+					_ = c.Add(t.Context(), Bytes, rng.Int64N(1<<rng.IntN(23)))
+					part := c.Split(Bytes, rng.Int64N(1<<16))
+					mu.Lock()
+					most = max(most, l.Used(Bytes))
+					mu.Unlock()
+					time.Sleep(time.Millisecond)
+					c.Release()
+					part.Release()
+				}
+			})
+		}
+		running.Wait()
+		require.LessOrEqual(t, most, int64(16<<20))
+		require.Empty(t, l.held)
+		require.Zero(t, l.Used(Bytes))
+	})
+}
+
+func TestWithoutALedgerThereIsNoBound(t *testing.T) {
+	c := (*Ledger)(nil).Charge(t.Context())
+	require.NoError(t, c.Add(t.Context(), Bytes, 1<<40))
+	require.EqualValues(t, 1<<40, c.Held(Bytes))
+	c.Release()
+	require.Zero(t, c.Held(Bytes))
+}
