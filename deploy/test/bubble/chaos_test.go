@@ -163,6 +163,9 @@ func (c *chaos) run() {
 	c.askers.stop()
 	c.background.Wait() // reads at a follower take long
 	c.waitWell()
+	if c.nodes[far] != nil {
+		c.waitFollowing(far) // The page names a follower that is far behind.
+	}
 	c.checkPages()
 	c.checkWitnesses()
 	c.checkViews()
@@ -175,6 +178,7 @@ func (c *chaos) run() {
 
 // checkFollower requires that the follower gets all that the primary has, and was never in sync.
 func (c *chaos) checkFollower() {
+	c.links(memnet.Link{}) // Over the follower's link, the read of a large map would time out.
 	c.eventually("the follower's copy is the primary's", func() bool {
 		want, err := c.http.replica(c.mapView().Primary)
 		have, errFar := c.http.replica(far)
