@@ -46,13 +46,14 @@ type statusSource interface {
 // balancers and supervisors.
 type statusAPI struct {
 	*endpoint.Router
+	users  *access.Users
 	node   statusSource
 	checks healthChecks
 }
 
 // addStatusPaths adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
 func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
-	a := &statusAPI{Router: r, node: n}
+	a := &statusAPI{Router: r, users: users, node: n}
 	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders, the history and explanations. "+
 		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
 		"and its own status at /status",
@@ -134,19 +135,32 @@ type copyAnswer struct {
 //
 // The status is 200 if hasRole accepts the copy of the map in the query, and that copy answers a linearizable read.
 // Otherwise it is 503. The role alone is not enough, because a node that is cut off keeps it.
+//
+// The status shows that a map exists. So only the default map can be checked without a login, and for a user without
+// the right, another map looks like one that does not exist.
 func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		name := cmp.Or(r.URL.Query().Get("map"), protocol.DefaultMapName)
 		hb := a.node.Status()
 		m := reportOf(hb, name)
+		denied := a.users.MayCheck(r.Context(), m.Map)
+		if denied != nil && name != protocol.DefaultMapName {
+			if problem.CodeOf(denied) == problem.Unauthenticated {
+				a.Fail(w, r, denied)
+				return
+			}
+			m = reportOf(wire.Heartbeat{}, name)
+		}
 		status, reason := http.StatusServiceUnavailable, a.refusal()
 		if hasRole(m) {
 			if err := a.checks.of(a.node, m.Map, hb.Maps).Err(); err != nil {
 				reason = err.Error()
 			} else {
 				status = http.StatusOK
-				w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
 			}
+		}
+		if status == http.StatusOK && denied == nil {
+			w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
 		}
 		a.Answer(w, r, status, copyAnswer{
 			Name:     a.Process.Name,

@@ -86,7 +86,7 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
-	o.Orders, o.Requests = orders.Index(), newRequestTally(func() map[string]wire.Waits { return nil })
+	o.Orders, o.Requests = orders.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
 	addPaths(r, o)
 	orders.Route(r, orders.Options{Membership: new(voters)}) // the tests call none
 	return r

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/go-chi/chi/v5"
 
@@ -199,7 +198,7 @@ func writeText(w http.ResponseWriter, status int, sentence string) {
 	_, _ = fmt.Fprintln(w, sentence) // An error means that the client has disconnected.
 }
 
-// waited receives the Go library's report of its failed and slow requests. They count as this monitor's own.
+// waited receives the Go library's report of its failed and slow requests.
 func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	seen, err := endpoint.ReadOrder[wire.Waited](w, r)
 	if err == nil {
@@ -208,7 +207,7 @@ func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.requests.local.Add(seen.Failed, time.Duration(seen.LongestUS)*time.Microsecond)
+	a.requests.addLibraryReport(access.UserOf(r.Context()), seen)
 	return seen, nil
 }
 

@@ -74,7 +74,7 @@ func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
 		return nil, err
 	}
 	self := a.membership.Meet(who)
-	self.Waits = a.requests.local.Read()
+	self.Waits, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
 	return self, nil
 }
 

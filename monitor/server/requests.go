@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
@@ -13,12 +14,13 @@ import (
 // requestTally counts the whole cluster's client requests of the last hour, for the page. Each monitor keeps its
 // own tally, so the next leader has one too. Its methods may be called concurrently.
 type requestTally struct {
-	hour   *tally.Hour
-	local  *tally.Counter               // the failed and slow requests at this monitor
-	others func() map[string]wire.Waits // returns those at the other monitors, by name
+	hour    *tally.Hour
+	local   *tally.Counter            // the failed and slow requests at this monitor
+	reports tally.Reports             // what the Go library has reported to this monitor
+	others  func() []wire.MonitorSelf // returns what the other monitors have counted
 }
 
-func newRequestTally(others func() map[string]wire.Waits) *requestTally {
+func newRequestTally(others func() []wire.MonitorSelf) *requestTally {
 	r := &requestTally{hour: tally.NewHour(), local: tally.NewCounter(), others: others}
 	r.hour.AddReport("", 0, r.local.Read()) // The first report of a process only sets its baseline.
 	return r
@@ -32,11 +34,20 @@ func (r *requestTally) addHeartbeat(hb *wire.Heartbeat) {
 	r.hour.AddReport("node "+hb.Name, hb.Requests.Sum(), w)
 }
 
+// addLibraryReport adds a report of the Go library. Only those of root also count for the whole cluster: root can make
+// requests fail anyway.
+func (r *requestTally) addLibraryReport(user string, w wire.Waited) {
+	r.reports.Add(user, w)
+	if user == protocol.RootUser {
+		r.local.Add(w.Failed, time.Duration(w.LongestUS)*time.Microsecond)
+	}
+}
+
 // gather adds the failed and slow requests of all monitors.
 func (r *requestTally) gather() {
 	r.hour.AddReport("", 0, r.local.Read())
-	for name, w := range r.others() {
-		r.hour.AddReport("monitor "+name, 0, w)
+	for _, other := range r.others() {
+		r.hour.AddReport("monitor "+other.Name, 0, other.Waits)
 	}
 }
 
@@ -51,5 +62,13 @@ func (r *requestTally) run(ctx context.Context) error {
 // summary returns the counts of the last hour.
 func (r *requestTally) summary() *tally.Summary {
 	r.gather()
-	return new(r.hour.Summary())
+	summary := r.hour.Summary()
+	var elsewhere []wire.UserReport
+	for _, other := range r.others() {
+		elsewhere = append(elsewhere, other.Reports...)
+	}
+	for _, report := range r.reports.Read(elsewhere...) {
+		summary.Reports = append(summary.Reports, tally.ReportText(report))
+	}
+	return &summary
 }

@@ -27,11 +27,12 @@ func TestTheLimitsOfWhatTheLibraryReports(t *testing.T) {
 	a.ServeHTTP(w, r)
 	var v page.View
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &v))
-	require.Equal(t, "1,000,000 requests, 1,000,000 failed, longest 3,600,000 ms", v.Hour.Line)
+	require.Len(t, v.Hour.Reports, 1)
+	require.Contains(t, v.Hour.Reports[0], "report 1,000,000 failed, longest 3,600,000 ms")
 }
 
 func TestTheAnswersOfAnOlderNodeCount(t *testing.T) {
-	r := newRequestTally(func() map[string]wire.Waits { return nil })
+	r := newRequestTally(func() []wire.MonitorSelf { return nil })
 	for _, at := range [][2]uint64{{1, 100}, {1, 110}, {2, 5}} {
 		hb := wire.Heartbeat{Requests: wire.Latencies{3: at[1]}}
 		hb.Boot.Count = at[0]

@@ -184,7 +184,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		return nil, err
 	}
 	m.membership = consensus.NewMembership(m.store)
-	m.requests = newRequestTally(m.membership.Waits)
+	m.requests = newRequestTally(m.membership.Answers)
 	var compared sync.Once
 	o.Protocol.Stamp = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
 	m.coordinator = coordinator.New(coordinator.Options{

@@ -142,6 +142,10 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 			t.Helper()
 			require.Error(t, err, what)
 			require.Zero(t, c.counted(monitorAddress).Failed, what)
+			view, _ := c.http.page(monitorAddress)
+			for _, line := range view.Hour.Reports {
+				require.Contains(t, line, " report 0 failed", what)
+			}
 		}
 		_, err = lib.Get(ctx, "k")
 		refused("no right for the map", err)

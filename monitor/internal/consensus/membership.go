@@ -499,13 +499,12 @@ func (m *Membership) UnreachedBy(monitor string) map[string]protocol.Boot {
 	return m.answers()[monitor].self.Unreached
 }
 
-// Waits returns the counts of failed and slow client requests that the other monitors reported in the last round,
-// by monitor name.
-func (m *Membership) Waits() map[string]wire.Waits {
-	out := map[string]wire.Waits{}
+// Answers returns what the other monitors said about themselves in the last round.
+func (m *Membership) Answers() []wire.MonitorSelf {
+	var out []wire.MonitorSelf
 	for name, a := range m.answers() {
 		if a.err == nil && a.self.Name == name {
-			out[name] = a.self.Waits
+			out = append(out, a.self)
 		}
 	}
 	return out

@@ -36,6 +36,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -114,7 +115,7 @@ func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), e
 		case err != nil:
 			ctx = r.Context()
 		case g.Users.MayReadAll(ctx) != nil:
-			ctx = context.WithValue(r.Context(), oneMapUserKey{}, true)
+			ctx = context.WithValue(r.Context(), oneMapUserKey{}, userOf(ctx))
 		}
 		return ctx, func() {}, nil
 	}
@@ -202,8 +203,21 @@ func hostOf(address string) string {
 	return strings.ToLower(strings.TrimSuffix(host, "."))
 }
 
-// oneMapUserKey marks the context of a health check whose user has logged in, but may not read all maps.
+// oneMapUserKey is the context key for the user of a health check who has logged in, but may not read all maps.
 type oneMapUserKey struct{}
+
+// MayCheck returns an error if the sender of a health check may not read a map. Its code is Unauthenticated if the
+// sender has not logged in.
+func (u *Users) MayCheck(ctx context.Context, id protocol.MapID) error {
+	if !IsUnauthenticated(ctx) {
+		return nil
+	}
+	who, ok := ctx.Value(oneMapUserKey{}).(user)
+	if !ok {
+		return errWrongLogin()
+	}
+	return u.MayRead(context.WithValue(ctx, userKey{}, who), id)
+}
 
 // statusOnlyWriter sends the status of an answer, and discards its headers and body. Unauthenticated health checks get
 // their answers through it.

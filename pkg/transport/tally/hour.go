@@ -103,6 +103,8 @@ type Summary struct {
 	Count
 	// Line is that total as text.
 	Line string `json:"line"`
+	// Reports has a line for each user whose programs have reported failed or slow requests. See [Reports].
+	Reports []string `json:"reports,omitempty"`
 	// Seconds is the time that the summary covers: an hour, or less if the monitor has started since.
 	Seconds int64 `json:"seconds"`
 	// Steps divide that time, the oldest first. The last step has not ended yet.
@@ -166,10 +168,12 @@ func (c Count) Text() string {
 	if c.Requests == 1 {
 		noun = "request"
 	}
-	longestMS := (uint64(c.LongestUS) + 999) / 1000
 	return fmt.Sprintf("%s %s, %s failed, longest %s ms",
-		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(longestMS))
+		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(milliseconds(c.LongestUS)))
 }
+
+// milliseconds converts microseconds, and rounds up.
+func milliseconds(us uint32) uint64 { return (uint64(us) + 999) / 1000 }
 
 // withCommas returns a number with commas between the thousands.
 func withCommas(n uint64) string {

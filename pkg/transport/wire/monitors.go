@@ -47,6 +47,7 @@ type MonitorSelf struct {
 	// Hears is the age of each node's last heartbeat at this monitor, in milliseconds.
 	Hears      map[string]int64 `json:"hears,omitempty"`
 	Waits      Waits            `json:"waits,omitzero"`
+	Reports    []UserReport     `json:"reports,omitempty"` // that this monitor has received in the last hour
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
 

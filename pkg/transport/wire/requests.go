@@ -46,6 +46,12 @@ type Waited struct {
 	LongestUS uint32 `json:"longest_us"`
 }
 
+// UserReport is the sum of what the programs of one user have reported.
+type UserReport struct {
+	User string `json:"user"`
+	Waited
+}
+
 // The limits of one [Waited].
 const (
 	MaxFailed  = 1_000_000

@@ -22,6 +22,7 @@ export function showRequests(hour, total) {
     };
   });
   text(byId("period"), `in the last ${period(hour.seconds)}`);
+  list(byId("reports"), hour.reports ?? [], (line) => line, (line) => ({ node: el("span", {}, line) }));
 
   const { steps, longest_us: longest = 0 } = hour, places = Math.max(fewest, steps.length);
   const column = (name) => steps.map((s) => s[name] ?? 0);

@@ -1,0 +1,79 @@
+package tally
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// reportSteps is the number of steps in which [Reports] forgets an hour.
+	reportSteps = 12
+	// maxReports is how many users a list of reports has. Those with the most failures are kept.
+	maxReports = 10
+)
+
+// Reports keeps what the Go library has reported to one monitor in the last hour, for each user. No process can verify
+// such a report, so it must not count in an [Hour]: any user could make the whole cluster look ill. The zero value is
+// ready for use. Its methods may be called concurrently.
+type Reports struct {
+	mu    sync.Mutex // guards steps
+	steps [reportSteps]reportStep
+}
+
+// reportStep has the reports of five minutes. Only users that exist can report, which bounds its size.
+type reportStep struct {
+	began  time.Time
+	byUser map[string]wire.Waited
+}
+
+// Add counts a report of a user.
+func (r *Reports) Add(user string, w wire.Waited) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.steps[0].began) >= time.Hour/reportSteps {
+		copy(r.steps[1:], r.steps[:])
+		r.steps[0] = reportStep{began: time.Now(), byUser: map[string]wire.Waited{}}
+	}
+	addReport(r.steps[0].byUser, user, w)
+}
+
+// Read returns the reports of the last hour together with others, the user with the most failures first.
+func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
+	sums := map[string]wire.Waited{}
+	for _, other := range others {
+		addReport(sums, other.User, other.Waited)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, step := range r.steps {
+		if time.Since(step.began) < time.Hour {
+			for user, w := range step.byUser {
+				addReport(sums, user, w)
+			}
+		}
+	}
+	var all []wire.UserReport
+	for user, sum := range sums {
+		all = append(all, wire.UserReport{User: user, Waited: sum})
+	}
+	slices.SortFunc(all, func(a, b wire.UserReport) int {
+		return cmp.Or(cmp.Compare(b.Failed, a.Failed), cmp.Compare(b.LongestUS, a.LongestUS), strings.Compare(a.User, b.User))
+	})
+	return all[:min(len(all), maxReports)]
+}
+
+func addReport(sums map[string]wire.Waited, user string, w wire.Waited) {
+	sums[user] = wire.Waited{Failed: sums[user].Failed + w.Failed, LongestUS: max(sums[user].LongestUS, w.LongestUS)}
+}
+
+// ReportText returns a line such as "Programs of user shop report 3 failed, longest 74 ms".
+func ReportText(r wire.UserReport) string {
+	return fmt.Sprintf("Programs of user %s report %s failed, longest %s ms",
+		r.User, withCommas(r.Failed), withCommas(milliseconds(r.LongestUS)))
+}
