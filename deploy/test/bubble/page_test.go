@@ -128,6 +128,9 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 
 // needsOperator returns true for what only an operator can end, although the cluster is well.
 func needsOperator(c wire.Cluster) bool {
+	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorView) bool { return m.StalledMS > 0 || m.DiskTrouble != "" }) {
+		return true
+	}
 	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
 }
 
