@@ -102,11 +102,15 @@ func (n *node) mapView(config protocol.MapConfig, primary wire.Heartbeat) wire.M
 }
 
 // primaryHeartbeat returns the heartbeat of a map's primary from the last poll, or zero if that has failed. With many
-// maps a poll has only the default map, so for another one it may have to ask the primary.
+// maps a poll has only the default map, so for another one it may have to ask the primary. So does a
+// passive follower, which makes no polls.
 func (n *node) primaryHeartbeat(config protocol.MapConfig) wire.Heartbeat {
 	u := config.Primary.UUID
 	if u == n.dir.UUID() {
 		return n.Status()
+	}
+	if hb := n.peers.askUnpolled(u); hb != nil {
+		return *hb
 	}
 	for _, peer := range n.peers.snapshot(n.copies.Replicas()) {
 		if peer.info.UUID != u || peer.heartbeat == nil || peer.failure != "" {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/appnode/internal/replica"
@@ -44,6 +45,8 @@ const (
 //     a full table refuses new ones, so polls do not show that clients are locked out. Each node has the same few
 //     targets in each round, because failures count only in a row, and new connections are expensive.
 //
+// If one of two nodes is a passive follower, only their streams are used: see peers_follower.go.
+//
 // The goroutine [peerWatcher.Run] makes all requests of a round at the same time, so that a dead node does not
 // delay the others, and waits for them before the next round. The mutex guards the results, and is never held
 // during a request or a call of a replica. So the heartbeats, which read the results, never wait for a peer. All
@@ -55,6 +58,8 @@ type peerWatcher struct {
 	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
+	// monitorsAnswering is the field of that name in [node].
+	monitorsAnswering *atomic.Int32
 	// lastFetch holds one value, which [peerWatcher.recentHeartbeats] takes out and puts back. So it is also a lock.
 	lastFetch chan fetchedHeartbeats
 
@@ -62,6 +67,8 @@ type peerWatcher struct {
 	states map[protocol.UUID]peerState
 	// dialFailures counts, for each node, the requests on new connections that have failed in a row.
 	dialFailures map[protocol.UUID]int
+	// unpolled has, for each node that the last round left out, a function that fetches its heartbeat at most once.
+	unpolled map[protocol.UUID]func() (*wire.Heartbeat, error)
 }
 
 // fetchedHeartbeats is a result of [peerWatcher.fetchAll].
@@ -72,24 +79,30 @@ type fetchedHeartbeats struct {
 
 func newPeerWatcher(
 	registry *registryCache, monitors *monitorList, network daemon.Network, client *http.Client,
+	monitorsAnswering *atomic.Int32,
 ) *peerWatcher {
 	lastFetch := make(chan fetchedHeartbeats, 1)
 	lastFetch <- fetchedHeartbeats{}
 	return &peerWatcher{
-		registry:     registry,
-		monitors:     monitors,
-		network:      network,
-		client:       client,
-		lastFetch:    lastFetch,
-		states:       map[protocol.UUID]peerState{},
-		dialFailures: map[protocol.UUID]int{},
+		registry:          registry,
+		monitors:          monitors,
+		network:           network,
+		client:            client,
+		monitorsAnswering: monitorsAnswering,
+		lastFetch:         lastFetch,
+		states:            map[protocol.UUID]peerState{},
+		dialFailures:      map[protocol.UUID]int{},
 	}
 }
 
 // Run polls the other nodes in each interval, until ctx ends.
 func (p *peerWatcher) Run(ctx context.Context) error {
+	var resolvedAt time.Time
 	for {
-		p.resolveNames()
+		if !p.isPassive(p.registry.self.UUID) || time.Since(resolvedAt) >= passiveResolveInterval {
+			resolvedAt = time.Now()
+			p.resolveNames()
+		}
 		select {
 		case <-ctx.Done():
 			return nil
@@ -115,14 +128,21 @@ func (p *peerWatcher) resolveNames() {
 func (p *peerWatcher) pollAll(ctx context.Context) {
 	nodes := p.registry.nodes()
 	var requests sync.WaitGroup
-	registered := map[protocol.UUID]bool{}
+	polled := map[protocol.UUID]bool{}
+	var unpolled []wire.NodeInfo
 	for _, info := range nodes {
-		if info.UUID != p.registry.self.UUID {
-			registered[info.UUID] = true
+		switch {
+		case info.UUID == p.registry.self.UUID:
+		case p.skipsPolls(info.UUID):
+			unpolled = append(unpolled, info)
+		default:
+			polled[info.UUID] = true
 			requests.Go(func() { p.poll(ctx, info) })
 		}
 	}
-	targets := dialTargets(nodes, p.registry.self.UUID)
+	p.setUnpolled(ctx, unpolled)
+	active := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeInfo) bool { return p.isPassive(n.UUID) })
+	targets := dialTargets(active, p.registry.self.UUID)
 	p.retainDialFailures(targets)
 	for _, info := range targets {
 		requests.Go(func() {
@@ -133,7 +153,7 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 		})
 	}
 	requests.Wait()
-	p.retainStates(registered)
+	p.retainStates(polled)
 }
 
 // poll fetches the heartbeat of one node, and stores the result. An answer from another data directory at that
@@ -155,10 +175,10 @@ func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire
 	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
 		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
 	}
-	return p.fetch(ctx, address, path)
+	return p.fetch(ctx, address, path, peerTimeout)
 }
 
-// recentHeartbeats returns a result of [peerWatcher.fetchAll], and waits for peerTimeout at most. Callers share a round
+// recentHeartbeats returns a result of [peerWatcher.fetchAll], and waits for one round at most. Callers share a round
 // that is under way or has just ended. Otherwise each request for the page, by any user, would make every node encode
 // its reports of all maps.
 func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
@@ -172,7 +192,7 @@ func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInf
 }
 
 // fetchAll requests the present heartbeats of the given nodes, with all maps. It leaves out this node, and those that
-// do not answer within peerTimeout.
+// do not answer in time.
 func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
 	answers := make([]*wire.Heartbeat, len(nodes))
 	var requests sync.WaitGroup
@@ -181,7 +201,8 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 			continue
 		}
 		requests.Go(func() {
-			if hb, err := p.fetch(ctx, info.Address, wire.PathProbe); err == nil && hb.UUID == info.UUID {
+			hb, err := p.fetch(ctx, info.Address, wire.PathProbe, p.fetchTimeout(info.UUID))
+			if err == nil && hb.UUID == info.UUID {
 				answers[i] = hb
 			}
 		})
@@ -197,8 +218,8 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 }
 
 // fetch requests a heartbeat at a path of the node at an address.
-func (p *peerWatcher) fetch(ctx context.Context, address, path string) (*wire.Heartbeat, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+func (p *peerWatcher) fetch(ctx context.Context, address, path string, timeout time.Duration) (*wire.Heartbeat, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
 	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
@@ -216,7 +237,7 @@ func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error
 	if err == nil {
 		s.lastHeard, s.heartbeat, s.failure = time.Now(), hb, ""
 		s.wholeHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
-			return p.fetch(context.Background(), info.Address, wire.PathProbe) // Several requests share it.
+			return p.fetch(context.Background(), info.Address, wire.PathProbe, peerTimeout) // Several requests share it.
 		})
 	} else {
 		s.failure = err.Error()
@@ -224,12 +245,12 @@ func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error
 	p.states[info.UUID] = s
 }
 
-// retainStates drops the state of the nodes that are no longer registered.
-func (p *peerWatcher) retainStates(registered map[protocol.UUID]bool) {
+// retainStates drops the state of the nodes that are no longer polled.
+func (p *peerWatcher) retainStates(polled map[protocol.UUID]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for u := range p.states {
-		if !registered[u] {
+		if !polled[u] {
 			delete(p.states, u)
 		}
 	}
@@ -241,7 +262,7 @@ func dialTargets(all []wire.NodeInfo, me protocol.UUID) []wire.NodeInfo {
 	all = slices.SortedFunc(slices.Values(all), func(a, b wire.NodeInfo) int { return cmp.Compare(a.UUID, b.UUID) })
 	i := slices.IndexFunc(all, func(n wire.NodeInfo) bool { return n.UUID == me })
 	if i < 0 {
-		return nil // this node is not registered yet
+		return nil // this node is not registered yet, or is a passive follower
 	}
 	others := slices.Concat(all[i+1:], all[:i])
 	return others[:min(maxDialTargets, len(others))]
@@ -321,7 +342,7 @@ func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 }
 
 // snapshot returns the states of the other nodes, sorted by name. It includes what the streams of these replicas
-// show about their primaries.
+// show about their primaries and followers.
 func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	p.mu.Lock()
 	out := slices.Collect(maps.Values(p.states))
@@ -331,6 +352,7 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 			out = withStream(out, primary, heard, p.registry.node)
 		}
 	}
+	out = p.withFollowers(out, replicas)
 	slices.SortFunc(out, func(a, b peerState) int { return cmp.Compare(a.info.Name, b.info.Name) })
 	return out
 }

@@ -6,9 +6,10 @@
 //
 //   - assignment.go receives the registry's state, caches it, and passes it on.
 //   - copies.go opens, runs and closes the replicas. release.go deletes copies that are no longer needed.
-//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go.
+//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go. heartbeat_follower.go says which
+//     heartbeats a follower leaves out.
 //   - proposals.go sends the primaries' requests to change an in-sync set.
-//   - peers.go watches the other nodes.
+//   - peers.go watches the other nodes. peers_follower.go says what differs if one of two is a follower.
 //   - requests.go connects the requests of clients with the replicas.
 //   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
 //   - handover.go hands the node's roles over before it stops.
@@ -221,7 +222,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	n.users.Set(users)
 	n.stamp.Store(new(n.registryFiles.stamp))
 	n.usedLevel.Store(uint32(n.registryFiles.level))
-	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client)
+	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client, &n.monitorsAnswering)
 	return n
 }
 

@@ -102,8 +102,11 @@ func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
 	return hb.VirtualAddress.Address == v.virtual.Status().Address && hb.VirtualAddress.State != protocol.AddressAbsent
 }
 
-// PeerHasAddress implements [vip.Node]. It uses the last polls, and sends no request.
+// PeerHasAddress implements [vip.Node]. It uses the last polls. A passive follower makes none, and asks the primary.
 func (v vipNode) PeerHasAddress() bool {
+	if hb := v.peers.askUnpolled(v.registry.config(protocol.DefaultMap).Primary.UUID); hb != nil {
+		return v.claimsAddress(hb)
+	}
 	return slices.ContainsFunc(v.peers.snapshot(nil), func(s peerState) bool {
 		return s.failure == "" && s.heartbeat != nil && v.claimsAddress(s.heartbeat)
 	})

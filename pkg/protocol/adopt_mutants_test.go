@@ -47,7 +47,7 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("the same when the members are already chosen", "failover/members.go", "\tif f.config.Epoch > 0 {", "\tif f.config.Epoch > 0 || len(f.config.Members) > 0 {"),
 		mutant.One("the same if only an empty member of the lost map is there", "failover/adopt.go", "|| node.report.Epoch() > 0) && now", ") && now"),
 		mutant.One("the same for nodes of this cluster", "failover/members.go", "\tnode, found := f.m.refused.findWithData(f.now)\n\tswitch {", "\tnode, found := f.m.refused.findWithData(f.now)\n\tfound = found && node.Cluster != f.m.reg.Cluster\n\tswitch {"),
-		mutant.One("a node that is gone does not delay the first primary", "failover/adopt.go", " && now.Sub(node.heardAt) <= runningTimeout {", " {"),
+		mutant.One("a node that is gone does not delay the first primary", "failover/adopt.go", " && now.Sub(node.heardAt) <= runningTimeoutOf(node.report) {", " {"),
 		mutant.One("the number of refused nodes is bounded", "failover/adopt.go", "for len(r) >= MaxRefused {", "for len(r) >= 99*MaxRefused {"),
 		mutant.One("the newest boot of a refused node counts", "failover/adopt.go", "if known && node.report.Boot.Count < old.report.Boot.Count {", "if known && node.report.Boot.Count < old.report.Boot.Count && false {"),
 		mutant.One("an unknown stamp allows an adoption", "failover/adopt.go", "if !a.reg.Stamps.Knows(w.Stamp) {", "if false {"),

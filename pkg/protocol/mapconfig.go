@@ -64,6 +64,9 @@ func (c MapConfig) IsHeldOut(u UUID) bool { return slices.Contains(c.HeldOut, u)
 // IsFollower reports whether u is the replica of a follower.
 func (c MapConfig) IsFollower(u UUID) bool { return slices.Contains(c.Followers, u) }
 
+// IsPassive reports whether u is a follower, and neither in sync nor a member. No write or read waits for it then.
+func (c MapConfig) IsPassive(u UUID) bool { return c.IsFollower(u) && !c.IsInSync(u) && !c.IsMember(u) }
+
 // WantsCopy reports whether u should have a copy of the map.
 func (c MapConfig) WantsCopy(u UUID) bool { return c.IsMember(u) || c.IsInSync(u) || c.IsFollower(u) }
 
@@ -132,6 +135,9 @@ const (
 	// FollowerSilence is how long a connection to a follower may be silent. Its link may be slow or
 	// lose packets, and no client waits for it.
 	FollowerSilence = 10 * time.Second
+	// FollowerInterval is the time between two heartbeats of a passive follower that has no news, and between two
+	// confirms on its streams. Its link may be paid by the byte. Several of them fit into FollowerSilence.
+	FollowerInterval = 2 * time.Second
 )
 
 // ChangeInSync is a primary's request to replace the in-sync set of its map. The registry accepts it only if

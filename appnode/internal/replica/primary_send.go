@@ -131,7 +131,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		c.trailingCommits++
 		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
-	if n := core.Primary().NewestRound(); n > c.sentConfirm {
+	if n := core.Primary().NewestRound(); n > c.sentConfirm && c.takesConfirm(core) {
 		c.sentConfirm, c.trailingCommits = n, 0
 		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
 	}
@@ -141,6 +141,20 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	}
 	out.empty = !hasRecords && out.trailer == nil
 	return out
+}
+
+// takesConfirm reports whether a new confirm is sent now. To a passive follower a confirm only shows that the stream
+// works, so most are left out. Records and the commit seq never wait for that.
+func (c *standbyConn) takesConfirm(core *lockedCore) bool {
+	if !core.Primary().MaySkipRounds(c.uuid) {
+		return true
+	}
+	now := time.Now()
+	if now.Before(c.nextConfirmAt) {
+		return false
+	}
+	c.nextConfirmAt = now.Add(c.limits.confirmInterval)
+	return true
 }
 
 // markSent notes that the records up to last are on their way.

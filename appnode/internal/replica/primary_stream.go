@@ -27,7 +27,7 @@ const (
 	// bootQueryTimeout bounds the question which boot runs at an address.
 	bootQueryTimeout = 500 * time.Millisecond
 	// silenceTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
-	// each second.
+	// each second. A passive follower gets fewer, and its stream has a longer timeout: see [linkLimitsOf].
 	silenceTimeout = 2 * time.Second
 	// sendTimeout bounds one write to a stream. It is longer than the time after which a standby is removed from the
 	// in-sync set.
@@ -54,6 +54,8 @@ type streams struct {
 	retentions []*retention
 	// unreadableFrom is the highest seq at which a read of the journal has failed, or 0.
 	unreadableFrom protocol.Seq
+	// followersHeard has when each follower last answered in that epoch. It outlasts their connections.
+	followersHeard map[protocol.UUID]time.Time
 }
 
 // standbyConn is the primary's end of one standby's stream.
@@ -77,6 +79,7 @@ type standbyConn struct {
 	unackedBytes    int64
 	sentCommit      protocol.Seq
 	sentConfirm     uint64
+	nextConfirmAt   time.Time // until then, confirms that no round waits for are left out
 	answeredConfirm uint64
 	trailingCommits int  // commit frames since the last records or confirm; a standby does not answer them
 	commitScheduled bool // commitTimer runs for a commit seq that is not sent yet
@@ -121,25 +124,28 @@ type linkLimits struct {
 	readTimeout  time.Duration
 	writeTimeout time.Duration
 	frameBytes   int // bounds the records of one frame, unless the first ones alone are larger
+	// confirmInterval is the least time between two confirms that no round waits for.
+	confirmInterval time.Duration
 }
 
 // linkLimitsOf returns the limits for the standby u. If a follower is at either end, the link may be slow. It then
-// gets more time, and smaller frames, because a break loses the incomplete frame.
+// gets more time, and smaller frames, because a break loses the incomplete frame. With more time it needs fewer confirms.
 func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
 	if config.IsFollower(u) || config.IsFollower(config.Primary.UUID) {
-		return linkLimits{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10}
+		return linkLimits{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10, protocol.FollowerInterval}
 	}
-	return linkLimits{silenceTimeout, sendTimeout, maxFrameBytes}
+	return linkLimits{silenceTimeout, sendTimeout, maxFrameBytes, 0}
 }
 
 // begin prepares the streams for a new epoch.
 func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
 	s.epoch, s.recent = epoch, recentRecords{}
+	s.followersHeard = map[protocol.UUID]time.Time{}
 }
 
 // end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
 func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
-	s.epoch, s.recent = 0, recentRecords{}
+	s.epoch, s.recent, s.followersHeard = 0, recentRecords{}, nil
 	for _, c := range s.conns {
 		c.refuse(core, config)
 	}
@@ -357,6 +363,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	if s.epoch != c.epoch {
 		return nil
 	}
+	s.noteHeard(core, c, now)
 	before := core.Commit()
 	behind := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
 	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
@@ -372,8 +379,17 @@ func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number u
 	core := s.core.lock()
 	defer core.unlock()
 	c.answeredConfirm = max(c.answeredConfirm, number)
-	core.Primary().Confirmed(c.id, epoch, number, time.Now())
+	now := time.Now()
+	s.noteHeard(core, c, now)
+	core.Primary().Confirmed(c.id, epoch, number, now)
 	s.onProgress(core, core.Commit())
+}
+
+// noteHeard notes the time of an answer if the standby is a follower.
+func (s *streams) noteHeard(core *lockedCore, c *standbyConn, now time.Time) {
+	if s.epoch == c.epoch && core.MapConfig().IsFollower(c.uuid) {
+		s.followersHeard[c.uuid] = now
+	}
 }
 
 // handleTrouble handles a standby's report that its disk is full or has failed.

@@ -52,6 +52,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -438,6 +439,15 @@ func (r *Replica) PrimaryHeard() (primary protocol.UUID, at time.Time) {
 		return config.Primary.UUID, time.Time{}
 	}
 	return config.Primary.UUID, heard
+}
+
+// FollowersHeard returns when each follower last answered on its stream. It is empty unless this replica is the primary.
+func (r *Replica) FollowersHeard() map[protocol.UUID]time.Time {
+	core := r.core.lock()
+	defer core.unlock()
+	heard := r.streams.followersHeard
+	maps.DeleteFunc(heard, func(u protocol.UUID, _ time.Time) bool { return !core.MapConfig().IsFollower(u) })
+	return maps.Clone(heard)
 }
 
 // Serves returns nil if this replica is a serving primary, and otherwise an error that says why it is not.

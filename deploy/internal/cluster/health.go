@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// maxHeartbeatAge is the greatest age of a healthy node's last heartbeat.
+// maxHeartbeatAge is the greatest age of a healthy node's last heartbeat, unless the node is a follower.
 const maxHeartbeatAge = time.Second
 
 // Diagnose returns the first reason why a cluster is not well, or "" if it is well. view is the status from the
@@ -72,6 +72,10 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 		healthy = append(healthy, protocol.StatePrimaryAlone)
 	}
 	age := time.Duration(n.HeartbeatAgeMS) * time.Millisecond
+	maxAge := maxHeartbeatAge
+	if n.Follower {
+		maxAge = protocol.FollowerSilence
+	}
 	switch {
 	case !slices.Contains(healthy, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
@@ -83,7 +87,7 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 		return n.Name + " fails to copy a map"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is kept out by an operator"
-	case age < 0 || age > maxHeartbeatAge:
+	case age < 0 || age > maxAge:
 		return fmt.Sprintf("%s was heard %s ago", n.Name, age)
 	}
 	return ""

@@ -21,6 +21,9 @@ import (
 const (
 	// pushTimeout bounds a push to a node, and a question to the other monitors.
 	pushTimeout = 500 * time.Millisecond
+	// followerPushTimeout bounds a push to a follower. It may be far away, and a new encrypted connection and a request
+	// take four round trips.
+	followerPushTimeout = 2 * time.Second
 	// applyTimeout bounds a command to the registry.
 	applyTimeout = 2 * time.Second
 )
@@ -164,7 +167,8 @@ func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 
 // checkNodes asks the nodes whether they answer on a new connection. Heartbeats cannot show that, because their
 // connection exists already (pkg/protocol/DESIGN.md, "A primary that is up, and of no use"). If there are more than
-// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader checks. The caller holds
+// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader checks. It leaves out
+// passive followers: no rule uses their result, and new connections would be most of their traffic. The caller holds
 // c.mu.
 func (c *Coordinator) checkNodes(time.Time) {
 	if !c.leading || c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
@@ -174,8 +178,9 @@ func (c *Coordinator) checkNodes(time.Time) {
 	next, _ := slices.BinarySearch(names, c.nextChecked)
 	for range min(maxChecksPerRound, len(names)) {
 		name := names[next%len(names)]
-		address := c.reg.Nodes[name].Address
-		c.workers.Go(func() { c.reach(c.ctx, name, address, true) })
+		if n := c.reg.Nodes[name]; !c.assignment.Load().IsPassive(n.UUID) {
+			c.workers.Go(func() { c.reach(c.ctx, name, n.Address, true) })
+		}
 		next++
 	}
 	c.nextChecked = names[next%len(names)]

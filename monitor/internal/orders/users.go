@@ -13,8 +13,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// usersTimeout bounds the wait for the nodes to know a change of the users.
-const usersTimeout = time.Second
+// usersTimeout bounds the wait for the nodes to know a change of the users. A follower that the push does not reach
+// learns of it with its next heartbeat.
+const usersTimeout = time.Second + protocol.FollowerInterval
 
 // setUser adds a user, or changes the rights of an existing one.
 func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {

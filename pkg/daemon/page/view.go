@@ -81,6 +81,8 @@ type Node struct {
 	AllowKill   bool           `json:"allow_kill"`
 	// IfFailed says what would happen if the node failed now.
 	IfFailed string `json:"if_failed"`
+	// SilenceMS is how long a follower may be silent and still count as running. It is 0 for other nodes.
+	SilenceMS int64 `json:"silence_ms,omitempty"`
 }
 
 // Monitor is the row of one monitor on the page.
@@ -198,6 +200,9 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 		Requests:    n.Requests,
 		AllowKill:   n.AllowKill,
 		IfFailed:    ifFailed(n.Name, maps),
+	}
+	if n.Follower {
+		out.SilenceMS = protocol.FollowerSilence.Milliseconds()
 	}
 	for _, m := range maps {
 		if m.Primary == n.Name {

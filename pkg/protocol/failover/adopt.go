@@ -106,7 +106,7 @@ func (m *Monitor) Witnesses(now time.Time) []Witness {
 	var witnesses []Witness
 	add := func(report protocol.NodeReport, heardAt time.Time, down bool, refusal string) {
 		ago := now.Sub(heardAt)
-		witnesses = append(witnesses, Witness{report, ago, !down && ago <= runningTimeout, refusal})
+		witnesses = append(witnesses, Witness{report, ago, !down && ago <= runningTimeoutOf(report), refusal})
 	}
 	for _, name := range sortedKeys(m.nodes) {
 		w := m.nodes[name]
@@ -566,6 +566,15 @@ const (
 	runningTimeout = time.Second
 )
 
+// runningTimeoutOf returns how long the process of a report counts as running after that report. A follower reports
+// less often than once in a runningTimeout, and an adoption that left it out could lose the longest journal.
+func runningTimeoutOf(report protocol.NodeReport) time.Duration {
+	if report.Follower {
+		return protocol.FollowerSilence
+	}
+	return runningTimeout
+}
+
 // refusedNode is a node that this monitor does not register. A new registry refuses all nodes of the lost one, so their
 // reports are what an adoption works from.
 type refusedNode struct {
@@ -637,7 +646,7 @@ func (r refusedNodes) take(entry registry.NodeEntry) (node refusedNode, ok bool)
 func (r refusedNodes) findWithData(now time.Time) (protocol.NodeReport, bool) {
 	for _, location := range sortedKeys(r) {
 		node := r[location]
-		if (!node.report.IsEmpty() || node.report.Epoch() > 0) && now.Sub(node.heardAt) <= runningTimeout {
+		if (!node.report.IsEmpty() || node.report.Epoch() > 0) && now.Sub(node.heardAt) <= runningTimeoutOf(node.report) {
 			return node.report, true
 		}
 	}

@@ -296,7 +296,7 @@ func (m *Monitor) NextTick() time.Time {
 		d.addAfter(m.changedAt, m.cfg.BalanceDelay)
 	}
 	for _, node := range m.refused {
-		d.addAfter(node.heardAt, runningTimeout+1)
+		d.addAfter(node.heardAt, runningTimeoutOf(node.report)+1)
 	}
 	return d.earliest
 }

@@ -309,7 +309,11 @@ func (w *watchedNode) nextPoll() time.Time {
 
 // cutOffAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
 func (w *watchedNode) cutOffAt() time.Time {
-	return later(w.lastHeartbeat, w.m.learningSince).Add(cutOffTimeout)
+	since := later(w.lastHeartbeat, w.m.learningSince)
+	if w.isFollower() {
+		return since.Add(protocol.FollowerSilence)
+	}
+	return since.Add(cutOffTimeout)
 }
 
 // peerContact says when another monitor last heard a node, by this monitor's clock.

@@ -352,11 +352,17 @@ func (p *Primary) BeginRound(now time.Time) uint64 {
 	p.newestRound++
 	p.roundBeganAt = now
 	for _, standby := range p.peers {
-		if standby.conn != 0 && standby.awaitedSince.IsZero() {
+		if standby.conn != 0 && standby.awaitedSince.IsZero() && !p.MaySkipRounds(standby.uuid) {
 			standby.awaitedRound, standby.awaitedSince = p.newestRound, now
 		}
 	}
 	return p.newestRound
+}
+
+// MaySkipRounds reports whether the caller may leave out confirms to the standby u, because no round waits for it. The
+// primary does not count such a standby as late. Otherwise it would be late from its first moment in the view.
+func (p *Primary) MaySkipRounds(u protocol.UUID) bool {
+	return p != nil && p.config.IsPassive(u) && !p.InView(u)
 }
 
 // Confirmed handles a standby's answer in a confirm round. It also counts for all earlier rounds.
@@ -368,7 +374,7 @@ func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, no
 		p.countSlowness(standby, now)
 		standby.answeredRound = max(standby.answeredRound, number)
 		switch {
-		case standby.answeredRound >= p.newestRound:
+		case standby.answeredRound >= p.newestRound || p.MaySkipRounds(standby.uuid):
 			standby.awaitedSince = time.Time{}
 		case standby.answeredRound >= standby.awaitedRound:
 			standby.awaitedRound, standby.awaitedSince = p.newestRound, p.roundBeganAt

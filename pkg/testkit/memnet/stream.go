@@ -53,6 +53,8 @@ func (s *stream) send(data []byte, end ending, now time.Time) {
 	}
 	s.queue = append(s.queue, segment{data, end, arrival})
 	s.bytes += len(data)
+	s.link.sent.Bytes += int64(len(data))
+	s.link.sent.Segments++
 }
 
 // deliver marks the segments as arrived whose time has come, unless the link is cut.

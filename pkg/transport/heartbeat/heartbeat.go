@@ -51,6 +51,8 @@ const (
 	readBufferSize = 4 << 10
 	// answerTimeout bounds how long the monitor waits to write an answer.
 	answerTimeout = time.Second
+	// peekTimeout is how long [Sender.IsOpen] reads. With a deadline in the past, a read would not look at the socket.
+	peekTimeout = time.Millisecond
 )
 
 // Types of frames.
@@ -235,6 +237,16 @@ func (s *Sender) decodeAnswer(t frame.Type, payload []byte) (*wire.Assignment, e
 		}
 	}
 	return nil, fmt.Errorf("%s answers a heartbeat with a frame of type %d that has no meaning here", s.Monitor, t)
+}
+
+// IsOpen reports whether there is a connection that the monitor has not closed. It sends nothing. A monitor sends only
+// answers, so between two heartbeats a read on an open connection ends with its deadline.
+func (s *Sender) IsOpen() bool {
+	if s.conn == nil || s.conn.SetReadDeadline(time.Now().Add(peekTimeout)) != nil {
+		return false
+	}
+	_, err := s.in.Peek(1)
+	return errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // Close closes the connection, if there is one.

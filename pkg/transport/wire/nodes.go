@@ -90,6 +90,20 @@ type Assignment struct {
 // HasManyMaps reports whether a message with all maps costs more than another round trip.
 func (a *Assignment) HasManyMaps() bool { return len(a.Maps) >= 10 }
 
+// IsPassive reports whether the node with the data directory u is a passive follower in all maps. Processes then send
+// as little as they can on its link. See section 13 of pkg/protocol/DESIGN.md.
+func (a *Assignment) IsPassive(u protocol.UUID) bool {
+	if a == nil || a.Level < protocol.FollowerLevel {
+		return false
+	}
+	for i := range a.Maps {
+		if !a.Maps[i].IsPassive(u) {
+			return false
+		}
+	}
+	return len(a.Maps) > 0
+}
+
 // MinInterval returns the minimum time between two messages about the maps, in either direction. A failover of hundreds of
 // maps changes the state all the time, and a message for each change would take the CPU from it.
 //

@@ -13,6 +13,9 @@ const keep = (values, value, limit) => {
 // since returns how far a counter has come. After a restart it begins anew.
 const since = (before, now) => (now >= before ? now - before : now);
 
+// isRunningFollower returns whether a node is a follower that counts as running. An idle one sends few heartbeats.
+export const isRunningFollower = (n) => n.health !== "failure" && n.age_ms >= 0 && n.age_ms < n.silence_ms;
+
 export class Meter {
   #taken = 0;
   #nodes = new Map();
@@ -28,13 +31,20 @@ export class Meter {
     let all = 0;
     for (const n of view.nodes) {
       const node = this.node(n.name), before = node.before, at = now - n.age_ms;
+      const running = isRunningFollower(n);
+      if (running && before?.heartbeats === n.heartbeats) { // It is between two heartbeats, and its rate still holds.
+        keep(node.heartbeats, 1, minute);
+        all += node.rate;
+        continue;
+      }
       node.before = { at, heartbeats: n.heartbeats, requests: n.requests };
       if (!before) continue;
-      if (n.heartbeats) keep(node.heartbeats, Math.min(1, since(before.heartbeats, n.heartbeats) / expected), minute);
+      const share = running ? 1 : Math.min(1, since(before.heartbeats, n.heartbeats) / expected);
+      if (n.heartbeats) keep(node.heartbeats, share, minute);
       const restarted = sum(n.requests) < sum(before.requests);
       const answered = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
       // The counters are those of the last heartbeat. A node that is gone has sent none for a while.
-      const heard = at - before.at, regular = Math.abs(heard - length) < length / 5;
+      const heard = at - before.at, regular = running ? heard > 0 : Math.abs(heard - length) < length / 5;
       node.rate = (sum(answered) * 1000) / (regular ? heard : length);
       keep(node.latencies, answered, over);
       all += node.rate;

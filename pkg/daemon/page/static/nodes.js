@@ -1,6 +1,6 @@
 import { chart } from "./chart.js";
 import { attribute, el, list, row, text } from "./dom.js";
-import { minute, rate, within } from "./meter.js";
+import { isRunningFollower, minute, rate, within } from "./meter.js";
 import { freeze, kill, maintenance } from "./orders.js";
 
 const section = document.getElementById("nodes");
@@ -38,7 +38,8 @@ function newRow(mayOrder, meter) {
       text(state, n.state);
       text(primaries, String(n.primaries));
       text(copies, String(n.copies));
-      text(heard, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "heard within a second" : `last heard ${duration(n.age_ms)} ago`);
+      if (isRunningFollower(n)) text(heard, `heard within ${n.silence_ms / 1000} s`);
+      else text(heard, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "heard within a second" : `last heard ${duration(n.age_ms)} ago`);
       text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "record" : "records"}`);
       text(late, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       text(requests, rate(meter.node(n.name)));

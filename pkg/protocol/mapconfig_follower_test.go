@@ -1,0 +1,15 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+func TestAFollowerInSyncIsNotPassive(t *testing.T) {
+	f := []protocol.UUID{"F"}
+	require.True(t, protocol.MapConfig{Followers: f}.IsPassive("F"))
+	require.False(t, protocol.MapConfig{Followers: f, InSync: f}.IsPassive("F"))
+}

@@ -1,0 +1,24 @@
+package wire
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+func TestAFollowerIsPassiveOnlyInAllMapsAtOnce(t *testing.T) {
+	f := []protocol.UUID{"F"}
+	passive := protocol.MapConfig{Followers: f}
+	with := func(level protocol.Level, configs ...protocol.MapConfig) *Assignment {
+		return &Assignment{Level: level, Maps: configs}
+	}
+	require.True(t, with(1, passive, passive).IsPassive("F"))
+	require.False(t, with(1, passive).IsPassive("A"))
+	require.False(t, with(0, passive).IsPassive("F"))
+	require.False(t, with(1).IsPassive("F"))
+	require.False(t, (*Assignment)(nil).IsPassive("F"))
+	require.False(t, with(1, passive, protocol.MapConfig{Followers: f, InSync: f}).IsPassive("F"))
+	require.False(t, with(1, passive, protocol.MapConfig{Followers: f, Members: f}).IsPassive("F"))
+}
