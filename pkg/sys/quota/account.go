@@ -42,6 +42,13 @@ func (a Account) await(ctx context.Context, c claim) bool {
 	return granted
 }
 
+func (a Account) overdraw(c claim) {
+	a.ledger.overdraw(c)
+	if a.credit != nil {
+		a.credit.add(c)
+	}
+}
+
 func (a Account) release(amounts Amounts) {
 	if a.credit != nil {
 		amounts = a.credit.release(amounts)
@@ -148,6 +155,16 @@ func (c *Charge) Add(ctx context.Context, r Resource, n int64) error {
 	}
 	c.held[r] += n
 	return nil
+}
+
+// Overdraw adds n of a resource even if the account has no room. It is for the last step of a request that was admitted,
+// and that would otherwise wait for the room which it holds itself. n must be bounded by what the request was charged.
+// The caller's next requests are refused until the account is within its share again.
+func (c *Charge) Overdraw(r Resource, n int64) {
+	if !c.tryAdd(r, n) {
+		c.account.overdraw(c.claim(r, n))
+		c.held[r] += n
+	}
 }
 
 func (c *Charge) tryAdd(r Resource, n int64) bool {

@@ -151,6 +151,15 @@ func (l *Ledger) take(c claim) bool {
 	return l.grant(c)
 }
 
+// overdraw charges a claim whether it fits or not.
+func (l *Ledger) overdraw(c claim) {
+	var amounts Amounts
+	amounts[c.resource] = c.amount
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.book(c.caller, amounts, +1)
+}
+
 // await charges a claim as soon as it fits. It gives up when ctx ends, or after [WaitTimeout].
 func (l *Ledger) await(ctx context.Context, c claim) bool {
 	ctx, cancel := context.WithTimeout(ctx, WaitTimeout)

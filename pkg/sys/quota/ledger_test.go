@@ -46,6 +46,19 @@ func TestAnAccountHoldsHalfOfWhatOthersLeave(t *testing.T) {
 	require.EqualValues(t, 4, fill(l, Caller{User, "c"}, Connections).Held(Connections))
 }
 
+func TestAnOverdrawnAccountIsRefusedUntilItHasPaid(t *testing.T) {
+	l := testLedger()
+	all := fill(l, Caller{User, "a"}, Watches)
+	last := all.Account().ForConnection().Charge()
+	last.Overdraw(Watches, 2)
+	require.EqualValues(t, 10, l.Used(Watches))
+	all.ShrinkTo(Watches, 6)
+	require.Error(t, all.TryAdd(Watches, 1))
+	last.Release()
+	require.NoError(t, all.TryAdd(Watches, 2))
+	require.EqualValues(t, 8, l.Used(Watches))
+}
+
 func TestLargeChargesLeaveRoomForSmallOnes(t *testing.T) {
 	l := testLedger()
 	large := l.Charge(t.Context())
