@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"time"
+	"unsafe"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
-// ErrMalformed is wrapped by every error of a [Decoder].
+// ErrMalformed is wrapped by every error of a [Decoder], except those of a limit and of a [Meter].
 var ErrMalformed = errors.New("the bytes are malformed")
 
 // Decoder reads the binary form of requests, answers and records. This codec is for Understudy's own programs, and
@@ -24,13 +25,30 @@ var ErrMalformed = errors.New("the bytes are malformed")
 // The input need not be trusted. After the first error, the methods return zero values, so a caller can read a whole
 // message and then check [Decoder.End] once. Returned strings share the memory of the input. A Decoder is not safe
 // for concurrent use.
+//
+// An item of two bytes can take over a hundred in memory. So what comes from a caller is read with a [Meter], and
+// [Decoder.Txn] stops at the limits of a request. The methods that read records and snapshots have no such limits: what
+// was stored once must stay readable.
 type Decoder struct {
-	rest string
-	err  error
+	rest  string
+	err   error
+	meter Meter // nil if there is none
+	// txnSize is at most the [Txn.Size] of what was read of a request. It is 0 outside of [Decoder.Txn].
+	txnSize int64
+}
+
+// Meter accounts for the memory that a [Decoder] allocates.
+type Meter interface {
+	// Allocate is called before a list, a nested transaction or a nested outcome of so many bytes is allocated. An
+	// error stops the decoder, and becomes its error.
+	Allocate(bytes int64) error
 }
 
 // NewDecoder returns a decoder of text.
 func NewDecoder(text string) *Decoder { return &Decoder{rest: text} }
+
+// NewMeteredDecoder returns a decoder of text that asks m before it allocates.
+func NewMeteredDecoder(text string, m Meter) *Decoder { return &Decoder{rest: text, meter: m} }
 
 // End returns the first error, or an error if not everything was read.
 func (d *Decoder) End() error {
@@ -55,6 +73,25 @@ func (d *Decoder) fail(format string, args ...any) {
 		d.err = fmt.Errorf("%w: %s", ErrMalformed, fmt.Sprintf(format, args...))
 	}
 	d.rest = ""
+}
+
+// admit reports whether n items may be allocated, and stops the decoder if not. Each takes so many bytes of memory, and
+// adds cost to the size of a transaction.
+func (d *Decoder) admit(n uint64, memory uintptr, cost int64) bool {
+	if d.txnSize > 0 {
+		d.txnSize += int64(n) * cost
+	}
+	if d.err == nil && d.txnSize > MaxTxn {
+		d.err = problem.Errorf(problem.TooLarge,
+			"the request takes at least %d bytes: at most %d are possible, so split it", d.txnSize, MaxTxn)
+	}
+	if d.err == nil && d.meter != nil {
+		d.err = d.meter.Allocate(int64(n) * int64(memory))
+	}
+	if d.err != nil {
+		d.rest = ""
+	}
+	return d.err == nil
 }
 
 // Number reads a uvarint.
@@ -151,17 +188,29 @@ func (d *Decoder) limit() int {
 	return int(n)
 }
 
-// listOf reads a count and that many items of at least minSize bytes each. It allocates only as items arrive. So a
-// wrong count from a peer cannot allocate much memory, even in nested transactions.
-func listOf[T any](d *Decoder, minSize int, read func() T) []T {
+// item describes the items of a list.
+type item struct {
+	minSize int     // the least bytes that one has in the input
+	pointee uintptr // the bytes of memory that one takes outside of the list, if it is a pointer
+	cost    int64   // the least that one adds to [Txn.Size]
+}
+
+// listOf reads a count and that many items. With a meter, it allocates the whole list once that is admitted. Otherwise
+// it allocates only as items arrive, so that a wrong count cannot allocate much memory, even in nested transactions.
+func listOf[T any](d *Decoder, each item, read func() T) []T {
 	n := d.Number()
-	if n > uint64(len(d.rest)/minSize) {
+	if n > uint64(len(d.rest)/each.minSize) {
 		d.fail("%d things in %d bytes", n, len(d.rest))
 	}
-	if n == 0 || d.err != nil {
+	var zero T
+	if n == 0 || !d.admit(n, unsafe.Sizeof(zero)+each.pointee, each.cost) {
 		return nil
 	}
-	list := make([]T, 0, min(n, 64))
+	capacity := n
+	if d.meter == nil {
+		capacity = min(n, 64)
+	}
+	list := make([]T, 0, capacity)
 	for left := n; left > 0; left-- {
 		if len(list) == cap(list) { // append grows a long list by only a quarter, and copies it too often
 			list = slices.Grow(list, int(min(left, uint64(len(list)))))
@@ -187,10 +236,13 @@ func AppendTxn(b []byte, t *Txn) []byte {
 	return AppendBranches(AppendID(binary.AppendUvarint(b, uint64(t.Map)), t.ID), t)
 }
 
-// Txn reads a transaction. The caller must still call [Txn.Check].
+// Txn reads the transaction of a request. It stops with the code too_large before it allocates more operations,
+// conditions or numbers than fit into [MaxTxn]. The caller must still call [Txn.Check].
 func (d *Decoder) Txn() *Txn {
 	t := &Txn{Map: d.MapID(), ID: d.ID()}
+	d.txnSize = itemCost
 	d.branches(t, 1)
+	d.txnSize = 0
 	return t
 }
 
@@ -212,7 +264,7 @@ func (d *Decoder) Branches() *Txn {
 }
 
 func (d *Decoder) branches(t *Txn, depth int) {
-	t.If = listOf(d, 4, d.cond)
+	t.If = listOf(d, item{minSize: 4, cost: itemCost}, d.cond)
 	t.Then, t.Else = d.ops(depth), d.ops(depth)
 }
 
@@ -234,7 +286,7 @@ func (d *Decoder) cond() Cond {
 		c.Value = d.Text()
 		return c
 	}
-	c.Numbers = listOf(d, 1, d.Number)
+	c.Numbers = listOf(d, item{minSize: 1, cost: binary.MaxVarintLen64}, d.Number)
 	return c
 }
 
@@ -255,7 +307,7 @@ func (d *Decoder) ops(depth int) []Op {
 		d.fail("transactions are nested too deep")
 		return nil
 	}
-	return listOf(d, 2, func() Op { return d.op(depth) })
+	return listOf(d, item{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
 }
 
 // The bits of an operation's first byte. If opExtra is set, a byte with the bits of the second group follows the
@@ -327,8 +379,10 @@ func (d *Decoder) op(depth int) Op {
 	case OpRange:
 		op.Limit, op.At = d.limit(), Revision(d.Number())
 	case OpTxn:
-		op.Txn = new(Txn)
-		d.branches(op.Txn, depth+1)
+		if d.admit(1, unsafe.Sizeof(Txn{}), itemCost) {
+			op.Txn = new(Txn)
+			d.branches(op.Txn, depth+1)
+		}
 	case OpCompact:
 		op.At, op.Limit, op.Auto = Revision(d.Number()), d.limit(), d.Byte() == 1
 	case OpDelete, OpGrant, OpRevoke:
@@ -494,7 +548,11 @@ func AppendEntries(b []byte, entries []*Entry) []byte {
 }
 
 // Entries reads entries.
-func (d *Decoder) Entries() []*Entry { return listOf(d, minEntrySize, d.Entry) }
+func (d *Decoder) Entries() []*Entry { return d.entries(d.Entry) }
+
+func (d *Decoder) entries(read func() *Entry) []*Entry {
+	return listOf(d, item{minSize: minEntrySize, pointee: unsafe.Sizeof(Entry{})}, read)
+}
 
 // AppendPage appends a page of an answer to a read.
 func AppendPage(b []byte, r *RangeResult) []byte {
@@ -527,8 +585,12 @@ func appendDetails(b []byte, details *Details) []byte {
 
 func (d *Decoder) details(entries int) *Details {
 	details := &Details{Stage: d.Stage()}
-	for range entries {
-		details.TTLs = append(details.TTLs, d.seconds())
+	if entries == 0 || !d.admit(uint64(entries), unsafe.Sizeof(MaxTTL), 0) {
+		return details
+	}
+	details.TTLs = make([]time.Duration, entries)
+	for i := range details.TTLs {
+		details.TTLs[i] = d.seconds()
 	}
 	return details
 }
@@ -577,10 +639,10 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 	}
 	bits := d.Byte()
 	o.Succeeded, o.Cut = bits&bitSucceeded != 0, bits&bitCut != 0
-	o.Ops = listOf(d, 3, func() OpResult {
+	o.Ops = listOf(d, item{minSize: 3}, func() OpResult {
 		bits := d.Byte()
 		r := OpResult{More: bits&bitMore != 0, Count: d.limit(), Entries: d.Entries()}
-		if bits&bitTxn != 0 {
+		if bits&bitTxn != 0 && d.admit(1, unsafe.Sizeof(o), 0) {
 			r.Txn = new(d.outcome(depth + 1))
 		}
 		if bits&bitLease != 0 {
@@ -626,7 +688,7 @@ func (d *Decoder) Event() Event {
 	bits := d.Byte()
 	e.Partial = bits&bitMore != 0
 	if bits&bitBefore != 0 {
-		e.Before = listOf(d, minEntrySize, func() *Entry {
+		e.Before = d.entries(func() *Entry {
 			if before := d.Entry(); !before.Deleted() {
 				return before
 			}
@@ -640,6 +702,21 @@ func (d *Decoder) Event() Event {
 	return e
 }
 
+// Events reads events up to the end of the input.
+func (d *Decoder) Events() (events []Event) {
+	for d.More() {
+		if len(events) == cap(events) {
+			more := max(1, len(events))
+			if !d.admit(uint64(more), unsafe.Sizeof(Event{}), 0) {
+				return nil
+			}
+			events = slices.Grow(events, more)
+		}
+		events = append(events, d.Event())
+	}
+	return events
+}
+
 func appendLease(b []byte, l *Lease) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(l.ID)), uint64(l.TTL/time.Second))
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, l.Left))), uint64(len(l.Keys)))
@@ -650,7 +727,7 @@ func appendLease(b []byte, l *Lease) []byte {
 }
 
 func (d *Decoder) lease() Lease {
-	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Left: d.duration(), Keys: listOf(d, 1, d.Text)}
+	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Left: d.duration(), Keys: listOf(d, item{minSize: 1}, d.Text)}
 }
 
 // AppendLeases appends the answer to a request for leases.
@@ -664,7 +741,7 @@ func AppendLeases(b []byte, r *LeaseResult) []byte {
 
 // Leases reads the answer to a request for leases.
 func (d *Decoder) Leases() *LeaseResult {
-	return &LeaseResult{Header: d.Header(), Leases: listOf(d, 4, d.lease)}
+	return &LeaseResult{Header: d.Header(), Leases: listOf(d, item{minSize: 4}, d.lease)}
 }
 
 // AppendError appends an error. It shortens the detail to [problem.MaxDetail].

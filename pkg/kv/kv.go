@@ -21,7 +21,7 @@
 //
 // The rest is exported because Understudy's own programs need it: the servers, the command-line client and the
 // library. Applications should not use it:
-//   - The binary codec: [Decoder], [ErrMalformed], and all functions whose names begin with Append.
+//   - The binary codec: [Decoder], [Meter], [ErrMalformed], and all functions whose names begin with Append.
 //   - The interface between the parts of a cluster: [Service], [ByMap] and [Refusing], with [RangeRequest],
 //     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult]
 //     and [NoLease].

@@ -80,7 +80,7 @@ func ParseRestore(value string) (*Restore, error) {
 		Replace:  d.Byte() == 1,
 		ID:       d.Number(),
 		Revision: Revision(d.Number()),
-		Entries:  listOf(d, minEntrySize, d.Saved),
+		Entries:  listOf(d, item{minSize: minEntrySize}, d.Saved),
 	}
 	if r.Step < StepBegin || r.Step > StepRelease || r.ID == 0 {
 		d.fail("step %d of restore %d", r.Step, r.ID)
