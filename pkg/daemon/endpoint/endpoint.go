@@ -85,7 +85,7 @@ func New(o Options) *Endpoint {
 	pool := new(rpc.Pool)
 	e.Maps = reroute.NewMaps(func(id protocol.MapID) (*reroute.Client, error) {
 		opts := reroute.Options{
-			Map: id, Dial: o.Network.Dial, LocalAddress: o.Address(), Budget: e.Memory, Pool: pool,
+			Map: id, Dial: o.Network.Dial, LocalAddress: o.Address(), Ledger: e.Ledger, Pool: pool,
 			Log: o.Log.With().Str("component", "failover").Logger(),
 		}
 		if o.LocalReplica != nil {
@@ -127,7 +127,7 @@ func New(o Options) *Endpoint {
 		Any:    e.Maps.Forwarder(),
 		Users:  o.Users,
 		Serves: e.serves,
-	}, e.Memory, o.Log.With().Str("component", "rpc").Logger())
+	}, e.Ledger, o.Log.With().Str("component", "rpc").Logger())
 	e.Router = NewRouter(o.Options, Handlers{
 		Clients: e.Clients,
 		Calls:   e.calls,

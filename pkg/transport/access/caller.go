@@ -133,8 +133,18 @@ func ClientOf(ctx context.Context) string {
 	return address
 }
 
+type callerKey struct{}
+
+// WithCaller returns a context for which [CallerOf] returns caller, whatever its user and its address are.
+func WithCaller(ctx context.Context, caller quota.Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, caller)
+}
+
 // CallerOf returns the owner of the account to which a request is charged.
 func CallerOf(ctx context.Context) quota.Caller {
+	if caller, ok := ctx.Value(callerKey{}).(quota.Caller); ok {
+		return caller
+	}
 	peer, name := PeerOf(ctx), UserOf(ctx)
 	address, _ := ctx.Value(addressKey{}).(string)
 	switch {

@@ -10,6 +10,7 @@
 // files have one subject each:
 //
 //   - resolver.go finds the route to the primary, and forwarder.go lets other processes use it.
+//   - backlog.go lets the requests of a full account take turns.
 //   - ids.go makes the ids of writes.
 //   - lease.go keeps late answers about leases from reaching the caller.
 //   - spread.go spreads reads over the standbys, and replicas.go reads from a replica that the caller names.
@@ -38,7 +39,8 @@ import (
 // DefaultHold is how long a request may take, unless the settings say otherwise.
 const DefaultHold = 10 * time.Second
 
-// maxHeld is how many requests of a map may wait for a primary. Further ones are refused as overloaded.
+// maxHeld is how many requests of a map may wait for a primary. Further ones are refused as overloaded. It does not
+// apply with a ledger, where each request is charged to its caller: one caller could fill the queue for all.
 const maxHeld = 10_000
 
 // Node is a connection to a replica, or to a process that forwards requests to the primary. [rpc.Client] implements it.
@@ -73,8 +75,8 @@ type Options struct {
 	Local LocalReplica
 	// LocalAddress is the address of this process, or empty if it accepts no requests.
 	LocalAddress string
-	// Budget bounds the memory of long answers. nil means no bound.
-	Budget *quota.Budget
+	// Ledger is charged for the answers of other processes. nil means no bound.
+	Ledger *quota.Ledger
 	// Pool has the connections that all clients of this process share. If it is nil, the client shares none.
 	Pool *rpc.Pool
 	// Connect returns a connection to a process, without blocking. forward says whether that process may forward
@@ -112,6 +114,7 @@ type Client struct {
 	newestRevision atomic.Uint64 // the highest revision in any answer
 	view           atomic.Pointer[View]
 	spreader       spreader
+	backlog        backlog
 	disconnects    sync.WaitGroup // the goroutines that close nodes
 	// probesInFlight counts the probes of the resolver. The clients of a [Maps] share one counter.
 	probesInFlight *atomic.Int64
@@ -144,7 +147,7 @@ func New(o Options) *Client {
 	if o.Connect == nil {
 		c.options.Connect = func(address string, forward bool) Node {
 			return rpc.NewClient(rpc.ClientOptions{
-				Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Budget: o.Budget, Pool: o.Pool,
+				Dial: o.Dial, Address: address, Map: o.Map, Forward: forward, Ledger: o.Ledger, Pool: o.Pool,
 			})
 		}
 	}
@@ -257,7 +260,7 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	case refused != "":
 		c.mu.Unlock()
 		return errors.New(refused)
-	case c.held.Len() >= maxHeld:
+	case c.options.Ledger == nil && c.held.Len() >= maxHeld:
 		c.mu.Unlock()
 		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxHeld)
 	}

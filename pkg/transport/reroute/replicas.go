@@ -141,7 +141,8 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 	}
 }
 
-// readAtNode reads from one node. It tries again only if the connection was closed here, to stay within maxReplicas.
+// readAtNode reads from one node. It tries again only if the caller's account was full, or if the connection was closed
+// here to stay within maxReplicas.
 func (r *Replicas) readAtNode(
 	ctx context.Context, name, address string, req *kv.RangeRequest,
 ) (*kv.RangeResult, error) {
@@ -153,6 +154,12 @@ func (r *Replicas) readAtNode(
 		res, err := n.Range(ctx, req)
 		if errors.Is(err, rpc.ErrClosed) && ctx.Err() == nil {
 			continue
+		}
+		if errors.Is(err, rpc.ErrNoMemory) && !isFinal(err) {
+			if wake.Sleep(ctx, randomOverloadDelay()) == nil {
+				continue
+			}
+			return nil, problem.RetryLater(problem.Overloaded, "%s: %v", name, err)
 		}
 		if _, answered := errors.AsType[*problem.Error](err); err != nil && !answered {
 			err = problem.RetryLater(problem.NoPrimary, "%s did not answer: %v", name, err)

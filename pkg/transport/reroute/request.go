@@ -75,7 +75,9 @@ type request struct {
 	// lastErr is the last failure at lastTarget, for the caller's error. An attempt that only ran into the end of its
 	// context does not count, so lastErr may be nil.
 	lastErr      *problem.Error
-	connReplaced bool // the last attempt failed with rpc.ErrConnReplaced
+	connReplaced bool  // the last attempt failed with rpc.ErrConnReplaced
+	noRoom       bool  // the last attempt failed with rpc.ErrNoMemory
+	turn         *turn // in the client's backlog; nil until an attempt has had no room
 }
 
 // Txn implements [kv.Service]. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error]. The
@@ -127,8 +129,14 @@ func (r *request) run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()))
 	defer cancel()
+	defer r.passTurn(ctx)
 	for attempt := 0; ; attempt++ {
-		rt, err := r.client.awaitRoute(ctx, r.retryDelay(attempt))
+		delay := r.retryDelay(attempt)
+		if r.noRoom {
+			r.awaitTurn(ctx, delay)
+			delay = 0
+		}
+		rt, err := r.client.awaitRoute(ctx, delay)
 		if err != nil {
 			return r.giveUp(err)
 		}
@@ -145,11 +153,13 @@ func (r *request) run(ctx context.Context) error {
 // they would cause the next one. After a stalled connection was replaced they would fill packets of the full size. A
 // path with a wrong MTU drops exactly those, so the new connection would stall, too.
 func (r *request) retryDelay(attempt int) time.Duration {
-	if r.connReplaced || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
-		return overloadDelay/2 + rand.N(overloadDelay)
+	if r.connReplaced || r.noRoom || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
+		return randomOverloadDelay()
 	}
 	return attemptDelaysMS[min(attempt, len(attemptDelaysMS)-1)] * time.Millisecond
 }
+
+func randomOverloadDelay() time.Duration { return overloadDelay/2 + rand.N(overloadDelay) }
 
 // attempt sends the request once. Unless retry is true, the request ends with err.
 func (r *request) attempt(ctx context.Context, rt *route) (retry bool, err error) {
@@ -203,7 +213,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	if !answered {
 		failure = r.client.classifyUnanswered(ctx, rt, err)
 	}
-	r.connReplaced = errors.Is(err, rpc.ErrConnReplaced)
+	r.connReplaced, r.noRoom = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
 		r.lastTarget, r.lastErr = rt.target, nil
 	}
@@ -237,17 +247,18 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 
 // classifyUnanswered gives a failure of the transport the code that an answer would have had:
 //
-//   - overloaded, if the node had no memory to read the request;
+//   - overloaded, if the caller's account at the node had no room for the request;
 //   - no_primary, if the request was certainly not executed for another reason;
 //   - outcome_unknown otherwise.
 //
-// It also closes the route, unless the failure says nothing about the node: it was only short of memory, the caller has
-// given up, or a new connection to it works.
+// It also closes the route, unless the failure says nothing about the node: an account was full, the caller has given
+// up, or a new connection to it works.
 func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *problem.Error {
-	if errors.Is(err, rpc.ErrNoMemory) {
+	noRoom := errors.Is(err, rpc.ErrNoMemory)
+	if noRoom && !errors.Is(err, rpc.ErrLost) {
 		return problem.RetryLater(problem.Overloaded, "%s: %v", rt.target.Name, err)
 	}
-	if ctx.Err() == nil && !errors.Is(err, rpc.ErrConnReplaced) {
+	if ctx.Err() == nil && !noRoom && !errors.Is(err, rpc.ErrConnReplaced) {
 		c.suspectRoute(rt)
 	}
 	code := problem.OutcomeUnknown

@@ -270,5 +270,8 @@ func (r *resolver) handleResult(res probeResult) {
 
 // wasAnswered reports whether a probe that returned err has reached its node. A refusal is an answer, too.
 func wasAnswered(err error) bool {
+	if errors.Is(err, rpc.ErrNoMemory) {
+		return true
+	}
 	return !errors.Is(err, rpc.ErrNotSent) && !errors.Is(err, rpc.ErrLost) && !errors.Is(err, context.DeadlineExceeded)
 }

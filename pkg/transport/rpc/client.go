@@ -16,9 +16,6 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// maxUnbudgetedAnswer is the size in bytes up to which the answer to a read is not charged to the memory budget.
-const maxUnbudgetedAnswer = 4 << 10
-
 // ClientOptions configure a [Client]. Dial and Address are required.
 type ClientOptions struct {
 	Dial        func(ctx context.Context, network, address string) (net.Conn, error)
@@ -26,7 +23,7 @@ type ClientOptions struct {
 	Map         protocol.MapID // the map that [Client.Serves] asks about
 	Forward     bool           // lets the server forward calls to the primary
 	Conns       int            // the most connections that take new calls; 0 means 2
-	Budget      *quota.Budget  // bounds the memory of answers; nil means no bound
+	Ledger      *quota.Ledger  // is charged for answers; nil means no bound
 	DialTimeout time.Duration  // bounds a dial together with its upgrade; 0 means 2 s
 	Pool        *Pool          // has the connections that maps share; nil means that the client shares none
 	// Authorization returns the credentials for each new connection, as [access.Authorization] makes them. It may be
@@ -52,23 +49,13 @@ type callSpec struct {
 	method     Method
 	forward    bool
 	longPoll   bool // the server may hold the call, so a late answer is no sign of trouble
+	writes     bool // the call may change the map
 	size       int  // estimated bytes of the body
 	appendBody func(b []byte) []byte
+	answer     *answer // receives the answer
 	// clientClosed is closed when the client of a call on a pool's connection is closed. It is nil on a private
 	// connection.
 	clientClosed <-chan struct{}
-}
-
-// answer is the encoded answer to a call.
-type answer struct {
-	text   string
-	memory quota.Memory // what the answer has taken from the budget
-}
-
-// release empties the answer, and returns its memory to the budget. It may be called more than once.
-func (a *answer) release() {
-	a.memory.Release()
-	*a = answer{}
 }
 
 // NewClient returns a client. It does not connect before the first call.
@@ -93,6 +80,7 @@ func (c *Client) Close() {
 func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	spec := callSpec{
 		method:     methodTxn,
+		writes:     t.Writes(),
 		size:       t.Size() + 256,
 		appendBody: func(b []byte) []byte { return kv.AppendTxn(b, t) },
 	}
@@ -103,6 +91,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 func (c *Client) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	spec := callSpec{
 		method:     methodLease,
+		writes:     r.Renew,
 		size:       64,
 		appendBody: func(b []byte) []byte { return kv.AppendLeaseRequest(b, r) },
 	}
@@ -138,27 +127,23 @@ func (c *Client) noteServes(err error) {
 	}
 }
 
-// Range implements [kv.Service]. A large page stays charged to the budget until the caller closes it or reads on.
+// Range implements [kv.Service]. A page stays charged until the caller closes it or reads on.
 func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	spec := callSpec{
 		method:     methodRange,
 		size:       len(r.Key) + len(r.End) + 64,
 		appendBody: func(b []byte) []byte { return kv.AppendRange(b, r) },
 	}
-	ans, err := c.callBudgeted(ctx, spec)
+	page, ans, err := callAndKeep(ctx, c, spec, (*kv.Decoder).Page)
 	if err != nil {
 		return nil, err
 	}
-	page, err := decodeAll(c, ans.text, (*kv.Decoder).Page)
-	if err != nil {
-		ans.release()
-		return nil, err
+	if c.options.Ledger != nil {
+		page.Free = ans.release
 	}
-	if ans.memory.Size() > 0 {
-		escaping := ans // The copy keeps ans on the stack for short answers.
-		page.Free = escaping.release
+	if c.options.Ledger != nil && len(ans.text) > smallAnswer {
 		// Callers keep the node's name and keys for longer than the page. As substrings they would pin the whole
-		// answer, after its memory has been returned to the budget.
+		// answer, after its charge was released.
 		page.Node = strings.Clone(page.Node)
 		for _, e := range page.Entries {
 			e.Key = strings.Clone(e.Key)
@@ -168,79 +153,76 @@ func (c *Client) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 	return page, nil
 }
 
-// callAndDecode makes a call and returns its decoded result, which is not charged to the budget.
+// callAndDecode makes a call and returns its decoded result, which is no longer charged.
 func callAndDecode[T any](ctx context.Context, c *Client, spec callSpec, decode func(*kv.Decoder) T) (T, error) {
-	ans, err := c.call(ctx, spec)
-	if err != nil {
-		if noMemory, ok := errors.AsType[*problem.Error](err); ok && errors.Is(err, ErrLost) {
-			// This process has no memory for the answer. The budget's error must not stay wrapped: it would look like
-			// a refusal by the server, which has executed the call.
-			err = fmt.Errorf("%w from %s: %s", ErrLost, c.options.Address, noMemory.Detail)
-		}
-		var zero T
-		return zero, err
-	}
-	defer ans.release()
-	return decodeAll(c, ans.text, decode)
+	result, ans, err := callAndKeep(ctx, c, spec, decode)
+	ans.release()
+	return result, err
 }
 
-// callBudgeted is call for an answer that the caller keeps for a while. It also charges the budget for an answer that
-// came without being fetched, unless that is small.
-func (c *Client) callBudgeted(ctx context.Context, spec callSpec) (answer, error) {
-	ans, err := c.call(ctx, spec)
-	size := int64(len(ans.text))
-	if err == nil && ans.memory.Size() == 0 && size > maxUnbudgetedAnswer {
-		ans.memory = c.options.Budget.Memory()
-		err = ans.memory.Acquire(ctx, size)
-	}
-	return ans, err
-}
-
-// call makes a call and returns its encoded result, which the caller must release. An error in the server's answer is
-// returned as a [problem.Error].
-func (c *Client) call(ctx context.Context, spec callSpec) (answer, error) {
+// callAndKeep makes a call and returns its decoded result. That stays charged until the caller releases the answer,
+// which is nil after an error.
+func callAndKeep[T any](ctx context.Context, c *Client, spec callSpec, decode func(*kv.Decoder) T) (T, *answer, error) {
+	var none T
 	spec.forward = c.options.Forward
-	ans, err := c.send(ctx, &spec)
+	spec.answer = newAnswer(ctx, c.options.Ledger, &spec)
+	err := c.call(ctx, &spec)
 	if err != nil {
-		return ans, err
+		spec.answer.release()
+		return none, nil, err
 	}
-	if ans.text != "" && ans.text[0] == answerOK {
-		ans.text = ans.text[1:]
-		return ans, nil
-	}
-	defer ans.release()
-	if ans.text == "" || ans.text[0] != answerError {
-		return answer{}, c.unreadableError(errors.New("it begins with no known byte"))
-	}
-	refusal, err := decodeAll(c, ans.text[1:], (*kv.Decoder).Error)
+	result, err := decodeAll(c, &spec, decode)
 	if err != nil {
-		return answer{}, err
+		spec.answer.release()
+		return none, nil, err
+	}
+	return result, spec.answer, nil
+}
+
+// call makes a call, and leaves the encoded result in spec.answer. An error in the server's answer is returned as a
+// [problem.Error].
+func (c *Client) call(ctx context.Context, spec *callSpec) error {
+	if err := c.send(ctx, spec); err != nil {
+		return err
+	}
+	switch text := spec.answer.text; {
+	case text != "" && text[0] == answerOK:
+		return nil
+	case text == "" || text[0] != answerError:
+		return c.unreadableError(errors.New("it begins with no known byte"))
+	}
+	refusal, err := decodeAll(c, spec, (*kv.Decoder).Error)
+	if err != nil {
+		return err
 	}
 	if refusal.Code == problem.Unauthenticated {
 		// The password of this connection was dropped, and the server is about to close the connection. The next one
 		// may log in with a newer password. So the refusal is not final, and is not wrapped.
-		return answer{}, c.notSentError(errors.New(refusal.Detail))
+		return c.notSentError(errors.New(refusal.Detail))
 	}
-	return answer{}, refusal
+	return refusal
 }
 
 // send makes a call on the pool's connections if they have capacity for it, and otherwise on the private ones.
-func (c *Client) send(ctx context.Context, spec *callSpec) (answer, error) {
+func (c *Client) send(ctx context.Context, spec *callSpec) error {
 	if c.member != nil && c.ctx.Err() == nil {
-		ans, err := c.member.roundTrip(ctx, *spec, c.ctx.Done())
-		if !errors.Is(err, errPoolFull) {
-			return ans, err
+		if err := c.member.roundTrip(ctx, *spec, c.ctx.Done()); !errors.Is(err, errPoolFull) {
+			return err
 		}
 	}
 	return c.roundTrip(ctx, spec)
 }
 
-// decodeAll decodes text, and returns an error unless decode has consumed all of it.
-func decodeAll[T any](c *Client, text string, decode func(*kv.Decoder) T) (T, error) {
-	d := kv.NewDecoder(text)
-	result := decode(d)
-	if err := d.End(); err != nil {
+// decodeAll decodes what follows the first byte of an answer, and returns an error unless decode has consumed all of it.
+func decodeAll[T any](c *Client, spec *callSpec, decode func(*kv.Decoder) T) (T, error) {
+	ans := spec.answer
+	ans.decoder = *kv.NewMeteredDecoder(ans.text[1:], ans)
+	result := decode(&ans.decoder)
+	switch err := ans.decoder.End(); {
+	case errors.Is(err, kv.ErrMalformed):
 		return result, c.unreadableError(err)
+	case err != nil:
+		return result, c.noRoomError(spec.writes, err)
 	}
 	return result, nil
 }

@@ -53,6 +53,7 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 		}
 		found, err := f.Range(t.Context(), read)
 		require.NoError(t, err)
+		defer found.Close()
 		require.Equal(t, kv.RangeResult{Header: header, Entries: entries, More: true}, kv.RangeResult{Header: found.Header, Entries: found.Entries, More: found.More})
 	})
 }
@@ -458,7 +459,7 @@ func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
 			require.NoError(t, p.conn.Close())
 		}
 		synctest.Wait()
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		p := f.peer()
 		p.write(whole)
 		answer, _ := p.read()
@@ -492,12 +493,12 @@ func TestConnectionIsMadeAnew(t *testing.T) {
 // or the truth, and nothing is left in flight.
 func TestManyCallers(t *testing.T) {
 	const size, entries = 900, 3000
-	memory := quota.NewBudget(quota.DefaultBudget, nil)
+	memory := newLedger()
 	s := &service{read: (&series{entries: entries, size: size}).read}
 	server := NewServer(Services{Local: s, Any: s, Serves: s.Serves}, memory, zerolog.Nop())
 	srv := httptest.NewServer(server)
 	defer srv.Close()
-	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: strings.TrimPrefix(srv.URL, "http://"), Budget: memory})
+	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: strings.TrimPrefix(srv.URL, "http://"), Ledger: memory})
 	var wait sync.WaitGroup
 	var answered atomic.Int32
 	for i := range 500 {
@@ -524,7 +525,7 @@ func TestManyCallers(t *testing.T) {
 	require.Eventually(t, func() bool { return settled(c) && idle(server) }, 10*time.Second, time.Millisecond)
 	c.Close()
 	server.Close()
-	require.Zero(t, memory.Used())
+	require.Zero(t, memory.Used(quota.Bytes))
 }
 
 // callOnce makes one call.

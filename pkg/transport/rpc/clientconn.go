@@ -69,50 +69,46 @@ func (c *clientConn) run() {
 }
 
 // roundTrip sends a call and waits for its answer. It returns errDraining if the connection takes no more calls.
-func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) (answer, error) {
+func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	call := c.set.newCall()
 	call.encode(ctx, spec)
 	if call.size > MaxCall {
 		err := fmt.Errorf("the call has %d bytes: at most %d can be sent", call.size, MaxCall)
-		return answer{}, c.set.notSentError(err)
+		return c.set.notSentError(err)
 	}
 	err := c.register(ctx, call)
 	if errors.Is(err, errDraining) {
-		return answer{}, err
+		return err
 	}
 	if err != nil {
-		return answer{}, c.set.notSentError(err)
+		return c.set.notSentError(err)
 	}
 	call.seal()
 	if !c.post(call) {
-		return answer{}, errDraining // The connection is ending, and run unregisters the call.
+		return errDraining // The connection is ending, and run unregisters the call.
 	}
 	if err := c.await(ctx, call); err != nil {
-		return answer{}, err
+		return err
 	}
 	if c.awaited.Load() == 0 {
 		c.out.noteAnswered(&call.message) // The next call may be a lone one.
 	}
-	var ans answer
 	if call.longSize > 0 {
-		ans.memory = c.set.options.Budget.Memory()
-		if err := ans.memory.Acquire(ctx, int64(call.longSize)); err != nil {
+		if err := spec.answer.admitLong(ctx, call.longSize); err != nil {
 			c.abandon(call)
 			c.cancel(call)
-			return answer{}, c.set.lostError(err)
+			return c.set.noRoomError(spec.writes, err)
 		}
-		err := c.fetch(call)
-		if err == nil {
-			err = c.await(ctx, call)
+		if err := c.fetch(call); err != nil {
+			return err
 		}
-		if err != nil {
-			ans.release()
-			return answer{}, err
+		if err := c.await(ctx, call); err != nil {
+			return err
 		}
 	}
-	ans.text = call.answer.String()
+	spec.answer.text = call.text.String()
 	c.set.recycle(call)
-	return ans, nil
+	return nil
 }
 
 // register gives a call its number. It waits until the call is within the limits of the connection.
@@ -198,7 +194,7 @@ func (c *clientConn) fetch(call *clientCall) error {
 		return call.err
 	}
 	call.notified = false
-	call.answer.Grow(call.longSize)
+	call.text.Grow(call.longSize)
 	c.out.add(appendPart(nil, frameFetch, call.number, nil))
 	return nil
 }
@@ -256,7 +252,7 @@ func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
 	return protocolError(fmt.Sprintf("frame of type %d from a server", t))
 }
 
-// handleLong processes the announcement of a long answer. The caller is woken to acquire the memory, because the reader
+// handleLong processes the announcement of a long answer. The caller is woken to charge it, because the reader
 // must not wait for that.
 func (c *clientConn) handleLong(number uint64, payload []byte) error {
 	size, err := parseLongSize(payload)
@@ -283,11 +279,18 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	if call == nil || call.notified { // If notified is set, a long answer was announced and not yet fetched.
 		return protocolError("a part of an answer that was not requested")
 	}
+	announced := call.longSize > 0
+	if !call.abandoned && !announced && last {
+		if err := call.answer.admitShort(len(data)); err != nil {
+			c.unregister(call)
+			call.fail(c.set.noRoomError(call.writes, err))
+			return nil
+		}
+	}
 	if !call.abandoned {
-		call.answer.Write(data)
-		announced := call.longSize > 0
-		tooLong := announced && call.answer.Len() > call.longSize
-		tooShort := last && call.answer.Len() < call.longSize
+		call.text.Write(data)
+		tooLong := announced && call.text.Len() > call.longSize
+		tooShort := last && call.text.Len() < call.longSize
 		if tooLong || tooShort || (!announced && !last) {
 			return protocolError("a long answer that has not the size that was announced")
 		}
@@ -365,25 +368,28 @@ type clientCall struct {
 	headEnd      int             // the offset in frame at which the head ends
 	size         int             // bytes of frame and of a long body
 	longPoll     bool            // see callSpec
+	writes       bool            // see callSpec
 	clientClosed <-chan struct{} // see callSpec
+	// answer is charged by the reader if it is short, and so only while the caller waits for the outcome.
+	answer *answer
 
 	// outcome wakes the caller. It receives one value for a short answer or a failure. A long answer has two: one for
 	// the announcement, and one after the fetch. The capacity is 1, so the reader never blocks.
 	outcome chan error
 
 	// The connection's mutex guards these fields while the call is registered.
-	answer    strings.Builder
-	longSize  int   // the announced size of a long answer; 0 if none was announced
-	err       error // why the call ended without its answer
-	awaited   bool  // the call is counted in conn.awaited
-	ended     bool  // the final frame has arrived, or the connection has ended
-	notified  bool  // a value was sent on outcome; fetch resets this
-	abandoned bool  // the caller no longer waits
+	text      strings.Builder // of the answer
+	longSize  int             // the announced size of a long answer; 0 if none was announced
+	err       error           // why the call ended without its answer
+	awaited   bool            // the call is counted in conn.awaited
+	ended     bool            // the final frame has arrived, or the connection has ended
+	notified  bool            // a value was sent on outcome; fetch resets this
+	abandoned bool            // the caller no longer waits
 }
 
 // encode builds the frame of the call, except for what seal fills in.
 func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
-	c.longPoll, c.clientClosed = spec.longPoll, spec.clientClosed
+	c.longPoll, c.writes, c.clientClosed, c.answer = spec.longPoll, spec.writes, spec.clientClosed, spec.answer
 	head := callHead{method: spec.method, forward: spec.forward, user: access.UserOf(ctx)}
 	if deadline, ok := ctx.Deadline(); ok {
 		head.timeout = min(max(time.Until(deadline), time.Microsecond), maxTimeout)

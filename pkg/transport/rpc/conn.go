@@ -54,9 +54,11 @@ func (b byeError) Error() string { return "the peer cut the connection: " + stri
 //
 // Invariant. While the connection is in use, the reader waits for nothing but the next frame: not for a write, a
 // handler, a caller or memory. If it wrote its own replies, two peers with full sockets would wait for each other
-// forever. If it waited for one slow call, it would hold up all others, and would leave pings unanswered.
+// forever. If it waited for one slow call, it would hold up all others, and would leave pings unanswered. There
+// is one exception: a server stops reading from a client that does not read its pongs and refusals. A client's reader
+// never stops, so the two cannot wait for each other.
 //
-// Flow control. Since the reader never stops reading, TCP's back pressure cannot limit the calls. Instead, both ends
+// Flow control. Since the reader does not stop for a call, TCP's back pressure cannot limit the calls. Instead, both ends
 // count the calls in flight and their bytes. A client waits before it exceeds [MaxInFlight] or [MaxBytesInFlight], and
 // a server disconnects a client that exceeds either. The server ends every call with exactly one final frame, and stops
 // counting the call before it sends that. The client counts the call until that frame arrives, even if the caller has
@@ -81,6 +83,8 @@ type conn struct {
 	// onSilence is called by the keeper at each check that finds a ping unanswered while a call awaits its answer. It
 	// is nil at a server.
 	onSilence func()
+	// afterFrame is called by the reader after each frame, and may block. It is nil at a client.
+	afterFrame func()
 
 	framesRead atomic.Uint64
 	// silentMark is the number of the frame that was overdue at the last call of onSilence; 0 if none. See isSilent.
@@ -151,6 +155,9 @@ func (c *conn) readLoop(handle frameHandler) error {
 			err = c.dispatch(header.Type, payload, handle)
 		}
 		if err == nil {
+			if c.afterFrame != nil {
+				c.afterFrame()
+			}
 			continue
 		}
 		violation, violated := errors.AsType[protocolError](err)

@@ -18,6 +18,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
 )
@@ -166,12 +167,11 @@ func TestBytesBeyondTheBoundWait(t *testing.T) {
 // Where the server's memory is taken, large calls are refused unread, and small ones go on.
 func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
-		const most = fixtureBudget * 3 / 4 // that large requests may take
-		other := f.memory.Memory()
-		require.True(t, other.TryAcquire(t.Context(), most))
+		other := f.take(f.memory, largeBytes)
 		err := f.put(t.Context(), "k", pattern(kv.MaxValue))
 		require.ErrorIs(t, err, ErrNotSent)
-		require.ErrorContains(t, err, "take all the memory")
+		require.ErrorIs(t, err, ErrNoMemory)
+		require.ErrorContains(t, err, "bytes of memory at this process")
 		require.NoError(t, f.put(t.Context(), "k", "v"))
 		other.Release()
 		require.NoError(t, f.put(t.Context(), "k", pattern(kv.MaxValue)))
@@ -242,18 +242,20 @@ func TestClientThatRepeatsTheLastPart(t *testing.T) {
 		require.Equal(t, frameLast, got)
 		synctest.Wait()
 		require.Equal(t, 1, started)
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
 
-// What is only announced takes no memory, and is bounded for each connection.
+// What is only announced is charged, but takes no memory, and is bounded for each connection.
 func TestClientThatAnnouncesTooMuch(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
 		p := f.peer()
+		before := heap()
 		p.write(calls(MaxBytesInFlight/MaxCall, MaxCall))
 		synctest.Wait()
-		require.Zero(t, f.memory.Used())
+		require.EqualValues(t, MaxBytesInFlight/MaxCall*(MaxCall+smallAnswer), f.memory.Used(quota.Bytes))
+		require.Less(t, heap()-before, int64(1<<20))
 		p.write(callFrame(99, methodTxn, pattern(MaxCall), 0))
 		got, payload := p.read()
 		require.Equal(t, frameBye, got)
@@ -273,7 +275,7 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			p.write(appendPart(nil, frameMore, i, []byte(pattern(sent))))
 		}
 		synctest.Wait()
-		require.EqualValues(t, 3*sent, f.memory.Used())
+		require.EqualValues(t, 3*(kv.MaxValue+smallAnswer), f.memory.Used(quota.Bytes))
 		start := time.Now()
 		for refused := 0; refused < 3; {
 			switch got, payload := p.read(); got {
@@ -285,7 +287,7 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			}
 		}
 		require.Less(t, time.Since(start), 30*time.Second)
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		p.write(appendPart(nil, frameMore, 1, []byte("late"))) // is ignored
 		text := txnText(writing("k", "v"))
 		p.write(callFrame(9, methodTxn, text, len(text)))
@@ -314,7 +316,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 		why    string
 	}{
 		"part unasked": {appendPart(nil, frameLast, 7, []byte("x")), "that was not requested"},
-		"not fetched":  {append(longFrame(1, 2), okFrame(frameLast, 1, "1")...), "that was not requested"},
+		"not fetched":  {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "that was not requested"},
 		"end unasked":  {reasonFrame(frameAbort, 7, ""), "not in flight"},
 		"type":         {appendPart(nil, 99, 1, nil), "frame of type 99 from a server"},
 		"call":         {calls(1, 1), "from a server"},
@@ -343,8 +345,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 				}
 			}, func(t *testing.T, f *fixture) {
 				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
-					all := f.own.Memory()
-					all.ForceAcquire(t.Context(), fixtureBudget)
+					all := f.take(f.own, fixtureBytes)
 					time.AfterFunc(time.Millisecond, all.Release)
 				}
 				_, err := f.Txn(t.Context(), &kv.Txn{})

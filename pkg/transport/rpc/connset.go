@@ -102,21 +102,20 @@ func (c *connSet) close() {
 	c.goroutines.Wait()
 }
 
-// roundTrip sends a call on one of the connections, and returns the answer. Every error wraps ErrNotSent or ErrLost,
+// roundTrip sends a call on one of the connections, and fills in spec.answer. Every error wraps ErrNotSent or ErrLost,
 // and also the error of ctx if that was the cause.
-func (c *connSet) roundTrip(ctx context.Context, spec *callSpec) (answer, error) {
+func (c *connSet) roundTrip(ctx context.Context, spec *callSpec) error {
 	// A connection may stop taking calls just after it was chosen. Nothing was sent then, so another one is tried.
 	for range len(c.slots) + 1 {
 		conn, err := c.awaitConn(ctx, spec)
 		if err != nil {
-			return answer{}, c.notSentError(err)
+			return c.notSentError(err)
 		}
-		ans, err := conn.roundTrip(ctx, spec)
-		if !errors.Is(err, errDraining) {
-			return ans, err
+		if err := conn.roundTrip(ctx, spec); !errors.Is(err, errDraining) {
+			return err
 		}
 	}
-	return answer{}, c.notSentError(errDraining)
+	return c.notSentError(errDraining)
 }
 
 func (c *connSet) notSentError(cause error) error {
@@ -125,6 +124,15 @@ func (c *connSet) notSentError(cause error) error {
 
 func (c *connSet) lostError(cause error) error {
 	return fmt.Errorf("%w from %s: %w", ErrLost, c.options.Address, cause)
+}
+
+// noRoomError returns the error for an answer that the caller's account has refused. After a write, the refusal must not
+// stay wrapped: it would look like one by the server, which has executed the call.
+func (c *connSet) noRoomError(writes bool, refusal error) error {
+	if writes {
+		refusal = errors.New(refusal.Error())
+	}
+	return c.lostError(fmt.Errorf("%w: %w", ErrNoMemory, refusal))
 }
 
 // awaitConn returns a connection for a call. If there is none, it waits for a dial.
@@ -357,8 +365,8 @@ func (c *connSet) newCall() *clientCall {
 
 // recycle keeps a call for newCall. No other goroutine may refer to the call any more.
 func (c *connSet) recycle(call *clientCall) {
-	call.answer.Reset()
-	call.body = nil
+	call.text.Reset()
+	call.body, call.answer = nil, nil
 	if cap(call.frame) <= 2*maxInlineCall {
 		c.freeCalls.Put(call)
 	}

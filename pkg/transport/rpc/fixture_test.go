@@ -26,18 +26,38 @@ import (
 const address = "b:80"
 
 // fixture is a client at host a and a server at host b, in a bubble. When play returns, no
-// goroutine of either is left, and no memory of their budgets is taken.
+// goroutine of either is left, and nothing is charged in their ledgers.
 type fixture struct {
 	*Client
 	t       *testing.T
 	net     *memnet.Net
 	service *service // of the server; a test fills it in before its first call
 	server  *Server
-	// The budgets of the client and of the server.
-	own, memory *quota.Budget
+	// The ledgers of the client and of the server.
+	own, memory *quota.Ledger
 }
 
-const fixtureBudget = 64 << 20
+// fixtureBytes is what the fixture's caller may hold. Large requests may take seven eighths of it.
+const (
+	fixtureBytes = 96 << 20
+	largeBytes   = fixtureBytes / 8 * 7
+)
+
+// newLedger returns a ledger in which every context has the caller that a connection without encryption has.
+func newLedger() *quota.Ledger {
+	pool := quota.Amounts{quota.Calls: 4 * MaxInFlight, quota.Watches: 4, quota.Bytes: fixtureBytes / 3 * 4}
+	return quota.NewLedger(quota.Limits{Clients: pool, Members: pool}, func(context.Context) quota.Caller {
+		return quota.Caller{Kind: quota.Relay}
+	})
+}
+
+// take charges bytes to the fixture's caller, as other requests of it would.
+func (f *fixture) take(l *quota.Ledger, bytes int64) *quota.Charge {
+	synctest.Wait()
+	charge := l.Charge(f.t.Context())
+	charge.Overdraw(quota.Bytes, bytes)
+	return &charge
+}
 
 // play runs fn with a client and a server.
 func play(t *testing.T, fn func(t *testing.T, f *fixture)) {
@@ -66,7 +86,7 @@ func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn fu
 func perform(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{t: t, net: memnet.New(1), service: new(service), own: quota.NewBudget(fixtureBudget, nil), memory: quota.NewBudget(fixtureBudget, nil)}
+		f := &fixture{t: t, net: memnet.New(1), service: new(service), own: newLedger(), memory: newLedger()}
 		ln, err := f.net.Host("b").Listen(t.Context(), address)
 		require.NoError(t, err)
 		srv := &http.Server{Handler: handler(f), ReadHeaderTimeout: time.Second}
@@ -87,8 +107,10 @@ func perform(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *tes
 		if f.server != nil {
 			f.server.Close()
 		}
-		require.Zero(t, f.own.Used(), "memory is given back")
-		require.Zero(t, f.memory.Used(), "memory is given back")
+		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes} {
+			require.Zero(t, f.own.Used(r), "%v are given back", r)
+			require.Zero(t, f.memory.Used(r), "%v are given back", r)
+		}
 	})
 }
 
@@ -97,7 +119,7 @@ func (f *fixture) connect(conns int) {
 	if f.Client != nil {
 		f.Client.Close()
 	}
-	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Budget: f.own})
+	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Ledger: f.own})
 }
 
 // settled tells whether nothing is in flight at the client any more.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
 )
@@ -19,9 +20,15 @@ const (
 	maxBatchParts = 256 << 10
 	// maxReserved bounds the answers of medium size in the next batch. See [outbox.reserve].
 	maxReserved = 1 << 20
-	// maxKeptBatch is the capacity up to which the buffer of a batch is reused.
-	maxKeptBatch = 1 << 20
+	// maxOwnBatch is the capacity up to which a connection keeps the buffer of a batch. A larger one, up to maxKeptBatch,
+	// is reused only for large batches, and is collected if there are none.
+	maxOwnBatch, maxKeptBatch = 32 << 10, 1 << 20
+	// maxUncharged is how much of frames without a charge a server queues before it stops reading.
+	maxUncharged = 16 << 10
 )
+
+// maxKeptCharges is the capacity up to which a list of charges is reused.
+const maxKeptCharges = 256
 
 // outbox queues the frames that are to be sent on a connection. The writer (run) takes all that is queued as one
 // batch, and writes it. What is queued meanwhile becomes the next batch. So many calls share a system call under load,
@@ -42,6 +49,10 @@ const (
 // unread. A server has no such proof, and needs none. Its worker has nothing else to do, and waits no longer than the
 // writer would.
 //
+// Memory. At a server, the final frame of a call brings the call's charge, which is released when the frame was written.
+// Pongs and refusals have no charge, because they must be sent also while the account is full. They are bounded for
+// each connection instead: see [outbox.awaitRoom].
+//
 // Locks. All methods may be called concurrently. mu is never held during a write, and no other mutex of this package
 // is taken while it is held.
 type outbox struct {
@@ -50,11 +61,18 @@ type outbox struct {
 	stopped chan struct{} // closed when the writer has exited
 	// progress is incremented before and after each write. If it stays at the same odd number, a write is blocked.
 	progress atomic.Uint64
+	// uncharged counts the bytes that add has queued for the next batch. It is written with mu held.
+	uncharged    atomic.Int64
+	batchTaken   wake.Bell // wakes the goroutine in awaitRoom
+	largeBuffers sync.Pool // of *[]byte; see maxOwnBatch
 
 	mu       sync.Mutex  // guards the fields below, and every message and longBody that was posted
 	pending  []byte      // whole frames for the next batch
 	reserved int         // bytes that reserve has granted since the writer took the last batch
 	bodies   []*longBody // that have parts to send, in the order of their turns
+
+	charges      []quota.Charge // of the frames in pending
+	batchCharges []quota.Charge // of the batch that is being written; only the writer uses this field
 
 	lastBatch uint64 // number of the last batch that was taken to be written; the first is 1
 	lastSize  int    // bytes of that batch
@@ -88,18 +106,64 @@ type longBody struct {
 	queued   bool   // the body is in outbox.bodies
 	dropped  bool   // the rest is never sent
 	lastPart span
+	charge   *quota.Charge // goes to the outbox with the last part; nil at a client
 	// released is closed when the outbox no longer refers to data. It is nil if no goroutine waits for that.
 	released chan struct{}
 }
 
 func newOutbox(socket net.Conn) outbox {
-	return outbox{socket: socket, failedAt: -1, wake: wake.NewBell(), stopped: make(chan struct{})}
+	return outbox{
+		socket: socket, failedAt: -1, wake: wake.NewBell(), batchTaken: wake.NewBell(), stopped: make(chan struct{}),
+	}
 }
 
 // add queues a copy of whole frames, unless the outbox is closed. It does not block.
 func (o *outbox) add(frames []byte) {
-	var m message
-	o.post(&m, frames)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.postLocked(new(message), frames) {
+		o.uncharged.Add(int64(len(frames)))
+	}
+}
+
+// addCharged is add for the final frame of a call. It takes over all that charge holds.
+func (o *outbox) addCharged(frames []byte, charge *quota.Charge) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.postLocked(new(message), frames) {
+		charge.Release()
+		return
+	}
+	o.takeCharge(charge)
+}
+
+// takeCharge empties a charge, and holds its amounts until the next batch was written. mu must be held.
+func (o *outbox) takeCharge(charge *quota.Charge) {
+	o.charges = append(o.charges, *charge)
+	*charge = charge.Account().Charge()
+}
+
+// releaseAll releases charges, and returns an empty slice for further ones.
+func releaseAll(charges []quota.Charge) []quota.Charge {
+	for i := range charges {
+		charges[i].Release()
+	}
+	if cap(charges) > maxKeptCharges {
+		return nil
+	}
+	return charges[:0]
+}
+
+// awaitRoom waits while too many frames without a charge are queued, or until the writer has exited. Only a server's
+// reader calls it. So a client that sends and does not read makes nothing grow, and the keeper disconnects it.
+func (o *outbox) awaitRoom() {
+	for o.uncharged.Load() > maxUncharged {
+		select {
+		case <-o.batchTaken:
+		case <-o.stopped:
+			return
+		}
+	}
 }
 
 // post is like add, but also queues m's body, and records the position of the frames in m. It returns false if the
@@ -107,11 +171,15 @@ func (o *outbox) add(frames []byte) {
 func (o *outbox) post(m *message, frames []byte) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	return o.postLocked(m, frames)
+}
+
+func (o *outbox) postLocked(m *message, frames []byte) bool {
 	if o.closed {
 		return false
 	}
 	start := len(o.pending)
-	o.pending = append(o.pending, frames...)
+	o.pending = append(o.bufferFor(o.pending, len(frames)), frames...)
 	m.frames = span{batch: o.lastBatch + 1, start: start, end: len(o.pending)}
 	if m.body != nil {
 		o.queueBody(m.body)
@@ -120,8 +188,19 @@ func (o *outbox) post(m *message, frames []byte) bool {
 	return true
 }
 
+// bufferFor returns the buffer to which n more bytes of a batch are appended. That is a large one with the contents of
+// batch, if batch outgrows the connection's own.
+func (o *outbox) bufferFor(batch []byte, n int) []byte {
+	if cap(batch) <= maxOwnBatch && len(batch)+n > maxOwnBatch {
+		if large, ok := o.largeBuffers.Get().(*[]byte); ok {
+			return append((*large)[:0], batch...)
+		}
+	}
+	return batch
+}
+
 // reserve reports whether an answer of so many bytes may be queued without being announced first. Without this limit,
-// the answers for a peer that reads slowly would pile up here, outside the memory budget.
+// the large answers of one caller would pile up here, and the small ones of others would wait behind them.
 func (o *outbox) reserve(bytes int) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -156,6 +235,7 @@ func (o *outbox) close(flush bool) {
 // run is the writer's loop. It returns when the outbox is closed, or when a write has failed.
 func (o *outbox) run() error {
 	defer close(o.stopped)
+	defer o.discard()
 	var batch []byte
 	for {
 		runtime.Gosched() // Goroutines that are about to queue a frame get it into this batch.
@@ -168,16 +248,29 @@ func (o *outbox) run() error {
 			<-o.wake
 			continue
 		}
-		if err := o.write(batch); err != nil {
+		err := o.write(batch)
+		o.batchCharges = releaseAll(o.batchCharges)
+		if err != nil {
 			return err
 		}
 	}
 }
 
+// discard closes the outbox when the writer exits, and releases the charges of the frames that were not written.
+func (o *outbox) discard() {
+	o.close(false)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.charges = releaseAll(o.charges)
+}
+
 // nextBatch takes the next batch, and reuses the buffer of the previous one for pending. If the batch is empty, the
 // writer must sleep. If open is false, it must exit.
 func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
-	if cap(previous) > maxKeptBatch {
+	if cap(previous) > maxOwnBatch {
+		if cap(previous) <= maxKeptBatch {
+			o.largeBuffers.Put(new(previous))
+		}
 		previous = nil
 	}
 	o.mu.Lock()
@@ -194,6 +287,10 @@ func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
 	o.lastBatch++
 	batch = o.appendParts(batch)
 	o.lastSize = len(batch)
+	o.charges, o.batchCharges = o.batchCharges, o.charges
+	if o.uncharged.Swap(0) > maxUncharged {
+		o.batchTaken.Ring()
+	}
 	return batch, true
 }
 
@@ -228,17 +325,18 @@ func (o *outbox) postLoneCall(m *message, frames []byte) bool {
 	return true
 }
 
-// addLoneAnswer is add for an answer that no other answer is likely to join. It may block until the peer reads or the
-// connection ends.
-func (o *outbox) addLoneAnswer(frames []byte) {
+// addLoneAnswer is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
+// the connection ends.
+func (o *outbox) addLoneAnswer(frames []byte, charge *quota.Charge) {
 	o.mu.Lock()
 	lone := o.beginLoneWrite(new(message), frames)
 	o.mu.Unlock()
 	if !lone {
-		o.add(frames)
+		o.addCharged(frames, charge)
 		return
 	}
 	o.finishLoneWrite(frames)
+	charge.Release()
 }
 
 // beginLoneWrite makes a short message the next batch, if nothing else is being written or queued. If it returns true,
@@ -348,6 +446,7 @@ func (o *outbox) appendParts(batch []byte) []byte {
 		o.bodies = slices.Delete(o.bodies, 0, 1)
 		b.queued = false
 		n := min(len(b.data), maxPart)
+		batch = o.bufferFor(batch, partHeader+n)
 		if n < len(b.data) {
 			batch = appendPart(batch, b.partType, b.number, b.data[:n])
 			b.data = b.data[n:]
@@ -356,6 +455,9 @@ func (o *outbox) appendParts(batch []byte) []byte {
 		}
 		b.lastPart = span{batch: o.lastBatch, start: len(batch), end: len(batch) + partHeader + n}
 		batch = appendPart(batch, b.lastType, b.number, b.data)
+		if b.charge != nil {
+			o.takeCharge(b.charge)
+		}
 		b.release()
 	}
 	return batch

@@ -84,13 +84,13 @@ func (p *Pool) leave(set *sharedSet) {
 
 // roundTrip is [connSet.roundTrip] on the shared connections. They outlive the client, so the call also ends when
 // clientClosed is closed. If the error wraps errPoolFull, nothing was sent.
-func (p *poolMember) roundTrip(ctx context.Context, spec callSpec, clientClosed <-chan struct{}) (answer, error) {
+func (p *poolMember) roundTrip(ctx context.Context, spec callSpec, clientClosed <-chan struct{}) error {
 	calls := p.calls.Add(1)
 	bytes := p.bytes.Add(int64(spec.size))
 	defer p.calls.Add(-1)
 	defer p.bytes.Add(-int64(spec.size))
 	if calls > maxMemberCalls || bytes > maxMemberBytes {
-		return answer{}, errPoolFull
+		return errPoolFull
 	}
 	spec.clientClosed = clientClosed
 	return p.set.roundTrip(ctx, &spec)

@@ -18,6 +18,9 @@
 // Every answer has a size limit. A long range and the events of a watch have none, so they are requested in pages,
 // each with a call of its own.
 //
+// In a monitor or a node, each call is charged to its caller's account in a ledger (package quota). servercall.go
+// says what a server charges, and answer.go what a client does.
+//
 // Read conn.go first: it explains the goroutines, the flow control and the liveness checks of a connection. Then
 // follow a call through client.go, connset.go, clientconn.go, outbox.go, serverconn.go and servercall.go. The
 // frames are in wire.go.
@@ -42,6 +45,10 @@ const (
 	MaxBytesInFlight = 64 << 20 // bytes of all calls in flight on a connection
 )
 
+// smallAnswer is the room in bytes that a call has for its answer from the start. It is enough for the result of a write
+// without entries, and for an error.
+const smallAnswer = 2 << 10
+
 // defaultConns and defaultDialTimeout are the defaults of [ClientOptions].
 const (
 	defaultConns = 2
@@ -49,17 +56,17 @@ const (
 	defaultDialTimeout = 2 * time.Second
 )
 
-// Every error of a [Client] that is not the server's own answer wraps ErrNotSent or ErrLost. The one exception is a
-// read for whose short answer the client has no memory: it returns the error of the budget. The other three errors
-// add detail.
+// Every error of a [Client] that is not the server's own answer wraps ErrNotSent or ErrLost. The other three errors add
+// detail.
 var (
 	// ErrNotSent means that the call was not executed, and never will be. The server has not received all of it, or
-	// has refused it unread.
+	// has refused it. A read that the server has dropped for lack of room counts as not executed.
 	ErrNotSent = errors.New("not sent")
 	// ErrLost means that the call may have been executed, and that its answer is lost.
 	ErrLost = errors.New("answer lost")
-	// ErrNoMemory comes with ErrNotSent if the server has no memory for the call now. The call may be sent to the same
-	// server again.
+	// ErrNoMemory means that the caller's account has no room now, and that the call may be sent to the same server
+	// again. It comes with ErrNotSent if the call has changed nothing. It comes with ErrLost if this process has no room
+	// for the answer. Unless the call was a write, it then also comes with the error of the account.
 	ErrNoMemory = errors.New("refused for now")
 	// ErrConnReplaced comes with ErrNotSent or ErrLost if the connection was silent and a new one has replaced it. The
 	// server has accepted the new connection, so the error is no sign that the server has failed.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 
 	"github.com/rs/zerolog"
 
@@ -18,6 +19,9 @@ import (
 
 // maxKeptAnswer is the capacity in bytes up to which the buffer of an answer is reused.
 const maxKeptAnswer = 2 * maxPart
+
+// maxIdleWorkers is how many workers are kept while they have nothing to do.
+const maxIdleWorkers = 256
 
 // Services execute the calls that a [Server] receives. They are called concurrently, and only for a call that has
 // arrived completely. Their context ends at the caller's deadline, when the caller cancels, and when the connection
@@ -38,12 +42,16 @@ type Services struct {
 // concurrently.
 type Server struct {
 	services    Services
-	budget      *quota.Budget
+	ledger      *quota.Ledger
 	log         zerolog.Logger
 	freeBuffers sync.Pool     // of *[]byte, for answers
-	userCalls   quota.Limit   // bounds the calls of each user, on all connections together
 	stop        chan struct{} // closed to end all connections
 	stopOnce    sync.Once
+
+	// All connections share the workers. Otherwise each idle connection would keep the stacks of many.
+	workers     sync.WaitGroup
+	work        chan *serverCall // unbuffered, so a send succeeds only if a worker is idle
+	idleWorkers atomic.Int32
 
 	mu      sync.Mutex // guards the fields below; taken before the mutex of a connection
 	conns   map[*serverConn]struct{}
@@ -51,24 +59,22 @@ type Server struct {
 	drained chan struct{} // closed when closing is set and no connection is left
 }
 
-// NewServer returns a server. The budget b bounds the memory of the bodies of calls, and of long answers.
-func NewServer(s Services, b *quota.Budget, log zerolog.Logger) *Server {
+// NewServer returns a server. It charges each call to its caller's account in ledger, which may be nil.
+func NewServer(s Services, ledger *quota.Ledger, log zerolog.Logger) *Server {
 	return &Server{
-		services:  s,
-		budget:    b,
-		log:       log,
-		userCalls: quota.Limit{Name: "calls under way", PerClient: MaxInFlight},
-		stop:      make(chan struct{}),
-		conns:     map[*serverConn]struct{}{},
-		drained:   make(chan struct{}),
+		services: s,
+		ledger:   ledger,
+		log:      log,
+		work:     make(chan *serverCall),
+		stop:     make(chan struct{}),
+		conns:    map[*serverConn]struct{}{},
+		drained:  make(chan struct{}),
 	}
 }
 
 // ServeHTTP upgrades the connection, and serves it until it ends.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// The handlers inherit the peer and the user from the request, but not its address. Without encryption, a monitor
-	// that forwards the requests of many clients looks like one client, and must not get the quota of only one.
-	ctx, cancel := context.WithCancel(access.WithAddress(context.WithoutCancel(r.Context()), ""))
+	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
 	c := newServerConn(ctx, s)
 	if !s.addConn(c) {
@@ -87,7 +93,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer stopWatching()
 	cause := c.serve(c.handleFrame)
 	cancel()
-	c.workers.Wait()
+	c.running.Wait()
 	c.dropAllIncomplete()
 	s.log.Debug().Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")
 }
@@ -113,6 +119,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}
 	s.stopOnce.Do(func() { close(s.stop) })
 	<-s.drained
+	s.workers.Wait()
 	return err
 }
 
@@ -145,6 +152,40 @@ func (s *Server) removeConn(c *serverConn) {
 func (s *Server) signalIfDrained() {
 	if s.closing && len(s.conns) == 0 {
 		close(s.drained)
+	}
+}
+
+// start hands a call to an idle worker, or to a new one.
+func (s *Server) start(call *serverCall) {
+	select {
+	case s.work <- call:
+	default:
+		s.workers.Go(func() { s.runWorker(call) })
+	}
+}
+
+// runWorker runs one call after the other, until the connection of its last call ends, or enough other workers are idle.
+// Workers are reused because a new goroutine for each call would have to grow its stack each time.
+func (s *Server) runWorker(call *serverCall) {
+	for call != nil {
+		conn := call.conn
+		call.run()
+		conn.running.Done()
+		call = s.awaitWork(conn.ctx)
+	}
+}
+
+// awaitWork returns the next call for a worker, or nil if the worker must exit.
+func (s *Server) awaitWork(ctx context.Context) *serverCall {
+	defer s.idleWorkers.Add(-1)
+	if s.idleWorkers.Add(1) > maxIdleWorkers {
+		return nil
+	}
+	select {
+	case call := <-s.work:
+		return call
+	case <-ctx.Done():
+		return nil
 	}
 }
 

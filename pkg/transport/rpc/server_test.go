@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -142,6 +143,9 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 				ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), node), user)
 				require.NoError(t, err)
 				_, err = f.Txn(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}})
+				if errors.Is(err, ErrNoMemory) {
+					return problem.Overloaded
+				}
 				if problem.CodeOf(err) == "" {
 					require.NoError(t, err)
 				}
@@ -159,17 +163,14 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 			require.Empty(t, put("root"))
 
 			synctest.Wait() // the server gives a place back after its answer has arrived
-			for range MaxInFlight - 1 {
-				require.NoError(t, f.server.userCalls.Acquire("user ann"))
-			}
+			others := f.memory.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()
+			require.NoError(t, others.TryAdd(quota.Calls, 2*MaxInFlight-1))
 			require.Empty(t, put("ann"))
 			synctest.Wait()
-			require.NoError(t, f.server.userCalls.Acquire("user ann"))
+			require.NoError(t, others.TryAdd(quota.Calls, 1))
 			require.Equal(t, problem.Overloaded, put("ann"))
 			require.Empty(t, put("root"), "others have places")
-			for range MaxInFlight {
-				f.server.userCalls.Release("user ann")
-			}
+			others.Release()
 
 			ended, code := f.service.wait(), make(chan problem.Code)
 			go func() { code <- put("ann") }()

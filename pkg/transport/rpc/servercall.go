@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -14,17 +15,25 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/frame"
 )
 
-const (
-	// maxSmallAnswer is the size in bytes up to which an answer is always sent without being announced.
-	maxSmallAnswer = 8 << 10
-	// fetchTimeout is how long a long answer is kept for the client to fetch it.
-	fetchTimeout = time.Minute
-)
+// fetchTimeout is how long a long answer is kept for the client to fetch it.
+const fetchTimeout = time.Minute
 
 // serverCall is a call at the server. The reader fills it in, and then hands it to a worker. See [serverConn].
+//
+// The charge. A call has one charge on its caller's account, from its first frame until its final frame was written to
+// the socket. It begins with one call, one watch if it is a poll, the announced bytes of the body, and [smallAnswer]. The
+// bytes never shrink, and grow to the larger of these two before either is allocated:
+//
+//   - the body together with its decoded form;
+//   - the encoded answer. It takes the place of the request, which is no longer needed then.
+//
+// So the answer to a write always has room, unless it returns more entries than the request had bytes.
+//
+// A call never waits for room. Calls that hold a part of what they need would wait for each other, and the reader must
+// not wait at all. A call without room ends with frameNoMemory, and the client sends it again. That is not allowed once a
+// write was executed. If its entries have no room, the answer is outcome_unknown, and the client asks for the stored one.
 type serverCall struct {
 	conn      *serverConn
 	number    uint64
@@ -34,17 +43,20 @@ type serverCall struct {
 
 	// The connection's mutex guards these fields until the body is complete. Then they belong to the worker.
 	body         strings.Builder
-	memory       quota.Memory // what body has taken from the budget
-	complete     bool         // the whole body has arrived
-	bodyTimer    *time.Timer  // drops the call if the next part is late; nil if the first frame had the whole body
-	bodyDeadline time.Time    // for the whole body
+	charge       quota.Charge
+	mayRead      bool        // checkReader has succeeded
+	complete     bool        // the whole body has arrived
+	bodyTimer    *time.Timer // drops the call if the next part is late; nil if the first frame had the whole body
+	bodyDeadline time.Time   // for the whole body
 
-	ctx        context.Context // ends at the caller's deadline, when the caller cancels, and with the connection
-	cancel     context.CancelFunc
-	endForUser func() // undoes authorize; nil unless that has succeeded
-	longAnswer longBody
-	fetched    chan struct{} // closed when the client requests the long answer
-	fetchOnce  sync.Once
+	ctx          context.Context // ends at the caller's deadline, when the caller cancels, and with the connection
+	cancel       context.CancelFunc
+	endForUser   func() // undoes authorize; nil unless that has succeeded
+	requestBytes int64  // of the body, and of what was decoded from it
+	writes       bool   // the call may have changed the map
+	longAnswer   longBody
+	fetched      chan struct{} // closed when the client requests the long answer
+	fetchOnce    sync.Once
 }
 
 func newServerCall(conn *serverConn, number uint64, head callHead) *serverCall {
@@ -52,179 +64,222 @@ func newServerCall(conn *serverConn, number uint64, head callHead) *serverCall {
 		conn:       conn,
 		number:     number,
 		head:       head,
-		complete:   head.length == 0,
-		memory:     conn.server.budget.Memory(),
 		longAnswer: longBody{number: number, partType: framePart, lastType: frameLast},
 		fetched:    make(chan struct{}),
 	}
+	s.longAnswer.charge = &s.charge
 	if head.timeout > 0 {
 		s.arrivedAt = time.Now()
 	}
 	return s
 }
 
-// growBody makes the body's buffer hold at least size bytes. It returns false if the budget has no memory for that. The
-// buffer grows to at most four times what has arrived, so a client cannot take memory by only announcing a long body.
-// The connection's mutex must be held.
-func (s *serverCall) growBody(size int) bool {
-	acquired := int(s.memory.Size())
-	if size <= acquired {
-		return true
-	}
-	size = min(s.head.length, max(size, 4*acquired))
-	if !s.memory.TryAcquire(s.budgetContext(size), int64(size-acquired)) {
-		return false
-	}
-	arrived := s.body.String()
-	s.body.Reset()
-	s.body.Grow(size)
-	s.body.WriteString(arrived)
-	return true
-}
+// noRoomError means that the account of a call has no room for the next step.
+type noRoomError struct{ reason string }
 
-// budgetContext returns the context with which a body of size bytes is charged to the budget. A large body counts
-// against the quota of the user that the head names. That user's rights are checked only later, by authorize.
-func (s *serverCall) budgetContext(size int) context.Context {
-	if size > quota.SmallRequest {
-		if ctx, err := access.WithForwardedUser(s.conn.ctx, s.head.user); err == nil {
-			return ctx
+// Error implements error.
+func (n noRoomError) Error() string { return n.reason }
+
+// admit charges a new call to its caller. The whole body is charged at once: otherwise many large calls would each get
+// a part of the room, and most would be refused after much of them was sent.
+func (s *serverCall) admit(who *caller) error {
+	s.ctx, s.charge = who.ctx, who.account.Charge()
+	s.requestBytes = int64(s.head.length)
+	if err := s.charge.TryAdd(quota.Calls, 1); err != nil {
+		return err
+	}
+	if s.head.method == methodWatch {
+		if err := s.charge.TryAdd(quota.Watches, 1); err != nil {
+			return err
 		}
 	}
-	return s.conn.ctx
+	return s.hold(s.requestBytes + smallAnswer)
+}
+
+// hold makes the charge have at least so many bytes. The error is a [noRoomError].
+func (s *serverCall) hold(bytes int64) error {
+	if err := s.charge.TryAdd(quota.Bytes, bytes-s.charge.Held(quota.Bytes)); err != nil {
+		return noRoomError{err.Error()}
+	}
+	return nil
+}
+
+// Allocate implements [kv.Meter].
+func (s *serverCall) Allocate(bytes int64) error {
+	s.requestBytes += bytes
+	return s.hold(s.requestBytes)
+}
+
+// appendBody adds data to the body. The buffer grows to at most four times what has arrived, so a client cannot make the
+// process allocate much by only announcing long bodies. The connection's mutex must be held.
+func (s *serverCall) appendBody(data []byte) {
+	if size := s.body.Len() + len(data); size > s.body.Cap() {
+		arrived := s.body.String()
+		s.body.Reset()
+		s.body.Grow(min(s.head.length, max(size, 4*len(arrived))))
+		s.body.WriteString(arrived)
+	}
+	s.body.Write(data)
+}
+
+// checkReader returns an error if the caller may not read the map whose id begins the body. It decides as soon as the id
+// has arrived. So the rest of such a call is neither kept nor decoded. Whether the call needs a higher right is known
+// only after it was decoded. The connection's mutex must be held.
+func (s *serverCall) checkReader() error {
+	if s.mayRead || s.head.method == methodServes {
+		return nil
+	}
+	in := kv.NewDecoder(s.body.String())
+	switch id := in.MapID(); {
+	case in.Err() == nil:
+		err := s.conn.server.services.Users.MayRead(s.ctx, id)
+		s.mayRead = err == nil
+		return err
+	case s.body.Len() >= min(binary.MaxVarintLen64, s.head.length):
+		return unreadableCallError(in.Err())
+	}
+	return nil
 }
 
 // run executes the call and sends its answer. It does not recover from a panic: a process with a broken invariant must
 // not go on serving.
 func (s *serverCall) run() {
 	defer s.cancel()
-	buf := s.conn.server.answerBuffer()
-	out, err := s.execute(append(buf, answerOK))
-	if err != nil {
-		out = appendErrorAnswer(buf, err)
-	}
-	s.sendAnswer(out)
+	defer s.conn.unregister(s)
+	b, err := s.execute()
 	if s.endForUser != nil {
-		s.endForUser()
+		defer s.endForUser()
 	}
-	s.conn.server.recycle(out)
+	if err != nil {
+		s.sendError(err)
+		return
+	}
+	s.sendAnswer(b)
 }
 
-// execute decodes the body, passes it to the service, and appends the result to b.
-func (s *serverCall) execute(b []byte) ([]byte, error) {
+// grow returns the answer b with room for n more bytes, which it charges first. If b is nil, it begins a result.
+func (s *serverCall) grow(b []byte, n int) ([]byte, error) {
+	if err := s.hold(int64(max(len(b), partHeader+1) + n)); err != nil {
+		return b, err
+	}
+	if b == nil {
+		b = append(s.conn.server.answerBuffer(), answerOK)
+	}
+	return slices.Grow(b, n), nil
+}
+
+// encodeResult returns the answer that has a result.
+func encodeResult[R interface{ Size() int }](s *serverCall, res R, appendTo func([]byte, R) []byte) ([]byte, error) {
+	b, err := s.grow(nil, res.Size())
+	if err != nil {
+		return nil, err
+	}
+	return appendTo(b, res), nil
+}
+
+// execute decodes the body, passes it to the service, and returns the encoded answer.
+func (s *serverCall) execute() ([]byte, error) {
 	services := &s.conn.server.services
 	service := services.Local
 	if s.head.forward {
 		service = services.Any
 	}
-	in := kv.NewDecoder(s.body.String())
+	in := kv.NewMeteredDecoder(s.body.String(), s)
 	s.body.Reset() // Only the decoder and what it returns keep the body alive now.
 	switch s.head.method {
 	case methodTxn:
-		return s.executeTxn(b, service, in)
+		return s.executeTxn(service, in)
 	case methodRange:
-		return s.executeRange(b, service, in)
+		return s.executeRange(service, in)
 	case methodWatch:
-		return s.executeWatch(b, service, in)
+		return s.executeWatch(service, in)
 	case methodLease:
-		return s.executeLease(b, service, in)
+		return s.executeLease(service, in)
 	case methodServes:
 		id := in.MapID()
 		if err := in.End(); err != nil {
-			return b, unreadableCallError(err)
+			return nil, unreadableCallError(err)
 		}
-		return b, services.Serves(s.ctx, id, s.head.forward)
+		if err := services.Serves(s.ctx, id, s.head.forward); err != nil {
+			return nil, err
+		}
+		return s.grow(nil, 0)
 	default:
-		return b, unreadableCallError(errors.New("its method is not known"))
+		return nil, unreadableCallError(errors.New("its method is not known"))
 	}
 }
 
-func (s *serverCall) executeTxn(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+func (s *serverCall) executeTxn(service kv.Service, in *kv.Decoder) ([]byte, error) {
 	txn := in.Txn()
-	if err := s.admit(in, txn.Map, txn.Writes()); err != nil {
-		return b, err
+	if err := s.authorize(in, txn.Map, txn.Writes()); err != nil {
+		return nil, err
 	}
 	if txn.Restores() {
 		if err := s.requireAdmin(); err != nil {
-			return b, err
+			return nil, err
 		}
 	}
 	txn.ID = txn.ID.ChosenBy(access.ClientOf(s.ctx))
 	res, err := service.Txn(s.ctx, txn)
 	if err != nil {
-		return b, err
+		return nil, err
 	}
-	return kv.AppendResult(b, res), nil
+	return encodeResult(s, res, kv.AppendResult)
 }
 
-func (s *serverCall) executeRange(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+func (s *serverCall) executeRange(service kv.Service, in *kv.Decoder) ([]byte, error) {
 	req := in.Range()
-	if err := s.admit(in, req.Map, false); err != nil {
-		return b, err
+	if err := s.authorize(in, req.Map, false); err != nil {
+		return nil, err
 	}
 	if req.Source == kv.FromStage {
 		if err := s.requireAdmin(); err != nil {
-			return b, err
+			return nil, err
 		}
 	}
 	res, err := service.Range(s.ctx, req)
 	if err != nil {
-		return b, err
+		return nil, err
 	}
-	b = kv.AppendPage(b, res)
-	res.Close()
-	return b, nil
+	defer res.Close()
+	return encodeResult(s, res, kv.AppendPage)
 }
 
-func (s *serverCall) executeWatch(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+func (s *serverCall) executeWatch(service kv.Service, in *kv.Decoder) ([]byte, error) {
 	req := in.Watch()
 	longPoll := in.Byte() == 1
-	if err := s.admit(in, req.Map, false); err != nil {
-		return b, err
+	if err := s.authorize(in, req.Map, false); err != nil {
+		return nil, err
 	}
-	return appendEvents(s.ctx, b, service, req, longPoll)
+	return encodeEvents(s.ctx, s.grow, service, req, longPoll)
 }
 
-func (s *serverCall) executeLease(b []byte, service kv.Service, in *kv.Decoder) ([]byte, error) {
+func (s *serverCall) executeLease(service kv.Service, in *kv.Decoder) ([]byte, error) {
 	req := in.LeaseRequest()
-	if err := s.admit(in, req.Map, req.Renew); err != nil {
-		return b, err
+	if err := s.authorize(in, req.Map, req.Renew); err != nil {
+		return nil, err
 	}
 	res, err := service.Lease(s.ctx, req)
 	if err != nil {
-		return b, err
+		return nil, err
 	}
-	return kv.AppendLeases(b, res), nil
+	return encodeResult(s, res, kv.AppendLeases)
 }
 
-// admit returns nil if the whole body was decoded without an error, and authorize allows the call.
-func (s *serverCall) admit(in *kv.Decoder, id protocol.MapID, write bool) error {
-	if err := in.End(); err != nil {
+// authorize checks that the whole body was decoded, and that the call's user may read or write a map. It replaces s.ctx
+// by a context that ends if the user loses the right.
+func (s *serverCall) authorize(in *kv.Decoder, id protocol.MapID, write bool) error {
+	switch err := in.End(); {
+	case errors.Is(err, kv.ErrMalformed):
 		return unreadableCallError(err)
+	case err != nil:
+		return err
 	}
-	return s.authorize(id, write)
-}
-
-// authorize checks that the call's user may read or write a map, and counts the call against the user's limit. It
-// replaces s.ctx by a context that has the user, and that ends if the user loses the right.
-func (s *serverCall) authorize(id protocol.MapID, write bool) error {
-	ctx, err := access.WithForwardedUser(s.ctx, s.head.user)
+	ctx, end, err := s.conn.server.services.Users.Enter(s.ctx, id, write)
 	if err != nil {
 		return err
 	}
-	client, userCalls := access.ClientOf(ctx), &s.conn.server.userCalls
-	if err := userCalls.Acquire(client); err != nil {
-		return err
-	}
-	ctx, end, err := s.conn.server.services.Users.Enter(ctx, id, write)
-	if err != nil {
-		userCalls.Release(client)
-		return err
-	}
-	s.ctx = ctx
-	s.endForUser = func() {
-		end()
-		userCalls.Release(client)
-	}
+	s.ctx, s.endForUser, s.writes = ctx, end, write
 	return nil
 }
 
@@ -235,29 +290,24 @@ func (s *serverCall) requireAdmin() error {
 
 // sendAnswer sends the answer that follows the first partHeader bytes of b, and ends the call. A small answer is sent
 // at once. So is one that fits into a frame, unless too many of those are queued. Any other answer is long: it is
-// charged to the budget and announced, and the worker waits until the client fetches it.
+// announced, and the worker waits until the client fetches it.
 func (s *serverCall) sendAnswer(b []byte) {
 	conn, size := s.conn, len(b)-partHeader
-	defer conn.unregister(s)
-	if size <= maxSmallAnswer || (size <= maxPart && conn.out.reserve(size)) {
-		s.sendShort(b)
+	if size <= smallAnswer || (size <= maxPart && conn.out.reserve(size)) {
+		sealLastFrame(b, s.number)
+		s.sendFinal(b)
+		conn.server.recycle(b)
 		return
 	}
 	if size > MaxAnswer {
 		s.sendError(fmt.Errorf("the answer has %d bytes: at most %d can be sent", size, MaxAnswer))
 		return
 	}
-	memory := conn.server.budget.Memory()
-	if !memory.TryAcquire(s.ctx, int64(cap(b))) {
-		err := problem.RetryLater(problem.Overloaded,
-			"the requests under way take all the memory that there is for long answers")
-		if s.head.method == methodTxn {
-			err.Code = problem.OutcomeUnknown // The transaction was executed, and Overloaded would deny that.
-		}
-		s.sendError(err)
-		return
+	if held := s.charge.Held(quota.Bytes); int64(cap(b)) > held+held/4 { // A reused buffer can be much too large.
+		reused := b
+		b = slices.Clone(b)
+		conn.server.recycle(reused)
 	}
-	defer memory.Release()
 
 	conn.out.add(longFrame(s.number, size))
 	timeout := time.NewTimer(fetchTimeout)
@@ -267,6 +317,7 @@ func (s *serverCall) sendAnswer(b []byte) {
 	case <-s.fetched:
 		conn.release(s)
 		if conn.out.sendBody(&s.longAnswer, b[partHeader:]) {
+			conn.server.recycle(b)
 			return
 		}
 	case <-s.ctx.Done():
@@ -275,34 +326,49 @@ func (s *serverCall) sendAnswer(b []byte) {
 		conn.release(s)
 		reason = "it was not read"
 	}
-	conn.out.add(reasonFrame(frameAbort, s.number, reason))
+	s.charge.ShrinkTo(quota.Bytes, smallAnswer)
+	conn.out.addCharged(reasonFrame(frameAbort, s.number, reason), &s.charge)
 }
 
-// sendShort sends an answer as one final frame. It writes the frame's header into the first partHeader bytes of b.
-func (s *serverCall) sendShort(b []byte) {
-	frame.AppendHeader(b[:0], frameLast, 0, len(b)-frame.HeaderSize)
-	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], s.number)
+// sendFinal ends the call with a final frame, and hands the charge to the outbox.
+func (s *serverCall) sendFinal(final []byte) {
 	s.conn.release(s)
 	if s.conn.inFlight.Load() > 0 {
-		s.conn.out.add(b) // The answers to other calls may share the write.
+		s.conn.out.addCharged(final, &s.charge) // The answers to other calls may share the write.
 		return
 	}
-	s.conn.out.addLoneAnswer(b)
+	s.conn.out.addLoneAnswer(final, &s.charge)
 }
 
-// sendError sends err in place of an answer that cannot be sent.
+// sendError ends the call with err. A lack of room is a refusal, unless that would deny a write.
 func (s *serverCall) sendError(err error) {
-	s.sendShort(appendErrorAnswer(make([]byte, partHeader), err))
+	if _, noRoom := errors.AsType[noRoomError](err); noRoom && !s.writes {
+		s.sendFinal(reasonFrame(frameNoMemory, s.number, err.Error()))
+		return
+	}
+	final := errorFrame(s.number, err)
+	if s.hold(int64(len(final))) != nil {
+		short := *codedError(err)
+		short.Detail = problem.Head(short.Detail, smallAnswer/2)
+		final = errorFrame(s.number, &short)
+	}
+	s.sendFinal(final)
 }
 
-// appendErrorAnswer appends err as an answer. An error without a code says nothing about whether the call was executed,
-// so it gets the code outcome_unknown.
-func appendErrorAnswer(b []byte, err error) []byte {
-	coded, ok := errors.AsType[*problem.Error](err)
-	if !ok {
-		coded = &problem.Error{Code: problem.OutcomeUnknown, Detail: err.Error()}
+// errorFrame returns the final frame that has err as the answer to a call.
+func errorFrame(number uint64, err error) []byte {
+	b := kv.AppendError(append(make([]byte, partHeader), answerError), codedError(err))
+	sealLastFrame(b, number)
+	return b
+}
+
+// codedError returns err with a code. An error without one says nothing about whether the call was executed, so it gets
+// the code outcome_unknown.
+func codedError(err error) *problem.Error {
+	if coded, ok := errors.AsType[*problem.Error](err); ok {
+		return coded
 	}
-	return kv.AppendError(append(b, answerError), coded)
+	return &problem.Error{Code: problem.OutcomeUnknown, Detail: err.Error()}
 }
 
 // unreadableCallError returns the answer to a call whose body cannot be decoded.

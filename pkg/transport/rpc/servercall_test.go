@@ -95,7 +95,7 @@ func TestAnswerThatIsNotFetched(t *testing.T) {
 		size, err := parseLongSize(payload)
 		require.NoError(t, err)
 		require.Greater(t, size, kv.MaxValue)
-		require.GreaterOrEqual(t, f.memory.Used(), int64(size))
+		require.GreaterOrEqual(t, f.memory.Used(quota.Bytes), int64(size))
 		start := time.Now()
 		for got != frameAbort {
 			got, payload = p.read()
@@ -106,7 +106,7 @@ func TestAnswerThatIsNotFetched(t *testing.T) {
 		require.Equal(t, fetchTimeout, time.Since(start))
 		require.Contains(t, string(payload), "it was not read")
 		synctest.Wait()
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -134,12 +134,10 @@ func TestLongAnswerNeedsMemory(t *testing.T) {
 		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
 			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(kv.MaxValue)}}}, nil
 		}
-		const most = fixtureBudget * 3 / 4 // that large requests may take
-		other := f.own.Memory()
-		require.True(t, other.TryAcquire(t.Context(), most))
+		other := f.take(f.own, largeBytes)
 		_, err := f.all()
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-		time.AfterFunc(quota.AcquireTimeout/2, other.Release)
+		time.AfterFunc(quota.WaitTimeout/2, other.Release)
 		res, err := f.all()
 		require.NoError(t, err)
 		res.Close()
@@ -162,7 +160,7 @@ func TestAnswerThatIsFetchedAndCancelled(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -176,10 +174,10 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// grown returns what the bubble keeps since before, without what the budgets have of it.
+// grown returns what the bubble keeps since before, without what the ledgers have of it.
 func (f *fixture) grown(before int64) int64 {
 	synctest.Wait()
-	return heap() - before - f.own.Used() - f.memory.Used()
+	return heap() - before - f.own.Used(quota.Bytes) - f.memory.Used(quota.Bytes)
 }
 
 // large has reads and transactions answered with the same entry of so many bytes, several times.
@@ -194,8 +192,8 @@ func (f *fixture) large(size, times int) {
 	}
 }
 
-// Beside the budgets, a reader that waits takes at most a part at each end.
-func TestReadersThatWaitTakeTheBudget(t *testing.T) {
+// Beside its charge, a reader that waits takes at most a part at each end.
+func TestReadersThatWaitAreCharged(t *testing.T) {
 	const readers = 30
 	for _, values := range []int{1, 8} {
 		play(t, func(t *testing.T, f *fixture) {
@@ -239,8 +237,8 @@ func TestKeysDoNotKeepValues(t *testing.T) {
 	})
 }
 
-// A write under way takes the budget of the server, and nothing at the client, which has sent it.
-func TestWritesUnderWayTakeTheBudget(t *testing.T) {
+// A write under way is charged at the server, and takes nothing at the client, which has sent it.
+func TestWritesUnderWayAreCharged(t *testing.T) {
 	const writes = 30
 	play(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
@@ -261,7 +259,7 @@ func TestWritesUnderWayTakeTheBudget(t *testing.T) {
 
 // The same for answers that a client has asked for and does not read: long ones, and many
 // short ones.
-func TestAnswersThatNobodyReadsTakeTheBudget(t *testing.T) {
+func TestAnswersThatNobodyReadsAreCharged(t *testing.T) {
 	for name, tc := range map[string]struct{ calls, size, times int }{
 		"long":  {20, 256 << 10, 8},
 		"short": {2000, 60 << 10, 1},
@@ -285,14 +283,12 @@ func TestAnswersThatNobodyReadsTakeTheBudget(t *testing.T) {
 func TestNoMemoryForTheAnswerToATransaction(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
 		f.large(kv.MaxValue, 1)
-		other := f.memory.Memory()
-		require.True(t, other.TryAcquire(t.Context(), fixtureBudget*3/4))
-		_, err := f.Txn(t.Context(), &kv.Txn{})
+		other := f.take(f.memory, largeBytes)
+		_, err := f.Txn(t.Context(), writing("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		other.Release()
-		other = f.own.Memory()
-		require.True(t, other.TryAcquire(t.Context(), fixtureBudget*3/4))
-		_, err = f.Txn(t.Context(), &kv.Txn{})
+		other = f.take(f.own, largeBytes)
+		_, err = f.Txn(t.Context(), writing("k", "v"))
 		require.ErrorIs(t, err, ErrLost)
 		require.Empty(t, problem.CodeOf(err))
 		other.Release()
@@ -321,7 +317,7 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 			}
 		}
 		require.Equal(t, web.BodyTimeout, time.Since(sent))
-		require.Zero(t, f.memory.Used())
+		require.Zero(t, f.memory.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -338,6 +334,6 @@ func TestPagesLeaveRoomForSmallRequests(t *testing.T) {
 			}
 			defer res.Close()
 		}
-		require.LessOrEqual(t, f.own.Used(), int64(fixtureBudget*3/4))
+		require.LessOrEqual(t, f.own.Used(quota.Bytes), int64(largeBytes))
 	})
 }

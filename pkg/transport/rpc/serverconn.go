@@ -6,22 +6,24 @@ import (
 	"fmt"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/web"
 )
 
-// maxIdleWorkers is how many workers of a connection are kept while they have nothing to do.
-const maxIdleWorkers = 128
+// maxCallers is how many callers a connection remembers. When one more comes, it forgets all. That costs only time.
+const maxCallers = 256
 
 // serverConn is the server's end of a connection. [conn] explains the goroutines, the flow control and the locks.
 //
 // A call passes through these steps:
 //
-//  1. The reader registers it, and collects its body. Until the body is complete, the call can be dropped unexecuted:
-//     if memory is lacking, if the rest comes too late, or if the client cancels.
+//  1. The reader registers it, charges it to its caller, and collects its body. Until the body is complete, the call can
+//     be dropped unexecuted: if the account is full, if the caller may not read the map, if the rest comes too late, or
+//     if the client cancels.
 //  2. The reader starts it on a worker, which executes it and sends the answer. A cancellation now only ends the
 //     handler's context and stops a long answer. The worker still sends the final frame.
 //  3. The worker releases it before it queues the final frame. The client may send another call as soon as it has that
@@ -29,11 +31,10 @@ const maxIdleWorkers = 128
 //  4. The worker unregisters it afterwards. Until then a frameCancel must find the call, to stop a long answer.
 type serverConn struct {
 	conn
-	server      *Server
-	ctx         context.Context // the parent of the handlers' contexts; ends with the connection
-	workers     sync.WaitGroup
-	work        chan *serverCall // unbuffered, so a send succeeds only if a worker is idle
-	idleWorkers atomic.Int32
+	server  *Server
+	ctx     context.Context    // the parent of the handlers' contexts; ends with the connection
+	running sync.WaitGroup     // counts the calls that workers have
+	callers map[string]*caller // by the user that a head names; only the reader uses this field
 
 	mu            sync.Mutex             // guards the fields below
 	opened        bool                   // the upgrade has succeeded, and conn is initialized
@@ -43,10 +44,16 @@ type serverConn struct {
 	bytesInFlight int                    // announced for the bodies of those calls
 }
 
+// caller is the owner of calls on a connection. A member's connection has one for each user whose requests it forwards.
+type caller struct {
+	ctx     context.Context // has the user, and names the account for the services
+	account quota.Account
+}
+
 // newServerConn returns a connection without a socket. The server registers it before the upgrade, so that a shutdown
 // cannot miss it.
 func newServerConn(ctx context.Context, s *Server) *serverConn {
-	return &serverConn{server: s, ctx: ctx, calls: map[uint64]*serverCall{}, work: make(chan *serverCall)}
+	return &serverConn{server: s, ctx: ctx, calls: map[uint64]*serverCall{}, callers: map[string]*caller{}}
 }
 
 // open gives the connection its socket, after the upgrade.
@@ -54,6 +61,7 @@ func (s *serverConn) open(socket net.Conn, in *bufio.Reader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conn = newConn(socket, in, s.server.stop)
+	s.afterFrame = s.out.awaitRoom
 	s.opened = true
 	if s.draining {
 		s.sendGoAway()
@@ -119,12 +127,41 @@ func (s *serverConn) handleCall(number uint64, payload []byte) error {
 	if registered, err := s.register(call); !registered {
 		return err
 	}
-	if call.complete {
-		s.start(call)
-	} else {
-		s.appendBody(call, body)
+	who, err := s.callerNamed(head.user)
+	if err != nil {
+		s.drop(call, errorFrame(number, err))
+		return nil
 	}
+	if err := call.admit(who); err != nil {
+		s.drop(call, reasonFrame(frameNoMemory, number, err.Error()))
+		return nil
+	}
+	s.appendBody(call, body)
 	return nil
+}
+
+// callerNamed returns the caller of a call whose head names user. The error says that the peer may not name one.
+func (s *serverConn) callerNamed(user string) (*caller, error) {
+	if known := s.callers[user]; known != nil {
+		return known, nil
+	}
+	ctx, err := access.WithForwardedUser(s.ctx, user)
+	if err != nil {
+		return nil, err
+	}
+	owner := access.CallerOf(ctx)
+	if !access.PeerOf(ctx).Encrypted {
+		owner.Kind = quota.Relay // A monitor that forwards the requests of many clients looks like one client.
+	}
+	if len(s.callers) >= maxCallers {
+		clear(s.callers)
+	}
+	// The services do not get the address. It may be that of a member, and would then replace the client in ids.
+	s.callers[user] = &caller{
+		ctx:     access.WithCaller(access.WithAddress(ctx, ""), owner),
+		account: s.server.ledger.Account(owner).ForConnection(),
+	}
+	return s.callers[user], nil
 }
 
 // handleMore processes a part of a body. It ignores a part for a call that was refused or has ended. It also ignores
@@ -150,9 +187,7 @@ func (s *serverConn) handleCancel(number uint64) {
 		call.cancel()
 		s.out.dropBody(&call.longAnswer)
 	default:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.dropIncomplete(call, frameAbort, "")
+		s.drop(call, reasonFrame(frameAbort, number, ""))
 	}
 }
 
@@ -192,12 +227,12 @@ func (s *serverConn) appendBody(call *serverCall, data []byte) {
 		s.mu.Unlock()
 		return
 	}
-	if !call.growBody(call.body.Len() + len(data)) {
-		s.dropIncomplete(call, frameNoMemory, "the requests under way take all the memory that there is for them")
+	call.appendBody(data)
+	if err := call.checkReader(); err != nil {
+		s.dropLocked(call, errorFrame(call.number, err))
 		s.mu.Unlock()
 		return
 	}
-	call.body.Write(data)
 	call.complete = call.body.Len() == call.head.length
 	if !call.complete {
 		s.resetBodyTimer(call)
@@ -219,14 +254,18 @@ func (s *serverConn) resetBodyTimer(call *serverCall) {
 	}
 	call.bodyDeadline = time.Now().Add(web.BodyTimeout + time.Duration(call.head.length)*time.Second/web.MinBodyRate)
 	call.bodyTimer = time.AfterFunc(web.BodyTimeout, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.dropIncomplete(call, frameRefuse, "the rest of the call did not come in time")
+		s.drop(call, reasonFrame(frameRefuse, call.number, "the rest of the call did not come in time"))
 	})
 }
 
-// dropIncomplete ends a call with a final frame of type t, unless the call is complete or has ended. mu must be held.
-func (s *serverConn) dropIncomplete(call *serverCall, t frame.Type, reason string) {
+// drop ends a call with a final frame, unless the call is complete or has ended.
+func (s *serverConn) drop(call *serverCall, final []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropLocked(call, final)
+}
+
+func (s *serverConn) dropLocked(call *serverCall, final []byte) {
 	if s.calls[call.number] != call || call.complete {
 		return
 	}
@@ -235,7 +274,8 @@ func (s *serverConn) dropIncomplete(call *serverCall, t frame.Type, reason strin
 	}
 	s.releaseLocked(call)
 	delete(s.calls, call.number)
-	s.out.add(reasonFrame(t, call.number, reason))
+	call.charge.Release()
+	s.out.add(final)
 }
 
 // dropAllIncomplete frees the memory and the timers of the calls that are left when the connection and its workers have
@@ -244,45 +284,24 @@ func (s *serverConn) dropAllIncomplete() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, call := range s.calls {
-		s.dropIncomplete(call, frameAbort, "")
+		s.dropLocked(call, nil)
 	}
 }
 
-// start hands a complete call to an idle worker, or to a new one. Only the reader calls it.
+// start hands a complete call to a worker. Only the reader calls it.
 func (s *serverConn) start(call *serverCall) {
 	call.started = true
 	if call.head.timeout > 0 {
-		call.ctx, call.cancel = context.WithDeadline(s.ctx, call.arrivedAt.Add(call.head.timeout))
+		call.ctx, call.cancel = context.WithDeadline(call.ctx, call.arrivedAt.Add(call.head.timeout))
 	} else {
-		call.ctx, call.cancel = context.WithCancel(s.ctx)
+		call.ctx, call.cancel = context.WithCancel(call.ctx)
 	}
-	select {
-	case s.work <- call:
-	default:
-		s.workers.Go(func() { s.runWorker(call) })
-	}
+	s.running.Add(1)
+	s.server.start(call)
 }
 
-// runWorker runs one call after the other, until the connection ends or enough other workers are idle. Workers are
-// reused because a new goroutine for each call would have to grow its stack each time.
-func (s *serverConn) runWorker(call *serverCall) {
-	for {
-		call.run()
-		if s.idleWorkers.Add(1) > maxIdleWorkers {
-			s.idleWorkers.Add(-1)
-			return
-		}
-		select {
-		case call = <-s.work:
-			s.idleWorkers.Add(-1)
-		case <-s.ctx.Done():
-			return
-		}
-	}
-}
-
-// release stops counting a call against the limits of the connection, and returns the memory of its body to the budget.
-// It must be called before the final frame is queued.
+// release stops counting a call against the limits of the connection. It must be called before the final frame is
+// queued.
 func (s *serverConn) release(call *serverCall) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -290,7 +309,6 @@ func (s *serverConn) release(call *serverCall) {
 }
 
 func (s *serverConn) releaseLocked(call *serverCall) {
-	call.memory.Release()
 	s.callCount--
 	s.bytesInFlight -= call.head.length
 	s.inFlight.Add(-1)

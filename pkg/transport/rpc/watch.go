@@ -28,7 +28,7 @@ type watcher struct {
 	client   *Client
 	request  kv.WatchRequest // asks for what follows the buffered events
 	buffered []kv.Event      // received, and not yet returned by Next
-	answer   answer          // has the memory of the buffered events
+	answer   *answer         // has the charge of the buffered events; may be nil
 	pending  chan pollResult // receives the result of the poll in flight; nil if there is none
 	ctx      context.Context // of the polls; cancelled by Close
 	cancel   context.CancelFunc
@@ -36,7 +36,7 @@ type watcher struct {
 
 // pollResult is the decoded answer to a poll, or its error.
 type pollResult struct {
-	answer answer
+	answer *answer
 	events []kv.Event
 	err    error
 }
@@ -81,7 +81,8 @@ func (w *watcher) Close() {
 // awaitPoll starts a poll unless one is in flight, and waits for its result, at most for quiet.
 func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
 	if w.pending == nil {
-		w.answer.release()
+		w.answer.release() // The poll may need this room.
+		w.answer = nil
 		pending := make(chan pollResult, 1)
 		w.pending = pending
 		go func() { pending <- w.poll(w.ctx, true) }()
@@ -117,19 +118,7 @@ func (w *watcher) poll(ctx context.Context, longPoll bool) (res pollResult) {
 			return append(b, 0)
 		},
 	}
-	res.answer, res.err = w.client.callBudgeted(ctx, spec)
-	if res.err != nil {
-		return res
-	}
-	res.events, res.err = decodeAll(w.client, res.answer.text, func(d *kv.Decoder) (events []kv.Event) {
-		for d.More() {
-			events = append(events, d.Event())
-		}
-		return events
-	})
-	if res.err != nil {
-		res.answer.release()
-	}
+	res.events, res.answer, res.err = callAndKeep(ctx, w.client, spec, (*kv.Decoder).Events)
 	return res
 }
 
@@ -142,12 +131,14 @@ func (w *watcher) accept(res *pollResult) {
 	}
 }
 
-// appendEvents is the server's side of a poll. It opens a watch, appends at most a page of its events to b, and closes
-// the watch again. With longPoll, it first waits for a change or a newer revision.
-func appendEvents(ctx context.Context, b []byte, s kv.Service, req *kv.WatchRequest, longPoll bool) ([]byte, error) {
+// encodeEvents is the server's side of a poll. It opens a watch, encodes at most a page of its events, and closes the
+// watch again. With longPoll, it first waits for a change or a newer revision. grow is [serverCall.grow].
+func encodeEvents(
+	ctx context.Context, grow func([]byte, int) ([]byte, error), s kv.Service, req *kv.WatchRequest, longPoll bool,
+) ([]byte, error) {
 	events, err := s.Watch(ctx, req)
 	if err != nil {
-		return b, err
+		return nil, err
 	}
 	defer events.Close()
 	quiet, deadline := time.Duration(0), time.Now()
@@ -159,19 +150,29 @@ func appendEvents(ctx context.Context, b []byte, s kv.Service, req *kv.WatchRequ
 		event, err = events.Next(ctx, quiet)
 	}
 	if err != nil {
-		return b, err
+		return nil, err
 	}
 
+	b, err := grow(nil, 0) // A poll that waits has no buffer.
+	if err != nil {
+		return nil, err
+	}
 	start, bytesLeft := len(b), kv.PageBytes
 	position := *req
 	for err == nil && position.Take(&event) {
 		part, rest := event.Cut(bytesLeft)
-		before := len(b)
-		b = kv.AppendEvent(b, &part)
-		bytesLeft -= len(b) - before
-		if bytesLeft < 0 && before > start {
-			return b[:before], nil // The event does not fit, and is left to the next poll.
+		size, first := part.Size(), len(b) == start
+		if size > bytesLeft && !first {
+			break // The event does not fit, and is left to the next poll.
 		}
+		if b, err = grow(b, size); err != nil {
+			if first {
+				return nil, err
+			}
+			break
+		}
+		b = kv.AppendEvent(b, &part)
+		bytesLeft = kv.PageBytes - (len(b) - start)
 		if bytesLeft <= 0 || len(rest.Entries) > 0 {
 			break
 		}

@@ -183,9 +183,7 @@ func TestWatchOfALargeDeletion(t *testing.T) {
 // the wait.
 func TestWatchWaitsForMemory(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
-		const most = fixtureBudget * 3 / 4 // that large requests may take
-		other := f.own.Memory()
-		require.True(t, other.TryAcquire(t.Context(), most))
+		other := f.take(f.own, largeBytes)
 		for _, room := range []bool{false, true} {
 			changes := f.follow()
 			ctx, cancel := context.WithCancel(t.Context())
@@ -193,7 +191,7 @@ func TestWatchWaitsForMemory(t *testing.T) {
 			require.NoError(t, err)
 			cancel()
 			changes.add(putAt(5, kv.MaxValue), nil)
-			e, err := w.Next(t.Context(), quota.AcquireTimeout/2)
+			e, err := w.Next(t.Context(), quota.WaitTimeout/2)
 			require.NoError(t, err)
 			require.Empty(t, e.Entries)
 			if room {
@@ -218,7 +216,8 @@ func TestEventsThatAreAnsweredTogether(t *testing.T) {
 		for at := range kv.Revision(100) {
 			changes.add(putAt(3+at, 10_000), nil)
 		}
-		b, err := appendEvents(t.Context(), nil, f.service, &w, false)
+		grow := func(b []byte, _ int) ([]byte, error) { return b, nil }
+		b, err := encodeEvents(t.Context(), grow, f.service, &w, false)
 		require.NoError(t, err)
 		require.Greater(t, len(b), kv.PageBytes/2)
 		require.LessOrEqual(t, len(b), kv.PageBytes)

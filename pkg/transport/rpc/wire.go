@@ -24,7 +24,7 @@ const (
 	frameLast     // Final. Has a short answer, or the last part of a long one.
 	frameAbort    // Final. The answer stays incomplete, for the reason given.
 	frameRefuse   // Final. The call was not executed, for the reason given.
-	frameNoMemory // Final. Like frameRefuse, but the reason is a lack of memory, which may pass.
+	frameNoMemory // Final. Like frameRefuse, but the caller's account is full, which may pass.
 	frameGoAway   // Without a number. The client must begin no more calls on this connection.
 
 	// Either end sends these. They have no number.
@@ -81,6 +81,12 @@ func sealCallFrame(b []byte, t frame.Type, number uint64, headEnd int) {
 	frame.AppendHeader(b[:0], t, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
 	binary.LittleEndian.PutUint32(b[partHeader:], uint32(headEnd-headOffset))
+}
+
+// sealLastFrame makes b a frameLast. It writes the header and the number into the first partHeader bytes.
+func sealLastFrame(b []byte, number uint64) {
+	frame.AppendHeader(b[:0], frameLast, 0, len(b)-frame.HeaderSize)
+	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
 }
 
 // appendPart appends a frame whose payload is a call's number and data.

@@ -1,0 +1,71 @@
+package reroute
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/rpc"
+)
+
+// slowDisk is a node whose writes take 200 ms.
+type slowDisk struct{ kv.Service }
+
+// Txn implements [kv.Service].
+func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
+	return &kv.TxnResult{Header: kv.Header{Seq: 1}}, wait(ctx, 200*time.Millisecond)
+}
+
+// Three times as many goroutines as the account allows write for longer than the hold. They begin without a primary.
+func TestRequestsOfAFullAccountTakeTurns(t *testing.T) {
+	limits := quota.LimitsFor(testsize.Choose[int64](2<<20, 32<<20), 1024)
+	var net *memnet.Net
+	play(t, func(_ *fixture, o *Options) {
+		net = memnet.New(1)
+		o.Connect, o.Dial = nil, net.Host("client").Dial
+	}, func(t *testing.T, f *fixture) {
+		defer net.Close()
+		ln, err := net.Host("a").Listen(t.Context(), "a:80")
+		require.NoError(t, err)
+		serves := func(context.Context, protocol.MapID, bool) error { return nil }
+		calls := rpc.NewServer(rpc.Services{Local: slowDisk{}, Serves: serves}, quota.NewLedger(limits, access.CallerOf), zerolog.Nop())
+		srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
+		var serving, writers sync.WaitGroup
+		serving.Go(func() { _ = srv.Serve(ln) })
+		defer serving.Wait()
+		defer srv.Close()
+		defer calls.Close()
+		defer f.names("")
+
+		f.names("")
+		time.AfterFunc(time.Second, func() { f.moves("a") })
+		var failure atomic.Value
+		end := time.Now().Add(DefaultHold + 2*time.Second)
+		for range limits.Clients[quota.Calls] * 9 / 4 {
+			writers.Go(func() {
+				for time.Now().Before(end) {
+					if _, err := f.put("v"); err != nil {
+						failure.Store(fmt.Sprint(err))
+					}
+				}
+			})
+		}
+		writers.Wait()
+		require.Nil(t, failure.Load())
+		require.Zero(t, f.backlog.length.Load())
+		require.Empty(t, f.backlog.users)
+	})
+}

@@ -1,0 +1,241 @@
+package rpc
+
+import (
+	"context"
+	"encoding/binary"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/frame"
+)
+
+func smallMachine() *quota.Ledger {
+	return quota.NewLedger(quota.LimitsFor(256<<20, 1024), access.CallerOf)
+}
+
+// playMember is play between two members on small machines. The users ann and ben may write to the map 0 only. as returns
+// the context of a user's request.
+func playMember(t *testing.T, fn func(t *testing.T, f *fixture, as func(user string) context.Context)) {
+	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
+	users, only := new(access.Users), new(protocol.MapID)
+	users.Set(protocol.Users{Version: 1, List: []protocol.User{
+		{Name: "ann", Can: protocol.MayWrite, Map: only}, {Name: "ben", Can: protocol.MayWrite, Map: only},
+	}})
+	perform(t, func(f *fixture) http.Handler {
+		f.own, f.memory = smallMachine(), smallMachine()
+		f.server = NewServer(Services{Local: f.service, Serves: f.service.Serves, Users: users}, f.memory, zerolog.Nop())
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), member)))
+		})
+	}, func(t *testing.T, f *fixture) {
+		f.connect(1)
+		fn(t, f, func(user string) context.Context {
+			ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), member), user)
+			require.NoError(t, err)
+			return ctx
+		})
+	})
+}
+
+func TestOneUserLeavesRoomOnASharedConnection(t *testing.T) {
+	for name, tc := range map[string]struct{ size, fit int }{
+		"calls": {1, 1024},
+		"bytes": {1 << 20, 27},
+	} {
+		t.Run(name, func(t *testing.T) {
+			playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+				stuck := f.service.stick()
+				for range tc.fit {
+					go func() { _ = f.put(as("ann"), "stuck", pattern(tc.size)) }()
+				}
+				synctest.Wait()
+				require.EqualValues(t, tc.fit, stuck.Load())
+				err := f.put(as("ann"), "k", pattern(tc.size))
+				require.ErrorIs(t, err, ErrNotSent)
+				require.ErrorIs(t, err, ErrNoMemory)
+				require.ErrorContains(t, err, "user ann has")
+				require.NoError(t, f.put(as("ben"), "k", pattern(tc.size)))
+				require.NoError(t, f.put(as(protocol.RootUser), "k", pattern(tc.size)))
+				require.NoError(t, f.Serves(t.Context()))
+			})
+		})
+	}
+}
+
+func TestPollsAreChargedAsWatches(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.follow()
+		for i := range 4 { // The caller may have three.
+			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+			if i == 3 {
+				require.ErrorIs(t, err, ErrNoMemory)
+				break
+			}
+			require.NoError(t, err)
+			defer w.Close()
+			synctest.Wait()
+			_, err = w.Next(t.Context(), time.Millisecond)
+			require.NoError(t, err)
+		}
+		require.NoError(t, f.put(t.Context(), "k", "v"))
+	})
+}
+
+func TestTheRightIsCheckedBeforeTheBodyHasArrived(t *testing.T) {
+	playMember(t, func(t *testing.T, f *fixture, _ func(string) context.Context) {
+		b := appendCallHead(beginCallFrame(nil), callHead{method: methodTxn, length: MaxCall, user: "ann"})
+		sealCallFrame(b, frameCall, 1, len(b))
+		p := f.peer()
+		defer p.conn.Close()
+		for _, part := range binary.AppendUvarint(nil, 1000) {
+			b = appendPart(b, frameMore, 1, []byte{part})
+		}
+		p.write(b)
+		got, payload := p.read()
+		require.Equal(t, frameLast, got)
+		require.Contains(t, string(payload), "user ann needs the right read")
+		require.Zero(t, f.memory.Used(quota.Bytes))
+	})
+}
+
+// reads returns a transaction of so many operations that are as small as possible.
+func reads(n int) *kv.Txn {
+	t := &kv.Txn{Then: make([]kv.Op, n)}
+	for i := range t.Then {
+		t.Then[i].Kind = kv.OpRange
+	}
+	return t
+}
+
+func TestWhatACallBecomesIsCharged(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		txn := reads(2000)
+		other := f.take(f.memory, largeBytes-100<<10)
+		_, err := f.Txn(t.Context(), txn)
+		require.ErrorIs(t, err, ErrNoMemory)
+		require.ErrorIs(t, err, ErrNotSent)
+		other.Release()
+
+		tiny := &series{entries: 1000, size: 1}
+		f.service.read = tiny.read
+		page, err := f.all()
+		require.NoError(t, err)
+		require.Greater(t, f.own.Used(quota.Bytes), int64(tiny.entries*50))
+		page.Close()
+	})
+}
+
+func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
+	testsize.FullOnly(t)
+	const most = kv.MaxTxn/40 - 1
+	nested := reads(most / 2)
+	for i := range nested.Then {
+		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
+	}
+	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+		answer := func(ops, entries, size int) *kv.TxnResult {
+			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
+			for i := range entries {
+				res.Ops[0].Entries = append(res.Ops[0].Entries, &kv.Entry{Key: strconv.Itoa(i), Value: pattern(size)})
+			}
+			return res
+		}
+		for _, tc := range []struct {
+			txn *kv.Txn
+			res *kv.TxnResult
+		}{
+			{reads(most), answer(most, 0, 0)},
+			{nested, answer(most/2, 0, 0)},
+			{reads(1), answer(1, kv.MaxRead/(kv.EntryCost+6), 0)},
+			{reads(1), answer(1, 8, 1<<20-100)},
+		} {
+			require.LessOrEqual(t, tc.txn.Size(), kv.MaxTxn)
+			f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return tc.res, nil }
+			_, err := f.Txn(as("ann"), tc.txn)
+			require.NoError(t, err)
+			synctest.Wait()
+		}
+		_, err := f.Txn(as("ann"), reads(most+1))
+		require.Equal(t, problem.TooLarge, problem.CodeOf(err))
+	})
+}
+
+// The account fills up at both ends while a write is executed.
+func TestTheAnswerToAWriteHasRoom(t *testing.T) {
+	for _, size := range []int{1, 20_000, 200_000} {
+		play(t, func(t *testing.T, f *fixture) {
+			server := f.memory.Charge(t.Context())
+			defer server.Release()
+			defer f.take(f.own, fixtureBytes).Release()
+			f.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
+				server.Overdraw(quota.Bytes, fixtureBytes)
+				return new(service).Txn(ctx, txn)
+			}
+			require.NoError(t, f.put(t.Context(), "k", pattern(size)))
+		})
+	}
+}
+
+func TestALongErrorIsCutIfItHasNoRoom(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		defer f.take(f.memory, fixtureBytes-2*smallAnswer).Release()
+		f.service.serves = func(context.Context, bool) error {
+			return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("x", problem.MaxDetail))
+		}
+		err := f.Serves(t.Context())
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+		require.Less(t, len(err.Error()), smallAnswer)
+	})
+}
+
+func TestAReadWithoutRoomForItsAnswerCanBeSentAgain(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		f.large(20_000, 1)
+		for _, ledger := range []*quota.Ledger{f.memory, f.own} {
+			other := f.take(ledger, fixtureBytes-4*smallAnswer)
+			_, err := f.all()
+			require.ErrorIs(t, err, ErrNoMemory)
+			other.Release()
+		}
+	})
+}
+
+// Whatever makes the server answer, a client that does not read is no longer read from, and is then disconnected.
+func TestAClientThatDoesNotReadMakesNothingGrow(t *testing.T) {
+	text := txnText(writing("k", "v"))
+	for name, next := range map[string]func(number uint64) []byte{
+		"pings": func(uint64) []byte { return frame.Append(nil, framePing, 0, nil) },
+		"voids": func(number uint64) []byte { return appendPart(nil, frameVoid, number, nil) },
+		"calls": func(number uint64) []byte { return callFrame(number, methodTxn, text, len(text)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, f *fixture) {
+				defer f.take(f.memory, fixtureBytes-100*smallAnswer).Release()
+				p := f.peer()
+				defer p.conn.Close()
+				f.net.SetLink("a", "b", memnet.Link{Buffer: 1 << 10})
+				f.net.SetLink("b", "a", memnet.Link{Buffer: 1})
+				var err error
+				for number := uint64(0); err == nil; number++ {
+					require.Less(t, number, uint64(4000))
+					_, err = p.conn.Write(next(number))
+					synctest.Wait()
+				}
+			})
+		})
+	}
+}
