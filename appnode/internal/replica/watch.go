@@ -12,9 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/access"
 )
 
 // This file has watches. They work in every role, because they read only the published state.
@@ -33,14 +31,12 @@ import (
 // at least up to scanned. Otherwise the notifier could have passed a change while the watcher was still busy with an
 // older state, and would never wake it for that change.
 //
+// The number of watchers has no limit here. Each protocol charges a watch to its caller's account before it opens one.
+//
 // The notifier's mutex guards scanned and the waiters. The history is read without this mutex or the core's lock. See
 // pkg/kv/DESIGN.md, section 5.
 
 const (
-	// maxWatchers bounds the watchers of one replica.
-	maxWatchers = 10_000
-	// maxWatchersPerClient bounds those of one client, through whichever processes its requests come.
-	maxWatchersPerClient = maxWatchers / 2
 	// After each pass, the notifier sleeps for minNotifyDelay, plus notifyDelayPerWatcher for each watcher that it
 	// has woken. So watchers take only a part of the CPU, and get the commits of that time together.
 	minNotifyDelay        = time.Millisecond
@@ -58,7 +54,6 @@ var errClosed = errors.New("the replica has ended")
 type watcher struct {
 	r       *Replica
 	request kv.WatchRequest // moves on with the events that are returned
-	client  string          // the client whose quota the watcher counts against
 	waiter  *waiter
 	found   []kv.Event // events that are read and not returned yet
 	// kept holds the memory of found, and of the event that the caller still has. Other watchers can share these
@@ -90,20 +85,15 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 	if err != nil {
 		return nil, err
 	}
-	client := access.ClientOf(ctx)
-	if err := r.published.notifier.limit.Acquire(client); err != nil {
-		return nil, err
-	}
 	waiter, err := r.published.notifier.join(w.Key, w.End, after)
 	if err != nil {
-		r.published.notifier.limit.Release(client)
 		return nil, r.watchError(err)
 	}
 	timer := time.NewTimer(0)
 	timer.Stop()
 	resumed := *w
 	resumed.Resumed = true
-	return &watcher{r: r, request: resumed, client: client, waiter: waiter, timer: timer}, nil
+	return &watcher{r: r, request: resumed, waiter: waiter, timer: timer}, nil
 }
 
 // watchError translates errClosed into an error with which the client goes on at another node.
@@ -173,7 +163,6 @@ func (w *watcher) collect(at kv.Revision) error {
 func (w *watcher) Close() {
 	w.timer.Stop()
 	w.r.published.notifier.leave(w.waiter)
-	w.r.published.notifier.limit.Release(w.client)
 }
 
 // notifier wakes the idle watchers whose keys have changed.
@@ -181,7 +170,6 @@ type notifier struct {
 	view     func() *store.View // returns the published state
 	dirty    wake.Bell          // rung when a new state is published
 	watchers atomic.Int32       // mirrors len(waiters), so that ring needs no lock
-	limit    quota.Limit        // bounds the watchers, in all and for each client
 
 	// mu guards the fields below, and seen and idle of each waiter. Nothing blocks under it.
 	mu      sync.Mutex
@@ -199,10 +187,7 @@ type waiter struct {
 }
 
 func newNotifier(view func() *store.View) *notifier {
-	return &notifier{
-		view: view, dirty: wake.NewBell(), waiters: map[*waiter]struct{}{},
-		limit: quota.Limit{Name: "watchers", Total: maxWatchers, PerClient: maxWatchersPerClient},
-	}
+	return &notifier{view: view, dirty: wake.NewBell(), waiters: map[*waiter]struct{}{}}
 }
 
 // ring reports that a new state is published. It never blocks.

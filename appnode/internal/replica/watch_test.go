@@ -17,7 +17,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
-	"understudy.example/pkg/transport/access"
 )
 
 func TestWatchShowsEveryChangeOnce(t *testing.T) {
@@ -485,26 +484,6 @@ func TestSlowWatchersShareTheirEvents(t *testing.T) {
 	})
 }
 
-func TestOneUserLeavesWatchersToOthers(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		watch := func(name string) error {
-			ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), name)
-			require.NoError(t, err)
-			w, err := a.replica.Watch(ctx, &kv.WatchRequest{Key: "k"})
-			if err == nil {
-				t.Cleanup(w.Close)
-			}
-			return err
-		}
-		for range maxWatchersPerClient {
-			require.NoError(t, watch("ann"))
-		}
-		require.ErrorContains(t, watch("ann"), "user ann has 5000 watchers: that is the most for one client")
-		require.NoError(t, watch("ben"))
-		require.NoError(t, watch(protocol.RootUser))
-	})
-}
-
 // notifierFixture is a map whose newest state a notifier sees.
 type notifierFixture struct {
 	*notifier
@@ -529,7 +508,7 @@ func (f *notifierFixture) write(t *testing.T, key string) {
 
 // However much is written, the watchers take only a part of the CPU.
 func TestPumpRests(t *testing.T) {
-	for watchers, most := range map[int]int{1: 996, 1000: 167, maxWatchers: 20} {
+	for watchers, most := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNotifierFixture()
 			var all []*waiter
@@ -616,26 +595,6 @@ func TestWatchersComeLate(t *testing.T) {
 	found, changes := n.findAffected()
 	require.Equal(t, []*waiter{w}, found)
 	require.Len(t, changes, 1)
-}
-
-func TestWatchersAreBounded(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		watch := func() (kv.Watcher, error) { return a.replica.Watch(t.Context(), &kv.WatchRequest{Key: "a"}) }
-		for range maxWatchers - 1 {
-			w, err := watch()
-			require.NoError(t, err)
-			t.Cleanup(w.Close)
-		}
-		last, err := watch()
-		require.NoError(t, err)
-		_, err = watch()
-		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-		require.ErrorContains(t, err, "there are 10000 watchers")
-		last.Close()
-		last, err = watch()
-		require.NoError(t, err)
-		last.Close()
-	})
 }
 
 func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
