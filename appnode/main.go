@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/spool"
 )
 
@@ -43,9 +44,12 @@ func parseOptions(args []string, stderr *spool.Writer) (server.Options, error) {
 			"It needs CAP_NET_ADMIN and CAP_NET_RAW")
 	fs.Int64Var(&o.MaxBytes, "max-bytes", o.MaxBytes,
 		"largest size of the map in memory, in bytes; beyond it writes are refused; 0 for no limit")
-	fs.Int64Var(&o.HistoryBytes, "history-bytes", o.HistoryBytes,
-		"memory for earlier states of all maps, in bytes; "+
-			"they can be read and watched for ten minutes, or until this is full")
+	flags.SizeVar(fs, &o.AllMapsBytes, "all-maps-bytes",
+		"largest `size` of all maps of this node together, such as 64MiB; beyond it writes are refused; "+
+			"0 for no limit (default: follows -memory)")
+	flags.SizeVar(fs, &o.HistoryBytes, "history-bytes",
+		"`size` of the memory for earlier states of all maps, such as 64MiB; "+
+			"they can be read and watched for ten minutes, or until this is full (default: follows -memory)")
 	fs.Int64Var(&o.SnapshotBytes, "snapshot-bytes", o.SnapshotBytes,
 		"bytes of journal between two snapshots; more if the map is larger")
 	if err := o.Parse(fs, "node", args, stderr); err != nil {

@@ -68,6 +68,7 @@ func nodeView(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.Node
 		Follower:       hb.Follower,
 		Requests:       hb.Requests,
 		Disk:           hb.Disk,
+		Memory:         hb.Memory,
 		Encryption:     hb.Encryption,
 		VirtualAddress: hb.VirtualAddress,
 	}

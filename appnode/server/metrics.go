@@ -21,6 +21,8 @@ var statusMetrics = []struct {
 	{"node_state", "1 for the node's state.", []string{"state"}},
 	{"disk_unsynced_seconds", "Age of the oldest write that the disk has not completed.", nil},
 	{"disk_full", "1 while the disk has no room for records.", nil},
+	{"all_maps_bytes", "Memory that all maps of this node take, as -all-maps-bytes counts it.", nil},
+	{"all_maps_limit_bytes", "The limit of -all-maps-bytes, or its default; absent if there is none.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
 	{"monitors_answering", "Monitors that answered this node's last heartbeat.", nil},
 	{"peer_up", "1 while this node reaches the peer.", []string{"peer"}},
@@ -123,6 +125,10 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	}
 	s.gauge("disk_unsynced_seconds", float64(hb.Disk.OldestUnsyncedMS)/1000)
 	s.gauge("disk_full", boolValue(hb.Disk.Full))
+	s.gauge("all_maps_bytes", float64(hb.Memory.Used))
+	if hb.Memory.Maps > 0 {
+		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
+	}
 	s.gauge("monitors", float64(s.n.monitors.countUsed()))
 	s.gauge("monitors_answering", float64(s.n.monitorsAnswering.Load()))
 	for name, sees := range hb.Sees {

@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"time"
 
-	"understudy.example/appnode/internal/replica"
 	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
@@ -32,7 +31,9 @@ type Options struct {
 	Fsync bool
 	// MaxBytes limits the memory of each map. 0 means no limit.
 	MaxBytes int64
-	// HistoryBytes limits the memory for the earlier states of all maps together.
+	// AllMapsBytes limits the memory of all maps together. 0 means no limit. It may be [FromMemory].
+	AllMapsBytes int64
+	// HistoryBytes limits the memory for the earlier states of all maps together. It may be [FromMemory].
 	HistoryBytes int64
 	// SnapshotBytes is how much a map's journal grows between two snapshots. It is at least 64 KiB.
 	SnapshotBytes int64
@@ -65,7 +66,8 @@ func DefaultOptions() Options {
 		Monitors:      []string{"127.0.0.1:8080"},
 		Priority:      protocol.DefaultPriority,
 		Fsync:         true,
-		HistoryBytes:  replica.DefaultHistoryBytes,
+		AllMapsBytes:  FromMemory,
+		HistoryBytes:  FromMemory,
 		SnapshotBytes: 64 << 20,
 		HandOff:       5 * time.Second,
 		Files:         disk.OS(),
@@ -85,7 +87,9 @@ func (o Options) Validate() error {
 		return errors.New("a node needs at least one monitor: -monitors host:port")
 	case o.Priority < 0 || o.Priority > 100:
 		return fmt.Errorf("priority %d is out of range: 0 (never promoted) to 100", o.Priority)
-	case o.HistoryBytes < 0:
+	case o.AllMapsBytes < 0 && o.AllMapsBytes != FromMemory:
+		return fmt.Errorf("all-maps-bytes %d is negative: 0 means no limit", o.AllMapsBytes)
+	case o.HistoryBytes < 0 && o.HistoryBytes != FromMemory:
 		return fmt.Errorf("history-bytes %d is negative", o.HistoryBytes)
 	case o.SnapshotBytes < 1<<16:
 		return fmt.Errorf("snapshot-bytes %d is too small: at least 65536", o.SnapshotBytes)

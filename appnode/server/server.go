@@ -10,6 +10,7 @@
 //     heartbeats a follower leaves out.
 //   - proposals.go sends the primaries' requests to change an in-sync set.
 //   - peers.go watches the other nodes. peers_follower.go says what differs if one of two is a follower.
+//   - memory.go has the limits for the maps, of this node and of the others.
 //   - requests.go connects the requests of clients with the replicas.
 //   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
 //   - handover.go hands the node's roles over before it stops.
@@ -64,6 +65,7 @@ const (
 //	heartbeats       node.sendHeartbeats     reports to each monitor, and applies the answers
 //	proposer         node.sendProposals      sends requests to change an in-sync set
 //	peers            peerWatcher.Run         polls the other nodes
+//	memory           node.trackMemoryLimits  learns and stores the limits of the other nodes
 //	members          node.informMembers      sends the registry's state to members that do not follow
 //	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
 //	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
@@ -158,6 +160,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	log := n.log
 	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Boot()).
 		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
+	o.LimitHeap()
+	storedLimits := n.loadMemoryLimits()
 
 	if err := n.open(); err != nil {
 		return err
@@ -177,6 +181,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("heartbeats", n.sendHeartbeats)
 	g.Go("proposer", n.sendProposals)
 	g.Go("peers", n.peers.Run)
+	g.Go("memory", func(ctx context.Context) error { return n.trackMemoryLimits(ctx, storedLimits) })
 	g.Go("members", n.informMembers)
 	g.Go("disk probe", n.probeDisk)
 	if virtual != nil {
@@ -209,7 +214,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 			DisableCompression: true,
 			DisableKeepAlives:  true,
 		})},
-		siblings:       replica.NewSiblings(o.HistoryBytes),
+		siblings:       replica.NewSiblings(o.memoryLimits()),
 		proposals:      newProposalQueue(),
 		users:          new(access.Users),
 		servingChanged: wake.NewBell(),

@@ -226,6 +226,14 @@ groups:
           summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of -max-bytes.
           description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher -max-bytes.
           runbook: README.md#state-near-limit
+      - alert: UnderstudyMapsNearLimit
+        expr: understudy_all_maps_bytes / understudy_all_maps_limit_bytes > 0.85
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The maps of {{ $labels.instance }} of {{ $labels.cluster }} take {{ $value | humanizePercentage }} of what it has memory for.
+          description: At 100 % writes that add are answered with 507. A follower, and a node of an upgraded cluster, may run out of memory instead. Delete keys, give the node more memory, or set its -all-maps-bytes.
+          runbook: README.md#maps-near-limit
       - alert: UnderstudyRequestTableNearlyFull
         expr: understudy_remembered_requests / understudy_remembered_requests_limit > 0.8
         for: 5m

@@ -138,6 +138,8 @@ tests:
       - {series: 'understudy_snapshots_written_total{cluster="main",instance="app3",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_state_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
       - {series: 'understudy_state_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
+      - {series: 'understudy_all_maps_bytes{cluster="main",instance="app1"}', values: '10x10 90x300'}
+      - {series: 'understudy_all_maps_limit_bytes{cluster="main",instance="app1"}', values: '100x310'}
       - {series: 'understudy_remembered_requests{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
       - {series: 'understudy_remembered_requests_limit{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
       - {series: 'understudy_build_info{cluster="main",instance="app1",version="(devel)"}', values: '1x310'}
@@ -159,5 +161,6 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyJournalSyncSlow",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySnapshotFailing",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyStateNearLimit",alertstate="firing",cluster="main",map="default",instance="app1",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyMapsNearLimit",alertstate="firing",cluster="main",instance="app1",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestTableNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="session",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyVersionsMixed",alertstate="firing",cluster="main",severity="ticket"}'}

@@ -61,6 +61,7 @@ func Run(ctx context.Context, o Options) error {
 	if err := o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}); err != nil {
 		return err
 	}
+	o.LimitHeap()
 	for {
 		err := runOnce(ctx, o, outside)
 		if !errors.Is(err, consensus.ErrLogRewound) {

@@ -38,6 +38,9 @@ type Options struct {
 	Hosts     []string // further host names of this process; see package access
 	Data      string   // the data directory
 	AllowKill bool     // whether operators may freeze this process, or kill it if it is a node
+	// Memory is how many bytes the process may use. If it is 0, Parse finds that from the machine and the cgroup. A
+	// daemon that runs without Parse, as in a test, then behaves as on a large machine.
+	Memory int64
 	Encryption
 
 	// The remaining fields are the process's environment. Tests replace them.
@@ -50,7 +53,8 @@ type Options struct {
 	Log        zerolog.Logger
 	Output     *spool.Writer // the writer behind Log, for its metric; may be nil
 
-	keys *secure.Keys // nil without a secret; set by Secure
+	keys         *secure.Keys // nil without a secret; set by Secure
+	memorySource string       // where Memory is from; set by Parse
 }
 
 // DefaultOptions returns options with the machine's network and no log.
@@ -79,6 +83,8 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	fs.StringVar(&o.Data, "data", o.Data, "data `directory`; it belongs to this "+kind+" alone (required)")
 	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
 		"allow operators to freeze this process with POST /v1/freeze, and to kill a node's with POST /v1/kill")
+	flags.SizeVar(fs, &o.Memory, "memory",
+		"`size` of the memory that this process may use, such as 256MiB (default: that of the machine or the cgroup)")
 	encryptionFlags(fs, &o.Encryption)
 	format := fs.String("log-format", "console", "console or json")
 	level := fs.String("log-level", "info", "debug, info, warn or error")
@@ -91,6 +97,7 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	if err := ParseFlags(fs, args); err != nil {
 		return err
 	}
+	o.findMemory()
 	o.Freeze = freeze
 	o.Output = stderr
 	o.Supervisor = supervisorFromEnv(os.Getenv)
@@ -134,6 +141,9 @@ func (o Options) Validate(kind string) error {
 	}
 	if o.Data == "" {
 		return fmt.Errorf("a %s needs a data directory: -data DIR", kind)
+	}
+	if isGiven := o.memorySource == "" || o.memorySource == memoryFlag; isGiven && o.Memory != 0 && o.Memory < minMemory {
+		return fmt.Errorf("-memory of %d bytes is too small: at least %dMiB", o.Memory, minMemory>>20)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
 		return err

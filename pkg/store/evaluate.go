@@ -73,6 +73,9 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 	}
 	if err == nil && soleKind(record.txn) == kv.OpRestore {
 		record.step, err = parseStep(&m.state, record.txn, m.maxBytes)
+		if err == nil {
+			err = m.checkRoomForStep(record.step)
+		}
 	} else if err == nil {
 		err = m.check(record.txn)
 	}
@@ -346,6 +349,9 @@ func (m *Map) check(t *kv.Txn) error {
 	if err := m.checkLeases(t); err != nil {
 		return err
 	}
+	if err := m.checkRoom(t); err != nil {
+		return err
+	}
 	if !returnsEntries(t) && (m.maxBytes == 0 || m.bytes+maxAddedBytes(t) <= m.maxBytes) {
 		return nil
 	}
@@ -361,9 +367,8 @@ func (m *Map) check(t *kv.Txn) error {
 	return trial.checkReadLimit()
 }
 
-// checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
-func (m *Map) checkLeases(t *kv.Txn) error {
-	added := 0
+// maxAddedLeases returns an upper bound for the leases that a resolved transaction adds to the map.
+func maxAddedLeases(t *kv.Txn) (added int) {
 	if soleKind(t) == kv.OpGrant {
 		added = 1
 	}
@@ -373,14 +378,26 @@ func (m *Map) checkLeases(t *kv.Txn) error {
 		}
 		return true
 	})
+	return added
+}
+
+// try returns a copy of the map after a resolved transaction.
+func (m *Map) try(t *kv.Txn) *Map {
+	after := &Map{state: m.share()}
+	trial := executor{state: &after.state, next: after.revision + 1}
+	trial.txn(t)
+	after.finish(&trial)
+	return after
+}
+
+// checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
+func (m *Map) checkLeases(t *kv.Txn) error {
+	added := maxAddedLeases(t)
 	if added == 0 || m.leases.len()+added <= MaxLeases {
 		return nil
 	}
 	// The transaction may also end leases, by replacing their only keys. Run it on a copy to get the exact number.
-	after := Map{state: m.share()}
-	trial := executor{state: &after.state, next: after.revision + 1}
-	trial.txn(t)
-	after.finish(&trial)
+	after := m.try(t)
 	added = after.leases.len() - m.leases.len()
 	if added <= 0 || after.leases.len() <= MaxLeases {
 		return nil

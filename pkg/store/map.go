@@ -14,6 +14,7 @@
 //   - fork.go: the jump of the revision after a forced takeover
 //   - lease.go, profile.go and stage.go: leases, read-only keys and restores
 //   - leaseclock.go: the records by which the time of a lease goes on in the next epoch
+//   - room.go: the limit that all maps of a node share
 //   - snapshot.go: the whole state as a stream of bytes
 //   - entries.go: the layout of entries in memory
 package store
@@ -32,6 +33,7 @@ type Map struct {
 	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
 	maxBytes         int64 // see [Map.LimitBytes]
 	maxDeletionBytes int   // see [Map.LimitDeletionBytes]
+	room             Room  // see [Map.LimitRoom]
 }
 
 // state is what a [Map] and a [View] have in common. Its exported methods are methods of both.

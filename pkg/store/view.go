@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -267,7 +268,13 @@ type pageSources struct {
 	mu    sync.Mutex    // guards list and timer, and next, end, undoBytes and lastUsed of each listed source
 	list  []*pageSource // the oldest state first
 	timer *time.Timer   // runs dropIdle; nil while list is empty
+	// reduction is how much less than minSourceBytes the sources of a small map may keep alive.
+	reduction atomic.Int64
 }
+
+// LimitSourceBytes lowers what long reads may keep alive of a small map, if n is below the usual 16 MiB. It applies to
+// all views of the map.
+func (v *View) LimitSourceBytes(n int64) { v.sources.reduction.Store(max(0, minSourceBytes-n)) }
 
 // take returns the source for a further page of an answer, or nil. It removes an exclusive source from the list, so
 // that no other goroutine can use it.
@@ -321,7 +328,7 @@ func (p *pageSources) trim() {
 		// An older state shares with the next newer one all entries but those that were replaced between the two.
 		kept += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
 		newer = old.replacedBytes
-		if kept > max(minSourceBytes, 2*newest.bytes) || len(p.list)-i > maxSources {
+		if kept > max(minSourceBytes-p.reduction.Load(), 2*newest.bytes) || len(p.list)-i > maxSources {
 			p.list = slices.Delete(p.list, 0, i+1)
 			return
 		}

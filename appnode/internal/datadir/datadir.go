@@ -7,6 +7,7 @@
 //	users.json             users with their rights, and the SHA-256 of their passwords
 //	stamp.json             the newest stamp of the monitors' registry
 //	level.json             the cluster's feature level, if it is above 0
+//	memory.json            the limits of the other nodes, if they differ from this node's
 //	virtual-address.json   the virtual address that was found to be free
 //	lock                   locked while a process uses the directory
 //	reserve                disk space for necessary writes when the disk is full

@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/wire"
 )
 
 const monitorsName = "monitors.json"
@@ -103,6 +104,29 @@ func (d *Dir) Level() (protocol.Level, error) {
 // SetLevel stores the cluster's feature level. It must not be called concurrently.
 func (d *Dir) SetLevel(level protocol.Level) error {
 	return d.writeJSON(levelName, &levelFile{Level: level})
+}
+
+// memoryName is the file with the limits of the other nodes.
+const memoryName = "memory.json"
+
+// memoryFile is the content of memory.json.
+type memoryFile struct {
+	fileHeader
+	Nodes map[protocol.UUID]wire.MemoryLimits `json:"nodes"`
+}
+
+// MemoryLimits reads what [Dir.SetMemoryLimits] stored last. It returns nil if there is nothing.
+func (d *Dir) MemoryLimits() (map[protocol.UUID]wire.MemoryLimits, error) {
+	var f memoryFile
+	if err := d.readOptional(memoryName, &f); err != nil {
+		return nil, err
+	}
+	return f.Nodes, nil
+}
+
+// SetMemoryLimits stores the limits of other nodes. It must not be called concurrently.
+func (d *Dir) SetMemoryLimits(nodes map[protocol.UUID]wire.MemoryLimits) error {
+	return d.writeJSON(memoryName, &memoryFile{Nodes: nodes})
 }
 
 // virtualFile is the content of virtual-address.json.

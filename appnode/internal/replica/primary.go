@@ -57,7 +57,7 @@ type primaryEpoch struct {
 	lastAppended    *store.View // the state after the last batch in the journal; newest falls back to it
 	lastBatchShared bool        // the last batch had several requests
 	historyMarks    []historyMark
-	compactTo       kv.Revision // the history before this revision is older than store.HistoryRetention
+	compactTo       kv.Revision // the history before this revision is too old, or too large for a node
 	mapClock        mapClock
 }
 

@@ -396,6 +396,9 @@ const (
 	// restoreTimeout is how long the staged keys of a restore are kept after its last step. It is long because the
 	// restore of a cluster fills all other maps between two steps of the first one.
 	restoreTimeout = 24 * time.Hour
+	// maxTailExcess is the excess of history at a node from which a map also compacts its newest changes, in bytes. They
+	// usually stay, so that watchers can keep up. But they take up to a megabyte, and a node may have many maps.
+	maxTailExcess = 4 << 20
 )
 
 // historyMark is the revision of the map at a time.
@@ -467,8 +470,14 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	to := e.compactTo
 	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.
 	publishedFrom, _ := e.published.view.Load().History()
-	if publishedFrom == from && e.opts.Siblings.mustShrinkHistory(bytes) {
-		to = max(to, e.newest.RevisionToFree(bytes/4))
+	if ofNode, ofMap := e.published.memory.excessHistory(bytes); publishedFrom == from && ofNode > 0 {
+		if ofMap > bytes/4 { // A smaller node has come. The steps follow each other without a pause.
+			e.compactTo = max(e.compactTo, e.newest.RevisionToFree(ofMap))
+		}
+		to = max(e.compactTo, e.newest.RevisionToFree(bytes/4))
+		if to <= from && ofNode > maxTailExcess {
+			to = e.newest.Revision() - (e.newest.Revision()-from)/2
+		}
 	}
 	if to <= from {
 		return 0

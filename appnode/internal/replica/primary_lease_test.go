@@ -372,7 +372,7 @@ func TestTheHistoryIsBounded(t *testing.T) {
 		}
 		from, _ := a.state().History()
 		require.Greater(t, from, kv.Revision(2), "ten minutes are over")
-		a.replica.opts.Siblings.historyLimit = 1 << 20
+		a.fixture.limitHistory(1 << 20)
 		a.fill("many", 4<<20)
 		a.fill("many", 4<<20)
 		a.write("k", "last")
@@ -467,7 +467,7 @@ func TestHousekeepingBesideLargeWrites(t *testing.T) {
 		time.Sleep(time.Second + late)
 		require.Empty(t, a.state().LeaseCount())
 		_, bytes := a.state().History()
-		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Siblings.historyLimit)
+		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Siblings.Memory().History)
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"sort"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/appnode/internal/journal"
@@ -47,6 +48,7 @@ type outgoing struct {
 	trailer     []byte       // small frames that follow the records
 	closeAfter  bool
 	empty       bool // there is nothing to send
+	caughtUp    bool // all records were sent
 }
 
 // runSender sends to one standby until the connection ends.
@@ -56,6 +58,9 @@ func (s *streams) runSender(c *standbyConn) {
 	for {
 		out := s.nextOutgoing(c)
 		if out.empty {
+			if out.caughtUp {
+				buf = nil // Otherwise each stream that has once caught up would keep its largest frame.
+			}
 			select {
 			case <-c.done:
 				return
@@ -93,7 +98,7 @@ func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 		return outgoing{empty: true}
 	}
 	out := s.gather(core, c)
-	c.sending = !out.empty
+	c.sending, out.caughtUp = !out.empty, c.next > core.Last().Seq
 	return out
 }
 
@@ -107,7 +112,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		return outgoing{empty: true}
 	}
 	var out outgoing
-	if c.next <= core.Last().Seq && c.unackedBytes < windowBytes {
+	if c.next <= core.Last().Seq && c.unackedBytes < c.window {
 		switch chunks := s.recent.from(c.next); {
 		case c.chained:
 			// The records are only announced, but they count against the window as if they were sent.
@@ -177,7 +182,8 @@ func upToBytes(chunks []chunk, limit int) []chunk {
 // readJournal reads one frame of records for a standby that is too far behind for memory. After an error the stream
 // must end. The next handshake then finds that the standby needs a snapshot.
 func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]byte, error) {
-	buf, last, err := s.opts.Journal.Read(from, buf[:0], c.limits.frameBytes)
+	limit := min(c.limits.frameBytes, int(s.records.published.memory.window(c.uuid)))
+	buf, last, err := s.opts.Journal.Read(from, buf[:0], limit)
 	if err != nil {
 		if !errors.Is(err, journal.ErrTrimmed) {
 			core := s.core.lock()
@@ -330,9 +336,22 @@ func (s *streams) endPush(c *standbyConn) {
 	c.pushing, c.senderWaits = false, false
 }
 
+// recordPool counts the recent records of all maps of a node. A busy map may use what the others leave.
+type recordPool struct {
+	limit    int64 // in bytes; 0 means none
+	replicas *atomic.Int64
+	bytes    atomic.Int64
+}
+
+// isOverdrawn reports whether the pool is full, and a map that keeps so many bytes has more than its share.
+func (p *recordPool) isOverdrawn(kept int64) bool {
+	return p != nil && p.limit > 0 && p.bytes.Load() > p.limit && kept*p.replicas.Load() > p.limit
+}
+
 // recentRecords keeps about recentBytes of the newest records, so that a standby that keeps up causes no read of the
 // journal. It has no lock of its own.
 type recentRecords struct {
+	pool       *recordPool // may be nil
 	chunks     []chunk
 	ends       []int64 // the value of totalBytes after each chunk
 	totalBytes int64   // the size of all chunks that were ever added
@@ -341,13 +360,34 @@ type recentRecords struct {
 
 func (r *recentRecords) add(c chunk) {
 	r.totalBytes += int64(len(c.data))
-	r.keptBytes += int64(len(c.data))
+	r.count(int64(len(c.data)))
 	r.chunks = append(r.chunks, c)
 	r.ends = append(r.ends, r.totalBytes)
-	for r.keptBytes > recentBytes && len(r.chunks) > 1 {
-		r.keptBytes -= int64(len(r.chunks[0].data))
+	r.trim(1)
+}
+
+// shrink drops what the other maps need. Unlike add, it may drop the newest chunk.
+func (r *recentRecords) shrink() { r.trim(0) }
+
+// trim drops the oldest chunks while there are too many bytes, but leaves at least keep chunks.
+func (r *recentRecords) trim(keep int) {
+	for len(r.chunks) > keep && ((r.keptBytes > recentBytes && len(r.chunks) > 1) || r.pool.isOverdrawn(r.keptBytes)) {
+		r.count(-int64(len(r.chunks[0].data)))
 		r.chunks[0] = chunk{}
 		r.chunks, r.ends = r.chunks[1:], r.ends[1:]
+	}
+}
+
+// clear drops all chunks.
+func (r *recentRecords) clear() {
+	r.count(-r.keptBytes)
+	*r = recentRecords{pool: r.pool}
+}
+
+func (r *recentRecords) count(bytes int64) {
+	r.keptBytes += bytes
+	if r.pool != nil && bytes != 0 {
+		r.pool.bytes.Add(bytes)
 	}
 }
 

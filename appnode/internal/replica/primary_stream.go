@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
@@ -46,6 +47,8 @@ type streams struct {
 	// onProgress is called after each event of a standby that may have committed records or completed a confirm
 	// round. The commit seq was at before when the event began.
 	onProgress func(core *lockedCore, before protocol.Seq)
+	// onHello is called when a standby was accepted, whose limits may be new.
+	onHello func(*lockedCore)
 
 	// The core's lock guards the fields below.
 	conns      map[replication.ConnID]*standbyConn
@@ -77,6 +80,7 @@ type standbyConn struct {
 	acked           protocol.Seq // the standby has the records up to here on disk
 	unacked         []sentRun
 	unackedBytes    int64
+	window          int64 // no further records are sent once unackedBytes has reached it
 	sentCommit      protocol.Seq
 	sentConfirm     uint64
 	nextConfirmAt   time.Time // until then, confirms that no round waits for are left out
@@ -139,13 +143,14 @@ func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
 
 // begin prepares the streams for a new epoch.
 func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
-	s.epoch, s.recent = epoch, recentRecords{}
-	s.followersHeard = map[protocol.UUID]time.Time{}
+	s.epoch, s.followersHeard = epoch, map[protocol.UUID]time.Time{}
+	s.recent.clear()
 }
 
 // end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
 func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
-	s.epoch, s.recent, s.followersHeard = 0, recentRecords{}, nil
+	s.epoch, s.followersHeard = 0, nil
+	s.recent.clear()
 	for _, c := range s.conns {
 		c.refuse(core, config)
 	}
@@ -272,12 +277,17 @@ func (s *streams) handleHello(
 		commitTimer: time.NewTimer(commitDelay),
 		sending:     true, // Nothing may be pushed before the welcome is written.
 	}
-	c.needsSnapshot = s.needsSnapshot(core, answer.CommonEnd)
+	s.opts.Siblings.SetLimits(m.UUID, m.Memory)
+	s.records.published.memory.setConfig(config)
+	s.onHello(core)
+	c.window = s.records.published.memory.window(m.UUID)
+	c.needsSnapshot = s.needsSnapshot(core, answer.CommonEnd) || s.isTooMuchToReplay(core, m.UUID, answer.CommonEnd)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
 	c.wake.Ring() // The standby needs the commit seq, and the confirm in flight.
 	s.core.wake.Ring()
 	welcome := welcomeMessage{V: wire.Format, CommonEnd: answer.CommonEnd, Snapshot: c.needsSnapshot}
+	welcome.Memory = s.opts.Siblings.Memory().MemoryLimits
 	return c, encodeJSON(frameWelcome, answer.Epoch, welcome), ""
 }
 
@@ -288,6 +298,20 @@ func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
 		return true
 	}
 	return commonEnd < s.unreadableFrom && commonEnd < s.records.applied.Position().Seq
+}
+
+// isTooMuchToReplay reports whether a smaller standby should get a snapshot, although the journal reaches back to
+// commonEnd. The journal may be from before its limit was known. The standby would then build up a history that does not
+// fit, before it gets to the compaction. The snapshot is also less to send.
+//
+// A standby that has just been sent a snapshot gets the journal, or under load it might never get further.
+func (s *streams) isTooMuchToReplay(_ *lockedCore, standby protocol.UUID, commonEnd protocol.Seq) bool {
+	limit, smaller := s.records.published.memory.smallerHistory(standby)
+	if !smaller || commonEnd >= s.records.applied.Position().Seq ||
+		slices.ContainsFunc(s.retentions, func(r *retention) bool { return r.standby == standby }) {
+		return false
+	}
+	return s.opts.Journal.BytesAfter(commonEnd) > s.records.applied.Bytes()+limit+windowBytes
 }
 
 // remove closes a connection, and reports to the state machine that it has ended.
@@ -322,6 +346,13 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 	switch h.Type {
 	case frameTrouble:
 		s.handleTrouble(c, h.Epoch, string(payload))
+		return nil
+	case frameMemory:
+		var report usage
+		if err := json.Unmarshal(payload, &report); err != nil {
+			return fmt.Errorf("a standby's report about its memory is not valid: %w", err)
+		}
+		s.records.published.memory.setReported(c.uuid, report)
 		return nil
 	case frameRefuse:
 		return s.core.handleRefusal(h, payload)

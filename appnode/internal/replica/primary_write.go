@@ -56,6 +56,10 @@ import (
 // idOverhead is an upper bound for the bytes that the id of a transaction adds to its record.
 const idOverhead = 128
 
+// maxSpareBytes bounds the unused part of a batch's buffer, unless the records are larger. A large request that is
+// refused leaves a small record. The streams count only that, but would keep the whole buffer alive.
+const maxSpareBytes = 512
+
 // errDeposed means that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
 
@@ -160,6 +164,7 @@ func (p *primary) tooFewCopies(core *lockedCore) error {
 func (e *primaryEpoch) runWriter(ctx context.Context) {
 	e.opts.Log.Info().Uint64("epoch", uint64(e.epoch)).Stringer("position", e.opts.Journal.Last()).
 		Msg("taking over as primary")
+	defer e.published.memory.setEvaluated(0)
 	if !e.writeEpochStart(ctx) {
 		return
 	}
@@ -202,7 +207,8 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	if e.hasEnded(core) {
 		return nil, 0 // primary.end has answered the queue.
 	}
-	behind := len(e.records.tail) >= maxUncommittedBatches || e.uncommittedBytes >= maxUncommittedBytes
+	behind := len(e.records.tail) >= maxUncommittedBatches ||
+		(e.uncommittedBytes >= minBufferBytes && e.uncommittedBytes >= e.published.memory.uncommittedLimit())
 	sealFollows := !behind && e.takeClockRecordForSeal(core)
 	switch {
 	case !sealFollows && e.trySeal(core):
@@ -351,7 +357,8 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
-	e.newest.LimitDeletionBytes(e.opts.Siblings.deletionsShare())
+	e.newest.LimitDeletionBytes(e.published.memory.deletionsLimit())
+	e.newest.LimitRoom(e.published.memory.room())
 	var payload []byte
 	now := e.mapClock.now()
 	for i, w := range writes {
@@ -402,6 +409,10 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	}
 	b.chunk.last = pos.Seq
 	if len(buf) > journal.MarkSize {
+		e.published.memory.setEvaluated(e.newest.Footprint())
+		if cap(buf)-len(buf) > max(len(buf), maxSpareBytes) {
+			buf = slices.Clone(buf)
+		}
 		b.state, b.buf, b.chunk.data = e.newest.View(), buf, buf[journal.MarkSize:]
 	}
 	return b, rest, nil

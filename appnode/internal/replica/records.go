@@ -493,13 +493,13 @@ type published struct {
 	// view has only committed records. It is stored under the core's lock, and loaded without it.
 	view     atomic.Pointer[store.View]
 	notifier *notifier
+	memory   *memoryAccount
 
 	started      time.Time
 	recoveredSeq protocol.Seq // the end of the journal at the start
 
 	// The core's lock guards the fields below.
-	waiting      []stateWaiter
-	historyBytes int64 // this map's part of Siblings.historyBytes
+	waiting []stateWaiter
 }
 
 // stateWaiter is a reader that waits until ready accepts the published state. The function is called with the core's
@@ -514,9 +514,7 @@ func (p *published) set(core *lockedCore, view *store.View) {
 	p.opts.Siblings.changes.Add(1)
 	p.view.Store(view)
 	p.notifier.ring()
-	_, history := view.History()
-	p.opts.Siblings.historyBytes.Add(history - p.historyBytes)
-	p.historyBytes = history
+	p.memory.setPublished(view)
 	p.wakeReaders(core)
 }
 
@@ -589,7 +587,7 @@ func (p *published) close(_ *lockedCore) {
 		close(w.done)
 	}
 	p.waiting = nil
-	p.opts.Siblings.historyBytes.Add(-p.historyBytes)
+	p.memory.close()
 	p.opts.Siblings.replicas.Add(-1)
 }
 

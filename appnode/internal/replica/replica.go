@@ -18,6 +18,7 @@
 //   - standby_stream.go: how a standby receives, stores and acknowledges records.
 //   - standby_chain.go: how standbys pass records on to each other.
 //   - snapshot.go: writing, sending and fetching snapshots, and trimming the journal.
+//   - memory.go: how the primary keeps the maps within the memory of all their nodes.
 //   - watch.go, metrics.go, wire.go: watches, measurements, and the frames of a stream.
 //
 // # Goroutines
@@ -68,11 +69,13 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
-// These limits bound the memory of a replica.
+// These limits bound the memory of a replica. On small machines, memory.go lowers some of them.
 const (
 	maxBatchBytes         = 1 << 20  // records that are synced together; a single record can be larger
 	recentBytes           = 8 << 20  // the newest records, kept in memory for the streams
@@ -152,7 +155,9 @@ type Replica struct {
 func New(opts Options) (*Replica, error) {
 	o := &opts
 	if o.Siblings == nil {
-		o.Siblings = NewSiblings(DefaultHistoryBytes)
+		o.Siblings = NewSiblings(wire.MemoryLimits{
+			Total: quota.LargeMemory, History: quota.SharesOf(quota.LargeMemory).History,
+		})
 	}
 	core, settings := newCore(o), newSettings()
 	state := core.lock() // No other goroutine can wait for the lock yet.
@@ -160,6 +165,7 @@ func New(opts Options) (*Replica, error) {
 
 	space := &diskSpace{opts: o, core: core}
 	published := &published{opts: o, core: core, started: time.Now(), recoveredSeq: opts.Journal.Last().Seq}
+	published.memory = newMemoryAccount(o)
 	published.notifier = newNotifier(published.view.Load)
 	records := &records{opts: o, core: core, space: space, published: published, largeReady: wake.NewBell()}
 	streams := &streams{opts: o, core: core, records: records, conns: map[replication.ConnID]*standbyConn{}}
@@ -167,6 +173,7 @@ func New(opts Options) (*Replica, error) {
 		opts: o, core: core, settings: settings, space: space, records: records, published: published,
 		streams: streams, busySince: newTimestamp(),
 	}
+	streams.recent.pool, streams.onHello = &o.Siblings.recent, primary.wakeToCompact
 	records.onCommit, streams.onProgress = primary.answerBatch, primary.afterProgress
 
 	o.Siblings.replicas.Add(1)
@@ -206,7 +213,7 @@ func New(opts Options) (*Replica, error) {
 func (r *Replica) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
-	background.Go(func() { r.snapshots.run(ctx) })
+	background.Go(func() { r.snapshots.run(ctx, r.reviewMemory) })
 	background.Go(func() { r.records.runLargeApplier(ctx) })
 	background.Go(func() { r.published.notifier.run(ctx) })
 	// The clean-up is not deferred. A panic must end the process at once, and a deferred clean-up could wait for a
@@ -236,7 +243,10 @@ func (r *Replica) shutDown() {
 }
 
 // Assign passes a configuration of the map to the replica. An outdated one is ignored.
-func (r *Replica) Assign(config protocol.MapConfig) { r.core.assign(config) }
+func (r *Replica) Assign(config protocol.MapConfig) {
+	r.published.memory.setConfig(config)
+	r.core.assign(config)
+}
 
 // SetSettings sets the cluster's settings.
 func (r *Replica) SetSettings(s protocol.Settings) {
@@ -579,9 +589,6 @@ func (s *settings) requiredCopies() int { return int(s.minCopies.Load()) }
 // featureLevel returns the cluster's feature level, as far as this node has learned of it.
 func (s *settings) featureLevel() protocol.Level { return protocol.Level(s.level.Load()) }
 
-// DefaultHistoryBytes bounds the memory for the histories of all maps of a node.
-const DefaultHistoryBytes = 256 << 20
-
 // keepaliveTimeout is how long the map that sends the keepalives to a standby may be silent. Then another map takes
 // over.
 const keepaliveTimeout = 300 * time.Millisecond
@@ -592,11 +599,11 @@ const writeBufferBytes = 64 << 10
 
 // Siblings is the state that the replicas of one node share. It is safe for concurrent use.
 type Siblings struct {
-	changes      atomic.Uint64 // see Changes
-	historyBytes atomic.Int64  // the memory of the histories of all maps
-	historyLimit int64         // bounds historyBytes
-	replicas     atomic.Int64  // how many are open
-	writers      sync.Pool     // of *bufio.Writer
+	changes  atomic.Uint64 // see Changes
+	memory   memoryTable
+	recent   recordPool
+	replicas atomic.Int64 // how many are open
+	writers  sync.Pool    // of *bufio.Writer
 
 	mu         sync.Mutex                  // guards keepalives
 	keepalives map[protocol.UUID]keepalive // for each standby of any map
@@ -609,27 +616,17 @@ type keepalive struct {
 	at time.Time // when the map last claimed this task
 }
 
-// NewSiblings returns the state for the replicas of one node. The histories of their maps take at
-// most about historyBytes.
-func NewSiblings(historyBytes int64) *Siblings {
-	return &Siblings{keepalives: map[protocol.UUID]keepalive{}, historyLimit: historyBytes}
+// NewSiblings returns the state for the replicas of a node with these limits.
+func NewSiblings(limits wire.MemoryLimits) *Siblings {
+	s := &Siblings{keepalives: map[protocol.UUID]keepalive{}}
+	s.memory.own.limits, s.memory.others = limits, map[protocol.UUID]*nodeMemory{}
+	s.recent.limit, s.recent.replicas = limits.Buffers, &s.replicas
+	return s
 }
 
 // Changes returns a counter that rises when the status of a replica changes. It may miss a change that is not urgent,
 // such as a new connection.
 func (s *Siblings) Changes() uint64 { return s.changes.Load() }
-
-// mustShrinkHistory reports whether a map whose history has this size must compact it. That is so if all histories
-// together exceed the limit, and this one has at least the average size.
-func (s *Siblings) mustShrinkHistory(bytes int64) bool {
-	all := s.historyBytes.Load()
-	return all > s.historyLimit && bytes*s.replicas.Load() >= all
-}
-
-// deletionsShare returns how many bytes each map may use to remember deleted keys.
-func (s *Siblings) deletionsShare() int {
-	return int(store.MaxDeletionBytes / max(1, s.replicas.Load()))
-}
 
 // awaitRedial waits after a failed dial, 1 ms for each other replica of this node. So all replicas together dial
 // about 1,000 times a second at most. Hundreds of standbys that dial a dead primary would otherwise take the CPU that

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/wire"
 )
 
 // A standby reads what the primary confirms, and nothing without it.
@@ -264,7 +265,7 @@ func (w *writes) Write(b []byte) (int, error) {
 }
 
 func TestSmallPiecesAreWrittenTogether(t *testing.T) {
-	s, conn := NewSiblings(0), new(writes)
+	s, conn := NewSiblings(wire.MemoryLimits{}), new(writes)
 	n, err := s.write(conn, [][]byte{nil, []byte("head"), []byte("records"), []byte("numbers")})
 	require.NoError(t, err)
 	require.EqualValues(t, 18, n)

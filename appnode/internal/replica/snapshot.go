@@ -66,7 +66,9 @@ type snapshots struct {
 
 // run writes a snapshot whenever the journal has grown by thresholdBytes, until ctx ends. On a full disk it also
 // trims what was kept for standbys: the journal cannot grow there, so no further snapshot would do that.
-func (s *snapshots) run(ctx context.Context) {
+//
+// It calls onTick once a second, so that an idle map needs no second timer.
+func (s *snapshots) run(ctx context.Context, onTick func()) {
 	ticker := time.NewTicker(snapshotCheckInterval)
 	defer ticker.Stop()
 	for {
@@ -75,6 +77,7 @@ func (s *snapshots) run(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
+		onTick()
 		s.streams.expireRetentions(time.Now())
 		if s.space.full.Load() {
 			s.handleError(s.trim(), "journal not trimmed on a full disk")
@@ -234,6 +237,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.View, offset uint64, err error) {
 	query := req.URL.Query()
 	if !query.Has(paramTransfer) {
+		s.awaitCompaction(req.Context(), protocol.UUID(query.Get(paramStandby)))
 		state = s.published.view.Load()
 		r = s.streams.beginTransfer(state.Position().Seq, protocol.UUID(query.Get(paramStandby)), state)
 		return r, state, 0, nil
@@ -247,6 +251,19 @@ func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.Vi
 		return nil, nil, 0, problem.Errorf(problem.NotFound, "%s does not keep that snapshot any more", s.opts.Name)
 	}
 	return r, state, offset, nil
+}
+
+// awaitCompaction waits until the history fits into a smaller standby, whose hello has started the compaction. It gives
+// up long before the standby would, because a primary that cannot write cannot compact.
+func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) {
+	if _, smaller := s.published.memory.smallerHistory(standby); !smaller {
+		return
+	}
+	s.published.await(ctx, snapshotStallTimeout/3, func(v *store.View) bool {
+		from, bytes := v.History()
+		_, excess := s.published.memory.excessHistory(bytes)
+		return excess <= bytes/4 || v.RevisionToFree(excess) <= from
+	})
 }
 
 // progressInterval is the time between two signs of progress while a primary skips the start of a snapshot. A standby

@@ -156,6 +156,7 @@ func (s *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted
 	if last := s.trouble.Load(); last != nil && !errors.Is(*last, errSnapshotFailed) {
 		s.trouble.Store(nil)
 	}
+	s.opts.Siblings.SetLimits(primary, welcome.Memory)
 	// The cut also precedes a snapshot, so that these records are saved to a file before the journal is replaced.
 	if err := s.records.cut(welcome.CommonEnd); err != nil {
 		return 0, err
@@ -165,7 +166,9 @@ func (s *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted
 		return 0, s.fetchSnapshot(ctx, primary, welcome)
 	}
 	began := time.Now()
-	err = s.runStream(ctx, s.newStream(conn, id, primary), in)
+	stream := s.newStream(conn, id, primary)
+	stream.inbox.recent.pool, stream.wantsMemory = &s.opts.Siblings.recent, welcome.Memory.Total > 0
+	err = s.runStream(ctx, stream, in)
 	return time.Since(began), err
 }
 
@@ -197,6 +200,7 @@ func (s *standby) handshake(conn net.Conn, in *bufio.Reader) (replication.ConnID
 	if _, err := conn.Write(encodeJSON(frameHello, accepted, helloMessage{
 		V: wire.Format, Cluster: s.opts.Cluster(), Map: s.opts.Map, UUID: hello.UUID, Boot: hello.Boot,
 		Name: s.opts.Name, Last: hello.Last, Boundaries: hello.Boundaries, Config: &config,
+		Memory: s.opts.Siblings.Memory().MemoryLimits,
 	})); err != nil {
 		return 0, w, err
 	}

@@ -57,6 +57,10 @@ type incomingStream struct {
 	queries   wake.Bell     // wakes sendQueries
 	// predecessor is the standby that sends the records in a chain. It is nil while the primary sends them.
 	predecessor atomic.Pointer[predecessor]
+
+	// The reader owns the fields below.
+	wantsMemory bool   // the primary reads frameMemory
+	reported    *usage // what the last such frame said; nil before the first
 }
 
 // newStream returns the stream for a connection on which the primary has welcomed this standby.
@@ -177,7 +181,23 @@ func (s *standby) extendDeadlines(stream *incomingStream) error {
 	return stream.sendNumber(frameAck, uint64(durable))
 }
 
+// reportMemory sends the primary how much memory the maps take here that its node does not have, if that has changed.
+func (s *standby) reportMemory(stream *incomingStream) error {
+	if !stream.wantsMemory {
+		return nil
+	}
+	report, due := s.published.memory.reportFor(stream.primary, stream.reported)
+	if !due {
+		return nil
+	}
+	stream.reported = new(report)
+	return stream.sendFrame(encodeJSON(frameMemory, stream.epoch, report))
+}
+
 func (s *standby) handleFrame(stream *incomingStream, h frame.Header, payload []byte) error {
+	if err := s.reportMemory(stream); err != nil {
+		return err
+	}
 	if h.Type == frameRecords {
 		return stream.inbox.put(payload, s.settings.chained.Load())
 	}
@@ -236,7 +256,7 @@ func (s *standby) awaitLarge(ctx context.Context) {
 		}
 	}
 	core.unlock()
-	if bytes >= maxUncommittedBytes {
+	if bytes > 0 && bytes >= s.published.memory.uncommittedLimit() {
 		s.published.awaitSeq(ctx, next, s.settings.holdTimeout())
 	}
 }
@@ -413,8 +433,8 @@ func (i *inbox) put(data []byte, keep bool) error {
 	i.end = last
 	i.chunks = append(i.chunks, c.data)
 	i.filled.Ring()
-	if !keep && i.relays == 0 {
-		i.recent = recentRecords{}
+	if i.closed || (!keep && i.relays == 0) {
+		i.recent.clear()
 		return nil
 	}
 	i.recent.add(c)
@@ -462,6 +482,13 @@ func (i *inbox) takeLocked(headroom int) []byte {
 	return buf
 }
 
+// shrink drops records that are kept for the next standby, if other maps need the memory.
+func (i *inbox) shrink() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.recent.shrink()
+}
+
 // last returns the seq of the newest record.
 func (i *inbox) last() protocol.Seq {
 	i.mu.Lock()
@@ -474,6 +501,7 @@ func (i *inbox) close() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.closed = true
+	i.recent.clear()
 	close(i.grown)
 	i.filled.Ring()
 	i.taken.Ring()

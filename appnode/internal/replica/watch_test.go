@@ -381,7 +381,7 @@ func TestWatchAfterAnOverride(t *testing.T) {
 // A watch that begins far back, at a replica that had no watcher then, reaches the present without another write.
 func TestWatchFromFarBack(t *testing.T) {
 	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		a.replica.opts.Siblings.historyLimit = 1 << 30
+		a.fixture.limitHistory(1 << 30)
 		txn := &kv.Txn{}
 		for i := range 1000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i)})
@@ -435,7 +435,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 // Much of the history gets too old at the same time. It is forgotten in steps, so that no write waits for it.
 func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.replica.opts.Siblings.historyLimit = 1 << 30
+		a.fixture.limitHistory(1 << 30)
 		txn := &kv.Txn{}
 		for i := range 2000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i)})

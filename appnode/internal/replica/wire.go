@@ -28,6 +28,7 @@ const (
 	frameTrouble   frame.Type = 9  // standby: why it cannot store records, as text
 	frameFrom      frame.Type = 10 // standby: send records from this seq on; 0: another standby does
 	frameAnnounce  frame.Type = 11 // primary: records up to this seq are coming along the chain
+	frameMemory    frame.Type = 12 // standby: JSON usage of its other maps; only if the welcome has limits
 )
 
 // helloMessage begins a standby's stream, and describes the standby's journal. It also carries the standby's newest
@@ -42,6 +43,7 @@ type helloMessage struct {
 	Last       protocol.Seq        `json:"last"`
 	Boundaries []protocol.Boundary `json:"boundaries"`
 	Config     *protocol.MapConfig `json:"record,omitempty"`
+	Memory     wire.MemoryLimits   `json:"memory,omitzero"`
 }
 
 // welcomeMessage accepts a hello. The two journals are equal up to CommonEnd. If Snapshot is set, the primary cannot
@@ -50,6 +52,8 @@ type welcomeMessage struct {
 	V         int          `json:"v"`
 	CommonEnd protocol.Seq `json:"part"`
 	Snapshot  bool         `json:"snapshot,omitempty"`
+	// Memory also shows that the primary reads frameMemory. Version 0.1.0 does neither.
+	Memory wire.MemoryLimits `json:"memory,omitzero"`
 }
 
 // refuseMessage ends a stream. It has the reason, and may have the sender's newest configuration.

@@ -206,7 +206,7 @@ func lint(t *testing.T, texts map[string][]byte) {
 // state is over between two scrapes, or the cluster has no such fault.
 var still = []string{
 	"understudy_build_info", "understudy_state_limit_bytes", "understudy_wanted_copies", "understudy_min_copies", "understudy_monitors",
-	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds",
+	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
 
 	"understudy_replication_lag_seconds", "understudy_snapshot_sends_in_progress", "understudy_resync_in_progress",
 	"understudy_journal_sync_duration_seconds_sum", "understudy_resync_duration_seconds_sum", "understudy_snapshot_write_duration_seconds_sum",

@@ -480,6 +480,9 @@ func (s *Store) foundCluster(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("make a cluster id: %w", err)
 	}
+	if s.opts.Program.Level > 0 { // Tests stand in for version 0.1.0 with a lower level.
+		id = wire.BoundedClusterID(id)
+	}
 	_, err = s.Apply(ctx, registry.Command{Found: &registry.Found{Cluster: id, Settings: s.opts.Settings}})
 	if problem.CodeOf(err) == problem.WrongCluster {
 		return nil // An earlier attempt succeeded, but its answer was lost.

@@ -320,7 +320,7 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 	v.Disk, v.ClockSkewMS, v.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
 	v.Encryption, v.AllowKill = hb.message.Encryption, hb.message.AllowKill
 	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
-	v.VirtualAddress = hb.message.VirtualAddress
+	v.VirtualAddress, v.Memory = hb.message.VirtualAddress, hb.message.Memory
 	if v.State == protocol.StateUnreachable {
 		v.VirtualAddress.State = protocol.AddressAbsent // The node's last report is out of date.
 	}

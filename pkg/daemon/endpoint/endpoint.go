@@ -8,7 +8,6 @@ package endpoint
 
 import (
 	"context"
-	"math"
 	"net"
 	"time"
 
@@ -74,8 +73,8 @@ type Endpoint struct {
 
 // New returns the endpoint of a process. It serves nothing until [Endpoint.Start] is called.
 func New(o Options) *Endpoint {
-	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.DefaultBudget, access.ClientOf)}
-	e.Ledger = quota.NewLedger(quota.LimitsFor(math.MaxInt64, quota.OpenFiles()), access.CallerOf)
+	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.SharesOf(o.UsableMemory()).Requests, access.ClientOf)}
+	e.Ledger = quota.NewLedger(quota.LimitsFor(o.UsableMemory(), quota.OpenFiles()), access.CallerOf)
 	e.Stopping, e.stop = context.WithCancel(context.Background())
 	if o.LocalReplica == nil {
 		err := problem.Errorf(problem.NotPrimary, "%s is a monitor, and has no replica", o.Name)

@@ -190,6 +190,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	}
 	all = append(all, c.BackupProblem(time.Now()))
 	all = append(all, c.AddressProblems()...)
+	all = append(all, c.MemoryProblems()...)
 	all = append(all, c.StrayMonitors(), c.FeaturesOff(), sameMachineProblem(c))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }

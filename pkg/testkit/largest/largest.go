@@ -152,6 +152,9 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Run: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64,
 			LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6)),
 		},
+		Memory: wire.Memory{Used: math.MaxInt64, MemoryLimits: wire.MemoryLimits{
+			Total: math.MaxInt64, Maps: math.MaxInt64, History: math.MaxInt64, Buffers: math.MaxInt64, Explicit: true,
+		}},
 		Encryption: &wire.Encryption{Expires: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)},
 		NodeReport: protocol.NodeReport{
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0),

@@ -91,6 +91,7 @@ func examples() map[string]any {
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
+			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
 				VirtualAddress: virtual,
 				Cluster:        "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
@@ -133,6 +134,7 @@ func examples() map[string]any {
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
+				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Refused:  []Witness{witness},

@@ -34,6 +34,8 @@ type Heartbeat struct {
 	AllowKill bool `json:"allow_kill,omitempty"`
 	// Encryption is nil without a secret.
 	Encryption *Encryption `json:"encryption,omitempty"`
+	// Memory is also read by the other nodes, whose primaries keep the maps within its limits.
+	Memory Memory `json:"memory,omitzero"`
 }
 
 // Encryption describes the encryption of a process that has a secret. Messages of other processes have nil.

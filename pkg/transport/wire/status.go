@@ -331,6 +331,7 @@ type NodeView struct {
 	AllowKill      bool                    `json:"allow_kill,omitempty"`
 	ClockSkewMS    int64                   `json:"clock_skew_ms"`
 	Disk           protocol.Disk           `json:"disk"`
+	Memory         Memory                  `json:"memory,omitzero"`
 	Sees           map[string]string       `json:"sees"`
 	Monitors       int                     `json:"monitors"` // how many its flag -monitors lists
 	Encryption     *Encryption             `json:"encryption,omitempty"`

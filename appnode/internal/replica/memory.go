@@ -1,0 +1,327 @@
+package replica
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"sync"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file keeps the maps within the memory of every node that has a copy of them.
+//
+// All replicas of a map have the same keys and the same history. So a small node cannot help itself: if it refused a
+// record or dropped a change, the copies would differ. The primary acts for it. It refuses writes that would not fit
+// at a member, compacts the history that does not fit at any copy, and sends no more at a time than a standby can hold.
+//
+// For that the primary must know the limits of each node, and how much all maps take there. The obvious way is that
+// each node reports its total. But a report is always late. Several maps would fill the same room at once, and a write
+// would be refused although keys were just deleted. So a node's total is the sum of two parts:
+//   - The maps that both nodes have are counted here, as they change. That is exact, also while the other node is
+//     down. In a cluster of two nodes there are no other maps.
+//   - The node reports only the rest, on its streams. See standby.reportMemory.
+//
+// The limits come with each hello and welcome. The node adds those that it has polled or stored: see
+// [Siblings.SetLimits]. None of this needs a monitor or a feature level, and no safety rule depends on it.
+//
+// One mutex guards the counts of all maps. It may be taken with a core's lock held. See "Memory" in
+// pkg/protocol/DESIGN.md.
+
+// minBufferBytes is the least that a map gets of each kind of buffer, however many maps there are.
+const minBufferBytes = 256 << 10
+
+// usage is the memory that some maps take at a node, in bytes, and their number.
+type usage struct {
+	Maps     int64 `json:"maps"`
+	History  int64 `json:"history"`
+	Replicas int64 `json:"replicas"`
+}
+
+func (u usage) plus(o usage) usage {
+	return usage{u.Maps + o.Maps, u.History + o.History, u.Replicas + o.Replicas}
+}
+
+func (u usage) minus(o usage) usage { return u.plus(usage{-o.Maps, -o.History, -o.Replicas}) }
+
+// nodeMemory is what this node knows about the memory of one node.
+type nodeMemory struct {
+	limits   wire.MemoryLimits
+	shared   usage // of the maps that this node has too
+	reported usage // of the other maps
+}
+
+func (n *nodeMemory) total() usage { return n.shared.plus(n.reported) }
+
+// bufferShare returns how much one map may have of each kind of buffer, but at least floor.
+func (n *nodeMemory) bufferShare(floor int64) int64 {
+	if n.limits.Buffers == 0 {
+		return math.MaxInt64
+	}
+	return max(floor, n.limits.Buffers/max(1, n.total().Replicas))
+}
+
+// memoryTable has the memory of this node and of the others.
+type memoryTable struct {
+	mu     sync.Mutex // guards the fields below, and those of each memoryAccount
+	own    nodeMemory
+	others map[protocol.UUID]*nodeMemory
+}
+
+// other returns the entry of another node, and adds it if it is missing. The caller holds mu.
+func (t *memoryTable) other(u protocol.UUID) *nodeMemory {
+	if t.others[u] == nil {
+		t.others[u] = new(nodeMemory)
+	}
+	return t.others[u]
+}
+
+// Memory returns this node's limits, and how much its maps take.
+func (s *Siblings) Memory() wire.Memory {
+	s.memory.mu.Lock()
+	defer s.memory.mu.Unlock()
+	return wire.Memory{MemoryLimits: s.memory.own.limits, Used: s.memory.own.shared.Maps}
+}
+
+// SetLimits sets the limits of another node. They count for the maps of which it should have a copy, also while it is
+// down. Otherwise the maps could grow so much that it could never return.
+func (s *Siblings) SetLimits(u protocol.UUID, limits wire.MemoryLimits) {
+	s.memory.mu.Lock()
+	defer s.memory.mu.Unlock()
+	s.memory.other(u).limits = limits
+}
+
+// RetainLimits forgets the nodes that are not registered and have no map in common with this one. It returns the limits
+// of all others, as far as they are known and differ from this node's.
+func (s *Siblings) RetainLimits(isRegistered func(protocol.UUID) bool) map[protocol.UUID]wire.MemoryLimits {
+	t := &s.memory
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.others, func(u protocol.UUID, n *nodeMemory) bool {
+		return n.shared.Replicas == 0 && !isRegistered(u)
+	})
+	all := map[protocol.UUID]wire.MemoryLimits{}
+	for u, n := range t.others {
+		if n.limits != (wire.MemoryLimits{}) && n.limits != t.own.limits {
+			all[u] = n.limits
+		}
+	}
+	return all
+}
+
+// memoryAccount is one replica's part of the memoryTable. It is safe for concurrent use.
+type memoryAccount struct {
+	opts  *Options
+	table *memoryTable
+
+	// The table's mutex guards the fields below.
+	holders   []holder         // this node first; empty after close
+	version   protocol.Version // of the configuration that the holders are from
+	used      usage            // is part of nodeMemory.shared of each holder
+	published int64            // the footprint of the published state
+	evaluated int64            // the footprint of a primary's newest state, or 0
+}
+
+// holder is a node that should have a copy of the map.
+type holder struct {
+	*nodeMemory
+	uuid protocol.UUID
+	// limitsWrites is true for a member and for this node. A follower must never stop or slow down a write.
+	limitsWrites bool
+}
+
+func newMemoryAccount(o *Options) *memoryAccount {
+	a := &memoryAccount{opts: o, table: &o.Siblings.memory}
+	a.change(func() {
+		a.holders, a.used = []holder{{&a.table.own, o.Me.UUID, true}}, usage{Replicas: 1}
+	})
+	return a
+}
+
+// change runs fn with the mutex, and brings the counts of the holders up to date.
+func (a *memoryAccount) change(fn func()) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	for _, h := range a.holders {
+		h.shared = h.shared.minus(a.used)
+	}
+	fn()
+	a.used.Maps = max(a.published, a.evaluated)
+	for _, h := range a.holders {
+		h.shared = h.shared.plus(a.used)
+	}
+}
+
+// setConfig takes the holders from a configuration, unless it is outdated. A copy that is no longer wanted here does not
+// follow the map, so it says nothing about other nodes.
+func (a *memoryAccount) setConfig(config protocol.MapConfig) {
+	a.change(func() {
+		if config.Version <= a.version || len(a.holders) == 0 {
+			return
+		}
+		a.version, a.holders = config.Version, a.holders[:1]
+		if !config.WantsCopy(a.opts.Me.UUID) {
+			return
+		}
+		for _, u := range slices.Concat(config.Members, config.InSync, config.Followers) {
+			if !slices.ContainsFunc(a.holders, func(h holder) bool { return h.uuid == u }) {
+				a.holders = append(a.holders, holder{a.table.other(u), u, config.IsMember(u)})
+			}
+		}
+	})
+}
+
+// setPublished counts the published state.
+func (a *memoryAccount) setPublished(view *store.View) {
+	a.change(func() {
+		a.published = view.Footprint()
+		_, a.used.History = view.History()
+	})
+}
+
+// setEvaluated counts a primary's writes before they are committed, so that no other map is given the same room.
+func (a *memoryAccount) setEvaluated(footprint int64) { a.change(func() { a.evaluated = footprint }) }
+
+// close takes the replica out of all counts.
+func (a *memoryAccount) close() { a.change(func() { a.holders = nil }) }
+
+// room returns how large the map may become. The member that has the least room decides.
+func (a *memoryAccount) room() store.Room {
+	cluster := a.opts.Cluster()
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	var room store.Room
+	for _, h := range a.holders {
+		limits, others := h.limits, h.total().Maps-a.used.Maps
+		if !h.limitsWrites || !limits.Binds(cluster) || (room.Refuse != nil && room.Bytes <= limits.Maps-others) {
+			continue
+		}
+		room = store.Room{Bytes: limits.Maps - others, Refuse: func(before, after int64) error {
+			name := a.opts.NameOf(h.uuid)
+			return problem.Errorf(problem.OutOfMemory,
+				"%s is the member with the least room. Its maps take %s, the request needs %s more, and its limit is %s: %s",
+				name, protocol.Size(others+before), protocol.Size(max(after-before, 0)), protocol.Size(limits.Maps),
+				limits.Advice(name))
+		}}
+	}
+	return room
+}
+
+// excessHistory says whether the map must compact a history of this size. That is so if all histories at a holder
+// exceed its limit, and this one has at least the average size there. It returns the largest excess of such a node, and
+// how much of that is this map's. Both are 0 if the map need not compact.
+func (a *memoryAccount) excessHistory(bytes int64) (ofNode, ofMap int64) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	for _, h := range a.holders {
+		all, limit := h.total(), h.limits.History
+		if h.limits.Total > 0 && all.History > limit && bytes*all.Replicas >= all.History {
+			ofNode = max(ofNode, all.History-limit)
+			ofMap = max(ofMap, min(all.History-limit, bytes-limit/all.Replicas))
+		}
+	}
+	return ofNode, ofMap
+}
+
+// smallerHistory returns the limit for the history at another node, and whether it is below that of this node.
+func (a *memoryAccount) smallerHistory(u protocol.UUID) (limit int64, smaller bool) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	n := a.table.others[u]
+	if n == nil || n.limits.Total == 0 {
+		return 0, false
+	}
+	return n.limits.History, n.limits.History < a.table.own.limits.History
+}
+
+// uncommittedLimit returns how many bytes of records may wait for their commit. Each member keeps them in memory.
+func (a *memoryAccount) uncommittedLimit() int {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	limit := int64(maxUncommittedBytes)
+	for _, h := range a.holders {
+		if h.limitsWrites {
+			limit = min(limit, h.bufferShare(minBufferBytes))
+		}
+	}
+	return int(limit)
+}
+
+// deletionsLimit returns how many bytes the map may use to remember deleted keys. Each holder keeps them.
+func (a *memoryAccount) deletionsLimit() int {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	limit := store.MaxDeletionBytes / max(1, a.table.own.shared.Replicas)
+	for _, h := range a.holders {
+		limit = min(limit, h.bufferShare(0))
+	}
+	return int(limit)
+}
+
+// window returns how many bytes of records may be on their way to a standby. It is two shares, so that the standby can
+// receive records while it syncs others.
+func (a *memoryAccount) window(standby protocol.UUID) int64 {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	return 2 * min(windowBytes/2, a.table.other(standby).bufferShare(minBufferBytes))
+}
+
+// ownShare returns how much the map may have of a buffer that only this node keeps.
+func (a *memoryAccount) ownShare() int64 {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	return a.table.own.bufferShare(0)
+}
+
+// setReported stores another node's report about the maps that this one does not have.
+func (a *memoryAccount) setReported(u protocol.UUID, report usage) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	a.table.other(u).reported = usage{max(0, report.Maps), max(0, report.History), max(0, report.Replicas)}
+}
+
+// reportFor returns the usage of the maps here that another node does not have. It also says whether that differs
+// enough from last to be sent. If each change were, a busy map would cause traffic on the streams of all others.
+func (a *memoryAccount) reportFor(u protocol.UUID, last *usage) (report usage, due bool) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	own := &a.table.own
+	report = own.shared.minus(a.table.other(u).shared)
+	if last == nil {
+		return report, true
+	}
+	d := report.minus(*last)
+	mapsDiffer := own.limits.Maps > 0 && max(d.Maps, -d.Maps) > own.limits.Maps/256
+	historyDiffers := max(d.History, -d.History) > max(own.limits.History/16, minBufferBytes)
+	return report, mapsDiffer || historyDiffers || max(d.Replicas, -d.Replicas) > own.shared.Replicas/8
+}
+
+// reviewMemory applies what other maps and nodes have changed to a map that may be idle. It is called once a second.
+func (r *Replica) reviewMemory() {
+	view, account := r.published.view.Load(), r.published.memory
+	view.LimitSourceBytes(account.ownShare())
+	core := r.core.lock()
+	defer core.unlock()
+	r.streams.recent.shrink()
+	if stream := r.standby.stream; stream != nil {
+		stream.inbox.shrink()
+	}
+	for _, c := range r.streams.conns {
+		c.window = account.window(c.uuid)
+	}
+	r.primary.wakeToCompact(core)
+}
+
+// wakeToCompact wakes the writer if the history is too large for a node.
+func (p *primary) wakeToCompact(_ *lockedCore) {
+	if p.current == nil {
+		return
+	}
+	_, bytes := p.published.view.Load().History()
+	if excess, _ := p.published.memory.excessHistory(bytes); excess > 0 {
+		p.current.wake.Ring()
+	}
+}

@@ -1,0 +1,146 @@
+package replica
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// setLimits gives a running member other limits, which all others know at once.
+func (m *member) setLimits(limits wire.MemoryLimits) {
+	table := &m.replica.opts.Siblings.memory
+	table.mu.Lock()
+	table.own.limits = limits
+	table.mu.Unlock()
+	for _, other := range m.fixture.members {
+		if other != m && other.replica != nil {
+			other.replica.opts.Siblings.SetLimits(m.dir.UUID(), limits)
+		}
+	}
+}
+
+// limitHistory sets the limit for the history at all running members.
+func (f *fixture) limitHistory(bytes int64) {
+	for _, m := range f.members {
+		if m.replica != nil {
+			m.setLimits(wire.MemoryLimits{Total: 1 << 30, History: bytes})
+		}
+	}
+}
+
+func (m *member) putBytes(key string, n int) error {
+	op := kv.Op{Kind: kv.OpPut, Key: key, Value: strings.Repeat("x", n)}
+	_, err := m.replica.Txn(m.fixture.t.Context(), &kv.Txn{Then: []kv.Op{op}})
+	return err
+}
+
+// accountOf returns the account of a map at the node a.
+func accountOf(s *Siblings, config protocol.MapConfig) *memoryAccount {
+	a := newMemoryAccount(&Options{
+		Siblings: s, Me: protocol.ReplicaBoot{UUID: "a"},
+		Cluster: func() string { return wire.BoundedClusterID(strings.Repeat("c", 32)) },
+	})
+	config.Version = 1
+	a.setConfig(config)
+	return a
+}
+
+func TestTheMemberWithTheLeastRoomDecides(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Total: 1, Maps: 1000})
+	s.SetLimits("b", wire.MemoryLimits{Total: 1, Maps: 100})
+	s.SetLimits("far", wire.MemoryLimits{Total: 1, Maps: 1, Buffers: 1})
+	withB := protocol.MapConfig{Members: []protocol.UUID{"a", "b"}, Followers: []protocol.UUID{"far"}}
+	first, second := accountOf(s, withB), accountOf(s, withB)
+	third := accountOf(s, protocol.MapConfig{Members: []protocol.UUID{"a", "old"}})
+	second.setEvaluated(30)
+	third.setEvaluated(500)
+	require.EqualValues(t, 70, first.room().Bytes, "b does not have the third map, and a follower does not count")
+	require.EqualValues(t, 970, third.room().Bytes, "a node of version 0.1.0 has no limit")
+	require.Equal(t, maxUncommittedBytes, first.uncommittedLimit())
+	require.EqualValues(t, 2*minBufferBytes, first.window("far"))
+
+	first.setReported("b", usage{Maps: 20, Replicas: 1})
+	require.EqualValues(t, 50, first.room().Bytes)
+	second.close()
+	require.EqualValues(t, 80, first.room().Bytes)
+	first.setConfig(protocol.MapConfig{Version: 2, Members: []protocol.UUID{"a"}})
+	require.EqualValues(t, 500, first.room().Bytes, "b has left")
+	require.Empty(t, s.RetainLimits(func(protocol.UUID) bool { return false }))
+}
+
+func TestAStandbyReportsOnlyTheMapsThatThePrimaryLacks(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Total: 1, Maps: 2560})
+	shared := accountOf(s, protocol.MapConfig{Members: []protocol.UUID{"a", "b"}})
+	other := accountOf(s, protocol.MapConfig{Members: []protocol.UUID{"a", "c"}})
+	last, due := shared.reportFor("b", nil)
+	require.True(t, due)
+	shared.setEvaluated(1000)
+	for size, want := range map[int64]bool{10: false, 11: true} {
+		other.setEvaluated(size)
+		report, due := shared.reportFor("b", &last)
+		require.Equal(t, usage{Maps: size, Replicas: 1}, report)
+		require.Equal(t, want, due)
+	}
+}
+
+func TestMapsShareTheMemoryForRecentRecords(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Buffers: 100})
+	s.replicas.Store(2)
+	idle, busy := recentRecords{pool: &s.recent}, recentRecords{pool: &s.recent}
+	idle.add(chunk{data: make([]byte, 90)})
+	for range 10 {
+		busy.add(chunk{data: make([]byte, 10)})
+	}
+	require.EqualValues(t, 50, busy.keptBytes)
+	idle.shrink()
+	require.Zero(t, idle.keptBytes)
+	busy.clear()
+	require.Zero(t, s.recent.bytes.Load())
+}
+
+func TestARefusedRequestKeepsNoBufferAlive(t *testing.T) {
+	inPair(t, func(t *testing.T, _ *fixture, a, b *member) {
+		b.setLimits(wire.MemoryLimits{Total: 1 << 30, Maps: 1, Explicit: true})
+		op := kv.Op{Kind: kv.OpPut, Key: "k", Value: strings.Repeat("x", 100_000)}
+		_, err := a.replica.Txn(t.Context(), &kv.Txn{ID: kv.ID{Key: "id"}, Then: []kv.Op{op}})
+		require.Equal(t, problem.OutOfMemory, problem.CodeOf(err))
+		core := a.replica.core.lock()
+		defer core.unlock()
+		for _, c := range a.replica.streams.recent.chunks {
+			require.Less(t, cap(c.data), 1000)
+		}
+	})
+}
+
+// The primary has a long history and the whole journal. The standby could hold neither.
+func TestASmallerStandbyGetsASnapshotAfterTheCompaction(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.grow = 9
+		f.addMember("a")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
+		a := f.member("a")
+		f.eventually("a serves", func() bool { return a.replica.Serves(t.Context()) == nil })
+		f.limitHistory(1 << 30)
+		for i := range 12 {
+			require.NoError(t, a.putBytes(fmt.Sprint(i%2), 1<<20))
+		}
+		f.addMember("b")
+		f.registry.waitInSync("a", "b")
+		time.Sleep(time.Second)
+		b := f.member("b")
+		_, history := b.replica.published.view.Load().History()
+		require.Less(t, history, int64(3<<20))
+		require.Less(t, b.replica.records.writtenBytes.Load(), int64(1<<20), "it has not replayed the journal")
+	})
+}

@@ -1,0 +1,87 @@
+package server
+
+import (
+	"context"
+	"maps"
+	"math"
+	"time"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// FromMemory is the value of an option that follows the node's memory. See [quota.Shares].
+const FromMemory int64 = math.MinInt64
+
+// memoryLimits returns the node's limits: those that the options set, and the shares of its memory for the others.
+func (o Options) memoryLimits() wire.MemoryLimits {
+	shares := quota.SharesOf(o.UsableMemory())
+	limits := wire.MemoryLimits{
+		Total:   o.UsableMemory(),
+		Maps:    max(shares.Maps, o.MaxBytes), // A default must not refuse what a flag allows.
+		History: shares.History,
+		Buffers: shares.Buffers,
+	}
+	if o.AllMapsBytes != FromMemory {
+		limits.Maps, limits.Explicit = o.AllMapsBytes, true
+	}
+	if o.HistoryBytes != FromMemory {
+		limits.History = o.HistoryBytes
+	}
+	return limits
+}
+
+// loadMemoryLimits logs this node's limits, and gives the replicas those of the other nodes that the last run has stored.
+func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
+	own, allMaps := n.siblings.Memory(), "no limit"
+	if own.Maps > 0 {
+		allMaps = protocol.Size(own.Maps)
+	}
+	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(own.History)).Msg("limits for the maps chosen")
+	stored, err := n.dir.MemoryLimits()
+	if err != nil {
+		n.log.Warn().Err(err).Msg("cannot read the stored limits of the other nodes: each counts again once it answers")
+	}
+	for u, limits := range stored {
+		n.siblings.SetLimits(u, limits)
+	}
+	return stored
+}
+
+// trackMemoryLimits passes the limits in the other nodes' heartbeats to the replicas, and stores them, until ctx ends.
+// So a node that becomes a primary, or starts again, also respects a small member that is down.
+func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]wire.MemoryLimits) error {
+	var failures daemon.FaultLog
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(wake.Until(peerInterval)):
+		}
+		boots := map[protocol.UUID]protocol.Boot{}
+		for _, info := range n.registry.nodes() {
+			boots[info.UUID] = info.Boot
+		}
+		for _, peer := range n.peers.snapshot(nil) {
+			if hb := peer.heartbeat; hb != nil && peer.failure == "" && hb.Boot == boots[hb.UUID] {
+				n.siblings.SetLimits(hb.UUID, hb.Memory.MemoryLimits)
+			}
+		}
+		limits := n.siblings.RetainLimits(func(u protocol.UUID) bool {
+			_, registered := boots[u]
+			return registered || len(boots) == 0 // Before the first assignment, no node is known to be gone.
+		})
+		if maps.Equal(limits, stored) {
+			continue
+		}
+		if err := n.dir.SetMemoryLimits(limits); err != nil {
+			failures.Event(&n.log, "not stored").Err(err).Msg("cannot store the limits of the other nodes")
+			continue
+		}
+		failures.End()
+		stored = limits
+	}
+}

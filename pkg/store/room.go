@@ -1,0 +1,73 @@
+package store
+
+import "understudy.example/pkg/kv"
+
+// leaseCost is about the memory of one lease, in bytes: its place in two trees, and its timer at the primary.
+const leaseCost = 256
+
+// Room is what the other maps of its nodes leave for a map. The zero value has no limit.
+type Room struct {
+	// Bytes bounds the map's [state.Footprint]. It may be negative.
+	Bytes int64
+	// Refuse returns the error for a transaction that would raise the footprint from before to after.
+	Refuse func(before, after int64) error
+}
+
+// LimitRoom makes [Map.Execute] refuse transactions that would enlarge the map beyond r. Records are never refused.
+func (m *Map) LimitRoom(r Room) { m.room = r }
+
+// Footprint returns the bytes that count towards the limit for all maps: those of the entries and the leases. During a
+// restore it is the larger of the present size and the size after the swap. So several maps that are restored together
+// cannot each be promised the same room.
+func (s *state) Footprint() int64 {
+	if s.stage != nil && !s.stage.Swapped {
+		return max(s.footprint(), s.stage.footprint())
+	}
+	return s.footprint()
+}
+
+func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
+
+// fits reports whether the map may grow to a size.
+func (r Room) fits(size int64) bool { return r.Refuse == nil || size <= r.Bytes }
+
+// checkRoom refuses a resolved transaction that enlarges the map beyond its room.
+func (m *Map) checkRoom(t *kv.Txn) error {
+	before, most := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
+	if most == 0 || m.room.fits(before+most) {
+		return nil
+	}
+	// The transaction may also replace or delete keys, and end their leases.
+	after := m.try(t).footprint()
+	if after <= before || m.room.fits(after) {
+		return nil
+	}
+	return m.room.Refuse(before, after)
+}
+
+// checkRoomForStep refuses a step of a restore after which the keys would not fit. The former keys go into another map
+// after the swap. If that could fail for lack of room, the restore could be neither finished nor taken back.
+func (m *Map) checkRoomForStep(r *kv.Restore) error {
+	var after int64
+	switch {
+	case r.Step == kv.StepAdd:
+		after = m.stage.footprint()
+		granted := map[kv.LeaseID]bool{}
+		for i := range r.Entries {
+			e := &r.Entries[i].Entry
+			after += sizeOf(e)
+			if _, exists := m.stage.leases.get(e.Lease); !exists && e.Lease != 0 {
+				granted[e.Lease] = true
+			}
+		}
+		after += leaseCost * int64(len(granted))
+	case r.Step == kv.StepSwap && r.Replace && m.hasWrittenKeys():
+		after = m.footprint() + m.stage.footprint()
+	default:
+		return nil
+	}
+	if m.room.fits(after) {
+		return nil
+	}
+	return m.room.Refuse(m.footprint(), after)
+}

@@ -1,0 +1,28 @@
+package flags
+
+import (
+	"flag"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+)
+
+// SizeVar defines a flag for a number of bytes, such as 1048576 or 256MiB. Without the flag, *to keeps its value, and
+// the help shows no default.
+func SizeVar(fs *flag.FlagSet, to *int64, name, usage string) {
+	fs.Func(name, usage, func(text string) error {
+		digits, shift := text, 0
+		for i, unit := range []string{"KiB", "MiB", "GiB", "TiB"} {
+			if number, ok := strings.CutSuffix(text, unit); ok {
+				digits, shift = number, 10*(i+1)
+			}
+		}
+		n, err := strconv.ParseInt(digits, 10, 64)
+		if err != nil || n < 0 || n > math.MaxInt64>>shift {
+			return fmt.Errorf("%q is not a whole number of bytes, KiB, MiB, GiB or TiB, such as 256MiB", text)
+		}
+		*to = n << shift
+		return nil
+	})
+}

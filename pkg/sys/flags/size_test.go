@@ -1,0 +1,26 @@
+package flags
+
+import (
+	"flag"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSizes(t *testing.T) {
+	parse := func(text string) (n int64, err error) {
+		fs := flag.NewFlagSet("test", flag.ContinueOnError)
+		SizeVar(fs, &n, "memory", "`size` of the memory")
+		err = Parse(fs, []string{"-memory", text}, "")
+		return n, err
+	}
+	for text, want := range map[string]int64{"0": 0, "1000": 1000, "3KiB": 3 << 10, "256MiB": 256 << 20, "8388607TiB": 8388607 << 40} {
+		n, err := parse(text)
+		require.NoError(t, err)
+		require.Equal(t, want, n)
+	}
+	for _, text := range []string{"", "MiB", "-1", "1.5GiB", "256M", "8388608TiB"} {
+		_, err := parse(text)
+		require.ErrorContains(t, err, "such as 256MiB")
+	}
+}

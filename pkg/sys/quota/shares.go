@@ -1,0 +1,54 @@
+package quota
+
+// LargeMemory is the memory from which only the shares for maps and for the heap still grow, in bytes.
+const LargeMemory int64 = 4 << 30
+
+// Shares is the division of a process's memory, in bytes. These are limits: nothing is set aside in advance.
+//
+//	share     rule                              256 MiB  512 MiB    1 GiB    4 GiB   16 GiB
+//	Heap      15/16, less 32 MiB                    208      448      928    3,808   15,328
+//	Requests  1/4, from 64 to 192 MiB                64      128      192      192      192
+//	History   1/16, up to 256 MiB                    16       32       64      256      256
+//	Answers   1/32                                    8       16       32        -        -
+//	Buffers   1/64                                    4        8       16        -        -
+//	Maps      a third of the rest of the heap        28       66      165      885    4,725
+//
+// History counts twice, and the maps three times. A node has two states of a map while it receives a snapshot, while it
+// sends or writes one under load, and during a restore. The third part is for the trees and for garbage.
+//
+// A monitor has only requests. Raft's log and snapshots are on its disk, and the limits of the registry bound them.
+type Shares struct {
+	// Heap is the limit for the garbage collector. The rest is for the program's code and for the kernel.
+	Heap int64
+	// Requests is for all clients together. [LimitsFor] also derives the numbers of connections and calls.
+	Requests int64
+	// History is for the earlier revisions of all maps.
+	History int64
+	// Answers is for the stored answers of all maps. With 0, only the limit for each map applies.
+	Answers int64
+	// Buffers is for each of five kinds of buffers, for all maps together: recent records, uncommitted records, records
+	// on their way to a standby, the names of deleted keys, and states for long reads. A standby may be sent twice as
+	// much, because it has no recent records. With 0, only the limits for each map apply.
+	Buffers int64
+	// Maps is for the keys, values and leases of all maps.
+	Maps int64
+}
+
+// SharesOf divides the memory that a process may use.
+func SharesOf(memory int64) Shares {
+	const bufferKinds = 5
+	scaled := min(memory, LargeMemory)
+	s := Shares{
+		Heap:     max(memory-memory/16-32<<20, memory/2),
+		Requests: LimitsFor(memory, 0).Clients[Bytes],
+		History:  scaled / 16,
+		Answers:  scaled / 32,
+		Buffers:  scaled / 64,
+	}
+	rest := s.Heap - s.Requests - 2*s.History - s.Answers - bufferKinds*s.Buffers
+	s.Maps = max(rest/3, memory/16)
+	if memory >= LargeMemory {
+		s.Answers, s.Buffers = 0, 0
+	}
+	return s
+}
