@@ -11,6 +11,7 @@ type Account struct {
 	ledger *Ledger
 	caller Caller
 	credit *credit // nil unless the account is from ForConnection
+	bulk   bool    // the account is from ForBulk
 }
 
 // Caller returns the owner of the account.
@@ -24,6 +25,13 @@ func (a Account) Charge() Charge { return Charge{account: a} }
 // does, so it need not be closed.
 func (a Account) ForConnection() Account {
 	a.credit = new(credit)
+	return a
+}
+
+// ForBulk returns the same account for work that comes in great numbers, and can wait or be left out, such as the events
+// of watches. It leaves an eighth of the account free as large requests do, so that the caller's next call has room.
+func (a Account) ForBulk() Account {
+	a.credit, a.bulk = nil, true
 	return a
 }
 
@@ -179,7 +187,8 @@ func (c *Charge) tryAdd(r Resource, n int64) bool {
 }
 
 func (c *Charge) claim(r Resource, n int64) claim {
-	return claim{caller: c.account.caller, resource: r, amount: n, large: r == Bytes && c.held[r]+n > largeRequest}
+	large := c.account.bulk || (r == Bytes && c.held[r]+n > largeRequest)
+	return claim{caller: c.account.caller, resource: r, amount: n, large: large}
 }
 
 // Split moves up to n of a resource into a new charge on the same account. It is for a part that lives longer than the
