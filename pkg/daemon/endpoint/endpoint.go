@@ -117,7 +117,7 @@ func New(o Options) *Endpoint {
 		Users:   o.Users,
 		Name:    o.Name,
 		Address: o.Address(),
-		Budget:  e.Memory,
+		Ledger:  e.Ledger,
 		Cluster: o.Cluster,
 		Size:    o.Size,
 	})

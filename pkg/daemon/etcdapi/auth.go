@@ -1,42 +1,41 @@
 package etcdapi
 
 import (
-	"container/list"
 	"context"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/grpc/tap"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
 )
 
-// authenticateCall finds the user of a gRPC call, and refuses the call if there is none. It sees only the header
-// fields, so a client without a login cannot make the process read a message. The exceptions are Authenticate and
-// MemberList, which a client may need before it has a token. The returned context has the user, and is
-// [abortable]. For calls in JSON, package access has done the login already.
-func (a *API) authenticateCall(ctx context.Context, call *tap.Info) (context.Context, error) {
-	p, _ := peer.FromContext(ctx)
-	info, _ := p.AuthInfo.(peerInfo)
-	ctx = access.WithAddress(access.WithPeer(web.WithDrain(ctx, info.leaving), info.Peer), p.Addr.String())
-	switch {
-	case !access.IsUnauthenticated(ctx):
-		info.used()
-		return abortable(ctx), nil
-	case call.FullMethodName == pb.Auth_Authenticate_FullMethodName,
-		call.FullMethodName == pb.Cluster_MemberList_FullMethodName:
-		return a.unauthenticated.add(abortable(ctx)), nil
+// The limits of the calls that need no login. Each is charged to its address in the pool of the strangers. They are so
+// small and so few that the connections of strangers cannot fill that pool, and package httpd bounds the connections.
+const (
+	// maxLogin bounds the message of such a call, in bytes. A name and a password have less than 200.
+	maxLogin = 1 << 10
+	// maxLoginFrames bounds the cost of its header fields and frames, in bytes.
+	maxLoginFrames = 3 << 10
+	// maxLogins bounds the calls on a connection on which no user has logged in yet.
+	maxLogins = 2
+	// loginTimeout is how long such a call may take, and how long its answer may then stay unread.
+	loginTimeout = 5 * time.Second
+)
+
+// authenticateCall returns a context with the user of a gRPC call, or an error if there is none. It sees only the header
+// fields. For calls in JSON, package access has done the login already.
+func (a *API) authenticateCall(ctx context.Context, header metadata.MD) (context.Context, error) {
+	if !access.IsUnauthenticated(ctx) {
+		return ctx, nil
 	}
 	token := ""
 	for _, name := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
-		if values := call.Header.Get(name); token == "" && len(values) > 0 {
+		if values := header.Get(name); token == "" && len(values) > 0 {
 			token = values[0]
 		}
 	}
@@ -44,16 +43,12 @@ func (a *API) authenticateCall(ctx context.Context, call *tap.Info) (context.Con
 	switch {
 	case token != "":
 		ctx, err = a.opts.Users.Login(ctx, token)
-	case info.Key != "": // The client has shown a certificate.
+	case access.PeerOf(ctx).Key != "": // The client has shown a certificate.
 		ctx, err = a.opts.Users.LoginByKey(ctx)
 	default:
 		return ctx, rpctypes.ErrGRPCUserEmpty
 	}
-	if err != nil {
-		return ctx, loginError(err)
-	}
-	info.used()
-	return abortable(ctx), nil
+	return ctx, loginError(err)
 }
 
 // loginError is [toEtcdError] for a failed login or check of rights. A process that has not received the list of
@@ -63,40 +58,6 @@ func loginError(err error) error {
 		return status.Error(codes.Unavailable, errorText(err))
 	}
 	return toEtcdError(err)
-}
-
-const (
-	// maxUnauthenticated bounds the calls without a login, for all clients together. Each of them can hold a
-	// message of [maxRequest] bytes.
-	maxUnauthenticated = 100
-	// unauthenticatedTimeout is how long such a call may take.
-	unauthenticatedTimeout = 5 * time.Second
-)
-
-// unauthenticatedCalls bounds the calls that are under way without a login. At the limit, a new call aborts the
-// oldest one. If it were refused instead, a client whose messages never end could block all logins.
-type unauthenticatedCalls struct {
-	mu    sync.Mutex // guards calls
-	calls list.List  // of context.CancelFunc, the oldest first
-}
-
-// add counts a call until its context ends. It returns that context, which ends with ctx, after
-// [unauthenticatedTimeout], or when a newer call displaces this one.
-func (u *unauthenticatedCalls) add(ctx context.Context) context.Context {
-	ctx, cancel := context.WithTimeout(ctx, unauthenticatedTimeout)
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.calls.Len() >= maxUnauthenticated {
-		oldest := u.calls.Remove(u.calls.Front()).(context.CancelFunc)
-		oldest()
-	}
-	element := u.calls.PushBack(cancel)
-	context.AfterFunc(ctx, func() {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.calls.Remove(element) // This does nothing if the call was displaced.
-	})
-	return ctx
 }
 
 // authService is etcd's service Auth.
@@ -111,12 +72,15 @@ func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if !access.PeerOf(ctx).Encrypted {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
-	_, err := s.opts.Users.Login(ctx, access.Authorization(r.Name, r.Password))
+	user, err := s.opts.Users.Login(ctx, access.Authorization(r.Name, r.Password))
 	switch {
 	case problem.CodeOf(err) == problem.Unauthenticated:
 		return nil, rpctypes.ErrGRPCAuthFailed
 	case err != nil:
 		return nil, toEtcdError(err)
+	}
+	if c := connectionOf(ctx); c != nil {
+		c.noteLogin(user)
 	}
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: r.Password}, nil
 }

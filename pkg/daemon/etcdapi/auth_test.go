@@ -6,14 +6,23 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -39,7 +48,7 @@ func (f *fixture) client(p access.Peer) *rawConn {
 	f.t.Helper()
 	here, there := net.Pipe()
 	f.t.Cleanup(func() { _ = here.Close() })
-	f.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
+	f.api.ServeConn(access.WithPeer(context.Background(), p), there, admitAll)
 	c := &rawConn{f.t, here, make(chan string, 1000)}
 	go func() { // ends with the connection
 		defer close(c.arrived)
@@ -91,7 +100,7 @@ func (c *rawConn) login(stream uint32, more string) error {
 }
 
 func TestHeaderFieldsAreLimited(t *testing.T) {
-	c := newFixtureFor(t, access.Peer{Encrypted: true}, new(access.Users)).unauthenticatedClient()
+	c := newFixture(t).client(access.Peer{})
 	const own = 5*32 + len(":method"+"POST"+":scheme"+"http"+":path"+pb.Auth_Authenticate_FullMethodName+":authority"+"x"+"content-type"+"application/grpc")
 	const most = (maxHeader - own) / 33
 	require.NoError(t, c.login(1, strings.Repeat(fields("x", ""), most)))
@@ -121,15 +130,86 @@ func TestUnfinishedCallsOfStrangersGiveWay(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		hang(0, maxUnauthenticated)
+		hang(0, maxLogins)
 		require.Empty(t, c.arrived)
-		hang(maxUnauthenticated, 1)
-		require.Equal(t, maxUnauthenticated, s.api.unauthenticated.calls.Len())
-		require.Equal(t, "h", <-c.arrived, "the oldest has ended")
+		hang(maxLogins, 100)
+		require.Equal(t, maxLogins, s.used(quota.Calls))
+		require.Len(t, c.arrived, 2*100, "each further call is refused")
+		require.Less(t, s.used(quota.Bytes), maxLogins*maxLoginFrames)
 		_, err := s.MemberList(t.Context(), &pb.MemberListRequest{})
 		require.NoError(t, err)
-		time.Sleep(unauthenticatedTimeout)
+		time.Sleep(loginTimeout)
 		synctest.Wait()
-		require.Zero(t, s.api.unauthenticated.calls.Len())
+		require.Zero(t, s.used(quota.Calls))
 	})
+}
+
+func TestALoginIsSmall(t *testing.T) {
+	users, tokens := usersWithRights()
+	s := newFixtureFor(t, access.Peer{Encrypted: true}, users)
+	auth := pb.NewAuthClient(s.conn)
+	for size, want := range map[int]error{
+		maxLogin:     rpctypes.ErrGRPCAuthFailed,
+		maxLogin + 1: rpctypes.ErrGRPCRequestTooLarge,
+		1 << 20:      rpctypes.ErrGRPCRequestTooLarge,
+	} {
+		_, err := auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Password: strings.Repeat("x", size-3)})
+		require.EqualError(t, err, want.Error(), size)
+		s.awaitUsed(quota.Calls, 0)
+	}
+	// etcd's Go client logs in once, and then again for each stream.
+	login := func() {
+		_, err := auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "reader", Password: tokens["reader"]})
+		assert.NoError(t, err)
+	}
+	login()
+	s.occupy(s.account(quota.Caller{Kind: quota.Stranger, Name: "pipe"}), quota.Calls, 0)
+	var all sync.WaitGroup
+	for range 10 * maxLogins {
+		all.Go(login)
+	}
+	all.Wait()
+}
+
+func TestAStrangerThatDoesNotReadIsCut(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		c := s.unauthenticatedClient()
+		c.closeWindows()
+		c.call(0, pb.Cluster_MemberList_FullMethodName, nil)
+		time.Sleep(2*loginTimeout - checkInterval)
+		require.Equal(t, 1, s.used(quota.Calls))
+		time.Sleep(2 * checkInterval)
+		require.Zero(t, s.used(quota.Calls))
+		require.Zero(t, s.used(quota.Bytes))
+	})
+}
+
+// usersWithRights returns the users reader and guest, and their tokens. guest has no right for the default map.
+func usersWithRights() (*access.Users, map[string]string) {
+	users, tokens, list := new(access.Users), map[string]string{}, protocol.Users{Version: 1}
+	for name, right := range map[string]protocol.Right{"reader": protocol.MayRead, "guest": ""} {
+		password, hash := access.NewPassword(name)
+		tokens[name] = password
+		list.List = append(list.List, protocol.User{Name: name, Can: right, Passwords: [][]byte{hash}})
+	}
+	users.Set(list)
+	return users, tokens
+}
+
+// The requests of these calls never arrive.
+func TestTheRightIsCheckedBeforeTheRequestIsRead(t *testing.T) {
+	users, tokens := usersWithRights()
+	s := newFixtureFor(t, access.Peer{Encrypted: true}, users)
+	for user, path := range map[string]string{"reader": "/v3/kv/put", "guest": "/v3/kv/txn"} {
+		name := s.api.jsonCalls()[path].name
+		stream, err := s.conn.NewStream(withToken(t.Context(), tokens[user]), &grpc.StreamDesc{ClientStreams: true}, name)
+		require.NoError(t, err)
+		require.EqualError(t, stream.RecvMsg(new(pb.PutResponse)), rpctypes.ErrGRPCPermissionDenied.Error())
+
+		ctx, err := users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), tokens[user])
+		require.NoError(t, err)
+		w := httptest.NewRecorder()
+		s.api.Handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", path, iotest.ErrReader(io.ErrClosedPipe)))
+		require.Equal(t, http.StatusForbidden, w.Code)
+	}
 }

@@ -35,6 +35,9 @@ var etcdErrors = map[problem.Code]error{
 // toEtcdError returns the error that etcd gives in the same case. If etcd has none, it returns a gRPC status with
 // the text of err. It returns nil and errors that are a gRPC status already as they are.
 func toEtcdError(err error) error {
+	if err == nil {
+		return nil
+	}
 	code := problem.CodeOf(err)
 	if e := etcdErrors[code]; e != nil {
 		return e
@@ -55,6 +58,18 @@ func toEtcdError(err error) error {
 	return status.Error(codes.Unknown, errorText(err))
 }
 
+// errBusy refuses a call that its client should repeat. etcd's clients repeat a login and resume their watches after
+// the code Unavailable. After etcd's error "too many requests" they give up.
+var errBusy = status.Error(codes.Unavailable, "this client has too many requests under way at this process: try again")
+
+// streamError returns the error with which a stream of watches or renewals is refused or ended, given that of any call.
+func streamError(err error) error {
+	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		return errBusy
+	}
+	return err
+}
+
 // maxErrorText bounds the text of an error, in bytes. gRPC sends the text in a header field, where escaping can
 // triple its length. Many clients accept only 8 KiB of header fields.
 const maxErrorText = 2 << 10
@@ -73,5 +88,6 @@ func explainUnimplemented(call string, err error) error {
 		return err
 	}
 	return status.Errorf(codes.Unimplemented,
-		"Understudy does not have etcd's call %s: its command client manages the cluster and its users", call)
+		"Understudy does not have etcd's call %s: its command client manages the cluster and its users",
+		problem.Head(call, maxErrorText))
 }

@@ -6,8 +6,9 @@
 //
 //   - kv.go has reads and single writes, and txn.go turns a transaction of etcd into a [kv.Txn].
 //   - watch.go, lease.go, lock_election.go and maintenance.go have the other services.
-//   - auth.go finds the user of a call, and limits.go bounds the calls and watches of each client.
-//   - grpc.go sets up the gRPC server, and frame_scanner.go bounds the messages that have arrived only in part.
+//   - call.go charges the memory of a call to the account of its caller, and decode.go bounds what a request becomes.
+//   - auth.go finds the user of a call, and method.go has the right that each method needs.
+//   - grpc.go sets up the gRPC server. connection.go and grpc_stream.go charge what that server buffers.
 //   - json.go and json_stream.go serve the same calls as JSON, over HTTP and WebSockets.
 package etcdapi
 
@@ -33,14 +34,14 @@ import (
 // Version is the version of etcd that the API reports. Clients decide by it which calls they use.
 const Version = "3.6.0"
 
-// Options are what [New] needs. Budget, Cluster and Size may be nil.
+// Options are what [New] needs. Ledger, Cluster and Size may be nil.
 type Options struct {
 	Service kv.Service           // executes reads, writes and watches
 	View    func() *reroute.View // returns the primary of the default map, and the known processes
 	Users   *access.Users        // checks the rights for each call; nil allows everything
 	Name    string               // the name of this process
 	Address string               // the host:port at which clients reach this process
-	Budget  *quota.Budget        // bounds the memory of large requests and answers
+	Ledger  *quota.Ledger        // has the account of each caller
 	Cluster func() string        // returns the cluster's id
 	Size    func() int64         // returns the memory that the map takes, in bytes
 }
@@ -52,13 +53,9 @@ type API struct {
 	server   *grpc.Server
 	listener *connListener
 
-	// limits.go explains these two limits.
-	calls   quota.Limit
-	watches quota.Limit
-
-	extraRenewals quota.Limit // see [maxExtraRenewals]
-
-	unauthenticated unauthenticatedCalls
+	methods      map[string]*method  // by their full names
+	descriptions []*grpc.ServiceDesc // the services, as package grpc needs them
+	turns        [64]chan struct{}   // see [API.yield]
 
 	// detached lets Shutdown wait for the connections that server does not know: WebSockets, and connections to a
 	// virtual address. Each of them holds the read lock, and Shutdown takes the write lock. Unlike a
@@ -72,13 +69,12 @@ type API struct {
 
 // New returns an API. The caller must call [API.Run] to serve gRPC, and [API.Shutdown] in the end.
 func New(o Options) *API {
-	a := &API{
-		opts:     o,
-		listener: newConnListener(),
-		calls:    quota.Limit{Name: "calls under way", Total: maxCalls, PerClient: maxCallsPerClient},
-		watches:  quota.Limit{Name: "watches and waiting calls", Total: maxWatches, PerClient: maxWatchesPerClient},
-
-		extraRenewals: quota.Limit{Name: "renewals", Total: maxExtraRenewals, PerClient: maxExtraRenewalsPerClient},
+	a := &API{opts: o, listener: newConnListener(), methods: map[string]*method{}}
+	for s, service := range a.services() {
+		a.addService(s, service)
+	}
+	for i := range a.turns {
+		a.turns[i] = make(chan struct{}, 1)
 	}
 	a.stopping, a.stop = context.WithCancel(context.Background())
 	a.server = a.newServer()
@@ -111,13 +107,14 @@ func (a *API) Run(context.Context) error {
 }
 
 // ServeConn takes over a connection that has begun as HTTP/2. ctx has what package access knows of the peer, and
-// may end before the connection does. used is called for each call of an authenticated client.
+// may end before the connection does. used is called with the context of each call that has a login. Its error refuses
+// that call.
 //
 // ServeConn returns as soon as the gRPC server has the connection. For a connection to a virtual address, it
 // returns only when the connection has ended.
-func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func()) {
+func (a *API) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
 	c := a.newConnection(ctx, conn, used)
-	if c.info.leaving != nil && a.detached.TryRLock() {
+	if c.leaving != nil && a.detached.TryRLock() {
 		defer a.detached.RUnlock()
 		a.serveVirtual(c)
 		return
@@ -135,7 +132,7 @@ func (a *API) serveVirtual(c *connection) {
 	listener.add(c)
 	select {
 	case <-c.ctx.Done():
-	case <-c.info.leaving.Done():
+	case <-c.leaving.Done():
 	}
 	server.GracefulStop()
 	serving.Wait()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/http"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -55,7 +54,7 @@ func newFixture(t *testing.T) *fixture { return newFixtureFor(t, access.Peer{}, 
 func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 	s := &fixture{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
-		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Budget: quota.NewBudget(quota.DefaultBudget, access.ClientOf),
+		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledgerFor(1 << 40),
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	ended := make(chan error, 1)
@@ -64,7 +63,7 @@ func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 	s.conn, err = grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			here, there := net.Pipe()
-			s.api.ServeConn(access.WithPeer(context.Background(), p), there, func() {})
+			s.api.ServeConn(access.WithPeer(context.Background(), p), there, admitAll)
 			return here, nil
 		}))
 	require.NoError(t, err)
@@ -74,17 +73,57 @@ func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 		defer cancel()
 		s.api.Shutdown(ctx)
 		require.NoError(t, <-ended)
-		require.Zero(t, s.api.calls.Used())
-		require.Zero(t, s.api.watches.Used())
-		require.Zero(t, s.api.extraRenewals.Used())
-		for i := 0; i < 1000 && s.api.opts.Budget.Used() > 0; i++ {
-			runtime.GC() // only this frees what was not sent
+		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes} {
+			s.awaitUsed(r, 0)
 		}
-		require.Zero(t, s.api.opts.Budget.Used())
 	})
 	s.KVClient, s.WatchClient, s.LeaseClient = pb.NewKVClient(s.conn), pb.NewWatchClient(s.conn), pb.NewLeaseClient(s.conn)
 	s.MaintenanceClient, s.ClusterClient = pb.NewMaintenanceClient(s.conn), pb.NewClusterClient(s.conn)
 	return s
+}
+
+// ledgerFor returns the ledger of a process with so many bytes of memory.
+func ledgerFor(memory int64) *quota.Ledger {
+	return quota.NewLedger(quota.LimitsFor(memory, 1024), access.CallerOf)
+}
+
+// admitAll is an argument for [API.ServeConn].
+func admitAll(context.Context) error { return nil }
+
+// root is the caller of the fixture's client, if that has no encryption.
+var root = quota.Caller{Kind: quota.Address, Name: "pipe"}
+
+// used returns how much of a resource is charged.
+func (f *fixture) used(r quota.Resource) int { return int(f.api.opts.Ledger.Used(r)) }
+
+// awaitUsed waits until so much of a resource is charged. A client has its answer before that is released.
+func (f *fixture) awaitUsed(r quota.Resource, want int) {
+	f.t.Helper()
+	for began := time.Now(); f.used(r) != want && time.Since(began) < 20*time.Second; {
+		time.Sleep(time.Millisecond)
+	}
+	require.Equal(f.t, want, f.used(r), "%v", r)
+}
+
+// occupy fills an account but for so much of a resource, until the test ends or release is called.
+func (f *fixture) occupy(a quota.Account, r quota.Resource, free int64) (release func()) {
+	c := a.Charge()
+	for n := int64(1 << 30); n > 0; n /= 2 {
+		_ = c.TryAdd(r, n) // The sum of those that fit is all that is free.
+	}
+	c.ShrinkTo(r, c.Held(r)-free)
+	f.t.Cleanup(c.Release)
+	return c.Release
+}
+
+func (f *fixture) account(c quota.Caller) quota.Account { return f.api.opts.Ledger.Account(c) }
+
+// handler returns the handler of the JSON form, for requests of [root].
+func (f *fixture) handler(next http.Handler) http.Handler {
+	h := f.api.Handler(next)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h.ServeHTTP(w, r.WithContext(access.WithAddress(access.WithPeer(r.Context(), access.Peer{}), root.Name)))
+	})
 }
 
 // put sets keys to values, as in "a=1 b=2", each with a revision of its own. The first is 2.
@@ -125,7 +164,7 @@ func (f *fixture) port() *http.Client {
 	n := memnet.New(1)
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
 	require.NoError(f.t, err)
-	srv := &http.Server{Handler: f.api.Handler(http.NotFoundHandler()), ReadTimeout: web.BodyTimeout}
+	srv := &http.Server{Handler: f.handler(http.NotFoundHandler()), ReadTimeout: web.BodyTimeout}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = srv.Serve(ln) })
 	to := &http.Transport{DialContext: n.Host("client").Dial}

@@ -1,14 +1,13 @@
 package etcdapi
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"net/http"
 	"strings"
+	"time"
 
 	"google.golang.org/genproto/googleapis/api/annotations"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -26,11 +25,10 @@ const (
 	pathVersion = "/version"
 	// maxBody bounds the body of a unary call, in bytes. Base64 needs four bytes for three.
 	maxBody = maxRequest / 3 * 4
-	// maxLogin is the same bound for an unauthenticated client.
-	maxLogin = 16 << 10
 )
 
-// jsonCall is a gRPC method in the form that etcd also offers: as JSON, at a path below /v3/.
+// jsonCalls returns the methods by the paths below /v3/ at which etcd also offers them, as JSON. It reads the paths from
+// the annotations in etcd's protocol buffers, so no list has to be kept up to date here.
 //
 // etcd has a gateway for this, which passes each request to its gRPC server over a second connection. Here the
 // server would then see the gateway as its client, and not the real user or address. The limits for one client
@@ -43,44 +41,22 @@ const (
 //   - A stream is a POST whose body has any number of messages. Each answer is a line: see [httpTransport].
 //   - A stream can also be a WebSocket, with a text frame for each message: see [socketTransport].
 //
-// These calls pass neither the interceptors nor the codec of the gRPC server. So the JSON code has its own bounds
-// on size, time and memory. Package access has done the login before a request arrives here. The services check
-// the rights and count the calls, as they do for gRPC.
-type jsonCall struct {
-	name    string // the full name of the gRPC method
-	service any    // the implementation, from [API.services]
-
-	// Exactly one of the two handlers is set.
-	unary  grpc.MethodHandler
-	stream grpc.StreamHandler
-}
-
-// jsonCalls returns the calls by their HTTP paths. It reads the paths from the annotations in etcd's protocol
-// buffers, so no list has to be kept up to date here.
-func (a *API) jsonCalls() map[string]jsonCall {
-	calls := map[string]jsonCall{}
-	for s, service := range a.services() {
-		found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName))
+// Package access has done the login before a request arrives here, and package httpd has charged it as a call. Its
+// memory is charged here, as for gRPC: see [call].
+func (a *API) jsonCalls() map[string]*method {
+	calls := map[string]*method{}
+	for name, m := range a.methods {
+		dotted := protoreflect.FullName(strings.ReplaceAll(name[1:], "/", "."))
+		found, err := protoregistry.GlobalFiles.FindDescriptorByName(dotted)
 		if err != nil {
-			panic(err) // The imported packages register all these services.
+			panic(err) // The imported packages register all these methods.
 		}
-		methods := found.(protoreflect.ServiceDescriptor).Methods()
-		add := func(method string, c jsonCall) {
-			c.name, c.service = "/"+s.ServiceName+"/"+method, service
-			options := methods.ByName(protoreflect.Name(method)).Options()
-			rule, _ := proto.GetExtension(options, annotations.E_Http).(*annotations.HttpRule)
-			if rule == nil {
-				return // The method has no JSON form.
-			}
-			for _, r := range append(rule.AdditionalBindings, rule) {
-				calls[r.GetPost()] = c
-			}
+		rule, _ := proto.GetExtension(found.Options(), annotations.E_Http).(*annotations.HttpRule)
+		if rule == nil {
+			continue // The method has no JSON form.
 		}
-		for _, m := range s.Methods {
-			add(m.MethodName, jsonCall{unary: m.Handler})
-		}
-		for _, m := range s.Streams {
-			add(m.StreamName, jsonCall{stream: m.Handler})
+		for _, r := range append(rule.AdditionalBindings, rule) {
+			calls[r.GetPost()] = m
 		}
 	}
 	return calls
@@ -92,21 +68,21 @@ func (a *API) Handler(next http.Handler) http.Handler {
 	calls := a.jsonCalls()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var err error
-		switch call, found := calls[r.URL.Path]; {
+		switch m, found := calls[r.URL.Path]; {
 		case r.URL.Path == pathVersion && (r.Method == http.MethodGet || r.Method == http.MethodHead):
 			web.WriteJSON(w, http.StatusOK, []byte(`{"etcdserver":"`+Version+`","etcdcluster":"`+Version+`"}`))
 		case !strings.HasPrefix(r.URL.Path, jsonPrefix):
 			next.ServeHTTP(w, r)
 		case !found:
 			err = status.Errorf(codes.NotFound, "there is no call %s here", r.URL.Path)
-		case call.stream != nil && wantsSocket(r):
-			a.serveSocket(w, r, &call)
+		case m.stream != nil && wantsSocket(r):
+			a.serveSocket(w, r, m)
 		case r.Method != http.MethodPost:
 			err = status.Errorf(codes.Unimplemented, "%s is called with POST", r.URL.Path)
-		case call.stream != nil:
-			a.serveStream(r.Context(), &call, newHTTPTransport(w, r))
+		case m.stream != nil:
+			a.serveStream(r.Context(), m, newHTTPTransport(w, r))
 		default:
-			err = a.serveUnary(w, r, &call)
+			err = a.serveUnary(w, r, m)
 		}
 		if err != nil {
 			sendError(w, err)
@@ -114,55 +90,81 @@ func (a *API) Handler(next http.Handler) http.Handler {
 	})
 }
 
-// serveUnary answers a call that has one request and one answer. Both count in the budget. If it returns an error,
-// nothing was sent yet.
-func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, call *jsonCall) error {
-	limit := int64(maxBody)
-	if access.IsUnauthenticated(r.Context()) {
-		limit = maxLogin
+// newJSONCall returns the call for an HTTP request, and the context for its handler.
+func (a *API) newJSONCall(ctx context.Context) (context.Context, *call) {
+	account := a.opts.Ledger.Account(access.CallerOf(ctx))
+	c := &call{account: account, json: true, memory: account.Charge()}
+	return context.WithValue(ctx, callKey{}, c), c
+}
+
+// serveUnary answers a call that has one request and one answer. If it returns an error, nothing was sent yet.
+func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) error {
+	if err := a.checkRight(r.Context(), m); err != nil {
+		return err
 	}
-	m := a.opts.Budget.Memory()
-	defer m.Release()
-	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
-		defer web.ResetBodyDeadline(w) // A wait for memory must not count against the client.
-		return m.Acquire(r.Context(), bytes)
-	})
+	ctx, c := a.newJSONCall(r.Context())
+	defer c.memory.Release()
+	limit := int64(maxBody)
+	if m.right == noRight {
+		limit = maxLogin
+		// An error means that the connection has no deadlines, or has ended.
+		control := http.NewResponseController(w)
+		_ = control.SetWriteDeadline(time.Now().Add(2 * loginTimeout))
+		defer time.AfterFunc(loginTimeout, func() { _ = control.SetReadDeadline(time.Now()) }).Stop()
+	}
+	body, err := c.readBody(ctx, w, r, limit)
 	if err != nil {
 		return toEtcdError(err)
 	}
-	m.ShrinkTo(int64(len(body))) // The call may wait for long, for example for a lock.
-	answer, err := call.unary(call.service, r.Context(), func(to any) error { return decodeJSON(body, to) }, nil)
+	answer, err := m.unary(m.service, ctx, func(to any) error { return decodeJSON(body, to) }, nil)
 	if err != nil {
-		return explainUnimplemented(call.name, err)
+		return explainUnimplemented(m.name, err)
 	}
-	text, err := appendJSON(r.Context(), nil, answer, &m)
+	text, err := encodeJSON(ctx, "", answer.(proto.Message), &c.memory)
 	if err != nil {
 		return err
 	}
+	c.memory.ShrinkTo(quota.Bytes, int64(cap(text)))
 	web.WriteJSON(w, http.StatusOK, text)
 	return nil
 }
 
-// decodeJSON parses text into the message to. As in etcd, an empty text is a message without fields.
-func decodeJSON(text []byte, to any) error {
-	if len(bytes.TrimSpace(text)) == 0 {
-		return nil
+// readBody reads the request of a unary call, and pays for it. The first buffer of a long body costs only its size, so
+// that a client cannot take memory by announcing a body. When that is full, the whole request is paid at once.
+func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
+	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
+		defer web.ResetBodyDeadline(w) // A wait for memory must not count against the client.
+		switch {
+		case bytes == r.ContentLength && c.memory.Held(quota.Bytes) == 0:
+			return c.payForRequest(ctx, bytes, 1)
+		case c.memory.Held(quota.Bytes) == 0:
+			return growTo(ctx, &c.memory, bytes)
+		}
+		return c.payForRequest(ctx, max(bytes, r.ContentLength), expectedParts)
+	})
+	if err != nil {
+		return nil, err
 	}
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(text, to.(proto.Message)); err != nil {
-		return invalidArgument("the body is not the JSON of this call: %v", err)
+	parts, err := countJSONParts(body)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	return body, c.payForRequest(ctx, int64(len(body)), parts)
 }
 
-// appendJSON appends the JSON of a message to text. For a large message it first acquires memory in m.
-func appendJSON(ctx context.Context, text []byte, message any, m *quota.Memory) ([]byte, error) {
-	answer := message.(proto.Message)
-	if size := proto.Size(answer); size > quota.SmallRequest {
-		if err := acquireForEncoding(ctx, m, answer, int64(size/3*4)); err != nil {
-			return nil, toEtcdError(err)
-		}
+// encodeJSON returns prefix and the JSON of an answer. It waits until memory holds enough for that. The size is only
+// estimated at first. That is far too low only for many entries, and those were paid for with their JSON.
+func encodeJSON(ctx context.Context, prefix string, answer proto.Message, memory *quota.Charge) ([]byte, error) {
+	size := base64Size(proto.Size(answer)) + encodingCost
+	if err := growTo(ctx, memory, size); err != nil {
+		return nil, err
 	}
-	return protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(text, answer)
+	text := append(make([]byte, 0, size), prefix...)
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(text, answer)
+	if err != nil {
+		return nil, err
+	}
+	return text, growTo(ctx, memory, int64(len(text)))
 }
 
 // httpStatuses has the HTTP status with which etcd answers for each gRPC code.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,19 +16,22 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
 // maxStreamMessage bounds a message that a client sends on a JSON stream, in bytes. The two keys of a range take up
-// to 3 KiB of it. These messages are so small that they need not count in the budget.
+// to 3 KiB of it.
 const maxStreamMessage = 16 << 10
 
 // transport carries the messages of a [jsonStream]. read may run at the same time as the other methods. No other
 // calls may overlap.
 type transport interface {
-	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages.
-	read() ([]byte, error)
+	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages. As the
+	// message arrives, read calls reserve with its size so far.
+	read(reserve func(size int) error) ([]byte, error)
 	// write sends one message. It fails if the client does not take it within [sendTimeout].
 	write(text []byte) error
 	// finish ends the stream, and makes a pending read return soon. If err is not nil, the client receives it.
@@ -51,11 +55,11 @@ type transport interface {
 type jsonStream struct {
 	grpc.ServerStream // nil: the handlers use only Context, RecvMsg and SendMsg
 	transport
-	api      *API
+	call     *call
 	ctx      context.Context
-	cancel   context.CancelCauseFunc // ends the call; a cause that is a gRPC status is sent to the client
-	received chan readResult         // from readLoop to RecvMsg
-	failure  atomic.Pointer[error]   // the error of RecvMsg, which may run in another goroutine than the handler
+	input    quota.Charge          // see [payForStream]; only readLoop uses it
+	received chan readResult       // from readLoop to RecvMsg
+	failure  atomic.Pointer[error] // the error of RecvMsg, which may run in another goroutine than the handler
 }
 
 // readResult is what one read of a transport has returned.
@@ -65,16 +69,22 @@ type readResult struct {
 }
 
 // serveStream runs the handler of a streaming call over t, and then finishes t.
-func (a *API) serveStream(ctx context.Context, call *jsonCall, t transport) {
-	ctx = abortable(ctx)
-	defer abort(ctx)
-	s := &jsonStream{transport: t, api: a, received: make(chan readResult)}
-	s.ctx, s.cancel = context.WithCancelCause(ctx)
+func (a *API) serveStream(ctx context.Context, m *method, t transport) {
+	if err := a.checkRight(ctx, m); err != nil {
+		t.finish(err)
+		return
+	}
+	ctx, c := a.newJSONCall(ctx)
+	defer c.memory.Release()
+	s := &jsonStream{transport: t, call: c, input: c.account.Charge(), received: make(chan readResult)}
+	defer s.input.Release()
+	s.ctx, c.cancel = context.WithCancelCause(ctx) // A cause that is a gRPC status is sent to the client.
+	c.stream = s
 	var reading sync.WaitGroup
 	reading.Go(s.readLoop)
-	err := explainUnimplemented(call.name, call.stream(call.service, s))
+	err := explainUnimplemented(m.name, m.stream(m.service, s))
 	if failure := s.failure.Load(); failure != nil {
-		s.cancel(*failure)
+		c.cancel(*failure)
 	}
 	if cause := context.Cause(s.ctx); cause != nil {
 		if _, isStatus := status.FromError(cause); isStatus {
@@ -82,14 +92,14 @@ func (a *API) serveStream(ctx context.Context, call *jsonCall, t transport) {
 		}
 	}
 	t.finish(err)
-	s.cancel(nil)
+	c.cancel(nil)
 	reading.Wait()
 }
 
 // readLoop passes the client's messages to RecvMsg, until a read fails or the call ends.
 func (s *jsonStream) readLoop() {
 	for {
-		text, err := s.read()
+		text, err := s.readAndPay()
 		select {
 		case s.received <- readResult{text, err}:
 		case <-s.ctx.Done():
@@ -99,6 +109,19 @@ func (s *jsonStream) readLoop() {
 			return
 		}
 	}
+}
+
+// readAndPay reads the next message, and pays for it and its decoded form. While the account is full, it does not read.
+func (s *jsonStream) readAndPay() ([]byte, error) {
+	text, err := s.read(func(size int) error { return payForStream(s.ctx, &s.input, int64(size), 0) })
+	if err != nil {
+		return nil, err
+	}
+	parts, err := countJSONParts(text)
+	if err != nil {
+		return nil, err
+	}
+	return text, payForStream(s.ctx, &s.input, int64(len(text)), parts)
 }
 
 // Context implements [grpc.ServerStream].
@@ -123,10 +146,11 @@ func (s *jsonStream) RecvMsg(to any) error {
 }
 
 // SendMsg implements [grpc.ServerStream].
-func (s *jsonStream) SendMsg(answer any) error {
-	m := s.api.opts.Budget.Memory()
-	defer m.Release()
-	text, err := appendJSON(s.ctx, []byte(`{"result":`), answer, &m)
+func (s *jsonStream) SendMsg(answer any) error { return s.call.sendPaid(answer) }
+
+// send implements [sender]. The answer is written before send returns, so it can stay in paid.
+func (s *jsonStream) send(answer proto.Message, paid *quota.Charge) error {
+	text, err := encodeJSON(s.ctx, `{"result":`, answer, paid)
 	if err != nil {
 		return err
 	}
@@ -161,8 +185,10 @@ type httpTransport struct {
 	// Only the goroutine that reads uses these fields.
 	body    io.Reader
 	decoder *json.Decoder // reads the body through [httpTransport.Read]
-	left    int           // how many more bytes the decoder may read for the current message
-	idle    bool          // the decoder waits between two messages, so reads have no deadline
+	reserve func(size int) error
+	refusal error // of reserve; bytes were dropped for it, so all later reads must fail
+	left    int   // how many more bytes the decoder may read for the current message
+	idle    bool  // the decoder waits between two messages, so reads have no deadline
 
 	bodyDone atomic.Bool // the body was read to its end
 	finished atomic.Bool // finish was called, so reads must fail
@@ -176,8 +202,8 @@ func newHTTPTransport(w http.ResponseWriter, r *http.Request) *httpTransport {
 	return t
 }
 
-func (t *httpTransport) read() ([]byte, error) {
-	t.left = maxStreamMessage
+func (t *httpTransport) read(reserve func(size int) error) ([]byte, error) {
+	t.left, t.reserve = maxStreamMessage, reserve
 	t.idle = t.decoder.InputOffset() > 0 // The first message must come at once.
 	t.decoder.More()                     // This waits for the first byte of the message.
 	t.idle = false
@@ -185,7 +211,7 @@ func (t *httpTransport) read() ([]byte, error) {
 	err := t.decoder.Decode(&text)
 	var syntax *json.SyntaxError
 	switch {
-	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF):
+	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF), errors.Is(err, errBusy):
 		return text, err
 	case err == nil, errors.Is(err, errTooLong):
 		return nil, invalidArgument("a message of the body is too long: at most %d bytes are possible", maxStreamMessage)
@@ -199,6 +225,9 @@ var errTooLong = errors.New("the message is too long")
 
 // Read implements [io.Reader] for the decoder. It enforces the size of a message, and the deadline for its next bytes.
 func (t *httpTransport) Read(p []byte) (int, error) {
+	if t.refusal != nil {
+		return 0, t.refusal
+	}
 	if t.left == 0 {
 		return 0, errTooLong
 	}
@@ -218,6 +247,10 @@ func (t *httpTransport) Read(p []byte) (int, error) {
 	t.left -= n
 	if errors.Is(err, io.EOF) {
 		t.bodyDone.Store(true)
+	}
+	if err := t.reserve(maxStreamMessage - t.left); err != nil {
+		t.refusal = err
+		return 0, err
 	}
 	return n, err
 }
@@ -277,7 +310,7 @@ func wantsSocket(r *http.Request) bool {
 }
 
 // serveSocket upgrades a request to a WebSocket, and serves a streaming call on it until one side closes it.
-func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, call *jsonCall) {
+func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 	if a.stopping.Err() != nil || !a.detached.TryRLock() {
 		sendError(w, rpctypes.ErrGRPCStopped)
 		return
@@ -296,19 +329,30 @@ func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, call *jsonCall
 	s.cancel = cancel
 	var pinging sync.WaitGroup
 	pinging.Go(func() { s.pingLoop(ctx) })
-	a.serveStream(ctx, call, s)
+	a.serveStream(ctx, m, s)
 	cancel()
 	pinging.Wait()
 }
 
-func (s *socketTransport) read() ([]byte, error) {
+// read also answers the client's pings. It writes each pong before it reads on, so pongs do not pile up.
+func (s *socketTransport) read(reserve func(size int) error) (text []byte, err error) {
 	s.reads.Add(1)
-	_, text, err := s.conn.Read(s.ctx)
-	s.reads.Add(1)
-	if err != nil {
-		s.cancel() // The client has closed the connection, or violated the protocol.
+	defer s.reads.Add(1)
+	_, message, err := s.conn.Reader(s.ctx)
+	for err == nil {
+		if err := reserve(len(text)); err != nil {
+			return nil, err
+		}
+		text = slices.Grow(text, 256)
+		var n int
+		n, err = message.Read(text[len(text):cap(text)])
+		text = text[:len(text)+n]
+		if err == io.EOF { //nolint:errorlint // A wrapped EOF is the end of the connection, and not of the message.
+			return text, nil
+		}
 	}
-	return text, err
+	s.cancel() // The client has closed the connection, or violated the protocol.
+	return nil, err
 }
 
 func (s *socketTransport) write(text []byte) error {

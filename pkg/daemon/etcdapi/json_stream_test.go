@@ -18,6 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
@@ -52,7 +53,7 @@ func TestSeveralMessagesInABody(t *testing.T) {
 		{`{"ID":"7"}{"ID":"seven"}{"ID":"7"}`, 200, []string{ok, `"}}`}},
 		{strings.Repeat(`{"ID":"7"}`, 1000), 200, slicesOf(ok, 1000)},
 	} {
-		status, text := call(t, "POST", url, c.body)
+		status, text := fetch(t, "POST", url, c.body)
 		require.Equal(t, c.status, status, "%.99s: %s", c.body, text)
 		lines := strings.Split(strings.TrimSpace(text), "\n")
 		if text == "" {
@@ -119,9 +120,9 @@ func TestAWatchEndsWithItsConnection(t *testing.T) {
 		conn := s.talk(c.head, c.body)
 		_, err := conn.Read(make([]byte, 1))
 		require.NoError(t, err)
-		require.Equal(t, 1, s.api.watches.Used())
+		require.Equal(t, 1, s.used(quota.Watches))
 		require.NoError(t, conn.Close())
-		require.Eventually(t, func() bool { return s.api.watches.Used() == 0 }, 10*time.Second, time.Millisecond, c.head)
+		require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond, c.head)
 	}
 }
 
@@ -145,7 +146,7 @@ func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
 			rest, in := io.Pipe()
 			context.AfterFunc(ctx, func() { _ = in.Close() })
 			w, body := httptest.NewRecorder(), io.MultiReader(strings.NewReader(`{"create_request": {"key": "YQ=="}}`), rest)
-			s.api.Handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v3/watch", body))
+			s.handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v3/watch", body))
 			cancel()
 			require.NotEqual(t, http.StatusOK, w.Code, "%q", w.Body)
 		}
@@ -167,7 +168,7 @@ func TestAWaitingCallKeepsLittleMemory(t *testing.T) {
 		done <- err
 	}()
 	require.Eventually(t, func() bool { return s.count("l/") == 2 }, 10*time.Second, time.Millisecond)
-	require.Less(t, s.api.opts.Budget.Used(), int64(1000))
+	require.Eventually(t, func() bool { return s.used(quota.Bytes) < 1000 }, 10*time.Second, time.Millisecond)
 	leave()
 	require.ErrorIs(t, <-done, context.Canceled)
 	require.Eventually(t, func() bool { return s.count("l/") == 1 }, 10*time.Second, time.Millisecond)
@@ -213,7 +214,7 @@ func TestWatchesOverAWebSocket(t *testing.T) {
 	say(t, c, `{"cancel_request": {"watch_id": 1}}`)
 	require.Contains(t, hear(t, c), `"watch_id":"1","canceled":true}}`)
 	require.NoError(t, c.Close(websocket.StatusNormalClosure, ""))
-	require.Eventually(t, func() bool { return s.api.watches.Used() == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond)
 }
 
 func TestTheEndOfAWebSocket(t *testing.T) {
@@ -289,9 +290,9 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 					require.NoError(t, err)
 				}
 				time.Sleep(sendTimeout - time.Second)
-				require.Equal(t, 1, s.api.watches.Used())
+				require.Equal(t, 1, s.used(quota.Watches))
 				time.Sleep(sendTimeout)
-				require.Zero(t, s.api.watches.Used())
+				require.Zero(t, s.used(quota.Watches))
 				require.NoError(t, end())
 			})
 		})
@@ -338,16 +339,16 @@ func TestAWebSocketOfAClientThatIsGone(t *testing.T) {
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		time.Sleep(2 * pingInterval)
-		require.Zero(t, s.api.watches.Used())
+		require.Zero(t, s.used(quota.Watches))
 
 		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.port()})
 		require.NoError(t, err)
 		say(t, conn, `{"create_request": {"key": "YQ=="}}`)
 		hear(t, conn) // and nothing after that
 		time.Sleep(pingInterval)
-		require.Equal(t, 1, s.api.watches.Used())
+		require.Equal(t, 1, s.used(quota.Watches))
 		time.Sleep(2 * pingTimeout)
-		require.Zero(t, s.api.watches.Used())
+		require.Zero(t, s.used(quota.Watches))
 		_ = conn.CloseNow()
 	})
 }

@@ -4,12 +4,10 @@ import (
 	"bufio"
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -19,13 +17,13 @@ import (
 // gateway serves the JSON form of a fixture's API.
 func (f *fixture) gateway() string {
 	other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "another part") })
-	g := httptest.NewServer(f.api.Handler(other))
+	g := httptest.NewServer(f.handler(other))
 	f.t.Cleanup(g.Close)
 	return g.URL
 }
 
-// call returns the status and the text of an answer. Package protojson adds spaces at random.
-func call(t *testing.T, method, url, body string) (int, string) {
+// fetch returns the status and the text of an answer. Package protojson adds spaces at random.
+func fetch(t *testing.T, method, url, body string) (int, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
 	require.NoError(t, err)
@@ -57,32 +55,30 @@ func TestGateway(t *testing.T) {
 		{"cluster/member/list", ``, `"clientURLs":["http://10.0.0.1:80"]`},
 		{"maintenance/status", `{}`, `"version":"3.6.0"`},
 	} {
-		code, text := call(t, "POST", url+"/v3/"+c.call, c.body)
+		code, text := fetch(t, "POST", url+"/v3/"+c.call, c.body)
 		require.Equal(t, http.StatusOK, code, text)
 		require.Contains(t, text, c.has, c.call)
 	}
-	code, text := call(t, "GET", url+"/version", "")
+	code, text := fetch(t, "GET", url+"/version", "")
 	require.Equal(t, http.StatusOK, code)
 	require.JSONEq(t, `{"etcdserver":"3.6.0","etcdcluster":"3.6.0"}`, text)
-	_, text = call(t, "GET", url+"/v1/kv/a", "")
+	_, text = fetch(t, "GET", url+"/v1/kv/a", "")
 	require.Equal(t, "anotherpart", text)
 }
 
 // A body that is only announced takes little memory from the requests of others.
 func TestAnnouncedBodies(t *testing.T) {
-	s := newFixture(t)
-	address := strings.TrimPrefix(s.gateway(), "http://")
-	const clients = 10
-	for range clients {
-		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
+	inBubble(t, func(t *testing.T, s *fixture) {
+		body, in := io.Pipe()
+		r := httptest.NewRequestWithContext(t.Context(), "POST", "/v3/kv/put", body)
+		r.ContentLength = 1_500_000
+		go s.handler(nil).ServeHTTP(httptest.NewRecorder(), r)
+		_, err := io.WriteString(in, "{")
 		require.NoError(t, err)
-		defer conn.Close()
-		_, err = io.WriteString(conn, "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1500000\r\n\r\n{")
-		require.NoError(t, err)
-	}
-	used := s.api.opts.Budget.Used
-	require.Eventually(t, func() bool { return used() >= clients*quota.SmallRequest }, 10*time.Second, time.Millisecond)
-	require.EqualValues(t, clients*quota.SmallRequest, used())
+		require.Positive(t, s.used(quota.Bytes))
+		require.LessOrEqual(t, s.used(quota.Bytes), 32<<10)
+		require.NoError(t, in.Close())
+	})
 }
 
 func TestGatewayRefuses(t *testing.T) {
@@ -103,7 +99,7 @@ func TestGatewayRefuses(t *testing.T) {
 		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangeiscalledwithPOST`},
 		{"POST", "kv/put", strings.Repeat(" ", maxBody+1), http.StatusBadRequest, `requestistoolarge`},
 	} {
-		code, text := call(t, c.method, url+"/v3/"+c.call, c.body)
+		code, text := fetch(t, c.method, url+"/v3/"+c.call, c.body)
 		require.Equal(t, c.status, code, text)
 		require.Contains(t, text, c.has)
 	}
@@ -143,7 +139,7 @@ func FuzzGateway(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body string) {
 		s := newFixture(t)
-		h := s.api.Handler(http.NotFoundHandler())
+		h := s.handler(http.NotFoundHandler())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel() // watches end at once
 		for path := range s.api.jsonCalls() {

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/sys/quota"
 )
 
 // A client of etcd renews all its leases on one stream, and the first renewal of each waits for the disks. One after
@@ -22,10 +22,9 @@ import (
 // executed together, and share a commit. They are answered in their order.
 
 const (
-	// maxExtraRenewals bounds the renewals that run beside the first one of their stream, in all streams together.
-	// At the bound, a stream renews one lease at a time.
-	maxExtraRenewals          = 512
-	maxExtraRenewalsPerClient = maxExtraRenewals / 4
+	// maxRenewalsTogether bounds the renewals of a stream that run at the same time. Each but the first is charged as a
+	// call. If the account has no room for that, the stream renews one lease at a time.
+	maxRenewalsTogether = 128
 	// maxRenewalAge is how old an answer may be after it has waited for others. The client counts the time of the
 	// lease from the answer, and the primary's margin allows for one second.
 	maxRenewalAge = time.Second
@@ -49,13 +48,15 @@ type renewal struct {
 func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	ctx := stream.Context()
 	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
-	ids := make(chan int64, maxExtraRenewalsPerClient)
+	ids := make(chan int64, maxRenewalsTogether)
 	var receiveErr error // is set before ids is closed
 	go func() {          // Recv may block until this handler has returned, so the handler cannot wait for this goroutine.
 		defer close(ids)
 		receiveErr = receiveIDs(stream, ids)
 	}()
 	var refused renewal
+	paid := callOf(ctx).account.Charge() // for the answers, which must not wait for memory: they would get old
+	defer paid.Release()
 	for {
 		id, open := <-ids
 		switch {
@@ -66,16 +67,20 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		case !open:
 			return receiveErr
 		}
+		if err := awaitBytes(ctx, &paid, noticeCost); err != nil {
+			return err
+		}
 		began := time.Now()
-		all := s.renewTogether(ctx, id, ids)
+		all := s.renewTogether(ctx, id, ids, &paid)
 		for _, r := range all {
 			if len(all) > 1 && r.err == nil && time.Since(began) > maxRenewalAge {
 				s.renew(ctx, r)
 			}
-			if err := s.answerRenewal(stream, r, &refused); err != nil {
+			if err := s.answerRenewal(ctx, r, &refused, &paid); err != nil {
 				return err
 			}
 		}
+		paid.Release()
 	}
 }
 
@@ -94,21 +99,22 @@ func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 	}
 }
 
-// renewTogether renews the lease first, and at the same time as many of the waiting ones as the limit allows. The
-// caller must be the only reader of waiting.
-func (s leaseService) renewTogether(ctx context.Context, first int64, waiting <-chan int64) []*renewal {
-	all, client := []*renewal{{id: first}}, access.ClientOf(ctx)
+// renewTogether renews the lease first, and at the same time as many of the waiting ones as the account allows. It adds
+// the memory for their answers to paid. The caller must be the only reader of waiting.
+func (s leaseService) renewTogether(ctx context.Context, first int64, waiting <-chan int64, paid *quota.Charge) []*renewal {
+	all, calls := []*renewal{{id: first}}, paid.Account().ForBulk().Charge()
+	defer calls.Release()
 	var running sync.WaitGroup
-	for len(waiting) > 0 && s.extraRenewals.Acquire(client) == nil {
+	for len(waiting) > 0 && len(all) < maxRenewalsTogether {
+		if calls.TryAdd(quota.Calls, 1) != nil || paid.TryAdd(quota.Bytes, noticeCost) != nil {
+			break
+		}
 		r := &renewal{id: <-waiting}
 		all = append(all, r)
 		running.Go(func() { s.renew(ctx, r) })
 	}
 	s.renew(ctx, all[0])
 	running.Wait()
-	for range all[1:] {
-		s.extraRenewals.Release(client)
-	}
 	return all
 }
 
@@ -118,7 +124,7 @@ func (s leaseService) renew(ctx context.Context, r *renewal) {
 
 // answerRenewal sends the answer to r, or returns the error that ends the stream. It keeps in refused the first
 // renewal that a full disk has refused, until that lease is renewed.
-func (s leaseService) answerRenewal(stream keepAliveStream, r, refused *renewal) error {
+func (s leaseService) answerRenewal(ctx context.Context, r, refused *renewal, paid *quota.Charge) error {
 	switch {
 	case errors.Is(r.err, rpctypes.ErrGRPCNoSpace) && r.id != refused.id:
 		*refused = cmp.Or(*refused, *r)
@@ -132,5 +138,5 @@ func (s leaseService) answerRenewal(stream keepAliveStream, r, refused *renewal)
 	if len(r.result.Leases) > 0 {
 		answer.TTL = int64(r.result.Leases[0].TTL / time.Second)
 	}
-	return stream.Send(answer)
+	return callOf(ctx).stream.send(answer, paid)
 }

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 )
 
 // slowFirstRenewals takes a time for the first renewal of each lease, and notes when each was last renewed.
@@ -51,9 +52,9 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 
 func TestRenewalsOfAStreamRunTogether(t *testing.T) {
 	const commit = 10 * time.Millisecond
-	for free, commits := range map[int]time.Duration{0: 7, 1: 4, 4: 3, 5: 2} {
+	for free, commits := range map[int64]time.Duration{0: 7, 1: 4, 4: 3, 5: 2} {
 		inBubble(t, func(t *testing.T, s *fixture) {
-			defer occupy(t, &s.api.extraRenewals, "", maxExtraRenewals-free)()
+			s.occupy(s.account(root).ForBulk(), quota.Calls, free+1) // The stream is a call too.
 			require.Equal(t, commits*commit, s.keepAlive(7, func(kv.LeaseID) time.Duration { return commit }))
 		})
 	}

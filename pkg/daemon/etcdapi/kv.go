@@ -14,15 +14,12 @@ import (
 	"google.golang.org/grpc"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
 )
 
-const (
-	// entryCost is about how many bytes an entry takes in an answer, in addition to its key and value.
-	entryCost = 160
-	// pageSize is about how many bytes of entries are converted at a time.
-	pageSize = 1 << 20
-)
+// errNoRoom says that a read was made to its end, but the account had no room for its answer.
+var errNoRoom = errors.New("there is no room for the answer")
 
 // kvService is etcd's service KV. Its method Txn is in txn.go.
 type kvService struct {
@@ -37,55 +34,94 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 		return nil, err
 	}
 	defer leave()
-	m := s.opts.Budget.Memory()
-	defer m.Release()
-	return s.collect(ctx, r, &m, math.MaxInt)
+	return s.collect(ctx, r, new(int64(math.MaxInt64)))
 }
 
-// collect reads a whole range, and returns it as one answer. The entries count in m. It fails if their keys and
-// values have more than limit bytes. A read of the current state begins anew if a compaction overtakes it: the
-// client has not named a revision, so it would not expect the error "compacted".
-func (s kvService) collect(
-	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int,
-) (*pb.RangeResponse, error) {
-	before := m.Size()
+// collect reads a whole range, and returns it as one answer, which it pays for. It subtracts the keys and values that it
+// reads from bytesLeft, and fails if that is too little. A read of the current state begins anew if a compaction
+// overtakes it: the client has not named a revision, so it would not expect the error "compacted".
+//
+// The size of the answer is known only at the end. If reads waited for memory page by page, they would fill the account
+// with their first pages, and wait for each other. So a read that finds no room gives up its pages, and only adds up
+// the rest. Then it waits for all that memory at once, and reads again.
+func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *int64) (*pb.RangeResponse, error) {
+	c := callOf(ctx)
+	before, measured := c.inUse, false
 	for {
-		res, err := s.collectOnce(ctx, r, m, limit)
-		if r.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		left := *bytesLeft
+		res, err := s.collectOnce(ctx, r, &left, measured)
+		switch {
+		case errors.Is(err, errNoRoom):
+			if err := growTo(ctx, &c.memory, c.inUse); err != nil {
+				return nil, err
+			}
+			measured = true
+		case r.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted):
+			*bytesLeft = left
 			return res, err
 		}
-		m.ShrinkTo(before)
+		c.inUse = before
 	}
 }
 
-// collectOnce is one attempt of [kvService.collect].
+// collectOnce is one attempt of [kvService.collect]. If the range was measured, it waits for what has been added since.
 func (s kvService) collectOnce(
-	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, limit int,
+	ctx context.Context, r *pb.RangeRequest, bytesLeft *int64, measured bool,
 ) (*pb.RangeResponse, error) {
+	c := callOf(ctx)
 	var kvs []*mvccpb.KeyValue
-	found, err := s.readPages(ctx, r, m, func(page []*mvccpb.KeyValue) error {
+	before, noRoom := c.inUse, false
+	found, err := s.readPages(ctx, r, func(page []*kv.Entry) (err error) {
 		for _, e := range page {
-			limit -= len(e.Key) + len(e.Value)
-			if limit < 0 {
-				return rpctypes.ErrGRPCRequestTooLarge
-			}
+			*bytesLeft -= int64(len(e.Key) + len(e.Value))
 		}
-		kvs = append(kvs, page...)
-		return nil
+		if *bytesLeft < 0 {
+			return rpctypes.ErrGRPCRequestTooLarge
+		}
+		c.inUse += c.costOfPage(page, r)
+		if measured {
+			err = growTo(ctx, &c.memory, c.inUse)
+		} else {
+			err = c.memory.TryAdd(quota.Bytes, c.inUse-c.memory.Held(quota.Bytes))
+		}
+		if problem.CodeOf(err) == problem.Overloaded {
+			kvs, noRoom, err = nil, true, nil
+			c.memory.ShrinkTo(quota.Bytes, before)
+		}
+		if err == nil && !noRoom {
+			kvs = append(kvs, keyValues(page, r)...)
+		}
+		return err
 	})
-	if err != nil {
+	switch {
+	case err != nil:
 		return nil, toEtcdError(err)
+	case noRoom:
+		return nil, errNoRoom
 	}
 	res := rangeResponse(r, kvs, found.Count, found.More)
 	res.Header = s.header(found.Revision)
 	return res, nil
 }
 
-// readPages reads a range, and calls visit with each page of the entries that pass the filters of r. It acquires
-// memory in m before it converts a page, and stops at the first error. The result is closed already: it is returned
-// for its revision and its count.
+// costOfPage returns the memory for what [keyValues] makes of a page.
+func (c *call) costOfPage(page []*kv.Entry, r *pb.RangeRequest) (cost int64) {
+	for _, e := range page {
+		switch {
+		case !passesFilter(r, e):
+		case needsValues(r):
+			cost += c.costOfEntries(e)
+		default:
+			cost += c.costOfEntry(len(e.Key))
+		}
+	}
+	return cost
+}
+
+// readPages reads a range, and calls visit with each page. It stops at the first error. The result is closed already:
+// it is returned for its revision and its count.
 func (s kvService) readPages(
-	ctx context.Context, r *pb.RangeRequest, m *quota.Memory, visit func([]*mvccpb.KeyValue) error,
+	ctx context.Context, r *pb.RangeRequest, visit func([]*kv.Entry) error,
 ) (*kv.RangeResult, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
@@ -99,25 +135,23 @@ func (s kvService) readPages(
 	if err != nil {
 		return nil, err
 	}
+	return res, s.forEachPage(ctx, res, visit)
+}
+
+// forEachPage calls visit with each page of a result, and closes it. It stops at the first error, and when ctx ends.
+func (a *API) forEachPage(ctx context.Context, res *kv.RangeResult, visit func([]*kv.Entry) error) error {
 	defer res.Close()
 	for {
 		entries, err := res.Next(ctx)
 		if err != nil || len(entries) == 0 {
-			return res, err
+			return err
 		}
-		for len(entries) > 0 {
-			n, size := 0, 0
-			for n < len(entries) && size < pageSize {
-				size += len(entries[n].Key) + len(entries[n].Value) + entryCost
-				n++
-			}
-			if err := m.Acquire(ctx, int64(size)); err != nil {
-				return nil, err
-			}
-			if err := visit(keyValues(entries[:n], r)); err != nil {
-				return nil, err
-			}
-			entries = entries[n:]
+		if err := visit(entries); err != nil || res.Last() {
+			return err
+		}
+		res.Close() // The page need not be charged during the wait.
+		if err := a.yield(ctx); err != nil {
+			return err
 		}
 	}
 }
@@ -141,16 +175,20 @@ func (s kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	defer leave()
-	m := s.opts.Budget.Memory() // The page that is held back is not always counted.
-	defer m.Release()
+	c := callOf(ctx)
 	var last []*mvccpb.KeyValue
-	found, err := s.readPages(ctx, r, &m, func(page []*mvccpb.KeyValue) (err error) {
+	found, err := s.readPages(ctx, r, func(page []*kv.Entry) error {
 		if last != nil {
-			err = send(rangeResponse(r, last, 0, false))
-			m.Release()
+			if err := send(rangeResponse(r, last, 0, false)); err != nil {
+				return err
+			}
+			last = nil
 		}
-		last = page
-		return err
+		if err := c.payForAnswer(ctx, c.costOfPage(page, r)); err != nil {
+			return err
+		}
+		last = keyValues(page, r)
+		return nil
 	})
 	if err != nil {
 		return toEtcdError(err)
@@ -243,6 +281,11 @@ func needsSort(r *pb.RangeRequest) bool {
 	return r.SortTarget != pb.RangeRequest_KEY || r.SortOrder == pb.RangeRequest_DESCEND
 }
 
+// needsValues reports whether a read returns values, or sorts by them.
+func needsValues(r *pb.RangeRequest) bool {
+	return !r.CountOnly && (!r.KeysOnly || r.SortTarget == pb.RangeRequest_VALUE)
+}
+
 // keyValue converts an entry to etcd's form. It returns nil for nil.
 func keyValue(e *kv.Entry) *mvccpb.KeyValue {
 	if e == nil {
@@ -258,8 +301,14 @@ func keyValue(e *kv.Entry) *mvccpb.KeyValue {
 func keyValues(entries []*kv.Entry, r *pb.RangeRequest) []*mvccpb.KeyValue {
 	var out []*mvccpb.KeyValue
 	for _, e := range entries {
-		if r == nil || passesFilter(r, e) {
+		switch {
+		case r != nil && !passesFilter(r, e):
+		case r == nil || needsValues(r):
 			out = append(out, keyValue(e))
+		default:
+			bare := *e
+			bare.Value = ""
+			out = append(out, keyValue(&bare))
 		}
 	}
 	return out
@@ -283,7 +332,9 @@ func rangeResponse(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int, more b
 		return res
 	}
 	if needsSort(r) {
-		slices.SortStableFunc(kvs, comparator(r))
+		compare := comparator(r)
+		// Ties stay in the order of their keys. A stable sort would do the same in several times as many steps.
+		slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return cmp.Or(compare(a, b), bytes.Compare(a.Key, b.Key)) })
 	}
 	if r.Limit > 0 && int64(len(kvs)) > r.Limit {
 		kvs, res.More = kvs[:r.Limit], true

@@ -11,6 +11,9 @@ import (
 	"understudy.example/pkg/problem"
 )
 
+// elementSize is about how many bytes a key takes in a list, in addition to its own. A lease takes three times as many.
+const elementSize = 16
+
 // leaseService is etcd's service Lease.
 type leaseService struct {
 	*API
@@ -79,6 +82,13 @@ func (s leaseService) LeaseTimeToLive(
 	}
 	l := &res.Leases[0]
 	answer.TTL, answer.GrantedTTL = int64(l.Left/time.Second), int64(l.TTL/time.Second)
+	c, cost := callOf(ctx), int64(0)
+	for _, key := range l.Keys {
+		cost += c.costOfBytes(len(key) + elementSize)
+	}
+	if err := c.payForAnswer(ctx, cost); err != nil {
+		return nil, err
+	}
 	for _, key := range l.Keys {
 		answer.Keys = append(answer.Keys, []byte(key))
 	}
@@ -95,6 +105,10 @@ func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	res, err := s.opts.Service.Lease(ctx, &kv.LeaseRequest{})
 	if err != nil {
 		return nil, toEtcdError(err)
+	}
+	c := callOf(ctx)
+	if err := c.payForAnswer(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
+		return nil, err
 	}
 	answer := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}
 	for i := range res.Leases {

@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -221,18 +222,15 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		_, err := s.Range(withToken(t.Context(), tokens[name]), &pb.RangeRequest{Key: []byte("a")})
 		return err
 	}
-	for range maxCallsPerClient - 1 {
-		require.NoError(t, s.api.calls.Acquire("user ann"))
-	}
+	ann := s.account(quota.Caller{Kind: quota.User, Name: "ann"})
+	release := s.occupy(ann, quota.Calls, 1)
 	require.NoError(t, read("ann"))
-	require.NoError(t, s.api.calls.Acquire("user ann"))
-	err := read("ann")
-	require.Equal(t, codes.ResourceExhausted, status.Code(err))
-	require.ErrorContains(t, err, "user ann has 5000 calls under way: that is the most for one client")
+	s.awaitUsed(quota.Calls, 9_999)
+	release()
+	release = s.occupy(ann, quota.Calls, 0)
+	require.EqualError(t, read("ann"), rpctypes.ErrGRPCRequestTooManyRequests.Error())
 	require.NoError(t, read("ben"))
-	for range maxCallsPerClient {
-		s.api.calls.Release("user ann")
-	}
+	release()
 
 	watch := func(name string) string {
 		w, err := s.Watch(withToken(t.Context(), tokens[name]))
@@ -242,9 +240,8 @@ func TestOneUserLeavesPlacesToOthers(t *testing.T) {
 		require.NoError(t, err)
 		return res.CancelReason
 	}
-	release := occupy(t, &s.api.watches, "user ann", maxWatchesPerClient-1)
-	defer release()
+	s.occupy(ann, quota.Watches, 1)
 	require.Empty(t, watch("ann"))
-	require.Contains(t, watch("ann"), "user ann has 3000 watches and waiting calls: that is the most for one client")
+	require.Equal(t, "etcdserver: too many requests", watch("ann"))
 	require.Empty(t, watch("ben"))
 }

@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -37,7 +38,20 @@ func TestDocumentedLimits(t *testing.T) {
 		}
 		return t
 	}
+	conditions := func(n int) *pb.TxnRequest {
+		t := &pb.TxnRequest{Compare: compares(n - 9_996)}
+		for range 2 { // Each has 4,998 conditions.
+			inner := &pb.TxnRequest{}
+			for range 51 {
+				inner.Success = append(inner.Success, opTxn(&pb.TxnRequest{Compare: compares(49)}))
+			}
+			inner.Failure = inner.Success
+			t.Success = append(t.Success, opTxn(inner))
+		}
+		return t
+	}
 	s := newFixture(t)
+	s.api.opts.Ledger = ledgerFor(256 << 20)
 	put := func(key, value int) error {
 		_, err := s.Put(t.Context(), &pb.PutRequest{Key: make([]byte, key), Value: make([]byte, value)})
 		return err
@@ -56,6 +70,7 @@ func TestDocumentedLimits(t *testing.T) {
 		"a branch up to 128 operations":          {func(n int) error { return txn(&pb.TxnRequest{Success: reads(n)}) }, 128, "too many operations in txn request"},
 		"a transaction up to 128 conditions":     {func(n int) error { return txn(&pb.TxnRequest{Compare: compares(n)}) }, 128, "too many operations in txn request"},
 		"a transaction up to 1,000 operations":   {func(n int) error { return txn(wide(n - 1000)) }, 1000, "too many operations in txn request"},
+		"up to 10,000 conditions in all":         {func(n int) error { return txn(conditions(n)) }, 10_000, "too many operations in txn request"},
 		"transactions are nested up to 8 levels": {func(n int) error { return txn(deep(n)) }, 8, "transactions are nested more than 8 deep"},
 	} {
 		t.Run(what, func(t *testing.T) {
@@ -63,8 +78,6 @@ func TestDocumentedLimits(t *testing.T) {
 			require.ErrorContains(t, c.send(c.limit+1), c.says)
 		})
 	}
-	require.Equal(t, []int{5000, 3000}, []int{maxCallsPerClient, maxWatchesPerClient})
-	require.Equal(t, []int{10_000, 5_000}, []int{maxCalls, maxWatches})
 }
 
 func compares(n int) (all []*pb.Compare) {
@@ -81,23 +94,27 @@ func TestManyStreamsOfOneConnection(t *testing.T) {
 	for range streams {
 		s.watch().create(key("a"))
 	}
-	require.Eventually(t, func() bool { return s.api.watches.Used() == streams }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.used(quota.Watches) == streams }, 20*time.Second, time.Millisecond)
 	s.put("b=1")
 }
 
 // At a limit a client gets an error. It does not wait for other calls to end.
 func TestLimitsOfCalls(t *testing.T) {
-	require.Greater(t, maxStreams, maxCalls, "a client that may begin no call waits without an error")
+	most := quota.LimitsFor(math.MaxInt64, 1024).Clients[quota.Calls]
+	require.GreaterOrEqual(t, int64(maxStreams), most, "a client that may begin no call waits without an error")
 	s := newFixture(t)
-	release := occupy(t, &s.api.calls, "", maxCalls-1)
+	release := s.occupy(s.account(root), quota.Calls, 1)
 	s.put("a=1")
-	require.NoError(t, s.api.calls.Acquire(""))
+	release()
+	s.awaitUsed(quota.Calls, 0)
+	release = s.occupy(s.account(root), quota.Calls, 0)
 	_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	require.EqualError(t, err, rpctypes.ErrGRPCRequestTooManyRequests.Error())
-	s.api.calls.Release("")
+	_, err = s.watch().Recv()
+	require.EqualError(t, err, errBusy.Error(), "after etcd's error, clients would not resume their watches")
 	release()
 
-	release = occupy(t, &s.api.watches, "", maxWatches-1)
+	release = s.occupy(s.account(root), quota.Watches, 1)
 	w := s.watch()
 	w.create(key("a"))
 	require.Equal(t, "0@2 created", w.next())
@@ -109,17 +126,4 @@ func TestLimitsOfCalls(t *testing.T) {
 	release()
 	w.create(key("a"))
 	require.Equal(t, "1@2 created", w.next(), "a refused watch takes no id")
-}
-
-// occupy acquires n of a limit for a client, until release is called.
-func occupy(t *testing.T, l *quota.Limit, client string, n int) (release func()) {
-	t.Helper()
-	for range n {
-		require.NoError(t, l.Acquire(client))
-	}
-	return func() {
-		for range n {
-			l.Release(client)
-		}
-	}
 }

@@ -146,6 +146,9 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 	case first == nil:
 		return nil, errNoElectionLeader
 	}
+	if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfEntries(first)); err != nil {
+		return nil, err
+	}
 	return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
 }
 
@@ -173,6 +176,9 @@ func (s queueService) Observe(
 	}
 	defer leave()
 	send := func(e *kv.Entry, at kv.Revision) error {
+		if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfEntries(e)+noticeCost); err != nil {
+			return err
+		}
 		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
 		defer timer.Stop()
 		return out.Send(&electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(e)})
@@ -247,12 +253,17 @@ func (s queueService) acquire(
 		return nil, nil, err
 	}
 	defer leave()
+	// The answer has the name, and the key. It must not fail for lack of memory when the call has the lock.
+	if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
+		return nil, nil, err
+	}
 	// graceCtx is for the writes. It ends leaveTimeout after the call.
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(leaveTimeout, cancel) })()
 	c, err := s.enqueue(ctx, graceCtx, name, lease, value)
 	if err == nil {
+		callOf(ctx).trim() // The call may wait for long.
 		var at kv.Revision
 		at, err = s.awaitFirst(ctx, c)
 		if err == nil {
@@ -375,19 +386,12 @@ func (s queueService) forEachEntry(
 	if err != nil {
 		return 0, err
 	}
-	defer res.Close()
-	if at == 0 {
-		at = res.Revision
-	}
-	for {
-		entries, err := res.Next(ctx)
-		if err != nil || len(entries) == 0 {
-			return at, err
-		}
+	return cmp.Or(at, res.Revision), s.forEachPage(ctx, res, func(entries []*kv.Entry) error {
 		for _, e := range entries {
 			visit(e)
 		}
-	}
+		return nil
+	})
 }
 
 // forEachChange watches a range after a revision, and calls visit with each event that has changes. It returns when

@@ -20,6 +20,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 )
 
 // queues are the clients of a fixture for locks and elections, with leases 1 to 9.
@@ -164,7 +165,7 @@ func TestACallWaitsThroughAnOutage(t *testing.T) {
 func TestWaitingCallsAreBounded(t *testing.T) {
 	queue(t, func(t *testing.T, q *queues) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		release := occupy(t, &q.api.watches, "", maxWatches-1)
+		release := q.occupy(q.account(root), quota.Watches, 1)
 		last := q.lock(t.Context(), 2)
 		q.waits(last)
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-q.lock(t.Context(), 3))

@@ -77,21 +77,18 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	if err != nil {
 		return nil, toEtcdError(err)
 	}
-	defer res.Close()
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	var buf []byte
-	for {
-		entries, err := res.Next(ctx)
-		if err != nil {
-			return nil, toEtcdError(err)
-		}
-		if len(entries) == 0 {
-			break
-		}
+	err = s.forEachPage(ctx, res, func(entries []*kv.Entry) error {
 		for _, e := range entries {
 			buf = kv.AppendEntry(buf[:0], e)
 			_, _ = sum.Write(buf) // it never fails
 		}
+		buf = nil // A large value must not stay in memory while the call waits for its turn.
+		return nil
+	})
+	if err != nil {
+		return nil, toEtcdError(err)
 	}
 	at := int64(res.Revision)
 	if r.Revision > 0 {
@@ -107,13 +104,21 @@ func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest)
 	if access.PeerOf(ctx).Encrypted {
 		scheme = "https://"
 	}
+	c, processes := callOf(ctx), s.opts.View().Processes()
+	cost := c.costOfEntry(len(s.opts.Name) + len(s.opts.Address))
+	for _, address := range processes {
+		cost += c.costOfEntry(2 * len(address))
+	}
+	if err := c.payForAnswer(ctx, cost); err != nil {
+		return nil, err
+	}
 	res := &pb.MemberListResponse{Header: s.header(0)}
 	add := func(name, address string) {
 		member := &pb.Member{ID: idOf(address), Name: name, ClientURLs: []string{scheme + address}}
 		res.Members = append(res.Members, member)
 	}
 	add(s.opts.Name, s.opts.Address)
-	for _, address := range s.opts.View().Processes() {
+	for _, address := range processes {
 		if address != s.opts.Address {
 			add(address, address)
 		}

@@ -18,6 +18,8 @@ const (
 	maxOps = 128
 	// maxTotalOps bounds the operations of all branches together, including those of nested transactions.
 	maxTotalOps = 1000
+	// maxTotalConds bounds the conditions in the same way.
+	maxTotalConds = 10_000
 )
 
 // Txn implements [pb.KVServer]. Here a transaction of etcd becomes one of ours: [translateTxn] makes a [kv.Txn] of
@@ -45,15 +47,12 @@ func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 		return nil, err
 	}
 	defer leave()
-	m := s.opts.Budget.Memory() // for all reads together
-	defer m.Release()
-	bytesLeft := kv.MaxRead
+	bytesLeft := int64(kv.MaxRead) // for all reads together, also for the entries that their filters leave out
 	read := func(q *pb.RangeRequest) (*pb.RangeResponse, error) {
-		found, err := s.collect(ctx, q, &m, bytesLeft)
-		for _, e := range found.GetKvs() {
-			bytesLeft -= len(e.Key) + len(e.Value)
+		if err := s.yield(ctx); err != nil {
+			return nil, toEtcdError(err)
 		}
-		return found, err
+		return s.collect(ctx, q, &bytesLeft)
 	}
 	responder := txnResponder{pastReads: map[*pb.RangeRequest]*pb.RangeResponse{}}
 	for _, q := range past {
@@ -93,7 +92,7 @@ func (a *API) executeOp(ctx context.Context, op kv.Op) (*kv.OpResult, *pb.Respon
 	return new(res.Op(0)), a.header(res.Revision), nil
 }
 
-// execute executes a transaction on the map. An error is in etcd's form.
+// execute executes a transaction on the map, and pays for the entries of its answer. An error is in etcd's form.
 func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	res, err := a.opts.Service.Txn(ctx, t)
 	switch {
@@ -104,14 +103,32 @@ func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		// without the entries. The client would mistake that for an empty result. See pkg/kv/DESIGN.md, section 3.
 		return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail
 	}
+	c := callOf(ctx)
+	if err := c.payForAnswer(ctx, c.costOfOutcome(&res.Outcome)); err != nil {
+		if t.Writes() {
+			err = rpctypes.ErrGRPCTimeoutDueToLeaderFail // Any other error would suggest that nothing was written.
+		}
+		return nil, err
+	}
 	return res, nil
+}
+
+// costOfOutcome returns the memory for the entries in the answer to a transaction.
+func (c *call) costOfOutcome(o *kv.Outcome) (cost int64) {
+	for i := range o.Ops {
+		cost += c.costOfEntries(o.Ops[i].Entries...)
+		if nested := o.Ops[i].Txn; nested != nil {
+			cost += c.costOfOutcome(nested)
+		}
+	}
+	return cost
 }
 
 // translateTxn translates a transaction of etcd into a [kv.Txn], or returns etcd's error if it is not valid. past
 // has the reads of earlier revisions in all branches. The caller must make those itself, and ignore their results
 // in the outcome of t.
 func translateTxn(r *pb.TxnRequest) (t *kv.Txn, past []*pb.RangeRequest, err error) {
-	tr := &txnTranslator{opsLeft: maxTotalOps}
+	tr := &txnTranslator{opsLeft: maxTotalOps, condsLeft: maxTotalConds}
 	t, err = tr.txn(r, maxOps)
 	if err == nil && (writesTwice(t.Then) || writesTwice(t.Else)) {
 		err = rpctypes.ErrGRPCDuplicateKey
@@ -122,6 +139,7 @@ func translateTxn(r *pb.TxnRequest) (t *kv.Txn, past []*pb.RangeRequest, err err
 // txnTranslator has the state that the translation of a transaction shares with that of the nested ones.
 type txnTranslator struct {
 	opsLeft   int                // what remains of [maxTotalOps]
+	condsLeft int                // what remains of [maxTotalConds]
 	pastReads []*pb.RangeRequest // the reads of earlier revisions that were found so far
 }
 
@@ -129,7 +147,8 @@ type txnTranslator struct {
 func (t *txnTranslator) txn(r *pb.TxnRequest, limit int) (*kv.Txn, error) {
 	limit -= max(len(r.Compare), len(r.Success), len(r.Failure))
 	t.opsLeft -= len(r.Success) + len(r.Failure)
-	if limit < 0 || t.opsLeft < 0 {
+	t.condsLeft -= len(r.Compare)
+	if limit < 0 || t.opsLeft < 0 || t.condsLeft < 0 {
 		return nil, rpctypes.ErrGRPCTooManyOps
 	}
 	txn := &kv.Txn{}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -20,7 +21,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/access"
 )
 
 const (
@@ -41,6 +41,8 @@ const (
 	// maxUnfragmentedSize is the same for all other clients. They need a bound too, because one transaction can
 	// delete a million keys. etcd's own client joins fragments even if it has not asked for them.
 	maxUnfragmentedSize = 16 << 20
+	// eventCost is the memory for an event without its entries, in bytes.
+	eventCost = 96
 
 	// noWatch is the watch id in messages that are about all watches of a stream, or about none.
 	noWatch = -1
@@ -64,11 +66,13 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	ws := &watchStream{
 		api:           s.API,
 		ctx:           ctx,
-		out:           stream.Send,
+		call:          callOf(ctx),
+		notices:       callOf(ctx).account.Charge(),
 		failed:        make(chan error, 1),
 		requireLeader: requiresLeader(ctx),
 		byID:          map[int64]*watch{},
 	}
+	defer ws.progress.Release()
 	defer ws.running.Wait()
 	defer cancel()
 	requests := make(chan *pb.WatchRequest)
@@ -126,24 +130,31 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 // it aborts the whole call after [sendTimeout]. mu is never held while waiting for the map or for memory.
 //
 // Without a primary, the watches wait and try again, unless the client has asked for the error "no leader". Each
-// watch counts in API.watches, so that one client cannot take them all: see limits.go.
+// watch is charged to the account of the client. Each message is paid for before mu is taken, also a notice without
+// events. Otherwise it could wait with mu for memory that other watches hold while they wait for mu.
 type watchStream struct {
 	api           *API
 	ctx           context.Context
-	out           func(*pb.WatchResponse) error // only send calls it
-	failed        chan error                    // has room for one error, with which the call ends
-	running       sync.WaitGroup                // the goroutines of the watches
-	requireLeader bool                          // the client prefers an error to waiting for a primary
+	call          *call
+	notices       quota.Charge   // for the answers to the request that is being handled
+	failed        chan error     // has room for one error, with which the call ends
+	running       sync.WaitGroup // the goroutines of the watches
+	requireLeader bool           // the client prefers an error to waiting for a primary
 
-	mu      sync.Mutex // guards the fields below, and the last four fields of each watch
-	byID    map[int64]*watch
-	nextID  int64       // where the search for a free watch id begins
-	maxSent kv.Revision // the highest revision of all events and progress messages that were sent
-	barrier *barrier    // the pending progress request, or nil
+	mu       sync.Mutex // guards the fields below, and the last four fields of each watch
+	byID     map[int64]*watch
+	nextID   int64        // where the search for a free watch id begins
+	maxSent  kv.Revision  // the highest revision of all events and progress messages that were sent
+	barrier  *barrier     // the pending progress request, or nil
+	progress quota.Charge // for the answer to that request
 }
 
 // handle executes one request of the client. An error ends the stream.
 func (s *watchStream) handle(r *pb.WatchRequest) error {
+	defer s.notices.Release()
+	if err := awaitBytes(s.ctx, &s.notices, 2*noticeCost); err != nil {
+		return err
+	}
 	switch r := r.GetRequestUnion().(type) {
 	case *pb.WatchRequest_CreateRequest:
 		return s.create(r.CreateRequest)
@@ -156,12 +167,12 @@ func (s *watchStream) handle(r *pb.WatchRequest) error {
 }
 
 // send sends a message with the header for a revision. If the client does not take it within [sendTimeout], the
-// call is aborted. The caller holds mu.
-func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision) error {
+// call is aborted. paid has the memory for the message. The caller holds mu.
+func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, paid *quota.Charge) error {
 	r.Header = s.api.header(at)
 	timer := time.AfterFunc(sendTimeout, func() { abort(s.ctx) })
 	defer timer.Stop()
-	return s.out(r)
+	return s.call.stream.send(r, paid)
 }
 
 // fail makes the call end with err. It does not block, and only the first error counts.
@@ -183,7 +194,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	w := newWatch(r, now)
 	w.ctx, w.cancel = context.WithCancel(s.ctx)
-	w.client = access.ClientOf(s.ctx)
+	w.place, w.memory = s.call.account.Charge(), s.call.account.ForBulk().Charge()
 	err = s.acquireAndOpen(w)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,7 +212,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
 	s.byID[w.id] = w
-	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now)
+	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now, &s.notices)
 	s.running.Go(func() { s.run(w) })
 	return err
 }
@@ -239,16 +250,16 @@ func checkWatch(r *pb.WatchCreateRequest) error {
 	return nil
 }
 
-// acquireAndOpen counts a watch against the limits for its client and for all clients, and opens its source. After
-// a success, [watchStream.run] must follow, which undoes both.
+// acquireAndOpen charges a watch to the account of its client, and opens its source. After a success,
+// [watchStream.run] must follow, which undoes both.
 func (s *watchStream) acquireAndOpen(w *watch) error {
-	err := s.api.watches.Acquire(w.client)
+	err := w.place.TryAdd(quota.Watches, 1)
 	if err != nil {
-		return limitError(err)
+		return toEtcdError(err)
 	}
 	w.source, err = s.awaitWatcher(w)
 	if err != nil {
-		s.api.watches.Release(w.client)
+		w.place.Release()
 	}
 	return err
 }
@@ -258,9 +269,9 @@ func (s *watchStream) acquireAndOpen(w *watch) error {
 // The caller holds mu.
 func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
 	if problem.CodeOf(cause) == problem.Compacted {
-		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now)
+		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now, &s.notices)
 		if err == nil {
-			err = s.sendCompacted(w, now, cause)
+			err = s.sendCompacted(w, now, cause, &s.notices)
 		}
 		return err
 	}
@@ -274,7 +285,7 @@ func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
 func (s *watchStream) sendRejection(now kv.Revision, cause error) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: noWatch, Created: true, Canceled: true, CancelReason: rpctypes.ErrorDesc(cause),
-	}, now)
+	}, now, &s.notices)
 }
 
 // cancel handles the request to cancel a watch.
@@ -286,7 +297,7 @@ func (s *watchStream) cancel(id int64) error {
 		return nil // etcd ignores an unknown id, too.
 	}
 	s.remove(w)
-	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo)
+	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo, &s.notices)
 }
 
 // remove stops a watch, and takes it out of the stream. It may be the last one that a progress request was waiting
@@ -298,10 +309,10 @@ func (s *watchStream) remove(w *watch) {
 }
 
 // sendCompacted sends the cancellation of a watch whose next events the map no longer keeps. The caller holds mu.
-func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error) error {
+func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error, paid *quota.Charge) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: w.id, Canceled: true, CompactRevision: int64(firstKept(cause, w.request.After)),
-	}, now)
+	}, now, paid)
 }
 
 // firstKept returns the first revision that can still be watched, according to an error with the code Compacted. The
@@ -318,12 +329,13 @@ func firstKept(err error, after kv.Revision) kv.Revision {
 type watch struct {
 	// These fields do not change once the goroutine of the watch has started.
 	id       int64
-	client   string // the client for which the watch counts in API.watches
+	place    quota.Charge // the watch itself
 	request  kv.WatchRequest
 	from     kv.Revision // the first revision whose events are sent; it may be in the future
 	notify   bool        // the client wants progress notifications while there are no events
 	fragment bool        // the client has asked for fragments
-	filters  []pb.WatchCreateRequest_FilterType
+	noPut    bool        // the client wants no events for puts
+	noDelete bool        // the client wants no events for deletions
 	source   kv.Watcher
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -331,7 +343,7 @@ type watch struct {
 	// Only the goroutine of the watch uses these fields.
 	buffered      []*mvccpb.Event // the unsent events of the revision that is being read
 	bufferedBytes int
-	memory        quota.Memory // counts the buffered events, and their encoded form
+	memory        quota.Charge // for the buffered events, and their encoded form
 	midRevision   bool         // a fragment of that revision was sent already
 
 	// The mutex of the stream guards these fields.
@@ -349,7 +361,8 @@ func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 		from:     now + 1,
 		notify:   r.ProgressNotify,
 		fragment: r.Fragment,
-		filters:  r.Filters,
+		noPut:    slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT),
+		noDelete: slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE),
 		lastSent: time.Now(),
 	}
 	if r.StartRevision > 0 {
@@ -366,10 +379,9 @@ func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 
 // run is the goroutine of a watch. It reads events from the source and sends them, until the watch ends.
 func (s *watchStream) run(w *watch) {
-	defer s.api.watches.Release(w.client)
+	defer w.place.Release()
 	defer w.source.Close()
-	defer func() { w.memory.Release() }()
-	w.memory = s.api.opts.Budget.Memory()
+	defer w.memory.Release()
 	for {
 		ctx, timeout := s.nextPoll(w)
 		e, err := w.source.Next(ctx, timeout)
@@ -391,13 +403,18 @@ func (s *watchStream) run(w *watch) {
 // endOnError ends a watch that cannot go on. A compaction cancels only this watch, unless the client has a part of
 // a revision and waits for the rest. That and all other errors end the whole stream.
 func (s *watchStream) endOnError(w *watch, err error) {
+	w.buffered = nil
+	w.memory.Release()
+	if problem.CodeOf(err) == problem.Compacted {
+		err = cmp.Or(awaitBytes(w.ctx, &w.memory, noticeCost), err)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case w.ctx.Err() != nil: // The watch was canceled already.
 	case problem.CodeOf(err) == problem.Compacted && !w.midRevision:
 		s.remove(w)
-		if err := s.sendCompacted(w, w.sentUpTo, err); err != nil {
+		if err := s.sendCompacted(w, w.sentUpTo, err, &w.memory); err != nil {
 			s.fail(err)
 		}
 	default:
@@ -422,47 +439,72 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	if len(w.buffered) > 0 || w.midRevision {
 		err = s.flush(w, e.Revision, false)
 	} else if w.notify && s.barrier == nil && time.Since(w.lastSent) >= notifyInterval && e.Revision >= w.from-1 {
-		w.lastSent = time.Now()
-		s.maxSent = max(s.maxSent, e.Revision)
-		err = s.send(&pb.WatchResponse{WatchId: w.id}, e.Revision)
+		err = s.notify(w, e.Revision)
 	}
 	w.sentUpTo = max(w.sentUpTo, e.Revision)
 	s.answerIfReached()
 	return err
 }
 
-// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. Whenever the buffer
-// would outgrow a message, it sends the buffer as a fragment. It may wait for memory, so the caller must not hold mu.
+// notify sends a progress notification. If the account has no room, it leaves that to a later call. The caller holds mu.
+func (s *watchStream) notify(w *watch, at kv.Revision) error {
+	if w.memory.TryAdd(quota.Bytes, noticeCost) != nil {
+		return nil
+	}
+	defer w.memory.Release()
+	w.lastSent = time.Now()
+	s.maxSent = max(s.maxSent, at)
+	return s.send(&pb.WatchResponse{WatchId: w.id}, at, &w.memory)
+}
+
+// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. It may wait for memory,
+// so the caller must not hold mu.
 func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
-	for i, c := range e.Entries {
-		event := &mvccpb.Event{Kv: keyValue(c)}
-		if c.Deleted() {
-			event.Type = mvccpb.Event_DELETE
+	for rest := *e; len(rest.Entries) > 0; {
+		var part kv.Event
+		part, rest = rest.Cut(fragmentSize)
+		size, cost := 0, int64(noticeCost)
+		for entry, before := range w.changes(&part) {
+			size += entry.Size() + eventCost
+			if before != nil {
+				size += before.Size()
+			}
+			cost += s.call.costOfEntries(entry, before) + eventCost
 		}
-		if w.filtersOut(event.Type) {
+		if size == 0 {
 			continue
 		}
-		size := len(c.Key) + len(c.Value) + entryCost
-		if e.Before != nil && e.Before[i] != nil {
-			event.PrevKv = keyValue(e.Before[i])
-			size += len(event.PrevKv.Key) + len(event.PrevKv.Value) + entryCost
-		}
-		if len(w.buffered) > 0 && w.bufferedBytes+size > w.maxMessageSize() {
-			s.mu.Lock()
-			err := s.flush(w, e.Revision, true)
-			s.mu.Unlock()
-			if err != nil {
-				return err
-			}
-		}
-		// The second half is for the encoded form: see acquireForEncoding.
-		if err := w.memory.Acquire(w.ctx, 2*int64(size)); err != nil {
+		if err := s.makeRoom(w, e.Revision, size, cost); err != nil {
 			return err
 		}
-		w.buffered = append(w.buffered, event)
+		for entry, before := range w.changes(&part) {
+			event := &mvccpb.Event{Kv: keyValue(entry), PrevKv: keyValue(before)}
+			if entry.Deleted() {
+				event.Type = mvccpb.Event_DELETE
+			}
+			w.buffered = append(w.buffered, event)
+		}
 		w.bufferedBytes += size
 	}
 	return nil
+}
+
+// makeRoom pays cost for events that add size bytes to the buffer. If they would outgrow a message, or if the account
+// has no room now, it first sends the buffer as a fragment. So a watch never waits for memory while it holds some.
+// Otherwise many watches of one large revision could fill the account, and then all wait for each other.
+func (s *watchStream) makeRoom(w *watch, at kv.Revision, size int, cost int64) error {
+	if len(w.buffered) > 0 {
+		if w.bufferedBytes+size <= w.maxMessageSize() && w.memory.TryAdd(quota.Bytes, cost) == nil {
+			return nil
+		}
+		s.mu.Lock()
+		err := s.flush(w, at, true)
+		s.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	return awaitBytes(w.ctx, &w.memory, cost)
 }
 
 // maxMessageSize returns about how many bytes of events one message may have.
@@ -473,11 +515,22 @@ func (w *watch) maxMessageSize() int {
 	return maxUnfragmentedSize
 }
 
-func (w *watch) filtersOut(t mvccpb.Event_EventType) bool {
-	if t == mvccpb.Event_DELETE {
-		return slices.Contains(w.filters, pb.WatchCreateRequest_NODELETE)
+// changes returns the entries of e that pass the filters of the watch, each with the entry before it or nil.
+func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
+	return func(yield func(entry, before *kv.Entry) bool) {
+		for i, entry := range e.Entries {
+			if (entry.Deleted() && w.noDelete) || (!entry.Deleted() && w.noPut) {
+				continue
+			}
+			var before *kv.Entry
+			if e.Before != nil {
+				before = e.Before[i]
+			}
+			if !yield(entry, before) {
+				return
+			}
+		}
 	}
-	return slices.Contains(w.filters, pb.WatchCreateRequest_NOPUT)
 }
 
 // flush sends the buffered events of the revision at. If more is true, they are a fragment, and more will follow.
@@ -494,7 +547,7 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 	w.lastSent = time.Now()
 	s.maxSent = max(s.maxSent, at)
 	defer w.memory.Release()
-	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at)
+	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at, &w.memory)
 }
 
 // barrier is a pending progress request. Its answer names one revision for the whole stream, and the client resumes
@@ -532,6 +585,8 @@ func (s *watchStream) requestProgress() error {
 		s.removeBarrier(b)
 	})
 	s.barrier = b
+	s.progress.Release() // The last request may have got no answer.
+	s.progress = s.notices.Split(quota.Bytes, noticeCost)
 	for _, w := range s.byID {
 		w.interruptPoll()
 	}
@@ -561,7 +616,8 @@ func (s *watchStream) answerIfReached() {
 	}
 	s.removeBarrier(b)
 	s.maxSent = max(s.maxSent, b.revision)
-	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.revision); err != nil {
+	defer s.progress.Release()
+	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.revision, &s.progress); err != nil {
 		s.fail(err)
 	}
 }

@@ -17,7 +17,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/access"
 )
 
 // stream is a client's stream of watches.
@@ -260,9 +259,9 @@ func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
 			require.NoError(t, err)
 		}
 		time.Sleep(sendTimeout - time.Second)
-		require.Equal(t, 1, s.api.watches.Used())
+		require.Equal(t, 1, s.used(quota.Watches))
 		time.Sleep(2 * time.Second)
-		require.Zero(t, s.api.watches.Used())
+		require.Zero(t, s.used(quota.Watches))
 	})
 }
 
@@ -322,10 +321,7 @@ func TestWatchesOutlastAnOutage(t *testing.T) {
 // All watches of a large value get it, also if the client cannot have memory for all of them at once.
 func TestManyWatchesOfALargeValue(t *testing.T) {
 	s := newFixture(t)
-	other := s.api.opts.Budget.Memory()
-	client := access.WithAddress(access.WithPeer(t.Context(), access.Peer{}), "pipe")
-	require.True(t, other.TryAcquire(client, quota.DefaultBudget/2-12<<20))
-	defer other.Release()
+	s.occupy(s.account(root), quota.Bytes, 12<<20)
 	var all []pb.Watch_WatchClient
 	for range 40 {
 		watch, err := s.Watch(t.Context())

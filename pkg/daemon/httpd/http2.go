@@ -14,7 +14,7 @@ type HTTP2 interface {
 	// ServeConn takes over conn, and must close it in the end. ctx has the values of a request's context, and may end
 	// before the connection does. ServeConn must call used when it has admitted a request. Until then, the connection
 	// counts as idle, and may be closed for a new one.
-	ServeConn(ctx context.Context, conn net.Conn, used func())
+	ServeConn(ctx context.Context, conn net.Conn, used func(ctx context.Context) error)
 	// Shutdown waits for pending requests until ctx ends, and then closes all connections.
 	Shutdown(ctx context.Context)
 }
@@ -55,11 +55,12 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
 		c := r.Context().Value(connectionKey{}).(*connection)
 		c.markIdle()
-		used := func() {
+		used := func(context.Context) error {
 			if !c.used.Load() {
 				c.setState(stateBusy)
 				c.markUsed()
 			}
+			return nil
 		}
 		fromStart := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
 		h2.ServeConn(r.Context(), &replayConn{conn, fromStart}, used)

@@ -17,11 +17,11 @@ import (
 // not of the preface.
 type echo struct{ ended chan struct{} }
 
-func (e echo) ServeConn(_ context.Context, conn net.Conn, used func()) {
+func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
 	go func() {
 		first := make([]byte, len(preface)+1)
 		if _, err := io.ReadFull(conn, first); err == nil {
-			used()
+			_ = used(ctx)
 			_, _ = conn.Write(first)
 		}
 		defer conn.Close()

@@ -1,0 +1,191 @@
+package etcdapi
+
+import (
+	"context"
+	"runtime"
+
+	"google.golang.org/protobuf/proto"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+)
+
+// What the parts of a call cost, in bytes. The goroutines of a call are covered by [quota.Calls].
+const (
+	// copies is how often the bytes of a request are in memory at once: as they have arrived, decoded, and translated.
+	copies = 3
+	// partCost is for a request, and for each message that is nested in it: decoded, translated and answered.
+	partCost = 384
+	// entryCost is for an entry of an answer, without its key and value. jsonEntryCost comes on top in JSON.
+	entryCost, jsonEntryCost = 160, 100
+	// encodingCost is for an answer that waits to be sent, in addition to its encoded fields.
+	encodingCost = 256
+	// noticeCost is for a whole answer without entries.
+	noticeCost = 512
+)
+
+// call is what the handlers know of a call, whether it has come over gRPC or as JSON. It is in their context.
+//
+// All memory of a call is charged to the account of its caller before it is allocated: the request before it is
+// decoded, the entries of an answer before they are converted, and the encoded answer until it was sent.
+//
+// A call waits if the account is full. The obvious way, to wait at each of these steps, ends in a deadlock: many calls
+// fill the account with their first halves, and all wait for their second. So a call takes as much as it can foresee
+// in one step, while it holds next to nothing. A request pays for all its copies at once, and its answer uses the part
+// that is free by then. Entries pay for their encoded form too. See also [kvService.collect] and [watchStream.makeRoom].
+//
+// Only the goroutine of the handler uses the fields from memory on. A stream with further goroutines gives them charges
+// of their own.
+type call struct {
+	account quota.Account
+	json    bool                    // the answers are encoded as JSON
+	stream  sender                  // nil for a unary call in JSON
+	cancel  context.CancelCauseFunc // see [abort]; nil for a unary call in JSON
+
+	memory  quota.Charge
+	inUse   int64 // the bytes of memory that are taken; the rest is paid in advance
+	request int64 // the part of inUse that is for the decoded request
+}
+
+// sender is a stream of answers.
+type sender interface {
+	// send sends an answer. The memory for its encoded form is moved out of paid. If that has too little, send waits
+	// for the rest. Calls must not overlap.
+	send(answer proto.Message, paid *quota.Charge) error
+}
+
+type callKey struct{}
+
+// callOf returns the call of a handler's context.
+func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
+
+// abort ends the stream that ctx belongs to. gRPC has no deadline for a single Send or Recv. Only the end of the call's
+// own context frees a handler that is blocked there.
+func abort(ctx context.Context) { callOf(ctx).cancel(nil) }
+
+// growTo waits until a charge holds at least so many bytes. An error is in etcd's form.
+func growTo(ctx context.Context, c *quota.Charge, bytes int64) error {
+	return toEtcdError(c.Add(ctx, quota.Bytes, bytes-c.Held(quota.Bytes)))
+}
+
+// awaitBytes adds bytes to the charge of a stream. It waits for as long as ctx lasts, because most clients never
+// restart a stream that has failed.
+func awaitBytes(ctx context.Context, c *quota.Charge, bytes int64) error {
+	for {
+		err := c.Add(ctx, quota.Bytes, bytes)
+		if problem.CodeOf(err) != problem.Overloaded || ctx.Err() != nil {
+			return toEtcdError(err)
+		}
+	}
+}
+
+// requestCost returns the memory for a request of size bytes that has so many parts: see [countParts].
+func requestCost(size, parts int64) int64 { return copies*size + parts*partCost }
+
+// payForRequest waits for the memory of the call's only request. It may be called again when more is known.
+func (c *call) payForRequest(ctx context.Context, size, parts int64) error {
+	c.request = size + parts*partCost
+	c.inUse = c.request
+	return growTo(ctx, &c.memory, requestCost(size, parts))
+}
+
+// payForStream waits until input has the memory for a request of a stream. It keeps that for the later requests. The
+// next request is decoded while the handler still has the last one, so there is room for two.
+func payForStream(ctx context.Context, input *quota.Charge, size, parts int64) error {
+	if err := growTo(ctx, input, 2*requestCost(size, parts)); err != nil {
+		return streamError(err)
+	}
+	return nil
+}
+
+// payForAnswer waits until the call has so many more bytes for its answer.
+func (c *call) payForAnswer(ctx context.Context, bytes int64) error {
+	c.inUse += bytes
+	return growTo(ctx, &c.memory, c.inUse)
+}
+
+// trim releases what was paid in advance.
+func (c *call) trim() { c.memory.ShrinkTo(quota.Bytes, c.inUse) }
+
+// sendPaid sends an answer that [call.payForAnswer] has paid for, and releases the memory from which it was encoded.
+func (c *call) sendPaid(answer any) error {
+	err := c.stream.send(answer.(proto.Message), &c.memory)
+	c.inUse = c.request
+	c.trim()
+	return err
+}
+
+// costOfBytes returns the memory for so many bytes of an answer, and for their encoded form.
+func (c *call) costOfBytes(n int) int64 {
+	if c.json {
+		return int64(n) + base64Size(n)
+	}
+	return 2 * int64(n)
+}
+
+func base64Size(n int) int64 { return (int64(n) + 2) / 3 * 4 }
+
+// costOfEntry returns the memory for an entry of an answer, whose key and value have size bytes together.
+func (c *call) costOfEntry(size int) int64 {
+	if c.json {
+		return c.costOfBytes(size) + entryCost + jsonEntryCost
+	}
+	return c.costOfBytes(size) + entryCost
+}
+
+// costOfEntries is [call.costOfEntry] for entries with their values. Some of them may be nil.
+func (c *call) costOfEntries(entries ...*kv.Entry) (cost int64) {
+	for _, e := range entries {
+		if e != nil {
+			cost += c.costOfEntry(len(e.Key) + len(e.Value))
+		}
+	}
+	return cost
+}
+
+// enter registers a call that reads or writes the map, and checks the rights of its user. After a success the caller
+// must call leave. The returned context ends when the user loses the right.
+func (a *API) enter(ctx context.Context, write bool) (_ context.Context, leave func(), err error) {
+	ctx, leave, err = a.opts.Users.Enter(ctx, protocol.DefaultMap, write)
+	return ctx, leave, loginError(err)
+}
+
+// enterWaiting is [API.enter] for a call that may wait without a bound. The call also counts as a watch, and the
+// returned context also ends with that of [API.stoppingFor].
+func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, func(), error) {
+	ctx, leave, err := a.enter(ctx, write)
+	if err != nil {
+		return ctx, nil, err
+	}
+	watching := callOf(ctx).account.Charge()
+	if err := watching.TryAdd(quota.Watches, 1); err != nil {
+		leave()
+		return ctx, nil, toEtcdError(err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(a.stoppingFor(ctx), cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+		watching.Release()
+		leave()
+	}, nil
+}
+
+// yield is called between the steps of a long read. It returns an error if the call has ended.
+//
+// A read that filters or hashes needs no memory, so one caller can run thousands at once. If all were runnable, a
+// heartbeat would wait behind them for a CPU. So the reads of a caller pass here one at a time, and each lets all other
+// goroutines run first. Callers whose names have the same hash share their turn.
+func (a *API) yield(ctx context.Context) error {
+	turn := a.turns[idOf(callOf(ctx).account.Caller().Name)%uint64(len(a.turns))]
+	select {
+	case turn <- struct{}{}:
+		runtime.Gosched()
+		<-turn
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}

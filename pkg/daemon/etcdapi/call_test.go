@@ -1,0 +1,179 @@
+package etcdapi
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+)
+
+// fill puts so many keys that begin with k, in one revision.
+func (f *fixture) fill(keys, valueSize int) {
+	value, t := strings.Repeat("v", valueSize), &kv.Txn{}
+	for i := range keys {
+		t.Then = append(t.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i), Value: value})
+	}
+	_, err := f.data.Txn(f.t.Context(), t)
+	require.NoError(f.t, err)
+}
+
+func filled() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
+
+func TestRequestsAreBoundedBeforeTheyAreDecoded(t *testing.T) {
+	s := newFixture(t)
+	deep := []byte{}
+	for range 1000 {
+		deep = protowire.AppendBytes([]byte{2<<3 | 2}, protowire.AppendBytes([]byte{4<<3 | 2}, deep))
+	}
+	for want, text := range map[string]string{
+		"too many operations in txn request": strings.Repeat("\x12\x00", 500_000),
+		"nested more than 8 deep":            string(deep),
+		"failed to unmarshal":                strings.Repeat("\x7b", 5000) + strings.Repeat("\x7c", 5000), // groups
+	} {
+		r := new(pb.TxnRequest)
+		r.ProtoReflect().SetUnknown([]byte(text))
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := s.Txn(t.Context(), r)
+		runtime.ReadMemStats(&after)
+		require.ErrorContains(t, err, want)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(10<<20))
+	}
+	_, err := s.Range(t.Context(), filled(), grpc.UseCompressor("gzip"))
+	require.ErrorContains(t, err, "not installed", "a compressed request could become any size")
+	for want, body := range map[string]string{
+		"toomanyoperations": `{"success":[` + strings.Repeat("{},", maxParts) + `{}]}`,
+		"recursiondepth":    strings.Repeat(`{"success":[{"request_txn":`, 1000),
+	} {
+		status, text := fetch(t, "POST", s.gateway()+"/v3/kv/txn", body)
+		require.Equal(t, http.StatusBadRequest, status)
+		require.Contains(t, text, want)
+	}
+}
+
+// Together the reads need more than the account has. None of them waits until its time is over.
+func TestLargeReadsTakeTurns(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.fill(20, 50<<10)
+		s.api.opts.Service = slowPages{s.data}
+		s.occupy(s.account(root), quota.Bytes, 3<<20)
+		began := time.Now()
+		var all sync.WaitGroup
+		for range 6 {
+			all.Go(func() {
+				res, err := s.Range(t.Context(), filled())
+				assert.NoError(t, err)
+				assert.Len(t, res.GetKvs(), 20)
+			})
+		}
+		all.Wait()
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+// slowPages takes a millisecond for each page, and does not look at the context.
+type slowPages struct{ kv.Service }
+
+func (s slowPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	time.Sleep(time.Millisecond)
+	res, err := s.Service.Range(ctx, r)
+	if err == nil {
+		res.ReadOn(r, s.Range)
+	}
+	return res, err
+}
+
+func TestAReadEndsWithItsCaller(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.fill(20, 50<<10)
+		s.api.opts.Service = slowPages{s.data}
+		ctx, leave := context.WithCancel(t.Context())
+		time.AfterFunc(2500*time.Microsecond, leave)
+		_, err := s.HashKV(ctx, &pb.HashKVRequest{})
+		require.Error(t, err)
+		time.Sleep(2 * time.Millisecond)
+		require.Zero(t, s.used(quota.Calls))
+	})
+}
+
+// The error must not say that nothing was written.
+func TestAWriteWithoutRoomForItsAnswer(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.put("a=" + strings.Repeat("v", 100<<10))
+		synctest.Wait()
+		s.occupy(s.account(root), quota.Bytes, 0)
+		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
+		require.EqualError(t, err, rpctypes.ErrGRPCTimeoutDueToLeaderFail.Error())
+		require.Equal(t, "new", s.get("a"))
+	})
+}
+
+// Events wait for memory as long as it takes, and leave room for the client's other calls.
+func TestEventsWaitForMemory(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		w := s.watch()
+		w.create(key("a"))
+		require.Equal(t, "0@1 created", w.next())
+		release := s.occupy(s.account(root), quota.Bytes, 0)
+		s.put("a=1")
+		time.Sleep(3 * quota.WaitTimeout)
+		release()
+		require.Equal(t, "0@2 put a=1", w.next())
+	})
+}
+
+func TestTheServerOfTheConnectionCanRefuseACall(t *testing.T) {
+	s := newFixture(t)
+	conn, err := grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			here, there := net.Pipe()
+			s.api.ServeConn(ctx, there, func(ctx context.Context) error {
+				assert.Equal(t, root, access.CallerOf(ctx))
+				return problem.Errorf(problem.Overloaded, "too many connections")
+			})
+			return here, nil
+		}))
+	require.NoError(t, err)
+	defer conn.Close()
+	_, err = pb.NewKVClient(conn).Range(t.Context(), filled())
+	require.EqualError(t, err, rpctypes.ErrGRPCRequestTooManyRequests.Error())
+}
+
+func TestTheLargestAnswersPassOnASmallMachine(t *testing.T) {
+	testsize.FullOnly(t)
+	for keys, size := range map[int]int{8: 1<<20 - 100, 1250: 0} {
+		s := newFixture(t)
+		s.api.opts.Ledger = ledgerFor(256 << 20)
+		s.fill(keys, size)
+		r := &pb.TxnRequest{Success: []*pb.RequestOp{opGet(filled())}}
+		for size == 0 && len(r.Success) < maxOps {
+			r.Success = append(r.Success, opGet(filled()))
+		}
+		_, err := s.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
+		require.NoError(t, err)
+		status, _ := fetch(t, "POST", s.gateway()+"/v3/kv/txn",
+			`{"success":[{"request_range":{"key":"aw==","range_end":"bA=="}},`+
+				`{"request_put":{"key":"YQ==","value":"`+strings.Repeat("AAAA", kv.MaxValue/3)+`"}}]}`)
+		require.Equal(t, http.StatusOK, status)
+	}
+}

@@ -1,0 +1,306 @@
+package etcdapi
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/net/http2"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+)
+
+// A message that is too large is refused, and its client neither sends the rest nor ends the stream. Its
+// connection stays.
+func TestARefusedMessageLeavesTheConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		w := s.watch()
+		w.create(key("a"))
+		require.Equal(t, "0@1 created", w.next())
+		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("b"), Value: make([]byte, 2*maxRequest)})
+		require.Equal(t, codes.ResourceExhausted, status.Code(err))
+		time.Sleep(10 * web.BodyTimeout)
+		s.put("a=b")
+		require.Contains(t, w.next(), "a")
+	})
+}
+
+// message returns a message of gRPC with so many bytes.
+func message(size int) string {
+	return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(size))) + strings.Repeat("m", size)
+}
+
+// Frames and messages are found in pieces of any size.
+func TestBordersOfFramesAndMessages(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 1))
+	var frames, messages bytes.Buffer
+	var want, got []uint32
+	for i := range uint32(500) {
+		size := random.IntN(3) * random.IntN(100)
+		require.NoError(t, http2.NewFramer(&frames, nil).WriteData(i+1, false, make([]byte, size)))
+		messages.WriteString(message(size))
+		want = append(want, i+1)
+	}
+	var scanner frameScanner
+	for frames.Len() > 0 {
+		scanner.scan(frames.Next(1+random.IntN(30)), func(h frameHeader) { got = append(got, h.stream()) })
+	}
+	require.Equal(t, want, got)
+	var partial partialMessage
+	ended := 0
+	for messages.Len() > 0 {
+		ended += partial.consume(messages.Next(1 + random.IntN(30)))
+	}
+	require.Equal(t, len(want), ended)
+	require.Zero(t, partial)
+}
+
+// call makes a call with one request, and returns the id of its stream. If r is nil, the request is empty.
+func (c *rawConn) call(call int, method string, r proto.Message) uint32 {
+	id := uint32(2*call + 1)
+	require.NoError(c.t, c.frame(frameHeaders, endHeaders, id, fields(":method", "POST", ":scheme", "http", ":path", method,
+		":authority", "x", "content-type", "application/grpc")))
+	text, err := proto.Marshal(r)
+	require.NoError(c.t, err)
+	require.NoError(c.t, c.frame(frameData, 0, id, message(len(text))[:prefixSize]+string(text)))
+	if method != pb.Watch_Watch_FullMethodName {
+		require.NoError(c.t, c.frame(frameData, 1, id, ""))
+	}
+	return id
+}
+
+// closeWindows forbids the server to send any data.
+func (c *rawConn) closeWindows() {
+	require.NoError(c.t, c.frame(frameSettings, 0, 0, "\x00\x04\x00\x00\x00\x00"))
+}
+
+func TestUnreadAnswersAreCharged(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.put("a=" + strings.Repeat("v", 500))
+		c := s.client(access.Peer{})
+		c.closeWindows()
+		for i := range 20 {
+			c.call(i, pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: []byte("a")})
+		}
+		synctest.Wait()
+		require.GreaterOrEqual(t, s.used(quota.Calls), 20)
+		require.Greater(t, s.used(quota.Bytes), 20*(500+encodingCost))
+		require.NoError(t, c.frame(frameSettings, 0, 0, "\x00\x04\x00\x01\x00\x00"))
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Calls))
+		require.Zero(t, s.used(quota.Bytes))
+	})
+}
+
+// deafClient connects a client that stops reading when its connection is set up. resume makes it read again.
+func (f *fixture) deafClient() (c *rawConn, resume func()) {
+	here, there := net.Pipe()
+	f.t.Cleanup(func() { _ = here.Close() })
+	f.api.ServeConn(access.WithPeer(f.t.Context(), access.Peer{}), there, admitAll)
+	resume = func() { go func() { _, _ = io.Copy(io.Discard, here) }() } // It ends with the connection.
+	resume()
+	c = &rawConn{t: f.t, Conn: here}
+	_, err := io.WriteString(c, http2.ClientPreface)
+	require.NoError(f.t, err)
+	require.NoError(f.t, c.frame(frameSettings, 0, 0, ""))
+	synctest.Wait()
+	require.NoError(f.t, here.SetReadDeadline(time.Now()))
+	synctest.Wait()
+	require.NoError(f.t, here.SetReadDeadline(time.Time{}))
+	return c, resume
+}
+
+// Package grpc keeps the answer to a call that was reset for as long as its writer is blocked.
+func TestAResetDoesNotReleaseAnUnsentAnswer(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.put("a=" + strings.Repeat("v", 1<<20))
+		c, resume := s.deafClient()
+		id := c.call(0, pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: []byte("a")})
+		synctest.Wait()
+		require.NoError(t, c.frame(frameReset, 0, id, "\x00\x00\x00\x08"))
+		synctest.Wait()
+		require.Greater(t, s.used(quota.Bytes), 1<<20)
+		resume()
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Bytes))
+		require.NoError(t, c.frame(frameSettings, 0, 0, ""), "the connection stays")
+	})
+}
+
+func TestRepliesDoNotPileUp(t *testing.T) {
+	for _, kind := range []byte{frameSettings, frameHeaders} {
+		inBubble(t, func(t *testing.T, s *fixture) {
+			c, resume := s.deafClient()
+			send := func(id uint32) error {
+				if kind == frameSettings {
+					return c.frame(kind, 0, 0, "")
+				}
+				return c.frame(kind, endHeaders, id, fields(":method", "GET"))
+			}
+			require.NoError(t, send(1))
+			require.NoError(t, c.SetWriteDeadline(time.Now().Add(time.Second)))
+			require.ErrorIs(t, send(3), os.ErrDeadlineExceeded)
+			resume()
+			require.NoError(t, c.SetWriteDeadline(time.Time{}))
+			require.NoError(t, send(3))
+		})
+	}
+}
+
+func TestRapidResets(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		c := s.client(access.Peer{})
+		for i := range 200 {
+			c.begin(i)
+			require.NoError(t, c.frame(frameReset, 0, uint32(2*i+1), "\x00\x00\x00\x08"))
+		}
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Calls))
+	})
+}
+
+// Whole messages wait while the handler is busy, and a message may come in frames of one byte.
+func TestBufferedFramesAreCharged(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.api.opts.Service = silent{}
+		c := s.client(access.Peer{})
+		create := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: key("a")}}
+		id := c.call(0, pb.Watch_Watch_FullMethodName, create)
+		require.NoError(t, c.frame(frameData, 0, id, strings.Repeat(message(0), 3000)))
+		synctest.Wait()
+		require.Greater(t, s.used(quota.Bytes), 2990*prefixSize)
+		before := s.used(quota.Bytes)
+		for range 1000 {
+			require.NoError(t, c.frame(frameData, 0, id, "\x00"))
+		}
+		synctest.Wait()
+		require.Greater(t, s.used(quota.Bytes), max(before, 1000*frameCost))
+	})
+}
+
+// begin begins a call that puts a value. The first is stream 1.
+func (c *rawConn) begin(call int) {
+	require.NoError(c.t, c.frame(frameHeaders, endHeaders, uint32(2*call+1), fields(":method", "POST", ":scheme", "http", ":path", pb.KV_Put_FullMethodName,
+		":authority", "x", "content-type", "application/grpc")))
+}
+
+// Messages of one user that never end take that user's share of the memory, and no more. Further messages wait. They
+// are refused when their first frames have no room either, and the connection goes on.
+func TestUnfinishedMessagesTakeAShare(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.api.opts.Ledger = ledgerFor(256 << 20)
+		c := s.client(access.Peer{})
+		part := strings.Repeat("m", 16<<10-5)
+		calls := 0
+		for ; len(c.arrived) == 0; calls++ {
+			c.begin(calls)
+			require.NoError(t, c.frame(frameData, 0, uint32(2*calls+1), "\x00\x00\x10\x00\x00"+part))
+			require.NoError(t, c.frame(frameData, 0, uint32(2*calls+1), part))
+			synctest.Wait()
+		}
+		require.Greater(t, calls, 15)
+		require.InDelta(t, 28<<20, s.used(quota.Bytes), 1<<20, "a share, without the eighth for small requests")
+		require.Equal(t, "h", <-c.arrived)
+		require.Equal(t, "r", <-c.arrived)
+		c.begin(calls)
+		require.NoError(t, c.frame(frameData, 1, uint32(2*calls+1), message(0)))
+		require.Equal(t, "h", <-c.arrived, "an answer")
+		s.put("a=b")
+		require.NoError(t, c.Close())
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Bytes), "the connection has ended")
+	})
+}
+
+// A client puts more large values at once than it can have memory for. Those for which there is no room
+// wait, and nothing else on the connection ends.
+func TestMoreLargeMessagesThanThereIsRoomFor(t *testing.T) {
+	s := newFixture(t)
+	s.api.opts.Ledger = ledgerFor(256 << 20)
+	watch, err := s.Watch(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("last")}}}))
+	_, err = watch.Recv()
+	require.NoError(t, err)
+	value := bytes.Repeat([]byte("v"), 1500<<10)
+	const puts = 20
+	outcomes := make(chan error, puts)
+	for range puts {
+		go func() {
+			_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("k"), Value: value, PrevKv: true})
+			outcomes <- err
+		}()
+	}
+	for range puts {
+		require.NoError(t, <-outcomes)
+	}
+	s.put("last=1")
+	res, err := watch.Recv()
+	require.NoError(t, err)
+	require.Len(t, res.Events, 1)
+}
+
+// An empty message has no body whose end would reset the clock. The next message must not inherit its time.
+func TestAnEmptyMessageEndsWithItsPrefix(t *testing.T) {
+	var m partialMessage
+	m.consume([]byte{0, 0})
+	m.began = time.Now()
+	m.consume([]byte{0, 0, 0})
+	require.Zero(t, m)
+}
+
+// A message must come in time, as the body of a request over HTTP. Its call ends otherwise.
+func TestMessagesThatDoNotEndAreRefused(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		c := s.client(access.Peer{})
+		c.begin(0)
+		require.NoError(t, c.frame(frameData, 0, 1, "\x00\x00\x00\x10\x00part"))
+		time.Sleep(web.BodyTimeout - time.Second)
+		synctest.Wait()
+		require.NotZero(t, s.used(quota.Bytes))
+		require.NoError(t, c.frame(frameData, 0, 1, "part"))
+		require.Empty(t, c.arrived)
+		time.Sleep(2 * time.Second)
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Bytes))
+		require.Equal(t, "h", <-c.arrived)
+		require.Equal(t, "r", <-c.arrived)
+		c.begin(1)
+		require.NoError(t, c.frame(frameData, 1, 3, message(0)))
+		require.Equal(t, "h", <-c.arrived, "an answer")
+	})
+}
+
+// Package grpc refuses a message that is too large as soon as it begins. Many clients then just stop sending.
+// That does not count as a message that is late.
+func TestRefusedMessagesAreForgotten(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		c := s.client(access.Peer{})
+		for i := range 1000 {
+			c.begin(i)
+			require.NoError(t, c.frame(frameData, 0, uint32(2*i+1), "\x00\x00\x30\x00\x00part"))
+			require.Equal(t, "h", <-c.arrived)
+			require.Equal(t, "r", <-c.arrived)
+		}
+		time.Sleep(2 * web.BodyTimeout)
+		synctest.Wait()
+		require.Zero(t, s.used(quota.Bytes))
+		c.begin(1000)
+		require.NoError(t, c.frame(frameData, 1, 2001, message(0)))
+		require.Equal(t, "h", <-c.arrived, "an answer")
+	})
+}

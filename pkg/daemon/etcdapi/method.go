@@ -1,0 +1,75 @@
+package etcdapi
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	electionpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+
+	"understudy.example/pkg/protocol"
+)
+
+// method is a method of one of etcd's services. gRPC and JSON use the same ones.
+type method struct {
+	name         string // the full name, as in the path of gRPC
+	service      any    // the implementation, from [API.services]
+	right        protocol.Right
+	manyRequests bool // the client sends a stream of requests
+
+	// Exactly one of the two handlers is set.
+	unary  grpc.MethodHandler
+	stream grpc.StreamHandler
+}
+
+// noRight is the right for the methods that a client may need before it has a token.
+const noRight protocol.Right = ""
+
+// rightFor returns the least right for the default map that every call of a method needs. Whether a transaction
+// writes is known only after it was decoded.
+func rightFor(name string) protocol.Right {
+	switch name {
+	case pb.Auth_Authenticate_FullMethodName, pb.Cluster_MemberList_FullMethodName:
+		return noRight
+	case pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Compact_FullMethodName,
+		pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Lease_LeaseKeepAlive_FullMethodName,
+		lockpb.Lock_Lock_FullMethodName, lockpb.Lock_Unlock_FullMethodName, electionpb.Election_Campaign_FullMethodName,
+		electionpb.Election_Proclaim_FullMethodName, electionpb.Election_Resign_FullMethodName:
+		return protocol.MayWrite
+	}
+	return protocol.MayRead
+}
+
+// addService adds the methods of a service to a.methods, and its description for package grpc to a.descriptions. There
+// all methods are streams, so that each message passes through a [grpcStream].
+func (a *API) addService(s *grpc.ServiceDesc, service any) {
+	own := &grpc.ServiceDesc{ServiceName: s.ServiceName}
+	add := func(d grpc.StreamDesc, unary grpc.MethodHandler) {
+		name := "/" + s.ServiceName + "/" + d.StreamName
+		a.methods[name] = &method{
+			name: name, service: service, right: rightFor(name), manyRequests: d.ClientStreams,
+			unary: unary, stream: d.Handler,
+		}
+		d.Handler = serveGRPC
+		own.Streams = append(own.Streams, d)
+	}
+	for _, m := range s.Methods {
+		add(grpc.StreamDesc{StreamName: m.MethodName}, m.Handler)
+	}
+	for _, d := range s.Streams {
+		add(d, nil)
+	}
+	a.descriptions = append(a.descriptions, own)
+}
+
+// checkRight returns etcd's error if the user of ctx may not call a method. It is called before a request is read.
+func (a *API) checkRight(ctx context.Context, m *method) error {
+	if m.right == noRight {
+		return nil
+	}
+	if m.right == protocol.MayWrite {
+		return loginError(a.opts.Users.MayWrite(ctx, protocol.DefaultMap))
+	}
+	return loginError(a.opts.Users.MayRead(ctx, protocol.DefaultMap))
+}
