@@ -100,9 +100,13 @@ func (l *Ledger) poolOf(caller Caller) *pool {
 
 // share returns how much of room the caller of a claim may hold. room is what the others leave.
 func (c claim) share(room int64) int64 {
-	if c.caller.Kind == Relay {
+	switch {
+	case c.caller.Kind == Stranger && c.resource == Connections:
+		// No room is kept free, because a new stranger displaces another one. So many clients of one machine can log in
+		// at the same time.
+	case c.caller.Kind == Relay:
 		room -= room / 4
-	} else {
+	default:
 		room -= room / 2
 	}
 	if c.large {

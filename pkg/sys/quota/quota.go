@@ -89,7 +89,8 @@ func LimitsFor(memory int64, files int) Limits {
 			Watches:     calls * 3 / 5,
 			Bytes:       min(max(memory/4, minBytes), maxBytes),
 		},
-		Members: Amounts{Connections: open / 4, Calls: 20_000, Watches: 20_000, Bytes: maxBytes},
+		// A primary has a connection to its standby for each map, so members may take from the other half of the files.
+		Members: Amounts{Connections: open, Calls: 20_000, Watches: 20_000, Bytes: maxBytes},
 	}
 }
 
