@@ -70,7 +70,7 @@ func TestActionsWithASecret(t *testing.T) {
 	f.stream("/v1/events", f.primaryEvent(t))
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	srv := &http.Server{Handler: f, ReadHeaderTimeout: time.Minute}
-	go func() { _ = srv.Serve(keys.Listen(ln, nil, 100)) }()
+	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
 	defer srv.Close()
 
 	require.Contains(t, f.run(t, "-status", "-secret-file", file).out, "cluster c1")

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/access/accesstest"
 	"understudy.example/pkg/transport/rpc"
@@ -91,20 +92,24 @@ func routesOf(t *testing.T, router chi.Routes) (routes []string) {
 	return routes
 }
 
-// The limit of connections leaves places for members, and knows them by these paths.
+// Without encryption, members have their own pool, and are known by these paths.
 func TestWhoIsAMember(t *testing.T) {
-	for path, caller := range map[string]access.Priority{
-		wire.PathProbe: access.Member, wire.PathClock: access.Member, wire.PathAssign: access.Member, wire.PathSeal: access.Member, wire.PathStream: access.Member,
-		wire.PathSnapshot: access.Member, wire.PathHeartbeat: access.Member, wire.PathRaft: access.Member,
-		wire.PathWatch: access.Client, rpc.Path: access.Client, "/livez": access.HealthCheck,
+	var kind quota.Kind
+	guard := access.NewGuard()
+	guard.Admit = func(_ http.ResponseWriter, _ *http.Request, caller quota.Caller) error {
+		kind = caller.Kind
+		return nil
+	}
+	for path, want := range map[string]quota.Kind{
+		wire.PathProbe: quota.Member, wire.PathClock: quota.Member, wire.PathAssign: quota.Member, wire.PathSeal: quota.Member, wire.PathStream: quota.Member,
+		wire.PathSnapshot: quota.Member, wire.PathHeartbeat: quota.Member, wire.PathRaft: quota.Member,
+		wire.PathWatch: quota.Address, rpc.Path: quota.Address, "/livez": quota.Address,
 	} {
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody)
-		require.NoError(t, err)
-		r.Host = access.MemberHost
-		require.Equal(t, caller, access.PriorityOf(r), path)
-		r.Host = "192.0.2.7:80"
-		if caller != access.HealthCheck {
-			require.Equal(t, access.Outsider, access.PriorityOf(r), path)
+		for host, want := range map[string]quota.Kind{access.MemberHost: want, "192.0.2.7:80": quota.Address} {
+			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{}), http.MethodGet, path, http.NoBody)
+			r.Host = host
+			guard.Handler(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), r)
+			require.Equal(t, want, kind, "%s%s", host, path)
 		}
 	}
 }

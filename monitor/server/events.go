@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"net/http"
 	"net/url"
 	"slices"
@@ -27,6 +28,10 @@ const (
 	// eventTimeout bounds each write. A slower subscriber is disconnected; it can connect again
 	// and continue.
 	eventTimeout = 5 * time.Second
+	// flushSize is the number of buffered bytes at which events are sent, even if more follow.
+	flushSize = 4 << 10
+	// sentCost is the memory for one entry of [eventWriter.primaries], in bytes.
+	sentCost = 40
 )
 
 // subscription holds the parameters of a subscriber.
@@ -98,7 +103,9 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		out:          w,
 		controller:   http.NewResponseController(w),
 		lastID:       sub.since,
-		primaries:    map[protocol.MapID]wire.PrimaryEvent{},
+		primaries:    map[protocol.MapID]uint64{},
+		seed:         maphash.MakeSeed(),
+		hold:         func(bytes int64) error { return web.ChargeOf(r.Context()).Hold(r.Context(), bytes) },
 		showsHistory: a.users.MayReadAll(r.Context()) == nil,
 		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
 	}
@@ -113,11 +120,13 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 type eventWriter struct {
 	out          http.ResponseWriter
 	controller   *http.ResponseController
-	showsHistory bool                                 // the subscriber may see the history
-	showsMap     func(protocol.MapID) bool            // reports whether the subscriber may see a map
-	primaries    map[protocol.MapID]wire.PrimaryEvent // what was last sent for each map
-	lastID       uint64                               // the id of the newest history event that was sent or skipped
-	buf          []byte                               // events that flush has not written yet
+	showsHistory bool                      // the subscriber may see the history
+	showsMap     func(protocol.MapID) bool // reports whether the subscriber may see a map
+	hold         func(bytes int64) error   // sets the memory that is charged to the subscriber
+	primaries    map[protocol.MapID]uint64 // for each map, a hash of what was last sent; a copy is much larger
+	seed         maphash.Seed              // of those hashes
+	lastID       uint64                    // the id of the newest history event that was sent or skipped
+	buf          []byte                    // events that flush has not written yet
 }
 
 // clusterState is the result of [apiCoordinator].Latest.
@@ -193,10 +202,11 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 // because the registry may have been replaced. Only the history proves a drop.
 func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 	for _, p := range primaries {
-		if p == w.primaries[p.Map] || !w.showsMap(p.Map) {
+		hash := maphash.Comparable(w.seed, p)
+		if hash == w.primaries[p.Map] || !w.showsMap(p.Map) {
 			continue
 		}
-		w.primaries[p.Map] = p
+		w.primaries[p.Map] = hash
 		if err := w.add(wire.EventPrimary, p); err != nil {
 			return err
 		}
@@ -204,13 +214,19 @@ func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 	return nil
 }
 
-// add appends an event to the buffer.
+// add appends an event to the buffer, and sends the buffer if it is full.
 func (w *eventWriter) add(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode an event: %w", err)
 	}
+	if err := w.hold(int64(max(cap(w.buf), 2*(len(w.buf)+len(text))) + sentCost*len(w.primaries))); err != nil {
+		return err
+	}
 	w.buf = web.AppendEvent(w.buf, strconv.FormatUint(w.lastID, 10), name, text)
+	if len(w.buf) >= flushSize {
+		return w.flush()
+	}
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/sys/quota"
 )
 
 // clientMetrics measure the clients' requests that this monitor answers. Its methods may be called concurrently.
@@ -118,7 +119,7 @@ func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint
 		return float64(held)
 	})
 	gauge("body_bytes", "Memory that pending requests use at this monitor, in bytes.", func() float64 {
-		return float64(port.Memory.Used())
+		return float64(port.Ledger.Used(quota.Bytes))
 	})
 	gauge("watchers", "Open watches at this monitor.", func() float64 { return float64(port.Clients.Watches()) })
 }

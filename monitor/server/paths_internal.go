@@ -92,7 +92,7 @@ func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 
 // readMessage reads the request's body, and decodes it as decodeMessage does.
 func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
-	data, err := web.ReadBody(w, r, wire.MaxOrder, nil)
+	data, err := web.ReadJSON(w, r, wire.MaxOrder)
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
@@ -107,7 +106,7 @@ func (n Network) withEncryption(keys *secure.Keys) Network {
 		if err != nil {
 			return nil, err
 		}
-		return keys.Listen(ln, n.Known, quota.OpenFiles()/8), nil
+		return keys.Listen(ln, n.Known), nil
 	}
 	n.Dial, n.DialNew = keys.Dial, keys.DialNew
 	return n

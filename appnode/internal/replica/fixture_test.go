@@ -267,7 +267,7 @@ func (m *member) serve(host *memnet.Host, r *Replica) {
 	ln, err := host.Listen(ctx, m.address())
 	require.NoError(m.fixture.t, err)
 	if m.keys != nil {
-		ln = m.keys.Listen(ln, nil, 100)
+		ln = m.keys.Listen(ln, nil)
 	}
 	g := daemon.NewGroup(ctx, zerolog.Nop())
 	g.Go("http", func(ctx context.Context) error {

@@ -165,7 +165,7 @@ func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
 	}
 	defer res.Body.Close()
 	text, _ := io.ReadAll(io.LimitReader(res.Body, 1000))
-	for _, usual := range []string{"Date", "Content-Length", "Connection"} {
+	for _, usual := range []string{"Date", "Content-Length", "Connection", "Cross-Origin-Resource-Policy", "X-Content-Type-Options"} {
 		res.Header.Del(usual)
 	}
 	bare := open && len(text) == 0 && len(res.Header) == 0

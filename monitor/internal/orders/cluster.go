@@ -22,7 +22,7 @@ import (
 // configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
 // that stop all writes.
 func configure(ctx context.Context, o *order) (any, error) {
-	patch, err := web.ReadBody(o.w, o.r, wire.MaxOrder, nil)
+	patch, err := web.ReadJSON(o.w, o.r, wire.MaxOrder)
 	if err != nil {
 		return nil, err
 	}

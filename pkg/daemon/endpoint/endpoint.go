@@ -9,6 +9,7 @@ package endpoint
 import (
 	"context"
 	"net"
+	"net/http"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -97,6 +98,7 @@ func New(o Options) *Endpoint {
 	})
 	if o.Waits == nil {
 		o.Waits = tally.NewCounter()
+		e.opts.Waits = o.Waits
 	}
 	counted := tally.Observed(e.Maps.Service(), o.Waits.Add)
 	e.Clients = httpapi.New(httpapi.Options{
@@ -105,10 +107,8 @@ func New(o Options) *Endpoint {
 		MapNamed:     o.MapNamed,
 		Users:        o.Users,
 		Name:         o.Name,
-		Budget:       e.Memory,
 		LacksPrimary: e.Maps.Closed,
 		Observe:      o.Observe,
-		Overloaded:   func() { o.Waits.Add(1, 0) },
 		Log:          o.Log,
 	})
 	e.etcd = etcdapi.New(etcdapi.Options{
@@ -166,12 +166,14 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 			e.stop()
 		})()
 		return httpd.Serve(ctx, ln, httpd.Options{
-			Handler: e.etcd.Handler(e.Router),
-			HTTP2:   e.etcd,
-			Names:   e.opts.HostNames(),
-			Users:   e.opts.Users,
-			Log:     e.opts.Log,
-			Grace:   shutdownGrace,
+			Handler:    e.etcd.Handler(e.Router),
+			HTTP2:      e.etcd,
+			Names:      e.opts.HostNames(),
+			Users:      e.opts.Users,
+			Ledger:     e.Ledger,
+			Overloaded: e.countRefusal,
+			Log:        e.opts.Log,
+			Grace:      shutdownGrace,
 		})
 	})
 	g.Go("grpc", e.etcd.Run)
@@ -180,6 +182,13 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 	g.Go("supervisor", func(ctx context.Context) error {
 		return e.opts.Supervisor.Run(ctx, e.opts.Network, ln.Addr().String(), e.opts.Log)
 	})
+}
+
+// countRefusal counts a request for keys as failed, after its caller's account had no room for it.
+func (e *Endpoint) countRefusal(r *http.Request) {
+	if httpapi.Handles(r.URL.Path) {
+		e.opts.Waits.Add(1, 0)
+	}
 }
 
 // shutDownCalls waits until ctx ends, and then stops the rpc server. Its pending calls get the same time as HTTP

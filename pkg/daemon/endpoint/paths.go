@@ -61,13 +61,16 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 }
 
 // ServeHTTP implements [http.Handler]. Requests of the client API bypass chi. They are by far the most frequent, and
-// routing them would take longer than answering them.
+// routing them would take longer than answering them. Every report is charged here, so a new path cannot forget it.
 func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	if httpapi.Handles(req.URL.Path) {
+	switch {
+	case httpapi.Handles(req.URL.Path):
 		r.clients.ServeHTTP(w, req)
-		return
+	case access.IsReport(req):
+		web.ServeReport(w, req, r.Mux)
+	default:
+		r.Mux.ServeHTTP(w, req)
 	}
-	r.Mux.ServeHTTP(w, req)
 }
 
 // AddCheck adds the path of a health check, for GET and for OPTIONS, which some load balancers send.
@@ -143,7 +146,7 @@ func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 // ReadOrder reads an operator's order. An empty body is an order without options. Unknown fields are
 // refused, because they might have been meant to restrict the order.
 func ReadOrder[T any](w http.ResponseWriter, r *http.Request) (order T, err error) {
-	data, err := web.ReadBody(w, r, wire.MaxOrder, nil)
+	data, err := web.ReadJSON(w, r, wire.MaxOrder)
 	if err != nil || len(bytes.TrimSpace(data)) == 0 {
 		return order, err
 	}

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -33,11 +34,13 @@ const headerETag = "Etag"
 // exchange is one request and its answer. Only the goroutine of the request uses it.
 type exchange struct {
 	*API
-	w      http.ResponseWriter
-	r      *http.Request
-	mapID  protocol.MapID
-	path   string       // the path without the name of the map, as if it were for the default map
-	memory quota.Memory // counts the body in the budget
+	w     http.ResponseWriter
+	r     *http.Request
+	mapID protocol.MapID
+	path  string // the path without the name of the map, as if it were for the default map
+
+	charge *web.RequestCharge // holds the body, and later the page that is being sent
+	chunk  quota.Charge       // holds the buffer of a [jsonWriter] once that is large
 
 	// These fields are for [Options.Observe].
 	began     time.Time
@@ -51,17 +54,17 @@ type exchange struct {
 
 // admitAndServe decides whether the request may run, and serves it if so. The caller sends a returned error.
 //
-// Package httpd has bounded the connections before, and package access has done the login. What remains depends on
-// the map, and the order of the steps matters:
+// Package access has done the login, and package httpd has charged the connection and the call. What remains depends
+// on the map, and the order of the steps matters:
 //
 //  1. Find the map. If it does not exist, keep that error back for now.
 //  2. Check that the user may read the map, or write to it. A missing map is checked as [protocol.NoMapID]. So a
 //     user with rights for only some maps gets the same refusal for all others, and cannot learn which exist. The
 //     context of the request ends if the user loses the right later, which also ends a watch.
-//  3. Count the request in a limit, or refuse it at once: see limits.go. This comes after the rights, so a request
-//     that is forbidden never takes from the limit. A queue for the excess would itself need a bound.
-//  4. Run the route. Only now is the body read, so a refused request takes no memory for it. The body counts in
-//     the budget, and this is the only step of the admission that waits for its share.
+//  3. If the map has no primary, set the request aside. Such requests pile up during an outage, and must not crowd
+//     out the caller's requests to other maps. A watch stays where it is, because it lasts beyond the outage.
+//  4. Run the route. Only now is the body read, so a refused request takes no memory for it. The body and the answer
+//     are charged as bytes, and wait for room in the caller's account.
 //
 // Each step is undone by a defer. A long answer that fails midway ends in a panic with [http.ErrAbortHandler], and
 // that must release everything too. No lock is held across the steps.
@@ -87,14 +90,12 @@ func (e *exchange) admitAndServe() error {
 		e.r = e.r.WithContext(ctx)
 	}
 
-	limit, client := e.limit()
-	if err := limit.Acquire(client); err != nil {
-		if e.Overloaded != nil {
-			e.Overloaded()
+	e.charge = web.ChargeOf(ctx)
+	if e.path != wire.PathWatch && e.LacksPrimary(e.mapID) {
+		if err := e.charge.SetAside(); err != nil {
+			return err
 		}
-		return err
 	}
-	defer limit.Release(client)
 	return e.serve()
 }
 
@@ -118,8 +119,8 @@ func (e *exchange) resolveMap() error {
 
 // serve runs the route for the path and the method of the request.
 func (e *exchange) serve() error {
-	e.memory = e.Budget.Memory()
-	defer e.memory.Release()
+	e.chunk = e.charge.Account().Charge()
+	defer e.chunk.Release()
 	method := e.r.Method
 	if method == http.MethodHead {
 		method = http.MethodGet
@@ -137,19 +138,27 @@ func (e *exchange) serve() error {
 	return methodError(routes)
 }
 
-// readBody reads the body of the request, which may have up to limit bytes.
-func (e *exchange) readBody(limit int64) ([]byte, error) {
-	return web.ReadBody(e.w, e.r, limit, e.acquireMemory)
+// holdPage charges the entries of res that are about to be sent, and so many bytes more. It gives up what the request
+// has held before, so that requests which wait for memory do not hold what the others wait for. Entries from this
+// process are not copied, but a slow client keeps them in memory after they were overwritten. A page from another
+// process has a charge of its own.
+func (e *exchange) holdPage(ctx context.Context, res *kv.RangeResult, entries []*kv.Entry, more int64) error {
+	if res.Free == nil {
+		for _, entry := range entries {
+			more += int64(entry.Size())
+		}
+	}
+	e.charge.ShrinkTo(quota.Bytes, 0)
+	return e.charge.Hold(ctx, more)
 }
 
-// acquireMemory counts n more bytes in the budget until the request ends. If it has to wait, the deadline for the
-// body begins anew, because the delay was not the client's fault.
-func (e *exchange) acquireMemory(n int64) error {
-	if e.memory.TryAcquire(e.r.Context(), n) {
-		return nil
+// nextPage returns the next entries of res, or none at the end. It charges them, and the small buffer of a [jsonWriter].
+func (e *exchange) nextPage(ctx context.Context, res *kv.RangeResult) ([]*kv.Entry, error) {
+	entries, err := res.Next(ctx)
+	if err != nil || len(entries) == 0 {
+		return nil, err
 	}
-	defer web.ResetBodyDeadline(e.w)
-	return e.memory.Acquire(e.r.Context(), n)
+	return entries, e.holdPage(ctx, res, entries, smallBuffer)
 }
 
 // write executes a transaction, and sets the headers that describe its result. A failed condition becomes an error.

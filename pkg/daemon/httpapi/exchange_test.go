@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"testing/synctest"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -18,7 +17,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
@@ -159,33 +157,13 @@ func TestTheSizeOfBodies(t *testing.T) {
 
 func TestABodyThatIsNotWholeIsNotWritten(t *testing.T) {
 	s := newFixture(t)
-	for _, length := range []int64{5, quota.SmallRequest + 1, -1} {
+	for _, length := range []int64{5, 32<<10 + 1, -1} {
 		r := chunked(t, "PUT", "/v1/kv/a", io.MultiReader(strings.NewReader("v"), iotest.ErrReader(io.ErrUnexpectedEOF)))
 		r.ContentLength = length
 		refused(t, s.send(r), http.StatusBadRequest, problem.BadRequest, "the body could not be read to its end")
 	}
 	refused(t, s.do("PUT", "/v1/kv/a", "v", "Content-Range: bytes 0-0/5"), http.StatusBadRequest, problem.BadRequest, "a value is written as a whole")
 	require.Empty(t, s.writes)
-}
-
-// Bodies share the memory of the process. A large one waits for room, but not for ever.
-func TestBodiesWaitForMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newFixture(t)
-		memory := quota.NewBudget(4<<20, nil)
-		s.api.Budget = memory
-		other := memory.Memory()
-		require.True(t, other.TryAcquire(t.Context(), 3<<20))
-		value := strings.Repeat("v", kv.MaxValue)
-		began := time.Now()
-		refused(t, s.do("PUT", "/v1/kv/a", value), http.StatusServiceUnavailable, problem.Overloaded, "there is no room for")
-		require.Equal(t, quota.AcquireTimeout, time.Since(began))
-		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
-
-		time.AfterFunc(time.Second, func() { other.Release() })
-		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
-		require.Zero(t, memory.Used(), "all is given back")
-	})
 }
 
 // Whoever sends a write once more, because the answer was lost, is told what came of the

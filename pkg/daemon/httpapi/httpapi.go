@@ -2,8 +2,7 @@
 // into the operations of package kv, and their results back. Monitors and nodes serve the same API.
 //
 // [API] is the handler. Read httpapi.go first, for the paths. exchange.go then shows how a request is admitted, and
-// limits.go has the bounds on the requests and watches of each client. key.go, list.go, state.go and watch.go each
-// serve one path.
+// what it is charged. key.go, list.go, state.go and watch.go each serve one path.
 package httpapi
 
 import (
@@ -17,7 +16,6 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
@@ -46,16 +44,13 @@ type Options struct {
 	MapNamed func(name string) (protocol.MapID, error)
 	Users    *access.Users // checks the rights for each request; nil allows everything
 	Name     string        // the name of this process
-	Budget   *quota.Budget // bounds the memory of request bodies; nil is no bound
-	// LacksPrimary reports whether a map has no primary now. Requests to such a map have a limit of their own.
+	// LacksPrimary reports whether a map has no primary now. Requests to such a map have an account of their own.
 	// It may be nil.
 	LacksPrimary func(protocol.MapID) bool
 	// Observe is called for each request that was answered. node is the node whose replica has answered, or "".
 	// It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
-	// Overloaded is called for each request that is refused because too many are under way. It may be nil.
-	Overloaded func()
-	Log        zerolog.Logger
+	Log     zerolog.Logger
 }
 
 // API is the [http.Handler] for the paths of [Patterns]. Its methods may be called concurrently.
@@ -65,24 +60,12 @@ type API struct {
 	stateCache atomic.Pointer[encodedState] // the latest short answer with a whole map
 	draining   context.Context              // ends at Drain, and all watches end with it
 	drain      context.CancelFunc
-
-	// limits.go explains these three limits.
-	requests quota.Limit
-	waiting  quota.Limit
-	watches  quota.Limit
+	watches    atomic.Int64 // counts the open watches
 }
 
 // New returns an API that is ready to serve. It starts no goroutine.
 func New(o Options) *API {
-	a := &API{
-		Options:    o,
-		nodeHeader: []string{o.Name},
-		requests:   quota.Limit{Name: "requests under way", Total: maxRequests, PerClient: maxRequestsPerClient},
-		waiting: quota.Limit{
-			Name: "requests that wait for a primary", Total: maxRequests, PerClient: maxWaitingPerAddress,
-		},
-		watches: quota.Limit{Name: "watches", Total: maxWatches, PerClient: maxWatchesPerClient},
-	}
+	a := &API{Options: o, nodeHeader: []string{o.Name}}
 	if o.LacksPrimary == nil {
 		a.LacksPrimary = func(protocol.MapID) bool { return false }
 	}
@@ -105,7 +88,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (a *API) Drain() { a.drain() }
 
 // Watches returns how many watches are open.
-func (a *API) Watches() int64 { return int64(a.watches.Used()) }
+func (a *API) Watches() int64 { return a.watches.Load() }
 
 // Patterns returns the paths of the API, as package chi writes them.
 func Patterns() []string {

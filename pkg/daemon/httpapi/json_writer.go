@@ -8,12 +8,20 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
-// chunkSize is about how many bytes of an answer are sent at a time. So the text of an answer takes little memory,
-// however long it is.
-const chunkSize = 32 << 10
+const (
+	// chunkSize is about how many bytes of an answer are sent at a time. So the text of an answer takes little memory,
+	// however long it is. largeBuffer is the memory for such a chunk, with the room that append adds.
+	chunkSize   = 32 << 10
+	largeBuffer = 48 << 10
+	// smallChunkSize replaces chunkSize while the caller's account has no room for largeBuffer. The answer is then only
+	// slower. The user of a [jsonWriter] charges smallBuffer for it.
+	smallChunkSize = 1 << 10
+	smallBuffer    = 3 << 10
+)
 
 // jsonWriter writes a JSON answer of any length in chunks. Package json would need the whole answer in memory.
 //
@@ -26,10 +34,11 @@ type jsonWriter struct {
 	buf       []byte             // text that was not sent yet
 	sendChunk func([]byte) error // if it is not nil, it sends the chunks instead of out
 	err       error              // the first error of sending
+	charge    *quota.Charge      // holds largeBuffer once buf may grow to chunkSize
 }
 
-func newJSONWriter(w http.ResponseWriter) *jsonWriter {
-	return &jsonWriter{w: w, buf: make([]byte, 0, 1<<10)}
+func newJSONWriter(w http.ResponseWriter, charge *quota.Charge) *jsonWriter {
+	return &jsonWriter{w: w, buf: make([]byte, 0, smallChunkSize), charge: charge}
 }
 
 // raw writes text as it is, without escaping.
@@ -38,10 +47,23 @@ func (j *jsonWriter) raw(text string) {
 	j.flushIfFull()
 }
 
-// flushIfFull sends the buffer if it has reached [chunkSize].
+// flushIfFull sends the buffer if it has reached [chunkSize], or if it may not grow.
 func (j *jsonWriter) flushIfFull() {
-	if len(j.buf) >= chunkSize {
+	if len(j.buf) >= smallChunkSize && (len(j.buf) >= chunkSize || !j.mayGrow()) {
 		j.flush()
+	}
+}
+
+// mayGrow charges the large buffer if necessary, and reports whether it is charged.
+func (j *jsonWriter) mayGrow() bool {
+	return j.charge.Held(quota.Bytes) > 0 || j.charge.TryAdd(quota.Bytes, largeBuffer) == nil
+}
+
+// shrink gives a large buffer back, unless it has text. A watch calls it before it waits for changes.
+func (j *jsonWriter) shrink() {
+	if len(j.buf) == 0 && j.charge.Held(quota.Bytes) > 0 {
+		j.buf = make([]byte, 0, smallChunkSize)
+		j.charge.Release()
 	}
 }
 
@@ -88,7 +110,7 @@ func (j *jsonWriter) abort(err error) error {
 }
 
 // escapeChunkSize is how many bytes of a string are escaped at a time. JSON may need six bytes for one.
-const escapeChunkSize = 4 << 10
+const escapeChunkSize = 256
 
 // text writes valid UTF-8 as a JSON string.
 func (j *jsonWriter) text(text string) {
@@ -110,7 +132,7 @@ func (j *jsonWriter) text(text string) {
 
 // base64 writes any bytes in base64, without quotes.
 func (j *jsonWriter) base64(value string) {
-	const part = 3 << 10 // a multiple of three has no padding
+	const part = 3 << 8 // a multiple of three has no padding
 	for len(value) > part && j.err == nil {
 		j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value[:part]))
 		j.flushIfFull()

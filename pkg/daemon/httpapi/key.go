@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
@@ -49,6 +50,9 @@ func (e *exchange) getKey() error {
 	e.setReplicaHeaders(&res.Header)
 	if len(res.Entries) == 0 {
 		return keyNotFound(key)
+	}
+	if err := e.holdPage(e.r.Context(), res, res.Entries, 0); err != nil {
+		return err
 	}
 	entry := res.Entries[0]
 	e.setEntryHeaders(entry)
@@ -93,11 +97,12 @@ func (e *exchange) putKey() error {
 	if e.r.Header.Get("Content-Range") != "" {
 		return problem.Errorf(problem.BadRequest, "a value is written as a whole: Content-Range is not supported")
 	}
-	value, err := e.readBody(kv.MaxValue)
+	value, err := web.ReadBody(e.w, e.r, kv.MaxValue, nil)
 	if err != nil {
 		return err
 	}
 	t.Then[0].Kind, t.Then[0].Value = kv.OpPut, string(value)
+	e.charge.ShrinkTo(quota.Bytes, int64(len(value))) // Only the copy is still needed.
 	if _, err := e.write(t); err != nil {
 		return err
 	}

@@ -60,11 +60,11 @@ func (e *exchange) list() error {
 // sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" names the last key that was
 // sent. The client passes it as the parameter "after" to get the next page.
 func (e *exchange) sendPage(res *kv.RangeResult) error {
-	out := newJSONWriter(e.w)
+	out := newJSONWriter(e.w, &e.chunk)
 	out.raw(`{"items":[`)
 	last, size, count, cut := "", 0, 0, false
 	for !cut {
-		entries, err := res.Next(e.r.Context())
+		entries, err := e.nextPage(e.r.Context(), res)
 		if err != nil {
 			return out.abort(err)
 		}

@@ -11,6 +11,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/web"
 )
 
 // encodedState is a whole map as JSON, at one revision. A revision never names two states, so the text can answer
@@ -60,13 +62,16 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 	e.setReplicaHeaders(&res.Header)
 	at = cmp.Or(at, res.Revision)
 	if cached := e.stateCache.Load(); cached != nil && cached.id == e.mapID && cached.revision == at {
+		if err := e.holdPage(e.r.Context(), res, nil, int64(len(cached.text))); err != nil {
+			return err
+		}
 		e.sendJSON(cached.text)
 		return nil
 	}
-	out := newJSONWriter(e.w)
+	out := newJSONWriter(e.w, &e.chunk)
 	out.raw("{")
 	for first := true; ; {
-		entries, err := res.Next(e.r.Context())
+		entries, err := e.nextPage(e.r.Context(), res)
 		if err != nil {
 			return out.abort(err)
 		}
@@ -112,7 +117,7 @@ func (e *exchange) patchState() error {
 	if err != nil {
 		return err
 	}
-	body, err := e.readBody(kv.MaxTxn)
+	body, err := web.ReadJSON(e.w, e.r, kv.MaxTxn)
 	if err != nil {
 		return err
 	}
@@ -124,6 +129,7 @@ func (e *exchange) patchState() error {
 	if err != nil {
 		return err
 	}
+	e.charge.ShrinkTo(quota.Bytes, int64(len(body))+int64(len(changes))*web.ValueCost) // Only the changes are still needed.
 	t := &kv.Txn{Map: e.mapID, ID: id, Then: make([]kv.Op, 0, len(changes))}
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		key, err := kv.ParseKeyText(name)

@@ -151,7 +151,6 @@ func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
 		require.ErrorContains(t, err, "EOF")
 	}
 	srv.Close()
-	require.Zero(t, s.api.requests.Used(), "it is no longer under way")
 }
 
 // gone is a client that takes nothing more.

@@ -12,7 +12,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -33,20 +33,20 @@ const (
 var errReaderGone = errors.New("the client is gone, or reads nothing")
 
 // watch answers GET for [wire.PathWatch] with server-sent events. A new watch begins with a snapshot of its keys. A
-// watch that resumes gets only the changes after its revision. The watch counts in API.watches while it is open.
+// watch that resumes gets only the changes after its revision.
 func (e *exchange) watch() error {
 	request, resume, err := e.parseWatch()
 	if err != nil {
 		return err
 	}
-	client := access.ClientOf(e.r.Context())
-	if err := e.watches.Acquire(client); err != nil {
-		return err
-	}
-	defer e.watches.Release(client)
+	e.watches.Add(1)
+	defer e.watches.Add(-1)
 	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
+	if err := e.charge.Hold(ctx, smallBuffer); err != nil {
+		return err
+	}
 	var state *kv.RangeResult // the snapshot; nil if the watch resumes
 	if !resume {
 		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
@@ -70,8 +70,10 @@ func (e *exchange) watch() error {
 		return nil
 	}
 	if state != nil {
-		err = s.sendSnapshot(ctx, state)
+		err = s.sendSnapshot(ctx, e, state)
 		state.Close() // Release the snapshot now, because the watch may last long.
+		e.charge.ShrinkTo(quota.Bytes, smallBuffer)
+		s.shrink()
 	}
 	if err == nil {
 		err = s.sendChanges(ctx, events)
@@ -132,7 +134,7 @@ func (e *exchange) beginEvents(at kv.Revision) *eventStream {
 	h["Cache-Control"] = noCache
 	h.Set("X-Accel-Buffering", "no") // A proxy must not hold events back.
 	h.Set("Connection", "close")     // The deadline of the last write would stay on the connection.
-	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: at}
+	s := &eventStream{jsonWriter: newJSONWriter(e.w, &e.chunk), controller: http.NewResponseController(e.w), lastID: at}
 	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
 	s.raw("retry: 100\n\n") // A browser waits so many milliseconds before it connects again.
 	s.flush()
@@ -169,9 +171,9 @@ func (s *eventStream) beginEvent(id kv.Revision, name string) {
 
 // sendSnapshot sends the state, with one event for each page. Only the last event has an id. So a client that loses
 // its connection before that has nothing to resume from, and gets a new snapshot.
-func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) error {
+func (s *eventStream) sendSnapshot(ctx context.Context, e *exchange, state *kv.RangeResult) error {
 	for first := true; ; first = false {
-		entries, err := state.Next(ctx)
+		entries, err := e.nextPage(ctx, state)
 		if err != nil {
 			return err
 		}
@@ -189,11 +191,11 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 			s.raw(`"last":true,`)
 		}
 		s.raw(`"items":[`)
-		for i, e := range entries {
+		for i, entry := range entries {
 			if i > 0 {
 				s.raw(",")
 			}
-			s.item(e)
+			s.item(entry)
 		}
 		s.raw("]}\n\n")
 		if last || s.err != nil {
@@ -222,6 +224,7 @@ func (s *eventStream) sendChanges(ctx context.Context, events kv.Watcher) error 
 		case !partial: // Nothing else may be written within an event.
 			s.writeKeepAlive(e.Revision)
 			s.flush()
+			s.shrink()
 		}
 	}
 	return s.err

@@ -6,14 +6,17 @@ import (
 	"net"
 	"net/http"
 	"strings"
+
+	"understudy.example/pkg/transport/access"
 )
 
 // HTTP2 serves the connections that begin as HTTP/2. Package net/http serves all others, as HTTP/1.1. The methods are
 // called concurrently.
 type HTTP2 interface {
 	// ServeConn takes over conn, and must close it in the end. ctx has the values of a request's context, and may end
-	// before the connection does. ServeConn must call used when it has admitted a request. Until then, the connection
-	// counts as idle, and may be closed for a new one.
+	// before the connection does. ServeConn must call used with the context of each call that has logged in, and refuse
+	// the call after an error. The first success charges the connection to that caller. Until then, the connection may be
+	// closed for a new one.
 	ServeConn(ctx context.Context, conn net.Conn, used func(ctx context.Context) error)
 	// Shutdown waits for pending requests until ctx ends, and then closes all connections.
 	Shutdown(ctx context.Context)
@@ -35,10 +38,10 @@ const preface = "PRI * HTTP/2.0\r\n\r\n"
 // reads exactly the bytes that the client has sent: first the lines that net/http has parsed, then the bytes that it
 // has buffered, then the rest.
 //
-// The access check of HTTP/1.1 comes after this handler, so h2 must check its callers itself. The connection still
-// counts for the limits of the [listener]. It is idle until h2 has admitted a request, so that connections without
-// credentials cannot use up the limit. From then on it is busy until it is closed, because this package does not see
-// its requests. The handler runs on the connection's goroutine, and holds no lock while it calls h2.
+// The access check of HTTP/1.1 comes after this handler, so h2 must check its callers and charge their calls itself.
+// The [listener] still charges the connection. It is idle until h2 has admitted a call. From then on it is busy until
+// it is closed, because this package does not see its calls. The handler runs on the connection's goroutine, and holds
+// no lock while it calls h2.
 func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 	if h2 == nil {
 		return h1
@@ -53,18 +56,25 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 			return // The connection has ended.
 		}
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
-		c := r.Context().Value(connectionKey{}).(*connection)
+		c := connectionOf(r)
 		c.markIdle()
-		used := func(context.Context) error {
-			if !c.used.Load() {
-				c.setState(stateBusy)
-				c.markUsed()
-			}
-			return nil
-		}
 		fromStart := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
-		h2.ServeConn(r.Context(), &replayConn{conn, fromStart}, used)
+		h2.ServeConn(r.Context(), &replayConn{conn, fromStart}, c.useForHTTP2)
 	})
+}
+
+// useForHTTP2 is the argument "used" of [HTTP2.ServeConn]. It may be called concurrently.
+func (c *connection) useForHTTP2(ctx context.Context) error {
+	if c.used.Load() {
+		return nil
+	}
+	c.setState(stateBusy)
+	if err := c.listener.assign(c, access.CallerOf(ctx)); err != nil {
+		c.listener.warnRefusal(err)
+		return err
+	}
+	c.used.Store(true)
+	return nil
 }
 
 // replayConn is a connection that returns the bytes that were already read from it once more.

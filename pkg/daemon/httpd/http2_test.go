@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 )
 
@@ -19,12 +18,14 @@ type echo struct{ ended chan struct{} }
 
 func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
 	go func() {
+		defer conn.Close()
 		first := make([]byte, len(preface)+1)
 		if _, err := io.ReadFull(conn, first); err == nil {
-			_ = used(ctx)
+			if used(ctx) != nil {
+				return
+			}
 			_, _ = conn.Write(first)
 		}
-		defer conn.Close()
 		_, _ = io.Copy(conn, conn) // until the client or Shutdown ends it
 	}()
 }
@@ -66,35 +67,26 @@ func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
 
 // A client that opens many connections without using them keeps no other one out.
 func TestUnusedConnectionsOfHTTP2GiveWay(t *testing.T) {
-	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	conns := newListener(ln, 20, zerolog.Nop())
-	server := conns.server(splitProtocols(http.NotFoundHandler(), echo{}))
-	go func() { _ = server.Serve(conns) }()
-	defer server.Close()
-	connect := func(text string) net.Conn {
-		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", ln.Addr().String())
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = conn.Close() })
-		_, err = io.WriteString(conn, text)
-		require.NoError(t, err)
-		return conn
-	}
-	answered := func(conn net.Conn, text string) {
-		got := make([]byte, len(text))
-		_, err := io.ReadFull(conn, got)
-		require.NoError(t, err)
-		require.Equal(t, text, string(got))
-	}
-	user := connect(preface + "1")
-	answered(user, preface+"1")
-	for range 30 {
-		connect(preface) // it stays open on this side
-		last := connect(preface + "1")
-		answered(last, preface+"1")
-		require.NoError(t, last.Close())
-	}
-	_, err = io.WriteString(user, "2")
-	require.NoError(t, err)
-	answered(user, "2")
+	playPort(t, portOptions{connections: 8}, func(p *port) {
+		echoes := func(c *client, text string) bool {
+			_, _ = io.WriteString(c, text) // the answer shows an error
+			got, _ := io.ReadAll(io.LimitReader(c, int64(len(text))))
+			return string(got) == text
+		}
+		user := p.connects("a")
+		require.True(t, echoes(user, preface+"1"))
+		for range 30 {
+			_, err := io.WriteString(p.connects("a"), preface) // it stays open on this side
+			require.NoError(t, err)
+			last := p.connects("a")
+			require.True(t, echoes(last, preface+"1"))
+			require.NoError(t, last.Close())
+		}
+		require.True(t, echoes(user, "2"))
+		for range 3 {
+			require.True(t, echoes(p.connects("a"), preface+"1"))
+		}
+		require.False(t, echoes(p.connects("a"), preface+"1"), "used connections are not idle, and the account is full")
+		require.True(t, echoes(p.connects("b"), preface+"1"))
+	})
 }

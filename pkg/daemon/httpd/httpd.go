@@ -1,9 +1,10 @@
 // Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and leaves the
 // answers to a handler.
 //
-// Read [Serve] first: it shows the way of a request. connections.go reserves a part of the connections for the
-// cluster's members, so that clients cannot crowd out heartbeats and replication. http2.go passes connections that
-// begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections to an address that moves to another machine.
+// Read [Serve] first: it shows the way of a request. connections.go charges each connection to the account of its
+// caller, and makes room for new ones. requests.go does the same for requests, and conn.go bounds what passes through
+// one connection. http2.go passes connections that begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections
+// to an address that moves to another machine.
 package httpd
 
 import (
@@ -20,6 +21,7 @@ import (
 
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
 )
 
 const (
@@ -27,6 +29,8 @@ const (
 	idleTimeout       = 2 * time.Minute
 	// maxHeaderBytes bounds the header fields of a request. Package net/http allows 4 KiB more.
 	maxHeaderBytes = 16 << 10
+	// maxHeaderFields bounds their number. Thousands of short fields would take 20 times their size in memory.
+	maxHeaderFields = 100
 )
 
 // Options are the settings of [Serve].
@@ -35,9 +39,12 @@ type Options struct {
 	HTTP2   HTTP2 // may be nil
 	// Names are the process's host names, with or without a port, besides its IP addresses.
 	// Package access refuses requests for other names.
-	Names []string
-	Users *access.Users // the users who may log in on encrypted connections; may be nil
-	Log   zerolog.Logger
+	Names  []string
+	Users  *access.Users // the users who may log in on encrypted connections; may be nil
+	Ledger *quota.Ledger // has the accounts of the callers; nil is no bound
+	// Overloaded is called for each request of a client that is refused because its account is full. It may be nil.
+	Overloaded func(*http.Request)
+	Log        zerolog.Logger
 	// Grace bounds how long pending requests may take after the context has ended.
 	Grace time.Duration
 }
@@ -45,26 +52,22 @@ type Options struct {
 // Serve answers HTTP requests on ln until ctx ends, and then gives pending requests opts.Grace to finish. It closes
 // ln, and returns nil if it stopped because of ctx. Handlers must close hijacked connections themselves.
 //
-// Serve keeps at most half as many connections as the process may have open files. A request passes these steps:
+// A request passes these steps:
 //
-//	limitRequests     refuses it if too many connections are busy
+//	beginRequest      sets the header fields of all answers, and releases the request's charge in the end
 //	surviveHalfClose  keeps it running if the client closes only its sending side
 //	applyDrain        ends it or its connection if the virtual address is being released
 //	crashOnPanic      turns a panic of the later steps into a crash
 //	splitProtocols    passes an HTTP/2 connection to opts.HTTP2
-//	access.Guard      checks the caller's rights
-//	countUse          marks the connection as used, and limits the requests of each user
+//	access.Guard      finds the caller, and checks its rights
+//	admitRequest      charges the connection and the request to that caller
 //	opts.Handler      answers
 func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	// The context of requests must not end with ctx, because they may go on during the grace period.
 	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()
-	conns := newListener(ln, quota.OpenFiles()/2, opts.Log)
-	guard := access.NewGuard(opts.Names...)
-	if opts.Users != nil {
-		guard.Users = opts.Users
-	}
-	srv := conns.server(crashOnPanic(splitProtocols(guard.Handler(countUse(opts.Handler)), opts.HTTP2)))
+	conns := newListener(ln, opts)
+	srv := newServer(opts)
 	srv.BaseContext = func(net.Listener) context.Context { return requests }
 	srv.ErrorLog = stdlog.New(errorLog{opts.Log}, "", 0)
 	ended := make(chan error, 1)
@@ -80,6 +83,27 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 		return err
 	}
 	return nil
+}
+
+// newServer returns the server for the connections of a [listener].
+func newServer(opts Options) *http.Server {
+	guard := access.NewGuard(opts.Names...)
+	guard.Admit = admitRequest
+	if opts.Users != nil {
+		guard.Users = opts.Users
+	}
+	h := crashOnPanic(splitProtocols(guard.Handler(opts.Handler), opts.HTTP2))
+	return &http.Server{
+		Handler:           beginRequest(surviveHalfClose(applyDrain(h))),
+		ConnState:         trackState,
+		ConnContext:       withConnection,
+		ReadHeaderTimeout: readHeaderTimeout,
+		ReadTimeout:       web.BodyTimeout, // [web.BodyReader] extends it for large bodies.
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+
+		DisableGeneralOptionsHandler: true, // It would bypass all steps.
+	}
 }
 
 // shutdown stops both servers at the same time, and closes the connections that are left after grace. h2 may be nil.

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -75,10 +76,23 @@ func TestServeAnswersAndStops(t *testing.T) {
 
 func TestHeaderFieldsAreLimited(t *testing.T) {
 	address, _ := serving(t, Options{Handler: http.NotFoundHandler(), Grace: time.Second})
-	for size, status := range map[int]string{maxHeaderBytes: "404", maxHeaderBytes + 5<<10: "431"} {
+	many := func(n int) (fields string) {
+		for i := range n {
+			fields += "x" + strconv.Itoa(i) + ":\r\n"
+		}
+		return fields
+	}
+	for fields, status := range map[string]string{
+		"x: " + strings.Repeat("x", maxHeaderBytes) + "\r\n":       "404",
+		"x: " + strings.Repeat("x", maxHeaderBytes+5<<10) + "\r\n": "431",
+		many(maxHeaderFields - 1):                                  "404",
+		many(maxHeaderFields):                                      "404",
+		many(maxHeaderFields + 1):                                  "413",
+		many(1000):                                                 "400",
+	} {
 		conn, err := daemon.TCP().Dial(t.Context(), "tcp", address)
 		require.NoError(t, err)
-		_, err = io.WriteString(conn, "GET /health HTTP/1.1\r\nHost: localhost\r\n"+strings.Repeat("x:\r\n", size/4)+"\r\n")
+		_, err = io.WriteString(conn, "GET /health HTTP/1.1\r\nHost: localhost\r\n"+fields+"\r\n")
 		require.NoError(t, err)
 		line, err := bufio.NewReader(conn).ReadString('\n')
 		require.NoError(t, err)

@@ -13,7 +13,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -28,10 +27,8 @@ const PathData = "/page/data"
 
 // These are the limits of [PathData].
 const (
-	maxRows           = 20
-	maxRowBytes       = 4 << 20 // the list ends early once its values have so many bytes
-	maxReads          = 100     // requests at a time, of all clients together
-	maxReadsPerClient = 25
+	maxRows     = 20
+	maxRowBytes = 4 << 20 // the list ends early once its values have so many bytes
 )
 
 // These limit what the page shows of a key.
@@ -91,17 +88,11 @@ type DataReader struct {
 	maps     kv.Service
 	mapNamed func(string) (protocol.MapID, error)
 	users    *access.Users
-	reads    quota.Limit
 }
 
 // NewDataReader returns a handler that reads from maps. mapNamed returns the id of a map.
 func NewDataReader(maps kv.Service, mapNamed func(string) (protocol.MapID, error), users *access.Users) *DataReader {
-	return &DataReader{
-		maps:     maps,
-		mapNamed: mapNamed,
-		users:    users,
-		reads:    quota.Limit{Name: "reads of the page under way", Total: maxReads, PerClient: maxReadsPerClient},
-	}
+	return &DataReader{maps: maps, mapNamed: mapNamed, users: users}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -112,11 +103,6 @@ func (d *DataReader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
-	client := access.ClientOf(r.Context())
-	if err := d.reads.Acquire(client); err != nil {
-		return err
-	}
-	defer d.reads.Release(client)
 	data, err := d.read(r.Context(), r.URL.Query())
 	if err != nil {
 		return err

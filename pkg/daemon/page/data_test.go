@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -138,28 +137,6 @@ func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
 		began := time.Now()
 		k = dataOf(t, noPrimary{m}, "key=k").Open
 		require.Equal(t, []any{"v", true, int64(0), detailTimeout}, []any{k.Text, k.Ends, k.TTL, time.Since(began)})
-	})
-}
-
-func TestReadsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := fakemap.New("app1")
-		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Minute})
-		d := NewDataReader(noPrimary{m}, idOf, nil)
-		ask := func(client int, query string) int {
-			return askFor(access.WithAddress(t.Context(), fmt.Sprint("10.0.0.", client)), d, "map=default"+query).Code
-		}
-		var slow sync.WaitGroup
-		for n := range maxReads {
-			client := n / maxReadsPerClient
-			require.Equal(t, http.StatusOK, ask(client, ""))
-			slow.Go(func() { ask(client, "&key=k") })
-			synctest.Wait()
-			require.Equal(t, (n+1)%maxReadsPerClient == 0, ask(client, "") == http.StatusServiceUnavailable)
-		}
-		require.Equal(t, http.StatusServiceUnavailable, ask(99, ""))
-		slow.Wait()
-		require.Equal(t, http.StatusOK, ask(0, ""))
 	})
 }
 

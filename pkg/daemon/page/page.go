@@ -65,7 +65,6 @@ func serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	}
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
-	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-cache") // another release may answer next time
 	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(data))

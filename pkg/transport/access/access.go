@@ -37,6 +37,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -51,7 +52,11 @@ const internalPrefix = "/internal/"
 // Guard checks the requests to one process. Its methods may be called concurrently.
 type Guard struct {
 	// Users holds the users who may log in on encrypted connections. It may be replaced before the first request.
-	Users  *Users
+	Users *Users
+	// Admit charges a request to its caller. It is called once for each request, as soon as the caller is known, also if
+	// the request will be refused. An error refuses the request. Admit may be set before the first request.
+	Admit func(w http.ResponseWriter, r *http.Request, caller quota.Caller) error
+
 	names  []string // in lower case
 	origin *http.CrossOriginProtection
 }
@@ -78,6 +83,11 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 			defer leave()
 			err = g.Check(r)
 		}
+		if g.Admit != nil {
+			if refusal := g.Admit(w, r, callerOfRequest(ctx, r)); refusal != nil {
+				err = refusal
+			}
+		}
 		if err != nil {
 			web.WriteError(w, err)
 			return
@@ -93,8 +103,8 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 }
 
 // authorize identifies the sender of a request, and checks its rights against the table of permissions. The returned
-// context has the user, and ends if the user loses the right. Unless there is an error, the caller must call leave
-// when the request is over.
+// context has the user, even if that lacks the right, and ends if the user loses the right. Unless there is an error,
+// the caller must call leave when the request is over.
 func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), err error) {
 	p := PeerOf(r.Context())
 	if !p.Encrypted {
@@ -122,15 +132,15 @@ func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), e
 	forItself := p.isMember() && UserOf(ctx) == ""
 	switch {
 	case err != nil:
-		return nil, nil, err
+		return ctx, nil, err
 	case row == nil:
-		return nil, nil, problem.Errorf(problem.NotFound, "there is nothing at %s", r.URL.Path)
+		return ctx, nil, problem.Errorf(problem.NotFound, "there is nothing at %s", r.URL.Path)
 	case forItself && slices.Contains(row.members, p.Role):
 		return ctx, func() {}, nil
 	case forItself:
-		return nil, nil, problem.Errorf(problem.Forbidden, "%s is not for a %s: %s", r.URL.Path, p.Role, p.Name)
+		return ctx, nil, problem.Errorf(problem.Forbidden, "%s is not for a %s: %s", r.URL.Path, p.Role, p.Name)
 	case row.users == membersOnly:
-		return nil, nil, problem.Errorf(problem.Forbidden,
+		return ctx, nil, problem.Errorf(problem.Forbidden,
 			"%s is for monitors or nodes, and not for user %s", r.URL.Path, UserOf(ctx))
 	}
 	return g.Users.enter(ctx, row.requirement())
@@ -232,6 +242,7 @@ type statusOnlyWriter struct {
 func (s *statusOnlyWriter) WriteHeader(status int) {
 	s.written = true
 	maps.DeleteFunc(s.Header(), func(name string, _ []string) bool { return !s.keepsEpoch || name != wire.HeaderEpoch })
+	web.SetBrowserFields(s.Header())
 	s.ResponseWriter.WriteHeader(status)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -151,7 +152,7 @@ func CallerOf(ctx context.Context) quota.Caller {
 	case name == "" && peer.isMember():
 		return quota.Caller{Kind: quota.Member, Name: peer.Name}
 	case name == "":
-		return quota.Caller{Kind: quota.Stranger, Name: address}
+		return StrangerAt(address)
 	case name != protocol.RootUser:
 		return quota.Caller{Kind: quota.User, Name: name}
 	case peer.isMember():
@@ -160,30 +161,35 @@ func CallerOf(ctx context.Context) quota.Caller {
 	return quota.Caller{Kind: quota.Address, Name: address}
 }
 
-// Priority is the kind of sender of a request. It sets the request's priority when connections are scarce, and grants no
-// rights.
-type Priority uint8
-
-// The kinds of callers.
-const (
-	Outsider    Priority = iota // any other sender, such as curl, a browser, or a user without the cluster's secret
-	Client                      // the Go library, the command line, or a monitor that forwards a client's request
-	Member                      // a monitor or a node
-	HealthCheck                 // a health check
-)
-
-// PriorityOf returns the kind of sender of a request.
-func PriorityOf(r *http.Request) Priority {
-	path := r.URL.Path
-	switch {
-	case isHealthCheck(r.Method, path):
-		return HealthCheck
-	case r.Host != MemberHost || PeerOf(r.Context()).IsUnauthenticated():
-		return Outsider
-	case path == pathProbe, path == pathClock, path != pathRPC && strings.HasPrefix(path, internalPrefix):
-		return Member
+// StrangerAt returns the caller that has not logged in, and comes from a host. All addresses of an IPv6 network with 64
+// bits are one caller, because one machine can use them all.
+func StrangerAt(host string) quota.Caller {
+	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().Is6() {
+		host = netip.PrefixFrom(ip, 64).Masked().String()
 	}
-	return Client
+	return quota.Caller{Kind: quota.Stranger, Name: host}
+}
+
+// callerOfRequest is [CallerOf] for an HTTP request. Without encryption a member has no certificate, and is recognized
+// by its Host and its path. That grants no rights.
+func callerOfRequest(ctx context.Context, r *http.Request) quota.Caller {
+	caller, path := CallerOf(ctx), r.URL.Path
+	if caller.Kind != quota.Address || r.Host != MemberHost || PeerOf(ctx).Encrypted {
+		return caller
+	}
+	if path == pathProbe || path == pathClock || (path != pathRPC && strings.HasPrefix(path, internalPrefix)) {
+		caller.Kind = quota.Member
+	}
+	return caller
+}
+
+// IsHealthCheck reports whether a request is a check by a load balancer or a supervisor.
+func IsHealthCheck(r *http.Request) bool { return isHealthCheck(r.Method, r.URL.Path) }
+
+// IsReport reports whether a request that is not for keys asks for a description, such as the status or the metrics.
+func IsReport(r *http.Request) bool {
+	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	return reads && !IsHealthCheck(r) && !IsEndless(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
 }
 
 // endlessPaths are the paths whose requests last until their client disconnects.

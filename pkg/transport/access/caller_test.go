@@ -23,3 +23,12 @@ func TestClientOf(t *testing.T) {
 	require.Empty(t, ClientOf(t.Context()))
 	require.Empty(t, ClientOf(WithAddress(from(Peer{}), "")))
 }
+
+func TestAnIPv6NetworkIsOneStranger(t *testing.T) {
+	for address, name := range map[string]string{
+		"192.0.2.1:9": "192.0.2.1", "[2001:db8:0:1:a::7]:9": "2001:db8:0:1::/64", "[2001:db8:0:2::7]:9": "2001:db8:0:2::/64",
+		"[fe80::1%eth0]:9": "fe80::/64", "[::ffff:192.0.2.1]:9": "::ffff:192.0.2.1",
+	} {
+		require.Equal(t, name, CallerOf(WithAddress(WithPeer(t.Context(), Peer{Encrypted: true}), address)).Name)
+	}
+}

@@ -2,6 +2,7 @@ package secure
 
 import (
 	"crypto/tls"
+	"errors"
 	"net"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,15 @@ type Conn struct {
 	ending atomic.Bool // the line was deleted, and the connection will be closed
 }
 
+// Read implements [net.Conn].
+func (c *Conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && c.socket.bounded {
+		c.socket.undelivered.Store(0)
+	}
+	return n, err
+}
+
 // Close implements [net.Conn]. It does not wait for the peer, because callers may hold locks.
 //
 // Between members it sends no close_notify alert: all their messages have a length, so truncation is noticed anyway.
@@ -27,6 +37,8 @@ type Conn struct {
 func (c *Conn) Close() error {
 	if c.line == "" {
 		c.socket.closing.Store(true)
+		// A Read may be blocked in the answer to a key update, and package tls would wait for it.
+		_ = c.socket.SetWriteDeadline(time.Now().Add(closeNotifyTimeout))
 		return c.Conn.Close()
 	}
 	c.keys.unregister(c)
@@ -64,12 +76,23 @@ func Socket(c net.Conn) net.Conn {
 // closeNotifyTimeout bounds the write of the close_notify alert to a peer that does not read.
 const closeNotifyTimeout = time.Millisecond
 
+// maxUndelivered bounds the bytes that a client may send for its handshake, and later without any data in them. Package
+// tls would buffer a message of 256 KiB for any stranger. A record of data has up to 17 KiB.
+const maxUndelivered = 32 << 10
+
+var errTooLong = errors.New("its messages to set up the encryption have over 32 KiB: show a shorter chain of certificates")
+
 // socket is the connection below TLS. It can replay the first byte, which the listener reads to recognize TLS.
 type socket struct {
 	net.Conn
 	first       []byte      // the byte that the next Read returns; empty if there is none
 	otherSecret bool        // set in the handshake if the client has offered only lines that this process lacks
 	closing     atomic.Bool // set by [Conn.Close]
+
+	// These fields are for a TLS connection that a listener has accepted.
+	bounded     bool         // maxUndelivered applies
+	undelivered atomic.Int64 // the bytes that were read since [Conn.Read] last returned data
+	turn        *turn        // nil after the handshake
 }
 
 // Read implements [net.Conn].
@@ -79,7 +102,33 @@ func (s *socket) Read(b []byte) (int, error) {
 		s.first = nil
 		return n, nil
 	}
-	return s.Conn.Read(b)
+	if !s.bounded {
+		return s.Conn.Read(b)
+	}
+	if s.undelivered.Load() > maxUndelivered {
+		return 0, errTooLong
+	}
+	s.turn.yield()
+	n, err := s.Conn.Read(b)
+	s.undelivered.Add(int64(n))
+	if err := s.turn.await(); err != nil {
+		return 0, err // Package tls would compute with any bytes that it gets.
+	}
+	return n, err
+}
+
+// Write implements [net.Conn].
+func (s *socket) Write(b []byte) (int, error) {
+	if s.turn == nil {
+		return s.Conn.Write(b)
+	}
+	s.turn.yield()
+	s.turn.answered = true
+	n, err := s.Conn.Write(b)
+	if err == nil {
+		err = s.turn.await()
+	}
+	return n, err
 }
 
 // SetWriteDeadline implements [net.Conn]. During Close it shortens the deadline to closeNotifyTimeout, because package

@@ -167,7 +167,8 @@ func TestCloseDoesNotWaitForThePeer(t *testing.T) {
 		a, b := f.process("a", secret), f.process("b", secret)
 		ln, err := f.net.Host("b").Listen(f.Context(), "b:80")
 		require.NoError(f, err)
-		ln = b.Listen(ln, nil, maxPendingConns)
+		ln = b.Listen(ln, nil)
+		Start(ln, nil)
 		defer ln.Close()
 		for _, dial := range []Dial{a.Dial, f.stranger(b, "a")} {
 			conn, err := dial(f.Context(), "tcp", "b:80")
@@ -195,7 +196,8 @@ func TestTheEndOfAConnectionIsClean(t *testing.T) {
 		b.serves("b")
 		ln, err := f.net.Host("c").Listen(f.Context(), "c:80")
 		require.NoError(f, err)
-		ln = b.Listen(ln, nil, maxPendingConns)
+		ln = b.Listen(ln, nil)
+		Start(ln, nil)
 		defer ln.Close()
 		for _, dial := range []Dial{a.Dial, f.stranger(b, "a")} {
 			conn, err := dial(f.Context(), "tcp", "c:80")
@@ -297,7 +299,7 @@ func TestSpareConnectionsMayBeDead(t *testing.T) {
 		serve := func() (end func()) {
 			ln, err := f.net.Host("b").Listen(f.Context(), "b:80")
 			require.NoError(f, err)
-			ln = b.Listen(ln, nil, maxPendingConns)
+			ln = b.Listen(ln, nil)
 			var running sync.WaitGroup
 			running.Go(func() {
 				for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
@@ -391,7 +393,7 @@ func BenchmarkHandshake(b *testing.B) {
 	require.NoError(b, err)
 	ln, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(b, err)
-	ln = keys.Listen(ln, nil, maxPendingConns)
+	ln = keys.Listen(ln, nil)
 	defer ln.Close()
 	go func() {
 		for {

@@ -12,7 +12,8 @@
 //	config.go    how a handshake tells members from other clients, and agrees on a line
 //	keys.go      [Keys], and what happens when the file changes
 //	dial.go      outgoing connections, and the spare ones that keep handshakes out of a failover
-//	listen.go    incoming connections, and the limits on handshakes
+//	listen.go    incoming connections
+//	limiter.go   how their handshakes share the CPU
 //	conn.go      an encrypted connection
 //	plain.go     connections without encryption
 //	login.go     the credentials of a client program

@@ -18,7 +18,7 @@ type Failure string
 const (
 	FailedSecret Failure = "other_secret"  // the two ends have no line of a secret in common
 	FailedPlain  Failure = "not_encrypted" // the other end does not use encryption
-	FailedBusy   Failure = "too_many"      // too many connections wait for a handshake
+	FailedBusy   Failure = "too_many"      // it was displaced by newer ones, or waited too long for the CPU
 	FailedOther  Failure = "other"
 )
 

@@ -142,7 +142,7 @@ func (f *fixture) serves(host string, wrap func(net.Listener) net.Listener) *ser
 
 func (p *process) serves(host string) *server {
 	p.fixture.Helper()
-	return p.fixture.serves(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil, maxPendingConns) })
+	return p.fixture.serves(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil) })
 }
 
 // reaches connects to host:80 as a member, and sends something.

@@ -20,6 +20,9 @@ import (
 // tlsFirstByte begins every TLS connection, and no HTTP request.
 const tlsFirstByte = 0x16
 
+// setUpTimeout bounds a handshake together with its waits for the CPU.
+const setUpTimeout = 3 * handshakeTimeout
+
 // plainAnswerTimeout bounds the refusal of a request without encryption.
 const plainAnswerTimeout = time.Second
 
@@ -34,17 +37,39 @@ var errNothingSent = errors.New("nothing was sent")
 // Accept would let one silent client block all others.
 //
 // So one goroutine accepts, and each new connection gets a goroutine that runs setUp. That goroutine owns the
-// connection until Accept has taken it from the channel ready, and closes it on any other outcome. A
-// [handshakeLimiter] bounds the handshakes. Close interrupts all these goroutines, and waits for them.
+// connection until Accept has taken it from the channel ready, and closes it on any other outcome. A [Gate] bounds the
+// connections, and a [handshakeLimiter] their CPU time. Close interrupts all these goroutines, and waits for them.
 type listener struct {
 	net.Listener
 	keys    *Keys
+	known   func(host string) bool // reports whether a host belongs to a member; may be nil
 	limiter *handshakeLimiter
 	ready   chan acceptResult
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
+	started sync.Once
 	wg      sync.WaitGroup
 }
+
+// A Gate bounds the connections of a listener. It is called for each socket as soon as that is accepted, and must not
+// wait. known is true if the socket comes from the host of a member. An error refuses the connection.
+type Gate func(socket net.Conn, known bool) (Pending, error)
+
+// Pending is a connection that a [Gate] has admitted, and that is being set up.
+type Pending interface {
+	// Context ends when the connection is closed, for example to make room for another one.
+	Context() context.Context
+	// Ready is called when the peer of conn is known. It returns the connection to use in place of conn.
+	Ready(conn net.Conn) net.Conn
+	// Close closes a connection that could not be set up.
+	Close() error
+}
+
+// ungated is the [Pending] of a listener without a gate.
+type ungated struct{ net.Conn }
+
+func (ungated) Context() context.Context     { return context.Background() }
+func (ungated) Ready(conn net.Conn) net.Conn { return conn }
 
 // acceptResult is what Accept returns.
 type acceptResult struct {
@@ -53,17 +78,30 @@ type acceptResult struct {
 }
 
 // Listen returns a listener that encrypts the connections of ln. known reports whether a host belongs to a member, and
-// may be nil. Handshakes from such hosts never wait for those from other hosts. maxPending bounds the connections from
-// other hosts that are not set up yet.
-func (k *Keys) Listen(ln net.Listener, known func(host string) bool, maxPending int) net.Listener {
-	l := &listener{Listener: ln, keys: k, limiter: newHandshakeLimiter(known, maxPending), ready: make(chan acceptResult)}
+// may be nil. Handshakes from such hosts never wait for those from other hosts. The listener accepts nothing until
+// [Start] or its Accept is called.
+func (k *Keys) Listen(ln net.Listener, known func(host string) bool) net.Listener {
+	l := &listener{Listener: ln, keys: k, known: known, limiter: newHandshakeLimiter(), ready: make(chan acceptResult)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.wg.Go(l.run)
 	return l
+}
+
+// Start makes a listener from [Keys.Listen] accept connections, and pass each through gate. If gate is nil, their number
+// has no bound. Start does nothing for any other listener, or for one that has started already.
+func Start(ln net.Listener, gate Gate) {
+	l, ok := ln.(*listener)
+	if !ok {
+		return
+	}
+	if gate == nil {
+		gate = func(socket net.Conn, _ bool) (Pending, error) { return ungated{socket}, nil }
+	}
+	l.started.Do(func() { l.wg.Go(func() { l.run(gate) }) })
 }
 
 // Accept implements [net.Listener].
 func (l *listener) Accept() (net.Conn, error) {
+	Start(l, nil)
 	select {
 	case r := <-l.ready:
 		return r.conn, r.err
@@ -75,20 +113,28 @@ func (l *listener) Accept() (net.Conn, error) {
 // Close implements [net.Listener]. It ends pending handshakes.
 func (l *listener) Close() error {
 	l.cancel()
+	l.started.Do(func() {}) // No goroutine may start during the wait below.
 	err := l.Listener.Close()
 	l.wg.Wait()
 	return err
 }
 
 // run accepts connections until the listener is closed.
-func (l *listener) run() {
+func (l *listener) run(gate Gate) {
 	for l.ctx.Err() == nil {
 		raw, err := l.Listener.Accept()
 		if err != nil {
 			l.deliver(acceptResult{err: err}) // The caller of Accept decides whether and when to go on.
 			continue
 		}
-		l.wg.Go(func() { l.setUp(raw) })
+		known := l.known != nil && l.known(hostOf(raw.RemoteAddr()))
+		pending, err := gate(raw, known)
+		if err != nil {
+			_ = raw.Close()
+			l.keys.failures.add(FailedBusy, raw.RemoteAddr(), err)
+			continue
+		}
+		l.wg.Go(func() { l.setUp(raw, pending, known) })
 	}
 }
 
@@ -103,42 +149,40 @@ func (l *listener) deliver(r acceptResult) bool {
 }
 
 // setUp does the handshake of a new connection, and delivers it to Accept.
-func (l *listener) setUp(raw net.Conn) {
-	stop := context.AfterFunc(l.ctx, func() { _ = raw.Close() })
+func (l *listener) setUp(raw net.Conn, pending Pending, known bool) {
+	ctx, cancel := context.WithTimeout(pending.Context(), setUpTimeout)
+	stop := context.AfterFunc(l.ctx, func() {
+		_ = raw.Close()
+		cancel()
+	})
 	defer stop()
-	release := l.limiter.acquire(hostOf(raw.RemoteAddr()), l.ctx.Done())
-	if release == nil {
-		l.refuse(raw, FailedBusy, errTooMany)
-		return
+	t := l.limiter.newTurn(ctx, raw, known)
+	conn, kind, err := l.keys.handshake(raw, t)
+	t.finish()
+	if err != nil && ctx.Err() != nil {
+		kind, err = FailedBusy, errTooMany
 	}
-	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // A broken connection fails the next read too.
-	conn, kind, err := l.keys.handshake(raw)
-	release()
+	cancel()
 	if err != nil {
-		l.refuse(raw, kind, err)
+		_ = pending.Close()
+		if l.ctx.Err() == nil && !errors.Is(err, errNothingSent) {
+			l.keys.failures.add(kind, raw.RemoteAddr(), err)
+		}
 		return
 	}
-	_ = raw.SetDeadline(time.Time{})
+	ready := pending.Ready(conn)
 	if c, ok := conn.(*Conn); ok && c.line != "" && c.awaitActivation() != nil {
-		_ = c.Close() // The member has closed a spare connection without using it. That is no failure.
+		_ = ready.Close() // The member has closed a spare connection without using it. That is no failure.
 		return
 	}
-	if !stop() || !l.deliver(acceptResult{conn: conn}) {
-		_ = conn.Close()
-	}
-}
-
-// refuse closes a connection that could not be set up, and counts the failure.
-func (l *listener) refuse(raw net.Conn, kind Failure, err error) {
-	_ = raw.Close()
-	if l.ctx.Err() == nil && !errors.Is(err, errNothingSent) {
-		l.keys.failures.add(kind, raw.RemoteAddr(), err)
+	if !stop() || !l.deliver(acceptResult{conn: ready}) {
+		_ = ready.Close()
 	}
 }
 
 // handshake does the server's side of the handshake, and identifies the peer. With Options.Plain it also accepts a
 // connection that does not begin as TLS. The Failure has a meaning only with an error.
-func (k *Keys) handshake(raw net.Conn) (net.Conn, Failure, error) {
+func (k *Keys) handshake(raw net.Conn, t *turn) (net.Conn, Failure, error) {
 	s := &socket{Conn: raw, first: make([]byte, 1)}
 	if _, err := io.ReadFull(raw, s.first); err != nil {
 		if errors.Is(err, io.EOF) {
@@ -154,7 +198,11 @@ func (k *Keys) handshake(raw net.Conn) (net.Conn, Failure, error) {
 		return nil, FailedPlain, errNeedsTLS
 	}
 	conn := tls.Server(s, k.current.Load().listen)
-	if err := conn.Handshake(); err != nil { //nolint:noctx // the deadline bounds it
+	s.bounded, s.turn = true, t
+	err := conn.Handshake() //nolint:noctx // the deadline bounds it
+	s.turn = nil
+	s.undelivered.Store(0)
+	if err != nil {
 		if s.otherSecret {
 			return nil, FailedSecret, errOtherSecret
 		}
@@ -190,129 +238,13 @@ func refusePlainRequest(s *socket) {
 	body, err := json.Marshal(web.ErrorBodyOf(problem.Errorf(problem.BadRequest,
 		"this port uses encryption: use https:// and the certificate that client -ca prints; monitors, nodes, the command line and the Go library need the secret file")))
 	must(err)
-	_, err = fmt.Fprintf(s, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s",
-		http.StatusBadRequest, http.StatusText(http.StatusBadRequest), web.ErrorType, len(body), body)
+	_, err = fmt.Fprintf(s, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %d\r\n%sConnection: close\r\n\r\n%s",
+		http.StatusBadRequest, http.StatusText(http.StatusBadRequest), web.ErrorType, len(body), web.BrowserFields, body)
 	if err != nil {
 		return
 	}
 	// Read the rest of the request. Closing with unread data resets the connection, which could destroy the answer.
 	if c, ok := s.Conn.(interface{ CloseWrite() error }); ok && c.CloseWrite() == nil {
 		_, _ = io.Copy(io.Discard, io.LimitReader(s, maxFileSize))
-	}
-}
-
-const (
-	// maxHandshakes bounds the concurrent handshakes from all unknown hosts together.
-	maxHandshakes = 32
-	// maxHostHandshakes bounds the concurrent handshakes from one unknown host.
-	maxHostHandshakes = maxHandshakes / 4
-	// maxMemberHandshakes bounds the concurrent handshakes from one host of a member.
-	maxMemberHandshakes = 32
-	// maxPendingConns bounds the pending connections from unknown hosts, whatever [Keys.Listen] is given. Each takes
-	// a little memory.
-	maxPendingConns = 1024
-)
-
-// handshakeLimiter bounds the handshakes that run at a time, and the connections that wait for one.
-//
-// A handshake costs CPU time, and any client can start one, or stall it until the timeout. With one common limit, a
-// flood of connections would keep members out. The only thing known before the handshake is the remote host. So each
-// host has its own slots, and unknown hosts also need one of the shared slots. A known host never waits for another
-// host.
-//
-// Slots are buffered channels. A connection takes its host's slot first, so that one host cannot fill the shared slots
-// or their queue. mu is never held during a wait. A connection is pending while it waits for slots or holds them.
-type handshakeLimiter struct {
-	known      func(host string) bool // reports whether a host belongs to a member; may be nil
-	maxPending int                    // bounds pending; one host, known or not, may have a quarter as many
-	shared     chan struct{}          // the slots that unknown hosts share
-
-	mu      sync.Mutex            // guards the fields below, and hostSlots.pending
-	hosts   map[string]*hostSlots // the hosts with pending connections
-	pending int                   // the pending connections from unknown hosts
-}
-
-// hostSlots is the state of one remote host in a handshakeLimiter.
-type hostSlots struct {
-	slots   chan struct{}
-	known   bool
-	pending int
-}
-
-func newHandshakeLimiter(known func(host string) bool, maxPending int) *handshakeLimiter {
-	return &handshakeLimiter{
-		known:      known,
-		maxPending: min(maxPending, maxPendingConns),
-		shared:     make(chan struct{}, maxHandshakes),
-		hosts:      map[string]*hostSlots{},
-	}
-}
-
-// acquire waits until a handshake from a host may run, and returns the function that releases its slots. It returns
-// nil if too many connections are pending, if done is closed, or after handshakeTimeout.
-func (l *handshakeLimiter) acquire(from string, done <-chan struct{}) (release func()) {
-	h := l.addPending(from)
-	if h == nil {
-		return nil
-	}
-	timeout := time.NewTimer(handshakeTimeout)
-	defer timeout.Stop()
-	semaphores := []chan struct{}{h.slots}
-	if !h.known {
-		semaphores = append(semaphores, l.shared)
-	}
-	release = func() {
-		for _, slots := range semaphores {
-			<-slots
-		}
-		l.removePending(from, h)
-	}
-	for i, slots := range semaphores {
-		select {
-		case slots <- struct{}{}:
-			continue
-		case <-timeout.C:
-		case <-done:
-		}
-		semaphores = semaphores[:i] // Release only the slots that were taken.
-		release()
-		return nil
-	}
-	return release
-}
-
-// addPending counts a connection from a host, and returns the host's state. It returns nil if too many are pending.
-func (l *handshakeLimiter) addPending(from string) *hostSlots {
-	known := l.known != nil && l.known(from)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	h := l.hosts[from]
-	switch {
-	case h != nil && h.pending >= l.maxPending/4, !known && l.pending >= l.maxPending:
-		return nil
-	case h == nil:
-		h = &hostSlots{slots: make(chan struct{}, maxHostHandshakes), known: known}
-		if known {
-			h.slots = make(chan struct{}, maxMemberHandshakes)
-		}
-		l.hosts[from] = h
-	}
-	h.pending++
-	if !h.known {
-		l.pending++
-	}
-	return h
-}
-
-// removePending undoes addPending.
-func (l *handshakeLimiter) removePending(from string, h *hostSlots) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !h.known {
-		l.pending--
-	}
-	h.pending--
-	if h.pending == 0 {
-		delete(l.hosts, from)
 	}
 }

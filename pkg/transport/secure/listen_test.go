@@ -9,7 +9,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"fmt"
 	"io"
 	"math/big"
 	"net"
@@ -17,7 +16,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -243,72 +241,6 @@ func (c refusingConn) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	return n, err
-}
-
-// Strangers that send nothing take all places for strangers. Members come in at once, and the
-// number of connections is bounded.
-func TestAFloodOfStrangers(t *testing.T) {
-	play(t, func(f *fixture) {
-		secret := []string{NewLine()}
-		a, b := f.process("a", secret), f.process("b", secret)
-		f.serves("b", func(ln net.Listener) net.Listener {
-			return b.Listen(ln, func(host string) bool { return host == "a" }, maxPendingConns)
-		})
-		var flood []net.Conn
-		for i := range 3 * maxPendingConns {
-			conn, err := f.net.Host(fmt.Sprint("stranger", i%50)).Dial(f.Context(), "tcp", "b:80")
-			require.NoError(f, err)
-			flood = append(flood, conn)
-		}
-		synctest.Wait()
-		began := time.Now()
-		for range maxMemberHandshakes {
-			_, err := a.reaches("b")
-			require.NoError(f, err)
-		}
-		require.Zero(f, time.Since(began))
-		require.EqualValues(f, 2*maxPendingConns, b.Failed(FailedBusy), "the others were closed at once")
-
-		time.Sleep(time.Minute)
-		_, err := f.stranger(b, "friend")(f.Context(), "tcp", "b:80")
-		require.NoError(f, err, "they have lost their places")
-		for _, conn := range flood {
-			_ = conn.Close()
-		}
-	})
-}
-
-// Many clients of one machine connect at the same time, as after a failover.
-func TestManyClientsOfOneMachine(t *testing.T) {
-	play(t, func(f *fixture) {
-		b := f.process("b", []string{NewLine()})
-		b.serves("b")
-		dial := f.stranger(b, "a")
-		var running sync.WaitGroup
-		for range maxPendingConns / 4 {
-			running.Go(func() {
-				conn, err := dial(f.Context(), "tcp", "b:80")
-				if err == nil {
-					err = talk(conn)
-					_ = conn.Close()
-				}
-				if err != nil {
-					f.Error(err)
-				}
-			})
-		}
-		running.Wait()
-		// One address must not keep others out.
-		for range maxHostHandshakes + 1 {
-			conn, err := f.net.Host("a").Dial(f.Context(), "tcp", "b:80")
-			require.NoError(f, err)
-			defer conn.Close()
-		}
-		began := time.Now()
-		_, err := f.stranger(b, "c")(f.Context(), "tcp", "b:80")
-		require.NoError(f, err)
-		require.Zero(f, time.Since(began))
-	})
 }
 
 // Load balancers check ports so.

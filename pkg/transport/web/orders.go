@@ -18,6 +18,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -180,15 +181,29 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 			}
 		}
 	}
+	buffer := ChargeOf(r.Context()).Account().Charge()
+	defer buffer.Release()
+	if err := buffer.Add(r.Context(), quota.Bytes, copyBufferSize); err != nil {
+		return err
+	}
 	var proxyErr error
 	proxy := httputil.ReverseProxy{
-		Transport: client.Transport,
-		ErrorLog:  stdlog.New(io.Discard, "", 0), // The proxy would log every client that disconnects.
+		Transport:  client.Transport,
+		BufferPool: copyBuffers{},
+		ErrorLog:   stdlog.New(io.Discard, "", 0), // The proxy would log every client that disconnects.
 		Rewrite: func(p *httputil.ProxyRequest) {
 			// This process has checked the caller already. The client's transport names the user to the next one.
 			for _, name := range []string{"Origin", "Authorization", "Cookie"} {
 				p.Out.Header.Del(name)
 			}
+		},
+		ModifyResponse: func(res *http.Response) error {
+			// The proxy adds the fields of res to those of w. A browser ignores a policy that is given twice.
+			SetBrowserFields(res.Header)
+			for name := range res.Header {
+				w.Header().Del(name)
+			}
+			return nil
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { proxyErr = err },
 	}
@@ -203,6 +218,16 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		"the connection to the monitor at %s broke before it answered: %v", address, proxyErr))
 	return nil
 }
+
+// copyBufferSize is the size of the buffer through which [Forward] copies an answer. A forwarded stream of events keeps
+// it for as long as it lasts.
+const copyBufferSize = 4 << 10
+
+// copyBuffers is an [httputil.BufferPool] that only sets the size of the buffer.
+type copyBuffers struct{}
+
+func (copyBuffers) Get() []byte { return make([]byte, copyBufferSize) }
+func (copyBuffers) Put([]byte)  {}
 
 // deadlineWriter gives each write a deadline, because the client may have stopped reading.
 type deadlineWriter struct{ http.ResponseWriter }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/sys/quota"
 )
 
 // The limits for slow clients.
@@ -21,8 +20,8 @@ import (
 //   - A larger body may pause for BodyTimeout. In all it gets BodyTimeout, plus the time that its size takes at
 //     MinBodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [BodyReader].
 //   - An answer of more than AnswerPiece bytes, or of unknown size, is written in pieces. The client has
-//     AnswerTimeout for each piece. A smaller answer gets no deadline. See [AnswerWriter].
-//   - Memory for a body is reserved as its bytes arrive, not when its length is announced. See [ReadBody].
+//     AnswerTimeout for each piece. See [AnswerWriter]. Package httpd gives all other writes the same time.
+//   - Memory for a body is allocated as its bytes arrive, not when its length is announced. See [ReadBody].
 //
 // All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
 // no locks and no further goroutines, and small requests cost nothing extra. Connections that do not support deadlines
@@ -42,12 +41,20 @@ const (
 	AnswerTimeout = time.Minute
 )
 
+// firstBuffer is the size of the buffer with which [ReadBody] begins, unless the body is known to be smaller.
+const firstBuffer = 32 << 10
+
 // ReadBody reads the body of r, which may have at most limit bytes. It grows its buffer as the bytes arrive, and calls
-// reserve with the size of each new buffer. So a client cannot take much memory by only announcing a large body.
-// reserve may be nil. The error is that of reserve, or a [*problem.Error].
+// reserve with the size of each new buffer. So a client cannot take much memory by only announcing a large body. If
+// reserve is nil, the body is charged to the request: see [RequestCharge.holdBody]. The error is that of reserve, or a
+// [*problem.Error].
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(bytes int64) error) ([]byte, error) {
+	charge := ChargeOf(r.Context())
+	if charge.MaxBody > 0 {
+		limit = min(limit, charge.MaxBody)
+	}
 	if reserve == nil {
-		reserve = func(int64) error { return nil }
+		reserve = func(bytes int64) error { return charge.holdBody(w, r, bytes) }
 	}
 	size := r.ContentLength
 	switch {
@@ -59,10 +66,10 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 		size = limit + 1 // The length is unknown. One byte over the limit shows that the body is too large.
 	}
 	in := BodyReader(w, r, limit)
-	buf := make([]byte, 0, min(size, quota.SmallRequest))
-	if err := reserve(int64(cap(buf))); err != nil {
+	if err := reserve(min(size, firstBuffer)); err != nil {
 		return nil, err
 	}
+	buf := make([]byte, 0, min(size, firstBuffer))
 	for int64(len(buf)) < size {
 		if len(buf) == cap(buf) {
 			grown := min(size, 4*int64(cap(buf)))

@@ -6,6 +6,7 @@
 //	orders.go  refuses orders whose sender has given up ([Clock]), and forwards requests
 //	events.go  writes and reads server-sent events; [EventStream] reads those of the monitors
 //	slow.go    bounds the time and memory that a slow client can take
+//	charge.go  what a request holds in the account of its caller: [RequestCharge]
 //	conn.go    what a request's context says about its connection
 package web
 
@@ -20,6 +21,18 @@ import (
 
 	"understudy.example/pkg/transport/wire"
 )
+
+// BrowserFields are the lines of the header that every answer has. Without them, a page of another site could load an
+// answer as a script or an image, and so learn a value, or whether a key exists.
+const BrowserFields = "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
+
+// All answers share these values, to save allocations. No slice has spare capacity, so an Add cannot write into it.
+var sameOrigin, noSniff = []string{"same-origin"}, []string{"nosniff"}
+
+// SetBrowserFields sets the [BrowserFields] in the header of an answer.
+func SetBrowserFields(h http.Header) {
+	h["Cross-Origin-Resource-Policy"], h["X-Content-Type-Options"] = sameOrigin, noSniff
+}
 
 // WriteJSON answers with JSON text.
 func WriteJSON(w http.ResponseWriter, status int, text []byte) {

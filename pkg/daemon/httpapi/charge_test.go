@@ -1,0 +1,110 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/web"
+)
+
+// chargedFixture charges its requests as package httpd does. Its only caller can have 8 MiB, and 7 for large requests.
+type chargedFixture struct {
+	*fixture
+	ledger   *quota.Ledger
+	setAside func() error
+	sending  int64 // the most that was charged while an answer was written
+}
+
+func newChargedFixture(t *testing.T, pairs ...string) *chargedFixture {
+	t.Helper()
+	limits := quota.Limits{Clients: quota.Amounts{quota.Bytes: 16 << 20}}
+	return &chargedFixture{fixture: newFixture(t, pairs...), ledger: quota.NewLedger(limits, nil)}
+}
+
+func (f *chargedFixture) charge() quota.Charge {
+	return f.ledger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()
+}
+
+func (f *chargedFixture) do(method, target, body string) *httptest.ResponseRecorder {
+	charge := &web.RequestCharge{Charge: f.charge(), SetAside: f.setAside}
+	defer charge.Release()
+	w := httptest.NewRecorder()
+	f.sending = 0
+	f.api.ServeHTTP(sendingWriter{w, f}, httptest.NewRequestWithContext(web.WithCharge(f.t.Context(), charge), method, target, strings.NewReader(body)))
+	return w
+}
+
+type sendingWriter struct {
+	http.ResponseWriter
+	fixture *chargedFixture
+}
+
+func (s sendingWriter) Write(b []byte) (int, error) {
+	s.fixture.sending = max(s.fixture.sending, s.fixture.ledger.Used(quota.Bytes))
+	return s.ResponseWriter.Write(b)
+}
+
+// A large body or answer waits for room, but not for ever. Small ones go on.
+func TestRequestsWaitForMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		value := strings.Repeat("v", kv.MaxValue)
+		s := newChargedFixture(t, "large", value, "text", value[:10<<10])
+		other := s.charge()
+		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
+		for _, r := range [][3]string{{"PUT", "/v1/kv/a", value}, {"GET", "/v1/kv/large"}, {"GET", "/v1/kv"}, {"GET", "/v1/state"}} {
+			began := time.Now()
+			refused(t, s.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "there is no room for")
+			require.Equal(t, quota.WaitTimeout, time.Since(began))
+		}
+		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
+		require.JSONEq(t, `{"items":[{"key":"text","value":"`+value[:10<<10]+`","etag":"\"3\""}]}`,
+			s.do("GET", "/v1/kv?prefix=text", "").Body.String(), "it is sent through a small buffer")
+
+		time.AfterFunc(time.Second, other.Release)
+		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
+		require.Zero(t, s.ledger.Used(quota.Bytes), "all is given back")
+	})
+}
+
+func TestAnswersAreChargedWhileTheyAreSent(t *testing.T) {
+	for _, size := range []int{1, 100 << 10} {
+		s := newChargedFixture(t, "a", strings.Repeat("v", size))
+		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state", "/v1/state"} {
+			require.Equal(t, http.StatusOK, s.do("GET", target, "").Code)
+			require.GreaterOrEqual(t, s.sending, int64(size), target)
+			require.Zero(t, s.ledger.Used(quota.Bytes))
+		}
+	}
+}
+
+func TestAPatchIsChargedBeforeItIsDecoded(t *testing.T) {
+	s := newChargedFixture(t)
+	var patch strings.Builder
+	for i := range 30_000 {
+		_, _ = fmt.Fprintf(&patch, `,"%d":""`, i)
+	}
+	refused(t, s.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "send or ask for less")
+	require.Empty(t, s.writes)
+	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"a":"`+strings.Repeat(`\",`, 30_000)+`"}`).Code, "this is one value")
+}
+
+func TestRequestsToAMapWithoutAPrimaryAreSetAside(t *testing.T) {
+	s := newChargedFixture(t)
+	s.api.MapNamed = func(string) (protocol.MapID, error) { return 7, nil }
+	s.api.LacksPrimary = func(id protocol.MapID) bool { return id == 7 }
+	s.setAside = func() error { return problem.RetryLater(problem.Overloaded, "too many wait") }
+	refused(t, s.do("PUT", "/v1/maps/orders/kv/a", "1"), http.StatusServiceUnavailable, problem.Overloaded, "too many wait")
+	require.Empty(t, s.writes)
+	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "1").Code)
+}

@@ -1,0 +1,149 @@
+package httpd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/quota"
+)
+
+func TestEachRequestIsOneCall(t *testing.T) {
+	playPort(t, portOptions{connections: 100, calls: 16}, func(p *port) {
+		for _, path := range []string{"/v1/watch", "/v1/maps/m/watch", "/v1/events"} {
+			p.connects("a").sends("GET " + path + "?slow")
+		}
+		require.Equal(t, 200, p.connects("a").asks("GET /v1/watch"))
+		p.connects("a").sends("GET /v1/watch?slow")
+		_, _, body := p.connects("a").sends("GET /v1/events").answer()
+		require.Contains(t, body, "a has 4 watches")
+		for _, request := range []string{"POST /v3/watch", "GET /metrics", "GET /livez"} {
+			p.connects("a").sends(request + "?slow")
+		}
+		last := p.connects("a")
+		require.Equal(t, 200, last.asks("GET /v1/kv/a"))
+		last.sends("GET /internal/rpc?slow", asMember)
+		require.EqualValues(t, 4, p.ledger.Used(quota.Watches))
+		_, _, body = p.connects("a").sends("GET /nothing").answer()
+		require.Contains(t, body, "a has 8 calls under way")
+		require.Equal(t, 200, p.connects("a").asks("GET /livez"))
+		require.Equal(t, 200, p.connects("b").asks("GET /v1/watch"))
+	})
+}
+
+func TestRequestsThatAreSetAsideLeaveRoomForOthers(t *testing.T) {
+	playPort(t, portOptions{connections: 16}, func(p *port) {
+		for range 8 {
+			require.Zero(t, p.connects("a").asks("GET /?aside&slow"))
+		}
+		c := p.connects("a")
+		_, _, body := c.sends("GET /?aside").answer()
+		require.Contains(t, body, "a (waiting for a primary) has 8 connections")
+		require.Equal(t, 200, c.asks("GET /"))
+		c = p.connects("b")
+		require.Equal(t, 200, c.asks("GET /?aside"))
+		require.Equal(t, 200, c.asks("GET /"))
+		require.Equal(t, 1, p.held(quota.Address, "b"))
+	})
+}
+
+func TestALoginIsSmall(t *testing.T) {
+	playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
+		post := func(size int, lines ...string) int {
+			c := p.connects("a").sends("POST /v3/auth/authenticate", append(lines, fmt.Sprint("Content-Length: ", size))...)
+			_, _ = io.WriteString(c, strings.Repeat(" ", size))
+			return c.gets()
+		}
+		require.Equal(t, []int{200, 200, 413}, []int{post(maxLogin - 1), post(maxLogin), post(maxLogin + 1)})
+		require.Equal(t, 200, post(maxLogin+1, p.logins["ann"]))
+	})
+}
+
+func TestEveryAnswerIsHiddenFromOtherSites(t *testing.T) {
+	playPort(t, portOptions{connections: 2, encrypted: true}, func(p *port) {
+		check := func(want int, request string, lines ...string) {
+			status, header, _ := p.connects("a").sends(request, lines...).answer()
+			require.Equal(t, want, status, request)
+			require.Equal(t, []string{"same-origin"}, header["Cross-Origin-Resource-Policy"], request)
+			require.Equal(t, []string{"nosniff"}, header["X-Content-Type-Options"], request)
+		}
+		check(200, "GET /v1/state", p.logins["ann"])
+		check(200, "GET /livez")
+		check(200, "OPTIONS *")
+		check(401, "GET /v1/state")
+		check(400, "GET no path")
+		check(417, "GET /", "Expect: more")
+		check(431, "GET /"+strings.Repeat("x", 2*maxHeaderBytes))
+		p.connects("a").sends("GET /v1/state?slow", p.logins["ann"])
+		check(503, "GET /v1/state", p.logins["ann"])
+	})
+}
+
+// A client that closes its sending side after a whole request still waits for the answer.
+func TestHalfClosedConnections(t *testing.T) {
+	var takes time.Duration
+	handler := func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case <-time.After(takes):
+			_, _ = io.WriteString(w, "answered")
+		case <-r.Context().Done():
+			_, _ = io.WriteString(w, "ended")
+		}
+	}
+	playPort(t, portOptions{connections: 8, handler: handler}, func(p *port) {
+		for _, takes = range []time.Duration{time.Millisecond, firstProbeDelay, time.Second, time.Minute} {
+			for request, answer := range map[string]string{
+				"GET /v1/state": "answered", "PUT /v1/kv/a": "answered", "POST /v3/kv/put": "answered", "GET /v1/maps/m/kv/a": "answered", "GET /health": "answered",
+				"GET /v1/watch": "ended", "GET /v1/maps/m/watch": "ended", "POST /v3/watch": "ended", "GET /v1/events": "ended", "POST /v1/switchover": "ended",
+			} {
+				c := p.connects("a").sends(request, "Connection: close")
+				require.NoError(t, c.Conn.(interface{ CloseWrite() error }).CloseWrite())
+				text, err := io.ReadAll(c)
+				require.NoError(t, err)
+				require.Regexp(t, `(?s)^HTTP/1\.1 200 OK\r\n.*\r\n`+answer+`$`, string(text), request)
+			}
+		}
+	})
+}
+
+func TestARequestEndsWhenItsClientHasGone(t *testing.T) {
+	for _, encrypted := range []bool{false, true} {
+		playPort(t, portOptions{connections: 8, encrypted: encrypted}, func(p *port) {
+			c := p.connects("a").sends("GET /v1/state?slow", cmp.Or(p.logins["ann"], "Accept: */*"))
+			time.Sleep(time.Minute)
+			require.EqualValues(t, 1, p.ledger.Used(quota.Calls))
+			require.NoError(t, c.Close())
+			time.Sleep(4 * firstProbeDelay)
+			require.Zero(t, p.ledger.Used(quota.Calls))
+			require.Zero(t, p.ledger.Used(quota.Connections))
+		})
+	}
+}
+
+// A client may send many requests, and read none of their short answers.
+func TestShortAnswersHaveADeadline(t *testing.T) {
+	playPort(t, portOptions{connections: 8, handler: func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.Write(make([]byte, 16<<10))
+	}}, func(p *port) {
+		_, err := io.WriteString(p.connects("a"), strings.Repeat("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", 100))
+		require.NoError(t, err)
+		time.Sleep(time.Minute - time.Second)
+		require.Equal(t, 1, p.held(quota.Address, "a"))
+		time.Sleep(2 * time.Second)
+		require.Zero(t, p.held(quota.Address, "a"))
+	})
+}
+
+// A long answer that fails midway ends so.
+func TestAnAbortedRequestHoldsNothing(t *testing.T) {
+	playPort(t, portOptions{connections: 8, handler: func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }}, func(p *port) {
+		require.Zero(t, p.connects("a").asks("GET /v1/watch"))
+		require.Zero(t, p.ledger.Used(quota.Calls))
+	})
+}

@@ -1,0 +1,109 @@
+package secure
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A handshake that waits for its client holds no slot.
+func TestStalledHandshakesKeepNoOtherOut(t *testing.T) {
+	play(t, func(f *fixture) {
+		secret := []string{NewLine()}
+		a, b := f.process("a", secret), f.process("b", secret)
+		b.serves("b")
+		for i := range 300 {
+			conn, err := f.net.Host(fmt.Sprint("stranger", i%50)).Dial(f.Context(), "tcp", "b:80")
+			require.NoError(f, err)
+			defer conn.Close()
+			_, err = conn.Write([]byte{tlsFirstByte, 3, 1, 2, 0, 1}[:i%7])
+			require.NoError(f, err)
+		}
+		synctest.Wait()
+		began := time.Now()
+		_, err := a.reaches("b")
+		require.NoError(f, err)
+		conn, err := f.stranger(b, "stranger1")(f.Context(), "tcp", "b:80")
+		require.NoError(f, err)
+		require.NoError(f, talk(conn))
+		require.Zero(f, time.Since(began))
+		f.wait(handshakeTimeout)
+		require.EqualValues(f, 300, b.Failed(FailedOther), "they have run out of time")
+	})
+}
+
+func TestHandshakesTakeTurns(t *testing.T) {
+	play(t, func(f *fixture) {
+		secret := []string{NewLine()}
+		a, b := f.process("a", secret), f.process("b", secret)
+		var limiter *handshakeLimiter
+		f.serves("b", func(ln net.Listener) net.Listener {
+			ln = b.Listen(ln, func(host string) bool { return host == "a" })
+			limiter = ln.(*listener).limiter
+			limiter.shared = make(chan struct{}, 1)
+			return ln
+		})
+		limiter.shared <- struct{}{} // The CPU is busy with strangers.
+		done := make(chan error, 5)
+		for range cap(done) {
+			dial := f.stranger(b, "c")
+			go func() {
+				conn, err := dial(f.Context(), "tcp", "b:80")
+				if err == nil {
+					err = talk(conn)
+				}
+				done <- err
+			}()
+		}
+		began := time.Now()
+		_, err := a.reaches("b")
+		require.NoError(f, err)
+		require.Zero(f, time.Since(began), "the host of a member waits for no other")
+		f.wait(2 * handshakeTimeout)
+		require.Empty(f, done)
+		<-limiter.shared
+		for range cap(done) {
+			require.NoError(f, <-done, "the wait does not count against the client")
+		}
+		require.Empty(f, limiter.hosts)
+
+		limiter.shared <- struct{}{}
+		_, err = f.stranger(b, "c")(f.Context(), "tcp", "b:80")
+		require.Error(f, err)
+		synctest.Wait()
+		require.EqualValues(f, 1, b.Failed(FailedBusy))
+	})
+}
+
+func TestAHandshakeIsSmall(t *testing.T) {
+	play(t, func(f *fixture) {
+		b := f.process("b", []string{NewLine()})
+		b.serves("b")
+		pem := selfSigned("ann", time.Now().Add(time.Hour))
+		for size, fits := range map[int]bool{maxUndelivered - 4<<10: true, 3 * maxUndelivered: false} {
+			cert, err := tls.X509KeyPair(pem[0], pem[1])
+			require.NoError(f, err)
+			for (len(cert.Certificate)+1)*(len(cert.Certificate[0])+5) < size {
+				cert.Certificate = append(cert.Certificate, cert.Certificate[0])
+			}
+			raw, err := f.net.Host("a").Dial(f.Context(), "tcp", "b:80")
+			require.NoError(f, err)
+			conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{http2}, Certificates: []tls.Certificate{cert}}) //nolint:gosec // it sends nothing secret
+			require.Equal(f, fits, talk(conn) == nil)
+			if fits {
+				go func() { _, _ = conn.Write(make([]byte, 4*maxUndelivered)) }()
+				_, err = io.ReadFull(conn, make([]byte, 4*maxUndelivered))
+				require.NoError(f, err, "data has no such bound")
+			}
+			require.NoError(f, raw.Close())
+		}
+		synctest.Wait()
+		require.Contains(f, b.log.String(), "have over 32 KiB")
+	})
+}
