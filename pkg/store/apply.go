@@ -63,7 +63,7 @@ var refusals = [...]struct {
 	{},
 	{problem.NotUpdatable, "a key in it could not be updated"},
 	{problem.OutOfMemory, "the map had no room for it"},
-	{problem.TooLarge, "what it would have written or returned was too large"},
+	{problem.TooLarge, "it would have written, returned or searched too much"},
 	{problem.KeyNotFound, "a key in it did not exist"},
 	{problem.LeaseNotFound, "a lease in it did not exist"},
 	{problem.LeaseExists, "the lease existed already"},
@@ -98,19 +98,15 @@ func readRefusal(d *kv.Decoder) refusal {
 
 // Applied describes what a record has changed.
 type Applied struct {
-	Changed bool // the map has a new revision
-	Large   bool // so many keys or leases changed that applying the record delays readers noticeably
-	Swapped bool // a restore has replaced all keys and leases
+	Changed bool  // the map has a new revision
+	Steps   int64 // the work of applying the record, as a [Meter] counts it
+	Swapped bool  // a restore has replaced all keys and leases
 	Granted []kv.Lease
 	Ended   []kv.LeaseID
 	Locks   []kv.LeaseID // the leases of keys that were written under a condition, and so may be locks
 
 	maintenance bool // the record is a compaction or a step of a restore
 }
-
-// largeChanges is the number of changed keys from which a transaction counts as large. Applying that many takes 10 ms
-// or more.
-const largeChanges = 10_000
 
 // ApplyTxn applies the record of a transaction, whose payload [Map.Execute] has returned. pos must be the next
 // position. If ApplyTxn returns an error, the map is unchanged.
@@ -125,7 +121,7 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
-	_, _, err = m.apply(pos, record)
+	_, _, err = m.apply(pos, record, nil)
 	return err
 }
 
@@ -154,13 +150,13 @@ func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
 }
 
 // apply executes a record and stores its answer. The primary and all other replicas use it alike, so it must depend
-// only on the record and the replicated state.
-func (m *Map) apply(pos protocol.Position, record *txnRecord) (out kv.Outcome, applied Applied, err error) {
+// only on the record and the replicated state. meter is nil or committed.
+func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.Outcome, Applied, error) {
 	if err := m.checkNext(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
 	}
-	exec := executor{state: &m.state, next: m.revision + 1, now: record.time, step: record.step}
-	out = exec.txn(record.txn)
+	exec := executor{state: &m.state, meter: meter, next: m.revision + 1, now: record.time, step: record.step}
+	out := exec.txn(record.txn)
 	m.finish(&exec)
 	m.position, m.time = pos, max(m.time, record.time)
 	if !record.id.IsZero() {
@@ -169,7 +165,6 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord) (out kv.Outcome, a
 	m.ids.expire(pos.Seq, m.time)
 	return out, Applied{
 		Changed: len(exec.changes) > 0 || exec.swapped,
-		Large:   len(exec.changes) >= largeChanges || (exec.swapped && m.leases.unrenewed >= largeChanges),
 		Swapped: exec.swapped,
 		Granted: exec.granted,
 		Ended:   exec.ended,
@@ -193,6 +188,9 @@ func (m *Map) finish(exec *executor) {
 		m.history.reserve(exec.next, len(exec.changes))
 	}
 	for _, c := range exec.changes {
+		if !exec.meter.Pace(itemSteps) {
+			return // Only a trial stops, and its state is discarded.
+		}
 		if vacated := m.track(c); vacated != 0 {
 			exec.vacated = append(exec.vacated, vacated)
 		}
@@ -226,12 +224,13 @@ const MaxRead = kv.MaxRead
 
 // executor executes the operations of one resolved transaction. It changes the state at once, so later operations see
 // earlier ones. [Map.finish] then updates the history and the revision. If the transaction only reads, an executor
-// does not write to the state, so it can also run on a view.
+// does not write to the state, so it can also run on a view. If the meter stops it, its results must be discarded.
 type executor struct {
 	*state
-	next kv.Revision // the map's revision if any key changes
-	now  int64       // the map's time
-	step *kv.Restore // as in [txnRecord]
+	meter *Meter
+	next  kv.Revision // the map's revision if any key changes
+	now   int64       // the map's time
+	step  *kv.Restore // as in [txnRecord]
 
 	// The fields below collect what the operations have done.
 
@@ -246,7 +245,7 @@ type executor struct {
 func (e *executor) txn(t *kv.Txn) kv.Outcome {
 	ops, succeeded := takenBranch(t)
 	out := kv.Outcome{Succeeded: succeeded}
-	for i := range ops {
+	for i := 0; i < len(ops) && e.meter.Pace(itemSteps); i++ {
 		res := e.op(&ops[i])
 		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
 			continue // out.Ops stays nil if no operation has a result
@@ -262,6 +261,7 @@ func (e *executor) txn(t *kv.Txn) kv.Outcome {
 func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 	switch op.Kind {
 	case kv.OpPut:
+		e.meter.Pace(e.putSteps(op))
 		c := e.put(op, e.next)
 		e.changes = append(e.changes, c)
 		if op.TTL != 0 {
@@ -271,29 +271,16 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 			res.Entries = e.appendResult(nil, c.before)
 		}
 	case kv.OpDelete:
-		var removed []*packed
-		if op.End != "" {
-			removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
-		}
-		e.ascend(op.Key, op.End, func(p *packed) bool {
-			removed = append(removed, p)
-			return true
-		})
-		e.removeAll(removed)
-		res.Count = len(removed)
-		if op.Prev {
-			for _, p := range removed {
-				res.Entries = e.appendResult(res.Entries, p)
-			}
-		}
+		res = e.deleteRange(op)
 	case kv.OpRange:
+		e.meter.spend(e.countSteps(op.Key, op.End) + e.searchSteps(op.Key))
 		res.Count = count(e.tree, op.Key, op.End)
 		e.ascend(op.Key, op.End, func(p *packed) bool {
 			res.More = op.Limit > 0 && len(res.Entries) == op.Limit
 			if !res.More {
 				res.Entries = e.appendResult(res.Entries, p)
 			}
-			return !res.More && e.readBytes <= MaxRead
+			return !res.More && e.readBytes <= MaxRead && e.meter.Err() == nil
 		})
 	case kv.OpTxn:
 		res.Txn = new(e.txn(op.Txn))
@@ -305,17 +292,39 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 		e.leases.ascendKeys(op.Lease, func(key string) bool {
 			p, _ := e.get(key)
 			removed = append(removed, p)
-			return true
+			return e.meter.Pace(e.searchSteps(key))
 		})
 		e.removeAll(removed)
 		res.Count = len(removed)
 		e.leases.remove(op.Lease)
 		e.ended = append(e.ended, op.Lease)
 	case kv.OpCompact:
+		if e.meter != nil {
+			e.meter.Pace(e.history.compactionSteps(op.At))
+		}
 		e.history.compact(op)
 	case kv.OpRestore:
 		e.restore(e.step)
 	}
+	return res
+}
+
+// deleteRange executes a deletion. It collects the result first, so that a trial stops early if that is too large.
+func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
+	e.meter.Pace(e.countSteps(op.Key, op.End)) // [state.forecast] has spent as much.
+	var removed []*packed
+	if op.End != "" {
+		removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
+	}
+	e.ascend(op.Key, op.End, func(p *packed) bool {
+		removed = append(removed, p)
+		if op.Prev {
+			res.Entries = e.appendResult(res.Entries, p)
+		}
+		return e.meter.Pace(1)
+	})
+	e.removeAll(removed)
+	res.Count = len(removed)
 	return res
 }
 
@@ -331,6 +340,9 @@ func (e *executor) removeAll(removed []*packed) {
 	e.changes = slices.Grow(e.changes, len(removed))
 	var hint btree.PathHint
 	for _, p := range removed {
+		if !e.meter.Pace(changeSteps + sizeSteps(p.keySize())) {
+			return
+		}
 		e.remove(p, &hint)
 		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p, e.leases.ttlOf(p)})
 	}
@@ -340,15 +352,11 @@ func (e *executor) removeAll(removed []*packed) {
 func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	entry := p.entry()
 	e.readBytes += entry.Size()
-	return append(entries, entry)
-}
-
-// checkReadLimit returns an error if the transaction has returned more than MaxRead.
-func (e *executor) checkReadLimit() error {
-	if e.readBytes <= MaxRead {
-		return nil
+	e.meter.spend(itemSteps)
+	if e.readBytes > MaxRead {
+		e.meter.refuse(problem.Errorf(problem.TooLarge,
+			"the transaction would return more than %d bytes of keys and values, so nothing was done: "+
+				"read them outside of it, or with a limit", MaxRead))
 	}
-	return problem.Errorf(problem.TooLarge,
-		"the transaction would return more than %d bytes of keys and values, so nothing was done: read them outside of it, or with a limit",
-		MaxRead)
+	return append(entries, entry)
 }

@@ -22,6 +22,8 @@ type Evaluation struct {
 	// has the changes, or only the answer, so that a repeated request gets the same
 	// one.
 	Recorded bool
+	// Interrupted means that the [Pacer] has stopped the evaluation with Err. Nothing was changed or stored.
+	Interrupted bool
 	Applied
 }
 
@@ -31,10 +33,20 @@ func (e *Evaluation) Wrote() bool {
 	return e.Err == nil && (e.Repeated || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
 }
 
-// Execute evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the
-// result says Recorded, Execute has appended the payload of the new record to buf. pos is the position for that
-// record, which must be the next one. now is the map's time. A refusal is returned in the result's Err. The error
-// return means that pos was wrong, and the map is unchanged.
+// NextRecord describes the record that a transaction may get.
+type NextRecord struct {
+	Position protocol.Position // must be the next one
+	Time     int64             // the map's time
+}
+
+// Execute is [Map.ExecuteMetered] without a pacer.
+func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Evaluation, []byte, error) {
+	return m.ExecuteMetered(new(Meter), t, NextRecord{pos, now}, buf)
+}
+
+// ExecuteMetered evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the
+// result says Recorded, the payload of the new record was appended to buf. A refusal is returned in the result's Err.
+// The error return means that the position was wrong, and the map is unchanged.
 //
 // Every replica must reach the same state from the record. Recording the request as it was sent would not ensure
 // that: lease ids are random, and limits are settings that can differ between nodes. So only the primary decides, and
@@ -48,13 +60,14 @@ func (e *Evaluation) Wrote() bool {
 // Steps 1 to 4 do not change the map, and the operations in step 5 cannot fail. So a transaction is atomic without
 // any rollback. If steps 2 to 4 refuse a transaction that has an id, it still gets a record, without operations, so
 // that a repetition gets the same refusal. See section 2 of pkg/kv/DESIGN.md.
-func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Evaluation, []byte, error) {
+func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byte) (Evaluation, []byte, error) {
+	meter.Pace(sizeSteps(t.Size())) // This is for the hash and the record. The steps below stop if it has failed.
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
 		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
 		if err == nil && !found {
-			err = m.ids.checkCapacity(t.ID, now)
+			err = m.ids.checkCapacity(t.ID, next.Time)
 		}
 		if err != nil {
 			return Evaluation{Err: err, Revision: m.revision}, buf, nil
@@ -65,20 +78,12 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 		}
 	}
 
-	record := txnRecord{id: t.ID, hash: hash, time: now}
-	var err error
-	record.txn, err = m.resolve(t)
-	if err == nil {
-		record.txn, err = m.complete(record.txn)
+	record := txnRecord{id: t.ID, hash: hash, time: next.Time}
+	err := m.decide(&record, t, meter)
+	if meter.interrupted {
+		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil
 	}
-	if err == nil && soleKind(record.txn) == kv.OpRestore {
-		record.step, err = parseStep(&m.state, record.txn, m.maxBytes)
-		if err == nil {
-			err = m.checkRoomForStep(record.step)
-		}
-	} else if err == nil {
-		err = m.check(record.txn)
-	}
+	meter.commit()
 	record.refused = refusalOf(err)
 	if err != nil {
 		record.txn = &kv.Txn{}
@@ -86,17 +91,40 @@ func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (
 
 	v := Evaluation{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.modifies(record.txn))}
 	if !v.Recorded {
-		v.Outcome = (&executor{state: &m.state}).txn(record.txn)
+		v.Outcome = (&executor{state: &m.state, meter: meter}).txn(record.txn)
 		v.Revision = m.revision
 		return v, buf, nil
 	}
 	buf = appendTxnRecord(buf, &record)
-	v.Outcome, v.Applied, err = m.apply(pos, &record)
+	before := meter.steps
+	v.Outcome, v.Applied, err = m.apply(next.Position, &record, meter)
+	v.Steps = meter.steps - before + sizeSteps(len(buf))
 	v.Locks = m.lockLeases(t, record.txn)
 	kind := soleKind(record.txn)
 	v.maintenance = kind == kv.OpCompact || kind == kv.OpRestore
 	v.Revision = m.revision
 	return v, buf, err
+}
+
+// decide does steps 2 to 4 of [Map.ExecuteMetered], and fills in the operations of the record. An error is a refusal,
+// unless the meter was interrupted.
+func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
+	if record.txn, err = m.resolve(t, meter); err != nil {
+		return err
+	}
+	if record.txn, err = m.complete(record.txn, meter); err != nil {
+		return err
+	}
+	if !meter.expect(m.forecast(record.txn, meter)) {
+		return meter.err
+	}
+	if soleKind(record.txn) == kv.OpRestore {
+		if record.step, err = parseStep(&m.state, record.txn, m.maxBytes); err != nil {
+			return err
+		}
+		return m.checkRoomForStep(record.step)
+	}
+	return m.check(record.txn, meter)
 }
 
 // repeatAnswer returns the stored answer, if it belongs to the same transaction. Otherwise it
@@ -156,32 +184,20 @@ func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 // transaction it marks that the conditions failed.
 var neverHolds = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 
-// maxScannedKeys bounds how many keys the conditions of a transaction may visit, beyond the number of keys in the
-// map. The same bound holds for checking its deletions against the profile. All other writes wait during these scans.
-const maxScannedKeys = 1_000_000
-
 // resolve evaluates all conditions of a transaction on this state, nested ones too. The result is a resolved
 // transaction, which takes the same branches on every state. It has either no condition and only Then, or
 // [neverHolds] and only Else. resolve does not change t, but may return it.
-func (s *state) resolve(t *kv.Txn) (*kv.Txn, error) {
-	r := resolver{s, s.Len() + maxScannedKeys}
+func (s *state) resolve(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
+	meter.bound(s)
+	r := resolver{s, meter}
 	resolved := r.txn(t)
-	if r.budget < 0 {
-		return t, s.scanLimitError()
-	}
-	return resolved, nil
-}
-
-func (s *state) scanLimitError() error {
-	return problem.Errorf(problem.TooLarge,
-		"the conditions or deletions of the request look at more than %d keys: use fewer or shorter ranges",
-		s.Len()+maxScannedKeys)
+	return resolved, meter.err
 }
 
 // resolver resolves one transaction.
 type resolver struct {
 	*state
-	budget int // how many more keys the conditions may visit
+	meter *Meter
 }
 
 func (r *resolver) txn(t *kv.Txn) *kv.Txn {
@@ -189,6 +205,9 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 	ops := t.Then
 	if !holds {
 		ops = t.Else
+	}
+	if !r.meter.Pace(itemSteps * int64(len(ops))) {
+		return t
 	}
 	nested := slices.ContainsFunc(ops, func(op kv.Op) bool { return op.Kind == kv.OpTxn })
 	if !nested && holds && len(t.If)+len(t.Else) == 0 {
@@ -208,15 +227,19 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 	return &kv.Txn{If: neverHolds, Else: ops}
 }
 
-// holds reports whether a condition holds for all keys of its range. The result is meaningless once the budget is
-// negative.
+// holds reports whether a condition holds for all keys of its range. The result is meaningless once the meter has
+// stopped.
 func (r *resolver) holds(c *kv.Cond) bool {
+	listSteps := int64(len(c.Numbers) / numbersPerStep)
+	if !r.meter.spend(r.searchSteps(c.Key) + listSteps) {
+		return false
+	}
 	found, holds := false, true
 	r.ascend(c.Key, c.End, func(p *packed) bool {
 		e := p.unpack()
-		found, holds = true, c.Holds(&e)
-		r.budget--
-		return holds && r.budget >= 0
+		compared := len(e.Key) + min(len(e.Value), len(c.Value))
+		found, holds = true, r.meter.spend(1+listSteps+sizeSteps(compared)) && c.Holds(&e)
+		return holds
 	})
 	if !found {
 		return c.Holds(nil)
@@ -229,8 +252,8 @@ func (r *resolver) holds(c *kv.Cond) bool {
 //
 // Kept values can make the result much larger than the request, so complete checks it again. A record above the
 // limits would be refused by every replica that reads it.
-func (m *Map) complete(t *kv.Txn) (*kv.Txn, error) {
-	c := completer{Map: m}
+func (m *Map) complete(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
+	c := completer{Map: m, meter: meter}
 	completed, err := c.txn(t)
 	if err == nil && c.keptValue {
 		err = completed.Check()
@@ -241,6 +264,7 @@ func (m *Map) complete(t *kv.Txn) (*kv.Txn, error) {
 // completer completes one transaction. It copies the operations before it changes them.
 type completer struct {
 	*Map
+	meter     *Meter
 	keptValue bool // a value was copied from the map into a put
 }
 
@@ -255,6 +279,9 @@ func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
 	ops = slices.Clone(ops)
 	for i := range ops {
 		op := &ops[i]
+		if !c.meter.Pace(c.searchSteps(op.Key)) {
+			return t, c.meter.err
+		}
 		var err error
 		switch op.Kind {
 		case kv.OpPut:
@@ -342,14 +369,14 @@ func (m *Map) checkCompaction(at kv.Revision) error {
 }
 
 // check refuses a resolved transaction that violates the profile or a limit.
-func (m *Map) check(t *kv.Txn) error {
-	if err := m.profile.check(&m.state, t); err != nil {
+func (m *Map) check(t *kv.Txn, meter *Meter) error {
+	if err := m.profile.check(&m.state, t, meter); err != nil {
 		return err
 	}
-	if err := m.checkLeases(t); err != nil {
+	if err := m.checkLeases(t, meter); err != nil {
 		return err
 	}
-	if err := m.checkRoom(t); err != nil {
+	if err := m.checkRoom(t, meter); err != nil {
 		return err
 	}
 	if !returnsEntries(t) && (m.maxBytes == 0 || m.bytes+maxAddedBytes(t) <= m.maxBytes) {
@@ -357,14 +384,17 @@ func (m *Map) check(t *kv.Txn) error {
 	}
 	// The result depends on the order of the operations, so try them on a copy.
 	after := m.share()
-	trial := executor{state: &after}
+	trial := executor{state: &after, meter: meter}
 	trial.txn(t)
+	if meter.err != nil {
+		return meter.err
+	}
 	if added := after.bytes - m.bytes; m.maxBytes > 0 && added > 0 && after.bytes > m.maxBytes {
 		return problem.Errorf(problem.OutOfMemory,
 			"the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise -max-bytes",
 			m.bytes, added, m.maxBytes)
 	}
-	return trial.checkReadLimit()
+	return nil
 }
 
 // maxAddedLeases returns an upper bound for the leases that a resolved transaction adds to the map.
@@ -381,23 +411,26 @@ func maxAddedLeases(t *kv.Txn) (added int) {
 	return added
 }
 
-// try returns a copy of the map after a resolved transaction.
-func (m *Map) try(t *kv.Txn) *Map {
+// try returns a copy of the map after a resolved transaction. The error is that of the meter.
+func (m *Map) try(t *kv.Txn, meter *Meter) (*Map, error) {
 	after := &Map{state: m.share()}
-	trial := executor{state: &after.state, next: after.revision + 1}
+	trial := executor{state: &after.state, meter: meter, next: after.revision + 1}
 	trial.txn(t)
 	after.finish(&trial)
-	return after
+	return after, meter.err
 }
 
 // checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
-func (m *Map) checkLeases(t *kv.Txn) error {
+func (m *Map) checkLeases(t *kv.Txn, meter *Meter) error {
 	added := maxAddedLeases(t)
 	if added == 0 || m.leases.len()+added <= MaxLeases {
 		return nil
 	}
 	// The transaction may also end leases, by replacing their only keys. Run it on a copy to get the exact number.
-	after := m.try(t)
+	after, err := m.try(t, meter)
+	if err != nil {
+		return err
+	}
 	added = after.leases.len() - m.leases.len()
 	if added <= 0 || after.leases.len() <= MaxLeases {
 		return nil

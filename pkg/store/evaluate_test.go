@@ -229,7 +229,7 @@ func TestConditionsOnTooManyKeys(t *testing.T) {
 		ops[i] = put(fmt.Sprint(i), "")
 	}
 	write(t, m, ops...)
-	conditions := make([]kv.Cond, 1+maxScannedKeys/keys)
+	conditions := make([]kv.Cond, 1+1_000_000/keys)
 	for i := range conditions {
 		conditions[i] = kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Numbers: []uint64{1}}
 	}

@@ -271,23 +271,19 @@ func (h *history) ascend(fn func(change) bool) {
 	}
 }
 
-// descend calls fn with the changes after a revision, the newest first.
-func (h *history) descend(at kv.Revision, fn func(change)) {
-	for _, c := range slices.Backward(changesAfter(h.tail, at)) {
-		fn(c)
-	}
-	if h.runs == nil {
-		return
-	}
-	h.runs.Reverse(func(_ kv.Revision, r *Run) bool {
-		if r.last() <= at {
-			return false
-		}
-		for _, c := range slices.Backward(changesAfter(r.changes, at)) {
-			fn(c)
+// descend calls fn with the changes after a revision, the newest first, until fn returns false.
+func (h *history) descend(at kv.Revision, fn func(change) bool) {
+	visit := func(changes []change) bool {
+		for _, c := range slices.Backward(changesAfter(changes, at)) {
+			if !fn(c) {
+				return false
+			}
 		}
 		return true
-	})
+	}
+	if visit(h.tail) && h.runs != nil {
+		h.runs.Reverse(func(_ kv.Revision, r *Run) bool { return r.last() > at && visit(r.changes) })
+	}
 }
 
 // scanRuns calls fn with each run, the oldest first, until fn returns false.
@@ -349,10 +345,11 @@ func (s *state) NextCompaction(to kv.Revision) kv.Revision {
 // reaches the window's end. Each window is four times as large as the one before, because each costs a pass over all
 // later changes.
 //
-// An undoReader is not safe for concurrent use.
+// An undoReader is not safe for concurrent use. Once its meter has stopped, its results must be discarded.
 type undoReader struct {
-	view *View
-	at   kv.Revision
+	view  *View
+	meter *Meter // of the request that reads now
+	at    kv.Revision
 
 	// The present window is the range from begin up to until. undo has the first change after at of each key in it,
 	// sorted by key.
@@ -387,8 +384,8 @@ func Compacted(from kv.Revision) error {
 
 // readAt returns a reader for a range at revision at, and how many keys the range had then. limit is how many entries
 // the caller expects to read at first, or 0 for all. It only sizes the first window.
-func (v *View) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
-	reader = &undoReader{view: v, at: at, window: math.MaxInt}
+func (v MeteredView) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
+	reader = &undoReader{view: v.View, meter: v.meter, at: at, window: math.MaxInt}
 	if limit > 0 {
 		reader.window = 2 * limit
 	}
@@ -406,10 +403,11 @@ func (u *undoReader) collect(key, end string) (extra int) {
 		u.window *= 4
 	}
 	u.begin, u.undo = key, nil
-	u.view.history.descend(u.at, func(c change) {
+	u.view.history.descend(u.at, func(c change) bool {
 		changed := c.after.key()
+		more := u.meter.Pace(1 + sizeSteps(len(changed)))
 		if !kv.Covers(key, end, changed) {
-			return
+			return more
 		}
 		if c.before != nil {
 			extra++
@@ -420,10 +418,16 @@ func (u *undoReader) collect(key, end string) (extra int) {
 		if kv.Covers(key, u.until, changed) && (c.before == nil || c.before.mod() <= u.at) {
 			u.undo = append(u.undo, c)
 		}
+		return more
 	})
 	// A key that was deleted and created again is in the list several times. Keep only its oldest change.
 	slices.Reverse(u.undo)
-	slices.SortStableFunc(u.undo, func(a, b change) int { return cmp.Compare(a.after.key(), b.after.key()) })
+	slices.SortStableFunc(u.undo, func(a, b change) int {
+		if !u.meter.Pace(itemSteps + sizeSteps(a.after.keySize())) {
+			return 0 // A sort of equal items ends soon.
+		}
+		return cmp.Compare(a.after.key(), b.after.key())
+	})
 	u.undo = slices.CompactFunc(u.undo, func(a, b change) bool { return a.after.key() == b.after.key() })
 	return extra
 }
@@ -434,7 +438,7 @@ func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	if end != "" {
 		key = max(key, u.begin) // earlier calls have returned all entries before the window
 	}
-	for u.merge(key, fn) && u.until != end {
+	for u.merge(key, fn) && u.until != end && u.meter.Err() == nil {
 		key = u.until
 		u.collect(key, end)
 	}
@@ -445,7 +449,7 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	undo := u.undo[sort.Search(len(u.undo), func(i int) bool { return u.undo[i].after.key() >= key }):]
 	more = true
 	emit := func(p *packed) bool {
-		more = p == nil || fn(p) // nil means that the key did not exist yet
+		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil means that the key did not exist yet
 		return more
 	}
 	u.view.ascend(key, u.until, func(p *packed) bool {
@@ -477,10 +481,11 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
 	if u.earlierTTLs == nil {
 		u.earlierTTLs = map[kv.LeaseID]time.Duration{}
-		u.view.history.descend(u.at, func(c change) {
+		u.view.history.descend(u.at, func(c change) bool {
 			if _, before := c.unpack(); before.Lease != 0 && before.Mod <= u.at {
 				u.earlierTTLs[before.Lease] = c.beforeTTL
 			}
+			return u.meter.Pace(itemSteps)
 		})
 	}
 	if ttl, ok := u.earlierTTLs[id]; ok {
@@ -545,14 +550,14 @@ func (d *deletions) addCompacted(dropped [][]change, size int64, at kv.Revision,
 }
 
 // anyAfter reports whether the set has a key of the range that was deleted after a revision.
-func (d *deletions) anyAfter(key, end string, after kv.Revision) (found bool) {
+func (d *deletions) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
 	for _, s := range []*deletionSet{&d.older, &d.newer} {
 		if s.keys == nil || s.last <= after || found {
 			continue
 		}
 		ascend(s.keys, key, end, func(p *packed) bool {
 			found = p.mod() > after
-			return !found
+			return !found && meter.Pace(1+sizeSteps(p.keySize()))
 		})
 	}
 	return found

@@ -7,6 +7,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
@@ -193,6 +194,23 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 		})
 	}
 	return l, ok
+}
+
+// leaseKeyCost estimates the bytes that a key of a lease takes in an answer, besides its own.
+const leaseKeyCost = 16
+
+// LeaseKeys returns the keys of a lease. It refuses more than [MaxRead] bytes.
+func (v MeteredView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
+	size := 0
+	v.leases.ascendKeys(id, func(key string) bool {
+		keys, size = append(keys, key), size+len(key)+leaseKeyCost
+		return size <= MaxRead && v.meter.Pace(itemSteps)
+	})
+	if size > MaxRead {
+		return nil, problem.Errorf(problem.TooLarge,
+			"the keys of the lease take more than %d bytes, the most that can be returned: read them as a range", MaxRead)
+	}
+	return keys, v.meter.Err()
 }
 
 // LeaseCount returns the number of leases.

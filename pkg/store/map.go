@@ -9,6 +9,7 @@
 // Read map.go and view.go first. The other files have one subject each:
 //   - evaluate.go: how the primary turns a transaction into a record
 //   - apply.go: how every replica applies a record
+//   - meter.go: the cost of a request, and its bound
 //   - idtable.go: the stored answers, which make a repeated transaction apply only once
 //   - history.go and watch.go: earlier revisions, compactions and watches
 //   - fork.go: the jump of the revision after a forced takeover

@@ -30,6 +30,8 @@ type Profile struct {
 	initial     map[string]string
 	readOnly    map[string]bool
 	onlyInitial bool // other_keys is "refuse"
+	// updatable is the result of describeUpdatable. That sorts all keys, which is too much work for each refusal.
+	updatable string
 }
 
 // profileDocument is the JSON form of a profile.
@@ -74,6 +76,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 		return nil, fmt.Errorf("the profile is not valid: other_keys is %q: %q or %q",
 			doc.OtherKeys, allowOthers, refuseOthers)
 	}
+	p.updatable = p.describeUpdatable()
 	return p, nil
 }
 
@@ -173,12 +176,11 @@ func (p *Profile) Updatable(key string) bool {
 
 // check refuses a resolved transaction that writes a key which cannot be updated. The error lists such keys, and says
 // which ones can be updated. A nil profile refuses nothing.
-func (p *Profile) check(s *state, t *kv.Txn) error {
+func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if p == nil {
 		return nil
 	}
 	var refused []string
-	budget := s.Len() + maxScannedKeys
 	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut || op.End == "" {
 			if !p.Updatable(op.Key) {
@@ -190,13 +192,12 @@ func (p *Profile) check(s *state, t *kv.Txn) error {
 			if !p.Updatable(e.key()) {
 				refused = append(refused, e.key())
 			}
-			budget--
-			return budget >= 0
+			return meter.spend(1 + sizeSteps(e.keySize()))
 		})
-		return budget >= 0
+		return meter.err == nil
 	})
-	if budget < 0 {
-		return s.scanLimitError()
+	if meter.err != nil {
+		return meter.err
 	}
 	if len(refused) == 0 {
 		return nil
@@ -206,7 +207,7 @@ func (p *Profile) check(s *state, t *kv.Txn) error {
 		noun = "keys "
 	}
 	return problem.Errorf(problem.NotUpdatable,
-		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(refused), p.describeUpdatable())
+		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(refused), p.updatable)
 }
 
 // describeUpdatable says for an error message which keys can be updated.

@@ -32,13 +32,17 @@ func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.
 func (r Room) fits(size int64) bool { return r.Refuse == nil || size <= r.Bytes }
 
 // checkRoom refuses a resolved transaction that enlarges the map beyond its room.
-func (m *Map) checkRoom(t *kv.Txn) error {
+func (m *Map) checkRoom(t *kv.Txn, meter *Meter) error {
 	before, most := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
 	if most == 0 || m.room.fits(before+most) {
 		return nil
 	}
 	// The transaction may also replace or delete keys, and end their leases.
-	after := m.try(t).footprint()
+	trial, err := m.try(t, meter)
+	if err != nil {
+		return err
+	}
+	after := trial.footprint()
 	if after <= before || m.room.fits(after) {
 		return nil
 	}

@@ -75,7 +75,7 @@ const (
 func (v *View) EncodeTo(w io.Writer) error {
 	// Collecting the changes takes seconds if the history is long. It must happen before the first write, because the
 	// receiver of a snapshot tolerates such a pause only before the first byte.
-	base, _ := v.readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
+	base, _ := v.Metered(nil).readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
 	e.leases(&v.state)

@@ -164,6 +164,7 @@ func (e *executor) restore(step *kv.Restore) {
 			// because a watch can begin with that revision, and the history has no event for it.
 			entry.Mod = next.Revision - 1 - min(next.backupRevision-entry.Mod, restoreSpan-2)
 			next.add(&entry)
+			e.meter.Pace(changeSteps + sizeSteps(entry.Size()))
 		}
 		e.stage = next
 	case kv.StepSwap:
@@ -174,6 +175,7 @@ func (e *executor) restore(step *kv.Restore) {
 		}
 		e.content, e.revision = e.stage.copy(), e.stage.Revision
 		if seq := e.grantSeq(); seq != 0 { // The swap is the grant of the restored leases.
+			e.meter.Pace(changeSteps * int64(e.leases.len()))
 			e.leases.changeAll(func(l *lease) { l.grantSeq = seq })
 		}
 		e.stage = nil
@@ -188,13 +190,12 @@ func (e *executor) restore(step *kv.Restore) {
 	}
 }
 
-// page fills out with a page of the stage, and returns it. A nil stage has no entries.
-func (s *stage) page(r *kv.RangeRequest, out *kv.RangeResult) *kv.RangeResult {
+// page fills out with a page of the stage. A nil stage has no entries.
+func (s *stage) page(r *kv.RangeRequest, out *kv.RangeResult, meter *Meter) {
 	out.Details = new(kv.Details)
 	if s != nil {
-		fillPage(out, r, treeReader{s.tree})
+		fillPage(out, r, treeReader{s.tree}, meter)
 		out.Count = count(s.tree, r.Key, r.End)
 		out.Details = &kv.Details{TTLs: s.leases.ttls(out.Entries), Stage: s.Stage}
 	}
-	return out
 }

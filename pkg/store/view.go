@@ -108,20 +108,20 @@ func (v *View) Get(key string) (*kv.Entry, bool) {
 }
 
 // Read executes a transaction that cannot write. It refuses one that can, and one that returns more than [MaxRead].
-func (v *View) Read(t *kv.Txn) (kv.Outcome, error) {
+func (v MeteredView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
 		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
 	}
-	t, err := v.resolve(t)
+	t, err := v.resolve(t, v.meter)
 	if err == nil {
 		err = v.checkReads(t)
 	}
 	if err != nil {
 		return kv.Outcome{}, err
 	}
-	exec := executor{state: &v.state}
+	exec := executor{state: &v.state, meter: v.meter}
 	out := exec.txn(t)
-	if err := exec.checkReadLimit(); err != nil {
+	if err := v.meter.Err(); err != nil {
 		return kv.Outcome{}, err
 	}
 	return out, nil
@@ -132,10 +132,14 @@ const maxPageEntries = kv.PageBytes / kv.EntryCost
 
 // Range returns one page of a range, at the view's revision or at the earlier one in r.At. The caller must have
 // checked r, and must have chosen a view that satisfies its level.
-func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (v MeteredView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	out := &kv.RangeResult{Header: v.Header()}
 	if r.Source == kv.FromStage {
-		return v.stage.page(r, out), nil
+		v.stage.page(r, out, v.meter)
+		if err := v.meter.Err(); err != nil {
+			return nil, err
+		}
+		return out, nil
 	}
 	source := &pageSource{
 		revision:      v.revision,
@@ -160,13 +164,9 @@ func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 			source.entries, out.Count = v.readAt(r.At, r.Key, r.End, limit)
 		}
 	}
-	full := fillPage(out, r, source.entries)
-	if r.Source == kv.ForBackup {
-		ttls, err := source.ttls(out.Entries)
-		if err != nil {
-			return nil, err
-		}
-		out.Details = &kv.Details{TTLs: ttls}
+	full, err := source.read(out, r, v.meter)
+	if err != nil {
+		return nil, err
 	}
 	if !out.More {
 		out.Count = len(out.Entries)
@@ -178,13 +178,14 @@ func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if full {
 		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
-	out.ReadOn(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return v.Range(next) })
+	view := v.View // The meter belongs to this page alone.
+	out.ReadOn(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
 	return out, nil
 }
 
 // fillPage sets out.Entries and out.More. It reports whether the size of the page ended it, so that the client will
 // ask for another page.
-func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender) (full bool) {
+func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender, meter *Meter) (full bool) {
 	size := 0
 	from.ascend(r.Key, r.End, func(p *packed) bool {
 		e := p.entry()
@@ -195,7 +196,7 @@ func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender) (full bool
 			return false
 		}
 		out.Entries = append(out.Entries, e)
-		return true
+		return meter.Pace(itemSteps)
 	})
 	return full
 }
@@ -234,6 +235,21 @@ type pageSource struct {
 	undoBytes     int64 // the memory of the undoReader, which no other source shares
 	replacedBytes int64 // state.replacedBytes of the view from which the source was made
 	lastUsed      time.Time
+}
+
+// read fills out with a page and its details, and reports what [fillPage] does. After an error, an exclusive source
+// must not be used again.
+func (p *pageSource) read(out *kv.RangeResult, r *kv.RangeRequest, meter *Meter) (full bool, err error) {
+	if u, ok := p.entries.(*undoReader); ok {
+		u.meter = meter
+		defer func() { u.meter = nil }() // The source outlives the request.
+	}
+	full = fillPage(out, r, p.entries, meter)
+	if r.Source == kv.ForBackup {
+		out.Details = new(kv.Details)
+		out.Details.TTLs, err = p.ttls(out.Entries)
+	}
+	return full, cmp.Or(meter.Err(), err)
 }
 
 // ttls returns the full time of the lease of each entry, or 0 for an entry without one. It fails if a time is not

@@ -1,7 +1,7 @@
 package store
 
 import (
-	"math"
+	"cmp"
 	"slices"
 	"sync"
 	"weak"
@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Events is the result of [View.Watch].
+// Events is the result of [MeteredView.Watch].
 type Events struct {
 	Found []kv.Event
 	Seen  kv.Revision // the watch has no further events up to this revision
@@ -23,7 +23,10 @@ type Events struct {
 // changes for itself, the memory would grow with both numbers. So changes are unpacked in parts of bounded size, and
 // Watch returns the events of only one part. A slow client therefore holds one part. A part refers to its unpacked
 // form by a weak pointer: watchers share it while any of them holds it, and then it is collected.
-func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
+//
+// The pacer is called before the work that it is for, and never under the mutex of a cache. Otherwise a watcher that
+// may work could wait for the mutex of one that may not.
+func (v MeteredView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
 	at, err := v.Resume(w, w.After)
 	if err != nil {
 		return out, err
@@ -39,11 +42,14 @@ func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, er
 				continue
 			}
 			if p.isPiece {
-				n := p.countIn(w.Key, w.End)
+				n := p.countIn(w.Key, w.End, v.meter)
 				if n == 0 || (p.last() == w.After+1 && place+n <= w.Passed) {
 					place += n // the piece has nothing that the watcher still needs
 					continue
 				}
+			}
+			if !v.meter.Pace(itemSteps * int64(len(p.changes))) {
+				return Events{}, v.meter.Err()
 			}
 			unpacked := p.unpack()
 			out.Found = unpacked.eventsFor(w, at)
@@ -57,15 +63,16 @@ func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, er
 			if p.isPiece {
 				e := &out.Found[0]
 				e.Place = place
-				e.Partial = slices.ContainsFunc(parts[k+1:], func(p *part) bool { return p.countIn(w.Key, w.End) > 0 })
+				concerned := func(p *part) bool { return p.countIn(w.Key, w.End, v.meter) > 0 }
+				e.Partial = slices.ContainsFunc(parts[k+1:], concerned)
 				if e.Partial {
 					out.Seen = e.Revision - 1
 				}
 			}
-			return out, nil
+			return out, v.meter.Err()
 		}
 	}
-	return out, err
+	return out, cmp.Or(err, v.meter.Err())
 }
 
 // Changes returns the runs with changes after revision at: at most limit, in the memory of buf. They have all changes
@@ -91,7 +98,7 @@ func (v *View) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen
 // that is at itself. If at is before the history and nothing in the watched range has changed in between, it is the
 // revision just before the history. Otherwise the error is that of [Compacted]. A new watch also gets that error if
 // it begins before a compaction that a client asked for.
-func (v *View) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
+func (v MeteredView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	from := v.history.from
 	if at+1 >= from {
 		return at, nil
@@ -100,23 +107,28 @@ func (v *View) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	case w.Passed > 0, // the rest of a revision is missing
 		!w.Resumed && at+1 < v.history.clientFrom,
 		at+1 < v.history.deletions.completeFrom, // a deletion may have been dropped
-		v.history.deletions.anyAfter(w.Key, w.End, at),
+		v.history.deletions.anyAfter(w.Key, w.End, at, v.meter),
 		v.changedBefore(from, w.Key, w.End, at):
 		return at, Compacted(from)
 	}
-	return from - 1, nil
+	return from - 1, v.meter.Err()
 }
 
 // changedBefore reports whether a key of the range was written after revision at, but before the history begins at
 // from. Such an entry is still in the tree, or else a change in the history has replaced it.
-func (v *View) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
+func (v MeteredView) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
 	missed := func(p *packed) bool {
 		found = p.mod() > at && p.mod() < from
-		return !found
+		return !found && v.meter.Pace(1+sizeSteps(p.keySize()))
 	}
 	v.ascend(key, end, missed)
-	if !found {
-		ascend(v.history.base.forView(v), key, end, missed)
+	for !found && v.meter.Err() == nil {
+		base, added := v.history.base.extend(v.View)
+		if base != nil {
+			ascend(base, key, end, missed)
+			break
+		}
+		v.meter.Pace(changeSteps * int64(added))
 	}
 	return found
 }
@@ -126,35 +138,32 @@ func (v *View) changedBefore(from kv.Revision, key, end string, at kv.Revision) 
 // extend it. Searching the whole history for each of thousands of watches would take minutes.
 type baseEntries struct {
 	mu   sync.Mutex  // guards the fields below
-	tree *entries    // nil until it is needed; it is replaced and never changed, so readers need no lock
+	tree *entries    // nil until it is needed; readers get a copy, so they need no lock
 	upTo kv.Revision // tree covers the changes up to this revision
 }
 
-// forView returns a tree that covers at least the changes of v.
-func (b *baseEntries) forView(v *View) *entries {
+// extend returns a tree that covers at least the changes of v. If some are missing, it adds the next run instead, and
+// returns nil and the number of its changes. So a watch can pause or end in between, and the next one goes on from there.
+func (b *baseEntries) extend(v *View) (tree *entries, added int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.tree != nil && b.upTo >= v.revision {
-		return b.tree
+	if b.tree == nil {
+		b.tree = newEntries()
 	}
-	next := newEntries()
-	if b.tree != nil {
-		next = copyOfEntries(b.tree)
+	if b.upTo >= v.revision {
+		return b.tree.Copy(), 0
 	}
-	add := func(changes []change) {
-		for _, c := range changes {
-			if c.before != nil && c.before.mod() < v.history.from {
-				next.Set(c.before)
-			}
+	runs, changes := v.history.runsAfter(b.upTo, 1, nil)
+	b.upTo = v.revision
+	if len(runs) > 0 {
+		changes, b.upTo = runs[0].changes, runs[0].last()
+	}
+	for _, c := range changes {
+		if c.before != nil && c.before.mod() < v.history.from {
+			b.tree.Set(c.before)
 		}
 	}
-	runs, tail := v.history.runsAfter(b.upTo, math.MaxInt, nil)
-	for _, r := range runs {
-		add(r.changes)
-	}
-	add(tail)
-	b.tree, b.upTo = next, v.revision
-	return next
+	return nil, len(changes)
 }
 
 // partChanges is how many changes of a large revision are unpacked together.
@@ -235,14 +244,18 @@ type changeKey struct {
 
 func (p *part) last() kv.Revision { return p.changes[len(p.changes)-1].revision() }
 
-// countIn returns how many changes of a piece are in a range, without unpacking them.
-func (p *part) countIn(key, end string) (n int) {
+// countIn returns how many changes of a piece are in a range, without unpacking them. The result is meaningless
+// once the meter has stopped.
+func (p *part) countIn(key, end string, meter *Meter) (n int) {
 	switch {
+	case !meter.Pace(1):
+		return 0
 	case kv.Covers(key, end, p.minKey) && kv.Covers(key, end, p.maxKey):
 		return len(p.changes)
 	case key > p.maxKey || (end != "" && end != kv.NoEnd && end <= p.minKey):
 		return 0
 	}
+	meter.Pace(int64(len(p.changes)))
 	for _, c := range p.changes {
 		if kv.Covers(key, end, c.after.key()) {
 			n++

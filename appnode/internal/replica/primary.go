@@ -28,7 +28,7 @@ type primary struct {
 	// nor the lock. It is cleared before the addition of a standby is proposed, so before that standby can be
 	// promoted.
 	alone     atomic.Bool
-	busySince *timestamp // when the writer began the present batch; unset between batches
+	busySince *timestamp // when the writer began the present batch, or last got on with it; unset between batches
 	// current is nil while this replica is not the primary. The core's lock guards it.
 	current *primaryEpoch
 }
@@ -41,8 +41,7 @@ type primaryEpoch struct {
 	wake  wake.Bell // wakes the writer
 
 	// The core's lock guards the fields from here to leaseClock.
-	queue            []*write // requests that wait for the writer
-	queueBytes       int
+	queue            writeQueue
 	writing          *batch        // the batch that is being written and is not in the tail yet, or nil
 	uncommittedBytes int           // the size of the records in the tail
 	seal             *sealRequest  // the request to seal that is not answered yet, or nil
@@ -56,6 +55,8 @@ type primaryEpoch struct {
 	newest          *store.Map  // the state after all evaluated requests, committed or not
 	lastAppended    *store.View // the state after the last batch in the journal; newest falls back to it
 	lastBatchShared bool        // the last batch had several requests
+	work            writeWork   // of the write that is being evaluated; it is here to save an allocation for each
+	stepsSinceLarge int64       // the work of applying the records after the last large transaction
 	historyMarks    []historyMark
 	compactTo       kv.Revision // the history before this revision is too old, or too large for a node
 	mapClock        mapClock
@@ -96,7 +97,7 @@ func (p *primary) end(core *lockedCore) {
 	p.current = nil
 	p.alone.Store(false)
 	deposed := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
-	refuseAll(e.queue, deposed)
+	refuseAll(e.queue.writes, deposed)
 	for _, b := range e.uncommitted(core) {
 		b.fail(deposed)
 	}
@@ -175,7 +176,7 @@ func (p *primary) answerBatch(core *lockedCore, b *batch) {
 	if len(b.granted) > 0 {
 		e.restartGranted(core, b.granted)
 	}
-	if len(e.queue) > 0 {
+	if len(e.queue.writes) > 0 {
 		e.wake.Ring() // The writer may have paused at the limit of uncommitted batches.
 	}
 	switch wrote := len(b.chunk.data) > 0; {
@@ -215,13 +216,8 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 // expireWrites answers the requests that have waited for the hold timeout, in the queue or for their commit. The
 // records of the latter stay in the tail, and may still be committed.
 func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, hold time.Duration) {
-	for len(e.queue) > 0 && now.Sub(e.queue[0].queuedAt) >= hold {
-		w := e.queue[0]
-		e.queue[0] = nil
-		e.queue = e.queue[1:]
-		e.queueBytes -= w.size
-		err := problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold)
-		w.done <- writeResult{err: err}
+	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= hold }); len(late) > 0 {
+		refuseAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold))
 	}
 	for _, b := range e.uncommitted(core) {
 		if now.Sub(b.registeredAt) < hold {

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -280,42 +281,88 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 	}
 	view := p.published.view.Load()
 	res := &kv.LeaseResult{Header: p.published.header(view)}
+	work := p.opts.Siblings.beginRead(ctx, p.settings.holdTimeout())
+	defer work.end()
 	if r.ID == 0 {
-		view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
-			left := min(v.left[id], remainingInAnyEpoch(l, v.clock))
-			res.Leases = append(res.Leases, kv.Lease{ID: id, TTL: l.TTL, Left: left})
-			return true
-		})
+		if res.Leases, err = v.epoch.listLeases(view, v.clock, &work.meter); err != nil {
+			return nil, err
+		}
 		return res, nil
 	}
-	found, ok := view.Lease(r.ID, r.Keys)
+	found, ok := view.Lease(r.ID, false)
 	if !ok {
 		return nil, kv.NoLease(r.ID)
 	}
-	if size := keysSize(found.Keys); size > store.MaxRead {
-		return nil, problem.Errorf(problem.TooLarge,
-			"the keys of the lease take %d bytes: at most %d can be returned", size, store.MaxRead)
+	if r.Keys {
+		if found.Keys, err = work.on(view).LeaseKeys(r.ID); err != nil {
+			return nil, err
+		}
 	}
-	left, ok := v.left[r.ID]
-	if !ok { // The map has the lease, but its timer was claimed for a record that is not in the state.
+	if !v.hasTimer { // The map has the lease, but its timer was claimed for a record that is not in the state.
 		return nil, problem.RetryLater(problem.Overloaded, "the end of the lease could not be written")
 	}
 	l := view.LeaseTime(r.ID)
 	if r.Renew && l.Unrenewed { // The lease was granted again under the same id meanwhile.
 		return nil, problem.RetryLater(problem.Overloaded, "the renewal of the lease is not written yet")
 	}
-	found.Left = min(left, remainingInAnyEpoch(l, v.clock))
+	found.Left = min(v.left, remainingInAnyEpoch(l, v.clock))
 	res.Leases = []kv.Lease{found}
 	return res, nil
 }
 
 // leaseEvaluation is the answer to a request for leases, and what it must wait for.
 type leaseEvaluation struct {
-	left    map[kv.LeaseID]time.Duration // the remaining times, according to the timers
-	clock   time.Duration                // the clock's upper bound at that moment
-	seq     protocol.Seq                 // must be committed
-	round   *confirmRound                // nil if the primary is alone
-	renewal *write                       // nil if no renewal record is needed
+	epoch    *primaryEpoch
+	hasTimer bool          // the lease that the request names has a timer
+	left     time.Duration // its remaining time, according to the timer
+	clock    time.Duration // the clock's upper bound at that moment
+	seq      protocol.Seq  // must be committed
+	round    *confirmRound // nil if the primary is alone
+	renewal  *write        // nil if no renewal record is needed
+}
+
+const (
+	// leaseSteps is the work for a lease in each pass of a list, in the steps of a [store.Meter].
+	leaseSteps = 4
+	// leasesPerLock is how many timers a list reads each time that it holds the core's lock.
+	leasesPerLock = 1024
+)
+
+// listLeases returns the leases of a view, with their remaining times. clock is that of the [leaseEvaluation].
+//
+// Reading 200,000 timers at once would keep the core's lock from heartbeats. So they are read in parts, and after the
+// confirm round. A renewal that came after the evaluation is not confirmed, so it counts only from the evaluation.
+func (e *primaryEpoch) listLeases(view *store.View, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
+	var all []kv.Lease
+	view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
+		all = append(all, kv.Lease{ID: id, TTL: l.TTL, Left: remainingInAnyEpoch(l, clock)})
+		return meter.Pace(leaseSteps)
+	})
+	for part := range slices.Chunk(all, leasesPerLock) {
+		if !meter.Pace(leaseSteps * int64(len(part))) {
+			return nil, meter.Err()
+		}
+		if err := e.limitByTimers(part, clock); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// limitByTimers lowers the remaining time of each lease to that of its timer, or to 0 if it has none.
+func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) error {
+	core := e.core.lock()
+	defer core.unlock()
+	if e.hasEnded(core) {
+		return problem.RetryLater(problem.NotPrimary, "%s was deposed before it had listed the leases", e.opts.Name)
+	}
+	now := time.Now()
+	for i := range leases {
+		t := e.leaseClock.leases[leases[i].ID]
+		t.startedAt = min(t.startedAt, clock)
+		leases[i].Left = min(leases[i].Left, e.leaseClock.remaining(t, now))
+	}
+	return nil
 }
 
 // awaitLease waits until an evaluated request may be answered.
@@ -352,42 +399,31 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leas
 		v.round = e.joinRound(core)
 	}
 	c, now := &e.leaseClock, time.Now()
-	v.clock = c.upperBound(now)
+	v.epoch, v.clock = e, c.upperBound(now)
 	if r.ID == 0 {
-		v.left = make(map[kv.LeaseID]time.Duration, len(c.leases))
-		for id, t := range c.leases {
-			v.left[id] = c.remaining(t, now)
-		}
 		return v, nil
 	}
 	t, ok := c.leases[r.ID]
+	v.hasTimer = ok
 	switch {
 	case !ok:
 		v.seq = c.lastEndSeq
 		return v, nil
 	case !r.Renew:
-		v.left, v.seq = map[kv.LeaseID]time.Duration{r.ID: c.remaining(t, now)}, t.grantSeq
+		v.left, v.seq = c.remaining(t, now), t.grantSeq
 		return v, nil
 	case t.final:
 		return v, kv.NoLease(r.ID)
 	}
 	t.mayHoldLock = true
 	c.start(r.ID, t, now)
-	v.left, v.seq = map[kv.LeaseID]time.Duration{r.ID: t.ttl}, t.grantSeq
+	v.left, v.seq = t.ttl, t.grantSeq
 	// A grant that is not published yet may be of an unrenewed lease. The writer will know.
 	if t.grantSeq > p.records.publishedSeq(core) || p.published.view.Load().LeaseTime(r.ID).Unrenewed {
 		v.renewal = newLeaseWrite(r.ID)
 		err = e.addToQueue(core, v.renewal)
 	}
 	return v, err
-}
-
-// keysSize estimates the bytes that keys take in an answer.
-func keysSize(keys []string) (n int) {
-	for _, k := range keys {
-		n += len(k) + 16
-	}
-	return n
 }
 
 const (

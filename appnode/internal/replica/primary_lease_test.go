@@ -516,14 +516,15 @@ func TestTheQueueKeepsNoRequests(t *testing.T) {
 	for range 9 {
 		w := &write{txn: put("k", strings.Repeat("x", 1000)), done: make(chan writeResult, 1)}
 		gone = append(gone, weak.Make(w.txn))
-		g.queue = append(g.queue, w)
+		require.NoError(t, g.queue.add(w))
 	}
-	g.queue = append(g.queue, &write{queuedAt: time.Now()})
-	require.Len(t, g.dequeue(journal.MarkSize+5*journal.RecordHeader), 5)
+	require.NoError(t, g.queue.add(&write{queuedAt: time.Now()}))
+	taken, _ := g.dequeue(journal.MarkSize + 5*journal.RecordHeader)
+	require.Len(t, taken, 5)
 	core := g.core.lock()
 	g.expireWrites(core, time.Now(), time.Minute) // four have waited for longer
 	core.unlock()
-	require.Len(t, g.queue, 1)
+	require.Len(t, g.queue.writes, 1)
 	runtime.GC()
 	for i, txn := range gone {
 		require.Nil(t, txn.Value(), i)

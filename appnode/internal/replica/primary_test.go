@@ -120,21 +120,19 @@ func TestHoldExpires(t *testing.T) {
 	})
 }
 
-// A write waits for its commit also if its caller has gone, but not longer than the hold.
+// A write that was evaluated waits for its commit also if its caller has gone, but not longer than the hold.
 func TestCallerGoesAway(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		_, err := a.replica.Txn(ctx, put("k", "v"))
-		require.NoError(t, err)
-
+		defer cancel()
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
 		f.registry.tellAll()
 		synctest.Wait()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
 		began := time.Now()
-		_, err = a.replica.Txn(ctx, put("k", "v"))
+		time.AfterFunc(time.Millisecond, cancel)
+		_, err := a.replica.Txn(ctx, put("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		require.InDelta(t, 0.3, time.Since(began).Seconds(), 0.02)
 		f.registry.mute("a", false)

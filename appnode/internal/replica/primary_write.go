@@ -15,7 +15,9 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/access"
 )
 
 // This file has the writer: the one goroutine of a primary that turns requests into records.
@@ -72,6 +74,12 @@ type write struct {
 	queuedAt time.Time
 	done     chan writeResult // has capacity 1, so that the answer never blocks
 	internal bool             // it comes from housekeeping, and has no caller
+
+	ctx    context.Context // of the caller; nil for a write that must not be dropped
+	caller quota.Caller
+	steps  int64 // the work of its evaluation
+	// evaluated receives how long the evaluation took. It has capacity 1, and is nil unless the write has the turn.
+	evaluated chan time.Duration
 }
 
 func newWrite(t *kv.Txn) *write {
@@ -113,14 +121,20 @@ func journalSize(writes []*write) (n int) {
 	return n
 }
 
-// write queues a transaction and waits for its result. It takes no context: the hold timeout bounds the waits in the
-// queue and for the commit, and to watch a context as well would cost more than the wait.
-func (p *primary) write(t *kv.Txn) (*kv.TxnResult, error) {
+// write queues a transaction and waits for its result. The wait does not end with ctx: the hold timeout bounds the waits
+// in the queue and for the commit, and to watch a context as well would cost more than the wait. But the writer drops
+// a write whose context has ended.
+func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	w := newWrite(t)
+	w.ctx, w.caller = ctx, access.CallerOf(ctx)
 	if err := p.enqueue(w); err != nil {
 		return nil, err
 	}
 	res := <-w.done
+	if errors.Is(res.err, errNeedsTurn) {
+		again := *w // The writer may still read w.
+		return p.writeWithTurn(ctx, &again)
+	}
 	return res.txn, res.err
 }
 
@@ -140,11 +154,9 @@ func (p *primary) enqueue(w *write) error {
 
 // addToQueue adds a write to the queue and wakes the writer, unless the queue is full.
 func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
-	if len(e.queue) >= maxQueuedWrites || e.queueBytes >= maxQueuedBytes {
-		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(e.queue))
+	if err := e.queue.add(w); err != nil {
+		return err
 	}
-	e.queue = append(e.queue, w)
-	e.queueBytes += w.size
 	e.wake.Ring()
 	return nil
 }
@@ -231,21 +243,14 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 
 // refuseTxns answers the transactions in the queue with err. Renewal records stay in it.
 func (e *primaryEpoch) refuseTxns(_ *lockedCore, err error) {
-	e.queue = slices.DeleteFunc(e.queue, func(w *write) bool {
-		if w.txn == nil {
-			return false
-		}
-		e.queueBytes -= w.size
-		w.done <- writeResult{err: err}
-		return true
-	})
+	refuseAll(e.queue.remove(func(w *write) bool { return w.txn != nil }), err)
 }
 
 // measureBatch returns how many requests from the front of the queue make the next batch, and its size in the
 // journal. That size is at most limit. The first request may exceed maxBatchBytes. The caller holds the core's lock.
 func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
 	requestBytes := 0
-	for _, w := range e.queue {
+	for _, w := range e.queue.writes {
 		grown := max(size, journal.MarkSize) + w.size + journal.RecordHeader
 		requestBytes += w.size
 		if (n > 0 && requestBytes > maxBatchBytes) || grown > limit {
@@ -262,7 +267,8 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	err := e.space.reserve(size)
 	// Internal writes come first, or clients that fill every batch would starve them. Their records are small, so
 	// they are never requeued.
-	writes := append(internal, e.dequeue(size-journalSize(internal))...)
+	taken, othersWait := e.dequeue(size - journalSize(internal))
+	writes := append(internal, taken...)
 	if err != nil {
 		refusal := e.space.writeError()
 		if !disk.IsFull(err) {
@@ -276,12 +282,18 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 		return true // The requests have timed out meanwhile, or the epoch has ended.
 	}
 	b, rest, err := e.evaluate(writes, make([]byte, journal.MarkSize, size))
-	e.requeue(rest)
 	if err != nil {
 		e.core.fail(err)
 		refuseAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
 		return false
 	}
+	if othersWait || len(rest) > 0 {
+		e.requeue(rest, costliestCaller(writes))
+	}
+	for _, stopped := range b.stopped {
+		stopped.request.done <- writeResult{err: stopped.err}
+	}
+	b.stopped = nil
 	state := b.state // From append on, other goroutines may change the batch.
 	err = e.append(b)
 	if e.space.markIfFull(err) {
@@ -298,41 +310,32 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	return err == nil
 }
 
-// dequeue removes the requests of the next batch from the queue, as many as fit into limit bytes of the journal.
-func (e *primaryEpoch) dequeue(limit int) []*write {
+// dequeue removes the requests of the next batch from the queue, as many as fit into limit bytes of the journal. It
+// reports whether it has left any.
+func (e *primaryEpoch) dequeue(limit int) (taken []*write, othersWait bool) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
-		return nil
+		return nil, false
 	}
 	n, _ := e.measureBatch(limit)
-	taken := slices.Clone(e.queue[:n])
-	clear(e.queue[:n]) // Otherwise the queue's array would keep the requests in memory.
-	for _, w := range taken {
-		e.queueBytes -= w.size
-	}
-	e.queue = e.queue[n:]
-	if len(e.queue) == 0 {
-		e.queue = nil
-	}
-	return taken
+	taken = e.queue.take(n)
+	return taken, len(e.queue.writes) > 0
 }
 
-// requeue returns writes that did not fit into a batch to the front of the queue.
-func (e *primaryEpoch) requeue(writes []*write) {
-	if len(writes) == 0 {
-		return
-	}
+// requeue prepares the queue after a batch that could not take all writes. It returns rest to the front, and moves the
+// caller that has cost most to the end.
+func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
-		refuseAll(writes, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
+		refuseAll(rest, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
 		return
 	}
-	e.queue = append(writes, e.queue...)
-	for _, w := range writes {
-		e.queueBytes += w.size
+	if len(rest) > 0 {
+		e.queue.putBack(rest)
 	}
+	e.queue.moveToEnd(costliest)
 	e.wake.Ring()
 }
 
@@ -348,8 +351,8 @@ type evaluatedWrite struct {
 
 // evaluate executes transactions in order on the newest state, and returns their batch. It appends the records to
 // buf, whose first journal.MarkSize bytes are left for the batch's header. A record can be much larger than its
-// request, so evaluate stops when the batch is full, and returns the remaining writes. An error means that the state
-// is broken.
+// request, and a small request can be costly. So evaluate stops when the batch is full or has taken batchSteps, and
+// returns the remaining writes. An error means that the state is broken.
 func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
 	core := e.core.lock()
 	commit := e.records.publishedSeq(core) // These records carry it, for the standbys and for the next start.
@@ -360,9 +363,9 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	e.newest.LimitDeletionBytes(e.published.memory.deletionsLimit())
 	e.newest.LimitRoom(e.published.memory.room())
 	var payload []byte
-	now := e.mapClock.now()
+	now, steps := e.mapClock.now(), int64(0)
 	for i, w := range writes {
-		if len(buf) > journal.MarkSize+maxBatchBytes {
+		if len(buf) > journal.MarkSize+maxBatchBytes || (steps >= batchSteps && w.ctx != nil) {
 			rest = writes[i:]
 			break
 		}
@@ -384,14 +387,21 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		}
 		var v store.Evaluation
 		var err error
-		v, payload, err = e.newest.Execute(w.txn, next, now, payload[:0])
+		v, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now}, payload[:0])
 		if err != nil {
 			return nil, nil, fmt.Errorf("carry out an accepted transaction: %w", err)
+		}
+		if !w.internal { // Otherwise the end of many leases would leave no batch to the clients.
+			steps += w.steps
+		}
+		if v.Interrupted { // Its answer shows nothing of the state, so it need not wait for a commit.
+			b.stopped = append(b.stopped, evaluatedWrite{request: w, err: v.Err})
+			continue
 		}
 		if v.Recorded {
 			pos = next
 			kind := journal.Txn
-			if v.Large {
+			if e.isLarge(v.Steps) {
 				kind = journal.LargeTxn
 			}
 			buf = journal.AppendRecord(buf, &journal.Record{

@@ -414,6 +414,8 @@ type batch struct {
 	// committed. Refused requests wait too, because they were evaluated on a state with these records.
 	writes  []evaluatedWrite
 	granted []kv.Lease // the leases that these requests have granted
+	// stopped are the requests whose evaluation was interrupted. The writer answers them before it appends the batch.
+	stopped []evaluatedWrite
 }
 
 // chunk is a run of encoded records with the seqs first to last, back to back.

@@ -11,6 +11,7 @@
 //   - records.go: the journal, the state that readers see, and whether the disk is full.
 //   - primary.go: the epoch of a primary, its answers to writes, confirm rounds, and the seal for a switchover.
 //   - primary_write.go: the writer, which turns requests into records.
+//   - primary_queue.go, work.go: the order in which callers get the writer, and the turns for costly requests.
 //   - primary_lease.go: the clock of the leases, and the writes that a primary makes by itself.
 //   - primary_lease_record.go: the records by which a lease goes on in the next epoch.
 //   - primary_stream.go, primary_send.go: what a primary receives from its standbys, and what it sends to them.
@@ -80,7 +81,7 @@ const (
 	maxBatchBytes         = 1 << 20  // records that are synced together; a single record can be larger
 	recentBytes           = 8 << 20  // the newest records, kept in memory for the streams
 	windowBytes           = 8 << 20  // records that were sent to one standby and are not acknowledged
-	maxQueuedWrites       = 10_000   // requests that wait for the writer
+	maxQueuedWrites       = 10_000   // requests of one caller that wait for the writer; twice as many of all
 	maxQueuedBytes        = 64 << 20 // the size of those requests
 	maxUncommittedBatches = 10_000   // batches that are evaluated and not committed
 	maxUncommittedBytes   = 64 << 20 // the records of those batches
@@ -276,13 +277,15 @@ func (r *Replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	if t.Writes() {
-		return r.primary.write(t)
+		return r.primary.write(ctx, t)
 	}
 	view, err := r.readState(ctx, kv.Linearizable, 0)
 	if err != nil {
 		return nil, err
 	}
-	out, err := view.Read(t)
+	work := r.beginRead(ctx)
+	defer work.end()
+	out, err := work.on(view).Read(t)
 	if err != nil {
 		return nil, err
 	}
@@ -298,13 +301,22 @@ func (r *Replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResul
 	if err != nil {
 		return nil, err
 	}
-	res, err := view.Range(q)
+	if q.At != 0 && ctx.Err() != nil { // Each page may be cheap, but a long answer has any number of them.
+		return nil, problem.RetryLater(problem.Overloaded, "the caller went away before the page was read")
+	}
+	work := r.beginRead(ctx)
+	defer work.end()
+	res, err := work.on(view).Range(q)
 	if err != nil {
 		return nil, err
 	}
 	res.Node = r.opts.Name
 	res.ReadOn(q, r.Range)
 	return res, nil
+}
+
+func (r *Replica) beginRead(ctx context.Context) *readWork {
+	return r.opts.Siblings.beginRead(ctx, r.settings.holdTimeout())
 }
 
 // Lease implements [kv.Service]. Only the primary answers.
@@ -605,6 +617,8 @@ type Siblings struct {
 	replicas atomic.Int64 // how many are open
 	writers  sync.Pool    // of *bufio.Writer
 
+	readTurns, writeTurn *quota.Turns // see work.go
+
 	mu         sync.Mutex                  // guards keepalives
 	keepalives map[protocol.UUID]keepalive // for each standby of any map
 }
@@ -619,6 +633,7 @@ type keepalive struct {
 // NewSiblings returns the state for the replicas of a node with these limits.
 func NewSiblings(limits wire.MemoryLimits) *Siblings {
 	s := &Siblings{keepalives: map[protocol.UUID]keepalive{}}
+	s.readTurns, s.writeTurn = quota.NewTurns(readTurns()), quota.NewTurns(1)
 	s.memory.own.limits, s.memory.others = limits, map[protocol.UUID]*nodeMemory{}
 	s.recent.limit, s.recent.replicas = limits.Buffers, &s.replicas
 	return s

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"runtime"
@@ -81,7 +82,9 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 		}
 	}
 	after := max(w.After, kv.Empty) // No revision is older than the empty map.
-	after, err := r.published.view.Load().Resume(w, after)
+	work := r.beginRead(ctx)
+	after, err := work.on(r.published.view.Load()).Resume(w, after)
+	work.end()
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +118,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 		case err != nil:
 			return kv.Event{}, w.r.watchError(err)
 		case !idle:
-			if err := w.collect(at); err != nil {
+			if err := w.collect(ctx, at); err != nil {
 				return kv.Event{}, err
 			}
 			continue
@@ -145,14 +148,16 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 
 // collect reads the next events after the revision at into found. If that reaches the end of the published state, the
 // watcher may become idle.
-func (w *watcher) collect(at kv.Revision) error {
+func (w *watcher) collect(ctx context.Context, at kv.Revision) error {
 	if at > w.request.After {
 		w.request.After, w.request.Passed = at, 0
 	}
 	view := w.r.published.view.Load()
-	events, err := view.Watch(&w.request, maxRunsPerScan, &w.runs)
+	work := w.r.beginRead(ctx)
+	defer work.end()
+	events, err := work.on(view).Watch(&w.request, maxRunsPerScan, &w.runs)
 	if err != nil {
-		return err
+		return cmp.Or(ctx.Err(), err)
 	}
 	w.found, w.kept = events.Found, events.Kept
 	w.r.published.notifier.setProgress(w.waiter, events.Seen, events.Seen >= view.Revision())

@@ -1,0 +1,159 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
+)
+
+// This file keeps costly requests from taking the processors and the writer. A [store.Meter] counts the work of each
+// request in steps, and calls the request's method Pace when the free steps are used up. Small requests never get there.
+//
+// A read runs in its caller's goroutine. It waits for one of the node's turns for reads, and yields it to other callers
+// as it goes. It ends when its context does.
+//
+// A write runs in the writer, which must not wait for a turn: all other writes of the map would wait too. So the writer
+// stops a write that has none, before it has changed anything. The caller's goroutine waits for the node's one turn for
+// writes, and queues the write again. The writer then evaluates it without a pause, unless its caller has gone.
+// Afterwards the turn stays taken for as long again. So the small writes of a map wait for one costly write at most, and
+// have the writer for half of the time.
+//
+// Reads and writes have separate turns, because a write cannot yield. See pkg/kv/DESIGN.md, section 7.
+
+// Amounts of work, in the steps of a [store.Meter].
+const (
+	// freeReadSteps is what a read may do without a turn. Thousands of reads can be runnable at once, so it is about
+	// what any request costs anyway.
+	freeReadSteps = 512
+	// freeWriteSteps is what a write may do without the turn: about a thousand puts. A map evaluates only one at a
+	// time, and [writeQueue] takes care that callers alternate.
+	freeWriteSteps = 64_000
+	// batchSteps is the work after which a batch ends. It also bounds what a standby applies while it holds the core's
+	// lock. It takes about 10 ms.
+	batchSteps = 320_000
+)
+
+// maxTurnDelay bounds how long the turn for writes stays taken after a write.
+const maxTurnDelay = 200 * time.Millisecond
+
+// readTurns returns how many costly reads may run at a time.
+func readTurns() int { return max(1, runtime.GOMAXPROCS(0)/2) }
+
+// readWork is the work of one read. It implements [store.Pacer].
+type readWork struct {
+	meter   store.Meter
+	ctx     context.Context
+	turns   *quota.Turns
+	timeout time.Duration // of each wait for a turn
+	turn    *quota.Turn   // nil until the free steps are used up
+}
+
+// beginRead returns the work of a read. The caller must end it before it waits for anything but the core's lock.
+func (s *Siblings) beginRead(ctx context.Context, timeout time.Duration) *readWork {
+	w := &readWork{ctx: ctx, turns: s.readTurns, timeout: timeout}
+	w.meter = store.NewMeter(freeReadSteps, w)
+	return w
+}
+
+// Pace implements [store.Pacer].
+func (w *readWork) Pace() (err error) {
+	if w.turn != nil {
+		return w.turn.Yield(w.ctx, w.timeout)
+	}
+	w.turn, err = w.turns.Take(w.ctx, access.CallerOf(w.ctx), w.timeout)
+	return err
+}
+
+// on returns a view whose reads count as this work.
+func (w *readWork) on(view *store.View) store.MeteredView { return view.Metered(&w.meter) }
+
+func (w *readWork) end() { w.turn.Release() }
+
+// errNeedsTurn means that a write was stopped because it is costly. It never reaches a client.
+var errNeedsTurn = errors.New("the write needs the turn for costly writes")
+
+// writeWork is the work of the write that the writer evaluates. It implements [store.Pacer].
+type writeWork struct {
+	meter     store.Meter
+	write     *write
+	busySince *timestamp
+}
+
+// Pace implements [store.Pacer].
+func (w *writeWork) Pace() error {
+	w.busySince.setNow() // A writer that gets on is not stalled. A standby would need as long for the same write.
+	if !w.write.internal && !w.write.hasTurn() {
+		return errNeedsTurn
+	}
+	return w.write.checkCaller()
+}
+
+// hasTurn reports whether the caller of the write has the turn for costly writes.
+func (w *write) hasTurn() bool { return w.evaluated != nil }
+
+// checkCaller returns an error if the caller of the write has gone. Such a write can be dropped until it changes the
+// map: it has no record then, so a repetition with its id is new.
+func (w *write) checkCaller() error {
+	if w.ctx == nil || w.ctx.Err() == nil {
+		return nil
+	}
+	return problem.RetryLater(problem.Overloaded, "the caller went away before the request was applied")
+}
+
+// writeWithTurn waits for the turn for costly writes, and queues a stopped write again.
+func (p *primary) writeWithTurn(ctx context.Context, w *write) (*kv.TxnResult, error) {
+	turn, err := p.opts.Siblings.writeTurn.Take(ctx, w.caller, max(0, p.settings.holdTimeout()-time.Since(w.queuedAt)))
+	if err != nil {
+		return nil, err
+	}
+	w.evaluated = make(chan time.Duration, 1)
+	if err := p.enqueue(w); err != nil {
+		turn.Release()
+		return nil, err
+	}
+	// The turn does not wait for the commit: a slow standby of one map would hold up the costly writes of all others.
+	var res writeResult
+	select {
+	case took := <-w.evaluated:
+		time.AfterFunc(min(took, maxTurnDelay), turn.Release)
+		res = <-w.done
+	case res = <-w.done:
+		turn.Release()
+	}
+	return res.txn, res.err
+}
+
+// execute evaluates the transaction of a write on the newest state, as [store.Map.Execute] does, and counts its work.
+func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (store.Evaluation, []byte, error) {
+	if err := w.checkCaller(); err != nil {
+		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
+	}
+	if w.hasTurn() {
+		began := time.Now()
+		defer func() { w.evaluated <- time.Since(began) }()
+	}
+	work := &e.work
+	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
+	v, buf, err := e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
+	w.steps, work.write = work.meter.Steps(), nil
+	return v, buf, err
+}
+
+// isLarge reports whether a record that takes so many steps to apply must be marked as a large transaction. A standby
+// releases the core's lock for such a record. The steps add up, because a standby that is behind applies thousands of
+// records at once. With the lock, it would answer neither its primary nor the monitors meanwhile.
+func (e *primaryEpoch) isLarge(steps int64) bool {
+	e.stepsSinceLarge += steps
+	if e.stepsSinceLarge < batchSteps {
+		return false
+	}
+	e.stepsSinceLarge = 0
+	return true
+}

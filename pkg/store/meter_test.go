@@ -1,0 +1,198 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+var errStop = errors.New("stop")
+
+// stopper is a pacer that lets the work go on so many times.
+type stopper struct{ left int }
+
+func (s *stopper) Pace() error {
+	s.left--
+	if s.left < 0 {
+		return errStop
+	}
+	return nil
+}
+
+// putMany returns puts of n keys that begin with k.
+func putMany(n int, value string) []kv.Op {
+	ops := make([]kv.Op, n)
+	for i := range ops {
+		ops[i] = put(fmt.Sprintf("k%05d", i), value)
+	}
+	return ops
+}
+
+// noVersionIn returns a condition on all keys, with a list of n numbers. It holds.
+func noVersionIn(n int) kv.Cond {
+	return kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: make([]uint64, n)}
+}
+
+func TestTheBoundOfAMeter(t *testing.T) {
+	m := NewMap()
+	write(t, m, put("a", strings.Repeat("v", 2*bytesPerStep)))
+	var meter Meter
+	meter.bound(&m.state)
+	require.True(t, meter.Pace(10*maxSteps), "paced work is not refused")
+	require.True(t, meter.spend(maxSteps+2))
+	require.True(t, meter.spend(1), "one key, and two steps for its value")
+	require.False(t, meter.spend(1))
+	require.ErrorContains(t, meter.Err(), "more work than 4000003 looks at a key, so nothing was done: split it")
+}
+
+func TestCostlyTransactionsAreRefused(t *testing.T) {
+	testsize.FullOnly(t)
+	m := NewMap()
+	write(t, m, putMany(2000, "")...)
+	long := strings.Repeat("v", 1<<20)
+	for i := range 300 {
+		write(t, m, put(fmt.Sprint("long", i), long[:100<<10]))
+	}
+	empty := kv.Op{Kind: kv.OpRange, Key: "k00001a", End: "k00001b"}
+	nested := kv.Op{Kind: kv.OpTxn, Txn: &kv.Txn{If: []kv.Cond{noVersionIn(1)}}}
+	for name, txn := range map[string]*kv.Txn{
+		"numbers": {If: []kv.Cond{noVersionIn(800_000)}},
+		"values": {If: slices.Repeat([]kv.Cond{
+			{Key: "long", End: kv.NoEnd, Target: kv.TargetValue, Value: long[:100<<10]},
+		}, 50)},
+		"nested conditions": do(slices.Repeat([]kv.Op{nested}, 5000)...),
+		"counts":            do(slices.Repeat([]kv.Op{empty}, 100_000)...),
+		"empty deletions":   do(slices.Repeat([]kv.Op{{Kind: kv.OpDelete, Key: empty.Key, End: empty.End}}, 100_000)...),
+	} {
+		if !txn.Writes() {
+			_, err := m.View().Read(txn)
+			require.ErrorContains(t, err, "needs more work", name)
+		}
+		txn = named(kv.ID{Key: name}, txn)
+		txn.Then = append(txn.Then, put("new", ""))
+		before := m.Revision()
+		require.ErrorContains(t, execute(t, m, txn).Err, "needs more work", name)
+		again := execute(t, m, txn)
+		require.True(t, again.Repeated)
+		require.Equal(t, problem.TooLarge, problem.CodeOf(again.Err))
+		require.Equal(t, before, m.Revision())
+	}
+}
+
+// An older primary has accepted transactions above the bound.
+func TestAReplicaAppliesARecordAboveTheBound(t *testing.T) {
+	testsize.FullOnly(t)
+	m := NewMap()
+	write(t, m, put("a", ""))
+	key := strings.Repeat("k", kv.MaxKey)
+	reads := slices.Repeat([]kv.Op{{Kind: kv.OpRange, Key: "", End: "a"}}, 150_000)
+	txn := do(append(reads, put(key, "v"))...)
+	require.ErrorContains(t, execute(t, m, txn).Err, "needs more work")
+	require.NoError(t, m.ApplyTxn(at(1, 2), appendTxnRecord(nil, &txnRecord{txn: txn})))
+	require.Equal(t, 2, m.Len())
+}
+
+// Wherever its pacer stops a write, the write has no effect or its whole effect.
+func TestAStoppedWriteChangesNothing(t *testing.T) {
+	base := NewMap()
+	write(t, base, grant(7))
+	leased := putMany(2000, "")
+	for i := range leased {
+		leased[i].Lease = 7
+	}
+	write(t, base, leased...)
+	write(t, base, put("last", ""))
+	before := base.View()
+	returning := everything(kv.OpDelete)
+	returning.Prev = true
+	for name, txn := range map[string]*kv.Txn{
+		"conditions": {If: []kv.Cond{noVersionIn(500)}, Then: []kv.Op{put("a", "")}},
+		"puts":       do(putMany(500, "new")...),
+		"deletion":   do(everything(kv.OpDelete)),
+		"trial":      do(returning),
+		"revocation": do(kv.Op{Kind: kv.OpRevoke, Lease: 7}),
+		"compaction": do(kv.Op{Kind: kv.OpCompact, At: base.Revision()}),
+	} {
+		txn = named(kv.ID{Key: "mine"}, txn)
+		whole := before.Map(0)
+		want := execute(t, whole, txn)
+		next := NextRecord{whole.position, whole.time}
+		for paces, stopped := 0, true; stopped; paces++ {
+			m, meter := before.Map(0), NewMeter(5000, &stopper{paces})
+			got, record, err := m.ExecuteMetered(&meter, txn, next, nil)
+			require.NoError(t, err)
+			stopped = got.Interrupted
+			if !stopped {
+				require.Positive(t, paces, "%s: the pacer is asked before the changes begin", name)
+				require.Equal(t, want, got, name)
+				require.Equal(t, encode(t, whole.View()), encode(t, m.View()), name)
+				continue
+			}
+			require.ErrorIs(t, got.Err, errStop)
+			require.Empty(t, record)
+			require.Equal(t, encode(t, before), encode(t, m.View()), name)
+		}
+	}
+}
+
+// Each kind of costly read asks its pacer, and returns no partial answer.
+func TestEveryReadCanBeStopped(t *testing.T) {
+	m := NewMap()
+	m.LimitDeletionBytes(MaxDeletionBytes)
+	write(t, m, grant(7))
+	ops := putMany(3000, "")
+	for i := range ops {
+		ops[i].Lease = 7
+	}
+	write(t, m, ops...)
+	quiet := m.Revision()
+	write(t, m, put("x", ""))
+	write(t, m, put("x", ""))
+	old := m.Revision()
+	write(t, m, kv.Op{Kind: kv.OpCompact, At: old, Auto: true})
+	write(t, m, ops...)
+	page := func(r kv.RangeRequest) func(MeteredView) (any, error) {
+		return func(v MeteredView) (any, error) {
+			res, err := v.Range(&r)
+			if err != nil {
+				return nil, err
+			}
+			return []any{res.Entries, res.Count, res.Details}, nil
+		}
+	}
+	watch := func(w kv.WatchRequest) func(MeteredView) (any, error) {
+		return func(v MeteredView) (any, error) {
+			events, err := v.Watch(&w, 256, new([]*Run))
+			return []any{events.Found, events.Seen}, err
+		}
+	}
+	for name, read := range map[string]func(MeteredView) (any, error){
+		"conditions":         func(v MeteredView) (any, error) { return v.Read(&kv.Txn{If: []kv.Cond{noVersionIn(500)}}) },
+		"entries":            func(v MeteredView) (any, error) { return v.Read(do(everything(kv.OpRange))) },
+		"keys of a lease":    func(v MeteredView) (any, error) { return v.LeaseKeys(7) },
+		"page":               page(kv.RangeRequest{End: kv.NoEnd}),
+		"earlier key":        page(kv.RangeRequest{Key: "x", At: old}),
+		"earlier backup":     page(kv.RangeRequest{End: kv.NoEnd, At: old, Source: kv.ForBackup}),
+		"watch":              watch(kv.WatchRequest{End: kv.NoEnd, After: old}),
+		"before the history": watch(kv.WatchRequest{Key: "k", End: "l", After: quiet}),
+	} {
+		var got any
+		err, paces := errStop, 0
+		for ; errors.Is(err, errStop); paces++ {
+			got, err = read(m.View().Metered(new(NewMeter(500, &stopper{paces}))))
+		}
+		require.NoError(t, err, name)
+		require.Greater(t, paces, 1, name)
+		want, err := read(m.View().Metered(new(Meter)))
+		require.NoError(t, err, name)
+		require.Equal(t, want, got, name)
+	}
+}

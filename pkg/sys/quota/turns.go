@@ -1,0 +1,183 @@
+package quota
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/problem"
+)
+
+// timeSlice is how long the requests of one caller may use turns before those of the next caller do.
+const timeSlice = time.Millisecond
+
+// Turns lets only a few costly requests use the processors at a time. Its methods may be called concurrently.
+//
+// Go's scheduler gives each runnable goroutine 10 ms. With hundreds of costly requests, a heartbeat would wait for
+// seconds, and a healthy primary would be replaced. So a request needs a [Turn] for all but a little work, and is
+// blocked while it waits for one.
+//
+// Each caller with waiting requests has a line, and the lines form a ring. A free turn goes to the first request of the
+// first line. When the requests of a caller have used turns for a time slice, its line goes to the end of the ring. So
+// callers get equal time, however many requests they have, and however costly those are.
+//
+// A request that yields its turn stays first in its own line. So the requests of one caller end one after the other.
+// If they took turns too, thousands would be half done at once, and each would hold its memory.
+type Turns struct {
+	mu    sync.Mutex // guards the fields below, and the lines
+	free  int        // is 0 while any request waits
+	lines map[Caller]*line
+	ring  []*line // the same lines, in the order in which they get turns
+}
+
+// line has the waiting requests of one caller. It is never empty.
+type line struct {
+	caller  Caller
+	waiting []chan struct{} // a channel is closed to give its request a turn
+	used    time.Duration   // since the line last went to the end of the ring
+}
+
+// NewTurns returns n turns.
+func NewTurns(n int) *Turns { return &Turns{free: n, lines: map[Caller]*line{}} }
+
+// Turn is the right of one request to use a processor. Its methods must not be called concurrently.
+type Turn struct {
+	turns  *Turns
+	caller Caller
+	since  time.Time // when the request got the turn; zero while it has none
+}
+
+// Take waits for a turn, which the request must release. If ctx ends or the timeout passes first, it returns a
+// [problem.Error] with the code Overloaded.
+func (t *Turns) Take(ctx context.Context, caller Caller, timeout time.Duration) (*Turn, error) {
+	turn, granted := &Turn{turns: t, caller: caller}, make(chan struct{})
+	t.mu.Lock()
+	l := t.lineOf(caller)
+	l.waiting = append(l.waiting, granted)
+	t.grant()
+	t.mu.Unlock()
+	if err := turn.await(ctx, granted, timeout); err != nil {
+		return nil, err
+	}
+	return turn, nil
+}
+
+// Yield lets other callers work if the time slice is over, and waits for the next turn. The errors are those of
+// [Turns.Take]. After one, the request must stop its work.
+func (t *Turn) Yield(ctx context.Context, timeout time.Duration) error {
+	if ctx.Err() != nil {
+		return callerGone()
+	}
+	if time.Since(t.since) < timeSlice {
+		return nil
+	}
+	granted := make(chan struct{})
+	t.turns.mu.Lock()
+	l := t.turns.lineOf(t.caller)
+	l.waiting = slices.Insert(l.waiting, 0, granted)
+	t.giveBack()
+	t.turns.mu.Unlock()
+	return t.await(ctx, granted, timeout)
+}
+
+// Release passes the turn on. It does nothing if t is nil, or was released or lost before.
+func (t *Turn) Release() {
+	if t == nil || t.since.IsZero() {
+		return
+	}
+	t.turns.mu.Lock()
+	defer t.turns.mu.Unlock()
+	t.giveBack()
+}
+
+// giveBack counts the time of the turn for its caller, and passes the turn on. mu is held.
+func (t *Turn) giveBack() {
+	all := t.turns
+	if l := all.lines[t.caller]; l != nil {
+		l.used += time.Since(t.since)
+		if l.used >= timeSlice {
+			all.leaveRing(l)
+			all.ring, l.used = append(all.ring, l), 0
+		}
+	}
+	t.since = time.Time{}
+	all.free++
+	all.grant()
+}
+
+// await waits until granted is closed. If it returns an error, the request has neither a turn nor a place in its line.
+func (t *Turn) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
+	select {
+	case <-granted: // The usual case needs no timer.
+	default:
+		timer := time.NewTimer(timeout)
+		defer timer.Stop()
+		select {
+		case <-granted:
+		case <-ctx.Done():
+		case <-timer.C:
+			t.turns.withdraw(t.caller, granted)
+			return problem.RetryLater(problem.Overloaded,
+				"the request is costly, and has waited for %s behind other such requests: send fewer at a time",
+				timeout.Round(time.Millisecond))
+		}
+	}
+	if ctx.Err() != nil {
+		t.turns.withdraw(t.caller, granted)
+		return callerGone()
+	}
+	t.since = time.Now()
+	return nil
+}
+
+func callerGone() error {
+	return problem.RetryLater(problem.Overloaded, "the caller went away before the work of its request was done")
+}
+
+// withdraw takes a request out of its line. If it has just got a turn, that is passed on.
+func (t *Turns) withdraw(caller Caller, granted chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	select {
+	case <-granted:
+		t.free++
+		t.grant()
+	default:
+		l := t.lines[caller]
+		t.remove(l, slices.Index(l.waiting, granted))
+	}
+}
+
+// lineOf returns the line of a caller, or a new one at the end of the ring. A request must join it at once. mu is held.
+func (t *Turns) lineOf(caller Caller) *line {
+	l := t.lines[caller]
+	if l == nil {
+		l = &line{caller: caller}
+		t.lines[caller], t.ring = l, append(t.ring, l)
+	}
+	return l
+}
+
+// grant gives the free turns to waiting requests. mu is held.
+func (t *Turns) grant() {
+	for t.free > 0 && len(t.ring) > 0 {
+		t.free--
+		close(t.ring[0].waiting[0])
+		t.remove(t.ring[0], 0)
+	}
+}
+
+// remove takes request i out of a line, and drops the line if it was the last one. mu is held.
+func (t *Turns) remove(l *line, i int) {
+	l.waiting = slices.Delete(l.waiting, i, i+1)
+	if len(l.waiting) == 0 {
+		delete(t.lines, l.caller)
+		t.leaveRing(l)
+	}
+}
+
+func (t *Turns) leaveRing(l *line) {
+	i := slices.Index(t.ring, l)
+	t.ring = slices.Delete(t.ring, i, i+1)
+}

@@ -1,0 +1,89 @@
+package quota
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+)
+
+// turnsFixture runs requests on one turn, and notes the order of their work.
+type turnsFixture struct {
+	*Turns
+	t       *testing.T
+	running sync.WaitGroup
+	order   []string // only the request that has the turn changes it
+}
+
+// start starts a request that works so many times for d. The first letter of its name is its caller.
+func (f *turnsFixture) start(name string, times int, d time.Duration) {
+	f.running.Go(func() {
+		turn, err := f.Take(f.t.Context(), Caller{User, name[:1]}, time.Minute)
+		defer turn.Release()
+		for i := 0; i < times && err == nil; i++ {
+			f.order = append(f.order, name)
+			time.Sleep(d)
+			if i < times-1 {
+				err = turn.Yield(f.t.Context(), time.Minute)
+			}
+		}
+		if err != nil {
+			f.t.Error(err)
+		}
+	})
+	synctest.Wait()
+}
+
+func requireIdleTurns(t *testing.T, turns *Turns, n int) {
+	t.Helper()
+	require.Equal(t, n, turns.free)
+	require.Empty(t, turns.lines)
+	require.Empty(t, turns.ring)
+}
+
+func TestCallersGetTurnsForEqualTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &turnsFixture{Turns: NewTurns(1), t: t}
+		f.start("a1", 3, timeSlice)
+		f.start("a2", 2, timeSlice)
+		for range 4 {
+			f.start("b", 1, timeSlice/2)
+		}
+		f.start("c", 1, timeSlice)
+		f.running.Wait()
+		require.Equal(t, "a1 b b c a1 b b a1 a2 a2", strings.Join(f.order, " "))
+		requireIdleTurns(t, f.Turns, 1)
+	})
+}
+
+func TestTheWaitForATurnEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turns, ann := NewTurns(2), Caller{User, "ann"}
+		ctx, cancel := context.WithCancel(t.Context())
+		first, err := turns.Take(ctx, ann, 0)
+		require.NoError(t, err)
+		second, err := turns.Take(ctx, ann, 0)
+		require.NoError(t, err)
+
+		_, err = turns.Take(ctx, ann, time.Second)
+		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
+		require.ErrorContains(t, err, "has waited for 1s behind other such requests")
+		time.AfterFunc(time.Second, cancel)
+		_, err = turns.Take(ctx, ann, time.Minute)
+		require.ErrorContains(t, err, "the caller went away")
+		require.ErrorContains(t, first.Yield(ctx, time.Minute), "the caller went away")
+
+		first.Release()
+		first.Release()
+		_, err = turns.Take(ctx, ann, time.Minute)
+		require.ErrorContains(t, err, "the caller went away", "also if a turn is free")
+		second.Release()
+		requireIdleTurns(t, turns, 2)
+	})
+}
