@@ -57,12 +57,12 @@ var statusMetrics = []struct {
 	{"state_limit_bytes", "The limit of -max-bytes; absent if there is none.", []string{"map"}},
 	{
 		"remembered_requests",
-		"Sessions and idempotency keys whose answers are kept, so that each request is applied once.",
+		"Sessions and idempotency keys whose answers are kept, so that each request is applied once, and their bytes.",
 		[]string{"map", "kind"},
 	},
 	{
 		"remembered_requests_limit",
-		"The limit of remembered requests. Beyond it new sessions replace the oldest ones, and new keys are refused.",
+		"The limit of remembered requests. Beyond it new sessions replace the oldest ones, or new writes are refused.",
 		[]string{"map", "kind"},
 	},
 }
@@ -169,7 +169,9 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) 
 	s.gauge("remembered_requests", float64(m.Sessions), name, "session")
 	s.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
 	s.gauge("remembered_requests", float64(m.RequestKeys), name, "key")
-	s.gauge("remembered_requests_limit", store.MaxKeys, name, "key")
+	s.gauge("remembered_requests_limit", float64(m.AnswerLimit/store.MinAnswerCost), name, "key")
+	s.gauge("remembered_requests", float64(m.AnswerBytes), name, "bytes")
+	s.gauge("remembered_requests_limit", float64(m.AnswerLimit), name, "bytes")
 	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
 		float64(m.JournalBytes), name)
 }

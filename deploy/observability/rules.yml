@@ -240,7 +240,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The table of request ids of {{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizePercentage }} full ({{ $labels.kind }}).
-          description: When it is full, new sessions replace the oldest ones, and writes with a new Idempotency-Key are refused until one is ten minutes old. Look for a client that opens a session or makes up an Idempotency-Key more often than it needs to.
+          description: When it is full, new sessions replace the oldest ones, and the writes of a client that has used up its share are refused until answers are ten minutes old. Look for a client that opens a session or makes up an Idempotency-Key more often than it needs to.
           runbook: README.md#request-table-nearly-full
       - alert: UnderstudyMaintenanceForgotten
         expr: max by (cluster, node) (understudy_node_maintenance) == 1

@@ -23,6 +23,16 @@ type txnRecord struct {
 	txn     *kv.Txn // resolved: its conditions are already decided
 
 	step *kv.Restore // the step of a restore that txn has, if any; parsed from txn, and not encoded
+	// sender is the [NextRecord.Sender] at the primary, and 0 at other replicas. It is not encoded.
+	sender uint32
+}
+
+// clientOf returns the client whose share the answer for an id counts towards.
+func clientOf(id kv.ID, sender uint32) uint32 {
+	if id.OfSession() {
+		return sender
+	}
+	return id.Client
 }
 
 func appendTxnRecord(b []byte, r *txnRecord) []byte {
@@ -160,7 +170,7 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 	m.finish(&exec)
 	m.position, m.time = pos, max(m.time, record.time)
 	if !record.id.IsZero() {
-		m.ids.add(record.id, newAnswer(record, m, out), m.time)
+		m.ids.add(record.id, clientOf(record.id, record.sender), newAnswer(record, m, out), m.time)
 	}
 	m.ids.expire(pos.Seq, m.time)
 	return out, Applied{

@@ -24,6 +24,9 @@ type Evaluation struct {
 	Recorded bool
 	// Interrupted means that the [Pacer] has stopped the evaluation with Err. Nothing was changed or stored.
 	Interrupted bool
+	// Again means that there was no room for the answer, and that the record only lets expired answers go. The caller
+	// should evaluate the transaction again, instead of answering with Err.
+	Again bool
 	Applied
 }
 
@@ -37,11 +40,13 @@ func (e *Evaluation) Wrote() bool {
 type NextRecord struct {
 	Position protocol.Position // must be the next one
 	Time     int64             // the map's time
+	// Sender is the client of a transaction whose id is of a session, in the form of [kv.ID.Client].
+	Sender uint32
 }
 
 // Execute is [Map.ExecuteMetered] without a pacer.
 func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Evaluation, []byte, error) {
-	return m.ExecuteMetered(new(Meter), t, NextRecord{pos, now}, buf)
+	return m.ExecuteMetered(new(Meter), t, NextRecord{Position: pos, Time: now}, buf)
 }
 
 // ExecuteMetered evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the
@@ -66,9 +71,6 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	if !t.ID.IsZero() {
 		hash = t.Hash()
 		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
-		if err == nil && !found {
-			err = m.ids.checkCapacity(t.ID, next.Time)
-		}
 		if err != nil {
 			return Evaluation{Err: err, Revision: m.revision}, buf, nil
 		}
@@ -76,9 +78,12 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 			first.revision = m.translate(first.revision)
 			return repeatAnswer(t.ID, hash, first), buf, nil
 		}
+		if err := m.ids.checkCapacity(t.ID, clientOf(t.ID, next.Sender), meter); err != nil {
+			return m.refuseID(err, next, meter, buf)
+		}
 	}
 
-	record := txnRecord{id: t.ID, hash: hash, time: next.Time}
+	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
 	err := m.decide(&record, t, meter)
 	if meter.interrupted {
 		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil

@@ -57,8 +57,7 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	m.leases.endRenewals()
 	m.clock.starts = nil // a renewal record may be lost, so each lease counts from the next clock record
 	m.renumber(f)
-	m.forks = append(m.forks[max(0, len(m.forks)+1-maxForks):], f)
-	m.forks = slices.Clip(m.forks) // views share the array, so the next append must copy it
+	m.forks = slices.Concat(m.forks[max(0, len(m.forks)+1-maxForks):], []fork{f}) // views share the old array
 	return nil
 }
 

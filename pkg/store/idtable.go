@@ -17,9 +17,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits of the stored answers. At the limits for answers and keys, new ids are refused until old answers expire. No
-// answer is dropped while its sender may still ask for it, except with its whole session. Otherwise a repeated write
-// could be applied twice.
+// Limits of the stored answers; idbudget.go has the one for their memory. No answer is dropped while its sender may still
+// ask for it, except with its whole session. Otherwise a repeated write could be applied twice.
 const (
 	// AnswerRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
 	// record, and for a session from the session's newest record.
@@ -29,10 +28,6 @@ const (
 	MaxSessions = 10_000
 	// MaxSessionAnswers bounds the stored answers of one session.
 	MaxSessionAnswers = 20_000
-	// MaxKeys bounds the stored answers for keys that clients chose.
-	MaxKeys = 1_000_000
-	// MaxKeysPerClient is how many of MaxKeys one client may use.
-	MaxKeysPerClient = 600_000
 )
 
 // sweepRecords is the number of records between two searches for idle sessions.
@@ -42,8 +37,11 @@ const sweepRecords = 1024
 // sessions, so it must not happen for each new session.
 const evictDivisor = 16
 
-// idLimits has the limits above. Tests use lower ones.
-type idLimits struct{ sessions, answers, keys, keysPerClient int }
+// idLimits has the limits above, and the budget. Tests use lower ones.
+type idLimits struct {
+	sessions, answers int
+	bytes             int64
+}
 
 // expired reports whether an answer or a session is past its retention. Both times are map times.
 func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerRetention) }
@@ -69,7 +67,7 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerReten
 //     table keeps the highest birth of all dropped sessions as its horizon, and refuses an unknown session that was
 //     not born after it. So one number stands for all dropped sessions. The horizon may also refuse a new session. Its
 //     sender then begins another, born at the seq in the error.
-//   - A client's own key has no birth, so it is never dropped early. While the table is full, new keys are refused.
+//   - A client's own key has no birth, so it is never dropped early. While the budget is used up, new ids are refused.
 //
 // The table has no lock. Only the goroutine that owns the [Map] changes it. Each [View] has a copy, made by
 // [idTable.share], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
@@ -81,10 +79,15 @@ type idTable struct {
 	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
 	keys     keyTable
 	bytes    int64 // the size of all answers, at most about MaxTotalAnswerBytes
+	costs    answerCosts
 }
 
 func newIDTable() idTable {
-	return idTable{limits: idLimits{MaxSessions, MaxSessionAnswers, MaxKeys, MaxKeysPerClient}, owner: new(owner)}
+	return idTable{
+		limits: idLimits{MaxSessions, MaxSessionAnswers, DefaultAnswerBytes},
+		owner:  new(owner),
+		costs:  answerCosts{byClient: btree.NewMap[uint32, int64](degree)},
+	}
 }
 
 // share returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
@@ -95,7 +98,7 @@ func (t *idTable) share() idTable {
 	if t.sessions != nil {
 		c.sessions = t.sessions.Copy()
 	}
-	c.keys = t.keys.share()
+	c.keys, c.costs.byClient = t.keys.share(), t.costs.byClient.Copy()
 	return c
 }
 
@@ -158,33 +161,6 @@ func sessionExpired(last protocol.Seq, format string, args ...any) error {
 	return err
 }
 
-// checkCapacity refuses a new id if its answer would exceed a limit. now is the map's time of the record that it
-// would create. Only the primary calls it: other replicas store every answer that a record has.
-func (t *idTable) checkCapacity(id kv.ID, now int64) error {
-	full := ""
-	s := t.session(id.Session)
-	switch {
-	case !id.OfSession():
-		switch oldest := t.keys.oldest(); {
-		case oldest == nil || expired(oldest.time, now): // the new key takes the place of an expired one, of any client
-		case t.keys.len() >= t.limits.keys:
-			full = fmt.Sprintf("%d keys of the last %s are kept", t.limits.keys, AnswerRetention)
-		case t.keys.countOf(id.Client) >= t.limits.keysPerClient:
-			full = fmt.Sprintf("%d keys of this client from the last %s are kept, the most for one client",
-				t.limits.keysPerClient, AnswerRetention)
-		}
-	case s != nil:
-		if s.count >= t.limits.answers && s.countFrom(id.Lowest) >= t.limits.answers {
-			full = fmt.Sprintf("%d answers of the session are kept, from request %d on",
-				t.limits.answers, max(s.lowest, id.Lowest))
-		}
-	}
-	if full == "" {
-		return nil
-	}
-	return problem.RetryLater(problem.Overloaded, "the table of request ids is full: %s", full)
-}
-
 // errDamagedID means that a record has an id that no primary could have accepted.
 var errDamagedID = errors.New("the id of the record is damaged")
 
@@ -201,10 +177,11 @@ func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
 }
 
 // add stores the answer for a new id, which lookup must have neither found nor refused. now is the map's time.
-func (t *idTable) add(id kv.ID, a answer, now int64) {
+func (t *idTable) add(id kv.ID, client uint32, a answer, now int64) {
 	t.bytes += a.size()
+	t.costs.add(client, a.cost())
 	if !id.OfSession() {
-		t.keys.add(&keyAnswer{key: strings.Clone(id.Key), client: id.Client, answer: a, time: now})
+		t.keys.add(&keyAnswer{key: strings.Clone(id.Key), client: client, answer: a, time: now})
 		return
 	}
 	old := t.session(id.Session)
@@ -215,23 +192,42 @@ func (t *idTable) add(id kv.ID, a answer, now int64) {
 		if t.sessionCount() >= t.limits.sessions {
 			t.evictOldest(now)
 		}
-		s = &session{owner: t.owner, birth: id.Birth}
+		s = &session{owner: t.owner, birth: id.Birth, client: client}
+		t.costs.add(client, sessionCost)
 	}
 	if s != old {
 		t.putSession(id.Session, s)
 	}
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
-		t.bytes -= s.dropBelow(s.lowest)
+		for a := range s.answers {
+			if a.serial >= s.lowest {
+				break
+			}
+			t.subtract(a.client, &a.answer)
+		}
+		s.dropBelow(s.lowest)
 	}
 	s.lastUsed = now
-	s.add(serialAnswer{id.Serial, a})
+	s.add(serialAnswer{id.Serial, client, a})
+}
+
+// subtract takes an answer that is dropped out of the sums.
+func (t *idTable) subtract(client uint32, a *answer) {
+	t.bytes -= a.size()
+	t.costs.add(client, -a.cost())
 }
 
 // expire drops expired keys and idle sessions, as part of applying the record with seq. now is that record's map
 // time. It must be called after the record's own answer was added, because that ends the idle time of its session.
 func (t *idTable) expire(seq protocol.Seq, now int64) {
-	t.bytes -= t.keys.expire(now)
+	for range dropsPerRecord {
+		k := t.keys.expire(now)
+		if k == nil {
+			break
+		}
+		t.subtract(k.client, &k.answer)
+	}
 	if seq%sweepRecords == 0 && t.sessionCount() > 0 {
 		t.sweep(now)
 	}
@@ -277,7 +273,10 @@ func (t *idTable) evictOldest(now int64) {
 // dropSession drops a session. It raises the horizon, so that later requests of the session are refused.
 func (t *idTable) dropSession(name string) {
 	s, _ := t.sessions.Delete(name)
-	t.bytes -= s.size()
+	for a := range s.answers {
+		t.subtract(a.client, &a.answer)
+	}
+	t.costs.add(s.client, -sessionCost)
 	t.horizon = max(t.horizon, s.birth)
 }
 
@@ -351,6 +350,7 @@ type owner struct{ _ byte }
 type session struct {
 	owner    *owner
 	birth    protocol.Seq // a seq that was committed before the session began
+	client   uint32       // that has begun the session, or 0; it is not replicated
 	lowest   uint64       // lower serials are refused, and their answers are dropped
 	lastUsed int64        // the map's time of the session's newest record
 	count    int          // the number of answers in all chunks
@@ -369,6 +369,7 @@ const chunkLen = 16
 
 type serialAnswer struct {
 	serial uint64
+	client uint32 // whose write it answers, or 0; it is not replicated
 	answer
 }
 
@@ -436,11 +437,11 @@ func (s *session) add(a serialAnswer) {
 		c.answers = slices.Insert(c.answers, at, a)
 		return
 	}
-	if at == chunkLen {
+	if at == chunkLen && i == len(s.chunks)-1 {
 		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, a))
 		return
 	}
-	// The answer belongs inside a full chunk, so split that.
+	// Split the full chunk. With a new one for this answer, descending serials would each get their own.
 	half := newChunk(s.owner, c.answers[chunkLen/2:]...)
 	c.answers = slices.Clip(c.answers[:chunkLen/2])
 	s.chunks = slices.Insert(s.chunks, i+1, half)
@@ -454,44 +455,38 @@ func newChunk(o *owner, answers ...serialAnswer) *chunk {
 	return &chunk{o, append(make([]serialAnswer, 0, chunkLen), answers...)}
 }
 
-// dropBelow removes the answers below serial lowest, and returns their size. s must come from [session.mutable].
-func (s *session) dropBelow(lowest uint64) (bytes int64) {
+// dropBelow removes the answers below serial lowest. s must come from [session.mutable].
+func (s *session) dropBelow(lowest uint64) {
 	for len(s.chunks) > 0 {
 		c := s.chunks[0]
 		n, _ := c.find(lowest)
 		if n == 0 {
 			break
 		}
-		dropped := sizeOfAnswers(c.answers[:n])
-		bytes += dropped
 		s.count -= n
 		if n == len(c.answers) {
 			s.chunks[0] = nil
 			s.chunks = s.chunks[1:]
 			continue
 		}
+		hasOutcome := slices.ContainsFunc(c.answers[:n], func(a serialAnswer) bool { return a.outcome != plainSuccess })
 		c = s.mutableChunk(0)
 		c.answers = c.answers[n:]
-		if dropped > 0 {
+		if hasOutcome {
 			c.answers = slices.Clone(c.answers) // a subslice would keep the dropped outcomes alive
 		}
 	}
-	return bytes
 }
 
-func sizeOfAnswers(answers []serialAnswer) (bytes int64) {
-	for i := range answers {
-		bytes += answers[i].size()
-	}
-	return bytes
-}
-
-// size returns the bytes that the session's answers count towards [MaxTotalAnswerBytes].
-func (s *session) size() (bytes int64) {
+// answers iterates over the answers in the order of their serials. They must not be changed.
+func (s *session) answers(yield func(*serialAnswer) bool) {
 	for _, c := range s.chunks {
-		bytes += sizeOfAnswers(c.answers)
+		for i := range c.answers {
+			if !yield(&c.answers[i]) {
+				return
+			}
+		}
 	}
-	return bytes
 }
 
 // countFrom returns how many answers remain if those below lowest are dropped.
@@ -530,8 +525,6 @@ type keyTable struct {
 	// bySeq has the answers by the seq of their records, which is also the order of
 	// their age.
 	bySeq *btree.Map[uint64, *keyAnswer]
-	// counts has the number of keys of each client. Keys of the unknown client 0 are not counted.
-	counts *btree.Map[uint32, int]
 }
 
 // share returns a copy that can be changed independently.
@@ -539,7 +532,7 @@ func (t *keyTable) share() keyTable {
 	if t.byHash == nil {
 		return keyTable{}
 	}
-	return keyTable{t.byHash.Copy(), t.bySeq.Copy(), t.counts.Copy()}
+	return keyTable{t.byHash.Copy(), t.bySeq.Copy()}
 }
 
 func (t *keyTable) get(key string) *keyAnswer {
@@ -567,7 +560,6 @@ func (t *keyTable) add(k *keyAnswer) {
 	if t.byHash == nil {
 		t.byHash = btree.NewMap[uint32, *keyAnswer](degree)
 		t.bySeq = btree.NewMap[uint64, *keyAnswer](degree)
-		t.counts = btree.NewMap[uint32, int](degree)
 	}
 	if same, collides := t.byHash.Set(hashOf(k.key), k); collides {
 		linked := *k
@@ -576,26 +568,6 @@ func (t *keyTable) add(k *keyAnswer) {
 		t.byHash.Set(hashOf(k.key), k)
 	}
 	t.bySeq.Set(uint64(k.answer.seq), k)
-	t.addCount(k.client, 1)
-}
-
-// countOf returns how many keys of a client are stored. It returns 0 for the unknown client.
-func (t *keyTable) countOf(client uint32) int {
-	if t.counts == nil {
-		return 0
-	}
-	n, _ := t.counts.Get(client)
-	return n
-}
-
-func (t *keyTable) addCount(client uint32, delta int) {
-	switch n := t.countOf(client) + delta; {
-	case client == 0:
-	case n == 0:
-		t.counts.Delete(client)
-	default:
-		t.counts.Set(client, n)
-	}
 }
 
 // oldest returns the oldest answer, or nil.
@@ -620,19 +592,15 @@ func (t *keyTable) newest() *keyAnswer {
 // after a long pause could have to drop a million of them.
 const dropsPerRecord = 16
 
-// expire drops up to dropsPerRecord expired keys, the oldest first. It returns the size of their answers.
-func (t *keyTable) expire(now int64) (bytes int64) {
-	for range dropsPerRecord {
-		k := t.oldest()
-		if k == nil || !expired(k.time, now) {
-			break
-		}
-		bytes += k.answer.size()
-		t.drop(k.key)
-		t.bySeq.Delete(uint64(k.answer.seq))
-		t.addCount(k.client, -1)
+// expire drops the oldest key if it has expired, and returns it. Otherwise it returns nil.
+func (t *keyTable) expire(now int64) *keyAnswer {
+	k := t.oldest()
+	if k == nil || !expired(k.time, now) {
+		return nil
 	}
-	return bytes
+	t.drop(k.key)
+	t.bySeq.Delete(uint64(k.answer.seq))
+	return k
 }
 
 // drop removes a key from the list of its hash. It copies the list, which other tables

@@ -205,41 +205,6 @@ func TestFullTables(t *testing.T) {
 	}
 }
 
-// One client leaves room for the keys of others. It gets the answers to its own for as long as all do.
-func TestKeysOfOneClientAreBounded(t *testing.T) {
-	m := NewMap()
-	require.Equal(t, idLimits{10_000, 20_000, 1_000_000, 600_000}, m.ids.limits)
-	m.ids.limits.keys, m.ids.limits.keysPerClient = 10, 6
-	now := int64(1)
-	send := func(key, client string) Evaluation {
-		v, _, err := m.Execute(named(kv.ID{Key: key}.ChosenBy(client), do(put(key, "v"))), at(1, m.position.Seq+1), now, nil)
-		require.NoError(t, err)
-		return v
-	}
-	for i := range 6 {
-		require.NoError(t, send(fmt.Sprint("a", i), "ann").Err)
-	}
-	v := send("a6", "ann")
-	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "6 keys of this client from the last 10m0s are kept, the most for one client")
-	require.True(t, send("a5", "ann").Repeated)
-	m = m.View().Map(0) // as after a restart
-	m.ids.limits.keys, m.ids.limits.keysPerClient = 10, 6
-	require.Error(t, send("a6", "ann").Err)
-	for i := range 4 {
-		require.NoError(t, send(fmt.Sprint("b", i), "bob").Err)
-	}
-	require.ErrorContains(t, send("b4", "bob").Err, "10 keys of the last 10m0s are kept")
-	require.ErrorContains(t, send("c", "").Err, "10 keys of the last 10m0s are kept")
-
-	now += int64(AnswerRetention) + 1
-	require.NoError(t, send("a6", "ann").Err)
-	_, keys := m.RequestIDCounts()
-	require.Equal(t, 1, keys)
-	_, found := m.get("c")
-	require.False(t, found)
-}
-
 // The writer returns to an earlier view after a full disk. The keys of the dropped batch must not count there.
 func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
 	send := func(m *Map, key string) {
@@ -252,8 +217,8 @@ func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
 	view, ann := m.View(), m.ids.keys.oldest().client
 	next := view.Map(0)
 	send(next, "dropped")
-	require.Equal(t, 2, next.ids.keys.countOf(ann))
-	require.Equal(t, 1, view.ids.keys.countOf(ann))
+	require.EqualValues(t, 2*MinAnswerCost, next.ids.costs.of(ann))
+	require.EqualValues(t, MinAnswerCost, view.ids.costs.of(ann))
 }
 
 // colliding returns two keys of the same hash.
@@ -339,27 +304,40 @@ func (m *idModel) forgotten(id kv.ID, last protocol.Seq) bool {
 	return id.Birth <= m.horizon || id.Birth > last
 }
 
-func (m *idModel) full(id kv.ID, now int64, l idLimits) bool {
-	s := m.sessions[id.Session]
-	switch {
-	case !id.OfSession():
-		own := 0
-		for _, k := range m.keys {
-			if k.client == id.Client && id.Client != 0 {
-				own++
+func (m *idModel) full(id kv.ID, l idLimits) bool {
+	unconfirmed, isGap := 0, false
+	costs, room := map[uint32]int64{}, l.bytes
+	for name, s := range m.sessions {
+		costs[0] += sessionCost
+		for serial, a := range s.answers {
+			if name == id.Session && serial < id.Lowest {
+				continue
+			}
+			costs[0] += a.cost()
+			if name == id.Session {
+				unconfirmed++
+				isGap = id.Serial == id.Lowest
 			}
 		}
-		return len(m.keys) > 0 && !expired(m.keys[0].time, now) && (len(m.keys) >= l.keys || own >= l.keysPerClient)
-	case s != nil:
-		n := 0
-		for serial := range s.answers {
-			if serial >= id.Lowest {
-				n++
-			}
-		}
-		return n >= l.answers
 	}
-	return false
+	for _, k := range m.keys {
+		costs[k.client] += k.answer.cost()
+	}
+	for client, n := range costs {
+		if client != id.Client {
+			room -= n
+		}
+	}
+	return unconfirmed >= l.answers || costs[id.Client] >= room*4/5 || (!isGap && costs[id.Client] >= room*3/5)
+}
+
+func (m *idModel) hasExpired(now int64) bool {
+	for _, s := range m.sessions {
+		if expired(s.used, now) {
+			return true
+		}
+	}
+	return len(m.keys) > 0 && expired(m.keys[0].time, now)
 }
 
 func (m *idModel) add(id kv.ID, a answer, now int64, l idLimits) {
@@ -466,7 +444,10 @@ func TestRequestIDsAgainstAModel(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := &idFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
-				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60, 35}, busy: seed%3 == 0,
+				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
+			}
+			if w.busy {
+				w.limits.bytes = DefaultAnswerBytes
 			}
 			w.m.ids.limits = w.limits
 			err := w.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
@@ -600,7 +581,13 @@ func (f *idFixture) send(txn *kv.Txn) {
 		require.Equal(f.t, Evaluation{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
 		require.Equal(f.t, first.refused, refusalOf(v.Err))
 		return
-	case f.model.full(id, f.now, f.limits):
+	case f.model.full(id, f.limits):
+		require.Equal(f.t, f.model.hasExpired(f.now), v.Again)
+		if v.Again {
+			require.True(f.t, v.Recorded)
+			f.model.expire(last+1, f.m.time)
+			v.Recorded = false
+		}
 		f.refused(v, problem.Overloaded)
 		return
 	}

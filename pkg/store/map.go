@@ -11,6 +11,7 @@
 //   - apply.go: how every replica applies a record
 //   - meter.go: the cost of a request, and its bound
 //   - idtable.go: the stored answers, which make a repeated transaction apply only once
+//   - idbudget.go: the bound on their memory, and the share of each client
 //   - history.go and watch.go: earlier revisions, compactions and watches
 //   - fork.go: the jump of the revision after a forced takeover
 //   - lease.go, profile.go and stage.go: leases, read-only keys and restores
@@ -107,7 +108,7 @@ func (s *state) MapTime() int64 { return s.time }
 func (s *state) Profile() *Profile { return s.profile }
 
 // RequestIDCounts returns the number of sessions and of clients' keys for which answers are
-// stored. The limits are [MaxSessions] and [MaxKeys].
+// stored.
 func (s *state) RequestIDCounts() (sessions, keys int) {
 	return s.ids.sessionCount(), s.ids.keys.len()
 }

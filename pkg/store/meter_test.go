@@ -124,7 +124,7 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 		txn = named(kv.ID{Key: "mine"}, txn)
 		whole := before.Map(0)
 		want := execute(t, whole, txn)
-		next := NextRecord{whole.position, whole.time}
+		next := NextRecord{Position: whole.position, Time: whole.time}
 		for paces, stopped := 0, true; stopped; paces++ {
 			m, meter := before.Map(0), NewMeter(5000, &stopper{paces})
 			got, record, err := m.ExecuteMetered(&meter, txn, next, nil)

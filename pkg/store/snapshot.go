@@ -530,13 +530,15 @@ func (d *decoder) session(text string) error {
 		name = strings.Clone(name) // it shares the memory of the block
 		d.prevKey = name
 		d.m.ids.sessions.Load(name, s)
+		d.m.ids.costs.add(0, sessionCost)
 	}
 	for in.More() {
-		a := serialAnswer{in.Number(), d.answer(in)}
+		a := serialAnswer{serial: in.Number(), answer: d.answer(in)}
 		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.newest())) {
 			return fmt.Errorf("%w: answer %d of session %x is out of order", errDamaged, a.serial, name)
 		}
 		s.add(a)
+		d.m.ids.costs.add(0, a.cost())
 	}
 	return in.End()
 }
@@ -559,6 +561,7 @@ func (d *decoder) keys(text string) error {
 				errDamaged, k.answer.seq)
 		}
 		t.add(k)
+		d.m.ids.costs.add(k.client, k.answer.cost())
 	}
 	return in.End()
 }

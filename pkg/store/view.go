@@ -69,11 +69,11 @@ func (v *View) Map(limit int64) *Map {
 	s.ids.sessions = copyOf(s.ids.sessions)
 	s.ids.keys.byHash = copyOf(s.ids.keys.byHash)
 	s.ids.keys.bySeq = copyOf(s.ids.keys.bySeq)
-	s.ids.keys.counts = copyOf(s.ids.keys.counts)
+	s.ids.costs.byClient = copyOf(s.ids.costs.byClient)
 	s.history.runs = copyOf(s.history.runs)
 	s.history.deletions = s.history.deletions.copyWith(copyOfEntries)
 	s.history.tail = slices.Clip(s.history.tail)
-	s.clock.starts = slices.Clip(s.clock.starts)
+	s.clock.starts, s.forks = slices.Clip(s.clock.starts), slices.Clip(s.forks)
 	return &Map{state: s, maxBytes: limit}
 }
 

@@ -214,11 +214,12 @@ type Measures struct {
 	Connected bool          // this standby has a stream from its primary
 	Heard     time.Duration // the age of the primary's last frame; -1 if there was none
 
-	Watchers               int
-	Keys                   int
-	StateBytes, StateLimit int64 // as -max-bytes counts them; a limit of 0 means none
-	Sessions, RequestKeys  int   // the sessions and idempotency keys whose answers are stored
-	JournalBytes           int64 // the growth of the journal since the snapshot that was loaded at the start
+	Watchers                 int
+	Keys                     int
+	StateBytes, StateLimit   int64 // as -max-bytes counts them; a limit of 0 means none
+	Sessions, RequestKeys    int   // the sessions and idempotency keys whose answers are stored
+	AnswerBytes, AnswerLimit int64 // what those answers count towards their budget, and the budget
+	JournalBytes             int64 // the growth of the journal since the snapshot that was loaded at the start
 }
 
 // Lag is how far a standby is behind, as its primary sees it.
@@ -240,6 +241,7 @@ func (r *Replica) Measures() Measures {
 		JournalBytes: r.records.writtenBytes.Load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
+	m.AnswerBytes, m.AnswerLimit = view.AnswerBytes(), r.opts.AnswerBytes
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)

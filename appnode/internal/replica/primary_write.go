@@ -77,7 +77,8 @@ type write struct {
 
 	ctx    context.Context // of the caller; nil for a write that must not be dropped
 	caller quota.Caller
-	steps  int64 // the work of its evaluation
+	sender uint32 // see [store.NextRecord]
+	steps  int64  // the work of its evaluation
 	// evaluated receives how long the evaluation took. It has capacity 1, and is nil unless the write has the turn.
 	evaluated chan time.Duration
 }
@@ -127,6 +128,7 @@ func journalSize(writes []*write) (n int) {
 func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	w := newWrite(t)
 	w.ctx, w.caller = ctx, access.CallerOf(ctx)
+	w.sender = senderOf(ctx, w)
 	if err := p.enqueue(w); err != nil {
 		return nil, err
 	}
@@ -136,6 +138,22 @@ func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return p.writeWithTurn(ctx, &again)
 	}
 	return res.txn, res.err
+}
+
+// senderOf returns the client whose share the stored answer of a write counts towards, if its id is of a session.
+//
+// The clients of root behind one process cannot be told apart here. If one of them could fill their share with
+// idempotency keys, all their writes would be refused. So the ids that processes make, which confirm earlier answers,
+// have a share of their own.
+func senderOf(ctx context.Context, w *write) uint32 {
+	if !w.txn.ID.OfSession() {
+		return 0
+	}
+	client := access.ClientOf(ctx)
+	if w.caller.Kind != quota.User && w.txn.ID.Lowest > 0 {
+		client = "the processes of root"
+	}
+	return kv.ID{Key: "any"}.ChosenBy(client).Client
 }
 
 // enqueue adds a write to the queue and wakes the writer, or returns why the write is refused.
@@ -362,9 +380,11 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	b.chunk.first = pos.Seq + 1
 	e.newest.LimitDeletionBytes(e.published.memory.deletionsLimit())
 	e.newest.LimitRoom(e.published.memory.room())
+	e.newest.LimitAnswerBytes(e.opts.AnswerBytes)
 	var payload []byte
 	now, steps := e.mapClock.now(), int64(0)
-	for i, w := range writes {
+	for i := 0; i < len(writes); i++ {
+		w := writes[i]
 		if len(buf) > journal.MarkSize+maxBatchBytes || (steps >= batchSteps && w.ctx != nil) {
 			rest = writes[i:]
 			break
@@ -387,12 +407,13 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		}
 		var v store.Evaluation
 		var err error
-		v, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now}, payload[:0])
+		before := w.steps
+		v, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now, Sender: w.sender}, payload[:0])
 		if err != nil {
 			return nil, nil, fmt.Errorf("carry out an accepted transaction: %w", err)
 		}
 		if !w.internal { // Otherwise the end of many leases would leave no batch to the clients.
-			steps += w.steps
+			steps += w.steps - before
 		}
 		if v.Interrupted { // Its answer shows nothing of the state, so it need not wait for a commit.
 			b.stopped = append(b.stopped, evaluatedWrite{request: w, err: v.Err})
@@ -407,6 +428,10 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 			buf = journal.AppendRecord(buf, &journal.Record{
 				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
 			})
+		}
+		if v.Again {
+			i--
+			continue
 		}
 		e.trackLeases(&v.Applied, next.Seq)
 		b.granted = append(b.granted, v.Granted...)

@@ -51,6 +51,7 @@ package replica
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -114,6 +115,9 @@ type Options struct {
 	Follower bool
 	// MaxBytes limits the size of the map. Zero means no limit.
 	MaxBytes int64
+	// AnswerBytes is the budget for the stored answers of the map. Zero means [store.DefaultAnswerBytes]. Only a primary
+	// applies it, so it must suit the smallest replica. See [store.Map.LimitAnswerBytes].
+	AnswerBytes int64
 	// SnapshotBytes is how much the journal grows at least between two snapshots. If the last snapshot is larger, its
 	// size applies.
 	SnapshotBytes int64
@@ -160,6 +164,7 @@ func New(opts Options) (*Replica, error) {
 			Total: quota.LargeMemory, History: quota.SharesOf(quota.LargeMemory).History,
 		})
 	}
+	o.AnswerBytes = cmp.Or(o.AnswerBytes, store.DefaultAnswerBytes)
 	core, settings := newCore(o), newSettings()
 	state := core.lock() // No other goroutine can wait for the lock yet.
 	defer state.unlock()

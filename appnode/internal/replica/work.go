@@ -135,14 +135,17 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (sto
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
 	}
+	var began time.Time
 	if w.hasTurn() {
-		began := time.Now()
-		defer func() { w.evaluated <- time.Since(began) }()
+		began = time.Now()
 	}
 	work := &e.work
 	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
 	v, buf, err := e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
-	w.steps, work.write = work.meter.Steps(), nil
+	w.steps, work.write = w.steps+work.meter.Steps(), nil
+	if w.hasTurn() && !v.Again {
+		w.evaluated <- time.Since(began)
+	}
 	return v, buf, err
 }
 

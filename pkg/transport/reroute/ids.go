@@ -2,6 +2,7 @@ package reroute
 
 import (
 	"crypto/rand"
+	"maps"
 	"sync"
 	"time"
 
@@ -32,24 +33,28 @@ const staleAfter = time.Minute
 // The source learns positions from the answers to writes. Without a recent one, it gives a session the birth 0. Every
 // map refuses that, and names its position in the refusal. The write then moves to a session with a valid birth.
 //
+// Each user has its own sessions. One unanswered write keeps all later answers of its session in the map, where they
+// count towards the share of their user. In a common session, one user could fill the shares of the others.
+//
 // The methods of a source and of its tickets may be called concurrently.
 type idSource struct {
-	mu         sync.Mutex   // guards the fields below, and all sessions and tickets
-	position   protocol.Seq // from the last answer; the birth of the next session
-	positionAt time.Time    // when position was learned
-	current    *session     // of the next ticket; nil if that begins a new session
+	mu         sync.Mutex          // guards the fields below, and all sessions and tickets
+	position   protocol.Seq        // from the last answer; the birth of the next session
+	positionAt time.Time           // when position was learned
+	current    map[string]*session // of the next ticket of each user; missing if that begins a new session
 }
 
 // session is a series of serial numbers. Its tickets keep it alive after the source has moved on to another one.
 type session struct {
 	id       kv.SessionID
+	user     string
 	birth    protocol.Seq
 	lastUsed time.Time // when the session began, or the write that succeeded last
 	lowest   uint64    // the lowest unanswered serial, or the next serial if all are answered
 	answered []bool    // answered[i] is for the serial lowest+i
 }
 
-func newIDSource() *idSource { return &idSource{} }
+func newIDSource() *idSource { return &idSource{current: map[string]*session{}} }
 
 // notePosition records a committed position as the birth of later sessions. It also accepts one that is lower than the
 // last. Positions go back when acknowledged writes were lost, and the map refuses a birth beyond its own position.
@@ -59,23 +64,26 @@ func (s *idSource) notePosition(seq protocol.Seq) {
 	s.position, s.positionAt = seq, time.Now()
 }
 
-// newTicket returns the ticket for a new write.
-func (s *idSource) newTicket() *ticket {
+// newTicket returns the ticket for a new write of a user, whose name may be empty.
+func (s *idSource) newTicket(user string) *ticket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.newTicketLocked()
+	return s.newTicketLocked(user)
 }
 
-func (s *idSource) newTicketLocked() *ticket {
+func (s *idSource) newTicketLocked(user string) *ticket {
 	now := time.Now()
 	if now.Sub(s.positionAt) > staleAfter {
 		s.position = 0
 	}
-	if s.current == nil || now.Sub(s.current.lastUsed) > staleAfter || len(s.current.answered) >= maxSpan {
-		s.current = &session{birth: s.position, lastUsed: now, lowest: 1}
-		_, _ = rand.Read(s.current.id[:]) // It never returns an error: without randomness it ends the process.
+	isStale := func(_ string, old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
+	current := s.current[user]
+	if current == nil || isStale(user, current) || len(current.answered) >= maxSpan {
+		maps.DeleteFunc(s.current, isStale) // Users can be removed.
+		current = &session{user: user, birth: s.position, lastUsed: now, lowest: 1}
+		_, _ = rand.Read(current.id[:]) // It never returns an error: without randomness it ends the process.
+		s.current[user] = current
 	}
-	current := s.current
 	serial := current.lowest + uint64(len(current.answered))
 	current.answered = append(current.answered, false)
 	return &ticket{source: s, session: current, serial: serial}
@@ -141,7 +149,7 @@ func (t *ticket) reissue() *ticket {
 	defer t.source.mu.Unlock()
 	t.retireSession()
 	t.markAnswered()
-	return t.source.newTicketLocked()
+	return t.source.newTicketLocked(t.session.user)
 }
 
 // markAnswered ends the ticket, and advances the session's lowest unanswered serial. The source's mutex must be held.
@@ -162,7 +170,7 @@ func (t *ticket) markAnswered() {
 
 // retireSession keeps later tickets out of this ticket's session. The source's mutex must be held.
 func (t *ticket) retireSession() {
-	if t.source.current == t.session {
-		t.source.current = nil
+	if t.source.current[t.session.user] == t.session {
+		delete(t.source.current, t.session.user)
 	}
 }

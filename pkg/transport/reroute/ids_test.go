@@ -42,7 +42,7 @@ func TestIDsAgainstAModel(t *testing.T) {
 		for range 500 {
 			switch n := rng.IntN(20); {
 			case n < 8:
-				take(s.newTicket())
+				take(s.newTicket(""))
 			case n == 8:
 				s.notePosition(protocol.Seq(rng.IntN(1000)))
 			case len(open) > 0:
@@ -80,10 +80,10 @@ func least(serials map[uint64]bool) uint64 {
 func TestBirths(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
-		first := s.newTicket()
+		first := s.newTicket("")
 		require.Zero(t, first.id().Birth, "nothing was seen yet")
 		s.notePosition(100)
-		second := s.newTicket()
+		second := s.newTicket("")
 		require.Zero(t, second.id().Birth, "the birth of a session does not change")
 		third := second.reissue()
 		require.Equal(t, protocol.Seq(100), third.id().Birth)
@@ -93,13 +93,13 @@ func TestBirths(t *testing.T) {
 		require.Equal(t, protocol.Seq(40), third.reissue().id().Birth, "positions may go back")
 
 		time.Sleep(staleAfter)
-		last := s.newTicket().id()
+		last := s.newTicket("").id()
 		require.Equal(t, protocol.Seq(40), last.Birth)
 		time.Sleep(time.Nanosecond)
-		old := s.newTicket().id()
+		old := s.newTicket("").id()
 		require.Zero(t, old.Birth, "a position that is old is not used")
 		require.NotEqual(t, last.Session, old.Session)
-		require.Equal(t, old.Session, s.newTicket().id().Session)
+		require.Equal(t, old.Session, s.newTicket("").id().Session)
 	})
 }
 
@@ -108,16 +108,16 @@ func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
 		s.notePosition(1)
-		first := s.newTicket()
+		first := s.newTicket("")
 		time.Sleep(staleAfter)
 		first.finishApplied(2, time.Now())
 		time.Sleep(staleAfter)
 		s.notePosition(3)
-		second := s.newTicket()
+		second := s.newTicket("")
 		require.Equal(t, first.session, second.session)
 		second.finish() // it was refused, so the map does not know of it
 		time.Sleep(time.Nanosecond)
-		third := s.newTicket().id()
+		third := s.newTicket("").id()
 		require.NotEqual(t, first.session.id, third.Session)
 		require.Equal(t, protocol.Seq(3), third.Birth)
 	})
@@ -126,10 +126,10 @@ func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
 // One request that stays unanswered must not fill the memory of its session.
 func TestSpanIsBounded(t *testing.T) {
 	s := newIDSource()
-	stuck := s.newTicket()
+	stuck := s.newTicket("")
 	sessions := map[kv.SessionID]int{}
 	for range 2 * maxSpan {
-		tk := s.newTicket()
+		tk := s.newTicket("")
 		sessions[tk.id().Session]++
 		tk.finish()
 	}
@@ -146,7 +146,7 @@ func TestIDsFromManyGoroutines(t *testing.T) {
 	for worker := range 16 {
 		all.Go(func() {
 			for i := range 200 {
-				tk := s.newTicket()
+				tk := s.newTicket("")
 				id := tk.id()
 				if id.Lowest == 0 || id.Lowest > id.Serial {
 					t.Errorf("%+v", id)
@@ -175,8 +175,19 @@ func BenchmarkTicket(b *testing.B) {
 	s.notePosition(1)
 	b.ReportAllocs()
 	for b.Loop() {
-		tk := s.newTicket()
+		tk := s.newTicket("")
 		_ = tk.id()
 		tk.finish()
 	}
+}
+
+func TestAnUnansweredWriteKeepsNoAnswersOfOtherUsers(t *testing.T) {
+	s := newIDSource()
+	stuck := s.newTicket("ann")
+	s.newTicket("ben").finish()
+	next := s.newTicket("ben").id()
+	require.NotEqual(t, stuck.id().Session, next.Session)
+	require.Equal(t, next.Serial, next.Lowest)
+	stuck.abandon()
+	require.Equal(t, next.Session, s.newTicket("ben").id().Session)
 }

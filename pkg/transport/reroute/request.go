@@ -9,6 +9,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"
 )
 
@@ -91,7 +92,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	// A caller has the id of a session only from an outcome_unknown, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.OfSession()
 	if r.isWrite && t.ID.IsZero() {
-		r.ticket = c.ids.newTicket()
+		r.ticket = c.ids.newTicket(access.UserOf(ctx))
 	}
 	err := r.run(ctx)
 	if err == nil {

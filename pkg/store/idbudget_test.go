@@ -1,0 +1,168 @@
+package store
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// budgetFixture is a primary with room for 100 small answers, and a standby with room for none.
+type budgetFixture struct {
+	*testing.T
+	m, standby *Map
+	now        int64
+	txn        *kv.Txn
+}
+
+const testBudget = 100 * MinAnswerCost
+
+func newBudgetFixture(t *testing.T) *budgetFixture {
+	f := &budgetFixture{T: t, m: NewMap(), standby: NewMap(), now: 1, txn: do(put("a", ""))}
+	f.m.LimitAnswerBytes(testBudget)
+	f.standby.LimitAnswerBytes(1)
+	f.send(0, kv.ID{})
+	return f
+}
+
+// send does what the writer of a primary does.
+func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
+	if id.Key != "" {
+		id.Client = client
+	}
+	for {
+		next := NextRecord{at(1, f.m.position.Seq+1), f.now, client}
+		v, payload, err := f.m.ExecuteMetered(new(Meter), named(id, f.txn), next, nil)
+		require.NoError(f, err)
+		if v.Recorded {
+			require.NoError(f, f.standby.ApplyTxn(next.Position, payload))
+		}
+		if !v.Again {
+			return v
+		}
+	}
+}
+
+// fill sends ids until one is refused, and returns how many were accepted.
+func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
+	for n := range 1000 {
+		if v := f.send(client, id(n)); v.Err != nil {
+			require.Equal(f, problem.Overloaded, problem.CodeOf(v.Err))
+			require.ErrorContains(f, v.Err, "the answers to this client's writes of the last 10m0s take")
+			return n
+		}
+	}
+	require.FailNow(f, "no id is refused")
+	return 0
+}
+
+func ownKeys(prefix string) func(int) kv.ID {
+	return func(n int) kv.ID { return kv.ID{Key: fmt.Sprint(prefix, n)} }
+}
+
+func unconfirmed(n int) kv.ID { return serial(uint64(n+1), 0) }
+
+func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
+	sessions := func(n int) kv.ID { return kv.ID{Session: kv.SessionID{1, byte(n)}, Birth: 1, Serial: 1} }
+	for want, id := range map[int]func(int) kv.ID{60: ownKeys("a"), 56: unconfirmed, 12: sessions} {
+		f := newBudgetFixture(t)
+		require.Equal(t, want, f.fill(1, id))
+		require.Zero(t, f.fill(1, ownKeys("other")))
+		require.True(t, f.send(1, id(0)).Repeated)
+		require.Equal(t, 24, f.fill(2, ownKeys("b")), "three fifths of the rest")
+		require.Equal(t, 10, f.fill(0, ownKeys("c")), "the unknown client has no more")
+		requireSame(t, f.m.View(), f.standby.View())
+		require.Equal(t, f.m.AnswerBytes(), f.standby.AnswerBytes())
+		require.Equal(t, f.m.AnswerBytes(), decoded(t, f.m).AnswerBytes())
+
+		next := &budgetFixture{T: t, m: f.standby.View().Map(0), standby: decoded(t, f.m), now: f.now, txn: f.txn}
+		require.True(t, next.send(1, id(want-1)).Repeated, "also at a new primary that is above its budget")
+
+		f.now += int64(AnswerRetention) + 1
+		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired answers make room, although all writes were refused")
+		require.EqualValues(t, 60*MinAnswerCost, f.m.AnswerBytes())
+		requireSame(t, f.m.View(), f.standby.View())
+	}
+}
+
+func TestAnExpiredKeyOfAnotherClientRaisesNoShare(t *testing.T) {
+	f := newBudgetFixture(t)
+	for n := range 30 {
+		f.now++
+		require.NoError(t, f.send(2, ownKeys("b")(n)).Err)
+	}
+	f.now = int64(AnswerRetention)
+	held := f.fill(1, ownKeys("a"))
+	for n := range 40 {
+		f.now++
+		held += f.fill(1, ownKeys(fmt.Sprint(n, "-")))
+	}
+	require.Equal(t, 60, held)
+}
+
+func TestASessionAtItsShareCanConfirmItsAnswers(t *testing.T) {
+	f := newBudgetFixture(t)
+	f.txn = do(put("a", strings.Repeat("v", 100)), get("a"))
+	n := uint64(f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
+	require.Less(t, n, uint64(20), "results count")
+	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
+	require.Error(t, f.send(1, serial(n+2, 2)).Err)
+	require.NoError(t, f.send(1, serial(n+2, n+2)).Err)
+	require.Less(t, f.m.AnswerBytes(), int64(testBudget/10))
+}
+
+func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
+	s := &session{owner: new(owner)}
+	for n := range uint64(chunkLen) {
+		s.add(serialAnswer{serial: n + 1})
+	}
+	for n := range uint64(400) {
+		s.add(serialAnswer{serial: 1000 - n})
+	}
+	require.LessOrEqual(t, len(s.chunks), 2*s.count/chunkLen+1)
+}
+
+// This finds a tree or a list that is added to the state, and is forgotten where the state is copied.
+func TestAMapCanWriteToNothingOfAView(t *testing.T) {
+	m := full(t)
+	m.forks = make([]fork, 1, 2)
+	view := m.View()
+	trees := 0
+	var compare func(path string, ofView, ofMap reflect.Value, mayAppend bool)
+	compare = func(path string, ofView, ofMap reflect.Value, mayAppend bool) {
+		switch kind := ofView.Kind(); {
+		case kind == reflect.Struct:
+			for i := range ofView.NumField() {
+				compare(path+"."+ofView.Type().Field(i).Name, ofView.Field(i), ofMap.Field(i), mayAppend)
+			}
+		case kind == reflect.Slice && !mayAppend:
+			require.Equal(t, ofMap.Len(), ofMap.Cap(), path)
+		case kind == reflect.Map:
+			require.Fail(t, "a Go map cannot be shared", path)
+		case kind == reflect.Pointer && strings.HasSuffix(ofView.Type().Elem().PkgPath(), "btree") && !ofView.IsNil():
+			require.NotEqual(t, ofView.Pointer(), ofMap.Pointer(), path)
+			trees++
+		}
+	}
+	compare("the map", reflect.ValueOf(view.state), reflect.ValueOf(m.state), true)
+	compare("a map from the view", reflect.ValueOf(view.state), reflect.ValueOf(view.Map(0).state), false)
+	require.GreaterOrEqual(t, trees, 8)
+}
+
+// A list of forks from a snapshot has spare capacity.
+func TestTwoMapsFromOneViewKeepTheirForksApart(t *testing.T) {
+	m := NewMap()
+	m.forks = make([]fork, 0, 1)
+	base := m.View()
+	first, second := base.Map(0), base.Map(0)
+	require.NoError(t, first.ApplyEpochStart(at(1, 1), AppendFork(nil, 1)))
+	view := first.View()
+	before := encode(t, view)
+	require.NoError(t, second.ApplyEpochStart(at(5, 1), AppendFork(nil, 1)))
+	require.Equal(t, before, encode(t, view))
+}
