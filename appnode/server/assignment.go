@@ -116,7 +116,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	}
 	if old := *n.stamp.Load(); a.Stamps.StampToStore(old) != old {
 		n.stamp.Store(new(a.Stamps.StampToStore(old)))
-		n.monitors.changed.Ring() // sendHeartbeats saves the stamp to disk
+		n.diskProbe.WriteNow() // its write saves the stamp
 	}
 	if uint32(a.Level) > n.usedLevel.Load() {
 		n.usedLevel.Store(uint32(a.Level))
@@ -126,6 +126,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.port.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
 	if previous == nil || previous.Event != a.Event {
+		n.diskProbe.WriteSoon() // This node may have a new role. A write at once would delay that of the new epoch.
 		for _, r := range n.copies.Replicas() {
 			passClusterState(r, a)
 		}
@@ -304,16 +305,15 @@ func (c *registryCache) unknownMapError() error {
 //
 //   - The monitors' addresses, because those of the flag -monitors may be out of date.
 //   - The users, for logins, and to refill a registry that was rebuilt.
-//   - The stamp, which shows whether the monitors run on an old copy of the registry.
 //   - The feature level, which a rebuilt registry gets again.
 //
-// The fields say what is on disk, so that only changes are written. It is not safe for concurrent use.
+// The probe of the disk stores the stamp. The fields say what is on disk, so that only changes are written. It is not
+// safe for concurrent use.
 type registryFiles struct {
 	dir          *datadir.Dir
 	log          zerolog.Logger
 	monitors     []string
 	usersVersion protocol.Version
-	stamp        protocol.Stamp
 	level        protocol.Level
 }
 
@@ -331,11 +331,6 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 		log.Warn().Err(err).Msg("cannot read the stored users: logins are refused here until a monitor answers")
 	}
 	f.usersVersion = users.Version
-	f.stamp, err = dir.Stamp()
-	if err != nil {
-		log.Warn().Err(err).
-			Msg("cannot read the stored stamp of the registry: this node cannot show whether the monitors have an old copy")
-	}
 	f.level, err = dir.Level()
 	if err != nil {
 		log.Warn().Err(err).Msg("cannot read the stored feature level: a rebuilt registry does not get it from this node")
@@ -344,7 +339,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 }
 
 // save writes the values that differ from those on disk. After a failed write, the next call tries again.
-func (f *registryFiles) save(monitors []string, users protocol.Users, stamp protocol.Stamp, level protocol.Level) {
+func (f *registryFiles) save(monitors []string, users protocol.Users, level protocol.Level) {
 	if !slices.Equal(monitors, f.monitors) {
 		f.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
 		if f.checkStored("monitors", f.dir.SetMonitors(monitors)) {
@@ -353,9 +348,6 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, stamp prot
 	}
 	if users.Version != f.usersVersion && f.checkStored("users", f.dir.SetUsers(users)) {
 		f.usersVersion = users.Version
-	}
-	if stamp != f.stamp && f.checkStored("stamp", f.dir.SetStamp(stamp)) {
-		f.stamp = stamp
 	}
 	if level != f.level && f.checkStored("level", f.dir.SetLevel(level)) {
 		f.level = level

@@ -25,7 +25,7 @@ const (
 // when the monitors have moved while this node was away.
 type monitorList struct {
 	fromFlag []string
-	// changed wakes [node.sendHeartbeats], because the registry has other monitors, users, stamps or level.
+	// changed wakes [node.sendHeartbeats], because the registry has other monitors, users or level.
 	changed wake.Bell
 
 	mu       sync.Mutex               // guards the fields below

@@ -76,7 +76,7 @@ func TestAccess(t *testing.T) {
 		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/assign"},
-		accesstest.Monitors: {"/internal/ring", "/internal/seal"},
+		accesstest.Monitors: {"/internal/ring", "/internal/seal", "/internal/test-disk"},
 		accesstest.Nodes:    {"/internal/stream", "/internal/snapshot"},
 	}
 	accesstest.Check(t, routesOf(t, newTestNode(t).port), paths)

@@ -11,6 +11,7 @@
 //   - proposals.go sends the primaries' requests to change an in-sync set.
 //   - peers.go watches the other nodes. peers_follower.go says what differs if one of two is a follower.
 //   - memory.go has the limits for the maps, of this node and of the others.
+//   - disk.go probes the disk, and stores the stamp.
 //   - requests.go connects the requests of clients with the replicas.
 //   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
 //   - handover.go hands the node's roles over before it stops.
@@ -23,7 +24,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,12 +47,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const (
-	// diskProbeInterval is the time between two writes of the disk probe.
-	diskProbeInterval = time.Second
-	// dataGoneInterval is how often a node whose data is gone checks whether it may exit.
-	dataGoneInterval = 100 * time.Millisecond
-)
+// dataGoneInterval is how often a node whose data is gone checks whether it may exit.
+const dataGoneInterval = 100 * time.Millisecond
 
 // node is a running node with one data directory.
 //
@@ -122,9 +118,6 @@ type node struct {
 	stopping atomic.Bool
 	// dataGone is true once the data directory was found deleted, renamed or replaced.
 	dataGone atomic.Bool
-	// probeLacksRoom is true if the last probe found the disk full. On a disk that copies on write, the room that a
-	// journal has prepared is of no use then, and the next record would be refused.
-	probeLacksRoom atomic.Bool
 
 	// viewChanged signals that [node.view] may return something new for a map.
 	viewChanged wake.Signal
@@ -197,11 +190,10 @@ func Run(ctx context.Context, o Options) (err error) {
 // until [node.open].
 func newNode(o Options, dir *datadir.Dir) *node {
 	n := &node{
-		opts:      o,
-		log:       o.Log,
-		started:   time.Now(),
-		dir:       dir,
-		diskProbe: disk.NewProbe(o.Files, filepath.Join(o.Data, "probe")),
+		opts:    o,
+		log:     o.Log,
+		started: time.Now(),
+		dir:     dir,
 		client: &http.Client{Transport: access.Transport(&http.Transport{
 			DialContext:           o.Network.Dial,
 			DisableCompression:    true,
@@ -225,7 +217,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	n.registryFiles, users = loadRegistryFiles(dir, o.Log)
 	n.monitors = newMonitorList(o.Monitors, n.registryFiles.monitors)
 	n.users.Set(users)
-	n.stamp.Store(new(n.registryFiles.stamp))
+	n.openDiskProbe()
 	n.usedLevel.Store(uint32(n.registryFiles.level))
 	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client, &n.monitorsAnswering)
 	return n
@@ -310,40 +302,6 @@ func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 			n.opts.Name, c.Name, c.Corrupt)
 	default:
 		return c.Replica, nil
-	}
-}
-
-// probeDisk writes a small file in every interval, so that a stalled or failed disk is detected even if clients do
-// not write. The heartbeats only read the state of the probe, so they never wait for the disk.
-//
-// Each round also checks that the data directory is still in its place, lets replicas find out that a full disk has
-// space again, and refills the reserve of disk space.
-func (n *node) probeDisk(ctx context.Context) error {
-	lastResult := "" // an error that repeats is logged once
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(wake.Until(diskProbeInterval)):
-		}
-		contents := []byte(time.Now().UTC().Format(time.RFC3339Nano) + "\n")
-		err := n.diskProbe.Write(contents, n.copies.CheckDataExists)
-		if errors.Is(err, disk.ErrGone) {
-			return n.stopAfterDataLoss(ctx, err)
-		}
-		n.probeLacksRoom.Store(disk.IsFull(err))
-		if text := fmt.Sprint(err); text != lastResult {
-			lastResult = text
-			if err != nil {
-				n.log.Warn().Err(err).Msg("disk probe failed")
-			}
-		}
-		for _, r := range n.copies.Replicas() {
-			r.CheckDiskSpace()
-		}
-		if err := n.dir.Reserve().Fill(); err != nil && !disk.IsFull(err) {
-			n.log.Warn().Err(err).Msg("cannot keep disk space in reserve")
-		}
 	}
 }
 

@@ -5,110 +5,103 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"github.com/rs/zerolog"
 
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/sys/disk"
-	"understudy.example/pkg/sys/wake"
 )
 
 const (
-	// probeInterval is the time between two probes of the disk.
-	probeInterval = 10 * time.Second
-	// probeBytes is the size of a probe. It is more than the registry writes for a failover.
-	probeBytes = 64 << 10
+	// failoverBytes is more than the registry writes for a failover.
+	failoverBytes = 64 << 10
 	// probeTimeout is how long a write may take before the disk counts as failed.
 	probeTimeout = 2 * time.Second
 )
 
-// diskProbe detects that the registry's disk cannot be written, before a failover needs it. An idle registry rarely
-// writes, so the probe writes a file of its own. Err may be called concurrently with Run.
+// probedLog is the registry's log, as the probe needs it. Its methods may be called concurrently.
+type probedLog interface {
+	TestWrite() error
+	Waited() time.Duration
+}
+
+// diskProbe detects that the registry's disk cannot be written, before a failover needs it. Each write to the log
+// counts for it, so it makes none of its own while the stamps arrive. Err may be called concurrently with Run.
 type diskProbe struct {
 	*disk.Probe
-	file    string                // the path that the probe writes
-	logFile string                // the path of the registry's log
-	logInfo fs.FileInfo           // logFile as the probe first found it, or nil
-	reserve *disk.Reserve         // the disk space that is kept for the registry
-	err     atomic.Pointer[error] // the result of the last probe that had a file descriptor
+	files   disk.FS
+	logFile string        // the path of the registry's log
+	reserve *disk.Reserve // the disk space that is kept for the registry
 
-	beforeWrite func() error // [Options.BeforeLogWrite]; may be nil
+	// watch sets these two fields.
+	log     probedLog
+	logInfo fs.FileInfo // logFile as it was opened
+
+	usesReserve bool // the disk is full, and the reserve is enough for a failover; belongs to Run
 }
 
-func newDiskProbe(dir string, reserve *disk.Reserve) *diskProbe {
-	file := filepath.Join(dir, "probe")
-	return &diskProbe{
-		Probe:   disk.NewProbe(disk.OS(), file),
-		file:    file,
-		logFile: filepath.Join(dir, consensus.LogFile),
-		reserve: reserve,
-	}
+// newDiskProbe returns a probe that can take the results of writes. The rest needs a call of watch first.
+func newDiskProbe(files disk.FS, dir string, reserve *disk.Reserve) *diskProbe {
+	d := &diskProbe{files: files, logFile: filepath.Join(dir, consensus.LogFile), reserve: reserve}
+	d.Probe = disk.NewProbe(disk.ProbeOptions{
+		FS:    files,
+		File:  d.logFile,
+		Ready: d.prepare,
+		Write: func() error { return d.log.TestWrite() },
+	})
+	return d
 }
 
-// Run probes the disk until ctx ends, and calls failed after each probe that leaves an error in Err. A full disk is no
-// error while the reserve has enough space for a failover. Nor is a lack of file descriptors: the log is open already.
+// watch gives the probe the log, which has just been opened.
+func (d *diskProbe) watch(log probedLog) (err error) {
+	d.log = log
+	d.logInfo, err = d.files.Stat("disk check", d.logFile)
+	return err
+}
+
+// Run probes the disk until ctx ends, and calls failed after each round that leaves an error in Err.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
-	for {
-		err := d.Write(make([]byte, probeBytes), d.prepare)
-		if err == nil || disk.IsFull(err) {
-			// Overwriting the file would succeed on a full disk, and the registry needs the space that is left.
-			_ = os.Remove(d.file)
-		}
-		if disk.IsFull(err) && d.reserve.Size() >= probeBytes {
-			log.Error().Err(err).Msg("the disk is full, and only the registry's reserve is left: make room")
-			err = nil
-		}
-		if disk.IsOutOfDescriptors(err) {
-			log.Warn().Err(err).Msg("disk not probed")
-		} else {
-			d.err.Store(&err)
-		}
-		if err := d.Err(); err != nil {
+	logged := "" // a state that lasts is logged once
+	return d.Probe.Run(ctx, func(err error) error {
+		state := fmt.Sprint(err, d.usesReserve)
+		switch {
+		case state == logged:
+		case err != nil:
 			log.Error().Err(err).Msg("the disk cannot be written, so this monitor takes no part in a failover")
+		case d.usesReserve:
+			log.Error().Msg("the disk is full, and only the registry's reserve is left: make room")
+		}
+		logged = state
+		if err != nil {
 			failed()
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(wake.Until(probeInterval)):
-		}
-	}
+		return nil
+	})
 }
 
-// prepare runs before each write of the probe. It checks the registry's log, and refills the reserve.
+// prepare begins each round. It returns an error if the registry's log was deleted or replaced: writes to the open
+// file would still succeed, but the next start would not find them.
+//
+// It also refills the reserve. A full disk is no error while the reserve has enough space for a failover. Nor is a
+// lack of file descriptors: the log is open already.
 func (d *diskProbe) prepare() error {
-	if d.beforeWrite != nil {
-		if err := d.beforeWrite(); err != nil {
-			return err
-		}
-	}
-	if err := d.checkLogFile(); err != nil {
+	if err := disk.CheckPath(d.files, "disk check", d.logFile, d.logInfo); err != nil {
 		return err
 	}
-	return d.reserve.Fill()
-}
-
-// checkLogFile returns an error if the registry's log was deleted or replaced. Writes to the open file would still
-// succeed, but the next start would not find them.
-func (d *diskProbe) checkLogFile() error {
-	if d.logInfo == nil {
-		d.logInfo, _ = os.Stat(d.logFile) // If this fails, the next probe tries again.
+	err := d.reserve.Fill()
+	d.usesReserve = disk.IsFull(err) && d.reserve.Size() >= failoverBytes
+	if d.usesReserve || disk.IsOutOfDescriptors(err) {
 		return nil
 	}
-	return disk.CheckPath(disk.OS(), "disk probe", d.logFile, d.logInfo)
+	return err
 }
 
 // Err returns why the disk cannot be written, or nil.
 func (d *diskProbe) Err() error {
-	if waiting := d.Waiting(); waiting > probeTimeout {
-		return fmt.Errorf("%s: no answer for %s", d.file, waiting.Round(time.Second))
+	if waiting := max(d.Waiting(), d.log.Waited()); waiting > probeTimeout {
+		return fmt.Errorf("%s: no answer for %s", d.logFile, waiting.Round(time.Second))
 	}
-	if err := d.err.Load(); err != nil {
-		return cmp.Or(d.Failure(), *err)
-	}
-	return nil
+	return cmp.Or(d.Failure(), d.Result())
 }

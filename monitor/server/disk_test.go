@@ -1,9 +1,8 @@
 package server
 
 import (
-	"context"
-	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -17,69 +16,84 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
-	dir := t.TempDir()
+// probedDisk is a disk with a running probe. It also stands for the log, whose writes are the operation "log".
+type probedDisk struct {
+	probe    *diskProbe
+	mem      *memdisk.Disk
+	files    *memdisk.Faulty
+	failures atomic.Int32
+}
+
+func (p *probedDisk) TestWrite() error      { return p.files.SyncDir("log", "/") }
+func (p *probedDisk) Waited() time.Duration { return 0 }
+
+// errAfter lets time pass, and returns the probe's error.
+func (p *probedDisk) errAfter(d time.Duration) error {
+	time.Sleep(d)
+	synctest.Wait()
+	return p.probe.Err()
+}
+
+func (p *probedDisk) createLog(t *testing.T) {
+	require.NoError(t, disk.MakeDir(p.mem, "test", "/data"))
+	require.NoError(t, disk.WriteFile(p.mem, "test", filepath.Join("/data", consensus.LogFile), nil))
+}
+
+func withProbedDisk(t *testing.T, test func(t *testing.T, p *probedDisk)) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDiskProbe(dir, nil)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		failures := 0
-		go func() { _ = d.Run(ctx, zerolog.Nop(), func() { failures++ }) }()
-		synctest.Wait()
-		require.NoError(t, d.Err())
-		files, err := os.ReadDir(dir)
+		p := &probedDisk{mem: memdisk.New()}
+		p.files = memdisk.NewFaulty(p.mem)
+		p.createLog(t)
+		reserve, err := disk.OpenReserve(p.files, "/data/reserve", 4*failoverBytes)
 		require.NoError(t, err)
-		require.Empty(t, files)
+		p.probe = newDiskProbe(p.files, "/data", reserve)
+		require.NoError(t, p.probe.watch(p))
+		go func() { _ = p.probe.Run(t.Context(), zerolog.Nop(), func() { p.failures.Add(1) }) }()
+		test(t, p)
+	})
+}
 
-		require.NoError(t, os.Mkdir(filepath.Join(dir, "probe"), 0o700)) // nothing can be written there
-		time.Sleep(probeInterval)
-		synctest.Wait()
-		require.ErrorContains(t, d.Err(), "probe")
-		require.Equal(t, 1, failures)
+func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
+	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
+		require.NoError(t, p.errAfter(disk.CheckInterval))
+		p.files.FailAlways("log", syscall.EIO)
+		require.ErrorIs(t, p.errAfter(disk.MaxQuiet), syscall.EIO)
+		require.EqualValues(t, 1, p.failures.Load())
 
-		require.NoError(t, os.Remove(filepath.Join(dir, "probe")))
-		time.Sleep(probeInterval)
-		synctest.Wait()
-		require.NoError(t, d.Err())
-		require.Equal(t, 1, failures)
+		p.files.Heal("log")
+		require.NoError(t, p.errAfter(disk.CheckInterval))
+		require.EqualValues(t, 1, p.failures.Load())
+
+		defer p.files.Stall("log")()
+		require.ErrorContains(t, p.errAfter(disk.MaxQuiet+3*time.Second), "no answer for 3s")
 	})
 }
 
 // A monitor whose directory was deleted would begin anew at its next start.
 func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "data")
-	synctest.Test(t, func(t *testing.T) {
-		require.NoError(t, os.Mkdir(dir, 0o700))
-		require.NoError(t, os.WriteFile(filepath.Join(dir, consensus.LogFile), nil, 0o600))
-		d := newDiskProbe(dir, nil)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go func() { _ = d.Run(ctx, zerolog.Nop(), func() {}) }()
-		synctest.Wait()
-		require.NoError(t, d.Err())
-		time.Sleep(probeInterval)
-		synctest.Wait()
-		require.NoError(t, d.Err())
-
-		require.NoError(t, os.Rename(dir, dir+"2"))
-		require.NoError(t, os.CopyFS(dir, os.DirFS(dir+"2")))
-		time.Sleep(probeInterval)
-		synctest.Wait()
-		require.ErrorIs(t, d.Err(), disk.ErrGone)
+	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
+		require.NoError(t, p.errAfter(disk.CheckInterval))
+		require.NoError(t, p.mem.Rename("test", "/data", "/elsewhere"))
+		p.createLog(t)
+		require.ErrorIs(t, p.errAfter(disk.CheckInterval), disk.ErrGone)
 	})
 }
 
 // The registry's log is open already, so a failover needs no file descriptor.
 func TestALackOfDescriptorsIsNoFailedDisk(t *testing.T) {
-	dir := t.TempDir()
-	synctest.Test(t, func(t *testing.T) {
-		d, files := newDiskProbe(dir, nil), memdisk.NewFaulty(disk.OS())
-		d.Probe = disk.NewProbe(files, d.file)
-		files.FailAlways("disk probe", syscall.EMFILE)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go func() { _ = d.Run(ctx, zerolog.Nop(), func() { t.Error("the leadership is handed over") }) }()
-		synctest.Wait()
-		require.NoError(t, d.Err())
+	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
+		p.files.FailAlways("disk check", syscall.EMFILE)
+		p.files.FailAlways("disk reserve", syscall.EMFILE)
+		require.NoError(t, p.errAfter(disk.CheckInterval))
+		require.Zero(t, p.failures.Load())
 	})
+}
+
+func TestAFullDiskCountsOnceTheReserveIsTooSmall(t *testing.T) {
+	for room, fails := range map[int64]bool{failoverBytes - 1: true, failoverBytes: false, failoverBytes + 1: false} {
+		withProbedDisk(t, func(t *testing.T, p *probedDisk) {
+			p.mem.SetCapacity(room)
+			require.Equal(t, fails, disk.IsFull(p.errAfter(disk.CheckInterval)))
+		})
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -33,10 +34,11 @@ type Options struct {
 	Hook Hook
 
 	Protocol failover.Config // the constants of the failover rules; only tests change them
-	// BeforeLogWrite is called as a part of each write to the registry's log, and of each probe of its disk. Only
-	// tests set it, to slow the disk down,
+	// BeforeLogWrite is called as a part of each write to the registry's log. Only tests set it, to slow the disk down,
 	// or to make the write fail.
 	BeforeLogWrite func() error
+	// ProbedFiles is the file system that the probe of the disk checks. Only tests set it; nil means the real one.
+	ProbedFiles disk.FS
 }
 
 // Peer is a monitor with its name and host:port.

@@ -8,6 +8,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -153,8 +154,8 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: newDiskProbe(o.Data, reserve)}
-	m.disk.beforeWrite = o.BeforeLogWrite
+	probe := newDiskProbe(cmp.Or(o.ProbedFiles, disk.OS()), o.Data, reserve)
+	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: probe}
 	// The store reports changes before the coordinator exists, which needs the store. These reports can be dropped,
 	// because the coordinator reads the newest state when it starts.
 	var started atomic.Pointer[coordinator.Coordinator]
@@ -169,6 +170,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Dir:           o.Data,
 		Reserve:       reserve,
 		BeforeWrite:   o.BeforeLogWrite,
+		AfterWrite:    m.disk.NoteWrite,
 		Peers:         o.Peers,
 		Settings:      o.Settings,
 		Program:       o.Program,
@@ -183,6 +185,9 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 	})
 	if err != nil {
 		return nil, err
+	}
+	if err := m.disk.watch(m.store); err != nil {
+		return nil, errors.Join(err, m.store.Close())
 	}
 	m.membership = consensus.NewMembership(m.store)
 	m.requests = newRequestTally(m.membership.Answers)

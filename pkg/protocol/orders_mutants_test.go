@@ -16,7 +16,7 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("only a sealed primary is replaced by a switchover", "failover/rules.go", "planSealed, planPromoting)", "planSealing, planPromoting)"),
 		mutant.One("the primary's death ends a switchover", "failover/switchover.go", "case p.kind == registry.KindSwitchover && f.cause != \"\":", "case false:"),
 		mutant.One("a plan is bounded in time", "failover/switchover.go", "!f.now.Before(p.deadline)", "false"),
-		mutant.One("an answer belongs to its order", "failover/switchover.go", "p.order != answer.Order || ", ""),
+		mutant.One("an answer belongs to its order", "failover/switchover.go", "p.order == order && ", ""),
 		mutant.One("an automatic switchover that failed waits longer each time", "failover/switchover.go", " && f.now.Before(b.until)\n", " && b.delay < 0\n"),
 		mutant.One("a node that is stopping comes last", "failover/promote.go", ", oneIf(w.report.Stopping))", ", 0)"),
 		mutant.One("a node with a full disk comes last", "failover/promote.go", "oneIf(w.report.Disk.Full),", "0,"),

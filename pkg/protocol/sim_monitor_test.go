@@ -144,6 +144,7 @@ func (m *monitorProcess) carryOut() {
 			m.w.tell("%s: order %d ends: %s", m.name, e.Order, e.Text)
 		case failover.EffectAskPeers:
 			m.askPeers(e.Node)
+		case failover.EffectTestDisk: // a simulated node knows of its disk at once
 		case failover.EffectReach:
 			m.reach(e)
 		case failover.EffectTransferLead:

@@ -6,6 +6,7 @@
 //	monitors.json          addresses of the monitors
 //	users.json             users with their rights, and the SHA-256 of their passwords
 //	stamp.json             the newest stamp of the monitors' registry
+//	stamp-2.json           the same; the two files take turns
 //	level.json             the cluster's feature level, if it is above 0
 //	memory.json            the limits of the other nodes, if they differ from this node's
 //	virtual-address.json   the virtual address that was found to be free
@@ -15,10 +16,10 @@
 //	maps/ID.failed         why the data of a map must not be used
 //	aside/                 damaged and replaced data, kept for the operator
 //
-// Read datadir.go first, for the identity. maps.go has what is stored about each map, and files.go the other small
-// files and their common format.
+// Read datadir.go first, for the identity. maps.go has what is stored about each map, stamp.go the stamp, and
+// files.go the other small files and their common format.
 //
-// For package disk, the operation name of every file access is "datadir", except for those of the reserve.
+// For package disk, the operation name of every file access is "datadir", except for the reserve and the stamp.
 package datadir
 
 import (
@@ -272,6 +273,9 @@ func (d *Dir) lockWrites() (unlock func()) {
 
 // Reserve returns the disk space that is kept for necessary writes on a full disk.
 func (d *Dir) Reserve() *disk.Reserve { return d.reserve }
+
+// LockFile returns the path of a file that exists as long as the directory is open, and whose contents do not matter.
+func (d *Dir) LockFile() string { return filepath.Join(d.dir, lockName) }
 
 // CheckPath returns an error that wraps disk.ErrGone if the directory was deleted, renamed or replaced since Open,
 // or if its identity was deleted. The next start would not find the data.

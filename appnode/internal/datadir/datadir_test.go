@@ -441,26 +441,6 @@ func TestUsersAreKept(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-func TestTheStampIsKept(t *testing.T) {
-	fs := memdisk.New()
-	d := open(t, fs)
-	none, err := d.Stamp()
-	require.NoError(t, err)
-	require.Zero(t, none)
-	stamp := protocol.Stamp{ID: "91c2f07a", Count: 71}
-	require.NoError(t, d.SetStamp(stamp))
-	require.NoError(t, d.Close())
-	d = open(t, fs)
-	got, err := d.Stamp()
-	require.NoError(t, err)
-	require.Equal(t, stamp, got)
-	require.NoError(t, disk.WriteFile(fs, "test", "/node/stamp.json", []byte(`{"stamp":{"id":"x","count":9}}`)))
-	got, err = d.Stamp()
-	require.ErrorContains(t, err, "stamp.json")
-	require.Zero(t, got)
-	require.NoError(t, d.Close())
-}
-
 // The accepted epochs are lost. The replica may be used again as an empty one, but has to
 // refuse every primary that was replaced before.
 func TestAReplicaWithoutItsAcceptedEpochsTakesThatOfTheConfiguration(t *testing.T) {

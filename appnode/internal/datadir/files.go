@@ -19,8 +19,6 @@ const monitorsName = "monitors.json"
 
 const usersName = "users.json"
 
-const stampName = "stamp.json"
-
 const levelName = "level.json"
 
 const virtualName = "virtual-address.json"
@@ -64,26 +62,6 @@ func (d *Dir) Users() (protocol.Users, error) {
 // SetUsers stores the list of users. It must not be called concurrently.
 func (d *Dir) SetUsers(users protocol.Users) error {
 	return d.writeJSON(usersName, &usersFile{Users: users})
-}
-
-// stampFile is the content of stamp.json.
-type stampFile struct {
-	fileHeader
-	Stamp protocol.Stamp `json:"stamp"`
-}
-
-// Stamp reads the stamp that [Dir.SetStamp] stored last. It returns the zero value if there is none.
-func (d *Dir) Stamp() (protocol.Stamp, error) {
-	var f stampFile
-	if err := d.readOptional(stampName, &f); err != nil {
-		return protocol.Stamp{}, err
-	}
-	return f.Stamp, nil
-}
-
-// SetStamp stores the newest stamp of the registry. It must not be called concurrently.
-func (d *Dir) SetStamp(s protocol.Stamp) error {
-	return d.writeJSON(stampName, &stampFile{Stamp: s})
 }
 
 // levelFile is the content of level.json.
@@ -153,7 +131,9 @@ func (d *Dir) SetVirtualAddress(address string) error {
 // checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
 // older program leaves such a directory as it is. Other errors are left to the code that reads each file.
 func (d *Dir) checkFormats() error {
-	for _, name := range []string{identityName, acceptedName, monitorsName, usersName, stampName, levelName, virtualName} {
+	for _, name := range []string{
+		identityName, acceptedName, monitorsName, usersName, stampName, secondStampName, levelName, virtualName,
+	} {
 		err := d.readOptional(name, new(fileHeader))
 		if errors.As(err, new(formatError)) {
 			return err

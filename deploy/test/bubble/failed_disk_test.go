@@ -2,8 +2,6 @@ package bubble
 
 import (
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,8 +21,7 @@ func (c *cluster) makeReadOnly(name string) {
 		return
 	}
 	c.logDisks[name].readOnly.Store(true)
-	// The probe's own file exists only while it is written.
-	c.eventually("the probe is blocked", func() bool { return os.Mkdir(filepath.Join(c.disk(name), "probe"), 0o700) == nil })
+	c.logDisks[name].checkFails.Store(true)
 }
 
 // repairDisks undoes makeReadOnly everywhere.
@@ -37,7 +34,7 @@ func (c *cluster) repairDisks() {
 	}
 	for _, name := range c.monitorNames() {
 		c.logDisks[name].readOnly.Store(false)
-		_ = syscall.Rmdir(filepath.Join(c.disk(name), "probe")) // Most monitors have none.
+		c.logDisks[name].checkFails.Store(false)
 	}
 }
 

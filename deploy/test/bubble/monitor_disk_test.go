@@ -3,6 +3,7 @@ package bubble
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -12,7 +13,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -20,19 +23,42 @@ import (
 const (
 	// hung is the time of a write that does not end within a test.
 	hung = 24 * time.Hour
-	// stallNoticed bounds the time until every monitor of an idle cluster knows of a disk that hangs.
+	// stallNoticed bounds the time until every monitor of an idle cluster knows of a disk that hangs, with oftenStamped.
 	stallNoticed = 13*time.Second + 500*time.Millisecond
 )
+
+// oftenStamped makes an idle monitor write every 10 s, which saves a test most of a minute.
+func oftenStamped(o *monitor.Options) { o.Protocol.StampInterval = 10 * time.Second }
 
 // logDisk slows down the writes of one monitor's process to its log, or refuses them.
 type logDisk struct {
 	each     atomic.Int64
 	readOnly atomic.Bool
 	outlasts atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
+
+	broken     atomic.Bool // writes fail, and checks without a write do not
+	checkFails atomic.Bool // the probe's check fails, also in the next process
+	writes     atomic.Int64
+}
+
+// checkedFiles is the real file system, as the probe of a monitor sees it.
+type checkedFiles struct {
+	disk.FS
+	log *logDisk
+}
+
+func (d *logDisk) probedFiles() disk.FS { return checkedFiles{disk.OS(), d} }
+
+func (f checkedFiles) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.File, error) {
+	if f.log.readOnly.Load() || f.log.checkFails.Load() {
+		return nil, syscall.EROFS
+	}
+	return f.FS.OpenFile(op, name, flag, perm)
 }
 
 // write waits as long as a write takes now, or until the process ends.
 func (d *logDisk) write(ctx context.Context) error {
+	d.writes.Add(1)
 	if d.outlasts.Load() {
 		ctx = context.WithoutCancel(ctx)
 	}
@@ -43,6 +69,9 @@ func (d *logDisk) write(ctx context.Context) error {
 	}
 	if d.readOnly.Load() {
 		return syscall.EROFS
+	}
+	if d.broken.Load() {
+		return syscall.EIO
 	}
 	return nil
 }
@@ -137,7 +166,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 		cut        bool // between the monitors 1 and 2
 		want       string
 	}{
-		"the only monitor":            {monitors: 1, hang: []int{0}, want: "probe: no answer for"},
+		"the only monitor":            {monitors: 1, hang: []int{0}, want: leads},
 		"two of three run":            {monitors: 3, hang: []int{0}, down: []int{2}, want: leads},
 		"three of five run":           {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leads},
 		"the others are cut apart":    {monitors: 3, hang: []int{0}, cut: true, want: leads},
@@ -147,7 +176,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 		"all disks but the first one": {monitors: 3, hang: []int{1, 2}, want: noMajority},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: tc.monitors}, func(t *testing.T, c *cluster) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: tc.monitors, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
 				all := append([]string{before.Leader}, c.followers()...)
 				primary, standby := c.roles()
@@ -205,7 +234,7 @@ func TestSlowDisksEverywhereCauseNoElection(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, others := range []time.Duration{200 * time.Millisecond, 1200 * time.Millisecond} {
-		inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		inBubble(t, clusterOptions{nodes: 2, monitors: 3, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
 			before := c.http.cluster()
 			primary, standby := c.roles()
 			c.slowLogs(others, c.followers()...)
@@ -223,7 +252,7 @@ func TestSlowDisksEverywhereCauseNoElection(t *testing.T) {
 func TestALeaderOnASlowDiskIsReplacedOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
 		leader := c.leader()
 		primary, standby := c.roles()
 		c.slowLogs(1020*time.Millisecond, leader)

@@ -58,7 +58,10 @@ func (c *cluster) startMonitorOf(name string) {
 		c.opts.monitor(&o)
 	}
 	disk := new(logDisk)
-	c.logDisks[name] = disk
+	if before := c.logDisks[name]; before != nil {
+		disk.checkFails.Store(before.checkFails.Load())
+	}
+	c.logDisks[name], o.ProbedFiles = disk, disk.probedFiles()
 	c.monitors[name] = run(func(ctx context.Context) error {
 		o.BeforeLogWrite = func() error { return disk.write(ctx) }
 		return monitor.Run(ctx, o)

@@ -37,8 +37,12 @@ type predictedFault struct {
 	heardLate bool
 }
 
-// monitorProbeDelay is the time in which a monitor probes its disk, and the others learn the result.
-const monitorProbeDelay = 13 * time.Second
+// monitorProbeDelay is the time in which a monitor checks its disk without a write, and the others learn the result.
+const monitorProbeDelay = 4 * time.Second
+
+// quietDiskDelay is the time in which an idle cluster notices a fault of a disk that only a write shows: the
+// minute until the next stamp, and the time for the consequences.
+const quietDiskDelay = time.Minute + quickSettleDelay
 
 // addressDelay is the time in which the nodes find that they get no answer at the virtual address.
 const addressDelay = 8 * time.Second
@@ -97,17 +101,17 @@ func predictedFaults() []predictedFault {
 		named("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk"),
 		named("all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()),
 		named("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk"),
-		named("probe fails", atNodes, failing("disk probe", syscall.EIO), quickSettleDelay, syscall.EIO.Error()),
-		quick("probe lacks descriptors", atNodes, failing("disk probe", syscall.EMFILE)),
+		named("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()),
+		quick("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
 		quick("one sync fails", atNodes, (*cluster).failOneSync),
 		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)),
 		quick("full", atNodes, (*cluster).fillDisk),
-		quick("full, and copies on write", atNodes, (*cluster).fillCopyingDisk),
+		named("full, and copies on write", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, ""),
 		quick("all disks full", once, everyNode((*cluster).fillDisk)),
 		quick("all disks and journals full", once, (*cluster).fillJournals),
-		row("disk hangs", atNodes, (*cluster).stallDisk),
-		named("disk hangs", atMonitors, (*cluster).hangLog, stallNoticed, "disk"),
-		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), stallNoticed, "disk"),
+		named("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, ""),
+		named("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk"),
+		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk"),
 		quick("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
@@ -266,13 +270,27 @@ func (c *cluster) makeReadOnlyAndProbe(name string) {
 	time.Sleep(1200 * time.Millisecond)
 }
 
+// breakDisk makes the writes of a node's probe fail, or all those of a monitor. Checks without a write still succeed.
+func (c *cluster) breakDisk(name string) {
+	if n := c.nodes[name]; n != nil {
+		n.disk.FailAlways("disk probe", syscall.EIO)
+	} else {
+		c.logDisks[name].broken.Store(true)
+	}
+}
+
+func (c *cluster) denyProbeDescriptors(name string) {
+	c.nodes[name].disk.FailAlways("disk check", syscall.EMFILE)
+	c.nodes[name].disk.FailAlways("disk probe", syscall.EMFILE)
+}
+
 // failOneSync also writes, because no status can know of an error that is still to come.
 func (c *cluster) failOneSync(name string) {
 	c.nodes[name].disk.Fail("journal sync", 1, syscall.EIO)
 	c.put(c.via, "sync", "v")
 }
 
-// fillDisk waits for the first probe, which creates its file and the reserve.
+// fillDisk waits for the first round of the probe, which creates the files of the stamp.
 func (c *cluster) fillDisk(name string) {
 	time.Sleep(time.Second)
 	mem := c.nodes[name].mem

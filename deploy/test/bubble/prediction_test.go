@@ -46,6 +46,9 @@ const (
 // A write can reveal a fault, and so make the status true. So a cluster is either quiet, and no client writes until the
 // takeover, or it is busy. The full size tries each fault once at each kind of process, and takes the variants of that
 // kind in turn: quiet or busy, one monitor or three. With runsVariable set, it tries all variants.
+//
+// Some faults of a disk show only at the next stamp. A whole minute costs a CPU second, so these cases wait for it only
+// with runsVariable set. Otherwise their stamps come more often.
 func TestPredictions(t *testing.T) {
 	t.Parallel()
 	count := 0
@@ -62,6 +65,9 @@ func TestPredictions(t *testing.T) {
 				}
 				p, busy := kind[variant/2], variant%2 == 1
 				p.cluster.secret = fault.secret
+				if fault.settle == quietDiskDelay && os.Getenv(runsVariable) == "" {
+					p.cluster.monitor = oftenStamped
+				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
 					if !sampled {
 						testsize.FullOnly(t)
@@ -150,13 +156,20 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 	target := p.find(c)
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // A follower has the write, too.
+	settle := cmp.Or(fault.settle, settleDelay)
+	if settle == quietDiskDelay {
+		time.Sleep(lastWriteDelay)
+		if p.cluster.monitor != nil {
+			settle = stallNoticed
+		}
+	}
 	fault.inject(c, target)
 	if busy {
 		for i := range 3 { // They need a new segment.
 			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), big())
 		}
 	}
-	time.Sleep(cmp.Or(fault.settle, settleDelay))
+	time.Sleep(settle)
 
 	all := c.predictions()
 	if fault.named != "" {

@@ -47,6 +47,7 @@ type logStore struct {
 	*raftboltdb.BoltStore
 	reserve       *disk.Reserve
 	beforeWrite   func() error  // may be nil
+	afterWrite    func(error)   // may be nil
 	writesChanged wake.Bell     // rings when a write begins or ends
 	failed        atomic.Bool   // the last write has failed
 	unstoredTerm  atomic.Uint64 // see [raftStableStore]; 0 if there is none
@@ -97,7 +98,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	}
 	options := &bbolt.Options{Timeout: lockWait(ctx), FreelistType: bbolt.FreelistMapType}
 	path := filepath.Join(dir, LogFile)
-	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, writesChanged: wake.NewBell()}
+	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewBell()}
 	err := catchDamage(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
 			return err
@@ -361,6 +362,9 @@ func (s *logStore) write(do func() error) (err error) {
 	s.mu.Unlock()
 	s.writesChanged.Ring()
 	defer func() {
+		if s.afterWrite != nil {
+			s.afterWrite(err)
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		i := slices.Index(s.writes, began)

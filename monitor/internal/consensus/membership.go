@@ -90,6 +90,7 @@ type Membership struct {
 	lastLogged string            // the reason that logOnce logged last
 	waitReason string            // the result of WhyWaiting
 	rewoundErr error             // set at most once; wraps ErrLogRewound
+	saveWaits  bool              // the last round has left the saving of the progress to the next
 	// diskTroubles has what each other monitor last said about its disk, by name: see noteDisk.
 	diskTroubles map[string]string
 }
@@ -226,10 +227,23 @@ func (m *Membership) runRound(ctx context.Context) {
 	asking.Wait()
 	m.Store.link.setMoved(moved)
 	m.mu.Lock()
+	defer m.mu.Unlock()
 	m.lastRound = heard
 	m.Store.noteProgress(held)
-	m.mu.Unlock()
-	m.roundEnded.Ring()
+	// The monitors learn of a stamp up to half a second apart. A round in between would cost a second write for it.
+	m.saveWaits = !m.saveWaits && isOneEntryApart(held)
+	if !m.saveWaits {
+		m.roundEnded.Ring()
+	}
+}
+
+// isOneEntryApart reports whether the furthest of the logs is exactly one entry ahead of the last.
+func isOneEntryApart(held map[string]wire.LogProgress) bool {
+	var entries []uint64
+	for _, h := range held {
+		entries = append(entries, h.Entry)
+	}
+	return len(entries) > 0 && slices.Max(entries)-slices.Min(entries) == 1
 }
 
 // locate asks a monitor at all its possible addresses at the same time, and returns the best answer. That is the

@@ -438,3 +438,10 @@ func TestAnEmptyDiskReturnsWhileAnotherVoterIsDown(t *testing.T) {
 		require.True(t, m4.IsVoter())
 	})
 }
+
+func TestOnlyLogsOneEntryApartPostponeTheSaving(t *testing.T) {
+	require.False(t, isOneEntryApart(nil))
+	for entry, want := range map[uint64]bool{7: false, 8: true, 9: false} {
+		require.Equal(t, want, isOneEntryApart(map[string]wire.LogProgress{"m2": {Entry: 7}, "m3": {Entry: entry}}))
+	}
+}

@@ -69,6 +69,8 @@ type Options struct {
 	// BeforeWrite is called as a part of each write to the log, so that tests can slow the disk down. If it returns an
 	// error, the write fails. It may be nil.
 	BeforeWrite func() error
+	// AfterWrite gets the result of each write to the log. It may be nil, and must not block.
+	AfterWrite func(error)
 
 	// OnChange receives each new state, also while the log is replayed at the start. OnLeader is called whenever the
 	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block,

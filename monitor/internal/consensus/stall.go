@@ -11,10 +11,6 @@ import (
 )
 
 const (
-	// testWriteInterval is the time between two test writes to the log. An idle registry writes once a minute, and a
-	// leader whose disk hangs would stay until then. A single monitor makes none, because no other can replace it. The
-	// probe of its disk shows the fault in the status.
-	testWriteInterval = 10 * time.Second
 	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, and that must stay.
 	stallRoundInterval = 500 * time.Millisecond
 	// minSilence is the least time of a silence. It is long enough for the others to elect a leader, also if the
@@ -86,11 +82,7 @@ func (m *Membership) writeLog(ctx context.Context) {
 				m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
 			}
 		case result := <-m.testWrites:
-			result <- m.Store.testWrite()
-		case <-time.After(wake.Until(testWriteInterval)):
-			if len(m.others()) > 0 {
-				_ = m.Store.testWrite() // Only its time matters. The probe of the disk reports errors.
-			}
+			result <- m.Store.TestWrite()
 		}
 	}
 }

@@ -140,13 +140,3 @@ func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
 		require.Regexp(t, "m[23]", s.on["m2"].Store.LeaderName())
 	})
 }
-
-func TestASingleMonitorMakesNoTestWrite(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1 := s.start("m1")
-		time.Sleep(2 * testWriteInterval)
-		written, err := readUint64(m1.Store.logs, keyTest)
-		require.NoError(t, err)
-		require.Zero(t, written)
-	})
-}

@@ -115,8 +115,12 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
 	s := &Store{opts: o, logs: logs, changed: wake.NewBell(), silenceChanged: wake.NewBell()}
+	var before registry.Registry
 	s.fsm = newFSM(o.Program, func(state registry.Registry) {
-		s.changed.Ring()
+		if !isOnlyStamped(before, state) {
+			s.changed.Ring()
+		}
+		before = state
 		o.OnChange(state)
 	})
 	logs.pause = func() time.Duration { return writePause(len(s.State().Maps)) }
@@ -503,9 +507,17 @@ func randomID(source io.Reader) (string, error) {
 	return hex.EncodeToString(b[:]), nil
 }
 
+// isOnlyStamped reports whether the registry has the next stamp of the same leader, and no new event. No client waits
+// for such a change, and an entry to announce it would double the writes of an idle monitor.
+func isOnlyStamped(before, after registry.Registry) bool {
+	next := before.Stamps.Newest()
+	next.Count++
+	return after.Stamps.Newest() == next && after.LastEventID == before.LastEventID
+}
+
 // announceCommits makes the followers learn of each commit at once, until ctx ends. Raft reports a commit to them
 // only with the next entry, or after commitTimeout. Until then they would send clients to the old primary. So the
-// leader appends an empty entry after each change.
+// leader appends an empty entry after each change, except after a mere stamp.
 func (s *Store) announceCommits(ctx context.Context) {
 	for {
 		select {

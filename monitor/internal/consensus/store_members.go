@@ -280,14 +280,17 @@ func (s *Store) saveProgress() error {
 	return nil
 }
 
-// testWrite makes a small write to the log's file, which changes nothing that is ever read.
-func (s *Store) testWrite() error {
+// TestWrite makes a small write to the log's file, which changes nothing that is ever read.
+func (s *Store) TestWrite() error {
 	if !s.addPending() {
 		return ErrClosed
 	}
 	defer s.pending.Done()
 	return s.logs.SetUint64([]byte(keyTest), 1)
 }
+
+// Waited returns how long the oldest unfinished write to the log has waited, or 0 if there is none.
+func (s *Store) Waited() time.Duration { return s.logs.waited() }
 
 // loadProgress reads what saveProgress has stored in earlier runs.
 func (s *Store) loadProgress() error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -28,6 +29,9 @@ type caller struct {
 // maxConnsPerNode bounds the connections for pushes and orders to one node. There are several, because the primaries of
 // many maps on a node may be sealed at the same time.
 const maxConnsPerNode = 8
+
+// diskTestSlack is the time for the network in a test of a disk.
+const diskTestSlack = 200 * time.Millisecond
 
 func newCaller(dial func(ctx context.Context, network, address string) (net.Conn, error)) *caller {
 	return &caller{
@@ -66,6 +70,18 @@ func (c *caller) assign(
 		return nil, fmt.Errorf("encode assignment: %w", err)
 	}
 	return callForHeartbeat(ctx, client, http.MethodPost, address, wire.PathAssign, body)
+}
+
+// testDisk has a node write to its disk, and returns what is wrong with that disk. It returns "" if the node gives no
+// result, as one of 0.1.0 does.
+func (c *caller) testDisk(ctx context.Context, address string) string {
+	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
+	defer cancel()
+	var answer wire.DiskTest
+	if web.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &answer) != nil {
+		return ""
+	}
+	return problem.Head(answer.Trouble, 2*protocol.MaxTrouble)
 }
 
 // callForHeartbeat sends a request that a node answers with its heartbeat.

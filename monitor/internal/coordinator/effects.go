@@ -54,8 +54,10 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			logFirstAnswer(c.log, c.reg.MapName(e.Report.Map), e.Report)
 			c.opts.Metrics.observeFirstAnswer(e.Report)
 		case failover.EffectSeal:
-			cluster := c.reg.Cluster
-			c.workers.Go(func() { c.seal(ctx, e, cluster) })
+			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NameOf(e.To)].Address
+			c.workers.Go(func() { c.seal(ctx, e, cluster, successor) })
+		case failover.EffectTestDisk:
+			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) })
 		case failover.EffectOrderDone:
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
@@ -129,9 +131,20 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 }
 
 // seal asks the primary to stop writing for a switchover, and gives the rules the position at which its journal
-// ends.
-func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster string) {
-	a := failover.SealAnswer{Map: e.Map, Order: e.Order}
+// ends. First the node at the address successor tests its disk, so that clients do not wait for a switchover that
+// cannot succeed.
+func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster, successor string) {
+	a := failover.SealAnswer{Map: e.Map, Order: e.Order, Err: c.caller.testDisk(ctx, successor)}
+	awaited := false
+	c.submitOrDrop(func(now time.Time) {
+		if a.Err != "" {
+			c.rules.SealAnswered(a, now)
+		}
+		awaited = c.rules.AwaitsSeal(e.Map, e.Order)
+	})
+	if !awaited {
+		return
+	}
 	var answer wire.SealAnswer
 	order := wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
 	err := c.caller.sendOrder(ctx, sealTimeout, e.Address, wire.PathSeal, order, &answer)

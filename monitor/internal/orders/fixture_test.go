@@ -116,6 +116,7 @@ func (f *fixture) settle() (done failover.Effect) {
 				done = e
 			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
 			case failover.EffectRaiseLevel: // all programs here have level 0
+			case failover.EffectTestDisk: // no disk fails here
 			case failover.EffectReach: // no primary here asks for a removal
 			}
 		}

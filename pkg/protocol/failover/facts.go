@@ -157,9 +157,14 @@ func (f *facts) hasUnknownStamp(report protocol.NodeReport) bool {
 }
 
 // whyRegistryBehind returns how the monitor knows that the registry has lost changes, or "". A node must have been
-// ahead for ProposalTimeout: it may get a new configuration from another monitor before this one has applied it.
+// ahead for ProposalTimeout: it may get a new configuration from another monitor before this one has applied it. A
+// monitor that does not lead waits twice as long, because it learns of a stamp up to half a second late.
 func (f *facts) whyRegistryBehind() string {
-	if f.ahead == nil || f.now.Sub(f.behindSince) < f.m.cfg.ProposalTimeout {
+	timeout := f.m.cfg.ProposalTimeout
+	if !f.m.leader {
+		timeout *= 2
+	}
+	if f.ahead == nil || f.now.Sub(f.behindSince) < timeout {
 		if f.m.mark != "" {
 			return whyMarked
 		}
@@ -322,6 +327,7 @@ func (m *Monitor) Reached(name string, answered bool, now time.Time) {
 		w.reach = reachChecks{answered: answered}
 	case before.failures == 0:
 		w.reach = reachChecks{failures: 1, failingSince: now}
+		w.testStandbyDisks()
 	default:
 		w.reach.failures = min(before.failures+1, protocol.ClosedAfter)
 	}
@@ -379,6 +385,11 @@ func (w *watchedNode) noteDisk(now time.Time) {
 	if w.report.Disk.Full || failed {
 		w.impairedAt = now
 	}
+	troubled := w.report.Disk.Full || failed || busy >= w.m.cfg.StallTimeout/2
+	if troubled && !w.diskTroubled {
+		w.testStandbyDisks()
+	}
+	w.diskTroubled = troubled
 	w.failedSince = sinceWhen(failed, w.failedSince, now)
 	w.fullSince = sinceWhen(w.report.Disk.Full, w.fullSince, now)
 }

@@ -59,3 +59,22 @@ func TestAFullDiskDoesNotRelieveAFailedOne(t *testing.T) {
 	f.asks(5 * time.Second)
 	require.Empty(t, f.promotions())
 }
+
+func TestStandbysTestTheirDisksWhenThePrimaryIsInTrouble(t *testing.T) {
+	for name, trouble := range map[string]func(f *fixture){
+		"crashed": func(f *fixture) { f.crashes("A") },
+		"failed":  func(f *fixture) { f.nodes["A"].Disk.Failed = readOnly },
+		"full":    func(f *fixture) { f.nodes["A"].Disk.Full = true },
+		"slow":    func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 1000 },
+		"closed":  func(f *fixture) { f.m.Reached("A", false, f.now) },
+	} {
+		f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+		f.nodes["A"].Disk.OldestUnsyncedMS, f.nodes["C"].Disk.Full = 999, true
+		f.passes(time.Second)
+		require.Empty(t, f.diskTests, name)
+		f.keep = true // A stays the primary.
+		trouble(f)
+		f.passes(time.Second)
+		require.Equal(t, []string{"B", "C"}, f.diskTests, name)
+	}
+}

@@ -43,6 +43,7 @@ type fixture struct {
 	rules    map[string]bool
 
 	reachChecks []string // nodes that were asked because of a hold
+	diskTests   []string // the nodes that were asked to test their disks
 }
 
 type probed struct {
@@ -109,6 +110,8 @@ func (f *fixture) carryOut() {
 				f.asked = append(f.asked, e.Node)
 			case EffectTransferLead:
 				f.yields = append(f.yields, e)
+			case EffectTestDisk:
+				f.diskTests = append(f.diskTests, e.Node)
 			case EffectReach:
 				f.reachChecks = append(f.reachChecks, e.Node)
 			case EffectRaiseLevel:

@@ -62,7 +62,8 @@ type Config struct {
 	LeadTransferInterval time.Duration
 	// BalanceDelay is how long all maps must have been unchanged before a copy or a primary is moved for the balance.
 	BalanceDelay time.Duration
-	// StampInterval is the time between two stamps of the registry by the leading monitor.
+	// StampInterval is the time between two stamps of the registry by the leading monitor. Storing a stamp also
+	// tests each disk of an idle cluster.
 	StampInterval time.Duration
 	// LevelDelay is how long all monitors and nodes must have known a higher feature level before it rises by itself.
 	LevelDelay time.Duration
@@ -476,6 +477,7 @@ func (w *watchedMap) addDeadlines(d *deadlines, cfg Config) {
 	d.addAfter(w.proposedAt, cfg.ProposalTimeout)
 	d.addAfter(w.notServingSince, cfg.TakeoverTimeout)
 	d.addAfter(w.behindSince, cfg.ProposalTimeout)
+	d.addAfter(w.behindSince, 2*cfg.ProposalTimeout) // for a monitor that does not lead
 	d.addAfter(w.noAddressSince, addressDelay)
 	d.add(w.backoff.until)
 	if w.finished != nil {
@@ -557,6 +559,8 @@ const (
 	// EffectRaiseLevel raises the cluster's level to FeatureLevel. The caller first makes sure that all monitors still
 	// know it, and admits no other monitor meanwhile.
 	EffectRaiseLevel
+	// EffectTestDisk asks Node at Address to write to its disk at once. The node's heartbeats bring the result.
+	EffectTestDisk
 )
 
 // LogLevel is the level of an [EffectLog].

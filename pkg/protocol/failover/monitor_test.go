@@ -131,6 +131,7 @@ func (p *pair) carryOut() {
 					p.tell(func(m *Monitor) { m.Answered(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
+		case EffectTestDisk: // the reports of the nodes change at random
 		case EffectLog, EffectAnswered, EffectOrderDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
 		}
 	}

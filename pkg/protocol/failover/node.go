@@ -54,6 +54,8 @@ type watchedNode struct {
 	failedSince time.Time // since when it has reported a failed disk; zero if the disk works
 	impairedAt  time.Time // when it last reported a full or failed disk, or failed a reach check
 
+	diskTroubled bool // its newest report has a full, failed or very slow disk
+
 	addressUnusableAt time.Time // when it last reported a virtual address that it could not hold
 }
 

@@ -101,3 +101,17 @@ func TestAStampOfAnotherClusterShowsNoOldCopy(t *testing.T) {
 	require.Empty(t, f.reg.Stamps.Mark())
 	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
 }
+
+// It learns of a stamp up to half a second after the nodes.
+func TestAMonitorThatDoesNotLeadWaitsLongerForAStamp(t *testing.T) {
+	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f.m.SetLeader(false, f.now)
+	f.passes(time.Second)
+	f.nodes["A"].Stamp = f.reg.Stamps.Newest()
+	f.nodes["A"].Stamp.Count++
+	f.beats("A")
+	f.passes(990 * ms)
+	require.Empty(t, f.m.facts(0, f.now).whyRegistryBehind())
+	f.passes(10 * ms)
+	require.Contains(t, f.m.facts(0, f.now).whyRegistryBehind(), "old copy")
+}

@@ -183,6 +183,7 @@ func (w *watchedNode) probeSuspect(now time.Time) {
 	s.probes = append(s.probes, w.probe(w.entry.Address))
 	if s.sent == 1 {
 		w.probeCandidates()
+		w.testStandbyDisks()
 		w.heardByPeer = peerContact{}
 	}
 	w.askPeers()
@@ -191,6 +192,25 @@ func (w *watchedNode) probeSuspect(now time.Time) {
 // probeCandidates probes the in-sync standbys of the maps whose primary is on this node. If the node is then declared
 // down, the monitor already knows which of them are up. One probe of a standby's node is enough for all of its maps.
 func (w *watchedNode) probeCandidates() {
+	for _, other := range w.standbyNodes() {
+		other.probe(other.entry.Address)
+	}
+}
+
+// testStandbyDisks has the standbys of this node's primaries test their disks, because one may be promoted soon. In an
+// idle cluster their last write can be a minute old. No decision waits for the results: a standby whose disk fails at
+// its promotion is replaced like any other primary.
+func (w *watchedNode) testStandbyDisks() {
+	if !w.m.leader {
+		return
+	}
+	for _, other := range w.standbyNodes() {
+		w.m.emit(Effect{Kind: EffectTestDisk, Node: other.name, Address: other.entry.Address})
+	}
+}
+
+// standbyNodes returns the nodes with in-sync standbys of the maps whose primary is on this node.
+func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 	candidates := map[protocol.UUID]bool{}
 	for _, config := range w.m.reg.Maps {
 		if config.Primary.UUID == w.entry.UUID {
@@ -201,9 +221,10 @@ func (w *watchedNode) probeCandidates() {
 	}
 	for _, other := range w.m.registered {
 		if other != w && candidates[other.entry.UUID] {
-			other.probe(other.entry.Address)
+			nodes = append(nodes, other)
 		}
 	}
+	return nodes
 }
 
 // probe has the caller send a probe to an address, and returns its number.

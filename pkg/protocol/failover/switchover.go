@@ -102,13 +102,19 @@ type SealAnswer struct {
 	Err      string            // why the primary did not seal; empty if it did
 }
 
+// AwaitsSeal reports whether the plan with this number still needs the answer to its [EffectSeal].
+func (m *Monitor) AwaitsSeal(id protocol.MapID, order uint64) bool {
+	p := m.watchMap(id).plan
+	return p != nil && p.order == order && p.phase == planSealing
+}
+
 // SealAnswered handles the answer to [EffectSeal]. It ignores answers that belong to an earlier plan.
 func (m *Monitor) SealAnswered(answer SealAnswer, now time.Time) {
-	watched := m.watchMap(answer.Map)
-	p := watched.plan
-	if p == nil || p.order != answer.Order || p.phase != planSealing {
+	if !m.AwaitsSeal(answer.Map, answer.Order) {
 		return
 	}
+	watched := m.watchMap(answer.Map)
+	p := watched.plan
 	if answer.Err != "" {
 		p.sealError = answer.Err
 	} else {

@@ -104,6 +104,13 @@ func (d *Disk) Used() int64 {
 	return d.used
 }
 
+// Steps returns how many steps were taken so far.
+func (d *Disk) Steps() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.steps
+}
+
 // StopAfter cuts the power after n more steps. From then on, calls on the disk and its files fail.
 func (d *Disk) StopAfter(n int) {
 	d.mu.Lock()

@@ -73,6 +73,9 @@ func (f *file) writeAt(p []byte, at int64) (int, error) {
 	if err := f.checkWritable(); err != nil {
 		return 0, err
 	}
+	if len(p) == 0 && !f.disk.readOnly {
+		return 0, nil // As on Linux, this changes nothing, and fails only if the file system is read-only.
+	}
 	if err := f.disk.step(); err != nil {
 		return 0, err
 	}

@@ -111,6 +111,7 @@ var permissions = []permission{
 	{"", "/internal/assign", membersOnly, members},   // a primary informs nodes that no monitor reaches
 	{"", "/internal/ring", membersOnly, monitors},
 	{"", "/internal/seal", membersOnly, monitors},
+	{"", "/internal/test-disk", membersOnly, monitors},
 	{"", "/internal/raft", membersOnly, monitors},
 	{"", "/internal/monitor", membersOnly, monitors},
 }

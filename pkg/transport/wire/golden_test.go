@@ -154,6 +154,7 @@ func examples() map[string]any {
 		}}},
 		"killed":      Killed{Node: "app1"},
 		"clock":       Clock{Run: "7c2e2d12", MS: 183042},
+		"disk_test":   DiskTest{V: Format, Trouble: "app2 waits for its disk: check it"},
 		"seal_order":  SealOrder{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
 		"seal_answer": SealAnswer{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
 		"change_order": ChangeOrder{

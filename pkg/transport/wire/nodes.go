@@ -13,6 +13,7 @@ const (
 	PathProbe     = "/heartbeat"          // GET at a node: → Heartbeat; with ?only=default, without the other maps
 	PathAssign    = "/internal/assign"    // POST at a node: Assignment → Heartbeat
 	PathRing      = "/internal/ring"      // POST at a node, without a body: asks for heartbeats at once
+	PathTestDisk  = "/internal/test-disk" // POST at a node, without a body: → DiskTest
 	PathProposal  = "/internal/proposal"  // POST at a monitor: Proposal → ProposalAnswer
 	PathStream    = "/internal/stream"    // Upgrade at a node: the stream of records
 	PathSnapshot  = "/internal/snapshot"  // GET at a node: the snapshot of a map
@@ -169,4 +170,13 @@ type SealOrder struct {
 type SealAnswer struct {
 	V        int               `json:"v"`
 	Position protocol.Position `json:"position"`
+}
+
+// DiskTestTimeout is how long a node waits for its disk before it answers [PathTestDisk].
+const DiskTestTimeout = 2 * time.Second
+
+// DiskTest is the result of a write that a node has made because it may be promoted.
+type DiskTest struct {
+	V       int    `json:"v"`
+	Trouble string `json:"trouble,omitempty"` // a sentence, if the write has failed or has not ended
 }

@@ -1,0 +1,138 @@
+package datadir
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+)
+
+// The stamp is the one thing that an idle node writes, once a minute. Replacing a file by a rename costs ext4 several
+// times as much as overwriting it. But a power cut can tear a file that is overwritten.
+//
+// So there are two files, and they take turns. The invariant is that the file with the newest stamp is durable, and is
+// not written. A torn file fails its checksum, and the other one still has the last stamp whose write had ended. Each
+// file has the number of its write. The stamp's count would not do: it begins anew when a node joins another cluster.
+//
+// 0.1.0 knows only stamp.json. While it may return, both files therefore get each stamp, one after the other. If it
+// has written stamp.json, that file has no number, and the second file is out of date. The same holds if an operator
+// has removed stamp.json.
+
+const (
+	stampName       = "stamp.json"
+	secondStampName = "stamp-2.json"
+	// stampBytes is the size to whose multiple a stamp's file is filled with spaces, so that its size does not change.
+	// It is one sector, which most disks write completely or not at all.
+	stampBytes = 512
+	// stampOp is the operation name of overwriting a stamp.
+	stampOp = "disk probe"
+)
+
+// stampFile is the content of stamp.json and stamp-2.json.
+type stampFile struct {
+	fileHeader
+	Stamp protocol.Stamp `json:"stamp"`
+	Write uint64         `json:"write,omitempty"` // counts the writes of both files; 0 in a file of 0.1.0
+}
+
+// StampStore stores the newest stamp of the registry. It is not safe for concurrent use.
+type StampStore struct {
+	dir    *Dir
+	stored protocol.Stamp
+	writes uint64 // the highest number in the files
+	next   string // the file that may be written
+}
+
+// OpenStamps reads the stored stamp. After an error the store has no stamp, and can still be used.
+func (d *Dir) OpenStamps() (*StampStore, error) {
+	var first, second stampFile
+	firstErr := d.readOptional(stampName, &first)
+	if d.readOptional(secondStampName, &second) != nil {
+		second = stampFile{}
+	}
+	s := &StampStore{dir: d, writes: second.Write, next: stampName}
+	switch {
+	case firstErr != nil && second.Write == 0:
+		return s, firstErr
+	case firstErr != nil || (first.Write > 0 && second.Write > first.Write):
+		s.stored = second.Stamp
+	case first.Write == 0:
+		s.stored = first.Stamp
+		return s, nil // The file is missing or has another size, so the next write is a rename.
+	default:
+		s.stored, s.writes, s.next = first.Stamp, first.Write, secondStampName
+	}
+	// The last process may have been killed before its sync. If the disk refuses this one, the next write reports that.
+	_ = s.overwrite(otherStampName(s.next), nil)
+	return s, nil
+}
+
+func otherStampName(name string) string {
+	if name == stampName {
+		return secondStampName
+	}
+	return stampName
+}
+
+// Stamp returns the stamp that was stored last, or the zero value.
+func (s *StampStore) Stamp() protocol.Stamp { return s.stored }
+
+// Set stores a stamp durably, in a cluster of this feature level. It writes even if the stamp is the same, so that it
+// can serve as the probe of the disk.
+//
+// A disk that copies on write may be too full to overwrite a file. A new stamp then uses the reserve. The error says
+// that the disk is full even if that succeeds.
+func (s *StampStore) Set(stamp protocol.Stamp, level protocol.Level) error {
+	isNew := stamp != s.stored
+	err := s.writeNext(stamp, isNew)
+	if level == 0 && isNew && stamp == s.stored {
+		return s.writeNext(stamp, isNew)
+	}
+	return err
+}
+
+// writeNext writes the file whose turn it is. The turn passes only if that file is durable.
+func (s *StampStore) writeNext(stamp protocol.Stamp, mayUseReserve bool) error {
+	b, err := encode(&stampFile{Stamp: stamp, Write: s.writes + 1})
+	if err != nil {
+		return err
+	}
+	b = append(b, bytes.Repeat([]byte{' '}, stampBytes-len(b)%stampBytes)...)
+	d, name := s.dir, filepath.Join(s.dir.dir, s.next)
+	var full error
+	if info, statErr := d.fs.Stat(op, name); statErr != nil || info.Size() != int64(len(b)) {
+		err = d.writeFile(name, b)
+	} else {
+		err = s.overwrite(s.next, b)
+		if disk.IsFull(err) && mayUseReserve {
+			full, err = err, d.reserve.Do(func() error { return s.overwrite(s.next, b) })
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("write %s: %w", s.next, err)
+	}
+	s.stored, s.writes, s.next = stamp, s.writes+1, otherStampName(s.next)
+	return full
+}
+
+// overwrite writes b at the start of an existing file, and syncs the file. Like [Dir.writeFile], it does nothing if
+// the data directory was replaced.
+func (s *StampStore) overwrite(name string, b []byte) (err error) {
+	d := s.dir
+	if disk.CheckPath(d.fs, op, d.LockFile(), d.lockInfo) != nil {
+		return nil
+	}
+	f, err := d.fs.OpenFile(stampOp, filepath.Join(d.dir, name), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if _, err := f.WriteAt(b, 0); err != nil {
+		return err
+	}
+	return f.Datasync(stampOp)
+}

@@ -1,0 +1,132 @@
+package datadir_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/appnode/internal/datadir"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+const stampPath, secondStampPath = "/node/stamp.json", "/node/stamp-2.json"
+
+func stamp(count uint64) protocol.Stamp { return protocol.Stamp{ID: "91c2f07a", Count: count} }
+
+func openStamps(t *testing.T, d *datadir.Dir) *datadir.StampStore {
+	t.Helper()
+	s, err := d.OpenStamps()
+	require.NoError(t, err)
+	return s
+}
+
+func contents(t *testing.T, fs disk.FS, name string) []byte {
+	t.Helper()
+	b, err := disk.ReadFile(fs, "test", name)
+	require.NoError(t, err)
+	return b
+}
+
+func TestTheStampIsKept(t *testing.T) {
+	fs := memdisk.New()
+	d := open(t, fs)
+	require.Zero(t, openStamps(t, d).Stamp())
+	require.NoError(t, openStamps(t, d).Set(stamp(71), 1))
+	require.NoError(t, d.Close())
+	d = open(t, fs)
+	require.Equal(t, stamp(71), openStamps(t, d).Stamp())
+	require.NoError(t, disk.WriteFile(fs, "test", stampPath, []byte(`{"stamp":{"id":"x","count":9}}`)))
+	s, err := d.OpenStamps()
+	require.ErrorContains(t, err, "stamp.json")
+	require.Zero(t, s.Stamp())
+
+	// The last stamp counts, also a lower one, and the length of its id may fill a sector or pass it.
+	for n := 380; n < 420; n++ {
+		next := protocol.Stamp{ID: strings.Repeat("x", n), Count: uint64(1000 - n)}
+		require.NoError(t, s.Set(next, 1))
+		require.Equal(t, next, openStamps(t, d).Stamp())
+	}
+	require.NoError(t, fs.Remove("test", stampPath))
+	s = openStamps(t, d)
+	require.Zero(t, s.Stamp(), "an operator has removed it")
+	require.NoError(t, s.Set(stamp(1), 1))
+	require.Equal(t, stamp(1), openStamps(t, d).Stamp())
+}
+
+// A write ends after each of its bytes, with the old bytes or with zeros behind it.
+func TestATornStampLosesNoneAndInventsNone(t *testing.T) {
+	fs := memdisk.New()
+	d := open(t, fs)
+	s := openStamps(t, d)
+	require.NoError(t, s.Set(stamp(98), 0))
+	for i, name := range []string{stampPath, secondStampPath} {
+		before, old := s.Stamp(), contents(t, fs, name)
+		require.NoError(t, s.Set(stamp(99+uint64(i)), 1))
+		whole := contents(t, fs, name)
+		require.NotEqual(t, old, whole)
+		for _, rest := range [][]byte{make([]byte, len(old)), old} {
+			for n := range 160 {
+				require.NoError(t, disk.WriteFile(fs, "test", name, append(whole[:n:n], rest[n:]...)))
+				require.Contains(t, []protocol.Stamp{before, s.Stamp()}, openStamps(t, d).Stamp())
+			}
+		}
+		require.Equal(t, s.Stamp(), openStamps(t, d).Stamp())
+	}
+}
+
+func TestAPowerCutLeavesTheLastStampOrTheNext(t *testing.T) {
+	testsize.FullOnly(t)
+	for level := range protocol.Level(2) {
+		for steps := range 24 {
+			fs := memdisk.New()
+			s := openStamps(t, open(t, fs))
+			fs.StopAfter(steps)
+			var stored uint64
+			for s.Set(stamp(stored+1), level) == nil {
+				stored++
+			}
+			after := fs.PowerCut(rand.New(rand.NewPCG(uint64(steps), 0)))
+			require.Contains(t, []uint64{stored, stored + 1}, openStamps(t, open(t, after)).Stamp().Count)
+		}
+	}
+}
+
+func TestTheStampIsSharedWithTheFirstRelease(t *testing.T) {
+	fs := memdisk.New()
+	d := open(t, fs)
+	s := openStamps(t, d)
+	for count := range uint64(4) {
+		require.NoError(t, s.Set(stamp(count), 0))
+		require.NoError(t, s.Set(stamp(count), 0))
+		var file struct{ Stamp protocol.Stamp }
+		require.NoError(t, json.Unmarshal(contents(t, fs, stampPath), &file))
+		require.Equal(t, stamp(count), file.Stamp)
+	}
+	const text = `{"format":1,"checksum":"%s","stamp":{"id":"91c2f07a","count":2}}`
+	sum := crc32.Checksum(fmt.Appendf(nil, text, ""), crc32.MakeTable(crc32.Castagnoli))
+	require.NoError(t, disk.WriteFile(fs, "test", stampPath, fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum))))
+	s = openStamps(t, d)
+	require.Equal(t, stamp(2), s.Stamp())
+	require.NoError(t, s.Set(stamp(9), 1))
+	require.Equal(t, stamp(9), openStamps(t, d).Stamp())
+}
+
+func TestAFullDiskTakesANewStampAndIsReported(t *testing.T) {
+	fs := memdisk.New()
+	fs.CopyOnWrite()
+	d := open(t, fs)
+	s := openStamps(t, d)
+	require.NoError(t, s.Set(stamp(1), 0))
+	fs.SetCapacity(fs.Used())
+	require.ErrorIs(t, s.Set(stamp(2), 1), syscall.ENOSPC)
+	require.Equal(t, stamp(2), openStamps(t, d).Stamp())
+}

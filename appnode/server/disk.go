@@ -1,0 +1,75 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/wire"
+)
+
+// openDiskProbe reads the stored stamp, and creates the probe of the disk. The probe's write stores the node's stamp,
+// so an idle node makes one write a minute for both. No other code writes the stamp.
+func (n *node) openDiskProbe() {
+	stamps, err := n.dir.OpenStamps()
+	if err != nil {
+		n.log.Warn().Err(err).
+			Msg("cannot read the stored stamp of the registry: this node cannot show whether the monitors have an old copy")
+	}
+	n.stamp.Store(new(stamps.Stamp()))
+	n.diskProbe = disk.NewProbe(disk.ProbeOptions{
+		FS:    n.opts.Files,
+		File:  n.dir.LockFile(),
+		Ready: func() error { return n.copies.CheckDataExists() },
+		Write: func() error { return stamps.Set(*n.stamp.Load(), protocol.Level(n.usedLevel.Load())) },
+	})
+}
+
+// probeDisk runs the probe, so that a stalled or failed disk is detected even if clients do not write. The heartbeats
+// only read the state of the probe, so they never wait for the disk.
+//
+// Each round also checks that the data directory is still in its place, lets replicas find out that a full disk has
+// space again, and refills the reserve of disk space.
+func (n *node) probeDisk(ctx context.Context) error {
+	lastResult := fmt.Sprint(nil) // an error that repeats is logged once
+	err := n.diskProbe.Run(ctx, func(err error) error {
+		if errors.Is(err, disk.ErrGone) {
+			return err
+		}
+		if text := fmt.Sprint(err); text != lastResult {
+			lastResult = text
+			n.heartbeatNow() // The monitor may be about to promote this node.
+			if err != nil {
+				n.log.Warn().Err(err).Msg("disk probe failed")
+			}
+		}
+		for _, r := range n.copies.Replicas() {
+			r.CheckDiskSpace()
+		}
+		if err := n.dir.Reserve().Fill(); err != nil && !disk.IsFull(err) {
+			n.log.Warn().Err(err).Msg("cannot keep disk space in reserve")
+		}
+		return nil
+	})
+	if err != nil {
+		return n.stopAfterDataLoss(ctx, err)
+	}
+	return nil
+}
+
+// serveTestDisk makes the probe write at once, because the monitor may promote this node.
+func (a nodeAPI) serveTestDisk(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), wire.DiskTestTimeout)
+	defer cancel()
+	answer := wire.DiskTest{V: wire.Format}
+	if a.diskProbe.Test(ctx) != nil {
+		answer.Trouble = a.opts.Name + " waits for its disk: check it"
+	} else if err := a.diskProbe.Failure(); err != nil {
+		answer.Trouble = protocol.Disk{Failed: problem.Head(err.Error(), protocol.MaxTrouble)}.WhyFailed(a.opts.Name)
+	}
+	a.port.AnswerOrFail(w, r, answer, nil)
+}
