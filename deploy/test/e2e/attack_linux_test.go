@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -10,69 +9,102 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/attack"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/secure"
 )
 
-const (
-	// mostAdded is the most memory that the attack may add to a process, in bytes: twice the
-	// budget, since the collector lets the heap double, and some for stacks and the patches.
-	mostAdded = 2*quota.DefaultBudget + 64<<20
-	// refusals is how many large writes each process refuses to each of its writers.
-	refusals = 1
-)
-
-// TestHostileClients attacks all processes at once, in every way that makes a process keep
-// bytes for a client, while normal clients read and write.
+// TestHostileClients runs those cells of the table of attacks that need real processes. In package bubble, work takes no
+// time, no memory is resident, and the watches of one stream cannot wait for each other. It also attacks the monitor,
+// which forwards the calls of all users on the same connections.
 func TestHostileClients(t *testing.T) {
-	const limit = 17_000_000 // bytes of the map: it has room for the normal clients only
-	f := startClusterAlone(t, with(nil, []string{"-max-bytes", strconv.Itoa(limit)}))
+	const memory = 128 << 20
+	flags := []string{"-memory", "128MiB"}
+	f := startClusterAlone(t, encrypted, with(flags, flags))
 	f.expectAttack()
-	epoch := f.awaitView().Epoch
-	f.fill()
+	s := f.attackSetup(memory)
+	primary, _ := f.roles()
+	epoch := f.mapView().Epoch
 	before := map[string]int64{}
 	for _, p := range f.Processes() {
 		before[p.Name] = mostResidentOf(t, p.PID)
 	}
-	doors := []string{f.MonitorURL(), f.URL("app1"), f.URL("app2")}
-	ctx, cancel := context.WithCancel(t.Context())
-	var normal, hostile, held sync.WaitGroup
-	defer held.Wait()
-	defer cancel()
-	clients := make([]normalClient, len(doors))
-	for i, door := range doors {
-		clients[i].url, clients[i].way = door+"/v1/kv/normal-"+strconv.Itoa(i), &http.Transport{DialContext: f.Dial}
-		normal.Go(func() { clients[i].run(ctx) })
-		a := &attack{s: f, address: strings.TrimPrefix(door, "http://"), ctx: ctx, held: &held}
-		hostile.Go(a.run)
-		if i == 0 { // the monitor has no copy of the map: it holds what a node has sent
-			for range 200 {
-				held.Go(func() { a.read("/v1/kv?prefix=patched-&limit=1000") })
-			}
+	run := func(target, other string, cells ...string) {
+		s.Target, s.Other, s.Forward = f.address(target), f.address(other), target != primary
+		for _, cell := range attack.Find(cells...) {
+			require.NoError(t, cell.Run(t.Context(), s), "%s at %s", cell, target)
+			require.Equal(t, epoch, f.mapView().Epoch, "a needless failover: %s at %s", cell, target)
 		}
 	}
-	began := time.Now()
-	hostile.Wait()
-	cancel()
-	normal.Wait()
-	t.Logf("the attack took %s", time.Since(began).Round(time.Millisecond))
+
+	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "gRPC/costly work/writer", "rpc/costly work/reader")
+	// A slow machine gives the process less time in this second, so it cannot fail the check.
+	used := cpuTimeOf(t, f.process(primary).PID)
+	time.Sleep(time.Second)
+	require.Less(t, cpuTimeOf(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
+
+	run(primary, "m1", "WebSocket/unread answers/reader", "rpc/large calls/reader")
+	run("m1", primary, "HTTP/unread answers/reader", "rpc/small calls/writer")
 	for _, p := range f.Processes() {
 		resident := mostResidentOf(t, p.PID)
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
-		require.Less(t, resident-before[p.Name], int64(mostAdded), p.Name)
+		// The collector lets the heap double. The map and its history have grown, too.
+		require.Less(t, resident-before[p.Name], 2*attack.Memory(attack.Share(s.Limits.Clients))+32<<20, p.Name)
 	}
-	require.Equal(t, epoch, f.mapView().Epoch, "a needless failover")
-	for _, c := range clients {
-		t.Logf("%s: written and read %d times, the longest answer after %s", c.url, c.pairs, c.longest)
-		require.Empty(t, c.failures)
-		require.Positive(t, c.pairs)
+}
+
+// attackSetup adds the users of an attack on processes with so many bytes of memory. The caller sets the addresses.
+func (f *fixture) attackSetup(memory int64) attack.Setup {
+	f.t.Helper()
+	return attack.Setup{
+		Reader: f.addUser("reader", "read"), Writer: f.addUser("writer", "write"), Neighbour: f.addUser("neighbour", "write"),
+		Limits: quota.LimitsFor(memory, quota.OpenFiles()), Keys: 20_000, Timeout: patience,
+		From: func(host int) attack.Dial { // The cluster has 127.0.0.1.
+			dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+host))}}
+			return func(ctx context.Context, network, address string) (net.Conn, error) {
+				conn, err := dialer.DialContext(ctx, network, address)
+				if err == nil {
+					_ = conn.(*net.TCPConn).SetReadBuffer(16 << 10) // Unread answers stay with the process.
+				}
+				return conn, err
+			}
+		},
+		AtPeak: func(r attack.Report) error {
+			f.t.Logf("%+v", r)
+			return nil
+		},
 	}
+}
+
+func (f *fixture) process(name string) (found cluster.ProcessInfo) {
+	for _, p := range f.Processes() {
+		if p.Name == name {
+			found = p
+		}
+	}
+	return found
+}
+
+// address returns the host:port of a process.
+func (f *fixture) address(name string) string {
+	return strings.TrimPrefix(f.process(name).URL, "http://")
+}
+
+// cpuTimeOf returns how long the threads of a process have run.
+func cpuTimeOf(t *testing.T, pid int) time.Duration {
+	t.Helper()
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	require.NoError(t, err)
+	_, rest, _ := strings.Cut(string(stat), ") ")
+	var user, system time.Duration // in hundredths of a second
+	_, err = fmt.Sscan(strings.Join(strings.Fields(rest)[11:13], " "), &user, &system)
+	require.NoError(t, err)
+	return (user + system) * 10 * time.Millisecond
 }
 
 // expectAttack raises the expiry: an attack shares the processors with the cluster, so a heartbeat
@@ -96,25 +128,6 @@ func mostResidentOf(t *testing.T, pid int) int64 {
 	}
 	require.Fail(t, "the system does not tell the memory of a process")
 	return 0
-}
-
-// patch is a merge patch of 8 MB.
-func patch() string {
-	var b strings.Builder
-	for i := range 8 {
-		_, _ = fmt.Fprintf(&b, `%c"patched-%d":"%s"`, "{,"[min(i, 1)], i, strings.Repeat("x", 1_000_000))
-	}
-	return b.String() + "}"
-}
-
-// fill writes values of 1 MiB that JSON writes with six bytes for each, and the patch.
-func (f *fixture) fill() {
-	f.t.Helper()
-	for i := range 8 {
-		require.Equal(f.t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "fill-"+strconv.Itoa(i), strings.Repeat("\x01", 1<<20)))
-	}
-	status, answer := f.call(soon, http.MethodPatch, f.MonitorURL()+"/v1/state", patch())
-	require.Equal(f.t, http.StatusOK, status, answer[:min(len(answer), 300)])
 }
 
 // normalClient writes a key and reads it back.
@@ -159,101 +172,4 @@ func (c *normalClient) ask(h *http.Client, method, body, want string) {
 		c.failures = append(c.failures, method+": "+got)
 	}
 	c.longest = max(c.longest, time.Since(began))
-}
-
-// attack is hostile clients of one process. What they keep open ends with ctx.
-type attack struct {
-	s       *fixture
-	address string
-	ctx     context.Context
-	held    *sync.WaitGroup
-}
-
-func (a *attack) run() {
-	url := "http://" + a.address
-	var opening, writing sync.WaitGroup
-	for range 100 {
-		opening.Go(a.watch)
-	}
-	opening.Wait()
-	for range 8 {
-		a.hold("PATCH /v1/state", 8_000_000, "{", 2*time.Second)
-	}
-	for range 30 {
-		a.hold("GET /v1/kv?prefix=fill-&limit=1000", 0, "", 0)
-	}
-	writing.Go(func() { a.s.call(soon, http.MethodPatch, url+"/v1/state", patch()) })
-	large := strings.Repeat("x", 1<<20)
-	for range 8 {
-		writing.Go(func() {
-			for range refusals {
-				a.s.put(soon, url, "refused", large)
-			}
-		})
-	}
-	writing.Wait()
-	// These take the memory that there is for large requests.
-	for range 100 {
-		a.hold("PUT /v1/kv/unfinished", len(large), large[1:], 0)
-	}
-	for range 300 {
-		a.hold("GET /v1/kv/fill-0", 0, "", 0)
-	}
-	time.Sleep(3 * time.Second) // in which the normal clients go on
-}
-
-// dial opens a connection that takes little before it is read, and is closed with ctx.
-func (a *attack) dial() net.Conn {
-	conn, err := a.s.Dial(a.ctx, "tcp", a.address)
-	if err != nil {
-		return nil
-	}
-	context.AfterFunc(a.ctx, func() { _ = conn.Close() })
-	_ = secure.Socket(conn).(*net.TCPConn).SetReadBuffer(4 << 10)
-	return conn
-}
-
-// read reads a long answer.
-func (a *attack) read(path string) {
-	r, err := http.NewRequestWithContext(a.ctx, http.MethodGet, "http://"+a.address+path, nil)
-	if err != nil {
-		panic(err)
-	}
-	r.Close = true
-	if res, err := a.s.http.Do(r); err == nil {
-		_, _ = io.Copy(io.Discard, res.Body) // refused or not: both are attacks
-		_ = res.Body.Close()                 // nobody needs the rest
-	}
-}
-
-// watch begins a watch, and reads no more than the first line of the answer.
-func (a *attack) watch() {
-	conn := a.dial()
-	if conn == nil {
-		return
-	}
-	_, err := io.WriteString(conn, "GET /v1/watch?prefix=patched- HTTP/1.1\r\nHost: localhost\r\n\r\n")
-	if err == nil {
-		_, _ = bufio.NewReaderSize(conn, 64).ReadString('\n') // refused or not: both are attacks
-	}
-}
-
-// hold sends a request with a body that does not end, and reads nothing. A byte more comes
-// every pause.
-func (a *attack) hold(request string, length int, begin string, pause time.Duration) {
-	a.held.Go(func() {
-		conn := a.dial()
-		if conn == nil {
-			return
-		}
-		_, err := fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", request, length, begin)
-		for pause > 0 && err == nil {
-			select {
-			case <-time.After(pause):
-				_, err = io.WriteString(conn, " ")
-			case <-a.ctx.Done():
-				return
-			}
-		}
-	})
 }

@@ -1,0 +1,173 @@
+// Package attack tries to take from a process what belongs to all of its clients. It has a table of attacks: each
+// [Way] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must still be served.
+//
+// The package knows only addresses, passwords and the limits that docs/guarantees.md states. It works on any dial
+// function, so the same attacks run in virtual time and against real processes. Their tests add what they can see from
+// outside: the memory, and that no failover happens.
+//
+// Read attack.go first. volley.go says how much is sent, and checks that it arrives. neighbour.go has the user who must
+// be served. A new protocol needs a file like rpc.go, and an entry in [Ways].
+package attack
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/sys/quota"
+)
+
+// Ways returns the rows of the table.
+func Ways() []Way {
+	return []Way{httpWay(), grpcWay(), gatewayWay(), socketWay(), rpcWay(), handshakeWay()}
+}
+
+// Resource is what an attack tries to use up.
+type Resource string
+
+// The resources.
+const (
+	Connections   Resource = "connections"
+	SmallCalls    Resource = "small calls"
+	LargeCalls    Resource = "large calls"
+	UnreadAnswers Resource = "unread answers"
+	CostlyWork    Resource = "costly work"
+)
+
+// Caller is the attacker.
+type Caller string
+
+// The attackers.
+const (
+	Stranger  Caller = "stranger"                // has no password, and one address
+	Strangers Caller = "stranger with addresses" // has no password, and several addresses
+	Reader    Caller = "reader"                  // a user who may read all maps
+	Writer    Caller = "writer"                  // a user who may write them
+)
+
+// strangerHosts is the number of addresses of [Strangers]. Each may take half of what the others leave, so many more
+// would fill the strangers' pool of calls. SECURITY.md says so.
+const strangerHosts = 4
+
+// Cell is one attack.
+type Cell struct {
+	Way      Way
+	Resource Resource
+	Caller   Caller
+}
+
+// Resources returns the columns of the table.
+func Resources() []Resource {
+	return []Resource{Connections, SmallCalls, LargeCalls, UnreadAnswers, CostlyWork}
+}
+
+// Table returns all cells. Those of one way and caller follow each other.
+func Table() []Cell {
+	var all []Cell
+	for _, way := range Ways() {
+		for _, caller := range []Caller{Stranger, Strangers, Reader, Writer} {
+			for _, resource := range Resources() {
+				all = append(all, Cell{way, resource, caller})
+			}
+		}
+	}
+	return all
+}
+
+// Find returns the cells with these names. It panics if one does not exist.
+func Find(names ...string) []Cell {
+	found := slices.DeleteFunc(Table(), func(c Cell) bool { return !slices.Contains(names, c.String()) })
+	if len(found) != len(names) {
+		panic(fmt.Sprintf("of the cells %q, the table has only %q", names, found))
+	}
+	return found
+}
+
+// String returns the name of the cell, such as "rpc/large calls/reader".
+func (c Cell) String() string { return fmt.Sprintf("%s/%s/%s", c.Way, c.Resource, c.Caller) }
+
+// Dial connects without encryption, like [net.Dialer.DialContext].
+type Dial func(ctx context.Context, network, address string) (net.Conn, error)
+
+// Setup describes the cluster that is attacked. It must have a secret. The attacks use keys of the default map that
+// begin with "attack/".
+type Setup struct {
+	Target string // host:port of the process that is attacked
+	Other  string // host:port of a second process at which the neighbour must be served
+	// Forward lets the target pass calls of package rpc on. It must be set unless the target is the primary.
+	Forward bool
+	// VirtualTime must be set in a bubble of package synctest. Time stands still there while a goroutine waits for a
+	// mutex, as the watches of one unread stream do. So each such stream then gets only one watch.
+	VirtualTime bool
+	// From returns how the machine with this number connects. Each must have an address of its own. The neighbour has
+	// number 0, and the attacker the next four.
+	From func(host int) Dial
+	// These are the passwords of three users. The neighbour must have the right to write.
+	Reader, Writer, Neighbour string
+
+	Limits  quota.Limits  // of the target
+	Keys    int           // how many keys a costly call visits; more keys also mean more calls
+	Timeout time.Duration // for the requests of one visit of the neighbour together
+	// Begin is called when the keys for an attack are written, before its first volley. It may be nil.
+	Begin func()
+	// AtPeak is called when a volley has arrived, and before it is withdrawn. An error fails the cell.
+	AtPeak func(Report) error
+}
+
+// Run makes the attack. It returns an error if the neighbour was not served, or if the attack did not arrive.
+//
+// A cell has several volleys, which run one after the other. If they ran together, the first could fill the account,
+// and the process would refuse a second one that it forgets to charge.
+func (c Cell) Run(ctx context.Context, s Setup) error {
+	since, err := prepare(ctx, s, c.Resource)
+	if err != nil {
+		return fmt.Errorf("write the keys for the attack: %w", err)
+	}
+	if s.Begin != nil {
+		s.Begin()
+	}
+	for _, v := range volleysFor(c.Resource) {
+		if err := newFlood(c, s, v, since).run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", v.name, err)
+		}
+	}
+	return nil
+}
+
+// isStranger reports whether the process cannot know the user of the attack.
+func (c Cell) isStranger() bool {
+	return c.Caller == Stranger || c.Caller == Strangers || c.Way.beforeLogin
+}
+
+// Bound returns how many bytes of memory the attacker can make a process hold.
+func (c Cell) Bound(l quota.Limits) int64 {
+	if c.isStranger() {
+		return Memory(l.Strangers)
+	}
+	return Memory(Share(l.Clients))
+}
+
+// Share returns the most that one caller can have of a pool.
+func Share(pool quota.Amounts) quota.Amounts {
+	for r, n := range pool {
+		pool[r] = n - n/2
+	}
+	return pool
+}
+
+// Memory returns the bound that docs/guarantees.md states for callers that hold these amounts, in bytes. Connections,
+// calls and watches have buffers and goroutines, which the ledger counts by their number and not as bytes.
+func Memory(held quota.Amounts) int64 {
+	const perConnection, perCall = 64 << 10, 16 << 10
+	return held[quota.Bytes] + held[quota.Connections]*perConnection + (held[quota.Calls]+held[quota.Watches])*perCall
+}
+
+// sleep waits for d, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,143 @@
+package attack
+
+import (
+	"bytes"
+	"net/http"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+// etcdOps is the most conditions that a transaction of etcd may have.
+const etcdOps = 128
+
+func grpcWay() Way {
+	encode := func(request proto.Message) message {
+		m := etcdCall(request)
+		m.body = must(proto.Marshal(request))
+		return m
+	}
+	return Way{
+		name: "gRPC", open: openGRPC, manyCalls: true, hasWindows: true,
+		login: func(password string) message { return encode(etcdLogin(password)) },
+		message: func(k kind, p parameters) message {
+			m := encode(etcdRequest(k, p))
+			if k == growing { // Each repetition is an empty field 1: in a transaction, a condition.
+				m.body = append(m.body, bytes.Repeat([]byte{0x0a, 0}, p.size(growingBytes/2))...)
+			}
+			return m
+		},
+	}
+}
+
+func gatewayWay() Way {
+	encode := func(request proto.Message) message {
+		m := etcdCall(request)
+		m.method, m.body = http.MethodPost, must(protojson.Marshal(request))
+		return m
+	}
+	return Way{
+		name: "JSON gateway", open: openHTTP,
+		login: func(password string) message { return encode(etcdLogin(password)) },
+		message: func(k kind, p parameters) message {
+			m := encode(etcdRequest(k, p))
+			if k == growing {
+				conditions := bytes.TrimSuffix(bytes.Repeat([]byte("{},"), p.size(growingBytes/3)), []byte(","))
+				m.body = slices.Concat([]byte(`{"compare":[`), conditions, []byte("],"), m.body[1:])
+			}
+			return m
+		},
+	}
+}
+
+// etcdCall returns a message without a body, with the method of gRPC and the path of the gateway for a request.
+func etcdCall(request proto.Message) message {
+	switch request.(type) {
+	case *pb.AuthenticateRequest:
+		return message{method: pb.Auth_Authenticate_FullMethodName, path: "/v3/auth/authenticate", public: true}
+	case *pb.MemberListRequest:
+		return message{method: pb.Cluster_MemberList_FullMethodName, path: "/v3/cluster/member/list", public: true}
+	case *pb.WatchRequest:
+		return message{method: pb.Watch_Watch_FullMethodName, path: "/v3/watch", stream: true}
+	}
+	return message{method: pb.KV_Txn_FullMethodName, path: "/v3/kv/txn"}
+}
+
+// etcdRequest returns the request for a kind of call. A growing one is only its valid beginning.
+func etcdRequest(k kind, p parameters) proto.Message {
+	if p.stranger {
+		return strangersRequest(k, p)
+	}
+	key, txn := tinyKey, new(pb.TxnRequest)
+	differs := func(key, end string, value []byte) *pb.Compare {
+		return &pb.Compare{
+			Key: []byte(key), RangeEnd: []byte(end), Target: pb.Compare_VALUE, Result: pb.Compare_NOT_EQUAL,
+			TargetUnion: &pb.Compare_Value{Value: value},
+		}
+	}
+	switch k {
+	case plain, growing:
+	case waiting:
+		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})
+	case events:
+		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(longKey), StartRevision: p.since + 1})
+	case small:
+		txn.Compare = append(txn.Compare, differs(key, "", filler(p.size(smallBytes))))
+	case large:
+		txn.Compare = append(txn.Compare, differs(key, "", filler(p.size(largeBytes))))
+	case shortAnswer:
+		key = shortKey
+	case longAnswer:
+		key = longKey
+	case costly:
+		txn.Compare = slices.Repeat([]*pb.Compare{differs(manyKeys, manyKeysEnd, nil)}, 1+p.size(etcdOps-1))
+	}
+	read := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}
+	txn.Success = append(txn.Success, &pb.RequestOp{Request: read})
+	if p.writer {
+		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(markKey)}}
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: put})
+	}
+	return txn
+}
+
+// strangersRequest returns one of the two requests that need no login, or a watch, which does.
+func strangersRequest(k kind, p parameters) proto.Message {
+	switch k {
+	case small:
+		return etcdLogin("stranger." + string(filler(p.size(loginBytes))))
+	case large:
+		return etcdLogin("stranger." + string(filler(p.size(largeBytes))))
+	case growing, costly:
+		return etcdLogin("stranger.wrong")
+	case waiting, events, longAnswer:
+		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})
+	case plain, shortAnswer:
+	}
+	return new(pb.MemberListRequest)
+}
+
+func etcdLogin(password string) proto.Message {
+	return &pb.AuthenticateRequest{Name: password[:strings.LastIndexByte(password, '.')], Password: password}
+}
+
+func etcdWatch(create *pb.WatchCreateRequest) proto.Message {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}
+}
+
+// isWrongPassword reports whether the text of an error is etcd's for a login that has failed or is missing.
+func isWrongPassword(text string) bool {
+	return strings.Contains(text, rpctypes.ErrAuthFailed.Error()) || strings.Contains(text, rpctypes.ErrUserEmpty.Error())
+}
+
+// must returns the encoding of a request that this package has made, which cannot fail.
+func must(b []byte, err error) []byte {
+	if err != nil {
+		panic(err)
+	}
+	return b
+}

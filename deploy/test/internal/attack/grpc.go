@@ -1,0 +1,176 @@
+package attack
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"net"
+	"slices"
+	"sync"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+)
+
+// These are defaults of HTTP/2, in bytes.
+const (
+	firstWindow = 65535
+	maxFrame    = 16 << 10
+)
+
+// grpcConn is a connection of gRPC. Package grpc would not leave a message unfinished, so this writes the frames
+// itself. It obeys the windows of the process, and never widens its own: at most 64 KiB of answers arrive.
+type grpcConn struct {
+	out      *bufio.Writer
+	frames   *http2.Framer
+	password string
+	answered map[uint32]bool // the streams whose answer receive has returned
+	changed  chan struct{}   // wakes send
+
+	mu           sync.Mutex // guards the fields below
+	stream       uint32     // the latest one, and the only one that still sends
+	streamEnded  bool
+	streamWindow int
+	newWindow    int // of a new stream
+	window       int // of the connection
+	err          error
+}
+
+func openGRPC(raw net.Conn, password string) (conn, error) {
+	socket, err := encrypt(raw, "h2")
+	if err != nil {
+		return nil, err
+	}
+	g := &grpcConn{
+		out: bufio.NewWriter(socket), password: password, answered: map[uint32]bool{}, changed: make(chan struct{}, 1),
+		newWindow: firstWindow, window: firstWindow,
+	}
+	g.frames = http2.NewFramer(g.out, socket)
+	g.frames.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	_, _ = g.out.WriteString(http2.ClientPreface) // The writer keeps an error for Flush.
+	_ = g.frames.WriteSettings()
+	return g, g.out.Flush()
+}
+
+func (g *grpcConn) send(m message, whole bool) error {
+	g.mu.Lock()
+	g.stream = (g.stream + 1) | 1
+	stream := g.stream
+	g.streamEnded, g.streamWindow = false, g.newWindow
+	g.mu.Unlock()
+	_ = g.frames.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: g.header(m), EndHeaders: true})
+	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(m.body)))
+	for _, rest := range [][]byte{prefix, cut(m.body, whole)} {
+		for len(rest) > 0 {
+			n, err := g.awaitWindow(min(len(rest), maxFrame))
+			if n == 0 {
+				return err
+			}
+			_ = g.frames.WriteData(stream, false, rest[:n])
+			rest = rest[n:]
+		}
+	}
+	if whole && !m.stream {
+		_ = g.frames.WriteData(stream, true, nil)
+	}
+	return g.out.Flush()
+}
+
+func (g *grpcConn) header(m message) []byte {
+	fields := []string{
+		":method", "POST", ":scheme", "https", ":path", m.method, ":authority", "localhost",
+		"content-type", "application/grpc", "te", "trailers",
+	}
+	if g.password != "" {
+		fields = append(fields, "token", g.password)
+	}
+	var b bytes.Buffer
+	encoder := hpack.NewEncoder(&b)
+	for pair := range slices.Chunk(fields, 2) {
+		_ = encoder.WriteField(hpack.HeaderField{Name: pair[0], Value: pair[1], Sensitive: true}) // This keeps no table.
+	}
+	return b.Bytes()
+}
+
+// awaitWindow returns how many of size bytes may be sent. It returns 0 if the stream or the connection has ended.
+func (g *grpcConn) awaitWindow(size int) (int, error) {
+	for {
+		g.mu.Lock()
+		n, ended, err := max(0, min(size, g.window, g.streamWindow)), g.streamEnded, g.err
+		if ended || err != nil {
+			n = 0
+		}
+		g.window, g.streamWindow = g.window-n, g.streamWindow-n
+		g.mu.Unlock()
+		if n > 0 || err != nil {
+			return n, err
+		}
+		if err := g.out.Flush(); err != nil || ended {
+			return 0, err
+		}
+		<-g.changed
+	}
+}
+
+func (g *grpcConn) receive() ([]byte, error) {
+	for {
+		frame, err := g.frames.ReadFrame()
+		g.update(frame, err)
+		if err != nil {
+			return nil, err
+		}
+		stream := frame.Header().StreamID
+		if isAnswer, err := grpcOutcome(frame); isAnswer && !g.answered[stream] {
+			g.answered[stream] = true
+			return nil, err
+		}
+	}
+}
+
+// grpcOutcome reports whether a frame begins an answer or refuses a call.
+func grpcOutcome(frame http2.Frame) (isAnswer bool, err error) {
+	switch f := frame.(type) {
+	case *http2.DataFrame:
+		return true, nil
+	case *http2.RSTStreamFrame:
+		return true, refusal{text: f.ErrCode.String()}
+	case *http2.MetaHeadersFrame:
+		text := ""
+		for _, field := range f.RegularFields() {
+			if field.Name == "grpc-status" || field.Name == "grpc-message" {
+				text += field.Value + " "
+			}
+		}
+		return f.StreamEnded(), refusal{text, isWrongPassword(text)}
+	}
+	return false, nil
+}
+
+// update applies the result of a read to the windows, and wakes send.
+func (g *grpcConn) update(frame http2.Frame, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.err = err
+	switch f := frame.(type) {
+	case *http2.SettingsFrame:
+		if size, ok := f.Value(http2.SettingInitialWindowSize); ok {
+			g.streamWindow += int(size) - g.newWindow
+			g.newWindow = int(size)
+		}
+	case *http2.WindowUpdateFrame:
+		switch f.StreamID {
+		case 0:
+			g.window += int(f.Increment)
+		case g.stream:
+			g.streamWindow += int(f.Increment)
+		}
+	case *http2.RSTStreamFrame:
+		g.streamEnded = g.streamEnded || f.StreamID == g.stream
+	}
+	select {
+	case g.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (*grpcConn) keepAlive() error { return nil }

@@ -1,0 +1,86 @@
+package attack
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"slices"
+	"strings"
+)
+
+// recordHandshake is the first byte of a record of TLS that belongs to a handshake.
+const recordHandshake = 0x16
+
+// handshakeWay is the handshake of TLS. Each call is a ClientHello, and no handshake is ever finished.
+func handshakeWay() Way {
+	return Way{
+		name: "TLS handshake", beforeLogin: true, message: handshakeMessage,
+		open: func(raw net.Conn, _ string) (conn, error) { return &handshakeConn{socket: raw}, nil },
+	}
+}
+
+func handshakeMessage(k kind, p parameters) message {
+	const maxHello = 60 << 10 // Package tls takes up to 64 KiB.
+	// The default of package tls is the costliest key exchange, and has the longest messages.
+	config := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}
+	switch k {
+	case waiting:
+		if !p.trial {
+			return message{} // The client stays silent.
+		}
+	case large:
+		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(maxHello/256))...)
+	case growing:
+		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{"x"}, p.size(maxHello/2))...)
+	case plain, small, shortAnswer, longAnswer, events, costly:
+	}
+	hello := new(recorder)
+	_ = tls.Client(hello, config).HandshakeContext(context.Background()) // It fails at its first read.
+	return message{body: hello.written}
+}
+
+// recorder is a connection that keeps what is written, and has nothing to read.
+type recorder struct {
+	net.Conn // nil
+	written  []byte
+}
+
+// Read implements [net.Conn].
+func (*recorder) Read([]byte) (int, error) { return 0, io.EOF }
+
+// Write implements [net.Conn].
+func (r *recorder) Write(b []byte) (int, error) {
+	r.written = append(r.written, b...)
+	return len(b), nil
+}
+
+// handshakeConn is a connection before its encryption. It has one call.
+type handshakeConn struct {
+	socket   net.Conn
+	answered bool
+}
+
+func (h *handshakeConn) send(m message, whole bool) error {
+	_, err := h.socket.Write(cut(m.body, whole))
+	return err
+}
+
+func (h *handshakeConn) receive() ([]byte, error) {
+	first := make([]byte, 1)
+	for h.answered { // Only the end of the connection is of interest.
+		if _, err := io.CopyN(io.Discard, h.socket, 1<<10); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := io.ReadFull(h.socket, first); err != nil {
+		return nil, err
+	}
+	h.answered = true
+	if first[0] != recordHandshake {
+		return nil, refusal{text: "an alert of TLS"}
+	}
+	return first, nil
+}
+
+func (*handshakeConn) keepAlive() error { return nil }

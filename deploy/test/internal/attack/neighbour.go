@@ -1,0 +1,136 @@
+package attack
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// neighbour is a well-behaved user. It never repeats a request, and never replaces a connection that it keeps open. So
+// every refusal and every closed connection shows.
+type neighbour struct {
+	ctx   context.Context
+	leave context.CancelFunc // closes all connections
+	setup Setup
+	ways  []Way           // HTTP, and the way of the attack
+	kept  map[string]conn // by the name of the way and the address
+}
+
+func newNeighbour(ctx context.Context, s Setup, attacked Way) *neighbour {
+	n := &neighbour{setup: s, ways: []Way{httpWay()}, kept: map[string]conn{}}
+	n.ctx, n.leave = context.WithCancel(ctx)
+	if !attacked.beforeLogin && attacked.name != httpWay().name {
+		n.ways = append(n.ways, attacked)
+	}
+	return n
+}
+
+// visit uses the attacked process and the other one, in each way, on a connection that it keeps and on a new one.
+func (n *neighbour) visit() error {
+	timer := time.AfterFunc(n.setup.Timeout, n.leave)
+	defer timer.Stop()
+	for _, address := range []string{n.setup.Target, n.setup.Other} {
+		for _, way := range n.ways {
+			err := n.visitBy(way, address)
+			if err != nil && n.ctx.Err() != nil {
+				err = fmt.Errorf("not within %s: %w", n.setup.Timeout, err)
+			}
+			if err != nil {
+				return fmt.Errorf("%s at %s: %w", way.name, address, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (n *neighbour) visitBy(way Way, address string) error {
+	kept := n.kept[way.name+address]
+	if kept == nil { // The first connection is new, too.
+		c, err := way.connect(n.ctx, n.setup.From(0), address, n.setup.Neighbour)
+		if err != nil {
+			return err
+		}
+		n.kept[way.name+address] = c
+		return use(way, c)
+	}
+	if err := use(way, kept); err != nil {
+		return fmt.Errorf("on an open connection: %w", err)
+	}
+	if err := n.logIn(way, address); err != nil {
+		return fmt.Errorf("on a new connection: %w", err)
+	}
+	return nil
+}
+
+// logIn opens a connection, and makes the login of the protocol, or else a call with the password.
+func (n *neighbour) logIn(way Way, address string) error {
+	ctx, cancel := context.WithCancel(n.ctx)
+	defer cancel()
+	password := n.setup.Neighbour
+	if way.login != nil {
+		password = ""
+	}
+	c, err := way.connect(ctx, n.setup.From(0), address, password)
+	switch {
+	case err != nil:
+		return err
+	case way.login == nil:
+		return use(way, c)
+	}
+	_, err = exchange(c, way.login(n.setup.Neighbour))
+	return err
+}
+
+// use writes and reads. Over HTTP it checks the value.
+func use(way Way, c conn) error {
+	if way.name != httpWay().name {
+		_, err := exchange(c, way.message(plain, parameters{writer: true, forward: true}))
+		return err
+	}
+	const key = "attack/neighbour"
+	value := rand.Text()
+	if _, err := exchange(c, httpPut(key, []byte(value))); err != nil {
+		return fmt.Errorf("write: %w", err)
+	}
+	got, err := exchange(c, httpGet("/v1/kv/"+key))
+	switch {
+	case err != nil:
+		return fmt.Errorf("read: %w", err)
+	case string(got) != value:
+		return fmt.Errorf("wrote %q, and read %q", value, got)
+	}
+	return nil
+}
+
+// prepare writes the keys that the attacks on a resource read. It returns the revision of the first, tinyKey.
+func prepare(ctx context.Context, s Setup, r Resource) (since int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
+	defer cancel()
+	c, err := httpWay().connect(ctx, s.From(0), s.Target, s.Neighbour)
+	if err != nil {
+		return 0, err
+	}
+	if _, err := exchange(c, httpPut(tinyKey, []byte("x"))); err != nil {
+		return 0, err
+	}
+	revision := c.(*httpConn).last.Header.Get(wire.HeaderRevision)
+	var writes []message
+	if r == UnreadAnswers {
+		writes = append(writes, httpPut(shortKey, filler(shortBytes)), httpPut(longKey, filler(largeBytes)))
+	}
+	if r == CostlyWork {
+		body := mergePatch(manyKeys, s.Keys, strconv.Quote(revision))
+		writes = append(writes, message{method: http.MethodPatch, path: "/v1/state", body: body})
+	}
+	for _, m := range writes {
+		if _, err := exchange(c, m); err != nil {
+			return 0, err
+		}
+	}
+	return strconv.ParseInt(revision, 10, 64)
+}

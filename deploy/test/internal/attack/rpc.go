@@ -1,0 +1,148 @@
+package attack
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"net"
+	"slices"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/rpc"
+)
+
+// These are the frames, the methods and a size of package rpc, whose client would not misbehave.
+const (
+	frameCall, frameMore, frameFetch                frame.Type = 1, 2, 4
+	frameLong, frameLast, frameAbort                frame.Type = 6, 8, 9
+	frameRefuse, frameNoMemory                      frame.Type = 10, 11
+	framePong, frameBye                             frame.Type = 14, 15
+	methodRange, methodTxn, methodWatch, forwardBit byte       = 1, 2, 3, 0x80
+
+	rpcPart = 64 << 10
+)
+
+func rpcWay() Way {
+	return Way{name: "rpc", open: openRPC, message: rpcMessage, manyCalls: true}
+}
+
+func rpcMessage(k kind, p parameters) message {
+	call := func(method byte, body []byte) message {
+		if p.forward {
+			method |= forwardBit
+		}
+		return message{method: string([]byte{method}), body: body}
+	}
+	poll := func(key string, wait bool) message {
+		body := kv.AppendWatch(nil, &kv.WatchRequest{Key: key, After: kv.Revision(p.since), Resumed: true})
+		if wait {
+			return call(methodWatch, append(body, 1))
+		}
+		return call(methodWatch, append(body, 0))
+	}
+	txn := &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: tinyKey}}}
+	switch k {
+	case plain:
+	case waiting:
+		return poll(quietKey, !p.trial)
+	case events:
+		return poll(longKey, false)
+	case small:
+		txn.If = []kv.Cond{{Key: tinyKey, Target: kv.TargetValue, Value: string(filler(p.size(smallBytes)))}}
+	case large:
+		txn.If = []kv.Cond{{Key: tinyKey, Target: kv.TargetValue, Value: string(filler(p.size(largeBytes)))}}
+	case growing:
+		return call(methodTxn, growingTxn(p.size(growingBytes/2)))
+	case shortAnswer:
+		if !p.writer {
+			return call(methodRange, kv.AppendRange(nil, &kv.RangeRequest{Key: shortKey}))
+		}
+		txn.Then[0].Key = shortKey
+	case longAnswer:
+		txn.Then[0].Key = longKey
+	case costly: // No key has one of these versions, so each may be compared with all of them.
+		versions := slices.Repeat([]uint64{0}, 1+p.size(40*p.keys))
+		txn.If = []kv.Cond{{Key: manyKeys, End: manyKeysEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: versions}}
+	}
+	if p.writer {
+		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: markKey})
+	}
+	return call(methodTxn, kv.AppendTxn(nil, txn))
+}
+
+// growingTxn returns a transaction whose last branch has so many operations of two bytes.
+func growingTxn(ops int) []byte {
+	b := kv.AppendTxn(nil, &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: tinyKey}}})
+	op := kv.AppendOps(nil, []kv.Op{{Kind: kv.OpDelete}})[1:]
+	return append(binary.AppendUvarint(b[:len(b)-1], uint64(ops)), bytes.Repeat(op, ops)...)
+}
+
+// rpcConn is a connection of package rpc.
+type rpcConn struct {
+	in     *bufio.Reader
+	out    *bufio.Writer
+	number uint64 // of the latest call
+}
+
+func openRPC(raw net.Conn, password string) (conn, error) {
+	h, err := upgrade(raw, password, rpc.Path, "Host: "+access.MemberHost+"\r\nUpgrade: "+rpc.Protocol+"\r\n")
+	if err != nil {
+		return nil, err
+	}
+	return &rpcConn{in: h.in, out: bufio.NewWriter(h.socket)}, nil
+}
+
+func (r *rpcConn) send(m message, whole bool) error {
+	r.number++
+	head := append(binary.AppendUvarint([]byte{0}, uint64(len(m.body))), m.method...) // It has no timeout.
+	head = append(binary.LittleEndian.AppendUint32(nil, uint32(len(head))), head...)
+	t := frameCall
+	for part := range slices.Chunk(cut(m.body, whole), rpcPart) {
+		r.write(t, head, part)
+		t, head = frameMore, nil
+	}
+	if whole {
+		r.write(frameFetch, nil, nil) // The process sends a long answer only on request.
+	}
+	return r.out.Flush()
+}
+
+// write writes a frame of the latest call. The writer keeps an error for Flush.
+func (r *rpcConn) write(t frame.Type, head, part []byte) {
+	b := frame.AppendHeader(nil, t, 0, 8+len(head)+len(part))
+	_, _ = r.out.Write(append(binary.LittleEndian.AppendUint64(b, r.number), head...))
+	_, _ = r.out.Write(part)
+}
+
+func (r *rpcConn) receive() ([]byte, error) {
+	for {
+		h, payload, err := frame.Read(r.in, nil)
+		if err != nil {
+			return nil, err
+		}
+		text := payload[min(8, len(payload)):]
+		switch h.Type {
+		case frameLong:
+			return nil, nil
+		case frameLast:
+			if len(text) > 0 && text[0] == 1 {
+				return nil, refusal{text: fmt.Sprint(kv.NewDecoder(string(text[1:])).Error())}
+			}
+			return text, nil
+		case frameAbort, frameRefuse, frameNoMemory:
+			return nil, refusal{text: string(text)}
+		case frameBye:
+			return nil, fmt.Errorf("the process has closed the connection: %s", payload)
+		default:
+		}
+	}
+}
+
+// keepAlive answers a ping that may be unread.
+func (r *rpcConn) keepAlive() error {
+	_, _ = r.out.Write(frame.Append(nil, framePong, 0, nil))
+	return r.out.Flush()
+}
