@@ -1,0 +1,168 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/attack"
+)
+
+const (
+	// smallMachinesVariable is how long TestSmallMachines runs, such as 10m. Without it, the test is skipped.
+	smallMachinesVariable = "UNDERSTUDY_SMALL_MACHINES"
+	smallMachine          = 256 << 20 // bytes of memory
+	attacksPerRestart     = 4
+)
+
+// TestSmallMachines runs two nodes and a monitor with 256 MiB each, and with the defaults that they choose for that.
+// Under load, the callers of the table of attacks take turns, and the processes restart. After half of the time the
+// map is filled until a write is refused, and stays nearly full.
+func TestSmallMachines(t *testing.T) {
+	text := os.Getenv(smallMachinesVariable)
+	if text == "" {
+		t.Skipf("set %s=10m to run this test", smallMachinesVariable)
+	}
+	length, err := time.ParseDuration(text)
+	require.NoError(t, err, smallMachinesVariable)
+	names := []string{"app1", "m1", "app2"}
+	limits := newCgroups(t, smallMachine, names...)
+	f := newFixture(t, encrypted, func(_ *fixture, o *cluster.Options) { o.Hosts = limits })
+	f.expectAttack()
+	m := &smallMachines{fixture: f, limits: limits, setup: f.attackSetup(smallMachine), peaks: map[string]int64{}}
+	defer m.logPeaks()
+
+	// Users can take more than strangers, so they come first. The order is the same in each run.
+	var users, strangers []attack.Cell
+	all := attack.Table()
+	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(len(all)) {
+		if all[i].Caller == attack.Reader || all[i].Caller == attack.Writer {
+			users = append(users, all[i])
+		} else {
+			strangers = append(strangers, all[i])
+		}
+	}
+	began, isFull := time.Now(), false
+	for round := 0; time.Since(began) < length || !isFull; round++ {
+		if !isFull && time.Since(began) > length/2 {
+			m.fillMap()
+			isFull = true
+		}
+		f.write()
+		for i := range attacksPerRestart {
+			cell := strangers[round%len(strangers)]
+			if i > 0 {
+				cell = users[(round*(attacksPerRestart-1)+i-1)%len(users)]
+			}
+			m.withstand(cell, i == round%attacksPerRestart)
+		}
+		m.restart(names[round%len(names)], round%2 == 0)
+		f.rest()
+		f.settled()
+		m.requireAlive()
+	}
+	t.Logf("%d writes were acknowledged, and none was lost", f.ledger.Counts().Acknowledged)
+}
+
+// smallMachines is the cluster of TestSmallMachines.
+type smallMachines struct {
+	*fixture
+	limits *cgroups
+	setup  attack.Setup
+	peaks  map[string]int64 // the most resident memory of each process in any of its lives, in bytes
+}
+
+// withstand runs an attack on the primary or the monitor. Meanwhile 1 MiB of data is written again and again.
+func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
+	before := s.awaitView()
+	target, other := before.Primary, "m1"
+	if atMonitor {
+		target, other = other, target
+	}
+	s.t.Logf("%s at %s", cell, target)
+	s.setup.Target, s.setup.Other, s.setup.Forward = s.address(target), s.address(other), atMonitor
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var writing sync.WaitGroup
+	var refusals []string
+	writing.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			value := strings.Repeat(fmt.Sprintf("%8d", i), 8<<10)
+			status, answer := s.call(patience, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
+			if status != http.StatusNoContent {
+				refusals = append(refusals, answer)
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+	err := cell.Run(s.t.Context(), s.setup)
+	cancel()
+	writing.Wait()
+	s.requireAlive()
+	require.NoError(s.t, err)
+	require.Empty(s.t, refusals)
+	require.Equal(s.t, before.Epoch, s.awaitView().Epoch, "a needless failover")
+}
+
+// restart kills a process or stops it in order, and starts it again.
+func (s *smallMachines) restart(name string, kill bool) {
+	s.roles()
+	s.requireAlive()
+	s.t.Logf("%s restarts", name)
+	if kill {
+		s.kill(name)
+	} else {
+		s.terminate(name)
+	}
+	s.start(name)
+	s.awaitInSync(s.Nodes()...)
+	s.moreAcknowledged(20)
+}
+
+// fillMap writes until the map is too large. Then it makes room for the keys of the load and of the attacks.
+func (s *smallMachines) fillMap() {
+	const valueBytes, room = 256 << 10, 8 << 20
+	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
+	for written := range smallMachine / valueBytes {
+		status, answer := s.call(patience, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
+		s.requireAlive()
+		if status == http.StatusNoContent {
+			continue
+		}
+		s.t.Logf("after %d MiB: %d %s", written*valueBytes>>20, status, answer)
+		require.Equal(s.t, http.StatusInsufficientStorage, status)
+		require.Contains(s.t, answer, `"out_of_memory"`)
+		require.Regexp(s.t, `(?i)delete keys`, answer, "the refusal says what helps")
+		for i := range min(written, room/valueBytes) {
+			status, answer = s.call(patience, http.MethodDelete, url(i), "")
+			require.Equal(s.t, http.StatusNoContent, status, answer)
+		}
+		return
+	}
+	require.Fail(s.t, "the map is larger than the memory, and no write was refused")
+}
+
+// requireAlive requires that all processes run, and notes their peaks.
+func (s *smallMachines) requireAlive() {
+	s.t.Helper()
+	for _, p := range s.Processes() {
+		require.False(s.t, s.limits.hasKilled(s.t, p.Name), "%s was killed for lack of memory", p.Name)
+		require.NotZero(s.t, p.PID, "%s has ended", p.Name)
+		s.peaks[p.Name] = max(s.peaks[p.Name], mostResidentOf(s.t, p.PID))
+	}
+}
+
+func (s *smallMachines) logPeaks() {
+	for _, p := range s.Processes() {
+		s.t.Logf("%s had up to %d MiB of %d; killed for lack of memory: %t",
+			p.Name, s.peaks[p.Name]>>20, smallMachine>>20, s.limits.hasKilled(s.t, p.Name))
+	}
+}
