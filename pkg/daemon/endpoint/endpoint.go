@@ -61,7 +61,6 @@ type Endpoint struct {
 	*Router
 	Maps    *reroute.Maps // has a client for each map
 	Clients *httpapi.API
-	Memory  *quota.Budget // the budget that all requests of the process share
 	Ledger  *quota.Ledger // has the account of each caller
 	// Stopping ends when the process begins to stop. Streams must end then. Other requests have two more seconds.
 	Stopping context.Context
@@ -74,7 +73,7 @@ type Endpoint struct {
 
 // New returns the endpoint of a process. It serves nothing until [Endpoint.Start] is called.
 func New(o Options) *Endpoint {
-	e := &Endpoint{opts: o, Memory: quota.NewBudget(quota.SharesOf(o.UsableMemory()).Requests, access.ClientOf)}
+	e := &Endpoint{opts: o}
 	e.Ledger = quota.NewLedger(quota.LimitsFor(o.UsableMemory(), quota.OpenFiles()), access.CallerOf)
 	e.Stopping, e.stop = context.WithCancel(context.Background())
 	if o.LocalReplica == nil {

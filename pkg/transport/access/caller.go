@@ -120,7 +120,7 @@ func WithAddress(ctx context.Context, address string) context.Context {
 	return context.WithValue(ctx, addressKey{}, address)
 }
 
-// ClientOf returns the key under which a request counts for the limits of each client. That is its user, or its
+// ClientOf returns the key under which the stored answer of a request counts in its map. That is its user, or its
 // address if the user is root or unknown. The key is empty if a member sends the request for root or for itself. The
 // process that the client has reached counts such a request.
 func ClientOf(ctx context.Context) string {
