@@ -23,7 +23,7 @@ func main() {
 	o := options{root: ".", debian: true}
 	flag.StringVar(&o.version, "version", "0.1.0", "version of the packages")
 	flag.StringVar(&o.out, "out", "dist", "`directory` for the packages")
-	arch := flag.String("arch", "amd64,arm64", "architectures, separated by commas")
+	arch := flag.String("arch", "amd64,arm64,armhf", "architectures, separated by commas")
 	flag.Parse()
 	o.arch = strings.Split(*arch, ",")
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)

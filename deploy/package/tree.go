@@ -109,6 +109,15 @@ func (o options) fillTree(ctx context.Context, t tree, arch string) error {
 	)
 }
 
+// targetOf returns the variables that make Go compile for one of Debian's architectures. The armhf of Raspberry Pi OS
+// includes ARMv6, whose programs also run on all later processors.
+func targetOf(arch string) []string {
+	if arch == "armhf" {
+		return []string{"GOARCH=arm", "GOARM=6"}
+	}
+	return []string{"GOARCH=" + arch}
+}
+
 // compile builds the package from as a statically linked Linux program, and writes it to the file to.
 func (o options) compile(ctx context.Context, to, from, arch string) error {
 	to, err := filepath.Abs(to)
@@ -117,7 +126,8 @@ func (o options) compile(ctx context.Context, to, from, arch string) error {
 	}
 	ldflags := "-s -w -X understudy.example/pkg/sys/version.release=" + o.version
 	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", ldflags, "-o", to, from)
-	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch)
+	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux")
+	cmd.Env = append(cmd.Env, targetOf(arch)...)
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build %s for %s: %w", from, arch, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 	"unsafe"
@@ -185,7 +186,7 @@ func (d *Decoder) limit() int {
 		d.fail("a limit of %d", n)
 		return 0
 	}
-	return int(n)
+	return int(min(n, math.MaxInt)) // With 32 bits, maxLimit is one too many. No map has so many entries.
 }
 
 // item describes the items of a list.

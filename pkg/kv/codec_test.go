@@ -2,6 +2,7 @@ package kv
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"strings"
@@ -183,7 +184,7 @@ func (g gen) event() Event {
 }
 
 func (g gen) ttl() time.Duration {
-	return time.Duration(1+g.IntN(int(MaxTTL/time.Second))) * time.Second
+	return time.Duration(1+g.Int64N(int64(MaxTTL/time.Second))) * time.Second
 }
 
 func (g gen) lease() Lease {
@@ -316,6 +317,12 @@ func TestErrorsAreBounded(t *testing.T) {
 	require.Equal(t, []string{string(problem.BadRequest), "k"}, []string{string(e.Code), e.Key})
 }
 
+// aboveMaxLimit returns the lowest limit that is too high. With 32 bits there is none, and the result is negative.
+func aboveMaxLimit() int {
+	limit := int64(maxLimit + 1)
+	return int(limit)
+}
+
 func TestDecoderRefuses(t *testing.T) {
 	for name, tc := range map[string]struct {
 		bytes []byte
@@ -324,7 +331,7 @@ func TestDecoderRefuses(t *testing.T) {
 	}{
 		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "too long"},
 		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "operation 9 is not known"},
-		"large limit":      {AppendRange(nil, &RangeRequest{Limit: 1<<31 + 1}), func(d *Decoder) { d.Range() }, "a limit of 2147483649"},
+		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("a limit of ", uint64(aboveMaxLimit()))},
 		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "an id of kind 3"},
 		"serial 0":         {AppendID(nil, ID{Session: SessionID{1}}), func(d *Decoder) { d.ID() }, "is no id"},
 		"lowest above":     {AppendID(nil, ID{Session: SessionID{1}, Serial: 1, Lowest: 2}), func(d *Decoder) { d.ID() }, "is no id"},

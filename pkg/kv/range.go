@@ -36,7 +36,7 @@ const Uncounted = "*"
 
 // Check returns a [problem.Error] if the request is not valid.
 func (r *RangeRequest) Check() error {
-	if r.Limit < 0 || r.Limit > maxLimit || r.Level > Recent {
+	if r.Limit < 0 || int64(r.Limit) > maxLimit || r.Level > Recent {
 		return problem.Errorf(problem.BadRequest, "a limit of %d with level %d is not possible", r.Limit, r.Level)
 	}
 	if r.Source > FromStage {

@@ -229,7 +229,7 @@ func (o *Op) check(depth int) error {
 		if o.TTL != 0 || o.Lease != 0 {
 			return problem.Errorf(problem.BadRequest, "a time to live is for keys that are written")
 		}
-		if o.Limit < 0 || o.Limit > maxLimit {
+		if o.Limit < 0 || int64(o.Limit) > maxLimit {
 			return problem.Errorf(problem.BadRequest, "a limit of %d is not possible", o.Limit)
 		}
 		return checkRange(o.Key, o.End)
@@ -248,7 +248,7 @@ func (o *Op) check(depth int) error {
 		}
 		return nil
 	case OpCompact:
-		if o.At == 0 || o.Limit < 0 || o.Limit > maxLimit {
+		if o.At == 0 || o.Limit < 0 || int64(o.Limit) > maxLimit {
 			return problem.Errorf(problem.BadRequest, "the operation names no revision")
 		}
 		return nil

@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -89,7 +90,7 @@ func TestCheck(t *testing.T) {
 		"no transaction": {Txn{Then: []Op{{Kind: OpTxn}}}, "names no transaction"},
 		"within":         {Txn{Then: []Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{put("", "")}}}}}, "the key is empty"},
 		"limit":          {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: -1}}}, "a limit of -1"},
-		"large limit":    {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: 1<<31 + 1}}}, "a limit of 2147483649"},
+		"large limit":    {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: aboveMaxLimit()}}}, fmt.Sprint("a limit of ", aboveMaxLimit())},
 		"end of a put":   {Txn{Then: []Op{{Kind: OpPut, Key: "a", End: "b"}}}, "a put sets one key"},
 		"backwards":      {Txn{Then: []Op{remove("b", "a")}}, `ends at "a", before it begins at "b"`},
 		"long end":       {Txn{Then: []Op{remove("b", long+"kk")}}, "a key has at most 1024 bytes"},

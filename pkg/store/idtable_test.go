@@ -510,7 +510,7 @@ func (f *idFixture) step() {
 	case n < 2:
 		f.now += int64(AnswerRetention) / int64(1+f.rng.IntN(3))
 	case n < 50:
-		f.now += int64(f.rng.IntN(int(AnswerRetention) / 200))
+		f.now += f.rng.Int64N(int64(AnswerRetention) / 200)
 	}
 	var id kv.ID
 	switch n := f.rng.IntN(10); {

@@ -173,7 +173,7 @@ func TestRandomChargesStayWithinThePoolAndAreAllReleased(t *testing.T) {
 func TestWithoutALedgerThereIsNoBound(t *testing.T) {
 	c := (*Ledger)(nil).Charge(t.Context())
 	require.NoError(t, c.Add(t.Context(), Bytes, 1<<40))
-	require.EqualValues(t, 1<<40, c.Held(Bytes))
+	require.Equal(t, int64(1<<40), c.Held(Bytes))
 	c.Release()
 	require.Zero(t, c.Held(Bytes))
 }

@@ -186,7 +186,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Map: id, Name: config.Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
 			Position: at, Durable: math.MaxUint64, Commit: at,
-			Keys: math.MaxInt64, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,
+			Keys: math.MaxInt, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Trouble: strings.Repeat("\x01", protocol.MaxTrouble), Peers: peers,
 		})
 	}

@@ -171,5 +171,5 @@ func TestPausesOfAFollower(t *testing.T) {
 	for failures, want := range []time.Duration{0, 0, 20 * ms, 20 * ms, 40 * ms, 40 * ms, 80 * ms, 80 * ms, 160 * ms, 160 * ms, 320 * ms, 320 * ms, 500 * ms} {
 		require.Equal(t, want, f.retryDelay(failures), failures)
 	}
-	require.Equal(t, maxRetryDelay, f.retryDelay(1<<40))
+	require.Equal(t, maxRetryDelay, f.retryDelay(1<<30))
 }
