@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"container/list"
 	"context"
 	"slices"
 	"sync"
@@ -27,19 +28,22 @@ const largeRequest = 32 << 10
 // Callers that never give anything back can still fill a pool together, since each halves the rest. So strangers,
 // clients and members each have a pool of their own, and cannot take from each other.
 //
-// One mutex guards all accounts. It is held for a few additions, and for a look at each waiter when something is
-// released. A connection with many calls takes it seldom: see [Account.ForConnection].
+// One mutex guards all accounts. It is held for a few additions. A release also looks at the first waiter of each
+// [waitLine] in its pool, so its cost does not grow with the number of waiters. A connection with many calls takes the
+// mutex seldom: see [Account.ForConnection].
 type Ledger struct {
 	callerOf func(context.Context) Caller
 
 	mu                          sync.Mutex // guards the fields below
 	strangers, clients, members pool
 	held                        map[Caller]Amounts // has no entry for a caller that holds nothing
-	waiters                     []*waiter          // oldest first
 }
 
 // pool is what the callers of some kinds have together.
-type pool struct{ total, used Amounts }
+type pool struct {
+	total, used Amounts
+	lines       []*waitLine // oldest first; none is empty
+}
 
 // claim asks for more of one resource.
 type claim struct {
@@ -53,6 +57,14 @@ type claim struct {
 type waiter struct {
 	claim
 	granted chan struct{} // closed when the amount was charged
+}
+
+// waitLine has the waiters of one caller for one resource, either the large or the small ones. Only the first can be
+// granted, because later and smaller ones could starve it. So a claim never waits behind that of another caller, and a
+// small one never behind a large one.
+type waitLine struct {
+	of      claim     // with the amount 0
+	waiters list.List // of *waiter, oldest first
 }
 
 // NewLedger returns a ledger without accounts. callerOf returns the caller of a request from its context.
@@ -168,10 +180,11 @@ func (l *Ledger) overdraw(c claim) {
 func (l *Ledger) await(ctx context.Context, c claim) bool {
 	ctx, cancel := context.WithTimeout(ctx, WaitTimeout)
 	defer cancel()
-	w := &waiter{c, make(chan struct{})}
+	p, w := l.poolOf(c.caller), &waiter{c, make(chan struct{})}
 	l.mu.Lock()
-	l.waiters = append(l.waiters, w)
-	l.serveWaiters() // There may have been room before w was in the list.
+	waiters := &p.lineFor(c).waiters
+	place := waiters.PushBack(w)
+	l.serveWaiters(p) // There may have been room before w was in its line.
 	l.mu.Unlock()
 	select {
 	case <-w.granted:
@@ -180,31 +193,40 @@ func (l *Ledger) await(ctx context.Context, c claim) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	i := slices.Index(l.waiters, w)
-	if i < 0 {
-		return true // The claim has just been granted.
+	select {
+	case <-w.granted: // The claim has just been granted.
+		return true
+	default:
 	}
-	l.waiters = slices.Delete(l.waiters, i, i+1)
-	l.serveWaiters() // Others may have waited behind w.
+	waiters.Remove(place)
+	l.serveWaiters(p) // Others may have waited behind w.
 	return false
 }
 
-// serveWaiters grants the claims that fit, oldest first. A large claim waits behind an older one of the same caller,
-// which could otherwise starve. It never waits behind that of another caller. mu is held.
-func (l *Ledger) serveWaiters() {
-	var blocked []Caller
-	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
-		if w.large && slices.Contains(blocked, w.caller) {
-			return false
+// lineFor returns the line in which a claim waits, or a new one. The claim must join it at once. The ledger's mu is held.
+func (p *pool) lineFor(c claim) *waitLine {
+	of := claim{caller: c.caller, resource: c.resource, large: c.large}
+	for _, line := range p.lines {
+		if line.of == of {
+			return line
 		}
-		if l.grant(w.claim) {
+	}
+	p.lines = append(p.lines, &waitLine{of: of})
+	return p.lines[len(p.lines)-1]
+}
+
+// serveWaiters grants the claims at the front of each line that fit, and drops the lines that are empty. mu is held.
+func (l *Ledger) serveWaiters(p *pool) {
+	p.lines = slices.DeleteFunc(p.lines, func(line *waitLine) bool {
+		for first := line.waiters.Front(); first != nil; first = line.waiters.Front() {
+			w := first.Value.(*waiter)
+			if !l.grant(w.claim) {
+				return false
+			}
 			close(w.granted)
-			return true
+			line.waiters.Remove(first)
 		}
-		if w.large {
-			blocked = append(blocked, w.caller)
-		}
-		return false
+		return true
 	})
 }
 
@@ -216,7 +238,7 @@ func (l *Ledger) release(caller Caller, amounts Amounts) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.book(caller, amounts, -1)
-	l.serveWaiters()
+	l.serveWaiters(l.poolOf(caller))
 }
 
 // checkSize returns an error if a request with this claim could not hold size even while it is alone in the process.

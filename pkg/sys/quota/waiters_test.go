@@ -1,0 +1,32 @@
+package quota
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The ledger's mutex is held while waiters are examined, and all callers need it.
+func TestAReleaseExaminesOneWaiterOfEachLine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLedger()
+		ctx, cancel := context.WithCancel(t.Context())
+		all := l.Charge(ctx)
+		all.Overdraw(Bytes, 8<<20)
+		for i := range 1000 {
+			go func() {
+				c := l.Charge(ctx)
+				_ = c.Add(ctx, Bytes, largeRequest+int64(i%2))
+			}()
+		}
+		synctest.Wait()
+		require.Len(t, l.clients.lines, 2, "small and large claims")
+		require.Empty(t, l.members.lines)
+		cancel()
+		synctest.Wait()
+		require.Empty(t, l.clients.lines)
+		require.EqualValues(t, 8<<20, l.Used(Bytes))
+	})
+}
