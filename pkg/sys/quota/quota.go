@@ -66,7 +66,7 @@ func (c Caller) String() string {
 type Limits struct{ Strangers, Clients, Members Amounts }
 
 // LimitsFor returns the limits of a process that may use so many bytes of memory and so many open files. Half of the
-// files are left for the disk and for outgoing connections. The table in docs/guarantees.md shows the results.
+// files are left for the disk, for members and for outgoing connections. The table in docs/guarantees.md shows the results.
 func LimitsFor(memory int64, files int) Limits {
 	const (
 		// These say how much memory the process must have for each, so that together they take a small part of it.
@@ -89,8 +89,8 @@ func LimitsFor(memory int64, files int) Limits {
 			Watches:     calls * 3 / 5,
 			Bytes:       min(max(memory/4, minBytes), maxBytes),
 		},
-		// A primary has a connection to its standby for each map, so members may take from the other half of the files.
-		Members: Amounts{Connections: open, Calls: 20_000, Watches: 20_000, Bytes: maxBytes},
+		// A standby has a connection to its primary for each map. Members must not be refused while the process has files.
+		Members: Amounts{Connections: 20_000, Calls: 20_000, Watches: 20_000, Bytes: maxBytes},
 	}
 }
 
