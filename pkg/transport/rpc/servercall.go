@@ -196,14 +196,7 @@ func (s *serverCall) execute() ([]byte, error) {
 	case methodLease:
 		return s.executeLease(service, in)
 	case methodServes:
-		id := in.MapID()
-		if err := in.End(); err != nil {
-			return nil, unreadableCallError(err)
-		}
-		if err := services.Serves(s.ctx, id, s.head.forward); err != nil {
-			return nil, err
-		}
-		return s.grow(nil, 0)
+		return s.executeServes(in)
 	default:
 		return nil, unreadableCallError(errors.New("its method is not known"))
 	}
@@ -264,6 +257,24 @@ func (s *serverCall) executeLease(service kv.Service, in *kv.Decoder) ([]byte, e
 		return nil, err
 	}
 	return encodeResult(s, res, kv.AppendLeases)
+}
+
+// executeServes answers whether a map is served. A refusal may name the map, so a user needs the right to read it. Only
+// the default map is no secret. A member that asks for itself names no user.
+func (s *serverCall) executeServes(in *kv.Decoder) ([]byte, error) {
+	services, id := &s.conn.server.services, in.MapID()
+	if err := in.End(); err != nil {
+		return nil, unreadableCallError(err)
+	}
+	if id != protocol.DefaultMap && access.UserOf(s.ctx) != "" {
+		if err := services.Users.MayRead(s.ctx, id); err != nil {
+			return nil, err
+		}
+	}
+	if err := services.Serves(s.ctx, id, s.head.forward); err != nil {
+		return nil, err
+	}
+	return s.grow(nil, 0)
 }
 
 // authorize checks that the whole body was decoded, and that the call's user may read or write a map. It replaces s.ctx

@@ -1,0 +1,26 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+)
+
+// The refusal of a node names the map. So a user could count through the ids, and learn all names.
+func TestAUserCannotAskWhetherOtherMapsAreServed(t *testing.T) {
+	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error {
+			return problem.Errorf(problem.NotPrimary, "app1 holds no copy of map payroll")
+		}
+		other := NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: 1, Map: 7})
+		defer other.Close()
+		require.EqualError(t, other.Serves(as("ann")), "user ann needs the right read for this map")
+		require.ErrorContains(t, other.Serves(as(protocol.RootUser)), "payroll")
+		require.ErrorContains(t, other.Serves(t.Context()), "payroll", "a member asks for itself")
+		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.Serves(as("carl"))), "all may ask for the default map")
+	})
+}
