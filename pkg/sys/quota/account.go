@@ -188,7 +188,7 @@ func (c *Charge) tryAdd(r Resource, n int64) bool {
 
 func (c *Charge) claim(r Resource, n int64) claim {
 	large := c.account.bulk || (r == Bytes && c.held[r]+n > largeRequest)
-	return claim{caller: c.account.caller, resource: r, amount: n, large: large}
+	return claim{caller: c.account.caller, resource: r, amount: n, large: large, grows: c.held[r] >= largeRequest}
 }
 
 // Split moves up to n of a resource into a new charge on the same account. It is for a part that lives longer than the

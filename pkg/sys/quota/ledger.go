@@ -51,6 +51,7 @@ type claim struct {
 	resource Resource
 	amount   int64
 	large    bool // the request would hold more than largeRequest bytes
+	grows    bool // it holds at least that many already
 }
 
 // waiter is a claim that waits for room.
@@ -62,9 +63,11 @@ type waiter struct {
 // waitLine has the waiters of one caller for one resource, either the large or the small ones. Only the first can be
 // granted, because later and smaller ones could starve it. So a claim never waits behind that of another caller, and a
 // small one never behind a large one.
+//
+// A request that grows goes to the front. The waiters before it might need the room that it holds.
 type waitLine struct {
 	of      claim     // with the amount 0
-	waiters list.List // of *waiter, oldest first
+	waiters list.List // of *waiter
 }
 
 // NewLedger returns a ledger without accounts. callerOf returns the caller of a request from its context.
@@ -184,6 +187,9 @@ func (l *Ledger) await(ctx context.Context, c claim) bool {
 	l.mu.Lock()
 	waiters := &p.lineFor(c).waiters
 	place := waiters.PushBack(w)
+	if c.grows {
+		waiters.MoveToFront(place)
+	}
 	l.serveWaiters(p) // There may have been room before w was in its line.
 	l.mu.Unlock()
 	select {

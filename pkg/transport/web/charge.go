@@ -51,14 +51,21 @@ const bodyCopies = 3
 // A body whose length is announced is charged whole at once. If uploads took their memory piece by piece, many of them
 // could fill the account with their beginnings, and then all wait for each other.
 func (c *RequestCharge) holdBody(w http.ResponseWriter, r *http.Request, buffer int64) error {
-	more := bodyCopies*max(buffer, r.ContentLength) - c.Held(quota.Bytes)
-	if c.TryAdd(quota.Bytes, more) == nil {
+	needed, held := bodyCopies*max(buffer, r.ContentLength), c.Held(quota.Bytes)
+	if c.TryAdd(quota.Bytes, needed-held) == nil {
 		return nil
 	}
 	if _, buffered := r.Body.(bufferedBody); !buffered {
 		defer ResetBodyDeadline(w) // The wait is not the client's fault.
 	}
-	return c.Add(r.Context(), quota.Bytes, more)
+	return c.awaitGrowth(r.Context(), held/bodyCopies, needed)
+}
+
+// awaitGrowth waits until the request holds the needed bytes. Meanwhile it keeps only those that are allocated. Otherwise
+// the requests that wait could hold the whole account, and none of them could go on.
+func (c *RequestCharge) awaitGrowth(ctx context.Context, allocated, needed int64) error {
+	c.ShrinkTo(quota.Bytes, allocated)
+	return c.Hold(ctx, needed)
 }
 
 // ValueCost is the memory that one value of a JSON text may take when it is decoded, in bytes, besides its text.
@@ -71,7 +78,12 @@ func ReadJSON(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	return text, ChargeOf(r.Context()).Hold(r.Context(), 2*int64(len(text))+ValueCost*countValues(text))
+	c, needed := ChargeOf(r.Context()), 2*int64(len(text))+ValueCost*countValues(text)
+	c.ShrinkTo(quota.Bytes, needed)
+	if c.TryAdd(quota.Bytes, needed-c.Held(quota.Bytes)) == nil {
+		return text, nil
+	}
+	return text, c.awaitGrowth(r.Context(), int64(cap(text)), needed)
 }
 
 // countValues returns an upper bound for the number of values inside a JSON text, which need not be valid.
