@@ -76,12 +76,14 @@ func (c *connection) owner() quota.Caller { return c.account.Caller() }
 // Context implements [secure.Pending].
 func (c *connection) Context() context.Context { return c.life }
 
-// Ready implements [secure.Pending]. If the account of the peer is full, the connection stays a stranger's. Without
-// encryption, only the first request shows whether it is a member's or a health check.
+// Ready implements [secure.Pending]. If the account of the peer is full, the connection stays a stranger's.
+//
+// Without encryption, only the first request shows whether it is a member's or a health check. So it also stays a
+// stranger's if the account is nearly full. It might be the only idle one there, and be closed for the next client.
 func (c *connection) Ready(conn net.Conn) net.Conn {
 	c.Conn = conn
 	c.peer = access.CallerOf(c.withPeer(context.Background()))
-	if c.peer.Kind != quota.Stranger {
+	if c.peer.Kind != quota.Stranger && (secure.PeerOf(conn).Encrypted || !c.listener.isNearlyFull(c.peer)) {
 		_ = c.listener.assign(c, c.peer)
 	}
 	return c

@@ -33,7 +33,8 @@ const (
 // prevent that, because the caller is unknown until its handshake or its first request is over. So each connection
 // begins as a stranger's, and moves whenever its caller turns out to be another one:
 //
-//   - After the handshake, to the member or the holder of the secret. Without encryption, to its address.
+//   - After the handshake, to the member or the holder of the secret. Without encryption, to its address, unless
+//     that is nearly full.
 //   - At each request, to the caller of that request. A request without a valid login is a stranger's.
 //
 // If the new account has no room, another connection of the same pool is closed:
@@ -111,6 +112,13 @@ func (l *listener) admit(socket net.Conn, known bool) (secure.Pending, error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// isNearlyFull reports whether one more connection of owner would leave less than an eighth of its share free.
+func (l *listener) isNearlyFull(owner quota.Caller) bool {
+	trial := l.ledger.Account(owner).ForBulk().Charge()
+	defer trial.Release()
+	return trial.TryAdd(quota.Connections, 1) != nil
 }
 
 // assign moves c to the account of owner, and closes other connections if that makes room. After an error c stays

@@ -226,3 +226,18 @@ func TestARequestOnAClosingConnectionGetsNoAnswer(t *testing.T) {
 		})
 	}
 }
+
+// Without encryption, a member looks like the clients of its machine until its first request.
+func TestClientsOfItsMachineDoNotCloseTheNewConnectionOfAMember(t *testing.T) {
+	for _, busy := range []int{6, 7, 8} {
+		playPort(t, portOptions{connections: 16}, func(p *port) {
+			for range busy {
+				p.connects("a").sends("GET /?slow")
+			}
+			member := p.connects("a")
+			time.Sleep(time.Millisecond)
+			p.connects("a").sends("GET /?slow")
+			require.Equal(t, 200, member.asks("GET /internal/heartbeat", asMember), busy)
+		})
+	}
+}
