@@ -47,7 +47,7 @@ type Options struct {
 	LocalReplica func(protocol.MapID) reroute.LocalReplica
 	// MapNamed returns the id of a map.
 	MapNamed func(name string) (protocol.MapID, error)
-	// Observe is called for each request that package httpapi has answered. It may be nil.
+	// Observe is called for each request for the paths of package httpapi, also if it was refused. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
 
 	// These two are for the clients of etcd.
@@ -185,8 +185,12 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 
 // countRefusal counts a request for keys as failed, after its caller's account had no room for it.
 func (e *Endpoint) countRefusal(r *http.Request) {
-	if httpapi.Handles(r.URL.Path) {
-		e.opts.Waits.Add(1, 0)
+	if !httpapi.Handles(r.URL.Path) {
+		return
+	}
+	e.opts.Waits.Add(1, 0)
+	if e.opts.Observe != nil {
+		e.opts.Observe("other", http.StatusServiceUnavailable, "", 0)
 	}
 }
 

@@ -1,0 +1,23 @@
+package endpoint
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/tally"
+)
+
+// Package httpd refuses a request before package httpapi sees it.
+func TestARefusedRequestIsInTheMetrics(t *testing.T) {
+	var statuses []int
+	observe := func(_ string, status int, _ string, _ time.Duration) { statuses = append(statuses, status) }
+	e := &Endpoint{opts: Options{Waits: tally.NewCounter(), Observe: observe}}
+	for _, path := range []string{"/v1/kv/a", "/metrics"} {
+		e.countRefusal(httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+	}
+	require.Equal(t, []int{http.StatusServiceUnavailable}, statuses)
+}
