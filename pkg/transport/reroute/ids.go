@@ -2,7 +2,7 @@ package reroute
 
 import (
 	"crypto/rand"
-	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,9 +10,9 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// maxSpan is how far the serials of a session may run ahead of the lowest unanswered one. Then a new session begins. It
-// is well below the number of answers that a map keeps for a session, so one write that stays unanswered does not get
-// the others refused.
+// maxSpan is how far the serials of a session may run ahead of the lowest unanswered one. Further writes get another
+// session. It is well below the number of answers that a map keeps for a session, so one write that stays unanswered
+// does not get the others refused.
 const maxSpan = 8192
 
 // staleAfter is the age at which an idle session is no longer used, and at which a position is no longer used as a
@@ -36,25 +36,29 @@ const staleAfter = time.Minute
 // Each user has its own sessions. One unanswered write keeps all later answers of its session in the map, where they
 // count towards the share of their user. In a common session, one user could fill the shares of the others.
 //
+// Only a later write of the same session confirms an answer. So a session that was full is used again. Otherwise the map
+// would keep all its answers for ten minutes, and many concurrent writes would soon use up their user's share.
+//
 // The methods of a source and of its tickets may be called concurrently.
 type idSource struct {
-	mu         sync.Mutex          // guards the fields below, and all sessions and tickets
-	position   protocol.Seq        // from the last answer; the birth of the next session
-	positionAt time.Time           // when position was learned
-	current    map[string]*session // of the next ticket of each user; missing if that begins a new session
+	mu         sync.Mutex            // guards the fields below, and all sessions and tickets
+	position   protocol.Seq          // from the last answer; the birth of the next session
+	positionAt time.Time             // when position was learned
+	open       map[string][]*session // those of each user that may get further tickets; usually one
 }
 
 // session is a series of serial numbers. Its tickets keep it alive after the source has moved on to another one.
 type session struct {
-	id       kv.SessionID
-	user     string
-	birth    protocol.Seq
-	lastUsed time.Time // when the session began, or the write that succeeded last
-	lowest   uint64    // the lowest unanswered serial, or the next serial if all are answered
-	answered []bool    // answered[i] is for the serial lowest+i
+	id        kv.SessionID
+	user      string
+	birth     protocol.Seq
+	lastUsed  time.Time // when the session began, or the write that succeeded last
+	lowest    uint64    // the lowest unanswered serial, or the next serial if all are answered
+	confirmed uint64    // the value of lowest when the newest ticket was made
+	answered  []bool    // answered[i] is for the serial lowest+i
 }
 
-func newIDSource() *idSource { return &idSource{current: map[string]*session{}} }
+func newIDSource() *idSource { return &idSource{open: map[string][]*session{}} }
 
 // notePosition records a committed position as the birth of later sessions. It also accepts one that is lower than the
 // last. Positions go back when acknowledged writes were lost, and the map refuses a birth beyond its own position.
@@ -76,17 +80,36 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 	if now.Sub(s.positionAt) > staleAfter {
 		s.position = 0
 	}
-	isStale := func(_ string, old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
-	current := s.current[user]
-	if current == nil || isStale(user, current) || len(current.answered) >= maxSpan {
-		maps.DeleteFunc(s.current, isStale) // Users can be removed.
+	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
+	var current *session // in which the write confirms the most answers
+	for _, open := range s.open[user] {
+		if !isStale(open) && len(open.answered) < maxSpan && (current == nil || open.toConfirm() > current.toConfirm()) {
+			current = open
+		}
+	}
+	if current == nil {
+		for name := range s.open { // Users can be removed.
+			s.retire(name, isStale)
+		}
 		current = &session{user: user, birth: s.position, lastUsed: now, lowest: 1}
 		_, _ = rand.Read(current.id[:]) // It never returns an error: without randomness it ends the process.
-		s.current[user] = current
+		s.open[user] = append(s.open[user], current)
 	}
+	current.confirmed = current.lowest
 	serial := current.lowest + uint64(len(current.answered))
 	current.answered = append(current.answered, false)
 	return &ticket{source: s, session: current, serial: serial}
+}
+
+// toConfirm returns how many answers the next write of the session lets the map forget.
+func (s *session) toConfirm() uint64 { return s.lowest - s.confirmed }
+
+// retire keeps later tickets out of the sessions of a user that match. The mutex must be held.
+func (s *idSource) retire(user string, match func(*session) bool) {
+	s.open[user] = slices.DeleteFunc(s.open[user], match)
+	if len(s.open[user]) == 0 {
+		delete(s.open, user)
+	}
 }
 
 // ticket reserves a serial for one write, from its first attempt to its answer. One of finish, finishApplied, abandon
@@ -170,7 +193,5 @@ func (t *ticket) markAnswered() {
 
 // retireSession keeps later tickets out of this ticket's session. The source's mutex must be held.
 func (t *ticket) retireSession() {
-	if t.source.current[t.session.user] == t.session {
-		delete(t.source.current, t.session.user)
-	}
+	t.source.retire(t.session.user, func(s *session) bool { return s == t.session })
 }

@@ -191,3 +191,29 @@ func TestAnUnansweredWriteKeepsNoAnswersOfOtherUsers(t *testing.T) {
 	stuck.abandon()
 	require.Equal(t, next.Session, s.newTicket("ben").id().Session)
 }
+
+// Each round has more writes under way than one session can take.
+func TestTheAnswersOfAFullSessionAreConfirmedLater(t *testing.T) {
+	s := newIDSource()
+	kept := map[kv.SessionID]uint64{} // how many answers the map has of each session
+	for range 4 {
+		var round []*ticket
+		for range maxSpan + 100 {
+			round = append(round, s.newTicket(""))
+		}
+		for _, tk := range round {
+			kept[tk.session.id]++
+			tk.finish()
+		}
+	}
+	require.Len(t, kept, 2)
+	for range 2 {
+		tk := s.newTicket("")
+		id := tk.id()
+		kept[id.Session] = id.Serial - id.Lowest + 1
+		tk.finish()
+	}
+	for _, n := range kept {
+		require.EqualValues(t, 1, n)
+	}
+}
