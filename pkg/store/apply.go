@@ -362,6 +362,9 @@ func (e *executor) removeAll(removed []*packed) {
 func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	entry := p.entry()
 	e.readBytes += entry.Size()
+	if e.meter != nil {
+		e.meter.returned = e.readBytes
+	}
 	e.meter.spend(itemSteps)
 	if e.readBytes > MaxRead {
 		e.meter.refuse(problem.Errorf(problem.TooLarge,

@@ -24,8 +24,8 @@ type Evaluation struct {
 	Recorded bool
 	// Interrupted means that the [Pacer] has stopped the evaluation with Err. Nothing was changed or stored.
 	Interrupted bool
-	// Again means that there was no room for the answer, and that the record only lets expired answers go. The caller
-	// should evaluate the transaction again, instead of answering with Err.
+	// Again means that the record only drops expired answers. The caller should repeat its call, instead of answering
+	// with Err.
 	Again bool
 	Applied
 }
@@ -78,13 +78,22 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 			first.revision = m.translate(first.revision)
 			return repeatAnswer(t.ID, hash, first), buf, nil
 		}
-		if err := m.ids.checkCapacity(t.ID, clientOf(t.ID, next.Sender), meter); err != nil {
-			return m.refuseID(err, next, meter, buf)
+		if refusal := m.checkCapacity(t.ID, clientOf(t.ID, next.Sender), 0, meter); refusal != nil {
+			v, buf, err := m.ExpireAnswers(meter, next, buf)
+			v.Err = refusal
+			return v, buf, err
 		}
 	}
 
 	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
 	err := m.decide(&record, t, meter)
+	if err == nil && t.ID.OfSession() && meter.returned > largeAnswerBytes && meter.returned <= maxAnswerBytes {
+		record.sender = ^record.sender // Large answers have a share of their own. Still larger ones are cut.
+		need := outcomeFactor * int64(meter.returned)
+		if refusal := m.checkCapacity(t.ID, record.sender, need, meter); refusal != nil {
+			return Evaluation{Err: refusal, Revision: m.revision}, buf, nil
+		}
+	}
 	if meter.interrupted {
 		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil
 	}

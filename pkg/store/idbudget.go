@@ -1,26 +1,41 @@
 package store
 
 import (
+	"cmp"
+
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
 
-// This file has the budget of the stored answers: one for each map, in bytes, for sessions and clients' own keys alike.
+// This file has the budget of the stored answers: one in bytes, for sessions and clients' own keys alike.
 //
 // An answer must not be dropped early, so the only way to stay within the budget is to refuse new ids. Only the primary
 // does that, before it evaluates a transaction. Other replicas store every answer that a record has, and a repeated id
 // always gets its answer. So the budget may differ between nodes, and has no effect on the replicated state.
 //
-// A client may hold three fifths of what the others leave. So there is always room for another one.
+// A client may hold three fifths of what the others leave. So there is room for another one. Two more rules keep
+// ordinary writes going, whose ids are of sessions and confirm earlier answers:
+//   - They have a reserve beyond the budget. Many clients with keys can use up nearly all of it, and a smaller node
+//     can join. Only users and root have such a reserve, and not addresses, so their number is bounded.
+//   - Large answers of sessions have a share of their own. The last answers of a session are never confirmed, and a
+//     few large ones would otherwise have all writes of their client refused for ten minutes.
 //
 // The record of a key names its client. That of a session does not, and version 0.1.0 could not read it otherwise. So
 // only the primary that has evaluated such a write knows its client. At any later primary, the answer counts for the
 // unknown client 0. The clients then have new shares, but only of what is left.
 
-// DefaultAnswerBytes is the budget for the stored answers of a map, unless [Map.LimitAnswerBytes] sets another.
-const DefaultAnswerBytes = 256 << 20
+const (
+	// DefaultAnswerBytes is the budget for the stored answers of a map, unless [Map.LimitAnswers] sets another.
+	DefaultAnswerBytes = 256 << 20
+	// MinAnswerBytes is the least budget that suits all transactions. The largest answer counts a quarter of it.
+	MinAnswerBytes = 4 * outcomeFactor * maxAnswerBytes
+	// reserveDivisor sets the reserve: a session may count on one part in so many of the budget, whatever others hold.
+	reserveDivisor = 16
+	// largeAnswerBytes is the size of the entries from which an answer is large.
+	largeAnswerBytes = 4 << 10
+)
 
 // What the stored answers count towards the budget, in bytes.
 const (
@@ -57,24 +72,49 @@ func (c *answerCosts) add(client uint32, n int64) {
 	}
 }
 
-// LimitAnswerBytes sets the budget for the stored answers. The last answer that is accepted may exceed it, by 4 MiB at
-// most. So it should be at least 16 MiB. A map that is above it refuses all new ids until answers have expired.
-func (m *Map) LimitAnswerBytes(n int64) { m.ids.limits.bytes = n }
+// AnswerBudget is the budget for stored answers, in bytes. Several maps may share it.
+type AnswerBudget struct {
+	Bytes     int64
+	Elsewhere int64 // what the answers of the other maps count
+	// ElsewhereOf returns the part of that which is one client's. It may be nil if Elsewhere is 0.
+	ElsewhereOf func(client uint32) int64
+}
+
+// Left returns what the other maps leave of the budget. It may be negative.
+func (b AnswerBudget) Left() int64 { return b.Bytes - b.Elsewhere }
+
+// LimitAnswers sets the budget for the stored answers. It should be at least [MinAnswerBytes].
+func (m *Map) LimitAnswers(b AnswerBudget) { m.answers = b }
 
 // AnswerBytes returns what the stored answers count towards their budget.
 func (s *state) AnswerBytes() int64 { return s.ids.costs.total }
 
-// checkCapacity refuses a new id of a client if there is no room for its answer. Only the primary calls it.
-func (t *idTable) checkCapacity(id kv.ID, client uint32, meter *Meter) error {
+// AnswerBytesOf returns the part of [state.AnswerBytes] that is one client's.
+func (s *state) AnswerBytesOf(client uint32) int64 { return s.ids.costs.of(client) }
+
+// checkCapacity refuses a new id of a client if there is no room for its answer. need is what the answer will count, or
+// 0 if that is little or not known. Only the primary calls it.
+func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
+	t := &m.ids
 	s := t.session(id.Session)
 	if s != nil && s.count >= t.limits.answers && s.countFrom(id.Lowest) >= t.limits.answers {
 		return problem.RetryLater(problem.Overloaded,
 			"the table of request ids is full: %d answers of the session are kept, from request %d on",
 			t.limits.answers, max(s.lowest, id.Lowest))
 	}
+	budget, all := cmp.Or(m.answers.Bytes, t.limits.bytes), t.costs.total+m.answers.Elsewhere
+	if all+need < budget*3/5 {
+		return nil // There is room even if all answers are this client's.
+	}
 	own := t.costs.of(client)
-	room := t.limits.bytes - (t.costs.total - own)
-	if own >= room*3/5 && s != nil {
+	if m.answers.Elsewhere > 0 {
+		own += min(m.answers.Elsewhere, m.answers.ElsewhereOf(client))
+	}
+	room := budget - (all - own)
+	if id.Lowest > 0 {
+		room = max(room, budget/reserveDivisor)
+	}
+	if own+need >= room*3/5 && s != nil {
 		// Only a record can drop the answers that this id confirms, so they must not keep it from getting one.
 		for a := range s.answers {
 			if a.serial >= id.Lowest {
@@ -88,17 +128,17 @@ func (t *idTable) checkCapacity(id kv.ID, client uint32, meter *Meter) error {
 			}
 		}
 		// The sender can confirm no later answer before it has this one, so it gets some more room.
-		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.newest() && own < room*4/5 {
+		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.newest() && own+need < room*7/8 {
 			return nil
 		}
 	}
-	if own < room*3/5 {
+	if own+need < room*3/5 {
 		return nil
 	}
 	return problem.RetryLater(problem.Overloaded,
 		"the table of request ids is full: the answers to this client's writes of the last %s take %d bytes, "+
 			"and it can have %d now: send fewer idempotency keys, or writes that return less",
-		AnswerRetention, own, max(0, room*3/5))
+		AnswerRetention, own+need, max(0, room*3/5))
 }
 
 // hasExpired reports whether further records at the map time now would drop any answer.
@@ -115,14 +155,14 @@ func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
 	return found
 }
 
-// refuseID returns the result for an id that checkCapacity has refused.
+// ExpireAnswers makes an empty record if any answer has expired, and then says Again. The results are as for
+// [Map.ExecuteMetered], which calls it before it refuses an id.
 //
 // Answers expire only when a record is applied. If all writes were refused, none ever would. To accept the id instead
-// would let its client take the places of all others. So as long as any answer has expired, the transaction gets an
-// empty record without its id, and is to be evaluated again.
-func (m *Map) refuseID(refusal error, next NextRecord, meter *Meter, buf []byte) (Evaluation, []byte, error) {
+// would let its client take the places of all others.
+func (m *Map) ExpireAnswers(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
-	v := Evaluation{Err: refusal, Revision: m.revision}
+	v := Evaluation{Revision: m.revision}
 	if !m.ids.hasExpired(max(m.time, next.Time), meter) {
 		return v, buf, nil
 	}

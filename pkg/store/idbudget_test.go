@@ -24,8 +24,8 @@ const testBudget = 100 * MinAnswerCost
 
 func newBudgetFixture(t *testing.T) *budgetFixture {
 	f := &budgetFixture{T: t, m: NewMap(), standby: NewMap(), now: 1, txn: do(put("a", ""))}
-	f.m.LimitAnswerBytes(testBudget)
-	f.standby.LimitAnswerBytes(1)
+	f.m.LimitAnswers(AnswerBudget{Bytes: testBudget})
+	f.standby.LimitAnswers(AnswerBudget{Bytes: 1})
 	f.send(0, kv.ID{})
 	return f
 }
@@ -114,6 +114,39 @@ func TestASessionAtItsShareCanConfirmItsAnswers(t *testing.T) {
 	require.Error(t, f.send(1, serial(n+2, 2)).Err)
 	require.NoError(t, f.send(1, serial(n+2, n+2)).Err)
 	require.Less(t, f.m.AnswerBytes(), int64(testBudget/10))
+}
+
+func TestAClientHasOneShareInAllMaps(t *testing.T) {
+	first, second := newBudgetFixture(t), newBudgetFixture(t)
+	require.Equal(t, 60, first.fill(1, ownKeys("a")))
+	second.m.LimitAnswers(AnswerBudget{testBudget, first.m.AnswerBytes(), first.m.AnswerBytesOf})
+	require.Zero(t, second.fill(1, ownKeys("a")))
+	require.Equal(t, 24, second.fill(2, ownKeys("b")))
+}
+
+func TestOrdinaryWritesGoOnAboveTheBudget(t *testing.T) {
+	f := newBudgetFixture(t)
+	f.m.LimitAnswers(AnswerBudget{MinAnswerBytes, 2 * MinAnswerBytes, func(uint32) int64 { return 0 }})
+	require.Zero(t, f.fill(1, ownKeys("a")))
+	require.Zero(t, f.fill(1, unconfirmed))
+	for n := range uint64(2048) { // So many calls can be under way at a small node.
+		require.NoError(t, f.send(1, serial(n+1, 1)).Err)
+	}
+	require.Equal(t, 406, f.fill(1, func(n int) kv.ID { return serial(uint64(n+3000), 1) }), "the reserve is bounded")
+}
+
+func TestLargeAnswersKeepNoSmallWriteOut(t *testing.T) {
+	f := newBudgetFixture(t)
+	f.m.LimitAnswers(AnswerBudget{Bytes: MinAnswerBytes})
+	f.txn = do(put("large", strings.Repeat("v", maxAnswerBytes-1000)))
+	f.send(0, kv.ID{})
+	f.txn = do(put("a", ""), get("large"))
+	require.Equal(t, 2, f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
+	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
+	require.Less(t, f.m.AnswerBytes(), int64(MinAnswerBytes))
+	f.txn = do(put("a", ""), get("a"))
+	require.NoError(t, f.send(1, kv.ID{Session: kv.SessionID{9}, Birth: 1, Serial: 1, Lowest: 1}).Err)
+	requireSame(t, f.m.View(), f.standby.View())
 }
 
 func TestDescendingSerialsTakeLittleMemory(t *testing.T) {

@@ -33,9 +33,10 @@ import (
 type Map struct {
 	state
 	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
-	maxBytes         int64 // see [Map.LimitBytes]
-	maxDeletionBytes int   // see [Map.LimitDeletionBytes]
-	room             Room  // see [Map.LimitRoom]
+	maxBytes         int64        // see [Map.LimitBytes]
+	maxDeletionBytes int          // see [Map.LimitDeletionBytes]
+	room             Room         // see [Map.LimitRoom]
+	answers          AnswerBudget // see [Map.LimitAnswers]
 }
 
 // state is what a [Map] and a [View] have in common. Its exported methods are methods of both.

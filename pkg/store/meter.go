@@ -49,6 +49,7 @@ type Meter struct {
 	nextPace int64 // the value of steps at which the pacer is called
 	spent    int64
 	maxSpent int64
+	returned int // the size of the entries that the transaction returns, as far as it has run
 
 	err         error // why the work must stop
 	interrupted bool  // err is from the pacer, and says nothing about the request

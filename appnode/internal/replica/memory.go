@@ -39,13 +39,16 @@ type usage struct {
 	Maps     int64 `json:"maps"`
 	History  int64 `json:"history"`
 	Replicas int64 `json:"replicas"`
+	Answers  int64 `json:"answers,omitempty"` // see answers.go
 }
 
 func (u usage) plus(o usage) usage {
-	return usage{u.Maps + o.Maps, u.History + o.History, u.Replicas + o.Replicas}
+	return usage{u.Maps + o.Maps, u.History + o.History, u.Replicas + o.Replicas, u.Answers + o.Answers}
 }
 
-func (u usage) minus(o usage) usage { return u.plus(usage{-o.Maps, -o.History, -o.Replicas}) }
+func (u usage) minus(o usage) usage {
+	return u.plus(usage{-o.Maps, -o.History, -o.Replicas, -o.Answers})
+}
 
 // nodeMemory is what this node knows about the memory of one node.
 type nodeMemory struct {
@@ -66,9 +69,10 @@ func (n *nodeMemory) bufferShare(floor int64) int64 {
 
 // memoryTable has the memory of this node and of the others.
 type memoryTable struct {
-	mu     sync.Mutex // guards the fields below, and those of each memoryAccount
-	own    nodeMemory
-	others map[protocol.UUID]*nodeMemory
+	mu       sync.Mutex // guards the fields below, and those of each memoryAccount
+	own      nodeMemory
+	others   map[protocol.UUID]*nodeMemory
+	accounts []*memoryAccount // those that are open
 }
 
 // other returns the entry of another node, and adds it if it is missing. The caller holds mu.
@@ -123,6 +127,8 @@ type memoryAccount struct {
 	used      usage            // is part of nodeMemory.shared of each holder
 	published int64            // the footprint of the published state
 	evaluated int64            // the footprint of a primary's newest state, or 0
+
+	publishedView, evaluatedView *store.View // the same two states, or nil
 }
 
 // holder is a node that should have a copy of the map.
@@ -137,6 +143,7 @@ func newMemoryAccount(o *Options) *memoryAccount {
 	a := &memoryAccount{opts: o, table: &o.Siblings.memory}
 	a.change(func() {
 		a.holders, a.used = []holder{{&a.table.own, o.Me.UUID, true}}, usage{Replicas: 1}
+		a.table.accounts = append(a.table.accounts, a)
 	})
 	return a
 }
@@ -150,6 +157,9 @@ func (a *memoryAccount) change(fn func()) {
 	}
 	fn()
 	a.used.Maps = max(a.published, a.evaluated)
+	if view := a.newestView(); view != nil {
+		a.used.Answers = view.AnswerBytes()
+	}
 	for _, h := range a.holders {
 		h.shared = h.shared.plus(a.used)
 	}
@@ -177,7 +187,7 @@ func (a *memoryAccount) setConfig(config protocol.MapConfig) {
 // setPublished counts the published state.
 func (a *memoryAccount) setPublished(view *store.View) {
 	a.change(func() {
-		a.published = view.Footprint()
+		a.published, a.publishedView = view.Footprint(), view
 		_, a.used.History = view.History()
 	})
 }
@@ -186,7 +196,12 @@ func (a *memoryAccount) setPublished(view *store.View) {
 func (a *memoryAccount) setEvaluated(footprint int64) { a.change(func() { a.evaluated = footprint }) }
 
 // close takes the replica out of all counts.
-func (a *memoryAccount) close() { a.change(func() { a.holders = nil }) }
+func (a *memoryAccount) close() {
+	a.change(func() {
+		a.holders = nil
+		a.table.accounts = slices.DeleteFunc(a.table.accounts, func(other *memoryAccount) bool { return other == a })
+	})
+}
 
 // room returns how large the map may become. The member that has the least room decides.
 func (a *memoryAccount) room() store.Room {
@@ -280,7 +295,9 @@ func (a *memoryAccount) ownShare() int64 {
 func (a *memoryAccount) setReported(u protocol.UUID, report usage) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
-	a.table.other(u).reported = usage{max(0, report.Maps), max(0, report.History), max(0, report.Replicas)}
+	a.table.other(u).reported = usage{
+		max(0, report.Maps), max(0, report.History), max(0, report.Replicas), max(0, report.Answers),
+	}
 }
 
 // reportFor returns the usage of the maps here that another node does not have. It also says whether that differs
@@ -296,7 +313,8 @@ func (a *memoryAccount) reportFor(u protocol.UUID, last *usage) (report usage, d
 	d := report.minus(*last)
 	mapsDiffer := own.limits.Maps > 0 && max(d.Maps, -d.Maps) > own.limits.Maps/256
 	historyDiffers := max(d.History, -d.History) > max(own.limits.History/16, minBufferBytes)
-	return report, mapsDiffer || historyDiffers || max(d.Replicas, -d.Replicas) > own.shared.Replicas/8
+	answersDiffer := max(d.Answers, -d.Answers) > store.MinAnswerBytes/16
+	return report, mapsDiffer || historyDiffers || answersDiffer || max(d.Replicas, -d.Replicas) > own.shared.Replicas/8
 }
 
 // reviewMemory applies what other maps and nodes have changed to a map that may be idle. It is called once a second.
@@ -313,6 +331,7 @@ func (r *Replica) reviewMemory() {
 		c.window = account.window(c.uuid)
 	}
 	r.primary.wakeToCompact(core)
+	r.primary.queueExpiry(core)
 }
 
 // wakeToCompact wakes the writer if the history is too large for a node.

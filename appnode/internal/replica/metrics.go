@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replication"
+	"understudy.example/pkg/store"
 )
 
 // transferBuckets are the histogram buckets for work on the whole map, from 10 ms to 10 min.
@@ -218,7 +219,7 @@ type Measures struct {
 	Keys                     int
 	StateBytes, StateLimit   int64 // as -max-bytes counts them; a limit of 0 means none
 	Sessions, RequestKeys    int   // the sessions and idempotency keys whose answers are stored
-	AnswerBytes, AnswerLimit int64 // what those answers count towards their budget, and the budget
+	AnswerBytes, AnswerLimit int64 // what those answers count towards their budget, and what other maps leave of it
 	JournalBytes             int64 // the growth of the journal since the snapshot that was loaded at the start
 }
 
@@ -241,7 +242,7 @@ func (r *Replica) Measures() Measures {
 		JournalBytes: r.records.writtenBytes.Load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
-	m.AnswerBytes, m.AnswerLimit = view.AnswerBytes(), r.opts.AnswerBytes
+	m.AnswerBytes, m.AnswerLimit = view.AnswerBytes(), max(store.MinAnswerCost, r.published.memory.answerBudget().Left())
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)

@@ -42,6 +42,7 @@ type primaryEpoch struct {
 
 	// The core's lock guards the fields from here to leaseClock.
 	queue            writeQueue
+	expiryQueuedAt   time.Time     // see queueExpiry
 	writing          *batch        // the batch that is being written and is not in the tail yet, or nil
 	uncommittedBytes int           // the size of the records in the tail
 	seal             *sealRequest  // the request to seal that is not answered yet, or nil

@@ -9,7 +9,9 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestOneClientLeavesRoomForTheAnswersOfOthers(t *testing.T) {
@@ -35,5 +37,62 @@ func TestOneClientLeavesRoomForTheAnswersOfOthers(t *testing.T) {
 		f.registry.promote("b", "a")
 		f.eventually("the takeover", func() bool { return b.replica.Status().Serving })
 		require.True(t, (<-b.begin(last)).Repeated)
+	})
+}
+
+// viewWithKeys returns a state with so many answers of the client 1.
+func viewWithKeys(t *testing.T, n int) *store.View {
+	m := store.NewMap()
+	for i := range n {
+		pos := protocol.Position{Epoch: 1, Seq: protocol.Seq(i + 1)}
+		_, _, err := m.Execute(as(kv.ID{Key: fmt.Sprint(i), Client: 1}, put("k", "v")), pos, 1, nil)
+		require.NoError(t, err)
+	}
+	return m.View()
+}
+
+func TestAllMapsShareTheBudgetOfTheSmallestMember(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Total: 8 << 30, Maps: 1})
+	s.SetLimits("b", wire.MemoryLimits{Total: 1 << 30, Maps: 1})
+	s.SetLimits("c", wire.MemoryLimits{Total: 256 << 20, Maps: 1})
+	account := func(members ...protocol.UUID) *memoryAccount {
+		a := accountOf(s, protocol.MapConfig{Members: members, Followers: []protocol.UUID{"c"}})
+		a.opts.AnswerBytes = store.DefaultAnswerBytes
+		return a
+	}
+	first, second := account("a", "b"), account("a", "b", "c")
+	require.EqualValues(t, store.DefaultAnswerBytes, account("a").answerBudget().Left(), "a follower does not count")
+	require.EqualValues(t, 32<<20, first.answerBudget().Left())
+	first.setPublished(viewWithKeys(t, 2))
+	first.setEvaluatedView(viewWithKeys(t, 3))
+	require.EqualValues(t, 32<<20, first.answerBudget().Left())
+	budget := second.answerBudget()
+	require.EqualValues(t, 16<<20-3*store.MinAnswerCost, budget.Left())
+	require.EqualValues(t, 3*store.MinAnswerCost, budget.ElsewhereOf(1))
+	require.Zero(t, budget.ElsewhereOf(2))
+	first.close()
+	require.EqualValues(t, 16<<20, second.answerBudget().Left())
+	require.Zero(t, budget.ElsewhereOf(1))
+
+	second.opts.Cluster = func() string { return "upgraded" }
+	require.EqualValues(t, store.DefaultAnswerBytes, second.answerBudget().Left())
+}
+
+func TestAnIdleMapLeavesTheRoomOfExpiredAnswersToOthers(t *testing.T) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.write("first", "v")
+		session := kv.ID{Session: kv.SessionID{1}, Birth: 1, Serial: 1, Lowest: 1}
+		require.NoError(t, (<-a.begin(as(kv.ID{Key: "key"}, put("k", "v")))).err)
+		b.setLimits(wire.MemoryLimits{Total: 256 << 20, Maps: 1 << 20, History: testSnapshot, Explicit: true})
+		a.replica.published.memory.setReported(b.dir.UUID(), usage{Answers: 16 << 20})
+		require.Equal(t, problem.Overloaded, (<-a.begin(as(kv.ID{Key: "more"}, put("k", "v")))).code())
+		require.NoError(t, (<-a.begin(as(session, put("k", "v")))).err)
+
+		before := a.state().Position()
+		time.Sleep(store.AnswerRetention - time.Second)
+		require.Equal(t, before, a.state().Position(), "no answer has expired")
+		time.Sleep(expiryInterval + 3*time.Second)
+		require.Zero(t, a.state().AnswerBytes())
+		f.sameState(a, b)
 	})
 }

@@ -195,6 +195,7 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 	e.opts.Log.Info().Uint64("epoch", uint64(e.epoch)).Stringer("position", e.opts.Journal.Last()).
 		Msg("taking over as primary")
 	defer e.published.memory.setEvaluated(0)
+	defer e.published.memory.setEvaluatedView(nil)
 	if !e.writeEpochStart(ctx) {
 		return
 	}
@@ -380,7 +381,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	b.chunk.first = pos.Seq + 1
 	e.newest.LimitDeletionBytes(e.published.memory.deletionsLimit())
 	e.newest.LimitRoom(e.published.memory.room())
-	e.newest.LimitAnswerBytes(e.opts.AnswerBytes)
+	e.newest.LimitAnswers(e.published.memory.answerBudget())
 	var payload []byte
 	now, steps := e.mapClock.now(), int64(0)
 	for i := 0; i < len(writes); i++ {
@@ -449,6 +450,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 			buf = slices.Clone(buf)
 		}
 		b.state, b.buf, b.chunk.data = e.newest.View(), buf, buf[journal.MarkSize:]
+		e.published.memory.setEvaluatedView(b.state)
 	}
 	return b, rest, nil
 }

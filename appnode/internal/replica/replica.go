@@ -115,8 +115,8 @@ type Options struct {
 	Follower bool
 	// MaxBytes limits the size of the map. Zero means no limit.
 	MaxBytes int64
-	// AnswerBytes is the budget for the stored answers of the map. Zero means [store.DefaultAnswerBytes]. Only a primary
-	// applies it, so it must suit the smallest replica. See [store.Map.LimitAnswerBytes].
+	// AnswerBytes bounds the stored answers of this map, however much memory its members have. Zero means
+	// [store.DefaultAnswerBytes]. Tests lower it.
 	AnswerBytes int64
 	// SnapshotBytes is how much the journal grows at least between two snapshots. If the last snapshot is larger, its
 	// size applies.

@@ -131,7 +131,7 @@ func (p *primary) writeWithTurn(ctx context.Context, w *write) (*kv.TxnResult, e
 }
 
 // execute evaluates the transaction of a write on the newest state, as [store.Map.Execute] does, and counts its work.
-func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (store.Evaluation, []byte, error) {
+func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v store.Evaluation, _ []byte, err error) {
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
 	}
@@ -141,7 +141,11 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (sto
 	}
 	work := &e.work
 	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
-	v, buf, err := e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
+	if w.txn == expireAnswers {
+		v, buf, err = e.newest.ExpireAnswers(&work.meter, next, buf)
+	} else {
+		v, buf, err = e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
+	}
 	w.steps, work.write = w.steps+work.meter.Steps(), nil
 	if w.hasTurn() && !v.Again {
 		w.evaluated <- time.Since(began)

@@ -24,7 +24,8 @@ type Shares struct {
 	Requests int64
 	// History is for the earlier revisions of all maps.
 	History int64
-	// Answers is for the stored answers of all maps. With 0, only the limit for each map applies.
+	// Answers is for the stored answers of all maps. With 0, only the limit for each map applies. Their budget is at
+	// least 16 MiB, but most answers take less than half of what they count.
 	Answers int64
 	// Buffers is for each of five kinds of buffers, for all maps together: recent records, uncommitted records, records
 	// on their way to a standby, the names of deleted keys, and states for long reads. A standby may be sent twice as

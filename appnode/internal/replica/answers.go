@@ -1,0 +1,82 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/quota"
+)
+
+// This file keeps the stored answers of all maps together within the memory of each member.
+//
+// They are counted as the sizes of the maps are: see memory.go. The budget is not divided among the maps, because one
+// busy map among hundreds would get too little. Any map may use what the others leave. For that to be fair, a client's
+// answers in all maps count towards its share, and a map that is not written does not keep expired answers.
+
+// expiryInterval is how often a primary drops expired answers, while more than a quarter of the budget is used.
+const expiryInterval = time.Minute
+
+// expireAnswers is the transaction of a write that only drops expired answers. The writer knows it by its address.
+var expireAnswers = new(kv.Txn)
+
+// answerBudget returns the budget for the stored answers at the member that has the least room for them. A node's
+// budget applies only where its limit for all maps does: an upgraded cluster may have more answers already.
+func (a *memoryAccount) answerBudget() store.AnswerBudget {
+	cluster := a.opts.Cluster()
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	least := store.AnswerBudget{Bytes: a.opts.AnswerBytes}
+	for _, h := range a.holders {
+		share := quota.SharesOf(h.limits.Total).Answers
+		if share == 0 || !h.limitsWrites || !h.limits.Binds(cluster) {
+			continue
+		}
+		b := store.AnswerBudget{Bytes: max(share, store.MinAnswerBytes), Elsewhere: h.total().Answers - a.used.Answers}
+		if b.Left() < least.Left() {
+			least = b
+		}
+	}
+	if least.Elsewhere > 0 {
+		least.ElsewhereOf = a.answersElsewhere
+	}
+	return least
+}
+
+// answersElsewhere returns what the answers of a client count in the other maps of this node.
+func (a *memoryAccount) answersElsewhere(client uint32) (bytes int64) {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+	for _, other := range a.table.accounts {
+		if view := other.newestView(); other != a && view != nil {
+			bytes += view.AnswerBytesOf(client)
+		}
+	}
+	return bytes
+}
+
+// setEvaluatedView counts the answers of a primary's writes before they are committed. view is nil after its epoch.
+func (a *memoryAccount) setEvaluatedView(view *store.View) {
+	a.change(func() { a.evaluatedView = view })
+}
+
+// newestView returns the state whose answers count, or nil. The caller holds the table's mutex.
+func (a *memoryAccount) newestView() *store.View { return cmp.Or(a.evaluatedView, a.publishedView) }
+
+// queueExpiry makes the writer drop the expired answers of the map, if other maps or clients may need their room.
+func (p *primary) queueExpiry(core *lockedCore) {
+	e := p.current
+	if e == nil || !core.Serving() || time.Since(e.expiryQueuedAt) < expiryInterval {
+		return
+	}
+	own, budget := p.published.view.Load().AnswerBytes(), p.published.memory.answerBudget()
+	if own == 0 || own+budget.Elsewhere <= budget.Bytes/4 {
+		return
+	}
+	w := newWrite(expireAnswers)
+	w.ctx = context.Background() // With a context, it ends its batch as a client's write does.
+	e.expiryQueuedAt = w.queuedAt
+	_ = e.addToQueue(core, w) // If it is refused, the next one follows.
+}
