@@ -34,7 +34,7 @@ const (
 // A call waits if the account is full. The obvious way, to wait at each of these steps, ends in a deadlock: many calls
 // fill the account with their first halves, and all wait for their second. So a call takes as much as it can foresee
 // in one step, while it holds next to nothing. A request pays for all its copies at once, and its answer uses the part
-// that is free by then. Entries pay for their encoded form too. See also [kvService.collect] and [watchStream.makeRoom].
+// that is free by then. Entries pay for their encoded form too. See also [kvService.collect] and [watchStream.startOver].
 //
 // Only the goroutine of the handler uses the fields from memory on. A stream with further goroutines gives them charges
 // of their own.

@@ -48,6 +48,9 @@ const (
 	noWatch = -1
 )
 
+// errMustWait says that a watch cannot go on now: see [watchStream.startOver].
+var errMustWait = errors.New("the watch must wait")
+
 // watchService is etcd's service Watch.
 type watchService struct {
 	*API
@@ -330,20 +333,21 @@ type watch struct {
 	// These fields do not change once the goroutine of the watch has started.
 	id       int64
 	place    quota.Charge // the watch itself
-	request  kv.WatchRequest
-	from     kv.Revision // the first revision whose events are sent; it may be in the future
-	notify   bool        // the client wants progress notifications while there are no events
-	fragment bool        // the client has asked for fragments
-	noPut    bool        // the client wants no events for puts
-	noDelete bool        // the client wants no events for deletions
-	source   kv.Watcher
+	from     kv.Revision  // the first revision whose events are sent; it may be in the future
+	notify   bool         // the client wants progress notifications while there are no events
+	fragment bool         // the client has asked for fragments
+	noPut    bool         // the client wants no events for puts
+	noDelete bool         // the client wants no events for deletions
 	ctx      context.Context
 	cancel   context.CancelFunc
 
 	// Only the goroutine of the watch uses these fields.
+	request       kv.WatchRequest // opens the source; in the middle of a revision, it asks for what follows the last fragment
+	source        kv.Watcher      // nil while the watch starts over
 	buffered      []*mvccpb.Event // the unsent events of the revision that is being read
 	bufferedBytes int
-	memory        quota.Charge // for the buffered events, and their encoded form
+	needed        int64        // the memory for the buffered events and their encoded form, with those that are about to be added
+	memory        quota.Charge // has that memory, or more
 	midRevision   bool         // a fragment of that revision was sent already
 
 	// The mutex of the stream guards these fields.
@@ -380,7 +384,7 @@ func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 // run is the goroutine of a watch. It reads events from the source and sends them, until the watch ends.
 func (s *watchStream) run(w *watch) {
 	defer w.place.Release()
-	defer w.source.Close()
+	defer w.closeSource()
 	defer w.memory.Release()
 	for {
 		ctx, timeout := s.nextPoll(w)
@@ -388,15 +392,54 @@ func (s *watchStream) run(w *watch) {
 		switch {
 		case w.ctx.Err() != nil:
 			return
-		case err != nil && (ctx.Err() != nil || s.pauseToRetry(w.ctx, err)):
-			continue // A progress request has interrupted the wait, or there may be a primary again.
 		case err == nil:
 			err = s.handleEvent(w, &e)
+		case ctx.Err() != nil:
+			continue // A progress request has interrupted the wait.
+		case s.pauseToRetry(w.ctx, err):
+			if len(w.buffered) == 0 {
+				continue // There may be a primary again.
+			}
+			w.needed, err = 0, errMustWait // The source may lack the memory that the buffers of the watches hold.
+		}
+		if errors.Is(err, errMustWait) {
+			err = s.startOver(w)
 		}
 		if err != nil {
 			s.endOnError(w, err)
 			return
 		}
+	}
+}
+
+// startOver gives up all memory of a watch, waits for as much as it has needed, and reads its unsent events again.
+//
+// A watch must not wait for memory while it holds some. Otherwise many watches of one large revision fill the account,
+// and all wait for each other. Its source holds some too: the page that it has received from another process.
+func (s *watchStream) startOver(w *watch) error {
+	needed := w.needed
+	w.closeSource()
+	w.buffered, w.bufferedBytes, w.needed = nil, 0, 0
+	w.memory.Release()
+	if err := awaitBytes(w.ctx, &w.memory, 2*needed); err != nil {
+		return err
+	}
+	w.memory.ShrinkTo(quota.Bytes, needed) // The other half is room for the page.
+	if !w.midRevision {
+		w.request.After, w.request.Passed = w.sentUpTo, 0 // Only this goroutine writes sentUpTo.
+	}
+	w.request.Resumed = true
+	source, err := s.awaitWatcher(w)
+	if err == nil {
+		w.source = source
+	}
+	return err
+}
+
+func (w *watch) closeSource() {
+	if w.source != nil {
+		w.source.Close()
+		w.source = nil
 	}
 }
 
@@ -457,7 +500,7 @@ func (s *watchStream) notify(w *watch, at kv.Revision) error {
 	return s.send(&pb.WatchResponse{WatchId: w.id}, at, &w.memory)
 }
 
-// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. It may wait for memory,
+// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. It may send a fragment,
 // so the caller must not hold mu.
 func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for rest := *e; len(rest.Entries) > 0; {
@@ -474,7 +517,7 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 		if size == 0 {
 			continue
 		}
-		if err := s.makeRoom(w, e.Revision, size, cost); err != nil {
+		if err := s.makeRoom(w, &part, size, cost); err != nil {
 			return err
 		}
 		for entry, before := range w.changes(&part) {
@@ -489,22 +532,26 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	return nil
 }
 
-// makeRoom pays cost for events that add size bytes to the buffer. If they would outgrow a message, or if the account
-// has no room now, it first sends the buffer as a fragment. So a watch never waits for memory while it holds some.
-// Otherwise many watches of one large revision could fill the account, and then all wait for each other.
-func (s *watchStream) makeRoom(w *watch, at kv.Revision, size int, cost int64) error {
-	if len(w.buffered) > 0 {
-		if w.bufferedBytes+size <= w.maxMessageSize() && w.memory.TryAdd(quota.Bytes, cost) == nil {
-			return nil
-		}
+// makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. If they would outgrow a message,
+// it first sends the buffer as a fragment. A full account lowers the size of a message to [fragmentSize].
+func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) error {
+	pay := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
+	total := w.bufferedBytes + size
+	if len(w.buffered) > 0 && total > fragmentSize && (total > w.maxMessageSize() || !pay()) {
 		s.mu.Lock()
-		err := s.flush(w, at, true)
+		err := s.flush(w, part.Revision, true)
 		s.mu.Unlock()
 		if err != nil {
 			return err
 		}
+		w.request.After, w.request.Passed = part.Revision-1, part.Place
 	}
-	return awaitBytes(w.ctx, &w.memory, cost)
+	paid := pay()
+	w.needed += cost
+	if !paid {
+		return errMustWait
+	}
+	return nil
 }
 
 // maxMessageSize returns about how many bytes of events one message may have.
@@ -543,7 +590,7 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 		return w.ctx.Err() // No event may follow the message "canceled".
 	}
 	events := w.buffered
-	w.buffered, w.bufferedBytes, w.midRevision = nil, 0, more
+	w.buffered, w.bufferedBytes, w.needed, w.midRevision = nil, 0, 0, more
 	w.lastSent = time.Now()
 	s.maxSent = max(s.maxSent, at)
 	defer w.memory.Release()
