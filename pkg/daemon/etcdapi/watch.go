@@ -41,6 +41,9 @@ const (
 	// maxUnfragmentedSize is the same for all other clients. They need a bound too, because one transaction can
 	// delete a million keys. etcd's own client joins fragments even if it has not asked for them.
 	maxUnfragmentedSize = 16 << 20
+	// fragmentsTimeout bounds how long a watch keeps its events while another one sends fragments. That one may need the
+	// memory.
+	fragmentsTimeout = 100 * time.Millisecond
 	// eventCost is the memory for an event without its entries, in bytes.
 	eventCost = 96
 
@@ -119,7 +122,8 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 //
 // Clients of etcd rely on this order for each watch. First comes "created". Then come the events, in the order of
 // their revisions, each revision as one message or as a series of fragments. No event follows "canceled". A
-// progress message at a revision promises that all events up to it were sent: see [barrier].
+// progress message at a revision promises that all events up to it were sent: see [barrier]. No other message
+// comes between the fragments of a revision: etcd's Go client would drop that message, or the fragments before it.
 //
 // The obvious design pushes events into a queue for each stream. For a slow client, that queue must either grow
 // without a bound or lose events. Here each watch pulls its next event only when it has sent the last revision. So
@@ -144,12 +148,13 @@ type watchStream struct {
 	running       sync.WaitGroup // the goroutines of the watches
 	requireLeader bool           // the client prefers an error to waiting for a primary
 
-	mu       sync.Mutex // guards the fields below, and the last four fields of each watch
-	byID     map[int64]*watch
-	nextID   int64        // where the search for a free watch id begins
-	maxSent  kv.Revision  // the highest revision of all events and progress messages that were sent
-	barrier  *barrier     // the pending progress request, or nil
-	progress quota.Charge // for the answer to that request
+	mu        sync.Mutex // guards the fields below, and the last four fields of each watch
+	byID      map[int64]*watch
+	nextID    int64         // where the search for a free watch id begins
+	maxSent   kv.Revision   // the highest revision of all events and progress messages that were sent
+	barrier   *barrier      // the pending progress request, or nil
+	progress  quota.Charge  // for the answer to that request
+	fragments chan struct{} // is closed at the last fragment of a revision; nil unless a watch has sent the first
 }
 
 // handle executes one request of the client. An error ends the stream.
@@ -178,6 +183,20 @@ func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, paid *quota.Char
 	return s.call.stream.send(r, paid)
 }
 
+// awaitFragments waits until no watch is in the middle of a revision, or until ctx ends. The caller holds mu, and
+// awaitFragments releases it while it waits.
+func (s *watchStream) awaitFragments(ctx context.Context) {
+	for s.fragments != nil && ctx.Err() == nil {
+		done := s.fragments
+		s.mu.Unlock()
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+		s.mu.Lock()
+	}
+}
+
 // fail makes the call end with err. It does not block, and only the first error counts.
 func (s *watchStream) fail(err error) {
 	select {
@@ -201,6 +220,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	err = s.acquireAndOpen(w)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.awaitFragments(s.ctx)
 	// With the id 0, the client lets the server choose. A compacted watch needs an id too: see reject.
 	if w.id == 0 && (err == nil || problem.CodeOf(err) == problem.Compacted) {
 		for s.byID[s.nextID] != nil {
@@ -232,6 +252,7 @@ func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (
 	if cause == nil {
 		return false, nil
 	}
+	s.awaitFragments(s.ctx)
 	return true, s.sendRejection(now, cause)
 }
 
@@ -295,6 +316,7 @@ func (s *watchStream) sendRejection(now kv.Revision, cause error) error {
 func (s *watchStream) cancel(id int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.awaitFragments(s.ctx)
 	w := s.byID[id]
 	if w == nil {
 		return nil // etcd ignores an unknown id, too.
@@ -342,11 +364,11 @@ type watch struct {
 	cancel   context.CancelFunc
 
 	// Only the goroutine of the watch uses these fields.
-	request       kv.WatchRequest // opens the source; in the middle of a revision, it asks for what follows the last fragment
+	request       kv.WatchRequest // opens the source; after a fragment, it asks for what follows
 	source        kv.Watcher      // nil while the watch starts over
 	buffered      []*mvccpb.Event // the unsent events of the revision that is being read
 	bufferedBytes int
-	needed        int64        // the memory for the buffered events and their encoded form, with those that are about to be added
+	needed        int64        // for the buffered events and the next ones, with their encoded form
 	memory        quota.Charge // has that memory, or more
 	midRevision   bool         // a fragment of that revision was sent already
 
@@ -421,13 +443,16 @@ func (s *watchStream) startOver(w *watch) error {
 	w.closeSource()
 	w.buffered, w.bufferedBytes, w.needed = nil, 0, 0
 	w.memory.Release()
+	if !w.midRevision {
+		s.mu.Lock()
+		s.awaitFragments(w.ctx)
+		s.mu.Unlock()
+		w.request.After, w.request.Passed = w.sentUpTo, 0 // Only this goroutine writes sentUpTo.
+	}
 	if err := awaitBytes(w.ctx, &w.memory, 2*needed); err != nil {
 		return err
 	}
 	w.memory.ShrinkTo(quota.Bytes, needed) // The other half is room for the page.
-	if !w.midRevision {
-		w.request.After, w.request.Passed = w.sentUpTo, 0 // Only this goroutine writes sentUpTo.
-	}
 	w.request.Resumed = true
 	source, err := s.awaitWatcher(w)
 	if err == nil {
@@ -453,6 +478,9 @@ func (s *watchStream) endOnError(w *watch, err error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !w.midRevision {
+		s.awaitFragments(w.ctx)
+	}
 	switch {
 	case w.ctx.Err() != nil: // The watch was canceled already.
 	case problem.CodeOf(err) == problem.Compacted && !w.midRevision:
@@ -484,14 +512,17 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	} else if w.notify && s.barrier == nil && time.Since(w.lastSent) >= notifyInterval && e.Revision >= w.from-1 {
 		err = s.notify(w, e.Revision)
 	}
+	if err != nil {
+		return err
+	}
 	w.sentUpTo = max(w.sentUpTo, e.Revision)
 	s.answerIfReached()
-	return err
+	return nil
 }
 
-// notify sends a progress notification. If the account has no room, it leaves that to a later call. The caller holds mu.
+// notify sends a progress notification. If it would have to wait, it leaves that to a later call. The caller holds mu.
 func (s *watchStream) notify(w *watch, at kv.Revision) error {
-	if w.memory.TryAdd(quota.Bytes, noticeCost) != nil {
+	if s.fragments != nil || w.memory.TryAdd(quota.Bytes, noticeCost) != nil {
 		return nil
 	}
 	defer w.memory.Release()
@@ -533,11 +564,13 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 }
 
 // makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. If they would outgrow a message,
-// it first sends the buffer as a fragment. A full account lowers the size of a message to [fragmentSize].
+// it first sends the buffer as a fragment. It also does if the account is full, unless the revision is small and the
+// client has not asked for fragments.
 func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) error {
 	pay := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
-	if len(w.buffered) > 0 && total > fragmentSize && (total > w.maxMessageSize() || !pay()) {
+	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
+	if mayFragment && (total > w.maxMessageSize() || !pay()) {
 		s.mu.Lock()
 		err := s.flush(w, part.Revision, true)
 		s.mu.Unlock()
@@ -581,13 +614,21 @@ func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
 }
 
 // flush sends the buffered events of the revision at. If more is true, they are a fragment, and more will follow.
-// The caller holds mu, which flush may release for a while: see [watchStream.awaitBarrier].
+// The caller holds mu, which flush may release for a while: see [watchStream.awaitTurn].
 func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
-	if !w.midRevision {
-		s.awaitBarrier(w, at)
+	if !w.midRevision && !s.awaitTurn(w, at) {
+		w.needed = 0 // There is no need to wait for memory.
+		return errMustWait
 	}
 	if w.ctx.Err() != nil {
 		return w.ctx.Err() // No event may follow the message "canceled".
+	}
+	switch {
+	case more && !w.midRevision:
+		s.fragments = make(chan struct{})
+	case !more && w.midRevision:
+		close(s.fragments)
+		s.fragments = nil
 	}
 	events := w.buffered
 	w.buffered, w.bufferedBytes, w.needed, w.midRevision = nil, 0, 0, more
@@ -595,6 +636,20 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 	s.maxSent = max(s.maxSent, at)
 	defer w.memory.Release()
 	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at, &w.memory)
+}
+
+// awaitTurn waits until w may begin to send the revision at, or has ended. It returns false if the fragments of another
+// watch take longer than [fragmentsTimeout]. The caller holds mu, and awaitTurn releases it while it waits.
+func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
+	for s.awaitBarrier(w, at); s.fragments != nil && w.ctx.Err() == nil; s.awaitBarrier(w, at) {
+		ctx, cancel := context.WithTimeout(w.ctx, fragmentsTimeout)
+		s.awaitFragments(ctx)
+		cancel()
+		if s.fragments != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // barrier is a pending progress request. Its answer names one revision for the whole stream, and the client resumes

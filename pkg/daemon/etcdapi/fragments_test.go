@@ -1,0 +1,44 @@
+package etcdapi
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// etcd's Go client drops a message that comes between the fragments of another watch.
+func TestNothingComesBetweenFragments(t *testing.T) {
+	for _, room := range []int64{3 << 20, 50 << 20} {
+		atAMonitor(t, func(t *testing.T, s *fixture) {
+			const watches, keys = 3, 12
+			w := s.watchFilled(watches, true)
+			s.leaveRoom(room)
+			s.fill(keys, 200<<10)
+			for i := 0; i < watches; {
+				first, err := w.Recv()
+				require.NoError(t, err)
+				if first.Created || first.Canceled {
+					continue
+				}
+				w.cancel(first.WatchId)
+				w.create(key("a"))
+				seen := map[string]bool{}
+				for r := first; ; {
+					require.Equal(t, first.WatchId, r.WatchId)
+					for _, e := range r.Events {
+						require.Equal(t, fmt.Sprint("k", len(seen)), string(e.Kv.Key))
+						seen[string(e.Kv.Key)] = true
+					}
+					if !r.Fragment {
+						break
+					}
+					r, err = w.Recv()
+					require.NoError(t, err)
+				}
+				require.Len(t, seen, keys)
+				i++
+			}
+		})
+	}
+}
