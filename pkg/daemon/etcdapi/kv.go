@@ -43,18 +43,20 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 //
 // The size of the answer is known only at the end. If reads waited for memory page by page, they would fill the account
 // with their first pages, and wait for each other. So a read that finds no room gives up its pages, and only adds up
-// the rest. Then it waits for all that memory at once, and reads again.
+// the rest. Then it waits for all that memory at once, and reads again. It also waits for room for its largest page,
+// which it does not keep: a page from another process is charged to the same account.
 func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *int64) (*pb.RangeResponse, error) {
 	c := callOf(ctx)
 	before, measured := c.inUse, false
 	for {
 		left := *bytesLeft
-		res, err := s.collectOnce(ctx, r, &left, measured)
+		res, largestPage, err := s.collectOnce(ctx, r, &left, measured)
 		switch {
 		case errors.Is(err, errNoRoom):
-			if err := growTo(ctx, &c.memory, c.inUse); err != nil {
+			if err := growTo(ctx, &c.memory, c.inUse+largestPage); err != nil {
 				return nil, err
 			}
+			c.trim()
 			measured = true
 		case r.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted):
 			*bytesLeft = left
@@ -65,9 +67,10 @@ func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *i
 }
 
 // collectOnce is one attempt of [kvService.collect]. If the range was measured, it waits for what has been added since.
+// largestPage is about the most memory that a page has taken.
 func (s kvService) collectOnce(
 	ctx context.Context, r *pb.RangeRequest, bytesLeft *int64, measured bool,
-) (*pb.RangeResponse, error) {
+) (_ *pb.RangeResponse, largestPage int64, _ error) {
 	c := callOf(ctx)
 	var kvs []*mvccpb.KeyValue
 	before, noRoom := c.inUse, false
@@ -78,6 +81,7 @@ func (s kvService) collectOnce(
 		if *bytesLeft < 0 {
 			return rpctypes.ErrGRPCRequestTooLarge
 		}
+		largestPage = max(largestPage, c.costOfEntries(page...))
 		c.inUse += c.costOfPage(page, r)
 		if measured {
 			err = growTo(ctx, &c.memory, c.inUse)
@@ -95,13 +99,13 @@ func (s kvService) collectOnce(
 	})
 	switch {
 	case err != nil:
-		return nil, toEtcdError(err)
+		return nil, 0, toEtcdError(err)
 	case noRoom:
-		return nil, errNoRoom
+		return nil, largestPage, errNoRoom
 	}
 	res := rangeResponse(r, kvs, found.Count, found.More)
 	res.Header = s.header(found.Revision)
-	return res, nil
+	return res, largestPage, nil
 }
 
 // costOfPage returns the memory for what [keyValues] makes of a page.

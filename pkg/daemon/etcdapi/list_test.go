@@ -1,0 +1,32 @@
+package etcdapi
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// The lists that have got their memory must still have room for a page.
+func TestListsLeaveRoomForTheirPages(t *testing.T) {
+	for room := int64(500 << 10); room < 900<<10; room += 40 << 10 {
+		atAMonitor(t, func(t *testing.T, s *fixture) {
+			s.fill(3, 50<<10)
+			s.leaveRoom(room)
+			s.api.opts.Service = slowPages{s.api.opts.Service}
+			began := time.Now()
+			var all sync.WaitGroup
+			for range 8 {
+				all.Go(func() {
+					res, err := s.Range(t.Context(), filled())
+					assert.NoError(t, err)
+					assert.Len(t, res.GetKvs(), 3)
+				})
+			}
+			all.Wait()
+			require.Less(t, time.Since(began), 5*time.Second, room)
+		})
+	}
+}
