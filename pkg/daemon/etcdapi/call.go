@@ -39,10 +39,11 @@ const (
 // Only the goroutine of the handler uses the fields from memory on. A stream with further goroutines gives them charges
 // of their own.
 type call struct {
-	account quota.Account
-	json    bool                    // the answers are encoded as JSON
-	stream  sender                  // nil for a unary call in JSON
-	cancel  context.CancelCauseFunc // see [abort]; nil for a unary call in JSON
+	account  quota.Account
+	json     bool                    // the answers are encoded as JSON
+	inPieces bool                    // the answer is a list that is encoded in pieces: see [encode]
+	stream   sender                  // nil for a unary call in JSON
+	cancel   context.CancelCauseFunc // see [abort]; nil for a unary call in JSON
 
 	memory  quota.Charge
 	inUse   int64 // the bytes of memory that are taken; the rest is paid in advance
@@ -121,6 +122,9 @@ func (c *call) sendPaid(answer any) error {
 func (c *call) costOfBytes(n int) int64 {
 	if c.json {
 		return int64(n) + base64Size(n)
+	}
+	if c.inPieces {
+		return int64(n)
 	}
 	return 2 * int64(n)
 }

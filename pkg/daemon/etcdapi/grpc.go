@@ -168,7 +168,7 @@ func (passthroughCredentials) OverrideServerName(string) error { return nil }
 type rawCodec struct{}
 
 // Marshal implements the interface CodecV2 of package grpc.
-func (rawCodec) Marshal(v any) (mem.BufferSlice, error) { return mem.BufferSlice{v.(mem.Buffer)}, nil }
+func (rawCodec) Marshal(v any) (mem.BufferSlice, error) { return v.(mem.BufferSlice), nil }
 
 // Unmarshal implements the interface CodecV2 of package grpc. The receiver must free the buffers.
 func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
@@ -121,7 +123,7 @@ func (c *connection) open(ctx context.Context, m *method, info *tap.Info) (conte
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := &grpcStream{method: m, conn: c, id: c.opening.stream(), allSent: c.opening.has(http2.FlagHeadersEndStream)}
-	s.call = call{account: c.user, stream: s, memory: c.user.Charge()}
+	s.call = call{account: c.user, stream: s, memory: c.user.Charge(), inPieces: m.name == pb.KV_Range_FullMethodName}
 	s.held, s.input = c.user.Charge(), c.user.Charge()
 	if c.ctx.Err() != nil || (s.isStranger() && c.logins == maxLogins) {
 		return ctx, errBusy
@@ -396,7 +398,7 @@ func (s *grpcStream) send(answer proto.Message, paid *quota.Charge) error {
 	if err := growTo(s.ctx, &memory, cost); err != nil {
 		return err
 	}
-	text, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(make([]byte, 0, size), answer)
+	text, err := encode(answer, size)
 	if err != nil {
 		return err
 	}
@@ -409,7 +411,36 @@ func (s *grpcStream) send(answer proto.Message, paid *quota.Charge) error {
 	if closed {
 		return rpctypes.ErrGRPCCanceled
 	}
-	return s.ServerStream.SendMsg(mem.SliceBuffer(text))
+	return s.ServerStream.SendMsg(text)
+}
+
+// encode returns the encoded form of an answer whose size was just computed.
+//
+// A long list is encoded in pieces of at most [kv.PageBytes] or one entry, and loses the entries of each piece. So it is
+// not in memory twice. Encoded messages that follow each other are read as one, with all their entries.
+func encode(answer proto.Message, size int) (text mem.BufferSlice, err error) {
+	list, isList := answer.(*pb.RangeResponse)
+	if !isList || size <= kv.PageBytes {
+		whole, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(make([]byte, 0, size), answer)
+		return mem.BufferSlice{mem.SliceBuffer(whole)}, err
+	}
+	rest := list.Kvs
+	for list.Kvs = nil; ; {
+		piece, err := proto.Marshal(list) // The first piece has all fields but the entries.
+		clear(list.Kvs)
+		text = append(text, mem.SliceBuffer(piece))
+		if err != nil || len(rest) == 0 {
+			return text, err
+		}
+		n, bytes := 1, proto.Size(rest[0])
+		for ; n < len(rest); n++ {
+			bytes += proto.Size(rest[n])
+			if bytes > kv.PageBytes {
+				break
+			}
+		}
+		list, rest = &pb.RangeResponse{Kvs: rest[:n]}, rest[n:]
+	}
 }
 
 // partialMessage is the progress of the message that a client is sending. The borders of messages need not be those of

@@ -18,6 +18,9 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
+// pageOverhead is for the rest of the answer that has a page, in bytes.
+const pageOverhead = 4 << 10
+
 // errNoRoom says that a read was made to its end, but the account had no room for its answer.
 var errNoRoom = errors.New("there is no room for the answer")
 
@@ -73,7 +76,7 @@ func (s kvService) collectOnce(
 ) (_ *pb.RangeResponse, largestPage int64, _ error) {
 	c := callOf(ctx)
 	var kvs []*mvccpb.KeyValue
-	before, noRoom := c.inUse, false
+	before, piece, noRoom := c.inUse, int64(0), false
 	found, err := s.readPages(ctx, r, func(page []*kv.Entry) (err error) {
 		for _, e := range page {
 			*bytesLeft -= int64(len(e.Key) + len(e.Value))
@@ -81,8 +84,13 @@ func (s kvService) collectOnce(
 		if *bytesLeft < 0 {
 			return rpctypes.ErrGRPCRequestTooLarge
 		}
-		largestPage = max(largestPage, c.costOfEntries(page...))
-		c.inUse += c.costOfPage(page, r)
+		largestPage = max(largestPage, sizeOfPage(page))
+		cost := c.costOfPage(page, r)
+		c.inUse += cost
+		if c.inPieces { // One piece is in memory twice.
+			needed := max(piece, cost, min(c.inUse-before, kv.PageBytes))
+			c.inUse, piece = c.inUse+needed-piece, needed
+		}
 		if measured {
 			err = growTo(ctx, &c.memory, c.inUse)
 		} else {
@@ -106,6 +114,14 @@ func (s kvService) collectOnce(
 	res := rangeResponse(r, kvs, found.Count, found.More)
 	res.Header = s.header(found.Revision)
 	return res, largestPage, nil
+}
+
+// sizeOfPage returns about how much memory a page takes if it comes from another process.
+func sizeOfPage(page []*kv.Entry) (size int64) {
+	for _, e := range page {
+		size += int64(2*len(e.Key)+len(e.Value)) + entryCost
+	}
+	return size + pageOverhead
 }
 
 // costOfPage returns the memory for what [keyValues] makes of a page.

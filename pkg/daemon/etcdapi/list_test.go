@@ -30,3 +30,15 @@ func TestListsLeaveRoomForTheirPages(t *testing.T) {
 		})
 	}
 }
+
+func TestAListNeedsLittleMoreThanItsSize(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.fill(100, 10<<10)
+		s.leaveRoom(1300 << 10)
+		res, err := s.Range(t.Context(), filled())
+		require.NoError(t, err)
+		require.Len(t, res.Kvs, 100)
+		require.IsIncreasing(t, []string{string(res.Kvs[0].Key), string(res.Kvs[50].Key), string(res.Kvs[99].Key)})
+		require.EqualValues(t, 100, res.Count)
+	})
+}
