@@ -128,6 +128,19 @@ func TestAWriteWithoutRoomForItsAnswer(t *testing.T) {
 	})
 }
 
+func TestASmallAnswerToAWriteNeedsNoRoom(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		s.put("a=" + strings.Repeat("v", 3<<10))
+		synctest.Wait()
+		others := s.account(root).Charge()
+		defer others.Release()
+		others.Overdraw(quota.Bytes, quota.LimitsFor(1<<40, 1024).Clients[quota.Bytes]/2-4<<10) // The request has room.
+		res, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
+		require.NoError(t, err)
+		require.Len(t, res.PrevKv.Value, 3<<10)
+	})
+}
+
 // Events wait for memory as long as it takes, and leave room for the client's other calls.
 func TestEventsWaitForMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *fixture) {

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 )
 
 const (
@@ -20,6 +21,9 @@ const (
 	maxTotalOps = 1000
 	// maxTotalConds bounds the conditions in the same way.
 	maxTotalConds = 10_000
+	// smallAnswer is the cost in bytes up to which the entries of an answer may overdraw the account. The transactions
+	// that have waited for a failover can fill it, and each gives its room back only when it has answered.
+	smallAnswer = 8 << 10
 )
 
 // Txn implements [pb.KVServer]. Here a transaction of etcd becomes one of ours: [translateTxn] makes a [kv.Txn] of
@@ -104,7 +108,11 @@ func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail
 	}
 	c := callOf(ctx)
-	if err := c.payForAnswer(ctx, c.costOfOutcome(&res.Outcome)); err != nil {
+	cost := c.costOfOutcome(&res.Outcome)
+	if cost <= smallAnswer {
+		c.memory.Overdraw(quota.Bytes, c.inUse+cost-c.memory.Held(quota.Bytes))
+	}
+	if err := c.payForAnswer(ctx, cost); err != nil {
 		if t.Writes() {
 			err = rpctypes.ErrGRPCTimeoutDueToLeaderFail // Any other error would suggest that nothing was written.
 		}
