@@ -183,11 +183,14 @@ func (a *API) enterWaiting(ctx context.Context, write bool) (context.Context, fu
 // A read that filters or hashes needs no memory, so one caller can run thousands at once. If all were runnable, a
 // heartbeat would wait behind them for a CPU. So the reads of a caller pass here one at a time, and each lets all other
 // goroutines run first. Callers whose names have the same hash share their turn.
-func (a *API) yield(ctx context.Context) error {
+func (a *API) yield(ctx context.Context) error { return a.inTurn(ctx, runtime.Gosched) }
+
+// inTurn runs work in the turn of the caller: see [API.yield]. If it returns an error, work may not have run.
+func (a *API) inTurn(ctx context.Context, work func()) error {
 	turn := a.turns[idOf(callOf(ctx).account.Caller().Name)%uint64(len(a.turns))]
 	select {
 	case turn <- struct{}{}:
-		runtime.Gosched()
+		work()
 		<-turn
 	case <-ctx.Done():
 	}

@@ -21,6 +21,9 @@ import (
 // pageOverhead is for the rest of the answer that has a page, in bytes.
 const pageOverhead = 4 << 10
 
+// shortSort is how many entries are sorted without waiting for a turn. Locks sort their queues.
+const shortSort = 100
+
 // errNoRoom says that a read was made to its end, but the account had no room for its answer.
 var errNoRoom = errors.New("there is no room for the answer")
 
@@ -110,6 +113,9 @@ func (s kvService) collectOnce(
 		return nil, 0, toEtcdError(err)
 	case noRoom:
 		return nil, largestPage, errNoRoom
+	}
+	if err := s.sortEntries(ctx, r, kvs); err != nil {
+		return nil, 0, err
 	}
 	res := rangeResponse(r, kvs, found.Count, found.More)
 	res.Header = s.header(found.Revision)
@@ -343,18 +349,13 @@ func passesFilter(r *pb.RangeRequest, e *kv.Entry) bool {
 		within(e.Create, r.MinCreateRevision, r.MaxCreateRevision)
 }
 
-// rangeResponse returns the answer to a read, without a header. kvs are the entries that have passed the filters.
-// It sorts them in place, applies the limit, and removes the values if the read wants only keys.
+// rangeResponse returns the answer to a read, without a header. kvs are the entries that have passed the filters,
+// in the order of [API.sortEntries]. It applies the limit, and removes the values if the read wants only keys.
 func rangeResponse(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int, more bool) *pb.RangeResponse {
 	res := &pb.RangeResponse{Count: int64(count), More: more}
 	if r.CountOnly {
 		res.More = false
 		return res
-	}
-	if needsSort(r) {
-		compare := comparator(r)
-		// Ties stay in the order of their keys. A stable sort would do the same in several times as many steps.
-		slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return cmp.Or(compare(a, b), bytes.Compare(a.Key, b.Key)) })
 	}
 	if r.Limit > 0 && int64(len(kvs)) > r.Limit {
 		kvs, res.More = kvs[:r.Limit], true
@@ -366,6 +367,23 @@ func rangeResponse(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int, more b
 	}
 	res.Kvs = kvs
 	return res
+}
+
+// sortEntries sorts the entries of a read in place, if the read asks for that. An error is in etcd's form.
+func (a *API) sortEntries(ctx context.Context, r *pb.RangeRequest, kvs []*mvccpb.KeyValue) error {
+	if r.CountOnly || !needsSort(r) {
+		return nil
+	}
+	compare := comparator(r)
+	sort := func() {
+		// Ties stay in the order of their keys. A stable sort would do the same in several times as many steps.
+		slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return cmp.Or(compare(a, b), bytes.Compare(a.Key, b.Key)) })
+	}
+	if len(kvs) <= shortSort {
+		sort()
+		return nil
+	}
+	return toEtcdError(a.inTurn(ctx, sort))
 }
 
 // comparator returns the function by which the entries of a read are sorted.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // The lists that have got their memory must still have room for a page.
@@ -40,5 +41,28 @@ func TestAListNeedsLittleMoreThanItsSize(t *testing.T) {
 		require.Len(t, res.Kvs, 100)
 		require.IsIncreasing(t, []string{string(res.Kvs[0].Key), string(res.Kvs[50].Key), string(res.Kvs[99].Key)})
 		require.EqualValues(t, 100, res.Count)
+	})
+}
+
+// If all sorts of a caller ran at once, a heartbeat would wait behind them for a CPU.
+func TestLongSortsTakeTurns(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *fixture) {
+		r := filled()
+		r.SortOrder = pb.RangeRequest_DESCEND
+		for _, read := range []func() error{
+			func() error { _, err := s.Range(t.Context(), r); return err },
+			func() error {
+				_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opGet(r)}})
+				return err
+			},
+		} {
+			s.fill(shortSort+1, 1)
+			turn := s.api.turns[idOf(root.Name)%uint64(len(s.api.turns))]
+			turn <- struct{}{}
+			time.AfterFunc(time.Second, func() { <-turn })
+			began := time.Now()
+			require.NoError(t, read())
+			require.Equal(t, time.Second, time.Since(began))
+		}
 	})
 }

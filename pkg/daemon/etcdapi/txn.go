@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"understudy.example/pkg/kv"
@@ -71,13 +72,14 @@ func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	}
 	responder.read = func(q *pb.RangeRequest) *pb.RangeResponse {
 		found, readErr := read(q)
-		if readErr != nil && t.Writes() {
-			readErr = rpctypes.ErrGRPCTimeoutDueToLeaderFail // The transaction was applied.
-		}
 		err = cmp.Or(err, readErr)
 		return found
 	}
-	out := responder.response(r, &res.Outcome, s.header(res.Revision)) // This may set err, through responder.read.
+	responder.sort = func(q *pb.RangeRequest, kvs []*mvccpb.KeyValue) { err = cmp.Or(err, s.sortEntries(ctx, q, kvs)) }
+	out := responder.response(r, &res.Outcome, s.header(res.Revision)) // This may set err, through these two functions.
+	if err != nil && t.Writes() {
+		err = rpctypes.ErrGRPCTimeoutDueToLeaderFail // The transaction was applied.
+	}
 	return out, err
 }
 
@@ -332,6 +334,8 @@ type txnResponder struct {
 	pastReads map[*pb.RangeRequest]*pb.RangeResponse
 	// read makes a read of an earlier revision that is not in pastReads. It returns nil if the read fails.
 	read func(*pb.RangeRequest) *pb.RangeResponse
+	// sort sorts the entries of a read, if that asks for it.
+	sort func(*pb.RangeRequest, []*mvccpb.KeyValue)
 
 	revision      kv.Revision // the revision after the operations that were answered so far
 	finalRevision kv.Revision // the revision after the whole transaction
@@ -373,7 +377,9 @@ func (tr *txnResponder) op(r *pb.RequestOp, o kv.OpResult) *pb.ResponseOp {
 		case q.Revision > 0:
 			found = tr.read(q)
 		default:
-			found = rangeResponse(q, keyValues(o.Entries, q), o.Count, o.More)
+			kvs := keyValues(o.Entries, q)
+			tr.sort(q, kvs)
+			found = rangeResponse(q, kvs, o.Count, o.More)
 		}
 		if found != nil {
 			found.Header = tr.header(false)
