@@ -311,13 +311,13 @@ func (s queueService) enqueue(
 			return c, nil
 		}
 		found, err := s.opts.Service.Range(graceCtx, &kv.RangeRequest{Key: c.key})
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, err
-		case ctx.Err() != nil:
-			return nil, ctx.Err() // A newer call may have written the key, and this one must not take it over.
 		}
 		found.Close()
+		if ctx.Err() != nil {
+			return nil, ctx.Err() // A newer call may have written the key, and this one must not take it over.
+		}
 		existing = &kv.Entry{}
 		if len(found.Entries) > 0 {
 			existing = found.Entries[0]
