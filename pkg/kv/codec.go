@@ -36,6 +36,8 @@ type Decoder struct {
 	meter Meter // nil if there is none
 	// txnSize is at most the [Txn.Size] of what was read of a request. It is 0 outside of [Decoder.Txn].
 	txnSize int64
+	// skimming means that lists are read without being kept, and that a write stops the decoder. See [TxnWrites].
+	skimming bool
 }
 
 // Meter accounts for the memory that a [Decoder] allocates.
@@ -207,6 +209,12 @@ func listOf[T any](d *Decoder, each item, read func() T) []T {
 	if n == 0 || !d.admit(n, unsafe.Sizeof(zero)+each.pointee, each.cost) {
 		return nil
 	}
+	if d.skimming {
+		for ; n > 0 && d.err == nil; n-- {
+			read()
+		}
+		return nil
+	}
 	capacity := n
 	if d.meter == nil {
 		capacity = min(n, 64)
@@ -245,6 +253,17 @@ func (d *Decoder) Txn() *Txn {
 	d.branches(t, 1)
 	d.txnSize = 0
 	return t
+}
+
+// errWrite stops a decoder that is skimming.
+var errWrite = errors.New("the transaction writes")
+
+// TxnWrites is [Txn.Writes] for the encoded transaction of a request. It allocates none of its items. The result is false
+// if the text is malformed or too large before its first write. [Decoder.Txn] then stops at the same place.
+func TxnWrites(text string) bool {
+	d := Decoder{rest: text, skimming: true}
+	d.Txn()
+	return errors.Is(d.err, errWrite)
 }
 
 // AppendBranches appends the part of a transaction that decides what it does:
@@ -374,6 +393,10 @@ func (d *Decoder) op(depth int) Op {
 			op.TTL = d.seconds()
 		}
 	}
+	if d.skimming {
+		d.skimOp(op.Kind, depth)
+		return op
+	}
 	switch op.Kind {
 	case OpPut, OpRestore:
 		op.Value = d.Text()
@@ -391,6 +414,20 @@ func (d *Decoder) op(depth int) Op {
 		d.fail("operation %d is not known", op.Kind)
 	}
 	return op
+}
+
+// skimOp reads the part of an operation that depends on its kind, and keeps nothing.
+func (d *Decoder) skimOp(kind OpKind, depth int) {
+	switch {
+	case d.err != nil:
+	case kind == OpRange:
+		_, _ = d.limit(), d.Number()
+	case kind != OpTxn:
+		d.err, d.rest = errWrite, ""
+	case d.admit(1, 0, itemCost):
+		var nested Txn
+		d.branches(&nested, depth+1)
+	}
 }
 
 // The kinds of ids, by their first byte.

@@ -114,3 +114,20 @@ func TestSizesBoundEncodedAnswers(t *testing.T) {
 		require.LessOrEqual(t, len(AppendPage(nil, page)), page.Size())
 	}
 }
+
+func TestWritesAreFoundWithoutDecoding(t *testing.T) {
+	for seed := range uint64(300) {
+		txn := gen{rand.New(rand.NewPCG(seed, 3))}.txn(1)
+		require.Equal(t, txn.Writes(), TxnWrites(string(AppendTxn(nil, txn))), seed)
+	}
+	txn := new(Txn)
+	for range 1000 {
+		inner := &Txn{If: []Cond{Exists("a")}, Else: []Op{{Kind: OpRange, Key: "a", End: "b", Limit: 300, At: 7}}}
+		txn.Then = append(txn.Then, Op{Kind: OpTxn, Txn: inner})
+	}
+	require.False(t, TxnWrites(string(AppendTxn(nil, txn))))
+	txn.Else = []Op{{Kind: OpDelete}}
+	text := string(AppendTxn(nil, txn))
+	require.True(t, TxnWrites(text))
+	require.Less(t, testing.AllocsPerRun(1, func() { TxnWrites(text) }), 100.0)
+}

@@ -123,8 +123,8 @@ func (s *serverCall) appendBody(data []byte) {
 }
 
 // checkReader returns an error if the caller may not read the map whose id begins the body. It decides as soon as the id
-// has arrived. So the rest of such a call is neither kept nor decoded. Whether the call needs a higher right is known
-// only after it was decoded. The connection's mutex must be held.
+// has arrived. So the rest of such a call is neither kept nor decoded. Whether the call writes is known only when all
+// of it has arrived: see [serverCall.checkWriter]. The connection's mutex must be held.
 func (s *serverCall) checkReader() error {
 	if s.mayRead || s.head.method == methodServes {
 		return nil
@@ -137,6 +137,19 @@ func (s *serverCall) checkReader() error {
 		return err
 	case s.body.Len() >= min(binary.MaxVarintLen64, s.head.length):
 		return unreadableCallError(in.Err())
+	}
+	return nil
+}
+
+// checkWriter returns an error if the body is a transaction that writes, and the caller may only read. Such a body is not
+// decoded.
+func (s *serverCall) checkWriter() error {
+	if s.head.method != methodTxn {
+		return nil
+	}
+	text := s.body.String()
+	if err := s.conn.server.services.Users.MayWrite(s.ctx, kv.NewDecoder(text).MapID()); err != nil && kv.TxnWrites(text) {
+		return err
 	}
 	return nil
 }
@@ -179,6 +192,9 @@ func encodeResult[R interface{ Size() int }](s *serverCall, res R, appendTo func
 
 // execute decodes the body, passes it to the service, and returns the encoded answer.
 func (s *serverCall) execute() ([]byte, error) {
+	if err := s.checkWriter(); err != nil {
+		return nil, err
+	}
 	services := &s.conn.server.services
 	service := services.Local
 	if s.head.forward {

@@ -1,0 +1,33 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+)
+
+// The account has room for the body, but not for what is decoded from it.
+func TestTheWriteOfAReaderIsNotDecoded(t *testing.T) {
+	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Can: protocol.MayRead}}})
+		other := f.memory.Charge(as("ann"))
+		other.Overdraw(quota.Bytes, 28<<20-100<<10)
+		defer other.Release()
+
+		_, err := f.Txn(as("ann"), &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: reads(1)}}})
+		require.NoError(t, err)
+		last, nested := reads(2000), reads(2000)
+		last.Then[1999].Kind = kv.OpPut
+		nested.Else = []kv.Op{{Kind: kv.OpTxn, Txn: writing("k", "v")}}
+		for _, txn := range []*kv.Txn{last, nested} {
+			_, err := f.Txn(as("ann"), txn)
+			require.Equal(t, problem.Forbidden, problem.CodeOf(err), err)
+		}
+	})
+}
