@@ -12,6 +12,7 @@ type Account struct {
 	caller Caller
 	credit *credit // nil unless the account is from ForConnection
 	bulk   bool    // the account is from ForBulk
+	ahead  bool    // the account is from Ahead
 }
 
 // Caller returns the owner of the account.
@@ -32,6 +33,13 @@ func (a Account) ForConnection() Account {
 // of watches. It leaves an eighth of the account free as large requests do, so that the caller's next call has room.
 func (a Account) ForBulk() Account {
 	a.credit, a.bulk = nil, true
+	return a
+}
+
+// Ahead returns the same account for a later step of a request that may hold room already. Such a step never waits behind
+// new requests, which may be waiting for this one to end.
+func (a Account) Ahead() Account {
+	a.ahead = true
 	return a
 }
 
@@ -188,7 +196,8 @@ func (c *Charge) tryAdd(r Resource, n int64) bool {
 
 func (c *Charge) claim(r Resource, n int64) claim {
 	large := c.account.bulk || (r == Bytes && c.held[r]+n > largeRequest)
-	return claim{caller: c.account.caller, resource: r, amount: n, large: large, grows: c.held[r] >= largeRequest}
+	grows := c.account.ahead || c.held[r] >= largeRequest
+	return claim{caller: c.account.caller, resource: r, amount: n, large: large, grows: grows}
 }
 
 // Split moves up to n of a resource into a new charge on the same account. It is for a part that lives longer than the

@@ -32,7 +32,12 @@ type answer struct {
 
 // newAnswer returns an empty answer for a call.
 func newAnswer(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *answer {
-	return &answer{charge: ledger.Charge(ctx), assured: int64(spec.size) + smallAnswer}
+	a := &answer{charge: ledger.Charge(ctx), assured: smallAnswer}
+	a.charge = a.charge.Account().Ahead().Charge()
+	if spec.method != methodWatch { // The request of a watch is not charged while it lasts.
+		a.assured += int64(spec.size)
+	}
+	return a
 }
 
 // admitShort charges the text of a short answer.
