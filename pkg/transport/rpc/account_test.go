@@ -37,7 +37,8 @@ func playMember(t *testing.T, fn func(t *testing.T, f *fixture, as func(user str
 	}})
 	perform(t, func(f *fixture) http.Handler {
 		f.own, f.memory = smallMachine(), smallMachine()
-		f.server = NewServer(Services{Local: f.service, Serves: f.service.Serves, Users: users}, f.memory, zerolog.Nop())
+		services := Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}
+		f.server = NewServer(services, f.memory, zerolog.Nop())
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), member)))
 		})
@@ -147,6 +148,7 @@ func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
 		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
 	}
 	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+		f.options.Forward = true // Such a call takes the most.
 		answer := func(ops, entries, size int) *kv.TxnResult {
 			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
 			for i := range entries {

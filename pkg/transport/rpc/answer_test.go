@@ -2,11 +2,13 @@ package rpc
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 )
 
 // A watch is not charged for its keys, so long ones must not let its events overdraw the account.
@@ -23,4 +25,15 @@ func TestOnlySmallEventsOverdraw(t *testing.T) {
 			require.ErrorIs(t, err, want)
 		})
 	}
+}
+
+func TestTheCopyOfAForwardedCallIsCharged(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		const size = 100_000
+		f.options.Forward = true
+		f.service.stick()
+		f.under("stuck", pattern(size))
+		synctest.Wait()
+		require.Greater(t, f.memory.Used(quota.Bytes), int64(2*size))
+	})
 }

@@ -26,7 +26,7 @@ const fetchTimeout = time.Minute
 // the socket. It begins with one call, one watch if it is a poll, the announced bytes of the body, and [smallAnswer]. The
 // bytes never shrink, and grow to the larger of these two before either is allocated:
 //
-//   - the body together with its decoded form;
+//   - the body together with its decoded form, and with a second copy if the call may be forwarded;
 //   - the encoded answer. It takes the place of the request, which is no longer needed then.
 //
 // So the answer to a write always has room, unless it returns more entries than the request had bytes.
@@ -199,6 +199,9 @@ func (s *serverCall) execute() ([]byte, error) {
 	service := services.Local
 	if s.head.forward {
 		service = services.Any
+		if err := s.Allocate(int64(s.head.length)); err != nil { // The service encodes the request again.
+			return nil, err
+		}
 	}
 	in := kv.NewMeteredDecoder(s.body.String(), s)
 	s.body.Reset() // Only the decoder and what it returns keep the body alive now.
