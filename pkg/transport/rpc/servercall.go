@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -55,8 +54,10 @@ type serverCall struct {
 	requestBytes int64  // of the body, and of what was decoded from it
 	writes       bool   // the call may have changed the map
 	longAnswer   longBody
-	fetched      chan struct{} // closed when the client requests the long answer
-	fetchOnce    sync.Once
+
+	// fetched is closed when the client requests the long answer. It is nil unless such a request is awaited. The
+	// connection's mutex guards it.
+	fetched chan struct{}
 }
 
 func newServerCall(conn *serverConn, number uint64, head callHead) *serverCall {
@@ -65,7 +66,6 @@ func newServerCall(conn *serverConn, number uint64, head callHead) *serverCall {
 		number:     number,
 		head:       head,
 		longAnswer: longBody{number: number, partType: framePart, lastType: frameLast},
-		fetched:    make(chan struct{}),
 	}
 	s.longAnswer.charge = &s.charge
 	if head.timeout > 0 {
@@ -339,12 +339,12 @@ func (s *serverCall) sendAnswer(b []byte) {
 		conn.server.recycle(reused)
 	}
 
-	conn.out.add(longFrame(s.number, size))
+	fetched := conn.announce(s, size)
 	timeout := time.NewTimer(fetchTimeout)
 	defer timeout.Stop()
 	reason := ""
 	select {
-	case <-s.fetched:
+	case <-fetched:
 		conn.release(s)
 		if conn.out.sendBody(&s.longAnswer, b[partHeader:]) {
 			conn.server.recycle(b)

@@ -99,9 +99,7 @@ func (s *serverConn) handleFrame(t frame.Type, payload []byte) error {
 		s.handleCancel(number)
 		return nil
 	case frameFetch:
-		if call := s.find(number); call != nil && call.started {
-			call.fetchOnce.Do(func() { close(call.fetched) })
-		}
+		s.handleFetch(number)
 		return nil
 	case frameVoid:
 		s.out.add(reasonFrame(frameAbort, number, "")) // The client needs a final frame, but no caller reads a reason.
@@ -188,6 +186,25 @@ func (s *serverConn) handleCancel(number uint64) {
 		s.out.dropBody(&call.longAnswer)
 	default:
 		s.drop(call, reasonFrame(frameAbort, number, ""))
+	}
+}
+
+// announce sends the size of a long answer. The channel is closed when the client fetches the answer.
+func (s *serverConn) announce(call *serverCall, size int) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	call.fetched = make(chan struct{})
+	s.out.add(longFrame(call.number, size))
+	return call.fetched
+}
+
+// handleFetch wakes the worker that has announced a long answer.
+func (s *serverConn) handleFetch(number uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if call := s.calls[number]; call != nil && call.fetched != nil {
+		close(call.fetched)
+		call.fetched = nil
 	}
 }
 
