@@ -102,7 +102,7 @@ func (e *exchange) putKey() error {
 		return err
 	}
 	t.Then[0].Kind, t.Then[0].Value = kv.OpPut, string(value)
-	e.charge.ShrinkTo(quota.Bytes, int64(len(value))) // Only the copy is still needed.
+	e.charge.ShrinkTo(quota.Bytes, 2*int64(len(value))) // The copy is still needed, and is encoded if it is forwarded.
 	if _, err := e.write(t); err != nil {
 		return err
 	}

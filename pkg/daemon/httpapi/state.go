@@ -11,7 +11,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
@@ -129,7 +128,6 @@ func (e *exchange) patchState() error {
 	if err != nil {
 		return err
 	}
-	e.charge.ShrinkTo(quota.Bytes, int64(len(body))+int64(len(changes))*web.ValueCost) // Only the changes are still needed.
 	t := &kv.Txn{Map: e.mapID, ID: id, Then: make([]kv.Op, 0, len(changes))}
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		key, err := kv.ParseKeyText(name)
