@@ -47,6 +47,9 @@ var redialDelays = []time.Duration{0, 5, 10, 20, 40, 50}
 
 const redialUnit = time.Millisecond
 
+// quickRedials is how often in a row a passive follower dials with those delays. That takes two seconds or more.
+const quickRedials = 50
+
 // standby is the part of a replica that follows a primary. It exists in every role, and has a stream only as a
 // standby.
 type standby struct {
@@ -116,13 +119,24 @@ func (s *standby) follow(ctx context.Context, primary protocol.UUID) {
 		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 			s.opts.Siblings.awaitRedial(ctx)
 		}
-		_ = wake.Sleep(ctx, redialDelay(attempt))
+		_ = wake.Sleep(ctx, redialDelay(attempt, s.isPassive()))
 		s.awaitDiskSpace(ctx, err)
 	}
 }
 
-func redialDelay(failed int) time.Duration {
+// redialDelay returns the delay before the next dial. The link of a passive follower may be paid by the byte, and no
+// client waits for it. So if its primary stays away, it dials no more often than it sends heartbeats.
+func redialDelay(failed int, passive bool) time.Duration {
+	if passive && failed >= quickRedials {
+		return protocol.FollowerInterval
+	}
 	return redialDelays[min(failed, len(redialDelays)-1)] * redialUnit
+}
+
+func (s *standby) isPassive() bool {
+	core := s.core.lock()
+	defer core.unlock()
+	return core.MapConfig().IsPassive(s.opts.Me.UUID)
 }
 
 // awaitDiskSpace waits for space if a full disk has ended the stream. A new stream would only bring records that
