@@ -103,6 +103,24 @@ func TestANewPrimaryWhoseDiskHangsIsReplaced(t *testing.T) {
 	})
 }
 
+// An operator's failover makes no test, so the node with the bad disk is promoted. Clients only wait.
+func TestAnOrderedFailoverToABadDiskFailsNoRequest(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.mustPut("before", "v")
+		time.Sleep(lastWriteDelay)
+		primary, standby := c.roles()
+		c.stallDisk(standby)
+		done := c.orderMeanwhile("/v1/failover", "{}")
+		c.eventually("the standby is promoted", func() bool { return c.mapView().Primary == standby })
+		c.mustPut("meanwhile", "v")
+		require.Contains(t, string((<-done).body), "cannot serve")
+		require.Equal(t, primary, c.mapView().Primary)
+		c.checkServed()
+	})
+}
+
 // The leader's disk has failed since its last write. The failover shows that, and another monitor carries it out.
 func TestALeaderWhoseDiskHasFailedIsReplacedAtOnce(t *testing.T) {
 	testsize.FullOnly(t)
