@@ -226,14 +226,16 @@ func (a *memoryAccount) room() store.Room {
 }
 
 // excessHistory says whether the map must compact a history of this size. That is so if all histories at a holder
-// exceed its limit, and this one has at least the average size there. It returns the largest excess of such a node, and
-// how much of that is this map's. Both are 0 if the map need not compact.
+// exceed its limit, and this one has more than an equal share of that limit. It returns the largest excess of such a
+// node, and how much of that is this map's. Both are 0 if the map need not compact.
+//
+// The average size would not do as the share. If one map could not compact, each other one could grow as large.
 func (a *memoryAccount) excessHistory(bytes int64) (ofNode, ofMap int64) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	for _, h := range a.holders {
 		all, limit := h.total(), h.limits.History
-		if h.limits.Total > 0 && all.History > limit && bytes*all.Replicas >= all.History {
+		if h.limits.Total > 0 && all.History > limit && bytes*all.Replicas > limit {
 			ofNode = max(ofNode, all.History-limit)
 			ofMap = max(ofMap, min(all.History-limit, bytes-limit/all.Replicas))
 		}

@@ -144,3 +144,15 @@ func TestASmallerStandbyGetsASnapshotAfterTheCompaction(t *testing.T) {
 		require.Less(t, b.replica.records.writtenBytes.Load(), int64(1<<20), "it has not replayed the journal")
 	})
 }
+
+// The newest change of a map cannot be compacted, however large it is.
+func TestAMapThatCannotCompactGivesNoHistoryToTheOthers(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Total: 1, History: 100})
+	stuck, busy := accountOf(s, protocol.MapConfig{}), accountOf(s, protocol.MapConfig{})
+	stuck.change(func() { stuck.used.History = 1000 })
+	for bytes, want := range map[int64]int64{49: 0, 50: 0, 51: 1, 900: 850} {
+		busy.change(func() { busy.used.History = bytes })
+		_, excess := busy.excessHistory(bytes)
+		require.Equal(t, want, excess, bytes)
+	}
+}
