@@ -52,6 +52,7 @@ type history struct {
 	tail     []change                      // the changes after the last run
 	tailSize footprint
 	bytes    int64 // the memory of all changes, in the runs and the tail
+	newest   int64 // the part of bytes that belongs to the newest revision
 
 	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
 	// before it, even if its range has not changed.
@@ -159,7 +160,11 @@ func (h *history) share() history {
 // reserve prepares the tail for n changes of revision at. If the tail is long enough and ends with an earlier
 // revision, it first becomes a run.
 func (h *history) reserve(at kv.Revision, n int) {
-	if k := len(h.tail); (k >= runChanges || h.tailSize.total >= runBytes) && h.tail[k-1].revision() < at {
+	begins := len(h.tail) > 0 && h.tail[len(h.tail)-1].revision() < at
+	if begins {
+		h.newest = 0
+	}
+	if begins && (len(h.tail) >= runChanges || h.tailSize.total >= runBytes) {
 		if h.runs == nil {
 			h.runs = btree.NewMap[kv.Revision, *Run](degree)
 		}
@@ -176,7 +181,9 @@ func (h *history) reserve(at kv.Revision, n int) {
 // add appends a change, after a call of reserve for its revision. after and before are its unpacked entries.
 func (h *history) add(c change, after, before *kv.Entry) {
 	h.tail = append(h.tail, c)
-	h.bytes += h.tailSize.add(after, before)
+	n := h.tailSize.add(after, before)
+	h.bytes += n
+	h.newest += n
 }
 
 // compact drops the changes before revision op.At. The state at op.At can still be read, and a watch can begin with
@@ -306,6 +313,10 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // History returns the first revision that can be read, and the memory of the changes since then,
 // in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
+
+// NewestChanges returns the memory of the changes of the newest revision, in bytes. No compaction frees it before the
+// map has a further revision.
+func (s *state) NewestChanges() int64 { return s.history.newest }
 
 // RevisionToFree returns the revision at which a compaction frees the given bytes. It counts only whole runs and not
 // the tail, so the compaction frees less if all runs together have less.

@@ -191,7 +191,7 @@ func FuzzDecodeMap(f *testing.F) {
 
 // pastOf returns the changes of the history, as they are compared.
 func pastOf(v *View) (all []any) {
-	all = append(all, v.history.from, v.history.bytes, v.leases.len())
+	all = append(all, v.history.from, v.history.bytes, v.history.newest, v.leases.len())
 	v.history.ascend(func(c change) bool {
 		all = append(all, c.after.unpack(), c.before.entry())
 		return true

@@ -38,17 +38,22 @@ const minBufferBytes = 256 << 10
 type usage struct {
 	Maps     int64 `json:"maps"`
 	History  int64 `json:"history"`
+	Newest   int64 `json:"newest"` // the part of History that no compaction frees; see store.View.NewestChanges
 	Replicas int64 `json:"replicas"`
 	Answers  int64 `json:"answers,omitempty"` // see answers.go
 }
 
 func (u usage) plus(o usage) usage {
-	return usage{u.Maps + o.Maps, u.History + o.History, u.Replicas + o.Replicas, u.Answers + o.Answers}
+	return usage{u.Maps + o.Maps, u.History + o.History, u.Newest + o.Newest, u.Replicas + o.Replicas, u.Answers + o.Answers}
 }
 
 func (u usage) minus(o usage) usage {
-	return u.plus(usage{-o.Maps, -o.History, -o.Replicas, -o.Answers})
+	return u.plus(usage{-o.Maps, -o.History, -o.Newest, -o.Replicas, -o.Answers})
 }
+
+// deleted returns the memory of the newest changes beyond the limit for the history. These are mostly deleted keys. They
+// count towards the limit for the maps. Otherwise one map after the other could be filled and emptied without a bound.
+func (u usage) deleted(limits wire.MemoryLimits) int64 { return max(0, u.Newest-limits.History) }
 
 // nodeMemory is what this node knows about the memory of one node.
 type nodeMemory struct {
@@ -87,7 +92,8 @@ func (t *memoryTable) other(u protocol.UUID) *nodeMemory {
 func (s *Siblings) Memory() wire.Memory {
 	s.memory.mu.Lock()
 	defer s.memory.mu.Unlock()
-	return wire.Memory{MemoryLimits: s.memory.own.limits, Used: s.memory.own.shared.Maps}
+	own := &s.memory.own
+	return wire.Memory{MemoryLimits: own.limits, Used: own.shared.Maps + own.shared.deleted(own.limits)}
 }
 
 // SetLimits sets the limits of another node. They count for the maps of which it should have a copy, also while it is
@@ -189,6 +195,7 @@ func (a *memoryAccount) setPublished(view *store.View) {
 	a.change(func() {
 		a.published, a.publishedView = view.Footprint(), view
 		_, a.used.History = view.History()
+		a.used.Newest = view.NewestChanges()
 	})
 }
 
@@ -210,16 +217,21 @@ func (a *memoryAccount) room() store.Room {
 	defer a.table.mu.Unlock()
 	var room store.Room
 	for _, h := range a.holders {
-		limits, others := h.limits, h.total().Maps-a.used.Maps
+		limits, rest := h.limits, h.total().minus(a.used) // A write to this map frees its own deleted keys.
+		deleted := rest.deleted(limits)
+		others := rest.Maps + deleted
 		if !h.limitsWrites || !limits.Binds(cluster) || (room.Refuse != nil && room.Bytes <= limits.Maps-others) {
 			continue
 		}
 		room = store.Room{Bytes: limits.Maps - others, Refuse: func(before, after int64) error {
 			name := a.opts.NameOf(h.uuid)
+			advice := limits.Advice(name)
+			if deleted > 0 {
+				advice += ". Deleted keys take " + protocol.Size(deleted) + " of that, until the next write to their maps"
+			}
 			return problem.Errorf(problem.OutOfMemory,
 				"%s is the member with the least room. Its maps take %s, the request needs %s more, and its limit is %s: %s",
-				name, protocol.Size(others+before), protocol.Size(max(after-before, 0)), protocol.Size(limits.Maps),
-				limits.Advice(name))
+				name, protocol.Size(others+before), protocol.Size(max(after-before, 0)), protocol.Size(limits.Maps), advice)
 		}}
 	}
 	return room
@@ -298,7 +310,7 @@ func (a *memoryAccount) setReported(u protocol.UUID, report usage) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	a.table.other(u).reported = usage{
-		max(0, report.Maps), max(0, report.History), max(0, report.Replicas), max(0, report.Answers),
+		max(0, report.Maps), max(0, report.History), max(0, report.Newest), max(0, report.Replicas), max(0, report.Answers),
 	}
 }
 
@@ -314,7 +326,7 @@ func (a *memoryAccount) reportFor(u protocol.UUID, last *usage) (report usage, d
 	}
 	d := report.minus(*last)
 	mapsDiffer := own.limits.Maps > 0 && max(d.Maps, -d.Maps) > own.limits.Maps/256
-	historyDiffers := max(d.History, -d.History) > max(own.limits.History/16, minBufferBytes)
+	historyDiffers := max(d.History, -d.History, d.Newest, -d.Newest) > max(own.limits.History/16, minBufferBytes)
 	answersDiffer := max(d.Answers, -d.Answers) > store.MinAnswerBytes/16
 	return report, mapsDiffer || historyDiffers || answersDiffer || max(d.Replicas, -d.Replicas) > own.shared.Replicas/8
 }

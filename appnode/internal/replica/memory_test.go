@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -155,4 +156,26 @@ func TestAMapThatCannotCompactGivesNoHistoryToTheOthers(t *testing.T) {
 		_, excess := busy.excessHistory(bytes)
 		require.Equal(t, want, excess, bytes)
 	}
+}
+
+// Otherwise one map after the other could be filled and emptied, until the node has no memory.
+func TestDeletedKeysThatAreStillKeptTakeRoom(t *testing.T) {
+	s := NewSiblings(wire.MemoryLimits{Total: 1, Maps: 10_000, History: 1000})
+	emptied, other := accountOf(s, protocol.MapConfig{}), accountOf(s, protocol.MapConfig{})
+	other.opts.NameOf = func(protocol.UUID) string { return "a" }
+	m := store.NewMap()
+	write := func(op kv.Op) {
+		_, _, err := m.Execute(&kv.Txn{Then: []kv.Op{op}}, protocol.Position{Epoch: 1, Seq: m.Position().Seq + 1}, 1, nil)
+		require.NoError(t, err)
+		emptied.setPublished(m.View())
+	}
+	write(kv.Op{Kind: kv.OpPut, Key: "k", Value: strings.Repeat("x", 9000)})
+	write(kv.Op{Kind: kv.OpDelete, Key: "k"})
+	require.InDelta(t, 2000, other.room().Bytes, 500, "the limit for the history covers a part")
+	require.InDelta(t, 8000, s.Memory().Used, 500)
+	require.ErrorContains(t, other.room().Refuse(0, 5000), "until the next write to their maps")
+	require.EqualValues(t, 10_000, emptied.room().Bytes, "its own write frees them")
+
+	write(kv.Op{Kind: kv.OpPut, Key: "k"})
+	require.Equal(t, 10_000-m.Footprint(), other.room().Bytes)
 }
