@@ -227,7 +227,7 @@ func (a *memoryAccount) room() store.Room {
 			name := a.opts.NameOf(h.uuid)
 			advice := limits.Advice(name)
 			if deleted > 0 {
-				advice += ". Deleted keys take " + protocol.Size(deleted) + " of that, until the next write to their maps"
+				advice += ". Deleted keys take " + protocol.Size(deleted) + " there, until the next write to their maps"
 			}
 			return problem.Errorf(problem.OutOfMemory,
 				"%s is the member with the least room. Its maps take %s, the request needs %s more, and its limit is %s: %s",

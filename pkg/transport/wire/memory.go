@@ -69,6 +69,9 @@ func (c Cluster) MemoryProblems() (all []string) {
 		effect := "No write is refused for that, but it may run out of memory"
 		if n.Memory.Binds(c.Cluster) && !n.Follower {
 			effect = "Writes that would pass the limit are refused"
+			if size > n.Memory.Maps { // It has joined with too little memory, or its limit was lowered.
+				effect = "It may run out of memory, and writes that add are refused"
+			}
 		}
 		all = append(all, fmt.Sprintf("the maps of %s take %s, and its limit is %s. %s: %s",
 			n.Name, protocol.Size(size), protocol.Size(n.Memory.Maps), effect, n.Memory.Advice(n.Name)))
@@ -78,10 +81,11 @@ func (c Cluster) MemoryProblems() (all []string) {
 
 // Advice says what to do if the maps of the named node reach its limit.
 func (l MemoryLimits) Advice(name string) string {
+	ifGone := "If it will not run again: client -remove " + name // A node counts while it is down.
 	if l.Explicit {
-		return fmt.Sprintf("delete keys, or raise the -all-maps-bytes of %s, which has %s of memory",
-			name, protocol.Size(l.Total))
+		return fmt.Sprintf("delete keys, or raise the -all-maps-bytes of %s, which has %s of memory. %s",
+			name, protocol.Size(l.Total), ifGone)
 	}
-	return fmt.Sprintf("delete keys, give %s more than its %s of memory, or set its -all-maps-bytes",
-		name, protocol.Size(l.Total))
+	return fmt.Sprintf("delete keys, give %s more than its %s of memory, or set its -all-maps-bytes. %s",
+		name, protocol.Size(l.Total), ifGone)
 }
