@@ -182,6 +182,7 @@ func examples() map[string]any {
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
 			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
 			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"},
+			Reports: []UserReport{{User: "shop", Waited: Waited{Failed: 2, LongestUS: 74000}}},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
 		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", Program: program, Encryption: encryption}}},
