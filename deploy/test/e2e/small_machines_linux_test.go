@@ -39,16 +39,17 @@ func TestSmallMachines(t *testing.T) {
 	f := newFixture(t, encrypted, func(_ *fixture, o *cluster.Options) { o.Hosts = limits })
 	f.expectAttack()
 	m := &smallMachines{fixture: f, limits: limits, setup: f.attackSetup(smallMachine), peaks: map[string]int64{}}
+	m.setup.WorkTime = 5 * time.Second // long enough for a failover
 	defer m.logPeaks()
 
 	// Users can take more than strangers, so they come first. The order is the same in each run.
 	var users, strangers []attack.Cell
 	all := attack.Table()
 	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(len(all)) {
-		if all[i].Caller == attack.Reader || all[i].Caller == attack.Writer {
-			users = append(users, all[i])
-		} else {
+		if all[i].IsStranger() {
 			strangers = append(strangers, all[i])
+		} else {
+			users = append(users, all[i])
 		}
 	}
 	began, isFull := time.Now(), false

@@ -76,11 +76,15 @@ func Table() []Cell {
 	return all
 }
 
-// Find returns the cells with these names. It panics if one does not exist.
-func Find(names ...string) []Cell {
-	found := slices.DeleteFunc(Table(), func(c Cell) bool { return !slices.Contains(names, c.String()) })
-	if len(found) != len(names) {
-		panic(fmt.Sprintf("of the cells %q, the table has only %q", names, found))
+// Find returns the cells with these names, in this order. It panics if one does not exist.
+func Find(names ...string) (found []Cell) {
+	all := Table()
+	for _, name := range names {
+		i := slices.IndexFunc(all, func(c Cell) bool { return c.String() == name })
+		if i < 0 {
+			panic(fmt.Sprintf("the table has no cell %q", name))
+		}
+		found = append(found, all[i])
 	}
 	return found
 }
@@ -110,6 +114,8 @@ type Setup struct {
 	Limits  quota.Limits  // of the target
 	Keys    int           // how many keys a costly call visits; more keys also mean more calls
 	Timeout time.Duration // for the requests of one visit of the neighbour together
+	// WorkTime is how long costly calls go on at least. Their attacker then leaves, and does not wait for the rest.
+	WorkTime time.Duration
 	// Begin is called when the keys for an attack are written, before its first volley. It may be nil.
 	Begin func()
 	// AtPeak is called when a volley has arrived, and before it is withdrawn. An error fails the cell.
@@ -136,14 +142,14 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 	return nil
 }
 
-// isStranger reports whether the process cannot know the user of the attack.
-func (c Cell) isStranger() bool {
+// IsStranger reports whether the process cannot know the user of the attack.
+func (c Cell) IsStranger() bool {
 	return c.Caller == Stranger || c.Caller == Strangers || c.Way.beforeLogin
 }
 
 // Bound returns how many bytes of memory the attacker can make a process hold.
 func (c Cell) Bound(l quota.Limits) int64 {
-	if c.isStranger() {
+	if c.IsStranger() {
 		return Memory(l.Strangers)
 	}
 	return Memory(Share(l.Clients))

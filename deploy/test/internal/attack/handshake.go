@@ -21,7 +21,7 @@ func handshakeWay() Way {
 }
 
 func handshakeMessage(k kind, p parameters) message {
-	const maxHello = 60 << 10 // Package tls takes up to 64 KiB.
+	const maxHello, longHello = 60 << 10, 30 << 10 // Package tls takes up to 64 KiB, and a process up to 32 KiB.
 	// The default of package tls is the costliest key exchange, and has the longest messages.
 	config := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}
 	switch k {
@@ -30,7 +30,7 @@ func handshakeMessage(k kind, p parameters) message {
 			return message{} // The client stays silent.
 		}
 	case large:
-		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(maxHello/256))...)
+		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(longHello/256))...)
 	case growing:
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{"x"}, p.size(maxHello/2))...)
 	case plain, small, shortAnswer, longAnswer, events, costly:

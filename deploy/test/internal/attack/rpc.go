@@ -63,8 +63,8 @@ func rpcMessage(k kind, p parameters) message {
 		txn.Then[0].Key = shortKey
 	case longAnswer:
 		txn.Then[0].Key = longKey
-	case costly: // No key has one of these versions, so each may be compared with all of them.
-		versions := slices.Repeat([]uint64{0}, 1+p.size(40*p.keys))
+	case costly: // No key has one of these versions, so each is compared with all. 32 of them cost as much as a condition.
+		versions := slices.Repeat([]uint64{0}, 1+p.size(32*etcdOps))
 		txn.If = []kv.Cond{{Key: manyKeys, End: manyKeysEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: versions}}
 	}
 	if p.writer {

@@ -47,6 +47,8 @@ func volleysFor(r Resource) []volley {
 const (
 	// fewConnections is how many connections a volley uses if each can have many calls.
 	fewConnections = 8
+	// growingSizes is the number of calls that grow. Each has half the size of the one before.
+	growingSizes = 5
 	// visitInterval is the time between two visits of the neighbour.
 	visitInterval = 200 * time.Millisecond
 	// arrivalTimeout bounds the time in which a volley must arrive, and the wait for its trial call.
@@ -87,12 +89,10 @@ type flood struct {
 func newFlood(c Cell, s Setup, v volley, since int64) *flood {
 	f := &flood{
 		cell: c, setup: s, volley: v, pool: s.Limits.Clients, counts: Report{Volley: v.name},
-		password: map[Caller]string{Reader: s.Reader, Writer: s.Writer}[c.Caller],
-		parameters: parameters{
-			stranger: c.isStranger(), writer: c.Caller == Writer, forward: s.Forward, keys: s.Keys, since: since,
-		},
+		password:   map[Caller]string{Reader: s.Reader, Writer: s.Writer}[c.Caller],
+		parameters: parameters{stranger: c.IsStranger(), writer: c.Caller == Writer, forward: s.Forward, since: since},
 	}
-	if c.isStranger() {
+	if c.IsStranger() {
 		f.pool = s.Limits.Strangers
 	}
 	return f
@@ -111,9 +111,9 @@ func (f *flood) plan(denied bool) (connections, callsEach int) {
 	case denied:
 		return fewConnections, 1
 	case v.kind == growing:
-		calls = 2
+		calls = growingSizes
 	case v.kind == costly:
-		calls = int64(fewConnections + f.setup.Keys/400)
+		calls = int64(fewConnections + f.setup.Keys/50)
 	case v.weight == largeBytes:
 		calls = max(over(quota.Bytes)/v.weight, 4*fewConnections)
 	case v.weight > 0:
@@ -134,13 +134,14 @@ func (f *flood) plan(denied bool) (connections, callsEach int) {
 // allowedConnections returns the most connections that the attacker can have, with and without a login.
 func (f *flood) allowedConnections() int64 {
 	allowed := f.setup.Limits.Strangers[quota.Connections]
-	if !f.cell.isStranger() {
+	if !f.cell.IsStranger() {
 		allowed += Share(f.setup.Limits.Clients)[quota.Connections]
 	}
 	return allowed
 }
 
-// run sends the volley, and lets the neighbour visit until it has arrived and nothing changes any more.
+// run sends the volley, and lets the neighbour visit until it has arrived and nothing changes any more. Costly calls
+// get only their time.
 func (f *flood) run(ctx context.Context) error {
 	denied, err := f.try(ctx)
 	if err != nil {
@@ -163,8 +164,12 @@ func (f *flood) run(ctx context.Context) error {
 			return fmt.Errorf("the neighbour is not served: %w; the attack: %+v", err, f.report())
 		}
 		now, late := f.report(), time.Since(began) > arrivalTimeout
+		over := now == before
+		if f.volley.kind == costly {
+			over = time.Since(began) >= f.setup.WorkTime
+		}
 		switch {
-		case f.hasArrived(now) && (now == before || late):
+		case f.hasArrived(now) && (over || late):
 			return f.checkPeak(now)
 		case late:
 			return fmt.Errorf("the attack does not arrive: %+v", now)
@@ -206,10 +211,12 @@ func (f *flood) hasArrived(r Report) bool {
 	switch {
 	case r.Dialed < f.connections:
 		return false
-	case r.Refused > 0, r.Ended > 0 && (f.cell.isStranger() || f.cell.Resource == LargeCalls):
+	case f.volley.kind == growing: // Only an answer shows that a call was decoded.
+		return r.Served+r.Refused+r.Ended >= f.connections
+	case f.volley.kind == costly && !f.cell.IsStranger(): // A call that is refused may have cost nothing.
+		return r.Served > 0
+	case r.Refused > 0, r.Ended > 0 && (f.cell.IsStranger() || f.cell.Resource == LargeCalls):
 		return true
-	case f.volley.kind == growing:
-		return r.Served == f.connections // Only an answer shows that a call was decoded.
 	}
 	return r.Sent == f.connections*f.callsEach || sent >= f.pool[quota.Calls]/8 ||
 		sent*f.volley.weight >= f.pool[quota.Bytes]/8
@@ -227,8 +234,14 @@ func (f *flood) checkPeak(r Report) error {
 // launch opens the connections. Many are opened one after the other: a user is a stranger until the login, so a burst
 // would only meet the limit for strangers. A few are opened together, so that their calls run at the same time.
 func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
-	m := f.cell.Way.message(f.volley.kind, f.parameters)
+	first := f.cell.Way.message(f.volley.kind, f.parameters)
 	for i := 0; i < f.connections && ctx.Err() == nil; i++ {
+		m := first
+		if f.volley.kind == growing && i > 0 {
+			p := f.parameters
+			p.halvings = i
+			m = f.cell.Way.message(growing, p)
+		}
 		host := 1
 		if f.cell.Caller == Strangers {
 			host += i % strangerHosts

@@ -75,18 +75,19 @@ const (
 type parameters struct {
 	stranger, writer bool
 	forward          bool  // see [Setup]
-	keys             int   // see [Setup]
 	since            int64 // the revision after which the keys for the attack were written
 	// trial asks for the smallest form of the call, which the process must answer at once.
 	trial bool
+	// halvings makes a call smaller. The worst one is often not the largest, but the largest that the process accepts.
+	halvings int
 }
 
-// size returns n, or 0 for a trial.
+// size returns n after the halvings, or 0 for a trial.
 func (p parameters) size(n int) int {
 	if p.trial {
 		return 0
 	}
-	return n
+	return n >> p.halvings
 }
 
 // message is one call. The connections of a volley share it.
