@@ -27,14 +27,14 @@ import (
 
 const (
 	// These are the memory and the open files of each process. They are small, so that an attack soon reaches the limits.
-	attackedMemory, attackedFiles = 128 << 20, 512
+	attackedMemory, attackedFiles = 128 << 20, 384
 	// The heap of this process also has the attacker, the network and the disks. These are their bytes.
 	attackerMemory, attackerConnectionMemory = 8 << 20, 48 << 10
 )
 
 // TestOneCallerCannotTakeWhatBelongsToAll runs each cell of the table in package attack against a primary. The cells of
-// one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so package e2e
-// tests that it causes no failover.
+// one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so
+// TestSmallMachines in package e2e tests that it causes no failover.
 //
 // The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel with others.
 func TestOneCallerCannotTakeWhatBelongsToAll(t *testing.T) {
@@ -143,13 +143,13 @@ func (h *heapWatch) reset() {
 	h.base, h.peak = readBytes(liveHeap)+readBytes(stacks), 0
 }
 
-// check returns an error if the memory in use has grown by more than bound. The peak may be twice as much: a collection
-// that runs beside the daemons counts all that they allocate meanwhile.
+// check returns an error if the memory in use has grown by more than bound. The peak may be twice the whole heap: a
+// collection that runs beside the daemons counts all that they allocate meanwhile, and that follows the heap's size.
 func (h *heapWatch) check(bound int64) error {
 	h.mu.Lock()
 	base, peak := h.base, h.peak
 	h.mu.Unlock()
-	if peak-base > 2*bound {
+	if peak > 2*(base+bound) {
 		return fmt.Errorf("the memory had grown by %d MiB for a moment, and the bound is %d MiB", (peak-base)>>20, bound>>20)
 	}
 	// A collection costs time, so it runs only if the bound is exceeded with the garbage.

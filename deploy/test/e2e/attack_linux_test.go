@@ -22,14 +22,18 @@ import (
 // TestHostileClients runs those cells of the table of attacks that need real processes. In package bubble, work takes no
 // time, no memory is resident, and the watches of one stream cannot wait for each other. It also attacks the monitor,
 // which forwards the calls of all users on the same connections.
+//
+// It must pass on a machine that stalls, so its timeouts are long. Only TestSmallMachines can find a late heartbeat.
 func TestHostileClients(t *testing.T) {
 	const memory = 128 << 20
 	flags := []string{"-memory", "128MiB"}
 	f := startClusterAlone(t, encrypted, with(flags, flags))
-	f.expectAttack()
+	for _, setting := range []string{"replace-after=0s", "heartbeat-expiry=5m", "hold=5m"} {
+		f.order("-set", setting)
+	}
 	s := f.attackSetup(memory)
-	primary, _ := f.roles()
-	epoch := f.mapView().Epoch
+	view := f.awaitView() // The monitor now decides nothing for one expiry, so the roles stay.
+	primary, epoch := view.Primary, view.Epoch
 	before := map[string]int64{}
 	for _, p := range f.Processes() {
 		before[p.Name] = mostResidentOf(t, p.PID)
@@ -43,12 +47,13 @@ func TestHostileClients(t *testing.T) {
 	}
 
 	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "gRPC/costly work/writer", "rpc/costly work/reader")
-	// A slow machine gives the process less time in this second, so it cannot fail the check.
+	// The reader has left many seconds of work. A slow machine gives the process less time in this second, so it cannot
+	// fail the check.
 	used := cpuTimeOf(t, f.process(primary).PID)
 	time.Sleep(time.Second)
 	require.Less(t, cpuTimeOf(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
 
-	run(primary, "m1", "WebSocket/unread answers/reader", "rpc/large calls/reader")
+	run(primary, "m1", "WebSocket/unread answers/reader")
 	run("m1", primary, "HTTP/unread answers/reader", "rpc/small calls/writer")
 	for _, p := range f.Processes() {
 		resident := mostResidentOf(t, p.PID)
