@@ -36,7 +36,7 @@ const (
 // one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so
 // TestSmallMachines in package e2e tests that it causes no failover.
 //
-// The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel with others.
+// The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel.
 func TestOneCallerCannotTakeWhatBelongsToAll(t *testing.T) {
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
