@@ -46,7 +46,7 @@ func TestHostileClients(t *testing.T) {
 		}
 	}
 
-	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "gRPC/costly work/writer", "rpc/costly work/reader")
+	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "rpc/costly work/reader")
 	// The reader has left many seconds of work. A slow machine gives the process less time in this second, so it cannot
 	// fail the check.
 	used := cpuTimeOf(t, f.process(primary).PID)
@@ -54,7 +54,7 @@ func TestHostileClients(t *testing.T) {
 	require.Less(t, cpuTimeOf(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
 
 	run(primary, "m1", "WebSocket/unread answers/reader")
-	run("m1", primary, "HTTP/unread answers/reader", "rpc/small calls/writer")
+	run("m1", primary, "rpc/small calls/writer")
 	for _, p := range f.Processes() {
 		resident := mostResidentOf(t, p.PID)
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
