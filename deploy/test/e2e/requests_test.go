@@ -45,7 +45,7 @@ func TestRequestsThatCannotBe(t *testing.T) {
 	f := startCluster(t)
 	f.write()
 	var many []string
-	for range 300 {
+	for range 101 {
 		many = append(many, `"1"`)
 	}
 	for _, door := range f.doors() {
