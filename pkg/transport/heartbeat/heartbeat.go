@@ -156,7 +156,8 @@ func (s *Sender) connect(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// exchange sends the frames of a heartbeat in one write, and reads the answer.
+// exchange sends the frames of a heartbeat, and reads the answer. Each frame has a write of its own. Together they can
+// fill a packet, and a link that loses large packets, such as a tunnel, would then cause a failover.
 func (s *Sender) exchange(heartbeat Message, deadline time.Time) (*wire.Assignment, error) {
 	if err := s.conn.SetDeadline(deadline); err != nil {
 		return nil, err
@@ -165,7 +166,12 @@ func (s *Sender) exchange(heartbeat Message, deadline time.Time) (*wire.Assignme
 	if err != nil {
 		return nil, fmt.Errorf("encode the maps of a heartbeat: %w", err)
 	}
-	s.out = frame.Append(out, frameHeartbeat, 0, heartbeat.Beat)
+	if len(out) > 0 {
+		if _, err := s.conn.Write(out); err != nil {
+			return nil, err
+		}
+	}
+	s.out = frame.Append(out[:0], frameHeartbeat, 0, heartbeat.Beat)
 	if _, err := s.conn.Write(s.out); err != nil {
 		return nil, err
 	}
