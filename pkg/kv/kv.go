@@ -23,8 +23,8 @@
 // library. Applications should not use it:
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], and all functions whose names begin with Append.
 //   - The interface between the parts of a cluster: [Service], [ByMap] and [Refusing], with [RangeRequest],
-//     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult]
-//     and [NoLease].
+//     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
+//     [Room], [ReadWithin] and [NoLease].
 //   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
 //   - Backups and restores: [Restore], [ParseRestore], [Step], [Saved], [Stage], [Source], [Details], [Leap],
 //     [MaxRestored] and [EpochAbove].

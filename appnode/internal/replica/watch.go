@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"weak"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -56,12 +57,11 @@ type watcher struct {
 	r       *Replica
 	request kv.WatchRequest // moves on with the events that are returned
 	waiter  *waiter
-	found   []kv.Event // events that are read and not returned yet
-	// kept holds the memory of found, and of the event that the caller still has. Other watchers can share these
-	// events only while some watcher holds them. Otherwise each slow watcher would have its own copy.
-	kept  *store.Changes
-	timer *time.Timer
-	runs  []*store.Run // a buffer for collect
+	// unread has the events that are read and not returned yet. The pointer is weak, because they keep the values of a whole
+	// part of the history in memory, and the caller is charged only for the event that it has got.
+	unread weak.Pointer[store.Events]
+	timer  *time.Timer
+	runs   []*store.Run // a buffer for collect
 }
 
 // Watch implements [kv.Service]. It refuses a revision that the map has not reached. The error's code is compacted if
@@ -108,17 +108,26 @@ func (r *Replica) watchError(err error) error {
 	return err
 }
 
-// Next implements [kv.Watcher].
+// Next implements [kv.Watcher]. An event has at most a page of changes, and keeps no others in memory.
 func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	w.timer.Reset(quiet)
 	defer w.timer.Stop()
-	for timedOut := false; len(w.found) == 0; {
+	var events store.Events
+	if unread := w.unread.Value(); unread != nil {
+		events = *unread
+	} else if w.unread != (weak.Pointer[store.Events]{}) { // The events were collected as garbage, and must be read again.
+		w.r.published.notifier.setProgress(w.waiter, w.request.After, false)
+	}
+	for timedOut := false; ; {
+		if next, ok := w.take(&events); ok {
+			return next, nil
+		}
 		at, idle, err := w.r.published.notifier.progress(w.waiter)
 		switch {
 		case err != nil:
 			return kv.Event{}, w.r.watchError(err)
 		case !idle:
-			if err := w.collect(ctx, at); err != nil {
+			if events, err = w.collect(ctx, at); err != nil {
 				return kv.Event{}, err
 			}
 			continue
@@ -130,7 +139,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			}
 			return kv.Event{Revision: at}, nil
 		}
-		w.kept = nil // An idle watcher holds no events.
+		events = store.Events{} // An idle watcher holds no events.
 		select {
 		case <-w.waiter.wake:
 		case <-w.timer.C:
@@ -139,16 +148,32 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			return kv.Event{}, ctx.Err()
 		}
 	}
-	next := w.found[0]
-	w.found[0] = kv.Event{}
-	w.found = w.found[1:]
-	w.request.Take(&next)
-	return next, nil
 }
 
-// collect reads the next events after the revision at into found. If that reaches the end of the published state, the
+// take returns the first page of events that is new to the caller, if there is one. It leaves the rest in unread.
+func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
+	for !ok && len(events.Found) > 0 {
+		next, events.Found[0] = events.Found[0].Cut(kv.PageBytes)
+		if len(events.Found[0].Entries) == 0 {
+			events.Found = events.Found[1:]
+		}
+		ok = w.request.Take(&next)
+	}
+	switch unread := w.unread.Value(); {
+	case len(events.Found) == 0:
+		w.unread = weak.Pointer[store.Events]{}
+	case unread != nil:
+		*unread = *events
+	default:
+		w.unread = weak.Make(new(*events))
+	}
+	next.Entries, next.Before = slices.Clone(next.Entries), slices.Clone(next.Before) // They share an array with the rest.
+	return next, ok
+}
+
+// collect reads the next events after the revision at. If that reaches the end of the published state, the
 // watcher may become idle.
-func (w *watcher) collect(ctx context.Context, at kv.Revision) error {
+func (w *watcher) collect(ctx context.Context, at kv.Revision) (store.Events, error) {
 	if at > w.request.After {
 		w.request.After, w.request.Passed = at, 0
 	}
@@ -157,11 +182,10 @@ func (w *watcher) collect(ctx context.Context, at kv.Revision) error {
 	defer work.end()
 	events, err := work.on(view).Watch(&w.request, maxRunsPerScan, &w.runs)
 	if err != nil {
-		return cmp.Or(ctx.Err(), err)
+		return store.Events{}, cmp.Or(ctx.Err(), err)
 	}
-	w.found, w.kept = events.Found, events.Kept
 	w.r.published.notifier.setProgress(w.waiter, events.Seen, events.Seen >= view.Revision())
-	return nil
+	return events, nil
 }
 
 // Close implements [kv.Watcher].

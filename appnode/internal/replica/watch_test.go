@@ -457,28 +457,29 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 	})
 }
 
-// Slow watchers that begin far back share what they have not sent, and each has little of it.
-func TestSlowWatchersShareTheirEvents(t *testing.T) {
+// A slow watcher keeps nothing in memory but the page that it has returned. It reads the rest again, and misses nothing.
+func TestSlowWatchersKeepNoUnreadEvents(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
-		const changes, watchers = 1000, 10
+		const changes = 10
+		large, value := &kv.Txn{}, string(make([]byte, kv.PageBytes/2))
+		for i := range 3 {
+			large.Then = append(large.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i), Value: value})
+		}
+		res, err := a.replica.Txn(t.Context(), large)
+		require.NoError(t, err)
 		for i := range changes {
 			a.write(fmt.Sprint("k", i%10), "v")
 		}
-		var first *kv.Entry
-		for range watchers {
-			w := a.watch(kv.Empty, "k")
-			defer w.Close()
+		w := a.watch(res.Revision-1, "k")
+		defer w.Close()
+		for i := range large.Then {
 			e, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
-			if first == nil {
-				first = e.Entries[0]
-			}
-			require.Same(t, first, e.Entries[0])
-			require.Less(t, len(w.Watcher.(*watcher).found), 100)
+			require.Len(t, e.Entries, 1)
+			require.Equal(t, []any{res.Revision, i, i < 2, large.Then[i].Key}, []any{e.Revision, e.Place, e.Partial, e.Entries[0].Key})
 			runtime.GC()
+			require.Nil(t, w.Watcher.(*watcher).unread.Value())
 		}
-		w := a.watch(kv.Empty, "k")
-		defer w.Close()
 		w.reach(a.state().Revision())
 		require.Len(t, w.seen, changes)
 	})

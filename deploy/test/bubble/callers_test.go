@@ -95,9 +95,25 @@ func (c *cluster) attackSetup() attack.Setup {
 // withstand runs one attack, and checks the memory and the roles.
 func (c *cluster) withstand(cell attack.Cell, s attack.Setup, heap *heapWatch) error {
 	s.Begin = heap.reset
+	var bound, atPeak int64
 	s.AtPeak = func(r attack.Report) error {
 		c.t.Logf("%s: %+v", cell.Resource, r)
-		return heap.check(cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Ended)*attackerConnectionMemory)
+		bound = cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Ended)*attackerConnectionMemory
+		if r.Overwrites {
+			atPeak = memoryInUse()
+			return nil
+		}
+		return heap.check(bound)
+	}
+	// The writes also fill the history and the disks. So the measure is what becomes free when the attacker leaves.
+	s.AfterOverwrites = func() error {
+		time.Sleep(100 * time.Millisecond)
+		held := atPeak - memoryInUse()
+		c.t.Logf("the attacker has held %d MiB", held>>20)
+		if held > bound {
+			return fmt.Errorf("the attacker has held %d MiB, and the bound is %d MiB", held>>20, bound>>20)
+		}
+		return nil
 	}
 	before := c.mapView()
 	err := cell.Run(c.t.Context(), s)
@@ -135,12 +151,18 @@ func watchHeap(t *testing.T) *heapWatch {
 	return h
 }
 
-func (h *heapWatch) reset() {
+// memoryInUse returns the bytes of the heap and the stacks, without garbage.
+func memoryInUse() int64 {
 	runtime.GC()
 	runtime.GC() // Only the second collection empties a sync.Pool.
+	return readBytes(liveHeap) + readBytes(stacks)
+}
+
+func (h *heapWatch) reset() {
+	base := memoryInUse()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.base, h.peak = readBytes(liveHeap)+readBytes(stacks), 0
+	h.base, h.peak = base, 0
 }
 
 // check returns an error if the memory in use has grown by more than bound. The peak may be twice the whole heap: a

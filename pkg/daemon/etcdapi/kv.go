@@ -56,9 +56,12 @@ func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *i
 	before, measured := c.inUse, false
 	for {
 		left := *bytesLeft
-		res, largestPage, err := s.collectOnce(ctx, r, &left, measured)
+		res, largestPage, err := s.collectOnce(ctx, r, &left)
 		switch {
 		case errors.Is(err, errNoRoom):
+			if measured { // The range has grown during the wait, and may do so again.
+				c.inUse += (c.inUse - before) / 8
+			}
 			if err := growTo(ctx, &c.memory, c.inUse+largestPage); err != nil {
 				return nil, err
 			}
@@ -72,10 +75,9 @@ func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *i
 	}
 }
 
-// collectOnce is one attempt of [kvService.collect]. If the range was measured, it waits for what has been added since.
-// largestPage is about the most memory that a page has taken.
+// collectOnce is one attempt of [kvService.collect]. largestPage is about the most memory that a page has taken.
 func (s kvService) collectOnce(
-	ctx context.Context, r *pb.RangeRequest, bytesLeft *int64, measured bool,
+	ctx context.Context, r *pb.RangeRequest, bytesLeft *int64,
 ) (_ *pb.RangeResponse, largestPage int64, _ error) {
 	c := callOf(ctx)
 	var kvs []*mvccpb.KeyValue
@@ -94,11 +96,7 @@ func (s kvService) collectOnce(
 			needed := max(piece, cost, min(c.inUse-before, kv.PageBytes))
 			c.inUse, piece = c.inUse+needed-piece, needed
 		}
-		if measured {
-			err = growTo(ctx, &c.memory, c.inUse)
-		} else {
-			err = c.memory.TryAdd(quota.Bytes, c.inUse-c.memory.Held(quota.Bytes))
-		}
+		err = c.memory.TryAdd(quota.Bytes, c.inUse-c.memory.Held(quota.Bytes))
 		if problem.CodeOf(err) == problem.Overloaded {
 			kvs, noRoom, err = nil, true, nil
 			c.memory.ShrinkTo(quota.Bytes, before)
@@ -152,16 +150,21 @@ func (s kvService) readPages(
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
+	res, err := s.opts.Service.Range(ctx, readOf(r))
+	if err != nil {
+		return nil, err
+	}
+	return res, s.forEachPage(ctx, res, visit)
+}
+
+// readOf translates a valid read.
+func readOf(r *pb.RangeRequest) *kv.RangeRequest {
 	q := &kv.RangeRequest{Limit: limitOf(r), At: kv.Revision(max(0, r.Revision))}
 	q.Key, q.End = rangeOf(r.Key, r.RangeEnd)
 	if r.Serializable {
 		q.Level = kv.Recent
 	}
-	res, err := s.opts.Service.Range(ctx, q)
-	if err != nil {
-		return nil, err
-	}
-	return res, s.forEachPage(ctx, res, visit)
+	return q
 }
 
 // forEachPage calls visit with each page of a result, and closes it. It stops at the first error, and when ctx ends.
@@ -183,8 +186,7 @@ func (a *API) forEachPage(ctx context.Context, res *kv.RangeResult, visit func([
 }
 
 // RangeStream implements [pb.KVServer]. It sends a range page by page. The last message has the header and the count
-// together with the last page, so each page is held back until the next one is read. A read that only counts,
-// filters or sorts is answered with a single message.
+// together with the last page. A read that only counts, filters or sorts is answered with a single message.
 func (s kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	send := func(part *pb.RangeResponse) error {
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: part})
@@ -201,20 +203,22 @@ func (s kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	defer leave()
-	c := callOf(ctx)
+	if err := checkRange(r); err != nil {
+		return toEtcdError(err)
+	}
+	found, err := kv.ReadWithin(ctx, streamRoom{callOf(ctx), r}, s.opts.Service.Range, readOf(r))
+	if err != nil {
+		return toEtcdError(err)
+	}
 	var last []*mvccpb.KeyValue
-	found, err := s.readPages(ctx, r, func(page []*kv.Entry) error {
-		if last != nil {
-			if err := send(rangeResponse(r, last, 0, false)); err != nil {
-				return err
-			}
-			last = nil
+	err = s.forEachPage(ctx, found, func(page []*kv.Entry) error {
+		kvs := keyValues(page, r)
+		if found.Last() {
+			last = kvs
+			return nil
 		}
-		if err := c.payForAnswer(ctx, c.costOfPage(page, r)); err != nil {
-			return err
-		}
-		last = keyValues(page, r)
-		return nil
+		found.Close() // Only the copy is needed from here on.
+		return send(rangeResponse(r, kvs, 0, false))
 	})
 	if err != nil {
 		return toEtcdError(err)
@@ -222,6 +226,25 @@ func (s kvService) RangeStream(r *pb.RangeRequest, out grpc.ServerStreamingServe
 	res := rangeResponse(r, last, found.Count, found.More)
 	res.Header = s.header(found.Revision)
 	return send(res)
+}
+
+// streamRoom pays for the message that [kvService.RangeStream] makes of a page. It implements [kv.Room].
+type streamRoom struct {
+	call    *call
+	request *pb.RangeRequest
+}
+
+// Charge implements [kv.Room].
+func (s streamRoom) Charge(page *kv.RangeResult) (lacking int64) {
+	if cost := s.call.costOfPage(page.Entries, s.request); s.call.tryPay(cost) != nil {
+		return cost
+	}
+	return 0
+}
+
+// Await implements [kv.Room].
+func (s streamRoom) Await(ctx context.Context, bytes int64) error {
+	return s.call.awaitRoom(ctx, bytes)
 }
 
 // Put implements [pb.KVServer].

@@ -86,8 +86,11 @@ func (s leaseService) LeaseTimeToLive(
 	for _, key := range l.Keys {
 		cost += c.costOfBytes(len(key) + elementSize)
 	}
-	if err := c.payForAnswer(ctx, cost); err != nil {
-		return nil, err
+	if c.tryPay(cost) != nil { // The keys share their memory with the values, so they are not kept during the wait.
+		if err := c.awaitRoom(ctx, cost); err != nil {
+			return nil, err
+		}
+		return s.LeaseTimeToLive(ctx, r)
 	}
 	for _, key := range l.Keys {
 		answer.Keys = append(answer.Keys, []byte(key))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"strconv"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -139,17 +140,22 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 		return nil, err
 	}
 	defer leave()
-	first, at, err := s.oldest(ctx, queueOf(r.Name), 0)
-	switch {
-	case err != nil:
-		return nil, toEtcdError(err)
-	case first == nil:
-		return nil, errNoElectionLeader
+	for c := callOf(ctx); ; {
+		first, at, err := s.oldest(ctx, queueOf(r.Name), 0)
+		switch {
+		case err != nil:
+			return nil, toEtcdError(err)
+		case first == nil:
+			return nil, errNoElectionLeader
+		}
+		cost := c.costOfEntries(first)
+		if c.tryPay(cost) == nil {
+			return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
+		}
+		if err := c.awaitRoom(ctx, cost); err != nil {
+			return nil, err
+		}
 	}
-	if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfEntries(first)); err != nil {
-		return nil, err
-	}
-	return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
 }
 
 // oldest returns the entry of a queue that was created first, or nil if the queue is empty. at and the returned
@@ -176,8 +182,8 @@ func (s queueService) Observe(
 	}
 	defer leave()
 	send := func(e *kv.Entry, at kv.Revision) error {
-		if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfEntries(e)+noticeCost); err != nil {
-			return err
+		if err := callOf(ctx).tryPay(callOf(ctx).costOfEntries(e) + noticeCost); err != nil {
+			return err // [retry] reads the entry again.
 		}
 		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
 		defer timer.Stop()
@@ -203,26 +209,28 @@ func (s queueService) Observe(
 func (s queueService) observe(
 	ctx context.Context, queue string, at kv.Revision, send func(*kv.Entry, kv.Revision) error,
 ) (next kv.Revision, err error) {
-	var first *kv.Entry
+	var leader string
 	var now kv.Revision
-	err = retry(ctx, func() (err error) {
-		first, now, err = s.oldest(ctx, queue, at)
-		return err
+	err = retry(ctx, func() error {
+		first, read, err := s.oldest(ctx, queue, at)
+		leader, now = "", read
+		if err != nil || first == nil {
+			return err
+		}
+		leader = strings.Clone(first.Key) // A key shares its memory with the value.
+		return send(first, now)
 	})
 	if err != nil {
 		return 0, err
 	}
-	if first == nil {
+	if leader == "" {
 		err = s.forEachChange(ctx, queue, kv.PrefixEnd(queue), now, func(e *kv.Event) (bool, error) {
 			next = e.Revision
 			return true, nil
 		})
 		return next, err
 	}
-	if err := send(first, now); err != nil {
-		return 0, err
-	}
-	err = s.forEachChange(ctx, first.Key, "", now, func(e *kv.Event) (bool, error) {
+	err = s.forEachChange(ctx, leader, "", now, func(e *kv.Event) (bool, error) {
 		next = e.Revision
 		if e.Entries[0].Deleted() {
 			return true, nil
@@ -355,7 +363,7 @@ func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision,
 					queued = true
 				}
 				if e.Create < c.created && (predecessor == nil || e.Create > predecessor.Create) {
-					predecessor = e
+					predecessor = &kv.Entry{Key: strings.Clone(e.Key), Create: e.Create} // The value is not charged.
 				}
 			})
 			return err

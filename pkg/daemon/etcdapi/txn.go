@@ -98,29 +98,50 @@ func (a *API) executeOp(ctx context.Context, op kv.Op) (*kv.OpResult, *pb.Respon
 	return new(res.Op(0)), a.header(res.Revision), nil
 }
 
-// execute executes a transaction on the map, and pays for the entries of its answer. An error is in etcd's form.
+// execute executes a transaction on the map, and pays for the entries of its answer. One that only reads is executed again
+// if it has had to wait for room. An error is in etcd's form.
 func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	res, err := a.opts.Service.Txn(ctx, t)
-	switch {
-	case err != nil:
-		return nil, toEtcdError(err)
-	case res.Cut:
-		// The transaction was sent again, for example after a failover, and the map has kept its first answer only
-		// without the entries. The client would mistake that for an empty result. See pkg/kv/DESIGN.md, section 3.
-		return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail
-	}
-	c := callOf(ctx)
-	cost := c.costOfOutcome(&res.Outcome)
-	if cost <= smallAnswer {
-		c.memory.Overdraw(quota.Bytes, c.inUse+cost-c.memory.Held(quota.Bytes))
-	}
-	if err := c.payForAnswer(ctx, cost); err != nil {
-		if t.Writes() {
-			err = rpctypes.ErrGRPCTimeoutDueToLeaderFail // Any other error would suggest that nothing was written.
+	for c := callOf(ctx); ; {
+		res, err := a.opts.Service.Txn(ctx, t)
+		switch {
+		case err != nil:
+			return nil, toEtcdError(err)
+		case res.Cut:
+			// The transaction was sent again, for example after a failover, and the map has kept its first answer only
+			// without the entries. The client would mistake that for an empty result. See pkg/kv/DESIGN.md, section 3.
+			return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail
 		}
-		return nil, err
+		cost := c.costOfOutcome(&res.Outcome)
+		if cost <= smallAnswer {
+			c.memory.Overdraw(quota.Bytes, c.inUse+cost-c.memory.Held(quota.Bytes))
+		}
+		if c.tryPay(cost) == nil {
+			return res, nil
+		}
+		if t.Writes() {
+			if a.payForWritten(ctx, res, cost) != nil {
+				return nil, rpctypes.ErrGRPCTimeoutDueToLeaderFail // Any other error would suggest that nothing was written.
+			}
+			return res, nil
+		}
+		if err := c.awaitRoom(ctx, cost); err != nil {
+			return nil, err
+		}
 	}
-	return res, nil
+}
+
+// payForWritten waits for the cost of the answer to a write, which cannot be repeated. The result is charged to a second
+// account of the caller meanwhile. In the first one, the results could take the room that they all wait for.
+func (a *API) payForWritten(ctx context.Context, res *kv.TxnResult, cost int64) error {
+	c := callOf(ctx)
+	waiting := c.account.Caller()
+	waiting.Name += " (answers that wait)"
+	kept := a.opts.Ledger.Account(waiting).Charge()
+	defer kept.Release()
+	if err := kept.TryAdd(quota.Bytes, int64(res.Size())); err != nil {
+		return err
+	}
+	return c.payForAnswer(ctx, cost)
 }
 
 // costOfOutcome returns the memory for the entries in the answer to a transaction.

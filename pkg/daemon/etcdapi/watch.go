@@ -54,6 +54,9 @@ const (
 // errMustWait says that a watch cannot go on now: see [watchStream.startOver].
 var errMustWait = errors.New("the watch must wait")
 
+// errMustFragment says that a watch must send its buffer before it can take more: see [watchStream.sendFragment].
+var errMustFragment = errors.New("the watch must send a fragment")
+
 // watchService is etcd's service Watch.
 type watchService struct {
 	*API
@@ -424,7 +427,12 @@ func (s *watchStream) run(w *watch) {
 			}
 			w.needed, err = 0, errMustWait // The source may lack the memory that the buffers of the watches hold.
 		}
+		if errors.Is(err, errMustFragment) {
+			e = kv.Event{}
+			err = s.sendFragment(w)
+		}
 		if errors.Is(err, errMustWait) {
+			e = kv.Event{}
 			err = s.startOver(w)
 		}
 		if err != nil {
@@ -432,6 +440,15 @@ func (s *watchStream) run(w *watch) {
 			return
 		}
 	}
+}
+
+// sendFragment sends the buffer as a fragment. The event that has not fitted is not charged, and must not be kept while the
+// client is waited for. So the watch must start over afterwards, and the error is errMustWait after a success.
+func (s *watchStream) sendFragment(w *watch) error {
+	w.closeSource()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return cmp.Or(s.flush(w, w.request.After+1, true), errMustWait)
 }
 
 // startOver gives up all memory of a watch, waits for as much as it has needed, and reads its unsent events again.
@@ -501,6 +518,7 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 			return err
 		}
 	}
+	e.Entries, e.Before = nil, nil // Only the copies are charged.
 	if e.Partial {
 		return nil
 	}
@@ -531,8 +549,7 @@ func (s *watchStream) notify(w *watch, at kv.Revision) error {
 	return s.send(&pb.WatchResponse{WatchId: w.id}, at, &w.memory)
 }
 
-// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch. It may send a fragment,
-// so the caller must not hold mu.
+// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch.
 func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for rest := *e; len(rest.Entries) > 0; {
 		var part kv.Event
@@ -564,20 +581,15 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 }
 
 // makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. If they would outgrow a message,
-// it first sends the buffer as a fragment. It also does if the account is full, unless the revision is small and the
+// it returns [errMustFragment]. It also does if the account is full, unless the revision is small and the
 // client has not asked for fragments.
 func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) error {
 	pay := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
 	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
 	if mayFragment && (total > w.maxMessageSize() || !pay()) {
-		s.mu.Lock()
-		err := s.flush(w, part.Revision, true)
-		s.mu.Unlock()
-		if err != nil {
-			return err
-		}
 		w.request.After, w.request.Passed = part.Revision-1, part.Place
+		return errMustFragment
 	}
 	paid := pay()
 	w.needed += cost

@@ -108,3 +108,43 @@ func TestRequestsToAMapWithoutAPrimaryAreSetAside(t *testing.T) {
 	require.Empty(t, s.writes)
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "1").Code)
 }
+
+// An answer that waits for room keeps no value meanwhile. So it has the value of the time when there is room.
+func TestAnAnswerThatWaitsForRoomIsReadAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state"} {
+			s := newChargedFixture(t, "a", strings.Repeat("old", kv.PageBytes))
+			other := s.charge()
+			require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
+			time.AfterFunc(time.Second, func() {
+				s.set("a", "new")
+				other.Release()
+			})
+			require.Contains(t, s.do("GET", target, "").Body.String(), "new", target)
+			require.Zero(t, s.ledger.Used(quota.Bytes))
+		}
+	})
+}
+
+// A watch waits for room for longer than a request, and then goes on with the event that it has dropped.
+func TestAWatchWaitsForRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		value := strings.Repeat("v", kv.PageBytes)
+		s := newChargedFixture(t, "a", "small", "b", value, "c", "small")
+		other := s.charge()
+		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
+		time.AfterFunc(3*quota.WaitTimeout, other.Release)
+		c := &changes{service: s.api.Service, request: kv.WatchRequest{End: kv.NoEnd, After: 2}, memory: s.charge()}
+		require.NoError(t, c.open(t.Context()))
+		out := newJSONWriter(httptest.NewRecorder(), new(s.charge()))
+		e, err := c.next(t.Context(), time.Second, out)
+		require.NoError(t, err)
+		require.Equal(t, "b", e.Entries[0].Key)
+		require.EqualValues(t, e.Size()-smallEvent, s.ledger.Used(quota.Bytes))
+		e, err = c.next(t.Context(), time.Second, out)
+		require.NoError(t, err)
+		require.Equal(t, "c", e.Entries[0].Key)
+		require.Zero(t, s.ledger.Used(quota.Bytes))
+		c.close()
+	})
+}

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -41,6 +40,7 @@ type exchange struct {
 
 	charge *web.RequestCharge // holds the body, and later the page that is being sent
 	chunk  quota.Charge       // holds the buffer of a [jsonWriter] once that is large
+	room   pageRoom           // set by [exchange.read]
 
 	// These fields are for [Options.Observe].
 	began     time.Time
@@ -136,29 +136,6 @@ func (e *exchange) serve() error {
 		return problem.Errorf(problem.NotFound, "there is nothing at %s", e.r.URL.Path)
 	}
 	return methodError(routes)
-}
-
-// holdPage charges the entries of res that are about to be sent, and so many bytes more. It gives up what the request
-// has held before, so that requests which wait for memory do not hold what the others wait for. Entries from this
-// process are not copied, but a slow client keeps them in memory after they were overwritten. A page from another
-// process has a charge of its own.
-func (e *exchange) holdPage(ctx context.Context, res *kv.RangeResult, entries []*kv.Entry, more int64) error {
-	if res.Free == nil {
-		for _, entry := range entries {
-			more += int64(entry.Size())
-		}
-	}
-	e.charge.ShrinkTo(quota.Bytes, 0)
-	return e.charge.Hold(ctx, more)
-}
-
-// nextPage returns the next entries of res, or none at the end. It charges them, and the small buffer of a [jsonWriter].
-func (e *exchange) nextPage(ctx context.Context, res *kv.RangeResult) ([]*kv.Entry, error) {
-	entries, err := res.Next(ctx)
-	if err != nil || len(entries) == 0 {
-		return nil, err
-	}
-	return entries, e.holdPage(ctx, res, entries, smallBuffer)
 }
 
 // write executes a transaction, and sets the headers that describe its result. A failed condition becomes an error.

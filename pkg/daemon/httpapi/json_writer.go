@@ -67,6 +67,14 @@ func (j *jsonWriter) shrink() {
 	}
 }
 
+// giveBack sends the text of a large buffer, and gives the buffer back. It is called before a wait for memory.
+func (j *jsonWriter) giveBack() {
+	if j.charge.Held(quota.Bytes) > 0 {
+		j.flush()
+		j.shrink()
+	}
+}
+
 // flush sends the buffer, and empties it.
 func (j *jsonWriter) flush() {
 	switch {

@@ -42,7 +42,7 @@ func (e *exchange) getKey() error {
 	if q.Level, q.Least, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
-	res, err := e.Service.Range(e.r.Context(), q)
+	res, err := e.read(e.r.Context(), e.Service.Range, q, 0)
 	if err != nil {
 		return err
 	}
@@ -50,9 +50,6 @@ func (e *exchange) getKey() error {
 	e.setReplicaHeaders(&res.Header)
 	if len(res.Entries) == 0 {
 		return keyNotFound(key)
-	}
-	if err := e.holdPage(e.r.Context(), res, res.Entries, 0); err != nil {
-		return err
 	}
 	entry := res.Entries[0]
 	e.setEntryHeaders(entry)

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"strconv"
+	"strings"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -47,7 +48,7 @@ func (e *exchange) list() error {
 		}
 	}
 	return retryIfCompacted(page.At, func() error {
-		res, err := e.Service.Range(e.r.Context(), page)
+		res, err := e.read(e.r.Context(), e.Service.Range, page, smallBuffer)
 		if err != nil {
 			return err
 		}
@@ -60,11 +61,11 @@ func (e *exchange) list() error {
 // sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" names the last key that was
 // sent. The client passes it as the parameter "after" to get the next page.
 func (e *exchange) sendPage(res *kv.RangeResult) error {
-	out := newJSONWriter(e.w, &e.chunk)
+	out := e.beginJSON()
 	out.raw(`{"items":[`)
 	last, size, count, cut := "", 0, 0, false
 	for !cut {
-		entries, err := e.nextPage(e.r.Context(), res)
+		entries, err := res.Next(e.r.Context())
 		if err != nil {
 			return out.abort(err)
 		}
@@ -83,6 +84,7 @@ func (e *exchange) sendPage(res *kv.RangeResult) error {
 			out.item(entry)
 			last, count = entry.Key, count+1
 		}
+		last = strings.Clone(last) // A key shares its memory with the value.
 	}
 	out.raw("]")
 	if cut || res.More {

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"net/http"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
@@ -39,14 +41,14 @@ func (e *exchange) getState() error {
 	if named && from == "" {
 		return problem.Errorf(problem.BadRequest, "from is empty: it is primary, standby or the name of a node")
 	}
-	return retryIfCompacted(all.At, func() error {
-		var res *kv.RangeResult
-		var err error
-		if named {
-			res, err = e.Replicas.Range(e.r.Context(), from, all)
-		} else {
-			res, err = e.Service.Range(e.r.Context(), all)
+	read := e.Service.Range
+	if named {
+		read = func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+			return e.Replicas.Range(ctx, from, r)
 		}
+	}
+	return retryIfCompacted(all.At, func() error {
+		res, err := e.read(e.r.Context(), read, all, smallBuffer)
 		if err != nil {
 			return err
 		}
@@ -60,17 +62,16 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 	defer res.Close()
 	e.setReplicaHeaders(&res.Header)
 	at = cmp.Or(at, res.Revision)
-	if cached := e.stateCache.Load(); cached != nil && cached.id == e.mapID && cached.revision == at {
-		if err := e.holdPage(e.r.Context(), res, nil, int64(len(cached.text))); err != nil {
-			return err
-		}
+	cached := e.stateCache.Load()
+	isCached := cached != nil && cached.id == e.mapID && cached.revision == at
+	if isCached && e.charge.TryAdd(quota.Bytes, int64(len(cached.text))) == nil {
 		e.sendJSON(cached.text)
 		return nil
 	}
-	out := newJSONWriter(e.w, &e.chunk)
+	out := e.beginJSON()
 	out.raw("{")
 	for first := true; ; {
-		entries, err := e.nextPage(e.r.Context(), res)
+		entries, err := res.Next(e.r.Context())
 		if err != nil {
 			return out.abort(err)
 		}
@@ -153,7 +154,7 @@ func (e *exchange) patchState() error {
 		e.sendNoContent()
 		return nil
 	}
-	state, err := e.Service.Range(e.r.Context(), all)
+	state, err := e.read(e.r.Context(), e.Service.Range, all, smallBuffer)
 	if err == nil {
 		err = e.sendState(state, 0)
 	}

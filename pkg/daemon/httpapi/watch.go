@@ -27,6 +27,10 @@ const (
 	chunkTimeout = 10 * time.Second
 	// errorTimeout bounds the sending of the error with which a stream ends.
 	errorTimeout = 100 * time.Millisecond
+	// smallEvent is the size in bytes up to which an event is paid in advance, so that it does not touch the ledger.
+	// watchMemory is what a watch always holds.
+	smallEvent  = 512
+	watchMemory = smallBuffer + smallEvent
 )
 
 // errReaderGone ends a stream that cannot carry an error event any more.
@@ -44,7 +48,7 @@ func (e *exchange) watch() error {
 	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	if err := e.charge.Hold(ctx, smallBuffer); err != nil {
+	if err := e.charge.Hold(ctx, watchMemory); err != nil {
 		return err
 	}
 	var state *kv.RangeResult // the snapshot; nil if the watch resumes
@@ -53,26 +57,26 @@ func (e *exchange) watch() error {
 		if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
 			return err
 		}
-		if state, err = e.Service.Range(ctx, all); err != nil {
+		if state, err = e.read(ctx, e.Service.Range, all, watchMemory); err != nil {
 			return err
 		}
 		defer state.Close()
 		e.setReplicaHeaders(&state.Header)
 		request.After = state.Revision
 	}
-	events, err := e.Service.Watch(ctx, request)
-	if err != nil {
+	events := &changes{service: e.Service, request: *request, memory: e.charge.Account().ForBulk().Charge()}
+	if err := events.open(ctx); err != nil {
 		return err
 	}
-	defer events.Close()
+	defer events.close()
 	s := e.beginEvents(request.After)
 	if e.r.Method == http.MethodHead {
 		return nil
 	}
 	if state != nil {
-		err = s.sendSnapshot(ctx, e, state)
+		err = s.sendSnapshot(ctx, state)
 		state.Close() // Release the snapshot now, because the watch may last long.
-		e.charge.ShrinkTo(quota.Bytes, smallBuffer)
+		e.charge.ShrinkTo(quota.Bytes, watchMemory)
 		s.shrink()
 	}
 	if err == nil {
@@ -112,6 +116,70 @@ func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
 	return w, resume, nil
 }
 
+// changes reads the events of a watch, and charges each until the next one is asked for.
+type changes struct {
+	service kv.Service
+	request kv.WatchRequest // asks for what follows the events that were returned
+	source  kv.Watcher      // nil while the watch waits for room
+	memory  quota.Charge    // for the last event, beyond smallEvent
+}
+
+func (c *changes) open(ctx context.Context) error {
+	source, err := c.service.Watch(ctx, new(c.request))
+	if err == nil {
+		c.source, c.request.Resumed = source, true
+	}
+	return err
+}
+
+func (c *changes) close() {
+	if c.source != nil {
+		c.source.Close()
+		c.source = nil
+	}
+	c.memory.Release()
+}
+
+// next is [kv.Watcher.Next]. An event that does not fit is dropped, and read again when there is room. out is the writer
+// of the watch. After an error, only close may be called.
+func (c *changes) next(ctx context.Context, quiet time.Duration, out *jsonWriter) (kv.Event, error) {
+	c.memory.Release()
+	for {
+		e, err := c.source.Next(ctx, quiet)
+		if err != nil {
+			return kv.Event{}, err
+		}
+		needed := int64(e.Size() - smallEvent)
+		c.memory.ShrinkTo(quota.Bytes, max(0, needed))
+		if c.memory.TryAdd(quota.Bytes, needed-c.memory.Held(quota.Bytes)) == nil {
+			if c.request.Take(&e) || len(e.Entries) == 0 {
+				return e, nil
+			}
+			continue
+		}
+		c.close()
+		out.giveBack()
+		if err := c.awaitRoom(ctx, needed); err != nil {
+			return kv.Event{}, err
+		}
+		if err := c.open(ctx); err != nil {
+			return kv.Event{}, err
+		}
+	}
+}
+
+// awaitRoom waits for the memory of an event, for as long as ctx lasts. It also waits for as much again, which it does not
+// keep: an event from another process is charged to the same account when it arrives.
+func (c *changes) awaitRoom(ctx context.Context, bytes int64) error {
+	for {
+		err := c.memory.Add(ctx, quota.Bytes, 2*bytes)
+		if problem.CodeOf(err) != problem.Overloaded || ctx.Err() != nil {
+			c.memory.ShrinkTo(quota.Bytes, bytes)
+			return err
+		}
+	}
+}
+
 // eventStream sends the server-sent events of one watch. docs/http.md, "Watching", describes them.
 //
 // It has no queue. It reads the next change only when the last one is written, so the backlog of a slow client stays
@@ -134,7 +202,7 @@ func (e *exchange) beginEvents(at kv.Revision) *eventStream {
 	h["Cache-Control"] = noCache
 	h.Set("X-Accel-Buffering", "no") // A proxy must not hold events back.
 	h.Set("Connection", "close")     // The deadline of the last write would stay on the connection.
-	s := &eventStream{jsonWriter: newJSONWriter(e.w, &e.chunk), controller: http.NewResponseController(e.w), lastID: at}
+	s := &eventStream{jsonWriter: e.beginJSON(), controller: http.NewResponseController(e.w), lastID: at}
 	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
 	s.raw("retry: 100\n\n") // A browser waits so many milliseconds before it connects again.
 	s.flush()
@@ -171,9 +239,9 @@ func (s *eventStream) beginEvent(id kv.Revision, name string) {
 
 // sendSnapshot sends the state, with one event for each page. Only the last event has an id. So a client that loses
 // its connection before that has nothing to resume from, and gets a new snapshot.
-func (s *eventStream) sendSnapshot(ctx context.Context, e *exchange, state *kv.RangeResult) error {
+func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) error {
 	for first := true; ; first = false {
-		entries, err := e.nextPage(ctx, state)
+		entries, err := state.Next(ctx)
 		if err != nil {
 			return err
 		}
@@ -206,14 +274,14 @@ func (s *eventStream) sendSnapshot(ctx context.Context, e *exchange, state *kv.R
 }
 
 // sendChanges sends the changes that events returns, until that or the sending fails. It always returns an error.
-func (s *eventStream) sendChanges(ctx context.Context, events kv.Watcher) error {
+func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 	partial := false // true while an event is begun, and waits for more changes
 	for s.err == nil {
 		wait := idInterval
 		if len(s.buf) > 0 && !partial {
 			wait = 0 // Send the buffer now, unless more changes are ready.
 		}
-		e, err := events.Next(ctx, wait)
+		e, err := events.next(ctx, wait, s.jsonWriter)
 		switch {
 		case err != nil && partial:
 			return errReaderGone // An error event cannot be sent within another event.

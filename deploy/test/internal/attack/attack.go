@@ -120,6 +120,9 @@ type Setup struct {
 	Begin func()
 	// AtPeak is called when a volley has arrived, and before it is withdrawn. An error fails the cell.
 	AtPeak func(Report) error
+	// AfterOverwrites lets the value be overwritten between the writer's calls for long answers and events. It is called
+	// when such a volley was withdrawn. An error fails the cell. It may be nil.
+	AfterOverwrites func() error
 }
 
 // Run makes the attack. It returns an error if the neighbour was not served, or if the attack did not arrive.
@@ -135,7 +138,14 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 		s.Begin()
 	}
 	for _, v := range volleysFor(c.Resource) {
-		if err := newFlood(c, s, v, since).run(ctx); err != nil {
+		f := newFlood(c, s, v, since)
+		err := f.run(ctx)
+		if err == nil && f.overwrites() {
+			if err = s.AfterOverwrites(); err == nil {
+				since, err = prepare(ctx, s, c.Resource) // The history no longer has the old revision.
+			}
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", v.name, err)
 		}
 	}

@@ -44,6 +44,9 @@ func httpMessage(k kind, p parameters) message {
 	case longAnswer:
 		return httpGet("/v1/kv/" + longKey)
 	case events:
+		if p.resume {
+			return httpGet(fmt.Sprintf("/v1/watch?prefix=%s&since=%d", longKey, p.since))
+		}
 		return httpGet("/v1/watch?prefix=" + longKey)
 	case costly:
 		if p.stranger {

@@ -65,6 +65,8 @@ type Report struct {
 	// Refused counts the errors that were read, including those to an upgrade.
 	Refused int
 	Refusal string // the first of them
+	// Overwrites says that the value is overwritten between the calls: see [Setup].
+	Overwrites bool
 }
 
 // flood sends one volley.
@@ -80,7 +82,8 @@ type flood struct {
 	password   string
 	pool       quota.Amounts // that the caller takes from
 
-	connections, callsEach int // set by run
+	connections, callsEach int         // set by run
+	overwriter             *overwriter // set by run; nil unless the volley overwrites
 
 	mu     sync.Mutex // guards counts
 	counts Report
@@ -157,6 +160,12 @@ func (f *flood) run(ctx context.Context) error {
 	if err := n.visit(); err != nil {
 		return fmt.Errorf("before the attack, the neighbour is not served: %w", err)
 	}
+	if f.overwrites() {
+		f.counts.Overwrites = true
+		if f.overwriter, err = newOverwriter(ctx, f.setup); err != nil {
+			return err
+		}
+	}
 	running.Go(func() { f.launch(ctx, &running) })
 	for began, before := time.Now(), f.report(); ; {
 		sleep(ctx, visitInterval)
@@ -228,6 +237,9 @@ func (f *flood) checkPeak(r Report) error {
 	if f.cell.Resource == Connections && open > limit {
 		return fmt.Errorf("the process keeps %d connections of the attacker, and should keep at most %d", open, limit)
 	}
+	if err := f.overwriter.check(); err != nil {
+		return err
+	}
 	return f.setup.AtPeak(r)
 }
 
@@ -254,6 +266,7 @@ func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
 			case <-time.After(20 * time.Millisecond):
 			}
 			sleep(ctx, time.Millisecond)
+			_ = f.overwriter.check() // This waits for the call. A connection that has made none yet could be displaced.
 		}
 	}
 }
@@ -279,7 +292,7 @@ func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened 
 		})
 	}
 	for range f.callsEach {
-		if c.send(m, f.volley.manner != unfinished) != nil {
+		if f.send(ctx, c, m) != nil {
 			return
 		}
 		f.count(func(r *Report) { r.Sent++ })

@@ -76,6 +76,7 @@ type parameters struct {
 	stranger, writer bool
 	forward          bool  // see [Setup]
 	since            int64 // the revision after which the keys for the attack were written
+	resume           bool  // a watch over HTTP begins after since, and not with a snapshot
 	// trial asks for the smallest form of the call, which the process must answer at once.
 	trial bool
 	// halvings makes a call smaller. The worst one is often not the largest, but the largest that the process accepts.

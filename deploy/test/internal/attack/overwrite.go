@@ -1,0 +1,72 @@
+package attack
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/wire"
+)
+
+// overwriter gives longKey a new value before each call of a volley. Without it all unread answers share one value,
+// which the map has anyway. It writes as the neighbour, because the attacker's own account is soon full.
+type overwriter struct {
+	turn chan struct{} // has an element while a call is made; guards the fields below
+	conn conn
+	put  message
+	err  error // of the first write that has failed
+}
+
+// overwrites reports whether the value is overwritten between the calls of the volley.
+func (f *flood) overwrites() bool {
+	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsStranger() &&
+		f.volley.manner == unread && f.volley.weight == largeBytes
+}
+
+func newOverwriter(ctx context.Context, s Setup) (*overwriter, error) {
+	c, err := httpWay().connect(ctx, s.From(0), s.Target, s.Neighbour)
+	if err != nil {
+		return nil, fmt.Errorf("connect to overwrite the value: %w", err)
+	}
+	return &overwriter{turn: make(chan struct{}, 1), conn: c, put: httpPut(longKey, filler(kv.MaxValue))}, nil
+}
+
+// send sends one call of the volley. If that overwrites, the call asks for a value that no earlier one has got.
+func (f *flood) send(ctx context.Context, c conn, m message) error {
+	o := f.overwriter
+	if o == nil {
+		return c.send(m, f.volley.manner != unfinished)
+	}
+	o.turn <- struct{}{}
+	defer func() { <-o.turn }()
+	if o.err == nil {
+		_, o.err = exchange(o.conn, o.put)
+	}
+	if o.err != nil {
+		return o.err
+	}
+	revision, err := strconv.ParseInt(o.conn.(*httpConn).last.Header.Get(wire.HeaderRevision), 10, 64)
+	if err != nil {
+		o.err = err
+		return err
+	}
+	p := f.parameters
+	p.since, p.resume = revision-1, true
+	defer sleep(ctx, 5*time.Millisecond) // The process reads the value meanwhile.
+	return c.send(f.cell.Way.message(f.volley.kind, p), true)
+}
+
+// check waits for the present call, and returns an error if a write has failed. o may be nil.
+func (o *overwriter) check() error {
+	if o == nil {
+		return nil
+	}
+	o.turn <- struct{}{}
+	defer func() { <-o.turn }()
+	if o.err != nil {
+		return fmt.Errorf("the neighbour cannot overwrite the value: %w", o.err)
+	}
+	return nil
+}
