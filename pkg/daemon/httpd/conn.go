@@ -54,9 +54,10 @@ type connection struct {
 	used atomic.Bool
 
 	phase       atomic.Int32
-	headerLines int         // the lines that were read in this phaseHeader
-	hasDeadline atomic.Bool // a handler has set a deadline for its writes
-	unanswered  atomic.Bool // nothing of the answer to the pending request was written yet
+	headerLines int                       // the lines that were read in this phaseHeader
+	hasDeadline atomic.Bool               // a handler has set a deadline for its writes
+	renewedAt   atomic.Pointer[time.Time] // when renewDeadline has set the present deadline, or nil
+	unanswered  atomic.Bool               // nothing of the answer to the pending request was written yet
 	prober      atomic.Pointer[prober]
 
 	// life ends when this side has closed the connection. ctx is the context of its requests, and ends with it.
@@ -97,12 +98,13 @@ func (c *connection) withPeer(ctx context.Context) context.Context {
 // withConnection returns the context for the requests of a new connection. It is the server's ConnContext.
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := conn.(*connection)
-	ctx, cancel := context.WithCancel(ctx)
-	context.AfterFunc(c.life, cancel)
 	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // Only the bare socket shows whether the client has closed it.
-	ctx = c.withPeer(withVirtual(ctx, c))
-	c.ctx = context.WithValue(web.WithCharge(ctx, &c.request), connectionKey{}, c)
-	return c.ctx
+	ctx = c.withPeer(web.WithCharge(withVirtual(ctx, c), &c.request))
+	// The cancellation comes last, so that the many calls of Done need not pass through the values.
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, connectionKey{}, c))
+	context.AfterFunc(c.life, cancel)
+	c.ctx = ctx
+	return ctx
 }
 
 // trackState notes where a connection is in its request. It is the server's ConnState.
@@ -159,8 +161,8 @@ func (c *connection) Read(p []byte) (int, error) {
 // Write implements [net.Conn]. It gives each write of an answer a deadline, unless the handler has set one.
 func (c *connection) Write(p []byte) (int, error) {
 	phase := c.phase.Load()
-	if phase != phaseHijacked && !c.hasDeadline.Load() {
-		_ = c.Conn.SetWriteDeadline(time.Now().Add(web.AnswerTimeout)) // A broken connection fails the write too.
+	if phase != phaseHijacked {
+		c.renewDeadline()
 	}
 	if !c.unanswered.Load() {
 		return c.Conn.Write(p)
@@ -176,9 +178,28 @@ func (c *connection) Write(p []byte) (int, error) {
 	return sent + n, err
 }
 
-// SetWriteDeadline implements [net.Conn].
+// deadlineSlack is for how long a connection's own write deadline is used again. A new one for each answer would cost a
+// hundredth of a small request.
+const deadlineSlack = 100 * time.Millisecond
+
+// renewDeadline gives the next write about [web.AnswerTimeout], unless a handler has set a deadline.
+func (c *connection) renewDeadline() {
+	if at := c.renewedAt.Load(); c.hasDeadline.Load() || (at != nil && time.Since(*at) < deadlineSlack) {
+		return
+	}
+	now := time.Now()
+	c.renewedAt.Store(&now)
+	_ = c.Conn.SetWriteDeadline(now.Add(web.AnswerTimeout)) // A broken connection fails the write too.
+}
+
+// SetWriteDeadline implements [net.Conn]. Package net/http clears the deadline after each answer, and that leaves the
+// connection's own in place.
 func (c *connection) SetWriteDeadline(t time.Time) error {
-	c.hasDeadline.Store(!t.IsZero())
+	hadDeadline := c.hasDeadline.Swap(!t.IsZero())
+	if t.IsZero() && !hadDeadline && c.phase.Load() != phaseHijacked {
+		return nil
+	}
+	c.renewedAt.Store(nil)
 	return c.Conn.SetWriteDeadline(t)
 }
 
@@ -237,6 +258,7 @@ func (c *connection) probe(p *prober) {
 		case <-c.life.Done():
 			return
 		}
+		c.renewDeadline()
 		if _, err := c.Conn.Write([]byte{answerPrefix[p.sent]}); err != nil {
 			_ = c.Close()
 			return

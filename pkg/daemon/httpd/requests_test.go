@@ -140,6 +140,17 @@ func TestShortAnswersHaveADeadline(t *testing.T) {
 	})
 }
 
+// The deadline of an answer stays on its connection, and must not fail the next one.
+func TestAnAnswerAfterALongPause(t *testing.T) {
+	playPort(t, portOptions{connections: 8, handler: func(http.ResponseWriter, *http.Request) {}}, func(p *port) {
+		c := p.connects("a")
+		for _, pause := range []time.Duration{0, deadlineSlack - 1, deadlineSlack, 90 * time.Second} {
+			time.Sleep(pause)
+			require.Equal(t, http.StatusOK, c.asks("GET /v1/kv/k"), pause)
+		}
+	})
+}
+
 // A long answer that fails midway ends so.
 func TestAnAbortedRequestHoldsNothing(t *testing.T) {
 	playPort(t, portOptions{connections: 8, handler: func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }}, func(p *port) {

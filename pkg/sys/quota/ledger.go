@@ -36,7 +36,7 @@ type Ledger struct {
 
 	mu                          sync.Mutex // guards the fields below
 	strangers, clients, members pool
-	held                        map[Caller]Amounts // has no entry for a caller that holds nothing
+	held                        map[Caller]*Amounts // has no entry for a caller that holds nothing
 }
 
 // pool is what the callers of some kinds have together.
@@ -77,7 +77,7 @@ func NewLedger(limits Limits, callerOf func(context.Context) Caller) *Ledger {
 		strangers: pool{total: limits.Strangers},
 		clients:   pool{total: limits.Clients},
 		members:   pool{total: limits.Members},
-		held:      map[Caller]Amounts{},
+		held:      map[Caller]*Amounts{},
 	}
 }
 
@@ -130,37 +130,44 @@ func (c claim) share(room int64) int64 {
 	return room
 }
 
-// balance returns what the caller of a claim holds of its resource, and the most that it may hold now. mu is held.
-func (l *Ledger) balance(c claim) (held, limit int64) {
+// balance returns what the caller of a claim holds of its resource, and the most that it may hold now. account is the
+// caller's entry in l.held, or nil. mu is held.
+func (l *Ledger) balance(c claim, account *Amounts) (held, limit int64) {
 	p := l.poolOf(c.caller)
-	held = l.held[c.caller][c.resource]
+	if account != nil {
+		held = account[c.resource]
+	}
 	others := p.used[c.resource] - held
 	return held, c.share(p.total[c.resource] - others)
 }
 
 // grant charges a claim if it fits. mu is held.
 func (l *Ledger) grant(c claim) bool {
-	if held, limit := l.balance(c); held+c.amount > limit {
+	account := l.held[c.caller]
+	if held, limit := l.balance(c, account); held+c.amount > limit {
 		return false
 	}
-	var amounts Amounts
-	amounts[c.resource] = c.amount
-	l.book(c.caller, amounts, +1)
+	l.book(c, account)
 	return true
 }
 
-// book adds amounts to an account and its pool, or subtracts them if sign is -1. mu is held.
-func (l *Ledger) book(caller Caller, amounts Amounts, sign int64) {
-	p, held := l.poolOf(caller), l.held[caller]
-	for r, n := range amounts {
-		held[r] += sign * n
-		p.used[r] += sign * n
+// book adds a claim to its account and its pool. account is as for balance. mu is held.
+func (l *Ledger) book(c claim, account *Amounts) {
+	if account == nil {
+		account = l.open(c.caller)
 	}
-	if held == (Amounts{}) {
-		delete(l.held, caller)
-		return
+	account[c.resource] += c.amount
+	l.poolOf(c.caller).used[c.resource] += c.amount
+}
+
+// open returns the entry of a caller in l.held, and adds it if necessary. mu is held.
+func (l *Ledger) open(caller Caller) *Amounts {
+	account := l.held[caller]
+	if account == nil {
+		account = new(Amounts)
+		l.held[caller] = account
 	}
-	l.held[caller] = held
+	return account
 }
 
 // take charges a claim if it fits now.
@@ -172,11 +179,9 @@ func (l *Ledger) take(c claim) bool {
 
 // overdraw charges a claim whether it fits or not.
 func (l *Ledger) overdraw(c claim) {
-	var amounts Amounts
-	amounts[c.resource] = c.amount
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.book(c.caller, amounts, +1)
+	l.book(c, l.held[c.caller])
 }
 
 // await charges a claim as soon as it fits. It gives up when ctx ends, or after [WaitTimeout].
@@ -243,8 +248,15 @@ func (l *Ledger) release(caller Caller, amounts Amounts) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.book(caller, amounts, -1)
-	l.serveWaiters(l.poolOf(caller))
+	p, account := l.poolOf(caller), l.open(caller)
+	for r, n := range amounts {
+		account[r] -= n
+		p.used[r] -= n
+	}
+	if *account == (Amounts{}) {
+		delete(l.held, caller)
+	}
+	l.serveWaiters(p)
 }
 
 // checkSize returns an error if a request with this claim could not hold size even while it is alone in the process.
@@ -260,7 +272,7 @@ func (l *Ledger) checkSize(c claim, size int64) error {
 // refusal returns the error for a claim that does not fit now.
 func (l *Ledger) refusal(c claim) error {
 	l.mu.Lock()
-	held, limit := l.balance(c)
+	held, limit := l.balance(c, l.held[c.caller])
 	l.mu.Unlock()
 	return problem.RetryLater(problem.Overloaded,
 		"%v has %d %v at this process, and can have %d now: there is no room for %d more",

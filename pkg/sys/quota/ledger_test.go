@@ -114,10 +114,10 @@ func TestAChargeMovesWholeOrNotAtAll(t *testing.T) {
 	user := Caller{User, "shop"}
 	full := fill(l, user, Watches)
 	require.Error(t, c.MoveTo(l.Account(user)))
-	require.Equal(t, Amounts{Watches: 8}, l.held[user])
+	require.Equal(t, &Amounts{Watches: 8}, l.held[user])
 	full.Release()
 	require.NoError(t, c.MoveTo(l.Account(user)))
-	require.Equal(t, map[Caller]Amounts{user: {Connections: 1, Watches: 1}}, l.held)
+	require.Equal(t, map[Caller]*Amounts{user: {Connections: 1, Watches: 1}}, l.held)
 }
 
 func TestAConnectionTakesInPiecesAndKeepsNothingWhenIdle(t *testing.T) {
