@@ -43,5 +43,5 @@ func TestClientLimitsAreDocumented(t *testing.T) {
 
 	page, err := os.ReadFile(filepath.Join(root, "docs", "guarantees.md"))
 	require.NoError(t, err)
-	require.True(t, strings.Contains(string(page), want.String()), "docs/guarantees.md should have these rows:\n%s", &want)
+	require.Contains(t, string(page), want.String(), "docs/guarantees.md should have these rows")
 }

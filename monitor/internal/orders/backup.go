@@ -122,7 +122,7 @@ func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 		}
 		_, _ = o.apply(ctx, registry.Command{SetMembers: change})
 	}
-	o.await(ctx, nodesTimeout, func(m *failover.Monitor, now time.Time) bool {
+	o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
 		reg := o.Store.State()
 		cfg := reg.Maps[id]
 		return len(cfg.InSync) >= min(reg.Settings.WantCopies, len(cfg.Members)+len(m.Spares(id, now)))
@@ -144,7 +144,7 @@ func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, er
 			if _, err := endRestore(ctx, o, abort); err != nil {
 				return nil, err
 			}
-			o.await(ctx, nodesTimeout, func(m *failover.Monitor, _ time.Time) bool {
+			o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
 				return !m.Holds(leftover.Map, leftover.Primary.UUID)
 			})
 		}
@@ -158,7 +158,7 @@ func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, er
 		return nil, err
 	}
 	cfg, _ := reg.MapNamed(msg.Name)
-	if !o.await(ctx, nodesTimeout, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
+	if !o.await(ctx, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
 		return nil, problem.Errorf(problem.NoPrimary,
 			"map %s has no primary in epoch %d yet: try again in a moment", msg.Name, cfg.Epoch)
 	}
@@ -195,7 +195,7 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 			return n.Report.Holds(id) && n.Report.Map(id).Version < reg.Maps[id].Version
 		})
 	}
-	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) bool {
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
 		_, known := nodesWithOldUsers(m.Nodes(), reg.Users.Version)
 		return known && !slices.ContainsFunc(m.Nodes(), behind)
 	})

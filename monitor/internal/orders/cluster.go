@@ -92,7 +92,7 @@ func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
 		out.Maps = append(out.Maps, reg.Maps[adopted.Map])
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
-	out.Serving = o.await(ctx, nodesTimeout, func(*failover.Monitor, time.Time) bool {
+	out.Serving = o.await(ctx, func(*failover.Monitor, time.Time) bool {
 		for _, adopted := range cmd.Maps {
 			if !o.serves(adopted.Map, adopted.Epoch) {
 				return false

@@ -27,7 +27,7 @@ func finishUpgrade(ctx context.Context, o *order) (any, error) {
 		return nil, err
 	}
 	// The next command of a script may need the level at a node.
-	o.await(ctx, nodesTimeout, func(m *failover.Monitor, _ time.Time) bool {
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
 		return !slices.ContainsFunc(m.Nodes(), func(n failover.NodeState) bool { return !n.Down && n.Report.Level < to })
 	})
 	return wire.UpgradeFinished{Level: to, Raised: true}, nil

@@ -99,7 +99,7 @@ func (o *order) createAndAwaitMap(ctx context.Context, name string, restore prot
 	for _, u := range cfg.Members {
 		out.Members = append(out.Members, reg.NameOf(u))
 	}
-	o.await(ctx, nodesTimeout, func(*failover.Monitor, time.Time) bool {
+	o.await(ctx, func(*failover.Monitor, time.Time) bool {
 		out.Serving = o.serves(id, cfg.Epoch)
 		current := o.Store.State().Maps[id]
 		return out.Serving && len(current.InSync) >= len(current.Members)
@@ -127,7 +127,7 @@ func dropMap(ctx context.Context, o *order) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	gone := o.await(ctx, nodesTimeout, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
+	gone := o.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
 	if !gone && !stopped {
 		out.Unconfirmed = reg.NameOf(primary)
 	}

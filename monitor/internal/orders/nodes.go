@@ -28,7 +28,7 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 	}
 	set := wire.Maintenance{Node: o.name, On: msg.On}
 	if msg.On {
-		o.await(ctx, nodesTimeout, func(m *failover.Monitor, now time.Time) bool {
+		o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
 			var passing bool
 			set.Needed, passing = m.WhyNeeded(o.name, now)
 			return !passing

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// nodesTimeout bounds the wait for the nodes to act on a change of the registry.
-	nodesTimeout = 3 * time.Second
+	// nodesTimeout bounds the wait for the nodes to act on a change of the registry. A follower that the push does not
+	// reach learns of it with its next heartbeat.
+	nodesTimeout = time.Second + protocol.FollowerInterval
 	// pollInterval is the time between two checks of the nodes' reports during that wait.
 	pollInterval = 20 * time.Millisecond
 )
@@ -58,15 +59,13 @@ func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Regis
 	return reg, problem.Errorf(problem.Overloaded, "the registry did not apply the change: %v", err)
 }
 
-// await waits until done returns true, and reports whether it did. It gives up after the timeout, when ctx ends, or
+// await waits until done returns true, and reports whether it did. It gives up after nodesTimeout, when ctx ends, or
 // when the monitor stops. The order has taken effect by then, so most callers only note that in their answer.
 //
 // done runs as an event of the rules, so it must not block. It runs after each change of a primary or of the
 // history. Other news in the nodes' reports wakes no subscriber, so it also runs every pollInterval.
-func (o *order) await(
-	ctx context.Context, timeout time.Duration, done func(m *failover.Monitor, now time.Time) bool,
-) (ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+func (o *order) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, nodesTimeout)
 	defer cancel()
 	for {
 		_, _, changed := o.Coordinator.Latest()

@@ -13,10 +13,6 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// usersTimeout bounds the wait for the nodes to know a change of the users. A follower that the push does not reach
-// learns of it with its next heartbeat.
-const usersTimeout = time.Second + protocol.FollowerInterval
-
 // setUser adds a user, or changes the rights of an existing one.
 func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {
 	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
@@ -71,7 +67,7 @@ func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any
 			out.Password = password
 		}
 	}
-	o.await(ctx, usersTimeout, func(m *failover.Monitor, _ time.Time) (known bool) {
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) (known bool) {
 		out.Unconfirmed, known = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
 		return known
 	})

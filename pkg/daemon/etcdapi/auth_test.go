@@ -15,7 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -160,7 +159,7 @@ func TestALoginIsSmall(t *testing.T) {
 	// etcd's Go client logs in once, and then again for each stream.
 	login := func() {
 		_, err := auth.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "reader", Password: tokens["reader"]})
-		assert.NoError(t, err)
+		require.NoError(t, err)
 	}
 	login()
 	s.occupy(s.account(quota.Caller{Kind: quota.Stranger, Name: "pipe"}), quota.Calls, 0)

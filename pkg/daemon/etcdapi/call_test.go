@@ -12,7 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -82,8 +81,8 @@ func TestLargeReadsTakeTurns(t *testing.T) {
 		for range 6 {
 			all.Go(func() {
 				res, err := s.Range(t.Context(), filled())
-				assert.NoError(t, err)
-				assert.Len(t, res.GetKvs(), 20)
+				require.NoError(t, err)
+				require.Len(t, res.GetKvs(), 20)
 			})
 		}
 		all.Wait()
@@ -161,7 +160,7 @@ func TestTheServerOfTheConnectionCanRefuseACall(t *testing.T) {
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			here, there := net.Pipe()
 			s.api.ServeConn(ctx, there, func(ctx context.Context) error {
-				assert.Equal(t, root, access.CallerOf(ctx))
+				require.Equal(t, root, access.CallerOf(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})
 			return here, nil

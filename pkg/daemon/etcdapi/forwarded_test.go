@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -87,7 +86,7 @@ func TestForwardedReadsOfALargeValueDoNotBlockEachOther(t *testing.T) {
 		for range 30 {
 			all.Go(func() {
 				_, err := s.Range(t.Context(), filled())
-				assert.NoError(t, err)
+				require.NoError(t, err)
 			})
 		}
 		all.Wait()

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -22,8 +21,8 @@ func TestListsLeaveRoomForTheirPages(t *testing.T) {
 			for range 8 {
 				all.Go(func() {
 					res, err := s.Range(t.Context(), filled())
-					assert.NoError(t, err)
-					assert.Len(t, res.GetKvs(), 3)
+					require.NoError(t, err)
+					require.Len(t, res.GetKvs(), 3)
 				})
 			}
 			all.Wait()

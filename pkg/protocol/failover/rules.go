@@ -213,7 +213,7 @@ func Rules() []Rule {
 			"the primary's disk has not completed a write for 2 s, and a standby's disk is much faster",
 			"promote the standby"),
 		failoverRule(causeBusy,
-			"the primary has been busy with one batch for 2 s, not counting an evaluation that gets on, " +
+			"the primary has been busy with one batch for 2 s, not counting an evaluation that gets on, "+
 				"and a standby is much faster",
 			"promote the standby"),
 		failoverRule(causeFailed,

@@ -5,7 +5,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -14,11 +13,13 @@ func TestALaterStepDoesNotWaitBehindOtherRequests(t *testing.T) {
 		account := NewLedger(Limits{Clients: Amounts{Bytes: 16 << 20}}, nil).Account(Caller{Kind: User})
 		request, next, step := account.Charge(), account.Charge(), account.Ahead().Charge()
 		require.NoError(t, request.TryAdd(Bytes, 7<<20))
-		go func() { assert.NoError(t, next.Add(t.Context(), Bytes, 2<<20)) }()
+		granted := make(chan error)
+		go func() { granted <- next.Add(t.Context(), Bytes, 2<<20) }()
 		synctest.Wait()
 		time.AfterFunc(time.Second, func() { request.ShrinkTo(Bytes, 6<<20) })
 		require.NoError(t, step.Add(t.Context(), Bytes, 1<<20))
 		synctest.Wait()
 		request.Release()
+		require.NoError(t, <-granted)
 	})
 }

@@ -108,9 +108,9 @@ func (l *Ledger) poolOf(caller Caller) *pool {
 		return &l.strangers
 	case Member:
 		return &l.members
-	default:
-		return &l.clients
+	case User, Address, Relay:
 	}
+	return &l.clients
 }
 
 // share returns how much of room the caller of a claim may hold. room is what the others leave.

@@ -57,9 +57,9 @@ func (c Caller) String() string {
 		return c.Name + ", which has not logged in,"
 	case User:
 		return "user " + c.Name
-	default:
-		return c.Name
+	case Address, Relay, Member:
 	}
+	return c.Name
 }
 
 // Limits are the sizes of the pools of a [Ledger].

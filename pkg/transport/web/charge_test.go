@@ -56,12 +56,13 @@ func TestAReportIsChargedBeforeItIsBuilt(t *testing.T) {
 		report := func(size int) (*httptest.ResponseRecorder, int64) {
 			r, charge := chargedRequest(t, l, "")
 			defer charge.Release()
-			w := httptest.NewRecorder()
+			w, meanwhile := httptest.NewRecorder(), int64(reportBytes)
 			ServeReport(w, r, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				built++
-				require.EqualValues(t, reportBytes, charge.Held(quota.Bytes))
+				meanwhile = charge.Held(quota.Bytes)
 				WriteJSON(w, http.StatusAccepted, make([]byte, size))
 			}))
+			require.EqualValues(t, reportBytes, meanwhile)
 			return w, charge.Held(quota.Bytes)
 		}
 		for _, size := range []int{100, reportBytes + 1} {

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 
 	"golang.org/x/net/http2"
@@ -135,12 +136,13 @@ func grpcOutcome(frame http2.Frame) (isAnswer bool, err error) {
 	case *http2.RSTStreamFrame:
 		return true, refusal{text: f.ErrCode.String()}
 	case *http2.MetaHeadersFrame:
-		text := ""
+		var values []string
 		for _, field := range f.RegularFields() {
 			if field.Name == "grpc-status" || field.Name == "grpc-message" {
-				text += field.Value + " "
+				values = append(values, field.Value)
 			}
 		}
+		text := strings.Join(values, " ") + " "
 		return f.StreamEnded(), refusal{text, isWrongPassword(text)}
 	}
 	return false, nil
