@@ -74,8 +74,14 @@ func (m *Monitor) Heard(report protocol.NodeReport, now time.Time) error {
 // HeardAnswer is [Monitor.Heard] for a node's answer to the probe with the given number. It ignores the answer if the
 // node's connection has closed since the probe was sent.
 func (m *Monitor) HeardAnswer(report protocol.NodeReport, probe uint64, now time.Time) error {
-	if w := m.nodes[report.Name]; w != nil && w.isStaleAnswer(report, probe) {
+	w := m.nodes[report.Name]
+	if w != nil && w.isStaleAnswer(report, probe) {
 		return nil
+	}
+	// A standby is probed while it tests its disk, and the heartbeat with the result can overtake the answer. So only a
+	// heartbeat ends a failure of the disk, as long as heartbeats arrive.
+	if w != nil && w.matches(report) && report.Disk.Failed == "" && now.Sub(w.lastHeartbeat) <= w.expiry() {
+		report.Disk.Failed = w.report.Disk.Failed
 	}
 	return m.handleReport(report, now)
 }

@@ -129,6 +129,23 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
 }
 
+func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	well, failed := *f.nodes["B"], *f.nodes["B"]
+	failed.Disk.Failed = "input/output error"
+	probe := f.m.NextProbeNumber()
+	require.NoError(t, f.m.Heard(failed, f.now))
+	require.NoError(t, f.m.HeardAnswer(well, probe, f.now))
+	require.Contains(t, f.m.Prospect(0, f.now).Reason, "has a failed disk")
+	require.NoError(t, f.m.Heard(well, f.now))
+	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+
+	require.NoError(t, f.m.Heard(failed, f.now))
+	later := f.now.Add(time.Second)
+	require.NoError(t, f.m.HeardAnswer(well, f.m.NextProbeNumber(), later))
+	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the answer counts")
+}
+
 // The answer to a probe from before the close proves nothing, so another probe is sent.
 func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 	for name, alive := range map[string]bool{"it is dead": false, "it is alive": true} {
