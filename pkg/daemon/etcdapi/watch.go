@@ -443,7 +443,7 @@ func (s *watchStream) run(w *watch) {
 }
 
 // sendFragment sends the buffer as a fragment. The event that has not fitted is not charged, and must not be kept while the
-// client is waited for. So the watch must start over afterwards, and the error is errMustWait after a success.
+// send waits for the client. So the watch must start over afterwards, and the error is errMustWait after a success.
 func (s *watchStream) sendFragment(w *watch) error {
 	w.closeSource()
 	s.mu.Lock()

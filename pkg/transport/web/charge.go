@@ -109,8 +109,8 @@ const reportBytes = 1 << 20
 // are such reports.
 //
 // The size of a report is known only when its memory is spent. So reportBytes are charged first, which also bounds how
-// many reports are built for one caller at a time. The answer goes to a buffer, so that h has returned before a slow
-// client is waited for. From then on, only the buffer is charged.
+// many reports are built for one caller at a time. The answer goes to a buffer, so that h has returned before the write
+// waits for a slow client. From then on, only the buffer is charged.
 func ServeReport(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	report := &reportWriter{header: w.Header().Clone(), charge: ChargeOf(r.Context())}
 	report.err = report.charge.Hold(r.Context(), reportBytes)
