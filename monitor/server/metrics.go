@@ -18,6 +18,7 @@ type clientMetrics struct {
 	reads    *prometheus.CounterVec
 	resends  *prometheus.CounterVec
 	nodes    func() []string // returns the names of the cluster's nodes
+	series   sync.Map        // of *requestSeries; see seriesOf
 	counted  sync.Map        // its keys are the names of the nodes that have a series in reads or resends
 }
 
@@ -48,12 +49,33 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 
 // observe records an answered request.
 func (m *clientMetrics) observe(op string, status int, node string, took time.Duration) {
-	m.requests.WithLabelValues(op, statusText(status)).Inc()
-	m.duration.WithLabelValues(op).Observe(took.Seconds())
+	series := m.seriesOf(op, status)
+	series.requests.Inc()
+	series.duration.Observe(took.Seconds())
 	if node != "" && (op == "get" || op == "list" || op == "state") {
 		m.reads.WithLabelValues(node).Inc()
 		m.markCounted(node)
 	}
+}
+
+// requestSeries are the series of one operation and status.
+type requestSeries struct {
+	requests prometheus.Counter
+	duration prometheus.Observer
+}
+
+// seriesOf remembers the series, because looking them up by their labels takes a hundredth of a small request.
+func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
+	type key struct {
+		op     string
+		status int
+	}
+	if known, ok := m.series.Load(key{op, status}); ok {
+		return known.(*requestSeries)
+	}
+	series := &requestSeries{m.requests.WithLabelValues(op, strconv.Itoa(status)), m.duration.WithLabelValues(op)}
+	m.series.Store(key{op, status}, series)
+	return series
 }
 
 // resent counts a read that was sent to the primary because a standby did not answer in time.
@@ -93,17 +115,6 @@ func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 	})
 	m.reads.Collect(out)
 	m.resends.Collect(out)
-}
-
-// statusText formats a status without an allocation in the common cases.
-func statusText(status int) string {
-	switch status {
-	case 200:
-		return "200"
-	case 204:
-		return "204"
-	}
-	return strconv.Itoa(status)
 }
 
 // registerGauges registers the metrics that are read at each scrape.

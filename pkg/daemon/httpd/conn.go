@@ -64,6 +64,8 @@ type connection struct {
 	life context.Context
 	end  context.CancelFunc
 	ctx  context.Context
+	// drain ends when the virtual address is being released. It is nil for a connection to any other address.
+	drain context.Context
 }
 
 type connectionKey struct{}

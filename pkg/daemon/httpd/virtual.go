@@ -179,6 +179,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 		switch inner := conn.(type) {
 		case *virtualConn:
 			inner.served.Store(c)
+			c.drain = inner.drainCtx
 			return web.WithDrain(ctx, inner.drainCtx)
 		case interface{ NetConn() net.Conn }:
 			conn = inner.NetConn()
@@ -191,7 +192,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 // applyDrain applies a drain to the requests on connections to the virtual address.
 func applyDrain(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		drainCtx := web.DrainContext(r.Context())
+		drainCtx := connectionOf(r).drain
 		if drainCtx != nil && drainCtx.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}

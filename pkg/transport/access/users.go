@@ -170,12 +170,19 @@ func noLeave() {}
 
 // MayRead returns an error if the user of ctx may not read a map.
 func (u *Users) MayRead(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, requirement{protocol.MayRead, &id})
+	return u.checkMap(ctx, protocol.MayRead, id)
 }
 
 // MayWrite returns an error if the user of ctx may not write to a map.
 func (u *Users) MayWrite(ctx context.Context, id protocol.MapID) error {
-	return u.check(ctx, requirement{protocol.MayWrite, &id})
+	return u.checkMap(ctx, protocol.MayWrite, id)
+}
+
+func (u *Users) checkMap(ctx context.Context, right protocol.Right, id protocol.MapID) error {
+	if u == nil || userOf(ctx).name == protocol.RootUser { // as in Enter
+		return nil
+	}
+	return u.check(ctx, requirement{right, new(id)})
 }
 
 // MayReadAll returns an error if the user of ctx may not read all maps.

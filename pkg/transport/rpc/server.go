@@ -93,6 +93,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer stopWatching()
 	cause := c.serve(c.handleFrame)
 	cancel()
+	c.cancelAll()
 	c.running.Wait()
 	c.dropAllIncomplete()
 	s.log.Debug().Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")

@@ -32,7 +32,7 @@ const maxCallers = 256
 type serverConn struct {
 	conn
 	server  *Server
-	ctx     context.Context    // the parent of the handlers' contexts; ends with the connection
+	ctx     context.Context    // has the values of the handlers' contexts; ends with the connection
 	running sync.WaitGroup     // counts the calls that workers have
 	callers map[string]*caller // by the user that a head names; only the reader uses this field
 
@@ -46,7 +46,7 @@ type serverConn struct {
 
 // caller is the owner of calls on a connection. A member's connection has one for each user whose requests it forwards.
 type caller struct {
-	ctx     context.Context // has the user, and names the account for the services
+	ctx     context.Context // has the user, and names the account for the services; never ends
 	account quota.Account
 }
 
@@ -156,7 +156,7 @@ func (s *serverConn) callerNamed(user string) (*caller, error) {
 	}
 	// The services do not get the address. It may be that of a member, and would then replace the client in ids.
 	s.callers[user] = &caller{
-		ctx:     access.WithCaller(access.WithAddress(ctx, ""), owner),
+		ctx:     context.WithoutCancel(access.WithCaller(access.WithAddress(ctx, ""), owner)),
 		account: s.server.ledger.Account(owner).ForConnection(),
 	}
 	return s.callers[user], nil
@@ -293,6 +293,18 @@ func (s *serverConn) dropLocked(call *serverCall, final []byte) {
 	delete(s.calls, call.number)
 	call.charge.Release()
 	s.out.add(final)
+}
+
+// cancelAll cancels the handlers, after the reader has ended. A common parent of their contexts would do the same, but
+// each call would have to register with it.
+func (s *serverConn) cancelAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, call := range s.calls {
+		if call.started {
+			call.cancel()
+		}
+	}
 }
 
 // dropAllIncomplete frees the memory and the timers of the calls that are left when the connection and its workers have
