@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -59,6 +60,10 @@ type connection struct {
 	renewedAt   atomic.Pointer[time.Time] // when renewDeadline has set the present deadline, or nil
 	unanswered  atomic.Bool               // nothing of the answer to the pending request was written yet
 	prober      atomic.Pointer[prober]
+
+	readMu       sync.Mutex // guards the two fields below, and the calls of Conn.SetReadDeadline
+	readDeadline time.Time  // the last one that was set
+	isPostponed  bool       // Conn does not have readDeadline yet
 
 	// life ends when this side has closed the connection. ctx is the context of its requests, and ends with it.
 	life context.Context
@@ -150,6 +155,7 @@ func (c *connection) Read(p []byte) (int, error) {
 	if phase == phaseHeader && c.headerLines > 2*maxHeaderFields {
 		return 0, errTooManyFields
 	}
+	c.applyReadDeadline()
 	n, err := c.Conn.Read(p)
 	switch {
 	case phase == phaseHeader:
@@ -158,6 +164,32 @@ func (c *connection) Read(p []byte) (int, error) {
 		c.startProber()
 	}
 	return n, err
+}
+
+// SetReadDeadline implements [net.Conn]. Package net/http sets four deadlines for each header, which mostly arrives in one
+// read. No read is under way when it does so, so these wait for the next one.
+func (c *connection) SetReadDeadline(t time.Time) error {
+	c.readMu.Lock()
+	defer c.readMu.Unlock()
+	c.readDeadline, c.isPostponed = t, c.phase.Load() == phaseHeader
+	if c.isPostponed {
+		return nil
+	}
+	return c.Conn.SetReadDeadline(t)
+}
+
+// SetDeadline implements [net.Conn].
+func (c *connection) SetDeadline(t time.Time) error {
+	return errors.Join(c.SetReadDeadline(t), c.Conn.SetWriteDeadline(t))
+}
+
+func (c *connection) applyReadDeadline() {
+	c.readMu.Lock()
+	defer c.readMu.Unlock()
+	if c.isPostponed {
+		c.isPostponed = false
+		_ = c.Conn.SetReadDeadline(c.readDeadline) // A broken connection fails the read too.
+	}
 }
 
 // Write implements [net.Conn]. It gives each write of an answer a deadline, unless the handler has set one.

@@ -226,7 +226,7 @@ func (u *Users) MayCheck(ctx context.Context, id protocol.MapID) error {
 	if !ok {
 		return errWrongLogin()
 	}
-	return u.MayRead(context.WithValue(ctx, userKey{}, who), id)
+	return u.MayRead(withUser(ctx, who), id)
 }
 
 // statusOnlyWriter sends the status of an answer, and discards its headers and body. Unauthenticated health checks get

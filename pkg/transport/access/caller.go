@@ -43,7 +43,33 @@ func (p Peer) isMember() bool { return p.Role == RoleMonitor || p.Role == RoleNo
 // requests may still log in as a user.
 func (p Peer) IsUnauthenticated() bool { return p.Encrypted && p.Role == "" }
 
-type peerKey struct{}
+// origin is what a context knows of the sender of its request. It is one value, because each lookup in a context passes
+// through all later values, and a small request needs a dozen. It does not change once it is in a context.
+type origin struct {
+	peer    Peer
+	user    user
+	address string        // the remote host; empty if the request does not belong to a single client
+	caller  *quota.Caller // nil unless WithCaller has named one
+}
+
+type originKey struct{}
+
+// noOrigin is the origin of a context that has none, such as that of a client program.
+var noOrigin origin
+
+func originOf(ctx context.Context) *origin {
+	if o, ok := ctx.Value(originKey{}).(*origin); ok {
+		return o
+	}
+	return &noOrigin
+}
+
+// withOrigin returns a context with a changed copy of the origin.
+func withOrigin(ctx context.Context, change func(*origin)) context.Context {
+	changed := *originOf(ctx)
+	change(&changed)
+	return context.WithValue(ctx, originKey{}, &changed)
+}
 
 // WithPeer returns a context for the requests of a connection to p. Their user is root if the peer is a client with
 // the secret, or if the connection is not encrypted. Otherwise they have no user yet.
@@ -52,14 +78,11 @@ func WithPeer(ctx context.Context, p Peer) context.Context {
 	if !p.Encrypted || p.Role == RoleClient {
 		u.name = protocol.RootUser
 	}
-	return context.WithValue(context.WithValue(ctx, peerKey{}, p), userKey{}, u)
+	return withOrigin(ctx, func(o *origin) { o.peer, o.user = p, u })
 }
 
 // PeerOf returns the peer that sent a request.
-func PeerOf(ctx context.Context) Peer {
-	p, _ := ctx.Value(peerKey{}).(Peer)
-	return p
-}
+func PeerOf(ctx context.Context) Peer { return originOf(ctx).peer }
 
 // user is the user on whose behalf a request is made. The zero value means that a member has sent the request on its
 // own behalf, or that the sender has not logged in.
@@ -70,12 +93,11 @@ type user struct {
 	credential []byte
 }
 
-type userKey struct{}
-
-func userOf(ctx context.Context) user {
-	u, _ := ctx.Value(userKey{}).(user)
-	return u
+func withUser(ctx context.Context, u user) context.Context {
+	return withOrigin(ctx, func(o *origin) { o.user = u })
 }
+
+func userOf(ctx context.Context) user { return originOf(ctx).user }
 
 // UserOf returns the name of a request's user. It is empty if the request has no user, and for the contexts of a
 // client program.
@@ -87,7 +109,7 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 	switch p := PeerOf(ctx); {
 	case !p.Encrypted:
 	case p.isMember():
-		return context.WithValue(ctx, userKey{}, user{name: name}), nil
+		return withUser(ctx, user{name: name}), nil
 	case name != "":
 		return ctx, problem.Errorf(problem.Forbidden, "only monitors and nodes may name the user of a request")
 	}
@@ -97,7 +119,8 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 // IsUnauthenticated reports whether the sender of a request on an encrypted connection has neither shown a certificate
 // of the cluster nor logged in.
 func IsUnauthenticated(ctx context.Context) bool {
-	return PeerOf(ctx).IsUnauthenticated() && UserOf(ctx) == ""
+	o := originOf(ctx)
+	return o.peer.IsUnauthenticated() && o.user.name == ""
 }
 
 // Sender describes the sender of a request for logs and the history. It returns the user's name, or the remote address
@@ -109,46 +132,41 @@ func Sender(r *http.Request) string {
 	return r.RemoteAddr
 }
 
-type addressKey struct{}
-
 // WithAddress returns a context with the remote address of a request, for [ClientOf]. A port is ignored. An empty
 // address means that the request does not belong to a single client.
 func WithAddress(ctx context.Context, address string) context.Context {
 	if host, _, err := net.SplitHostPort(address); err == nil {
 		address = host
 	}
-	return context.WithValue(ctx, addressKey{}, address)
+	return withOrigin(ctx, func(o *origin) { o.address = address })
 }
 
 // ClientOf returns the key under which the stored answer of a request counts in its map. That is its user, or its
 // address if the user is root or unknown. The key is empty if a member sends the request for root or for itself. The
 // process that the client has reached counts such a request.
 func ClientOf(ctx context.Context) string {
-	if name := UserOf(ctx); name != "" && name != protocol.RootUser {
+	o := originOf(ctx)
+	if name := o.user.name; name != "" && name != protocol.RootUser {
 		return "user " + name
 	}
-	if PeerOf(ctx).isMember() {
+	if o.peer.isMember() {
 		return ""
 	}
-	address, _ := ctx.Value(addressKey{}).(string)
-	return address
+	return o.address
 }
-
-type callerKey struct{}
 
 // WithCaller returns a context for which [CallerOf] returns caller, whatever its user and its address are.
 func WithCaller(ctx context.Context, caller quota.Caller) context.Context {
-	return context.WithValue(ctx, callerKey{}, caller)
+	return withOrigin(ctx, func(o *origin) { o.caller = &caller })
 }
 
 // CallerOf returns the owner of the account to which a request is charged.
 func CallerOf(ctx context.Context) quota.Caller {
-	if caller, ok := ctx.Value(callerKey{}).(quota.Caller); ok {
-		return caller
-	}
-	peer, name := PeerOf(ctx), UserOf(ctx)
-	address, _ := ctx.Value(addressKey{}).(string)
+	o := originOf(ctx)
+	peer, name, address := &o.peer, o.user.name, o.address
 	switch {
+	case o.caller != nil:
+		return *o.caller
 	case name == "" && peer.isMember():
 		return quota.Caller{Kind: quota.Member, Name: peer.Name}
 	case name == "":

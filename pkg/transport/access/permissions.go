@@ -143,16 +143,21 @@ func (p *permission) requirement() requirement {
 
 // covers reports whether path is the row's path, or is below it.
 func (p *permission) covers(path string) bool {
-	before, after, wild := strings.Cut(p.path, "*")
-	rest, ok := strings.CutPrefix(path, before)
-	if wild && ok {
-		end := strings.IndexByte(rest, '/')
-		if end <= 0 { // An empty segment must not match: the router may read such a path as another one.
+	for i := range len(p.path) {
+		switch {
+		case p.path[i] == '*':
+			end := strings.IndexByte(path, '/')
+			if end <= 0 { // An empty segment must not match: the router may read such a path as another one.
+				return false
+			}
+			path = path[end:]
+		case path != "" && path[0] == p.path[i]:
+			path = path[1:]
+		default:
 			return false
 		}
-		rest, ok = strings.CutPrefix(rest[end:], after)
 	}
-	return ok && (rest == "" || rest[0] == '/')
+	return path == "" || path[0] == '/'
 }
 
 // isHealthCheck reports whether a request is a check by a load balancer or a supervisor.

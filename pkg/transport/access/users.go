@@ -104,7 +104,7 @@ func (u *Users) Login(ctx context.Context, authorization string) (context.Contex
 	if known := t.byName[name]; known == nil || !hasCredential(known, sent.credential) {
 		return ctx, errWrongLogin()
 	}
-	return context.WithValue(ctx, userKey{}, sent), nil
+	return withUser(ctx, sent), nil
 }
 
 // LoginByKey returns a context with the user whose certificate the peer of ctx has shown.
@@ -119,7 +119,7 @@ func (u *Users) LoginByKey(ctx context.Context) (context.Context, error) {
 		return ctx, problem.Errorf(problem.Unauthenticated,
 			"the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
 	}
-	return context.WithValue(ctx, userKey{}, user{name, []byte(key)}), nil
+	return withUser(ctx, user{name, []byte(key)}), nil
 }
 
 // Enter admits a request that reads a map, or writes to it if write is true. The returned context ends if the user of
