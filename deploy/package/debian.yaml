@@ -14,8 +14,7 @@ depends:
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}
-  - {src: TREE/etc/understudy/monitor.env, dst: /etc/understudy/monitor.env, type: config|noreplace}
-  - {src: TREE/etc/understudy/node.env, dst: /etc/understudy/node.env, type: config|noreplace}
+  - {dst: /etc/understudy, type: dir, file_info: {mode: 0755}} # postinst creates the settings there
 scripts:
   postinstall: SCRIPTS/postinst
   preremove: SCRIPTS/prerm

@@ -154,9 +154,9 @@ func (u unpacked) completion(t *testing.T) {
 // settings checks that each setting is there, that none is set, and that the daemons accept the
 // defaults.
 func (u unpacked) settings(t *testing.T) {
-	require.Contains(t, u.read(t, "etc/understudy/node.env"), "\n#UNDERSTUDY_HAND_OFF=1m\n")
+	require.Contains(t, u.read(t, "usr/share/understudy/node.env"), "\n#UNDERSTUDY_HAND_OFF=1m\n")
 	for _, kind := range []string{"monitor", "node"} {
-		text, file := u.read(t, "etc/understudy/"+kind+".env"), filepath.Join(u.dir, "usr/bin/understudy-"+kind)
+		text, file := u.read(t, "usr/share/understudy/"+kind+".env"), filepath.Join(u.dir, "usr/bin/understudy-"+kind)
 		require.NotRegexp(t, `(?m)^[^#\n]`, text)
 		var there, named []string
 		for _, f := range flagHelp.FindAllStringSubmatch(run(t, "", file, "-help"), -1) {
@@ -324,7 +324,9 @@ func (u unpacked) debian(t *testing.T, file string) {
 	dir := t.TempDir()
 	run(t, dir, "dpkg-deb", "--raw-extract", file, "deb")
 	deb := unpacked{filepath.Join(dir, "deb")}
-	require.Equal(t, "/etc/understudy/monitor.env\n/etc/understudy/node.env\n", deb.read(t, "DEBIAN/conffiles"))
+	conffiles, _ := os.ReadFile(filepath.Join(deb.dir, "DEBIAN/conffiles"))
+	require.Empty(t, strings.TrimSpace(string(conffiles)))
+	require.NoDirExists(t, filepath.Join(u.dir, "etc"), "the archive would replace the settings")
 	files := slices.DeleteFunc(deb.files(t), func(f string) bool { return strings.HasPrefix(f, "/DEBIAN/") })
 	require.ElementsMatch(t, u.files(t), files)
 	for _, f := range files {
@@ -336,4 +338,5 @@ func (u unpacked) debian(t *testing.T, file string) {
 	for line := range strings.Lines(run(t, "", "dpkg-deb", "--contents", file)) {
 		require.Contains(t, line, " root/root ")
 	}
+	t.Run("upgrades", deb.upgrades)
 }

@@ -15,13 +15,14 @@ var flagHelp = regexp.MustCompile(`(?m)^  -(\S+)(.*)\n    \t(.*?)(?: \(default "
 const settingsHead = `# Settings of understudy-KIND. Each stands for a flag: UNDERSTUDY_NAME=app1 for -name app1.
 # Take the # away from those that you set, and then run: systemctl restart understudy-KIND
 # The data is in /var/lib/understudy/KIND. To have it on another disk, mount that disk there.
+# An upgrade does not change /etc/understudy/KIND.env. /usr/share/understudy/KIND.env lists all present settings.
 `
 
 // commonSettings are the settings that most clusters need. They come first in the file, and the others follow in
 // alphabetical order.
 var commonSettings = []string{"name", "listen", "monitors", "peers", "secret-file"}
 
-// settingsFile returns the content of /etc/understudy/KIND.env, where kind is "monitor" or "node". It lists the
+// settingsFile returns the template of /etc/understudy/KIND.env, where kind is "monitor" or "node". It lists the
 // settings with their defaults, all commented out. They are taken from the output of the daemon's -help, so that
 // the file cannot get out of date.
 func settingsFile(kind, help string) string {

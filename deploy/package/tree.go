@@ -94,8 +94,8 @@ func (o options) fillTree(ctx context.Context, t tree, arch string) error {
 		}
 		err = errors.Join(
 			t.write("usr/lib/systemd/system/understudy-"+kind+".service", daemonUnit(kind), 0o644),
-			// Other users must not read the settings: the URL of a webhook may be a secret.
-			t.write("etc/understudy/"+kind+".env", settingsFile(kind, string(help)), 0o640),
+			// The tree has nothing in /etc, so that neither format replaces an operator's settings.
+			t.write("usr/share/understudy/"+kind+".env", settingsFile(kind, string(help)), 0o644),
 		)
 		if err != nil {
 			return err

@@ -17,6 +17,7 @@ make_machine() {
   mkdir -p "$disk"/{changes,work,root}
   mount -t overlay overlay -o "lowerdir=/,upperdir=$disk/changes,workdir=$disk/work" "$disk/root"
   chroot "$disk/root" bash -c 'rm -rf /{etc,lib}/systemd/{system/*.{wants,requires},system-generators} /{etc,var/lib}/understudy /etc/{machine-id,hostname}
+    rm -f /etc/dpkg/dpkg.cfg.d/* # they may answer questions of dpkg
     mkdir /etc/systemd/system/sysinit.target.wants
     ln -s /lib/systemd/system/systemd-journald.service /etc/systemd/system/sysinit.target.wants/'
   tr -d - </proc/sys/kernel/random/uuid >"$disk/root/etc/machine-id"

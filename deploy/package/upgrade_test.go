@@ -1,0 +1,118 @@
+package main
+
+import (
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// dpkgRoot is a directory into which the real dpkg installs. The scripts of a package find it in DPKG_ROOT.
+type dpkgRoot struct {
+	t   *testing.T
+	dir string
+}
+
+func newDpkgRoot(t *testing.T) dpkgRoot {
+	t.Helper()
+	r := dpkgRoot{t, t.TempDir()}
+	require.NoError(t, tree(r.dir).write("var/lib/dpkg/status", "", 0o644))
+	for _, program := range []string{"useradd", "systemctl"} { // The real ones would change this machine.
+		require.NoError(t, tree(r.dir).write("stubs/"+program, "#!/bin/sh\n", 0o755))
+	}
+	return r
+}
+
+// dpkg returns what dpkg prints. A question makes it fail, because it has no input, and no answer is configured.
+func (r dpkgRoot) dpkg(args ...string) string {
+	r.t.Helper()
+	cmd := exec.CommandContext(r.t.Context(), "dpkg", append([]string{
+		"--root", r.dir, "--log", os.DevNull, "--force-script-chrootless,not-root,bad-path,depends,unsafe-io",
+		"--refuse-confold,confnew,confdef,confmiss",
+	}, args...)...)
+	cmd.Env = []string{"PATH=" + filepath.Join(r.dir, "stubs") + ":" + os.Getenv("PATH")}
+	text, err := cmd.CombinedOutput()
+	require.NoError(r.t, err, "%s: %s", cmd, text)
+	return string(text)
+}
+
+// settings returns the files in /etc/understudy, which must be hidden from other users.
+func (r dpkgRoot) settings() map[string]string {
+	r.t.Helper()
+	files, err := filepath.Glob(filepath.Join(r.dir, "etc/understudy/*"))
+	require.NoError(r.t, err)
+	all := map[string]string{}
+	for _, file := range files {
+		info, err := os.Stat(file)
+		require.NoError(r.t, err)
+		require.Equal(r.t, fs.FileMode(0o640), info.Mode(), file)
+		all[info.Name()] = unpacked{}.read(r.t, file)
+	}
+	return all
+}
+
+func (r dpkgRoot) edit(name, text string) {
+	r.t.Helper()
+	require.NoError(r.t, tree(r.dir).write("etc/understudy/"+name, text, 0o640))
+}
+
+// pack returns a Debian package with the files of dir, and the given version.
+func pack(t *testing.T, dir, version string) string {
+	t.Helper()
+	control := "Package: understudy\nVersion: " + version + "\nArchitecture: all\nMaintainer: test\nDescription: test\n"
+	require.NoError(t, tree(dir).write("DEBIAN/control", control, 0o644))
+	require.NoError(t, os.Chmod(filepath.Join(dir, "DEBIAN"), 0o755))
+	file := filepath.Join(t.TempDir(), "understudy.deb")
+	run(t, "", "dpkg-deb", "--root-owner-group", "-Znone", "--build", dir, file)
+	return file
+}
+
+// upgrades installs the Debian package that is unpacked in u, beside an earlier and a later version. It changes u.
+func (u unpacked) upgrades(t *testing.T) {
+	require.NoError(t, os.RemoveAll(filepath.Join(u.dir, "usr/bin"))) // Unpacking the programs takes seconds.
+	templates := map[string]string{}
+	for _, name := range []string{"monitor.env", "node.env"} {
+		templates[name] = u.read(t, "usr/share/understudy/"+name)
+	}
+	present := pack(t, u.dir, "1.2.3")
+	// The package of 0.1.0 has the settings as conffiles. Compiling its programs would take minutes.
+	old := tree(t.TempDir())
+	require.NoError(t, old.write("DEBIAN/conffiles", "/etc/understudy/monitor.env\n/etc/understudy/node.env\n", 0o644))
+	for name, text := range templates {
+		require.NoError(t, old.write("etc/understudy/"+name, "#UNDERSTUDY_NAME=\n", 0o640))
+		require.NoError(t, tree(u.dir).write("usr/share/understudy/"+name, text+"#UNDERSTUDY_NEW=\n", 0o644))
+	}
+	first, next := pack(t, string(old), "0.1.0"), pack(t, u.dir, "1.3.0")
+
+	for name, start := range map[string]string{"from 0.1.0": first, "from this version": present} {
+		t.Run(name, func(t *testing.T) {
+			r := newDpkgRoot(t)
+			r.dpkg("--install", start)
+			r.edit("node.env", "UNDERSTUDY_NAME=app1\n") // monitor.env stays as it was installed.
+			r.edit("secret", "secret")
+			want := r.settings()
+			for i, step := range [][]string{
+				{"--install", present}, {"--install", next}, {"--install", first}, {"--install", present},
+				{"--install", first}, {"--install", next}, {"--remove", "understudy"}, {"--install", present},
+			} {
+				require.NotContains(t, r.dpkg(step...), "understudy init", "step %d", i)
+				require.Equal(t, want, r.settings(), "step %d", i)
+			}
+			r.dpkg("--purge", "understudy")
+			require.Equal(t, map[string]string{"secret": "secret"}, r.settings())
+		})
+	}
+	t.Run("missing files", func(t *testing.T) {
+		r := newDpkgRoot(t)
+		require.Regexp(t, "understudy init.*understudy join TOKEN", r.dpkg("--install", present))
+		require.Equal(t, templates, r.settings())
+		require.NoError(t, os.Remove(filepath.Join(r.dir, "etc/understudy/node.env")))
+		r.dpkg("--install", present)
+		require.Equal(t, templates, r.settings())
+		r.dpkg("--purge", "understudy")
+		require.NoDirExists(t, filepath.Join(r.dir, "etc/understudy"))
+	})
+}
