@@ -16,16 +16,19 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
+// programName is the name in messages. deploy/package replaces it by the installed name.
+const programName = "appnode"
+
 func main() {
 	// A node syncs its disk at each write. With a large slack, other goroutines would wait longer meanwhile.
 	daemon.SetTimerSlack(150 * time.Microsecond)
-	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "appnode", parseOptions, server.Run))
+	os.Exit(daemon.Main(os.Args[1:], os.Stderr, programName, parseOptions, server.Run))
 }
 
 // parseOptions returns the options from the command line and the environment.
 func parseOptions(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
-	fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
+	fs := flag.NewFlagSet(programName, flag.ContinueOnError)
 	monitors := fs.String("monitors", strings.Join(o.Monitors, ","),
 		"`host:port,…` of one or more monitors, to begin with; the node learns of the others")
 	profile := fs.String("profile", "",

@@ -363,7 +363,7 @@ type arguments struct {
 // The help is written by hand, so the description of a flag only has the placeholder of its value, for error
 // messages.
 func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
-	fs := flag.NewFlagSet("client", flag.ContinueOnError)
+	fs := flag.NewFlagSet(programName, flag.ContinueOnError)
 	for _, act := range actions {
 		if act.operand == "" {
 			fs.Bool(act.name, false, "")

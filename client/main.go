@@ -31,6 +31,9 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
+// programName is the name in messages. deploy/package replaces it by the installed name.
+const programName = "client"
+
 func main() {
 	// -lock and -on-role start this executable a second time, to supervise their command.
 	if program.IsKeeper(os.Args) {

@@ -17,9 +17,12 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
+// programName is the name in messages. deploy/package replaces it by the installed name.
+const programName = "monitor"
+
 func main() {
 	daemon.SetTimerSlack(time.Millisecond) // A monitor rarely waits for its disk: see SetTimerSlack.
-	os.Exit(daemon.Main(os.Args[1:], os.Stderr, "monitor", options, server.Run))
+	os.Exit(daemon.Main(os.Args[1:], os.Stderr, programName, options, server.Run))
 }
 
 // options parses the command line and the environment.
@@ -27,7 +30,7 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
 	o.Hook.Proxy = http.ProxyFromEnvironment
 	s := &o.Settings
-	fs := flag.NewFlagSet("monitor", flag.ContinueOnError)
+	fs := flag.NewFlagSet(programName, flag.ContinueOnError)
 	fs.Func("peers",
 		"all monitors that create the registry together, including this one, as `NAME=host:port,…` (default: this one alone)",
 		func(text string) (err error) {

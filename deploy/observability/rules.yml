@@ -32,7 +32,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} has no primary that serves.
-          description: Reads and writes wait, or are refused. Ask `client -explain` whom the monitor waits for; it never guesses where a takeover could lose an acknowledged write.
+          description: Reads and writes wait, or are refused. Ask `understudy -explain` whom the monitor waits for; it never guesses where a takeover could lose an acknowledged write.
           runbook: README.md#no-primary
       - alert: UnderstudyNoLeader
         expr: count by (cluster) (up{job="understudy-monitors"}) unless on (cluster) sum by (cluster) (understudy_is_leader) > 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} refuses writes, since only {{ $value }} of its replicas are in sync.
-          description: -min-copies asks for more. Bring a standby back, see `client -status`; reads go on.
+          description: -min-copies asks for more. Bring a standby back, see `understudy -status`; reads go on.
           runbook: README.md#too-few-copies
       - alert: UnderstudyFailoverImpossible
         expr: >-
@@ -58,7 +58,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Nobody could take over map {{ $labels.map }} of {{ $labels.cluster }}.
-          description: If the primary dies now, the map waits until it returns. `client -explain` names for each node why it cannot be promoted and what would end that.
+          description: If the primary dies now, the map waits until it returns. `understudy -explain` names for each node why it cannot be promoted and what would end that.
           runbook: README.md#failover-impossible
       - alert: UnderstudyRequestsFailing
         expr: cluster:understudy_proxy_errors:ratio_rate5m > 0.01
@@ -93,7 +93,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Only {{ $labels.node }} of {{ $labels.cluster }} holds every acknowledged write.
-          description: If it dies, the map stops until it returns; if its disk dies, the newest writes are lost. Find out what keeps the standbys away with `client -status`, and start them.
+          description: If it dies, the map stops until it returns; if its disk dies, the newest writes are lost. Find out what keeps the standbys away with `understudy -status`, and start them.
           runbook: README.md#primary-alone
       - alert: UnderstudyCopiesBelowWanted
         expr: cluster:understudy_in_sync_replicas:leader < on (cluster) group_left () cluster:understudy_wanted_copies:leader
@@ -101,7 +101,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} has {{ $value }} copies in sync, fewer than wanted.
-          description: A member is down, catching up, or there is no node to take its place. `client -status` shows which; with no spare, start another node.
+          description: A member is down, catching up, or there is no node to take its place. `understudy -status` shows which; with no spare, start another node.
           runbook: README.md#copies-below-wanted
       - alert: UnderstudyStandbyOutOfSync
         expr: cluster:understudy_node_state:leader{state="catching-up"} == 1
@@ -127,7 +127,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Standbys of {{ $labels.cluster }} were removed from in-sync sets {{ $value | humanize }} times in an hour, more than four times for each map.
-          description: Each time writes waited for up to half a second, and a copy less counted. `client -history` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
+          description: Each time writes waited for up to half a second, and a copy less counted. `understudy -history` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
           runbook: README.md#standby-removed-often
       - alert: UnderstudyResyncFailing
         expr: sum by (cluster, instance) (increase(understudy_resyncs_total{result="failed"}[15m])) > 2
@@ -145,7 +145,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Prometheus does not reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
-          description: The process is down, or Prometheus is cut off from it. `client -status` tells how the monitors see it.
+          description: The process is down, or Prometheus is cut off from it. `understudy -status` tells how the monitors see it.
           runbook: README.md#target-down
       - alert: UnderstudyNodeUnreachable
         expr: cluster:understudy_node_state:leader{state="unreachable"} == 1
@@ -153,7 +153,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The leading monitor of {{ $labels.cluster }} does not hear {{ $labels.node }}.
-          description: Start it, or mend its way to the monitors. After -replace-after a spare takes its place, if there is one. If it never comes back, take it out with `client -remove {{ $labels.node }}`.
+          description: Start it, or mend its way to the monitors. After -replace-after a spare takes its place, if there is one. If it never comes back, take it out with `understudy -remove {{ $labels.node }}`.
           runbook: README.md#node-unreachable
       - alert: UnderstudyNodeCorrupt
         expr: cluster:understudy_node_state:leader{state="corrupt"} == 1
@@ -177,7 +177,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Some nodes of {{ $labels.cluster }} see others up or down otherwise than the leading monitor does.
-          description: The network is cut in part. `client -status` lists who reaches whom, which shows the broken cable, switch or firewall.
+          description: The network is cut in part. `understudy -status` lists who reaches whom, which shows the broken cable, switch or firewall.
           runbook: README.md#views-differ
       - alert: UnderstudyVirtualAddressAtRisk
         expr: max by (cluster) (understudy_virtual_address_at_risk and on (cluster, instance) understudy_is_leader == 1) == 1
@@ -185,7 +185,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Clients of the virtual address of {{ $labels.cluster }} may get no answer, now or after a failover.
-          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `client -status` names the node and the cause.
+          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `understudy -status` names the node and the cause.
           runbook: README.md#virtual-address-at-risk
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
@@ -209,7 +209,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: One sync in a hundred takes more than {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
-          description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `client -maintenance NAME=on`.
+          description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `understudy -maintenance NAME=on`.
           runbook: README.md#journal-sync-slow
       - alert: UnderstudySnapshotFailing
         expr: sum by (cluster, instance) (increase(understudy_snapshots_written_total{result="failed"}[30m])) > 0
@@ -248,7 +248,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
-          description: It does not count as a copy and is not replaced. When the work on it is done, say `client -maintenance {{ $labels.node }}=off`.
+          description: It does not count as a copy and is not replaced. When the work on it is done, say `understudy -maintenance {{ $labels.node }}=off`.
           runbook: README.md#maintenance-forgotten
       - alert: UnderstudyBackupOld
         expr: time() - (max by (cluster) (understudy_last_backup_timestamp_seconds) > 0) > 2 * 86400
@@ -302,7 +302,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The leading monitor of {{ $labels.cluster }} does not reach {{ $labels.monitor }}.
-          description: While a majority is left, failover works. Start it again, or replace it with `client -remove-monitor` and then `client -add-monitor`.
+          description: While a majority is left, failover works. Start it again, or replace it with `understudy -remove-monitor` and then `understudy -add-monitor`.
           runbook: README.md#monitor-unreachable
       - alert: UnderstudyElectionChurn
         expr: max by (cluster) (changes(understudy_registry_term[15m])) > 3
@@ -316,7 +316,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The primary of map {{ $labels.map }} of {{ $labels.cluster }} has changed {{ $value }} times in an hour.
-          description: Each change is a pause for every client. `client -history` gives the causes. To find out in peace, `client -pause` stops automatic failover; do not forget `client -resume`.
+          description: Each change is a pause for every client. `understudy -history` gives the causes. To find out in peace, `understudy -pause` stops automatic failover; do not forget `understudy -resume`.
           runbook: README.md#failover-churn
       - alert: UnderstudySwitchoverAborted
         expr: sum by (cluster) (increase(understudy_failovers_total{result="aborted"}[15m])) > 0
@@ -338,7 +338,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for an hour.
-          description: If the primary dies now, the map waits for an operator. `client -resume` ends the pause.
+          description: If the primary dies now, the map waits for an operator. `understudy -resume` ends the pause.
           runbook: README.md#failover-paused
       - alert: UnderstudyClockSkew
         expr: abs(understudy_clock_skew_seconds) > 5

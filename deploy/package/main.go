@@ -2,7 +2,7 @@
 // SHA256SUMS. The build is reproducible: the same source gives the same bytes.
 //
 // For each architecture it first writes all installed files to a temporary directory (tree.go), and then packs that
-// directory in both formats.
+// directory in both formats. The messages of the programs get the installed names (names.go).
 package main
 
 import (

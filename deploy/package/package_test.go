@@ -42,6 +42,7 @@ func TestPackages(t *testing.T) {
 	run(t, o.out, "tar", "xzf", name+".tar.gz")
 	p := unpacked{filepath.Join(o.out, name)}
 	t.Run("programs", p.programs)
+	t.Run("names", p.names)
 	t.Run("completion", p.completion)
 	t.Run("settings", p.settings)
 	t.Run("units", p.units)

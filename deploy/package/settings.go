@@ -36,8 +36,6 @@ func settingsFile(kind, help string) string {
 	slices.SortStableFunc(all, func(a, b []string) int { return cmp.Compare(rank(a[1]), rank(b[1])) })
 	var text strings.Builder
 	text.WriteString(strings.ReplaceAll(settingsHead, "KIND", kind))
-	// The client is installed under the name understudy.
-	installed := strings.NewReplacer("client -", "understudy -")
 	for _, f := range all {
 		name, valueName, usage, value := f[1], f[2], f[3], f[4]
 		if name == "data" || name == "version" {
@@ -53,7 +51,7 @@ func settingsFile(kind, help string) string {
 		if _, rest, set := strings.Cut(source("daemon.service"), "\nEnvironment="+variable+"="); set {
 			value, _, _ = strings.Cut(rest, "\n") // the systemd unit overrides the flag's default
 		}
-		fmt.Fprintf(&text, "\n# %s\n#%s=%s\n", installed.Replace(usage), variable, value)
+		fmt.Fprintf(&text, "\n# %s\n#%s=%s\n", phrase{text: usage}.installed(), variable, value)
 	}
 	return text.String()
 }

@@ -74,8 +74,12 @@ func (o options) fillTree(ctx context.Context, t tree, arch string) error {
 	if err := t.write("usr/share/doc/understudy/copyright", string(license), 0o644); err != nil {
 		return err
 	}
+	overlay, err := o.writeOverlay(ctx, string(t)+".overlay", arch) // beside the tree
+	if err != nil {
+		return err
+	}
 	for name, from := range programs {
-		if err := o.compile(ctx, filepath.Join(string(t), "usr/bin", name), from, arch); err != nil {
+		if err := o.compile(ctx, filepath.Join(string(t), "usr/bin", name), from, arch, overlay); err != nil {
 			return err
 		}
 		if err := t.write("usr/share/bash-completion/completions/"+name, source("completion.bash"), 0o644); err != nil {
@@ -118,16 +122,23 @@ func targetOf(arch string) []string {
 	return []string{"GOARCH=" + arch}
 }
 
-// compile builds the package from as a statically linked Linux program, and writes it to the file to.
-func (o options) compile(ctx context.Context, to, from, arch string) error {
+// goCommand returns a go command for statically linked Linux programs.
+func (o options) goCommand(ctx context.Context, arch string, args ...string) *exec.Cmd {
+	cmd := o.command(ctx, "go", args...)
+	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux")
+	cmd.Env = append(cmd.Env, targetOf(arch)...)
+	return cmd
+}
+
+// compile builds the package from with the files of an overlay, and writes the program to the file to.
+func (o options) compile(ctx context.Context, to, from, arch, overlay string) error {
 	to, err := filepath.Abs(to)
 	if err != nil {
 		return err
 	}
 	ldflags := "-s -w -X understudy.example/pkg/sys/version.release=" + o.version
-	cmd := o.command(ctx, "go", "build", "-trimpath", "-buildvcs=auto", "-ldflags", ldflags, "-o", to, from)
-	cmd.Env = append(cmd.Env, "CGO_ENABLED=0", "GOOS=linux")
-	cmd.Env = append(cmd.Env, targetOf(arch)...)
+	cmd := o.goCommand(ctx, arch,
+		"build", "-trimpath", "-buildvcs=auto", "-overlay", overlay, "-ldflags", ldflags, "-o", to, from)
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("build %s for %s: %w", from, arch, err)
 	}
