@@ -6,7 +6,7 @@
 # service_healthy between these three: none is healthy before the others run.
 
 x-process: &process
-  image: ${UNDERSTUDY_IMAGE:-localhost/understudy:0.1.0}
+  image: ${UNDERSTUDY_IMAGE:-localhost/understudy:latest}
   environment:
     UNDERSTUDY_SECRET_FILE: /etc/understudy/secret
   restart: always

@@ -21,7 +21,8 @@ import (
 
 func main() {
 	o := options{root: ".", debian: true}
-	flag.StringVar(&o.version, "version", "0.1.0", "version of the packages")
+	flag.StringVar(&o.version, "version", "",
+		"build a release with this version (default: the commit's tag, or else the last release with +dev)")
 	flag.StringVar(&o.out, "out", "dist", "`directory` for the packages")
 	arch := flag.String("arch", "amd64,arm64,armhf", "architectures, separated by commas")
 	flag.Parse()
@@ -39,7 +40,7 @@ func main() {
 // options say what is built.
 type options struct {
 	root    string // of the repository
-	version string
+	version string // if it is empty, that of the source
 	out     string // the directory for the results
 	arch    []string
 	debian  bool // whether to build Debian packages beside the archives
@@ -47,6 +48,11 @@ type options struct {
 
 // build writes all archives, packages and checksums, and returns the paths of these files.
 func (o options) build(ctx context.Context) (files []string, err error) {
+	if o.version == "" {
+		if o.version, err = o.sourceVersion(ctx); err != nil {
+			return nil, err
+		}
+	}
 	tempDir, err := os.MkdirTemp("", "understudy-package-")
 	if err != nil {
 		return nil, err

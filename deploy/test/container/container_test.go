@@ -27,8 +27,8 @@ func TestContainers(t *testing.T) {
 		}
 		root.sh("podman rm -af -t 0") // their cgroups would stay
 	})
-	for _, version := range []string{oldVersion, newVersion} {
-		root.follow("Build the image", "go run ./deploy/package", "", oldVersion, version)
+	for tag, version := range map[string]string{":latest": oldVersion, ":next": newVersion} {
+		root.follow("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
 	}
 	root.follow("Start")
 	h := host{t, filepath.Join(root.dir, "deploy/container")}
@@ -79,7 +79,7 @@ func (c *composed) isSecure() {
 	require.Equal(c.t, "401", c.sh("curl -so /dev/null -w '%{http_code}' --cacert ca.pem https://localhost:8081/v1/kv/name"))
 	require.NotContains(c.t, c.sh("curl -s --oauth2-bearer $(cat password) http://localhost:8081/v1/kv/name || true"), "Ada")
 	require.Contains(c.t, c.sh("grep Uid /proc/$(podman inspect -f '{{.State.Pid}}' "+container("app1")+")/status"), "65532")
-	image := "localhost/understudy:" + oldVersion
+	image := "localhost/understudy:latest"
 	require.Equal(c.t, "65532", c.sh("stat -c %u $(podman image mount "+image+")/data"))
 	refusal := c.sh("! podman run --rm --timeout 30 " + image + " understudy-monitor -advertise m:8080 2>&1")
 	require.Contains(c.t, refusal, "-secret-file", "the image does not start without a secret")
@@ -96,7 +96,7 @@ func besides(service string) string {
 func (c *composed) recreate(service string) {
 	before := c.ip(service)
 	c.underLoad("recreate "+service+" at another address", besides(service), func(func()) {
-		c.follow("Upgrade", "app1", service, newVersion, oldVersion)
+		c.follow("Upgrade", "app1", service, ":next", ":latest")
 	})
 	require.NotEqual(c.t, before, c.ip(service))
 }

@@ -8,8 +8,8 @@ import (
 	"runtime/debug"
 )
 
-// release is the version number of a released program. deploy/package sets it with the linker. It is empty in other
-// builds.
+// release is the version of a packaged program, with "+dev" unless it is a release. deploy/package sets it with the
+// linker. It is empty in other builds, whose version is "(devel)".
 var release string
 
 // Info returns the version and the source revision of this program, or "unknown". The revision
