@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -49,12 +50,12 @@ func (r runner) get(ctx context.Context) error {
 }
 
 func checkPair(args *arguments) error {
-	_, _, err := splitPair(args.operand)
+	_, _, err := keyfile.SplitPair(args.operand)
 	return err
 }
 
 func (r runner) put(ctx context.Context) error {
-	key, value, err := splitPair(r.args.operand)
+	key, value, err := keyfile.SplitPair(r.args.operand)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,8 @@ data
                        -o json: with their values; -revision N: as they were
   -update -file F      set all keys of the key=value lines in F, or none of them,
                        and print the map (F may be -, standard input). F may also
-                       have JSON, as -get-state prints it
+                       have JSON, as -get-state prints it, be *.env or *.properties,
+                       or an export of etcd or Consul
   -get-state WHO       print a replica's map. primary, standby: with every
                        acknowledged write; it waits for such a replica. A node's
                        name: that copy as it is, with a warning if it is behind

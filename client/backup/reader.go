@@ -32,8 +32,12 @@ func newReader(from io.Reader) (*reader, error) {
 	// After a read error, first is shorter. readLine then reports the error or the cut.
 	first, _ := r.in.Peek(len(begin))
 	if !bytes.HasPrefix(begin, first) {
+		first, _ = r.in.Peek(boltMagicAt + len(boltMagic))
+		if err := RefuseEtcdSnapshot(first); err != nil {
+			return nil, err
+		}
 		return nil, errors.New("this is not a backup: name a file that client -backup has written, " +
-			"and unpack it if it is compressed")
+			"and unpack it if it is compressed. For an export of etcd or Consul, use client -update -file")
 	}
 	// Decode the version first, because the other fields may have other types in a later format.
 	var made struct {

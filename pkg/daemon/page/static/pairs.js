@@ -2,11 +2,12 @@
 
 const maxFile = 8 << 20, maxKey = 1024, maxValue = 3 << 19; // bytes
 const newline = 10, equals = 61;
-const beginsAsJSON = /^\s*\{\s*("|\}\s*$|$)/;
-const objectAsKey = /^\s*\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=/;
+const beginsAsJSON = /^\s*(\[\s*)?\{\s*("|\}\s*$|$)/;
+const objectAsKey = /^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=/;
 
 // readPairs returns the keys of a file with their values. One invalid line makes the whole file invalid.
 export async function readPairs(file) {
+  if (/\.(env|properties)$/i.test(file.name)) throw new Error("the page takes key=value lines: give this format to client -update -file");
   if (file.size > maxFile) throw new Error("the file is larger than 8 MiB: split it");
   let bytes = new Uint8Array(await file.arrayBuffer());
   if (bytes[0] === 0xef && bytes[1] === 0xbb && bytes[2] === 0xbf) bytes = bytes.subarray(3);

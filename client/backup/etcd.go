@@ -1,0 +1,23 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+)
+
+// A snapshot of etcd is a file of bbolt, which has this number after the header of its first page.
+const (
+	boltMagic   = "\xed\xda\x0c\xed"
+	boltMagicAt = 16
+)
+
+// RefuseEtcdSnapshot returns an error that says how to move etcd's data, if first is the beginning of a snapshot of
+// etcd.
+func RefuseEtcdSnapshot(first []byte) error {
+	if len(first) < boltMagicAt || !bytes.HasPrefix(first[boltMagicAt:], []byte(boltMagic)) {
+		return nil
+	}
+	return errors.New("this looks like a snapshot of etcd, which only etcd reads: " +
+		"start etcd on it, after etcdutl snapshot restore. Then run etcdctl get --prefix '' -w json > keys.json " +
+		"and client -update -file keys.json, or for more than 8 MiB etcdctl make-mirror with an address of this cluster")
+}

@@ -1,0 +1,214 @@
+package keyfile
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// values returns the keys and values that a file sets.
+func values(t *testing.T, name, file string) (map[string]string, error) {
+	t.Helper()
+	u, err := Parse(name, []byte(file))
+	all := map[string]string{}
+	for _, op := range u.Txn.Then {
+		require.Equal(t, kv.OpPut, op.Kind)
+		all[op.Key] = op.Value
+	}
+	return all, err
+}
+
+// requireValueOfA checks that each file sets only the key A, to the given value.
+func requireValueOfA(t *testing.T, name string, valueByFile map[string]string) {
+	t.Helper()
+	for file, want := range valueByFile {
+		got, err := values(t, name, file)
+		require.NoError(t, err, file)
+		require.Equal(t, map[string]string{"A": want}, got, file)
+	}
+}
+
+func requireRefused(t *testing.T, name string, errorByFile map[string]string) {
+	t.Helper()
+	for file, want := range errorByFile {
+		got, err := values(t, name, file)
+		require.ErrorContains(t, err, want, shorten(file))
+		require.Empty(t, got)
+	}
+}
+
+func TestTheNameChoosesTheFormat(t *testing.T) {
+	for name, want := range map[string]string{
+		".env": `a\:`, "dir/shop.ENV": `a\:`, "shop.properties": `'a:'`,
+		"f": `'a\:'`, "standard input": `'a\:'`, ".env.local": `'a\:'`, "shop.env/f": `'a\:'`,
+	} {
+		requireValueOfA(t, name, map[string]string{`A='a\:'`: want})
+	}
+}
+
+func TestEnv(t *testing.T) {
+	t.Setenv("X", "expanded")
+	longest := strings.Repeat("v", 64<<10-len(`A=''`)-1)
+	requireValueOfA(t, "f.env", map[string]string{
+		"\ufeff# it's\r\n\r\n  export\t A = b c \r\n": "b c",
+		"A=":                      "",
+		"A= # none":               "",
+		"A=ö # one # two":         "ö",
+		"A=\"ö\"\t# it's":         "ö",
+		"A=$X ${X} ${X:-y} $(x)":  "$X ${X} ${X:-y} $(x)",
+		`A="$X ${X}"`:             "$X ${X}",
+		`A='$X p#1 "\n" '`:        `$X p#1 "\n" `,
+		`A="it's # \"\\\n\r\t\""`: "it's # \"\\\n\r\t\"",
+		`A="\\"`:                  `\`,
+		`A=C:\new?a=b`:            `C:\new?a=b`,
+		"A=b\tc\u00a0":            "b\tc\u00a0",
+		"A=\"b\r\n#\tB=c\n\"\n":   "b\n#\tB=c\n",
+		"A='b\n\n\tc'":            "b\n\n\tc",
+		"A=" + longest:            longest,
+	})
+	const ambiguous = "put a value with #"
+	requireRefused(t, "f.env", map[string]string{
+		"A='\n'\n\nB=p#1":    "line 4: write KEY=value",
+		"A=#fff":             ambiguous,
+		`A={"b":1}`:          ambiguous,
+		`A="b"c`:             ambiguous,
+		`A='b\'c'`:           ambiguous,
+		"A=`b`":              ambiguous,
+		"A=\"b\nB=c":         ambiguous,
+		`A="\$X"`:            ambiguous,
+		`A="\u00f6"`:         ambiguous,
+		"A=b\\\nB=c":         ambiguous,
+		"A":                  ambiguous,
+		"A: b":               ambiguous,
+		"=b":                 ambiguous,
+		"A-B=c":              "key characters must be",
+		"\u00a0A=b":          "begins or ends with a space",
+		"A=b\rB=c":           "invalid value character",
+		"A=\xf6":             "not UTF-8",
+		"\xff\xfeA\x00\n":    "not UTF-8",
+		"# A=b":              "no key=value lines",
+		"A=" + longest + "v": "less than 64 KiB",
+	})
+}
+
+func TestProperties(t *testing.T) {
+	t.Setenv("X", "expanded")
+	requireValueOfA(t, "f.properties", map[string]string{
+		"\ufeff# a\\\n! b\r  A : b \r\n": "b ",
+		"A":                              "",
+		"A b=c":                          "b=c",
+		"A==\"b\" # c":                   `="b" # c`,
+		"A=${X} ${A} ${":                 "${X} ${A} ${",
+		`A=\ \:\=\n\t\\\q\u00F6ö`:        " :=\n\t\\qöö",
+		`A=\uD83D\ude00\\uD83D`:          "😀\\uD83D",
+		"A=b \\\r\n   #c\\\r d":          "b #cd",
+		"A\\\n  =b\\\\\n":                `b\`,
+		"A=b\\\n\n#c":                    "b",
+		"A=b\\":                          "b",
+		"A=\xf6":                         "ö",
+	})
+	requireRefused(t, "f.properties", map[string]string{
+		"A=\\\nb\n=c":             "line 3: the key is empty",
+		`A=C:\users`:              "four hexadecimal digits",
+		`A=\uD83D`:                "four hexadecimal digits",
+		`A=\uDE00\uD83D`:          "four hexadecimal digits",
+		"\xff\xfeA\x00=\x00":      "not UTF-8",
+		strings.Repeat("k", 1025): "has 1025 bytes",
+	})
+}
+
+const header = `{"header":{"cluster_id":14841639068965178418,"revision":2}`
+
+func TestExports(t *testing.T) {
+	for _, file := range []string{
+		header + `,"kvs":[{"key":"YS8=","version":1},{"key":"YmFzZTY0OiE=","mod_revision":2,"value":"/wA="},` +
+			`{"key":"bA==","value":"MQ==","lease":7587869753155000000}],"count":3}`,
+		`[{"key": "a/", "flags": 0, "value": ""}, {"key": "base64:!", "flags": 18446744073709551615, "value": "/wA="}]`,
+	} {
+		got, err := values(t, "f", file)
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{"a/": "", "base64:!": "\xff\x00"}, got)
+	}
+	got, err := values(t, "f", header+`,"kvs":[{"key":"/wA=","value":"MQ=="}],"count":1}`)
+	require.NoError(t, err)
+	require.Equal(t, map[string]string{"\xff\x00": "1"}, got)
+
+	const one = `,"kvs":[{"key":"YQ==","value":"MQ=="}]`
+	const other = "what etcdctl get -w json and consul kv export print"
+	requireRefused(t, "f", map[string]string{
+		header + one + `,"more":true,"count":2}`:      "only 1 of its 2 keys",
+		header + `,"count":2}`:                        "only 0 of its 2 keys",
+		header + `,"kvs":[{"key":"YQ=="}],"count":1}`: "without --keys-only",
+		header + `}`: "has no keys",
+		header + one: "cut off",
+		header + one + "}\n" + header + one + "}":                         "several exports",
+		header + one + one + "}":                                          "not valid",
+		header + `,"prev_kvs":[]}`:                                        other,
+		header + `,"kvs":[{"value":"MQ=="}]}`:                             "the key is empty",
+		header + `,"kvs":[{"key":"YQ==","value":"MQ==","lease":"0x10"}]}`: "have a lease",
+		`[]`:                                    "has no keys",
+		`[{"key":"a","flags":0,"value":"MQ==`:   "cut off",
+		`[{"key":"a","value":"test"}]`:          other,
+		`[{"key":"a","flags":0,"value":"a b"}]`: other,
+		`[{"name":"a=b"}]`:                      other,
+		`["a=b"]`:                               other,
+		`"a=b"`:                                 other,
+		`[{"key":"a","flags":0,"value":""},{"key":"a","flags":0,"value":"MQ=="}]`: "twice",
+	})
+}
+
+func TestKeysThatLookLikeAListStayLiteral(t *testing.T) {
+	for _, key := range []string{"[0]", `["a"]`, `[{"a":1}]`} {
+		got, err := values(t, "f", key+"=1")
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{key: "1"}, got)
+	}
+}
+
+func TestNotes(t *testing.T) {
+	for _, c := range []struct{ name, file, want string }{
+		{"f.env", "A=1\nA=2\nA=3\nB=1\nB=1", `its last value counts: 1 key, "A"`},
+		{"f.properties", "a\nb\nc\nd\ne\nf\na 1\nb 1\nc 1\nd 1\ne 1\nf 1", `6 keys, "a", "b", "c", "d", "e", …`},
+		{"f.properties", "a=\xf6", "read as ISO-8859-1"},
+		{"f", header + `,"kvs":[{"key":"YQ==","value":"MQ=="},{"key":"bA==","lease":10}]}`, `never end: 1 key, "l"`},
+		{"f", `[{"key":"a","flags":0,"value":"","namespace":"n"}]`, "namespaces and partitions are left out"},
+	} {
+		u, err := Parse(c.name, []byte(c.file))
+		require.NoError(t, err)
+		require.Len(t, u.Notes, 1)
+		require.Contains(t, u.Notes[0], c.want)
+	}
+	requireValueOfA(t, "f.env", map[string]string{"A=1\nA=2": "2"})
+	requireValueOfA(t, "f.properties", map[string]string{"A=1\nA=2": "2"})
+}
+
+func TestTheLimitOfAnExport(t *testing.T) {
+	testsize.FullOnly(t)
+	file := func(sizes ...int) []byte {
+		var items []string
+		for i, size := range sizes {
+			value := base64.StdEncoding.EncodeToString(make([]byte, size))
+			items = append(items, fmt.Sprintf(`{"key":"%d","flags":0,"value":"%s"}`, i, value))
+		}
+		return []byte("[" + strings.Join(items, ",") + "]")
+	}
+	const v = kv.MaxValue
+	empty, err := Parse("f", file(0, 0, 0, 0, 0, 0))
+	require.NoError(t, err)
+	rest := kv.MaxTxn - 5*v - empty.Txn.Size()
+	u, err := Parse("f", file(v, v, v, v, v, rest))
+	require.NoError(t, err)
+	require.NoError(t, u.Txn.Check())
+	_, err = Parse("f", file(v, v, v, v, v, rest+1))
+	require.ErrorIs(t, err, errExportTooLarge)
+	_, err = Parse("f", file(v+1))
+	require.ErrorContains(t, err, "has 1572865 bytes")
+	_, err = Parse("f", append([]byte(header), make([]byte, MaxBytes)...))
+	require.ErrorIs(t, err, errExportTooLarge)
+}

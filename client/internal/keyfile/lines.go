@@ -1,0 +1,92 @@
+package keyfile
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"understudy.example/pkg/kv"
+)
+
+var errNotUTF8 = errors.New("it is not UTF-8 text: save the file as UTF-8")
+
+// parsePairs reads key=value lines. Each line is split at its first "=". Blank lines and lines that begin with # are
+// ignored. Lines may end in CRLF. The error for an invalid line is a [lineError].
+func parsePairs(data []byte) (map[string]string, error) {
+	p := pairParser{values: map[string]string{}, lineOfKey: map[string]int{}}
+	for line := range strings.Lines(string(data)) {
+		if err := p.parseLine(line); err != nil {
+			return nil, err
+		}
+	}
+	return p.values, nil
+}
+
+// pairParser collects the pairs of a file, one line at a time.
+type pairParser struct {
+	lineNumber int
+	values     map[string]string
+	lineOfKey  map[string]int // for the error about a key that appears twice
+}
+
+func (p *pairParser) parseLine(line string) error {
+	p.lineNumber++
+	line = strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r")
+	if start := strings.TrimSpace(line); start == "" || start[0] == '#' {
+		return nil
+	}
+	key, value, err := SplitPair(line)
+	if err != nil {
+		return &lineError{p.lineNumber, err.Error()}
+	}
+	if key != strings.TrimSpace(key) {
+		return &lineError{p.lineNumber, fmt.Sprintf("the key %q begins or ends with a space: remove it", key)}
+	}
+	if first, dup := p.lineOfKey[key]; dup {
+		reason := fmt.Sprintf("the key %q is already on line %d: keep one of the two", key, first)
+		return &lineError{p.lineNumber, reason}
+	}
+	p.values[key], p.lineOfKey[key] = value, p.lineNumber
+	return nil
+}
+
+// lineError describes an invalid line of a file.
+type lineError struct {
+	Line   int // from 1
+	Reason string
+}
+
+// Error implements error.
+func (e *lineError) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
+
+// SplitPair splits key=value at the first "=" and checks both parts.
+func SplitPair(pair string) (key, value string, err error) {
+	if !utf8.ValidString(pair) {
+		return "", "", errNotUTF8
+	}
+	key, value, ok := strings.Cut(pair, "=")
+	if !ok {
+		return "", "", fmt.Errorf("%q has no \"=\": write key=value", shorten(pair))
+	}
+	if key, err = kv.ParseKeyText(key); err != nil {
+		return "", "", err
+	}
+	if err := checkValue(key, value); err != nil {
+		return "", "", err
+	}
+	return key, value, nil
+}
+
+// shorten truncates a text for an error message, without splitting a character.
+func shorten(s string) string {
+	const maxBytes = 40
+	if len(s) <= maxBytes {
+		return s
+	}
+	cut := maxBytes
+	for cut > 0 && !utf8.RuneStart(s[cut]) {
+		cut--
+	}
+	return s[:cut] + "…"
+}
