@@ -21,9 +21,9 @@ import (
 //  1. Name it in the action's row of [actions].
 //  2. Give it a field in [arguments], and a flag in [arguments.newFlagSet]. An option of -lock gets its field in
 //     [lock.Options] instead, next to the code that uses it.
-//  3. Describe it in [usage].
+//  3. Explain it on the action's page in [helpGroups].
 //
-// A new action needs a row, a line in usage, and a method of [runner].
+// A new action needs a row, a page in helpGroups, and a method of [runner].
 
 const (
 	defaultMonitor        = "127.0.0.1:8080"
@@ -42,144 +42,6 @@ const (
 	envPasswordFile = "UNDERSTUDY_PASSWORD_FILE"
 	envCAFile       = "UNDERSTUDY_CA_FILE"
 )
-
-// usage is the text of -help. The completion of shells offers the flags that it mentions.
-const usage = `client sends one action to a cluster, through its monitors.
-The action needs no dash: client status is client -status.
-
-data
-  -get K               print the value of a key; -revision N: as it was
-  -put K=V             set one key; -ttl 30s: delete it after that time, unless it
-                       is written again
-  -delete K            delete one key
-  -delete -prefix P    delete all keys that begin with P; -yes P repeats the prefix
-  -list                print the keys; -prefix P: only those that begin with P;
-                       -o json: with their values; -revision N: as they were
-  -update -file F      set all keys of the key=value lines in F, or none of them,
-                       and print the map (F may be -, standard input). F may also
-                       have JSON, as -get-state prints it, be *.env or *.properties,
-                       or an export of etcd or Consul
-  -get-state WHO       print a replica's map. primary, standby: with every
-                       acknowledged write; it waits for such a replica. A node's
-                       name: that copy as it is, with a warning if it is behind
-  -watch               print all keys, and then every change until Ctrl-C;
-                       -prefix P: only keys that begin with P
-
-                       of all of these: -map NAME for another map than "default"
-
-maps
-  -maps                list the maps
-  -create-map NAME     create a map; the monitors spread maps over the nodes
-  -drop-map NAME       delete a map with all its data; -yes NAME repeats the name
-                       (-primary-is-stopped: you made sure, and it is not heard)
-
-backups (F may be -, standard output or input)
-  -backup F            write all maps, users and settings to F; -map NAME: one map
-                       (while no monitor runs, name a node with -monitor)
-  -restore F           fill an empty cluster from F, with users and settings
-  -restore F -map N    restore one map as the new map N; -from NAME: its name in F,
-                       if that differs. -replace: in the place of the map N,
-                       whose keys are kept in another map
-  -restore F -force -reason TEXT
-                       restore the maps whose copies are all lost onto new nodes;
-                       users and settings stay. It takes -map, and like -failover
-                       also -primary-is-stopped and -discard
-  -check-backup F      verify F and print what it has; it needs no cluster
-
-status
-  -status              show nodes, maps and monitors, and whether a failover is
-                       possible now. -monitor may name a node, too
-  -health              exit with 0 if all maps are served and a failover is
-                       possible, with 1 if they are only served, else with 3.
-                       If -monitor names a node, 0 needs that node to be well
-  -explain             show for each node whether it can be promoted now, and why
-                       not; and what would happen if the primary failed
-  -history             show past events of the cluster
-  -events              print the primary, and new events until Ctrl-C
-
-settings of the cluster
-  -settings            list them with their meaning
-  -set NAME=VALUE      change one, or several: -set NAME=VALUE,NAME=VALUE
-                       (-force: even if writes stop, because of min-copies)
-
-change of the primary (-map NAME: of another map than "default")
-  -switchover          change the primary without failed requests;
-                       -to NAME chooses the new one
-  -failover            replace a primary that does not respond; -to NAME chooses
-                       the new one, which must hold every acknowledged write.
-                       -to NAME -force -reason TEXT: a node that may lack some;
-                       those are lost (-primary-is-stopped: you made sure;
-                       -discard N,N: also what these running nodes have)
-  -pause, -resume      stop automatic failover, and start it again
-
-your programs (-map NAME: of another map than "default")
-  -on-role N -- CMD    run CMD now and at each change of the role of node N, with
-                       UNDERSTUDY_ROLE set to primary, standby or none. A run that
-                       fails or exceeds -timeout (1m) is repeated.
-                       N=host:port: ask no monitor for the node's address
-  -lock NAME -- CMD    run CMD while holding the lock NAME, and return its exit
-                       code. -no-wait: exit with 4 if the lock is taken.
-                       -hold 10m: keep it taken for at least that long.
-                       -ttl 15s: how long it outlasts a lost machine
-
-nodes and monitors
-  -maintenance N=on    start maintenance of node N: its copy is not needed any
-                       more; N=off ends the maintenance
-                       (-force: even if writes stop, because of -min-copies)
-  -moved N             record that the data directory of node N was moved to its
-                       current machine. First make sure that no other machine
-                       has that directory
-  -remove N            remove node N for good; a spare replaces it. Then stop N
-  -adopt N -reason T   rebuild a lost or outdated registry from the nodes, with
-                       node N as primary. It is refused if another node may hold
-                       more, unless -force is given: then those writes are lost
-  -adopt-all -reason T the same, and each map gets the node that has all of it
-  -add-monitor N=A     add the monitor N at host:port A; start it before, with
-                       -peers that lists the present monitors and itself;
-                       all monitors must answer, so remove a dead one first
-  -remove-monitor N    remove the monitor N; then stop it
-  -finish-upgrade      raise the feature level now, and not after seven days. The
-                       new features are then on, and the old version is refused
-
-encryption
-  -new-secret          print a new secret for -secret-file of all processes
-  -ca                  print the certificate by which curl and others verify the
-                       processes; it needs -secret-file
-
-users
-  -add-user N -can R   add the user N with the right R: read, write or admin, and
-                       print its password; for a user that is there, change the
-                       right. -map NAME: for this map only.
-                       -cert DIR: with a certificate for clients of etcd, which
-                       is written to N.crt and N.key, in place of a password
-  -users               list the users
-  -remove-user N       remove the user N, and end what it does
-  -new-password N      print a second password for the user N; -cert DIR: make a
-                       certificate
-  -drop-old-password N then end the older one
-
-tests
-  -kill-primary        kill the primary's process, and show which node takes over
-  -kill NAME           kill the process of a node
-  -freeze NAME         stop the process of a node or a monitor for a while,
-                       -for 5s
-
-options
-  -idempotency-key K   with -update, -put and -delete: apply the write only once,
-                       even if the command is repeated with the same key
-  -monitor ADDRESSES   host:port[,...] of the monitors (or UNDERSTUDY_MONITOR;
-                       default 127.0.0.1:8080)
-  -secret-file F       the cluster's secret, if it uses encryption (or
-                       UNDERSTUDY_SECRET_FILE)
-  -user N, -password-file F, -ca-file F
-                       log in as a user in place of the secret. The last file has
-                       the output of -ca (or UNDERSTUDY_USER and so on)
-  -timeout D           how long to try (default 5s; for backups 1m for each request)
-  -o json|table        output format
-  -version             print the version and the source revision
-
-exit codes: 0 done, 1 failed, 2 usage, 3 unavailable, 4 refused
-`
 
 // action describes one thing that the client can do, such as -lock.
 type action struct {

@@ -3,9 +3,9 @@
 // Each start of the client carries out one action, such as -get, -switchover or -lock. The value of the action's flag
 // is its operand, and all other flags are options. A command is the user's own program, which -lock and -on-role run.
 //
-// Read flags.go first. It has the table of all actions, their options and the help. parse.go checks a command line
-// against that table. The actions are methods of [runner], in the files action_*.go. They reach the monitors through
-// package admin, reach keys through the Go library, and print with package show.
+// Read flags.go first. It has the table of all actions and their options. parse.go checks a command line against that
+// table, and help_pages.go has the help. The actions are methods of [runner], in the files action_*.go. They reach the
+// monitors through package admin, reach keys through the Go library, and print with package show.
 package main
 
 import (

@@ -17,15 +17,18 @@ import (
 	"understudy.example/pkg/sys/flags"
 )
 
-// parseArgs parses and checks the command line. For -help it writes the usage to help and returns [flag.ErrHelp].
+// parseArgs parses and checks the command line. For -help it writes the text to help and returns [flag.ErrHelp].
 func parseArgs(words []string, env func(string) string, help io.Writer) (*arguments, error) {
 	args := new(arguments)
 	fs := args.newFlagSet(env)
 	fs.SetOutput(help)
-	fs.Usage = func() { fmt.Fprint(help, usage) }
+	fs.Usage = func() { fmt.Fprint(help, shortHelp()) }
 	words, args.command = splitCommand(fs, asFlags(fs, words))
+	if topic, asked := helpTopic(fs, words); asked {
+		return nil, printHelp(help, topic)
+	}
 	if err := flags.Parse(fs, words, ""); err != nil {
-		return nil, err
+		return nil, withUsage(fs, err)
 	}
 	if err := args.chooseAction(fs); err != nil {
 		return nil, err
@@ -46,6 +49,17 @@ func parseArgs(words []string, env func(string) string, help io.Writer) (*argume
 		return args, err
 	}
 	return args, args.checkLogin()
+}
+
+// withUsage replaces the general advice for an unexpected argument, which suits a daemon, by the action's usage.
+func withUsage(fs *flag.FlagSet, err error) error {
+	mistake, isGeneral := strings.CutSuffix(err.Error(), "write every setting as -name value")
+	fs.Visit(func(f *flag.Flag) {
+		if act := actionNamed(f.Name); act != nil && isGeneral {
+			err = fmt.Errorf("%swrite %s, or see client help %s", mistake, pageOf(act.name).usage, act.name)
+		}
+	})
+	return err
 }
 
 var prefixFlag = regexp.MustCompile(`^--?prefix(=|$)`)
@@ -129,7 +143,7 @@ func (a *arguments) chooseAction(fs *flag.FlagSet) error {
 	case len(chosen) == 0 && a.file != "":
 		return errors.New("-file belongs to -update: write -update -file " + a.file)
 	case len(chosen) == 0:
-		return errors.New("an action is missing: for example -status; -help lists all")
+		return errors.New("an action is missing: for example -status; -help lists more")
 	case len(chosen) > 1:
 		return fmt.Errorf("-%s are several actions: use one at a time", strings.Join(chosen, " and -"))
 	case a.action.name != "update" && a.file != "":
