@@ -64,14 +64,15 @@ var helpGroups = []helpGroup{
   client get name`,
 		},
 		{
-			usage: "put KEY=VALUE", summary: "set one key",
+			usage: "put KEY VALUE", summary: "set one key",
 			text: `
-The first "=" ends the key. Write a key that has one as base64:…`,
+KEY=VALUE is the same. Use that form if the key or the value looks like a flag.
+The value may contain "=". Write a key that contains one as base64:…`,
 			options: helpMap + `
   -ttl D               delete the key after that time, unless it is written
                        again` + helpIdempotency,
 			examples: `
-  client put name=Ada
+  client put name Ada
   client put session/7=open -ttl 30s`,
 		},
 		{

@@ -64,11 +64,12 @@ func withUsage(fs *flag.FlagSet, err error) error {
 
 var prefixFlag = regexp.MustCompile(`^--?prefix(=|$)`)
 
-// asFlags rewrites two short forms that package flag does not understand:
+// asFlags rewrites three short forms that package flag does not understand:
 //
 //   - The action needs no dash: "status" becomes "-status". This applies to the first word that is neither a flag nor
 //     a flag's value, unless an action came before it.
 //   - In "-delete -prefix P", -delete gets an empty value. Otherwise "-prefix" would be taken for its key.
+//   - "-put K V" becomes "-put K=V".
 func asFlags(fs *flag.FlagSet, words []string) []string {
 	words = slices.Clone(words)
 	seenAction := false
@@ -89,11 +90,24 @@ func asFlags(fs *flag.FlagSet, words []string) []string {
 		case f == nil || hasValue || isBoolFlag(f):
 		case name == "delete" && hasPrefix && (i+1 == len(words) || strings.HasPrefix(words[i+1], "-")):
 			words[i] += "="
+		case name == "put" && isKeyAndValue(words[i+1:]):
+			words = slices.Replace(words, i+1, i+3, words[i+1]+"="+words[i+2])
+			i++
 		default:
 			i++ // Skip the flag's value.
 		}
 	}
 	return words
+}
+
+// looksLikeFlag matches -ttl, --ttl and --, but not -5 or -.
+var looksLikeFlag = regexp.MustCompile(`^(--?[a-zA-Z]|--$)`)
+
+// isKeyAndValue reports whether the words after -put begin with a key and its value. A first word with "=" is always
+// KEY=VALUE. A flag is neither key nor value, so that a forgotten word or a misspelt option is never stored.
+func isKeyAndValue(words []string) bool {
+	return len(words) >= 2 && !strings.Contains(words[0], "=") &&
+		!looksLikeFlag.MatchString(words[0]) && !looksLikeFlag.MatchString(words[1])
 }
 
 func isBoolFlag(f *flag.Flag) bool {

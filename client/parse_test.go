@@ -102,3 +102,32 @@ func TestOtherWordsNeedTheirDash(t *testing.T) {
 	}
 	require.Contains(t, run(t, "", "").errors, `unexpected argument ""`)
 }
+
+func TestPutTakesTwoWords(t *testing.T) {
+	for line, want := range map[string]string{
+		"put a 1":                 "a=1",
+		"-put a b=c -ttl 5s":      "a=b=c",
+		"-map put --put put help": "put=help",
+		"put a -5":                "a=-5",
+		"put a=-x":                "a=-x",
+	} {
+		args, err := parsed(line)
+		require.NoError(t, err, line)
+		require.Equal(t, want, args.operand)
+	}
+	args, err := parseArgs([]string{"put", "a", ""}, func(string) string { return "" }, io.Discard)
+	require.NoError(t, err)
+	require.Equal(t, "a=", args.operand)
+
+	for line, want := range map[string]string{
+		"put a=b c":     `unexpected argument "c"`,
+		"put a b c":     `unexpected argument "c"`,
+		"put a -ttl 5s": `"a" has no "="`,
+		"put -ttl 5s":   `unexpected argument "5s"`,
+		"put a -tll":    "unknown flag -tll",
+		"put a --":      `"a" has no "="`,
+	} {
+		_, err := parsed(line)
+		require.ErrorContains(t, err, want, line)
+	}
+}
